@@ -31,8 +31,8 @@ from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.execution.primitives.rlp import encode_uint
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction, recover_sender
 from flashblocks.execution.replay import build, load_fixture
-from flashblocks.execution.state import trie
 from flashblocks.execution.state.code import NO_CODE
+from flashblocks.execution.state.ordered import ordered_root
 from flashblocks.execution.state.world import Account, WorldState
 from tests.execution.stock import StockBlock, build_stock
 
@@ -159,7 +159,7 @@ def state_root() -> dict[str, Any]:
         seconds = statistics.median(cpu(lambda c=changes: state.with_accounts(c).root) for _ in range(7))  # type: ignore[misc]
         found[f"us per account of {touched}"] = round(seconds / touched * 1e6, 1)
     values = [b"\xaa" * 120] * 1000
-    found["us per transaction-root leaf"] = round(cpu(lambda: trie.ordered_root(values)) / 1000 * 1e6, 1)
+    found["us per transaction-root leaf"] = round(cpu(lambda: ordered_root(values)) / 1000 * 1e6, 1)
     assert encode_uint(0) == b"\x80"
     gc.unfreeze()
     return found

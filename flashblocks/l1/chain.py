@@ -16,7 +16,7 @@ from flashblocks.execution.errors import ExecutionError
 from flashblocks.execution.primitives.header import EMPTY_ROOT, Header
 from flashblocks.execution.primitives.receipt import Log, Receipt, bloom_bits
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction, recover_sender
-from flashblocks.execution.state.trie import ordered_root
+from flashblocks.execution.state.ordered import ordered_root
 from flashblocks.execution.state.world import WorldState
 from flashblocks.l1.contracts import DEPOSITS_GAS_MAX, deposit_log, gas_bought, genesis_state
 from flashblocks.l1.headers import (

@@ -19,6 +19,7 @@ from flashblocks.execution.chain_spec import ChainSpec
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.evm.message import TRANSFER_ADDRESS, TRANSFER_TOPIC
 from flashblocks.execution.primitives.header import EMPTY_REQUESTS_HASH, Header
+from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.execution.primitives.receipt import Log, Receipt, bloom_bits
 from flashblocks.execution.primitives.rlp import RlpItem, encode, minimal_bytes
 from flashblocks.execution.primitives.transaction import Transaction
@@ -33,7 +34,7 @@ from flashblocks.execution.rpc.calls import (
 from flashblocks.execution.rpc.reverts import revert_error
 from flashblocks.execution.rpc.shapes import block_json, receipts_json
 from flashblocks.execution.state.block_state import BlockState, Environment
-from flashblocks.execution.state.trie import ordered_root
+from flashblocks.execution.state.ordered import ordered_root
 from flashblocks.execution.state.world import WorldState
 from flashblocks.wire.base_time import BLOCK_TIME_MS, PREDEPLOY
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_int
@@ -291,6 +292,7 @@ def _transaction(spec: ChainSpec, working: BlockState, call: SimulatedCall, gas:
     ]
     tail: list[RlpItem] = [tx.to or b"", minimal_bytes(tx.value), tx.data, access, b"", b"", b""]
     tx.raw = bytes((tx.type,)) + encode([*numbers, *tail])
+    tx.hash = keccak256(tx.raw)
     return tx
 
 

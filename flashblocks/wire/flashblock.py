@@ -50,7 +50,7 @@ class FlashblockDiff(msgspec.Struct, frozen=True, array_like=True, forbid_unknow
     post_exec_tx: bytes | None = None
 
 
-class FlashblockLog(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class FlashblockLog(msgspec.Struct, frozen=True, gc=False, array_like=True, forbid_unknown_fields=True):
     """One event of a receipt."""
 
     address: bytes
@@ -58,7 +58,7 @@ class FlashblockLog(msgspec.Struct, frozen=True, array_like=True, forbid_unknown
     data: bytes
 
 
-class FlashblockReceipt(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class FlashblockReceipt(msgspec.Struct, frozen=True, gc=False, array_like=True, forbid_unknown_fields=True):
     """A receipt as the stream carries it: no bloom, no gas used of its own; gas is cumulative for the block."""
 
     type: int

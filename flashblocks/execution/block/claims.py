@@ -73,7 +73,7 @@ def wire_receipt(receipt: Receipt) -> FlashblockReceipt:
         receipt.type,
         receipt.status,
         receipt.cumulative_gas_used,
-        tuple(FlashblockLog(log.address, log.topics, log.data) for log in receipt.logs),
+        tuple([FlashblockLog(log.address, log.topics, log.data) for log in receipt.logs]) if receipt.logs else (),
         receipt.deposit_nonce,
         receipt.deposit_receipt_version,
     )

@@ -1,5 +1,7 @@
 """What a block and its transactions cost: base fee, L1 data fee, operator fee, DA footprint (specs, exec-engine.md)."""
 
+from functools import lru_cache
+
 import msgspec
 
 from flashblocks.execution.chain_spec import ChainSpec, Rules
@@ -27,6 +29,7 @@ L1_SIZE_INTERCEPT = 42_585_600
 L1_SIZE_COEFFICIENT = 836_500
 L1_SIZE_MINIMUM = 100_000_000
 MILLION = 10**6
+SIZES_REMEMBERED_MAX = 1_024
 GAS_ZERO_BYTE, GAS_NONZERO_BYTE = 4, 16
 
 OPERATOR_FEE_SCALAR_UNIT = 10**6  # Isthmus
@@ -69,9 +72,11 @@ def read_l1_parameters(state: Journal, rules: Rules) -> L1Parameters:
 
 def estimated_l1_size(fastlz_size: int) -> int:
     """Fjord's estimate of a transaction's share of an L1 batch, in millionths of a byte."""
-    return max(L1_SIZE_MINIMUM, L1_SIZE_COEFFICIENT * fastlz_size - L1_SIZE_INTERCEPT)
+    size = L1_SIZE_COEFFICIENT * fastlz_size - L1_SIZE_INTERCEPT
+    return size if size > L1_SIZE_MINIMUM else L1_SIZE_MINIMUM
 
 
+@lru_cache(SIZES_REMEMBERED_MAX)
 def l1_gas_used(fastlz_size: int) -> int:
     """The receipt's l1GasUsed: the estimated size at 16 gas a byte."""
     return estimated_l1_size(fastlz_size) * 16 // MILLION

@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from copy import copy
-from dataclasses import dataclass
 
 import msgspec
 
@@ -25,9 +24,9 @@ from flashblocks.execution.primitives.header import EMPTY_REQUESTS_HASH, EMPTY_R
 from flashblocks.execution.primitives.post_exec import POST_EXEC_TYPE, decode_post_exec, refunds_of
 from flashblocks.execution.primitives.receipt import DEPOSIT_RECEIPT_VERSION, Receipt, bloom_bits
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction
-from flashblocks.execution.state import trie
 from flashblocks.execution.state.block_state import BlockHashes, BlockState, Environment
 from flashblocks.execution.state.fork import brings_parts, read_parts, with_parts
+from flashblocks.execution.state.ordered import OrderedTrie
 from flashblocks.execution.state.world import WorldState
 from flashblocks.wire.engine import PayloadAttributes
 
@@ -50,20 +49,17 @@ class Sealed(msgspec.Struct, frozen=True):
         return Block(self.header, self.transactions)
 
 
-@dataclass(frozen=True, slots=True)
-class Mark:
+class Mark(msgspec.Struct, frozen=True):
     """A place in an open block to which it can be rolled back. Good for that block only, and only backwards."""
 
     _state: BlockState
     _undo_length: int
     _transactions: int
     _progress: "_Progress"
-    _tries: tuple[trie.Node | None, trie.Node | None]
-    _in_tries: int
+    _tries: tuple[OrderedTrie, OrderedTrie]
 
 
-@dataclass(slots=True)
-class _Progress:
+class _Progress(msgspec.Struct):
     """The sums that grow with every transaction."""
 
     gas_used: int = 0
@@ -73,12 +69,6 @@ class _Progress:
     da_size: int = 0
     da_footprint: int = 0
     l1: L1Parameters | None = None  # read once per block, at the first transaction that is not a deposit
-
-    def copy(self) -> "_Progress":
-        """As it is now; made for every transaction, which `dataclasses.replace` is too slow for."""
-        return _Progress(
-            self.gas_used, self.gas_refunded, self.closed, self.bloom, self.da_size, self.da_footprint, self.l1
-        )
 
 
 class OpenBlock:
@@ -104,8 +94,7 @@ class OpenBlock:
         self._transactions: list[bytes] = []
         self._receipts: list[Receipt] = []
         self._progress = _Progress()
-        self._tries: tuple[trie.Node | None, trie.Node | None] = (None, None)  # transactions and receipts
-        self._in_tries = 0  # how many of them the tries hold
+        self._tries = OrderedTrie(), OrderedTrie()  # transactions and receipts, as of the last seal
 
     @staticmethod
     def start(
@@ -250,7 +239,7 @@ class OpenBlock:
             raise InvalidTransaction("nothing follows a post-exec transaction")
         if tx.type == POST_EXEC_TYPE:
             return self._close(tx)
-        tells = self._tells_time(tx)
+        tells = (tx.is_deposit or self._due is not None) and self._tells_time(tx)
         if state.base.is_forked and brings_parts(tx):
             return self._bring_in(tx)
         l1 = progress.l1
@@ -364,8 +353,8 @@ class OpenBlock:
         header = msgspec.structs.replace(
             self._header,
             state_root=state.root,
-            transactions_root=trie.root_hash(self._tries[0]),
-            receipts_root=trie.root_hash(self._tries[1]),
+            transactions_root=self._tries[0].root,
+            receipts_root=self._tries[1].root,
             logs_bloom=progress.bloom.to_bytes(256, "big"),
             gas_used=progress.gas_used,
             withdrawals_root=state.storage_root(MESSAGE_PASSER) if rules.isthmus else EMPTY_ROOT,
@@ -374,21 +363,16 @@ class OpenBlock:
         return Sealed(header, state, tuple(self._receipts), tuple(self._transactions))
 
     def _extend_tries(self) -> None:
-        done = self._in_tries
-        if done == len(self._transactions):
-            return
         transactions, receipts = self._tries
-        new_receipts = [receipt.consensus_rlp() for receipt in self._receipts[done:]]
         self._tries = (
-            trie.update(transactions, trie.ordered_changes(self._transactions[done:], done)),
-            trie.update(receipts, trie.ordered_changes(new_receipts, done)),
+            transactions.plus(self._transactions[transactions.count :]),
+            receipts.plus([receipt.consensus_rlp() for receipt in self._receipts[receipts.count :]]),
         )
-        self._in_tries = len(self._transactions)
 
     def mark(self) -> Mark:
         """Remember this place; costs nothing."""
-        progress = self._progress.copy()
-        return Mark(self._state, self._state.snapshot(), len(self._transactions), progress, self._tries, self._in_tries)
+        progress = copy(self._progress)
+        return Mark(self._state, self._state.snapshot(), len(self._transactions), progress, self._tries)
 
     def rollback(self, mark: Mark) -> None:
         """Forget everything appended after `mark`; marks made after it are void."""
@@ -396,10 +380,10 @@ class OpenBlock:
             raise ValueError("the mark lies ahead of the block")
         self._state = mark._state  # another one since parts of a forked chain came in
         self._state.revert(mark._undo_length)
-        self._progress = mark._progress.copy()
-        if self._in_tries > mark._transactions:
+        self._progress = copy(mark._progress)
+        if self._tries[0].count > mark._transactions:
             # The tries hold more, and an index trie has no cheap truncation: those of then are taken up again.
-            self._tries, self._in_tries = mark._tries, mark._in_tries
+            self._tries = mark._tries
         del self._transactions[mark._transactions :]
         del self._receipts[mark._transactions :]
 
@@ -413,7 +397,7 @@ class OpenBlock:
         other = copy(self)
         other._state = self._state.fork()
         other._transactions, other._receipts = list(self._transactions), list(self._receipts)
-        other._progress = self._progress.copy()
+        other._progress = copy(self._progress)
         return other
 
     def gone_on(self, sealed: Sealed, transactions: Sequence[Transaction], touched: Iterable[bytes]) -> "OpenBlock":
@@ -461,26 +445,28 @@ def make_receipt(
             deposit_nonce=outcome.deposit_nonce,
             deposit_receipt_version=DEPOSIT_RECEIPT_VERSION,
         )
-    isthmus, jovian = environment.rules.isthmus, environment.rules.jovian
-    return Receipt(
-        type=tx.type,
-        status=int(outcome.success),
-        cumulative_gas_used=cumulative_gas_used,
-        gas_used=outcome.gas_used,
-        logs=outcome.logs,
-        bloom=bloom,
-        tx_hash=tx.hash,
-        contract_address=outcome.contract_address,
-        effective_gas_price=outcome.effective_gas_price,
-        l1_gas_price=l1.base_fee,
-        l1_gas_used=l1_gas_used(tx.fee_size) if environment.rules.fjord else calldata_gas(tx.raw),
-        l1_fee=outcome.l1_fee,
-        l1_base_fee_scalar=l1.base_fee_scalar,
-        l1_blob_base_fee=l1.blob_base_fee,
-        l1_blob_base_fee_scalar=l1.blob_base_fee_scalar,
-        operator_fee_scalar=l1.operator_fee_scalar if isthmus else None,
-        operator_fee_constant=l1.operator_fee_constant if isthmus else None,
-        da_footprint_gas_scalar=l1.da_footprint_gas_scalar if jovian else None,
-        blob_gas_used=footprint if jovian else None,
-        gas_refund=outcome.gas_refund or None,
+    rules = environment.rules
+    return Receipt(  # by position: so many names take longer than all the rest of a receipt
+        tx.type,
+        int(outcome.success),
+        cumulative_gas_used,
+        outcome.gas_used,
+        outcome.logs,
+        bloom,
+        tx.hash,
+        outcome.contract_address,
+        outcome.effective_gas_price,
+        None,  # a deposit's nonce
+        None,  # and version
+        l1.base_fee,
+        l1_gas_used(tx.fee_size) if rules.fjord else calldata_gas(tx.raw),
+        outcome.l1_fee,
+        l1.base_fee_scalar,
+        l1.blob_base_fee,
+        l1.blob_base_fee_scalar,
+        l1.operator_fee_scalar if rules.isthmus else None,
+        l1.operator_fee_constant if rules.isthmus else None,
+        l1.da_footprint_gas_scalar if rules.jovian else None,
+        footprint if rules.jovian else None,
+        outcome.gas_refund or None,
     )

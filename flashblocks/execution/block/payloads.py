@@ -7,7 +7,7 @@ from flashblocks.execution.errors import InvalidBlock
 from flashblocks.execution.primitives.header import DEPOSIT_TYPE, EMPTY_REQUESTS_HASH, EMPTY_ROOT, Block, Header
 from flashblocks.execution.primitives.post_exec import POST_EXEC_TYPE
 from flashblocks.execution.primitives.receipt import Receipt
-from flashblocks.execution.state.trie import ordered_root
+from flashblocks.execution.state.ordered import ordered_root
 from flashblocks.wire.engine import Envelope, ExecutionPayload
 
 
@@ -24,7 +24,7 @@ def block_of(spec: ChainSpec, envelope: Envelope, transactions_root: bytes | Non
         parent_hash=payload.parent_hash,
         fee_recipient=payload.fee_recipient,
         state_root=payload.state_root,
-        transactions_root=transactions_root or ordered_root(list(payload.transactions)),
+        transactions_root=transactions_root or ordered_root(payload.transactions),
         receipts_root=payload.receipts_root,
         logs_bloom=payload.logs_bloom,
         number=payload.block_number,

@@ -4,7 +4,7 @@ py-evm's own layer has gaps (gas bought before the intrinsic check, EIP-7623 flo
 id, EIP-3607 and tip-above-cap unchecked, refund against floor); this one follows op-geth's order and texts.
 """
 
-from dataclasses import dataclass
+import msgspec
 
 from flashblocks.execution.block.fees import (
     BASE_FEE_VAULT,
@@ -34,8 +34,7 @@ UINT256_END = 1 << 256
 ZERO_ADDRESS = bytes(20)
 
 
-@dataclass(slots=True)
-class Outcome:
+class Outcome(msgspec.Struct, gc=False):
     """What a transaction did. Gas and wei."""
 
     success: bool
@@ -97,7 +96,7 @@ def _validate(state: BlockState, tx: Transaction, sender: bytes, gas_available: 
         raise InvalidTransaction("transaction type not supported")
     if tx.chain_id is not None and tx.chain_id != environment.chain_id:
         raise InvalidTransaction(f"invalid chain id for signer: have {tx.chain_id} want {environment.chain_id}")
-    nonce = state.get_nonce(sender)
+    nonce, _, code = state.record(sender) or EMPTY_RECORD
     if tx.nonce < nonce:
         raise InvalidTransaction(f"nonce too low: address 0x{sender.hex()}, tx: {tx.nonce} state: {nonce}")
     if tx.nonce > nonce:
@@ -105,8 +104,7 @@ def _validate(state: BlockState, tx: Transaction, sender: bytes, gas_available: 
     if tx.nonce + 1 >= UINT64_END:
         raise InvalidTransaction(f"nonce has max value: address 0x{sender.hex()}, nonce: {tx.nonce}")
     check_gas_cap(tx, rules)
-    code = NO_CODE if contracts_send else state.code_of(sender)
-    if code is not NO_CODE and not (rules.isthmus and code.delegate is not None):  # EIP-3607
+    if code is not NO_CODE and not contracts_send and not (rules.isthmus and code.delegate is not None):  # EIP-3607
         raise InvalidTransaction(f"sender not an eoa: address 0x{sender.hex()}, codehash: 0x{code.hash.hex()}")
     if tx.max_fee_per_gas < tx.max_priority_fee_per_gas:
         raise InvalidTransaction(
@@ -266,7 +264,7 @@ def _transfer(state: BlockState, sender: bytes, to: bytes, value: int) -> None:
     available = state.get_balance(sender)
     if available < value:  # only a deposit gets here: a paid transaction's balance was checked
         raise CannotRun(f"{available} < {value}")
-    state.set_balance(sender, available - value)
+    state.delta_balance(sender, -value)
     state.delta_balance(to, value)
 
 
@@ -301,23 +299,22 @@ def _authorize(state: BlockState, authorization: Authorization) -> int:
 def _charged_gas(tx: Transaction, result: Ran, refund: int, isthmus: bool) -> int:
     """Gas used after refunds (EIP-3529), never below the floor of EIP-7623."""
     used = tx.gas_limit - result.gas_left
-    used -= min(refund + result.refund, used // REFUND_DIVISOR)
-    return max(used, tx.floor_gas) if isthmus else used
+    if refund or result.refund:
+        used -= min(refund + result.refund, used // REFUND_DIVISOR)
+    return tx.floor_gas if isthmus and used < tx.floor_gas else used
 
 
 def _unrefunded_gas(tx: Transaction, result: Ran, isthmus: bool) -> int:
     """Gas used before refunds, never below the floor either."""
     used = tx.gas_limit - result.gas_left
-    return max(used, tx.floor_gas) if isthmus else used
+    return tx.floor_gas if isthmus and used < tx.floor_gas else used
 
 
 def _sweep(state: BlockState, ran: Ran) -> None:
     """Remove self-destructed accounts (EIP-6780) and touched empty ones (EIP-161)."""
-    for address in set(ran.destroyed):
+    for address in ran.destroyed and set(ran.destroyed):
         state.delete_account(address)
-    for address in state.written_accounts():
-        if state.accounts[address] == EMPTY_RECORD:
-            state.delete_account(address)
+    state.delete_empty()
 
 
 def _outcome(

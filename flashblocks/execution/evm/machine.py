@@ -38,6 +38,7 @@ _KNOWN = Struct("<20sBQ32s32s")
 _ACCOUNT = Struct("<BBQ32s32s")
 _PRECOMPILE, _PRECOMPILED = Struct("<HQII"), Struct("<BBQI")
 _SIZE = Struct("<I")
+_SLOT = Struct("x20s32s")
 
 
 class Machine:
@@ -102,7 +103,7 @@ class Machine:
 
     def _read(self, place: int) -> bytes:
         at, size = place >> 32, place & 0xFFFFFFFF
-        return bytes(self._memory[at : at + size])
+        return self._memory[at : at + size].tobytes()
 
     def _write(self, message: bytes) -> int:
         size = len(message)
@@ -146,9 +147,8 @@ class Machine:
 
     def _slot(self) -> None:
         desk, memory = self._desk, self._memory
-        slot = int.from_bytes(memory[desk + 21 : desk + 53], "big")
-        value = self._state.get_storage(bytes(memory[desk + 1 : desk + 21]), slot)
-        memory[desk : desk + 33] = value.to_bytes(33, "big")
+        address, slot = _SLOT.unpack_from(memory, desk)
+        memory[desk : desk + 33] = self._state.get_storage(address, int.from_bytes(slot)).to_bytes(33)
 
     def _code(self) -> None:
         code_hash = bytes(self._memory[self._desk + 1 : self._desk + 33])

@@ -1,6 +1,6 @@
 """What whoever runs code is given, and what it gives back: the seam between the rules of transactions and the EVM."""
 
-from dataclasses import dataclass
+import msgspec
 
 from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.execution.primitives.receipt import Log
@@ -10,8 +10,7 @@ TRANSFER_ADDRESS = b"\xee" * 20
 TRANSFER_TOPIC = int.from_bytes(keccak256(b"Transfer(address,address,uint256)"), "big")
 
 
-@dataclass(slots=True)
-class Call:
+class Call(msgspec.Struct, gc=False):
     """The call or creation of a transaction whose gas is bought and whose nonce is used. Gas and wei.
 
     `to` is the contract, also one that is to be created; then `data` is its initcode. `code_at` is `to`, or the account
@@ -28,8 +27,7 @@ class Call:
     is_create: bool = False
 
 
-@dataclass(slots=True)
-class Ran:
+class Ran(msgspec.Struct, gc=False):
     """What became of it; the state has what it wrote. `error` is geth's text, None for success."""
 
     gas_left: int

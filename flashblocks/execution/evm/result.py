@@ -17,6 +17,9 @@ SIZE_BYTES = 4
 _RESULT = Struct("<BBQqII")
 _WRITTEN = Struct("<20sBQ32s")
 _SIZE = Struct("<I")
+_SLOT = Struct("32s32s")
+_TOPICS = tuple(Struct("32s" * count) for count in range(5))
+_number = int.from_bytes
 
 # How the call ended, in geth's words.
 _UNKNOWN_OPCODE = 10
@@ -54,9 +57,8 @@ def take(state: BlockState, result: bytes, at: int = SIZE_BYTES, *, is_fresh: bo
     at += 4
     logs = []
     for _ in range(count):
-        topics_at = at + 21
-        data_at = topics_at + 32 * result[at + 20]
-        topics = tuple([result[topic : topic + 32] for topic in range(topics_at, data_at, 32)])
+        topics = _TOPICS[result[at + 20]].unpack_from(result, at + 21)
+        data_at = at + 21 + 32 * len(topics)
         end = data_at + 4 + _SIZE.unpack_from(result, data_at)[0]
         logs.append(Log(result[at : at + 20], topics, result[data_at + 4 : end]))
         at = end
@@ -82,18 +84,17 @@ def _take_accounts(state: BlockState, result: bytes, at: int, is_fresh: bool) ->
         at += 4
         if flags & DESTROYED:
             destroyed += (address,)
-        state.write(address, (nonce, int.from_bytes(balance, "big"), code))
+        state.write(address, (nonce, _number(balance), code))
         if slots:
             end = at + 64 * slots
             words = _words(result[at:end])
             if not is_fresh:  # what can be taken back has been read
-                for slot in words[::2]:
+                for slot, _ in words:
                     state.get_storage(address, slot)
             state.write_slots(address, words)
             at = end
     return destroyed
 
 
-def _words(data: bytes) -> list[int]:
-    number = int.from_bytes
-    return [number(data[at : at + 32], "big") for at in range(0, len(data), 32)]
+def _words(data: bytes) -> list[tuple[int, int]]:
+    return [(_number(slot), _number(value)) for slot, value in _SLOT.iter_unpack(data)]

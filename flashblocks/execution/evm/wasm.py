@@ -24,12 +24,11 @@ ARGUMENTS_MAX = 2
 
 _library: Any = ctypes.PyDLL(ffi.dll._name, handle=ffi.dll._handle)  # the same functions, called with the lock held
 _call = _library.wasmtime_func_call_unchecked
-_call.argtypes = [ctypes.c_void_p] * 3 + [ctypes.c_size_t, ctypes.c_void_p]
-_call.restype = ctypes.c_void_p
+_call.restype = ctypes.c_void_p  # without `argtypes`, which converts at each call: arguments have their C types
 _new_function = _library.wasmtime_func_new_unchecked
 _new_function.argtypes = [ctypes.c_void_p] * 6
 _new_function.restype = None
-_Import = ctypes.PYFUNCTYPE(ctypes.c_size_t, ctypes.c_void_p, ctypes.c_void_p, ctypes.c_void_p, ctypes.c_size_t)
+_Import = ctypes.PYFUNCTYPE(ctypes.c_size_t)  # it is called with four arguments, which would be converted for nothing
 
 
 class Module:
@@ -88,7 +87,7 @@ class Instance:
         self.memory = memoryview((ctypes.c_ubyte * MEMORY_END_BYTES).from_address(base)).cast("B")
 
     def _import(self, kind: Any, run: Callable[[], None]) -> wasmtime.Func:
-        def called(environment: Any, caller: Any, values: Any, count: int) -> int:
+        def called() -> int:
             run()
             return 0
 
@@ -102,7 +101,7 @@ class Instance:
         export = self._exports[name]
         assert isinstance(export, wasmtime.Func)
         raw = (ctypes.c_uint64 * (2 * ARGUMENTS_MAX))()  # 16 bytes for a value
-        trap = ctypes.c_void_p()
+        trap, count = ctypes.c_void_p(), ctypes.c_size_t(ARGUMENTS_MAX)
         context, place, values, trapped = (
             self._context,
             ctypes.byref(export._func),
@@ -112,7 +111,7 @@ class Instance:
 
         def run(first: int = 0, second: int = 0) -> int:
             raw[0], raw[2] = first, second
-            error = _call(context, place, values, ARGUMENTS_MAX, trapped)
+            error = _call(context, place, values, count, trapped)
             if error:
                 raise Trapped(name)
             if trap:

@@ -1,5 +1,8 @@
 """Receipts: what a transaction did, and the encoding of it that the receipts root commits to."""
 
+from collections.abc import Iterable
+from functools import lru_cache
+
 import msgspec
 
 from flashblocks.execution.primitives.header import DEPOSIT_TYPE, ZERO_BLOOM
@@ -7,6 +10,7 @@ from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.execution.primitives.rlp import encode_bytes, encode_uint, wrap_list
 
 DEPOSIT_RECEIPT_VERSION = 1  # Canyon
+BLOOM_ENTRIES_REMEMBERED_MAX = 1_024  # contracts and the signatures of their events come again and again
 
 
 class Log(msgspec.Struct, frozen=True, gc=False):
@@ -18,11 +22,11 @@ class Log(msgspec.Struct, frozen=True, gc=False):
 
     def rlp(self) -> bytes:
         """[address, topics, data]."""
-        topics = b"".join([b"\xa0" + topic for topic in self.topics])
+        topics = b"\xa0".join((b"", *self.topics))
         return wrap_list(b"\x94" + self.address + wrap_list(topics) + encode_bytes(self.data))
 
 
-class Receipt(msgspec.Struct, frozen=True, kw_only=True, gc=False):
+class Receipt(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """The result of a transaction. Gas is gas, fees and prices are wei; fields of rules that do not apply are None."""
 
     type: int
@@ -54,24 +58,28 @@ class Receipt(msgspec.Struct, frozen=True, kw_only=True, gc=False):
             (b"\x01" if self.status else b"\x80")
             + encode_uint(self.cumulative_gas_used)
             + encode_bytes(self.bloom)
-            + wrap_list(b"".join([log.rlp() for log in self.logs]))
+            + (wrap_list(b"".join([log.rlp() for log in self.logs])) if self.logs else b"\xc0")
         )
         if self.type == DEPOSIT_TYPE:
             payload += encode_uint(self.deposit_nonce or 0) + encode_uint(self.deposit_receipt_version or 0)
         encoded = wrap_list(payload)
-        return bytes((self.type,)) + encoded if self.type else encoded
+        return self.type.to_bytes() + encoded if self.type else encoded
 
 
 def bloom_bits(logs: tuple[Log, ...]) -> int:
     """The 2048-bit bloom filter of `logs` as an integer (yellow paper §4.3.1)."""
     bits = 0
     for log in logs:
-        for entry in (log.address, *log.topics):
-            h = keccak256(entry)
-            bits |= (
-                1 << ((h[0] << 8 | h[1]) & 2047) | 1 << ((h[2] << 8 | h[3]) & 2047) | 1 << ((h[4] << 8 | h[5]) & 2047)
-            )
+        bits |= _bits_of(log.address)
+        for topic in log.topics:
+            bits |= _bits_of(topic)
     return bits
+
+
+@lru_cache(BLOOM_ENTRIES_REMEMBERED_MAX)
+def _bits_of(entry: bytes) -> int:
+    h = keccak256(entry)
+    return 1 << ((h[0] << 8 | h[1]) & 2047) | 1 << ((h[2] << 8 | h[3]) & 2047) | 1 << ((h[4] << 8 | h[5]) & 2047)
 
 
 def pack_receipt(receipt: Receipt) -> bytes:
@@ -84,6 +92,14 @@ def pack_receipt(receipt: Receipt) -> bytes:
 
 def unpack_receipt(packed: bytes, tx_hash: bytes) -> Receipt:
     """Read `pack_receipt`; raises ValueError for anything else."""
-    receipt = msgspec.json.decode(packed, type=Receipt)
+    receipt = _unpack(packed)
     bloom = bloom_bits(receipt.logs).to_bytes(256, "big") if receipt.logs else ZERO_BLOOM
     return msgspec.structs.replace(receipt, bloom=bloom, tx_hash=tx_hash)
+
+
+def emitters_of(packed: Iterable[bytes]) -> set[bytes]:
+    """The contracts that have logs in these packed receipts; raises ValueError where one is none."""
+    return {log.address for receipt in map(_unpack, packed) for log in receipt.logs}
+
+
+_unpack = msgspec.json.Decoder(Receipt).decode

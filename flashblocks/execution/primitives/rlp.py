@@ -5,35 +5,28 @@ from flashblocks.execution.errors import InvalidEncoding
 RlpItem = bytes | list["RlpItem"]
 
 NESTING_LIMIT_LEVELS = 8  # the deepest thing we read is a block: block > transactions > access list > entry > keys
+TABLED_BYTES_END = 600  # a full branch of a trie has 529
 
 
 def encode_bytes(value: bytes) -> bytes:
     """The encoding of a byte string."""
     size = len(value)
-    if size < 56:
-        if size == 1 and value[0] < 128:
-            return value
-        return bytes((128 + size,)) + value
-    length = size.to_bytes((size.bit_length() + 7) >> 3, "big")
-    return bytes((183 + len(length),)) + length + value
+    if size >= TABLED_BYTES_END:
+        return _head(128, size) + value
+    return value if size == 1 and value[0] < 128 else _STRING_HEADS[size] + value
 
 
 def encode_uint(value: int) -> bytes:
     """The encoding of a non-negative integer: big endian without leading zeros."""
-    if value == 0:
-        return b"\x80"
     if value < 128:
-        return bytes((value,))
-    return encode_bytes(value.to_bytes((value.bit_length() + 7) >> 3, "big"))
+        return value.to_bytes() if value else b"\x80"
+    return encode_bytes(value.to_bytes((value.bit_length() + 7) >> 3))
 
 
 def wrap_list(payload: bytes) -> bytes:
     """The encoding of a list whose items are already encoded and joined in `payload`."""
     size = len(payload)
-    if size < 56:
-        return bytes((192 + size,)) + payload
-    length = size.to_bytes((size.bit_length() + 7) >> 3, "big")
-    return bytes((247 + len(length),)) + length + payload
+    return (_LIST_HEADS[size] if size < TABLED_BYTES_END else _head(192, size)) + payload
 
 
 def encode(item: RlpItem) -> bytes:
@@ -46,6 +39,16 @@ def encode(item: RlpItem) -> bytes:
 def minimal_bytes(value: int) -> bytes:
     """A non-negative integer as big-endian bytes without leading zeros (zero is the empty string)."""
     return value.to_bytes((value.bit_length() + 7) >> 3, "big")
+
+
+def _head(kind: int, size: int) -> bytes:
+    """What stands before so many bytes of a string (`kind` 128) or a list (192)."""
+    length = minimal_bytes(size)
+    return bytes((kind + size,)) if size < 56 else bytes((kind + 55 + len(length),)) + length
+
+
+_STRING_HEADS = tuple(_head(128, size) for size in range(TABLED_BYTES_END))
+_LIST_HEADS = tuple(_head(192, size) for size in range(TABLED_BYTES_END))
 
 
 def decode(encoded: bytes) -> RlpItem:

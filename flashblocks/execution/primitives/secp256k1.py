@@ -12,8 +12,10 @@ from functools import lru_cache
 KEYS_KEPT_MAX = 256
 
 if sys.version_info < (3, 13):
-    from coincurve import PrivateKey, PublicKey
+    from coincurve import GLOBAL_CONTEXT, PrivateKey
+    from coincurve._libsecp256k1 import ffi, lib
 
+    _context = GLOBAL_CONTEXT.ctx
     _key = lru_cache(KEYS_KEPT_MAX)(PrivateKey)  # making one takes as long as signing with it
 
     def sign(digest: bytes, private_key: bytes) -> bytes:
@@ -25,8 +27,20 @@ if sys.version_info < (3, 13):
         return bytes(PrivateKey(private_key).public_key.format(compressed=False)[1:])
 
     def recover(digest: bytes, signature: bytes) -> bytes:
-        """The public key whose owner signed."""
-        return bytes(PublicKey.from_signature_and_message(signature, digest, hasher=None).format(compressed=False)[1:])
+        """The public key whose owner signed; without coincurve's classes, which add a fifth to it."""
+        parsed, key = ffi.new("secp256k1_ecdsa_recoverable_signature *"), ffi.new("secp256k1_pubkey *")
+        if not (
+            len(digest) == 32
+            and len(signature) == 65
+            and signature[64] < 4  # the library ends the process for more
+            and lib.secp256k1_ecdsa_recoverable_signature_parse_compact(_context, parsed, signature, signature[64])
+            and lib.secp256k1_ecdsa_recover(_context, key, parsed, digest)
+        ):
+            raise ValueError("no signature")
+        written, size = ffi.new("unsigned char[65]"), ffi.new("size_t *", 65)
+        lib.secp256k1_ec_pubkey_serialize(_context, written, size, key, lib.SECP256K1_EC_UNCOMPRESSED)
+        found: bytes = ffi.buffer(written)[1:]
+        return found
 
 else:
     with warnings.catch_warnings():

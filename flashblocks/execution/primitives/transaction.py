@@ -1,17 +1,28 @@
-"""Transactions as they arrive: EIP-2718 bytes decoded strictly, with sender, hash and sizes made when first asked for.
+"""Transactions as they arrive: EIP-2718 bytes decoded strictly, with sender and sizes made when first asked for.
 
 Types: legacy, 2930 (0x01), 1559 (0x02), 7702 (0x04), OP's deposits (0x7e) and post-exec transactions (0x7d). Blob
 transactions do not exist on OP.
 """
 
-from typing import NamedTuple, cast
+import re
+from typing import NamedTuple
+
+import msgspec
 
 from flashblocks.execution.errors import InvalidEncoding, InvalidTransaction
 from flashblocks.execution.primitives.fastlz import fastlz_size
 from flashblocks.execution.primitives.header import DEPOSIT_TYPE
-from flashblocks.execution.primitives.keccak import keccak256
+from flashblocks.execution.primitives.keccak import EMPTY_HASH, keccak256
 from flashblocks.execution.primitives.post_exec import POST_EXEC_TYPE, decode_post_exec
-from flashblocks.execution.primitives.rlp import RlpItem, decode_list, encode, minimal_bytes, wrap_list
+from flashblocks.execution.primitives.rlp import (
+    RlpItem,
+    decode_list,
+    encode,
+    encode_bytes,
+    minimal_bytes,
+    string_payload,
+    wrap_list,
+)
 from flashblocks.execution.primitives.signature import recover_address
 
 LEGACY_TYPE = 0
@@ -57,75 +68,34 @@ class Authorization(NamedTuple):
 AccessList = tuple[tuple[bytes, tuple[int, ...]], ...]
 
 
-class Transaction:
+class Transaction(msgspec.Struct, eq=False, gc=False):
     """A decoded transaction. Amounts are wei. `to` is None for a contract creation.
 
-    `sender`, `hash` and `fastlz_size` are computed once, on first use; `recover_sender` may run in another thread.
+    `sender` and `fastlz_size` are computed once, on first use; `recover_sender` may run in another thread.
     """
-
-    __slots__ = (
-        "_fastlz_size",
-        "_hash",
-        "_sender",
-        "_signature",
-        "access_list",
-        "authorization_list",
-        "chain_id",
-        "data",
-        "floor_gas",
-        "gas_limit",
-        "intrinsic_gas",
-        "is_system",
-        "max_fee_per_gas",
-        "max_priority_fee_per_gas",
-        "mint",
-        "nonce",
-        "raw",
-        "source_hash",
-        "to",
-        "type",
-        "value",
-    )
 
     raw: bytes
     type: int
-    chain_id: int | None
-    nonce: int
-    max_priority_fee_per_gas: int
-    max_fee_per_gas: int
-    gas_limit: int
-    to: bytes | None
-    value: int
-    data: bytes
-    access_list: AccessList
-    authorization_list: tuple[Authorization, ...]
-    mint: int  # deposits: wei created for the sender
-    source_hash: bytes  # deposits
-    is_system: bool  # deposits
-    intrinsic_gas: int
-    floor_gas: int  # EIP-7623
-    _signature: tuple[bytes, int, int, int] | None  # preimage of the signed digest, r, s, parity
-    _sender: bytes | None
-    _hash: bytes | None
-    _fastlz_size: int | None
-
-    def __init__(self, raw: bytes, kind: int) -> None:
-        self.raw = raw
-        self.type = kind
-        self.access_list = ()
-        self.authorization_list = ()
-        self.mint = 0
-        self.source_hash = b""
-        self.is_system = False
-        self._signature = None
-        self._sender = None
-        self._hash = None
-        self._fastlz_size = None
-
-    @property
-    def is_deposit(self) -> bool:
-        """Whether L1 forced this transaction (type 0x7e)."""
-        return self.type == DEPOSIT_TYPE
+    hash: bytes = b""
+    chain_id: int | None = None
+    nonce: int = 0
+    max_priority_fee_per_gas: int = 0
+    max_fee_per_gas: int = 0
+    gas_limit: int = 0
+    to: bytes | None = None
+    value: int = 0
+    data: bytes = b""
+    access_list: AccessList = ()
+    authorization_list: tuple[Authorization, ...] = ()
+    is_deposit: bool = False  # L1 forced it (type 0x7e)
+    mint: int = 0  # deposits: wei created for the sender
+    source_hash: bytes = b""  # deposits
+    is_system: bool = False  # deposits
+    intrinsic_gas: int = 0
+    floor_gas: int = 0  # EIP-7623
+    _signature: tuple[bytes, int, int, int] | None = None  # preimage of the signed digest, r, s, parity
+    _sender: bytes | None = None
+    _fastlz_size: int | None = None
 
     @property
     def is_signed(self) -> bool:
@@ -135,21 +105,12 @@ class Transaction:
     @property
     def sender(self) -> bytes:
         """The account that pays; raises InvalidTransaction when the signature is none."""
-        if self._sender is None:
-            recover_sender(self)
-        return cast(bytes, self._sender)
+        return self._sender or recover_sender(self)
 
     @property
     def sender_unknown(self) -> bool:
         """Whether nobody has recovered the sender yet."""
         return self._sender is None
-
-    @property
-    def hash(self) -> bytes:
-        """The transaction hash."""
-        if self._hash is None:
-            self._hash = keccak256(self.raw)
-        return self._hash
 
     @property
     def fastlz_size(self) -> int:
@@ -167,7 +128,7 @@ class Transaction:
     @property
     def fee_size(self) -> int:
         """What the fee formulas need of `fastlz_size`: 0, uncompressed, where any value gives the minimum."""
-        return 0 if len(self.raw) <= MINIMUM_FEE_UP_TO_BYTES else self.fastlz_size
+        return 0 if len(self.raw) <= MINIMUM_FEE_UP_TO_BYTES else self._fastlz_size or self.fastlz_size
 
     def effective_gas_price(self, base_fee: int) -> int:
         """What a unit of gas costs the sender, in wei."""
@@ -204,7 +165,7 @@ def decode_transaction(raw: bytes) -> Transaction:
         if kind >= 0xC0:
             transaction = _legacy(raw, decode_list(raw))
         elif kind == DYNAMIC_FEE_TYPE:
-            transaction = _dynamic_fee(raw, decode_list(raw[1:]))
+            transaction = _usual(raw) or _dynamic_fee(raw, decode_list(raw[1:]))
         elif kind == DEPOSIT_TYPE:
             transaction = _deposit(raw, decode_list(raw[1:]))
         elif kind == SET_CODE_TYPE:
@@ -217,10 +178,46 @@ def decode_transaction(raw: bytes) -> Transaction:
             raise InvalidTransaction("transaction type not supported")
     except InvalidEncoding as error:
         raise InvalidTransaction(str(error)) from error
+    transaction.hash = keccak256(raw)
     transaction.intrinsic_gas, transaction.floor_gas = gas_bounds(
         transaction.data, transaction.to is None, transaction.access_list, len(transaction.authorization_list)
     )
     return transaction
+
+
+def _number(size_max: int) -> bytes:
+    """The pattern of a canonical integer of so many bytes at most."""
+    longer = b"".join(rb"|%c[^\0].{%d}" % (128 + size, size - 1) for size in range(2, size_max + 1))
+    return rb"([\x01-\x80]|\x81[\x80-\xff]%s)" % longer
+
+
+_USUAL_START = re.compile(rb"\x02(?:\xf8.|\xf9..)%s\x94(.{20})%s" % (_number(8) * 5, _number(32)), re.DOTALL)
+_USUAL_END = re.compile(rb"\xc0([\x80\x01])\xa0([^\0].{31})\xa0([^\0].{31})", re.DOTALL)
+_USUAL_END_BYTES = 68
+
+
+def _usual(raw: bytes) -> Transaction | None:
+    """What most wallets send, read at one go: EIP-1559, a call, no access list. None for all else, good or bad."""
+    end_at = len(raw) - _USUAL_END_BYTES
+    start, end = _USUAL_START.match(raw), _USUAL_END.match(raw, end_at)
+    if start is None or end is None or start.end() >= end_at:
+        return None
+    payload, encoded_data = raw[start.start(1) :], raw[start.end() : end_at]
+    data = string_payload(encoded_data)
+    if encode_bytes(data) != encoded_data or wrap_list(payload) != raw[1:]:
+        return None
+    chain, nonce, tip, fee, gas, to, value = start.groups()
+    number = int.from_bytes  # of what follows a length; else it is its own byte, or 0x80 for zero
+    tx = Transaction(raw, DYNAMIC_FEE_TYPE)
+    tx.chain_id = number(chain[1:]) or chain[0] & 127
+    tx.nonce = number(nonce[1:]) or nonce[0] & 127
+    tx.max_priority_fee_per_gas = number(tip[1:]) or tip[0] & 127
+    tx.max_fee_per_gas = number(fee[1:]) or fee[0] & 127
+    tx.gas_limit = number(gas[1:]) or gas[0] & 127
+    tx.to, tx.value, tx.data = to, number(value[1:]) or value[0] & 127, data
+    parity, r, s = end.groups()
+    tx._signature = b"\x02" + wrap_list(payload[: 1 - _USUAL_END_BYTES]), number(r), number(s), parity[0] & 127
+    return tx
 
 
 def _legacy(raw: bytes, fields: list[RlpItem]) -> Transaction:
@@ -283,9 +280,7 @@ def _set_code(raw: bytes, fields: list[RlpItem]) -> Transaction:
 
 def _deposit(raw: bytes, fields: list[RlpItem]) -> Transaction:
     _expect(fields, 8)
-    tx = Transaction(raw, DEPOSIT_TYPE)
-    tx.chain_id = None
-    tx.nonce = tx.max_fee_per_gas = tx.max_priority_fee_per_gas = 0
+    tx = Transaction(raw, DEPOSIT_TYPE, is_deposit=True)
     tx.source_hash = _sized(fields[0], 32)
     tx._sender, tx.to = _sized(fields[1], 20), _to(fields[2])
     tx.mint, tx.value, tx.gas_limit = _uint(fields[3]), _uint(fields[4]), _uint64(fields[5])
@@ -299,8 +294,6 @@ def _deposit(raw: bytes, fields: list[RlpItem]) -> Transaction:
 def _post_exec(raw: bytes) -> Transaction:
     decode_post_exec(raw)
     tx = Transaction(raw, POST_EXEC_TYPE)
-    tx.chain_id = None
-    tx.nonce = tx.max_fee_per_gas = tx.max_priority_fee_per_gas = tx.gas_limit = tx.value = 0
     tx._sender, tx.to, tx.data = bytes(20), bytes(20), raw[1:]
     return tx
 
@@ -345,9 +338,7 @@ def unsigned_transaction(
     authorizations: tuple[Authorization, ...],
 ) -> Transaction:
     """What eth_call executes: a transaction that nobody signed and that no block will contain."""
-    tx = Transaction(b"", DYNAMIC_FEE_TYPE)
-    tx.chain_id = None
-    tx.nonce = tx.max_fee_per_gas = tx.max_priority_fee_per_gas = 0
+    tx = Transaction(b"", DYNAMIC_FEE_TYPE, EMPTY_HASH)
     tx.gas_limit, tx.to, tx.value, tx.data = gas_limit, to, value, data
     tx.access_list, tx.authorization_list, tx._sender = access_list, authorizations, sender
     tx.intrinsic_gas, tx.floor_gas = gas_bounds(data, to is None, access_list, len(authorizations))

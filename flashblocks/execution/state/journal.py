@@ -5,7 +5,7 @@ for py-evm's own state and account database. One list of (container, key, old va
 storage (its container is the address), transient storage, warm sets – so a checkpoint is the length of that list.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable
 from typing import Any
 
 from flashblocks.execution.primitives.keccak import hashed_address, hashed_slot
@@ -37,6 +37,8 @@ class Journal:
         self.original: dict[tuple[bytes, int], int] = {}  # storage as it was before this transaction: EIP-2200
         self._base_accounts: dict[bytes, Account | None] = {}
         self._transaction_start = 0
+        self._has_passing = False  # whether the undo list may have entries of `warm` or `transient`
+        self._has_emptied = False  # whether an empty account may have been written
         self._touched_before: frozenset[bytes] = frozenset()  # by the blocks that this one was forked from
         self._touched: set[bytes] = set()
         self._touched_upto = 0  # how much of the undo list `_touched` covers
@@ -60,10 +62,11 @@ class Journal:
         """Keep of the finished transaction's undo entries what is needed to take back whole transactions."""
         start = self._transaction_start
         undo = self.undo
-        if len(undo) > start:
+        compact = len(undo) - start > COMPACT_ABOVE_ENTRIES
+        if compact or self._has_passing:
+            self._has_passing = False
             lasting = []
             seen = set()
-            compact = len(undo) - start > COMPACT_ABOVE_ENTRIES
             warm, transient = self.warm, self.transient
             for entry in undo[start:]:
                 container = entry[0]
@@ -82,6 +85,13 @@ class Journal:
         """Addresses whose record was written by the current transaction and not undone."""
         accounts = self.accounts
         return {key for container, key, _ in self.undo[self._transaction_start :] if container is accounts}
+
+    def delete_empty(self) -> None:
+        """Remove the accounts that the current transaction has written and left empty (EIP-161)."""
+        if self._has_emptied:
+            for address in self.written_accounts():
+                if self.accounts[address] == EMPTY_RECORD:
+                    self.delete_account(address)
 
     def snapshot(self) -> int:
         """A checkpoint inside the current transaction, or between transactions."""
@@ -134,10 +144,9 @@ class Journal:
     def write(self, address: bytes, record: Record | None) -> None:
         """Replace an account's record."""
         accounts = self.accounts
-        old = accounts.get(address, _UNREAD)
-        if old is _UNREAD:
-            old = self.record(address)
-        self.undo.append((accounts, address, old))
+        if record == EMPTY_RECORD:
+            self._has_emptied = True
+        self.undo.append((accounts, address, accounts.get(address) or self.record(address)))
         accounts[address] = record
         self._dirty_accounts.add(address)
 
@@ -153,8 +162,15 @@ class Journal:
 
     def delta_balance(self, address: bytes, delta: int) -> None:
         """Add wei (or take them: negative)."""
-        nonce, balance, code = self.record(address) or EMPTY_RECORD
-        self.write(address, (nonce, balance + delta, code))
+        accounts = self.accounts  # as `write`: fees and value make six of these for a plain transfer
+        old = accounts.get(address) or self.record(address)
+        nonce, balance, code = old or EMPTY_RECORD
+        balance += delta
+        if not balance:
+            self._has_emptied = True
+        self.undo.append((accounts, address, old))
+        accounts[address] = nonce, balance, code
+        self._dirty_accounts.add(address)
 
     def credit(self, address: bytes, amount: int) -> None:
         """Add wei; adding none only touches the account (EIP-161)."""
@@ -260,14 +276,13 @@ class Journal:
             self.storage.setdefault(address, {}).setdefault(slot, 0)
         self.set_storage(address, slot, value)
 
-    def write_slots(self, address: bytes, words: Sequence[int]) -> None:
-        """Write slots of which each has been read, or holds nothing: `words` are slot, value, slot, value …"""
+    def write_slots(self, address: bytes, words: Iterable[tuple[int, int]]) -> None:
+        """Write slots of which each has been read, or holds nothing: `words` are (slot, value)."""
         slots = self.storage.get(address)
         if slots is None:
             slots = self.storage[address] = {}
         dirty = self._dirty_slots.setdefault(address, set())
-        pairs = iter(words)
-        for slot, value in zip(pairs, pairs, strict=True):
+        for slot, value in words:
             self.undo.append((address, slot, slots.get(slot, 0)))
             slots[slot] = value
             dirty.add(slot)
@@ -314,6 +329,7 @@ class Journal:
         """EIP-1153."""
         place = (address, slot)
         self.undo.append((self.transient, place, self.transient.get(place, b"")))
+        self._has_passing = True
         self.transient[place] = value
 
     # Warm sets (EIP-2929)
@@ -327,6 +343,7 @@ class Journal:
         if address not in self.warm:
             self.warm.add(address)
             self.undo.append((self.warm, address, None))
+            self._has_passing = True
 
     def is_storage_warm(self, address: bytes, slot: int) -> bool:
         """Whether the slot was used before in this transaction."""
@@ -338,6 +355,7 @@ class Journal:
         if place not in self.warm:
             self.warm.add(place)
             self.undo.append((self.warm, place, None))
+            self._has_passing = True
 
     # The state after what has been written so far
 

@@ -51,7 +51,7 @@ class Leaf:
         self.value = value
         kind = type(value)
         payload = value if kind is bytes else encode_uint(value) if kind is int else value.rlp()  # type: ignore
-        self.ref = _reference(encode_bytes(_compact(key[depth:], "2", "3")) + encode_bytes(cast(bytes, payload)))
+        self.ref = reference_to(encode_bytes(_compact(key[depth:], "2", "3")) + encode_bytes(cast(bytes, payload)))
 
 
 class Extension:
@@ -63,7 +63,7 @@ class Extension:
         self.path = path
         self.child = child
         below: bytes = child if isinstance(child, bytes) else child.ref  # type: ignore[has-type]
-        self.ref: bytes = _reference(encode_bytes(_compact(path, "0", "1")) + below)
+        self.ref: bytes = reference_to(encode_bytes(_compact(path, "0", "1")) + below)
 
 
 class Branch:
@@ -73,7 +73,7 @@ class Branch:
 
     def __init__(self, children: "list[Node | None]") -> None:
         self.children = children
-        self.ref = _reference(
+        self.ref = reference_to(
             b"".join([NO_CHILD if c is None else c if type(c) is bytes else c.ref for c in children])  # type: ignore
             + NO_CHILD
         )
@@ -98,7 +98,7 @@ def _common_digits(a: str, b: str) -> int:
     return shared
 
 
-def _reference(payload: bytes) -> bytes:
+def reference_to(payload: bytes) -> bytes:
     """What a parent stores for a node: the node itself when it is shorter than a hash, else its encoded hash."""
     encoded = wrap_list(payload)
     return encoded if len(encoded) < INLINE_NODE_LIMIT_BYTES else b"\xa0" + keccak256(encoded)
@@ -242,16 +242,6 @@ def _same_reference(old: Node | None, new: Node | None) -> bool:
     a = old if isinstance(old, bytes) else old.ref
     b = new if isinstance(new, bytes) else new.ref
     return a == b and len(a) == 33  # a short inline node may stand at another depth with another meaning
-
-
-def ordered_changes(values: list[bytes], first: int = 0) -> dict[str, Value | None]:
-    """Changes that append `values` to a trie of rlp(index) → value, starting at index `first`."""
-    return {encode_uint(first + i).hex(): value for i, value in enumerate(values)}
-
-
-def ordered_root(values: list[bytes]) -> bytes:
-    """The root of the trie rlp(index) → value: the form of transactions, receipts and withdrawals in a header."""
-    return root_hash(update(None, ordered_changes(values)))
 
 
 def _resolve(reference: bytes, prefix: str, load: Load) -> Node:

@@ -39,7 +39,7 @@ def test_they_agree(chain: Any) -> None:
 def test_the_transaction_and_the_slot_are_named(chain: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     block = block_of(chain)
     words = result._words
-    monkeypatch.setattr(result, "_words", lambda data: [0, 3] if words(data) == [0, 2] else words(data))
+    monkeypatch.setattr(result, "_words", lambda data: [(0, 3)] if words(data) == [(0, 2)] else words(data))
     found = opinion(chain, block)
     assert found is not None
     assert (found.index, found.transaction) == (3, block.transactions[3].hash)

@@ -11,6 +11,7 @@ from trie import HexaryTrie
 from flashblocks.execution.errors import MissingState
 from flashblocks.execution.primitives.rlp import encode_uint
 from flashblocks.execution.state import trie
+from flashblocks.execution.state.ordered import OrderedTrie, ordered_root
 
 # Few distinct digits make long shared prefixes, and so extensions, splits and collapses.
 KEYS = st.text(alphabet="012f", min_size=8, max_size=8)
@@ -77,11 +78,21 @@ def test_ordered_root_in_one_go_and_in_pieces(count: int) -> None:
     tree = HexaryTrie({})
     for index, value in enumerate(values):
         tree[rlp.encode(index)] = value
-    assert trie.ordered_root(values) == tree.root_hash
-    root = None
+    assert ordered_root(values) == tree.root_hash
+    grown = OrderedTrie()
     for first in range(0, count, 7):
-        root = trie.update(root, trie.ordered_changes(values[first : first + 7], first))
-    assert trie.root_hash(root) == tree.root_hash
+        grown = grown.plus(values[first : first + 7])
+    assert grown.root == tree.root_hash
+
+
+@pytest.mark.parametrize("size_max", [1, 300])
+def test_an_ordered_trie_is_the_general_one_wherever_its_shape_changes(size_max: int) -> None:
+    chance, grown, general = random.Random(size_max), OrderedTrie(), None
+    for count in (*range(1, 540), *range(4_090, 4_120), *range(65_534, 65_556)):
+        new = {rlp.encode(at).hex(): chance.randbytes(chance.randint(1, size_max)) for at in range(grown.count, count)}
+        grown.plus([b"another branch"] * len(new))
+        grown, general = grown.plus(list(new.values())), trie.update(general, new)
+        assert grown.root == trie.root_hash(general), count
 
 
 def test_nothing_is_rebuilt_for_a_change_to_the_same_value() -> None:
