@@ -27,7 +27,8 @@ from flashblocks.actors.execution.slices import in_slices
 from flashblocks.actors.execution.view import ChainView
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.block.open_block import OpenBlock
-from flashblocks.execution.chain.chain import Chain, ChainBlock
+from flashblocks.execution.chain.block import ChainBlock
+from flashblocks.execution.chain.chain import Chain
 from flashblocks.execution.chain.recovery import SNAPSHOT_DEPTH_BLOCKS, ChainKeeper
 from flashblocks.execution.chain.snapshot import SnapshotMark, SnapshotWriter
 from flashblocks.execution.chain.store import ChainStore, StoredForkchoice

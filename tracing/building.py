@@ -68,9 +68,10 @@ class BuildTrace:
             if len(self._arrivals) > ARRIVALS_MAX:
                 self._arrivals.popitem(last=False)
 
-    def landed(self, tx_hash: bytes) -> None:
-        """A block holds it."""
-        self._arrivals.pop(tx_hash, None)
+    def landed(self, *hashes: bytes) -> None:
+        """A block holds these."""
+        for tx_hash in self._arrivals.keys() & hashes:
+            del self._arrivals[tx_hash]
 
     def took_over(self) -> None:
         """A block that another builder began goes on here."""

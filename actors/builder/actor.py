@@ -189,8 +189,8 @@ class Builder:
 
     def _head_changed(self, change: HeadChange) -> None:
         for block in change.added:
-            for transaction in block.transactions:
-                self.bundles.landed(transaction.hash)
+            for tx_hash in block.hashes() if len(self.bundles) else ():
+                self.bundles.landed(tx_hash)
         head = self.client.live.chain.head
         self.bundles.expire(head.number)
         self.source.head_moved(head.number, head.hash)

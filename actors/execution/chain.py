@@ -20,8 +20,9 @@ from flashblocks.actors.execution.second_opinion import SecondOpinion
 from flashblocks.actors.execution.slices import Steps, in_slices
 from flashblocks.actors.fork.reader import ForkReader
 from flashblocks.actors.links.caller import CALLER
-from flashblocks.execution.chain.chain import Chain, ChainBlock, HeadChange, Imported
-from flashblocks.execution.chain.follow import FollowedBlock, PayloadFollower, Verdict
+from flashblocks.execution.chain.block import ChainBlock
+from flashblocks.execution.chain.chain import Chain, HeadChange, Imported
+from flashblocks.execution.chain.follow import PayloadFollower, Verdict
 from flashblocks.execution.chain.found import NOTHING_FOUND, Found
 from flashblocks.execution.chain.recovery import ChainKeeper
 from flashblocks.execution.chain.store import StoreError
@@ -29,8 +30,7 @@ from flashblocks.execution.chain.turns import Turn
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.pool.pool import LONG_GAS_MIN, PoolLimits, TransactionPool, authorities_of
 from flashblocks.execution.pool.rules import PoolHead, decode_for_pool
-from flashblocks.execution.primitives.header import Block, Header
-from flashblocks.execution.primitives.keccak import keccak256
+from flashblocks.execution.primitives.header import Block
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction, recover_sender
 from flashblocks.execution.state.world import Behind, WorldState
 from flashblocks.fork.trial import touch
@@ -130,7 +130,7 @@ class LiveChain:
         """What executes them on what is there now; `Behind` hears what of the forked chain they touch."""
         followed = next((each for each in reversed(self.follower.blocks()) if each.steps), None)
         head = self.chain.head
-        header, state = (head.header, head.state) if followed is None else _ground_of(followed)
+        header, state = (head.header, head.state) if followed is None else followed.after()
         assert state is not None, "the head always has its state"
         return partial(
             touch,
@@ -173,7 +173,7 @@ class LiveChain:
 
     async def decode(self, raws: Iterable[bytes], found: Found = NOTHING_FOUND) -> tuple[Transaction, ...]:
         """Decode transactions with their senders, using the pool's copy where it has one; raises InvalidTransaction."""
-        known = [self.pool.get(keccak256(raw)) or decode_transaction(raw) for raw in raws]
+        known = [self.pool.get(tx.hash) or tx for tx in map(decode_transaction, raws)]
         found.claim(known)
         fresh = [tx for tx in known if tx.sender_unknown]
         if fresh:
@@ -295,8 +295,9 @@ class LiveChain:
             raise
         if change.added or change.removed:
             now = time.time()
-            joined = {tx.hash for block in change.added for tx in block.transactions}
-            signed = [tx for block in change.added for tx in block.transactions if tx.is_signed]
+            joined = {tx_hash for block in change.added for tx_hash in block.hashes()}
+            concerning = change.added if len(self.pool) else ()  # a follower's is mostly empty
+            signed = [tx for block in concerning for tx in block.transactions if tx.is_signed]
             senders = {tx.sender for tx in signed} | {each for tx in signed for each in authorities_of(tx)}
             self.pool.set_head(self._pool_head(), now, senders)
             for block in () if self._rewindable else reversed(change.removed):
@@ -304,8 +305,7 @@ class LiveChain:
             self.follower.forget_below(self.chain.head.number)
             if change.removed:
                 self.log.warning("reorganised", removed=len(change.removed), number=self.chain.head.number)
-            for tx_hash in joined:
-                self.building.landed(tx_hash)
+            self.building.landed(*joined)
             self._hears.moved(change)
         return change
 
@@ -318,7 +318,7 @@ class LiveChain:
         """The state after the flashblocks that lie on the head, of the payload begun last."""
         for followed in reversed(self.follower.blocks()):
             if followed.parent_hash == self.chain.head.hash and followed.steps:
-                return self._seen(followed.sealed().state)
+                return self._seen(followed.after()[1])
         return None
 
     def _seen(self, state: WorldState) -> WorldState:
@@ -352,11 +352,6 @@ class LiveChain:
         self._import_seconds = Histogram(
             "chain_import_seconds", "Import of one block", buckets=EXECUTION_BUCKETS_S, registry=registry
         )
-
-
-def _ground_of(followed: FollowedBlock) -> tuple[Header, WorldState]:
-    sealed = followed.sealed()
-    return sealed.header, sealed.state
 
 
 def _recovering(transactions: Sequence[Transaction]) -> Steps[None]:

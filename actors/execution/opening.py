@@ -11,7 +11,8 @@ import time
 from pathlib import Path
 from typing import Any
 
-from flashblocks.execution.chain.chain import Chain, ChainBlock
+from flashblocks.execution.chain.block import ChainBlock
+from flashblocks.execution.chain.chain import Chain
 from flashblocks.execution.chain.recovery import ChainKeeper
 from flashblocks.execution.chain.store import ChainStore, StoreCorrupt, StoreLocked
 from flashblocks.execution.chain_spec import ChainSpec

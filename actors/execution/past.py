@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 
 from flashblocks.actors.execution.beside import Beside
-from flashblocks.execution.chain.chain import Chain, ChainBlock
+from flashblocks.execution.chain.block import ChainBlock
+from flashblocks.execution.chain.chain import Chain
 from flashblocks.execution.chain.past import PastStates
 from flashblocks.execution.chain.store import StoreError
 from flashblocks.execution.errors import ExecutionError

@@ -12,7 +12,8 @@ from flashblocks.actors.execution.machine_code import load_engine
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.block.open_block import OpenBlock
-from flashblocks.execution.chain.chain import Chain, ChainBlock
+from flashblocks.execution.chain.block import ChainBlock
+from flashblocks.execution.chain.chain import Chain
 from flashblocks.execution.errors import ExecutionError
 from flashblocks.execution.evm import running
 from flashblocks.execution.primitives.transaction import encode_deposit

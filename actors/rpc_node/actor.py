@@ -45,7 +45,7 @@ from flashblocks.actors.rpc_node.subscriptions import RpcSubscriber
 from flashblocks.actors.rpc_node.view import PreconfView
 from flashblocks.execution.block.genesis import load_genesis
 from flashblocks.execution.block.genesis_files import read_genesis
-from flashblocks.execution.chain.chain import ChainBlock
+from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.ingress.limits import RateLimit
 from flashblocks.rpc_node.events import Event
 from flashblocks.rpc_node.refusals import DEVELOPMENT, NOT_HERE

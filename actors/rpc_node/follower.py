@@ -27,12 +27,11 @@ from flashblocks.actors.links.frame_client import FrameClient
 from flashblocks.actors.links.rpc_client import RpcRefused, RpcUnknown
 from flashblocks.actors.rpc_node.blocks import BlockFetcher
 from flashblocks.actors.rpc_node.metrics import FollowerMetrics
-from flashblocks.execution.chain.chain import ChainBlock
+from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.chain.follow import PayloadFollower, Verdict, finish
 from flashblocks.execution.chain.found import NOTHING_FOUND
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.primitives.header import Block
-from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction
 from flashblocks.rpc_node.events import Event, FlashblockShown, HeadChanged, TakenBack, Withdrawn
 from flashblocks.rpc_node.facts import (
@@ -66,6 +65,7 @@ CONFIRM_S = 1.0
 CONFIRMING_CLIENTS = 2
 RESEND_LISTEN_S = 0.4
 SHOWN_BLOCKS_MAX = 8
+WHOLE_TRANSACTIONS_MAX = 50_000  # here receipts and logs of older blocks are asked for
 MAINTENANCE_SLICES_PER_BLOCK = 4  # of a few milliseconds each, for snapshots and the index
 
 
@@ -103,6 +103,7 @@ class PreconfFollower:
         self._log, self.trace, self._own_secret = log, trace, own_secret
         self._known_transaction = known_transaction
         self._keeper, self.chain = open_chain(genesis, data_dir, log, archive=archive)
+        self.chain.whole_transactions_max = WHOLE_TRANSACTIONS_MAX
         self.past = None if self._keeper is None else self._keeper.past
         self._follower = PayloadFollower(self.chain, untold=True)
         head = self.chain.head
@@ -346,7 +347,7 @@ class PreconfFollower:
         flashblock, before = arrival.flashblock, self._snapshot
         began = time.perf_counter()
         raws, committed = flashblock.diff.transactions, arrival.epoch > 0
-        ours = [self._known_transaction(keccak256(raw)) for raw in raws]
+        ours = [self._known_transaction(tx_hash) for tx_hash in arrival.transactions]
         found = await self._blocks.found(flashblock) if committed else NOTHING_FOUND
 
         def work() -> tuple[Verdict, PendingSnapshot | None]:
@@ -395,7 +396,7 @@ class PreconfFollower:
             returned_to = None if change.added else self.chain.head
             self._publish(HeadChanged(change.removed, change.added, returned_to))
             for block in change.added:
-                self.trace.sealed(block.number, [transaction.hash for transaction in block.transactions], time.time())
+                self.trace.sealed(block.number, block.hashes(), time.time())
 
     def _show(self, arrival: Arrival) -> None:
         self._trace_shown(arrival)

@@ -17,7 +17,7 @@ from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused, RpcUnknow
 from flashblocks.actors.links.rpc_server import Method
 from flashblocks.actors.rpc_node.follower import PreconfFollower
 from flashblocks.actors.rpc_node.sender import RpcSender
-from flashblocks.execution.chain.chain import ChainBlock
+from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.rpc_node.events import Event, FlashblockShown, HeadChanged, Withdrawn
 from flashblocks.rpc_node.facts import BlockRef
 from flashblocks.rpc_node.sent import SentTransactions

@@ -12,6 +12,7 @@ from typing import Final
 
 import msgspec
 
+from flashblocks.execution.chain.block import Listing
 from flashblocks.execution.errors import ExecutionError
 from flashblocks.execution.primitives.header import EMPTY_ROOT, Header
 from flashblocks.execution.primitives.receipt import Log, Receipt, bloom_bits
@@ -53,6 +54,11 @@ class L1Block(msgspec.Struct, frozen=True):
     def hash(self) -> bytes:
         """The block hash."""
         return self.header.hash
+
+    @property
+    def listing(self) -> Listing:
+        """What can be told without its transactions."""
+        return Listing.of(self.header, self.transactions)
 
     @property
     def number(self) -> int:

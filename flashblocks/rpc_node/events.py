@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from flashblocks.execution.chain.chain import ChainBlock
+from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.primitives.receipt import Log
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.execution.rpc.arguments import LogFilter

@@ -14,7 +14,7 @@ from flashblocks.execution.block.fees import MESSAGE_PASSER, next_base_fee
 from flashblocks.execution.block.open_block import NO_L1_PARAMETERS
 from flashblocks.execution.block.system_calls import begin_block
 from flashblocks.execution.block.transact import Outcome, apply_transaction, call_unpaid, precompile_addresses
-from flashblocks.execution.chain.chain import ChainBlock
+from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.chain_spec import ChainSpec
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.evm.message import TRANSFER_ADDRESS, TRANSFER_TOPIC

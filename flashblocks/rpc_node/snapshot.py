@@ -1,5 +1,6 @@
 """The pending block at one index, frozen: what every read of `pending` in that moment is answered from."""
 
+from flashblocks.execution.chain.block import Listing
 from flashblocks.execution.chain.follow import FollowedBlock
 from flashblocks.execution.primitives.header import ZERO_HASH, Header
 from flashblocks.execution.primitives.receipt import Receipt
@@ -40,6 +41,11 @@ class PendingSnapshot:
     def number(self) -> int:
         """The height of the pending block."""
         return self.header.number
+
+    @property
+    def listing(self) -> Listing:
+        """Of the block so far."""
+        return Listing.of(self.header, self.transactions)
 
     def find(self, tx_hash: bytes) -> int | None:
         """The position of a transaction in the block, or None."""

@@ -8,7 +8,8 @@ import pytest
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.block.open_block import OpenBlock
-from flashblocks.execution.chain.chain import Chain, ChainBlock
+from flashblocks.execution.chain.block import ChainBlock
+from flashblocks.execution.chain.chain import Chain
 from flashblocks.execution.chain.follow import PayloadFollower
 from flashblocks.execution.pool.pool import TransactionPool
 from flashblocks.execution.pool.rules import PoolHead

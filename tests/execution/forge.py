@@ -6,7 +6,8 @@ from typing import Any
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.block.open_block import OpenBlock, Sealed
-from flashblocks.execution.chain.chain import Chain, ChainBlock
+from flashblocks.execution.chain.block import ChainBlock
+from flashblocks.execution.chain.chain import Chain
 from flashblocks.execution.chain.follow import flashblock_from
 from flashblocks.execution.evm.assembler import assemble
 from flashblocks.execution.primitives.header import Block, Header

@@ -11,7 +11,8 @@ from flashblocks.execution.block.fees import BASE_FEE_VAULT, L1_FEE_VAULT, OPERA
 from flashblocks.execution.block.genesis import default_genesis
 from flashblocks.execution.block.import_block import execute_block
 from flashblocks.execution.block.open_block import OpenBlock, Sealed
-from flashblocks.execution.chain.chain import Chain, ChainBlock
+from flashblocks.execution.chain.block import ChainBlock
+from flashblocks.execution.chain.chain import Chain
 from flashblocks.execution.chain.follow import PayloadFollower, flashblock_from
 from flashblocks.execution.chain_spec import ChainSpec
 from flashblocks.execution.errors import InvalidBlock, InvalidTransaction

@@ -7,7 +7,7 @@ from web3 import Web3
 
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.open_block import Sealed
-from flashblocks.execution.chain.chain import ChainBlock
+from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.primitives.transaction import decode_transaction
 from flashblocks.op_node.deposits import decode_l1_info
 from tests.execution import vyper_contracts as contracts

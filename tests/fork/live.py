@@ -7,7 +7,7 @@ from typing import Any
 from aiohttp import web
 
 from flashblocks.execution.block.fees import L1_BLOCK
-from flashblocks.execution.chain.chain import ChainBlock
+from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.errors import MissingState
 from flashblocks.execution.primitives.header import Header
 from flashblocks.execution.primitives.keccak import keccak256

@@ -6,12 +6,12 @@ Recent blocks and their states are in memory, older blocks come back from the st
 
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterable, Iterator
-from dataclasses import dataclass
 from typing import Protocol
 
 import msgspec
 
 from flashblocks.execution.block.import_block import execute_block
+from flashblocks.execution.chain.block import Body, ChainBlock
 from flashblocks.execution.chain.index import CanonicalHashes
 from flashblocks.execution.chain_spec import ChainSpec
 from flashblocks.execution.errors import ExecutionError, InvalidBlock, InvalidTransaction
@@ -25,30 +25,8 @@ STATES_IN_MEMORY_MAX = 128  # per branch, counted from the head: how deep a reor
 INVALID_REMEMBERED_MAX = 64
 TRANSACTIONS_IN_MEMORY_MAX = 50_000  # as many as the fullest blocks have until the archive knows them
 NUMBERS_REMEMBERED_MAX = 8
-
-
-@dataclass(slots=True, eq=False)
-class ChainBlock:
-    """An executed block. `state` is None once the block is too old."""
-
-    header: Header
-    transactions: tuple[Transaction, ...]
-    receipts: tuple[Receipt, ...]
-    state: WorldState | None
-
-    @property
-    def hash(self) -> bytes:
-        """The block hash."""
-        return self.header.hash
-
-    @property
-    def number(self) -> int:
-        """The height."""
-        return self.header.number
-
-    def block(self) -> Block:
-        """Header and encoded transactions."""
-        return Block(self.header, tuple(tx.raw for tx in self.transactions))
+WHOLE_TRANSACTIONS_MAX = 1_024
+"""The head and the blocks below it are whole in memory up to so many; older ones are read back when asked for."""
 
 
 class Archive(Protocol):
@@ -62,6 +40,9 @@ class Archive(Protocol):
 
     def find(self, block_hash: bytes) -> ChainBlock | None:
         """A block without its state."""
+
+    def body(self, block_hash: bytes) -> Body:
+        """Of a block that was kept; raises StoreError."""
 
     def find_transaction(self, tx_hash: bytes) -> int | None:
         """The height at which an older transaction may be."""
@@ -97,6 +78,7 @@ class Chain:
         self.archive = archive
         self.first = first
         self.head = first
+        self.whole_transactions_max = WHOLE_TRANSACTIONS_MAX
         self.safe_hash = ZERO_HASH
         self.finalized_hash = ZERO_HASH
         self._blocks: dict[bytes, ChainBlock] = {first.hash: first}
@@ -243,13 +225,17 @@ class Chain:
         self, header: Header, transactions: Iterable[Transaction], receipts: Iterable[Receipt], state: WorldState
     ) -> ChainBlock:
         """Add a block that was executed here. Raises StoreError (and adds nothing) when the archive cannot keep it."""
+        return self.add(ChainBlock(header, tuple(transactions), tuple(receipts), state))
+
+    def add(self, block: ChainBlock) -> ChainBlock:
+        """As `insert`, of a block that is put together."""
+        header = block.header
         known = self._blocks.get(header.hash)
         if known is not None:
             return known
         parent_state = self.state(header.parent_hash)
         if parent_state is None:
             raise UnknownBlock(f"no state of the parent block 0x{header.parent_hash.hex()}")
-        block = ChainBlock(header, tuple(transactions), tuple(receipts), state)
         if self.archive is not None:
             self.archive.keep(block, parent_state)
         self._place(block)
@@ -318,13 +304,14 @@ class Chain:
         if change.removed:
             self._canonical.cut_to(change.removed[-1].number - 1)
         for block in change.removed:
-            for tx in block.transactions:
-                self._transactions.pop(tx.hash, None)
+            for tx_hash in block.hashes():
+                self._transactions.pop(tx_hash, None)
         for block in change.added:
             self._canonical.append(block.number, block.hash)
             self._index(block)
         self.head = head
         self._forget_old()
+        self._shed_old()
 
     def resume(self, head: ChainBlock, safe: bytes, finalized: bytes) -> None:
         """Stand where the archive says the chain stood, when it is opened. Raises UnknownBlock."""
@@ -336,9 +323,9 @@ class Chain:
         self._canonical.prepend(ancestors)
 
     def _index(self, block: ChainBlock) -> None:
-        index = self._transactions
-        for tx in block.transactions:
-            index[tx.hash] = block.hash
+        index, block_hash = self._transactions, block.hash
+        for tx_hash in block.hashes():
+            index[tx_hash] = block_hash
         while len(index) > TRANSACTIONS_IN_MEMORY_MAX:
             index.popitem(last=False)  # of a plain dict the first key is behind all that were deleted before
 
@@ -356,3 +343,14 @@ class Chain:
                 continue
             for block_hash in self._by_number[number]:
                 self._blocks[block_hash].state = None
+
+    def _shed_old(self) -> None:
+        """Have older blocks let go of what the archive has, also those that were read back since the last time."""
+        room = self.whole_transactions_max
+        if self.archive is None or len(self._transactions) <= room:
+            return
+        read = self.archive.body
+        for block in reversed(self._blocks.values()):
+            room -= block.count
+            if room < 0 and block is not self.head:
+                block.shed(read)

@@ -250,10 +250,7 @@ class PayloadFollower:
         followed, index = found
         if not self.settle(followed.parent_hash):
             return False
-        sealed = followed.sealed(index)
-        transactions = followed.transactions(index)
-        post_exec = [decode_transaction(raw) for raw in sealed.transactions[len(transactions) :]]
-        self.chain.insert(sealed.header, (*transactions, *post_exec), sealed.receipts, sealed.state)
+        self.chain.add(followed.block(index))
         return True
 
     def forget_below(self, number: int) -> None:
@@ -267,18 +264,15 @@ class PayloadFollower:
         if block is not None:
             return None if block.state is None else (block.header, block.state)
         found = self._find(block_hash)
-        if found is None:
-            return None
-        sealed = found[0].sealed(found[1])
-        return sealed.header, sealed.state
+        return None if found is None else found[0].after(found[1])
 
     def transactions_root(self, payload: ExecutionPayload) -> bytes | None:
         """The root of the payload's transactions, where they are those of a block followed here."""
         found = self._find(payload.block_hash)
         if found is None:
             return None
-        sealed = found[0].sealed(found[1])
-        return sealed.header.transactions_root if sealed.transactions == payload.transactions else None
+        block = found[0].block(found[1]).block()
+        return block.header.transactions_root if block.transactions == payload.transactions else None
 
     def ancestor_hashes(self, block_hash: bytes) -> Callable[[int], bytes | None]:
         """The function behind BLOCKHASH for a child of this block, whether the chain has it or it is followed."""

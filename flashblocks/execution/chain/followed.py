@@ -6,12 +6,14 @@ somebody asks for that, all flashblocks at once: most blocks are asked for once,
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from itertools import chain
 
 from flashblocks.execution.block.open_block import OpenBlock, Sealed
+from flashblocks.execution.chain.block import Body, ChainBlock
 from flashblocks.execution.chain.found import Found, Outcome
 from flashblocks.execution.errors import ExecutionError
 from flashblocks.execution.primitives.header import Header
-from flashblocks.execution.primitives.receipt import Receipt, pack_receipt, unpack_receipt
+from flashblocks.execution.primitives.receipt import emitters_of, pack_receipt
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction
 from flashblocks.execution.state.changes import Changes
 from flashblocks.execution.state.world import WorldState
@@ -29,11 +31,12 @@ class Step:
     committed: bool = False
     runs: dict[int, bytes] = field(default_factory=dict)  # see `Found`
     told: Found | None = None
+    written: ChainBlock | None = None  # what was told, once it is in the state
 
     @property
     def found(self) -> Found:
         """What others need not find out again."""
-        return Found.of(self.transactions, self.runs)
+        return Found.of(self.transactions, self.runs) if self.told is None else Found(self.told.senders)
 
     @property
     def block_hash(self) -> bytes:
@@ -86,14 +89,37 @@ class FollowedBlock:
         """The valid block of flashblocks 0..index, and the state after it; the last by default."""
         step = self.steps[index]
         if step.sealed is None:
-            self._write_down(index % len(self.steps))
-        assert step.sealed is not None
+            block = self.block(index)
+            assert block.state is not None
+            step.sealed = Sealed(block.header, block.state, block.receipts, block.block().transactions)
         return step.sealed
+
+    def block(self, index: int = -1) -> ChainBlock:
+        """The same as a block of the chain; of what was only told, nothing is decoded for it."""
+        index %= len(self.steps)
+        step = self.steps[index]
+        if step.sealed is None and step.written is None:
+            self._write_down(index)
+        if step.written is not None:
+            return step.written
+        assert step.sealed is not None
+        sealed, transactions = step.sealed, self.transactions(index)
+        post_exec = map(decode_transaction, sealed.transactions[len(transactions) :])
+        return ChainBlock(sealed.header, (*transactions, *post_exec), sealed.receipts, sealed.state)
+
+    def after(self, index: int = -1) -> tuple[Header, WorldState]:
+        """Its header and state alone."""
+        block = self.steps[index].sealed or self.block(index)
+        assert block.state is not None
+        return block.header, block.state
 
     def transactions(self, index: int | None = None) -> tuple[Transaction, ...]:
         """The decoded transactions of flashblocks 0..index, without one that gives gas back."""
         until = len(self.steps) if index is None else index + 1
-        return tuple(tx for step in self.steps[:until] for tx in _decoded(step))
+        steps = self.steps[:until]
+        if steps and steps[-1].written is not None:
+            return steps[-1].written.transactions
+        return tuple(chain.from_iterable(map(_decoded, steps)))
 
     def working(self, index: int | None = None) -> OpenBlock:
         """An open block standing after `index` (the last by default), for the caller to go on with."""
@@ -102,7 +128,7 @@ class FollowedBlock:
     def outcome(self, index: int) -> Outcome | None:
         """What the flashblock made of the block, for somebody who takes our word; None where that does not tell all."""
         step, sealed = self.steps[index], self.sealed(index)
-        before = self.sealed(index - 1).state if index else self.ground
+        before = self.after(index - 1)[1] if index else self.ground
         if step.flashblock.diff.post_exec_tx is not None or sealed.state.is_forked:
             return None
         receipts = sealed.receipts[len(sealed.receipts) - len(step.transactions) :]
@@ -120,10 +146,10 @@ class FollowedBlock:
     def _write_down(self, index: int) -> None:
         """Make what was told up to `index` the state here; where it does not fit, execute everything."""
         known = index
-        while known >= 0 and self.steps[known].sealed is None:
+        while known >= 0 and self.steps[known].sealed is None and self.steps[known].written is None:
             known -= 1
         try:
-            self.steps[index].sealed = self._as_told(known, index)
+            self.steps[index].written = self._as_told(known, index)
         except (ExecutionError, ValueError) as error:
             self.misled(self.number, str(error))
             block = self.start()
@@ -131,24 +157,26 @@ class FollowedBlock:
                 block.append(tx)
             self.steps[index].sealed = block.seal()
 
-    def _as_told(self, known: int, index: int) -> Sealed:
+    def _as_told(self, known: int, index: int) -> ChainBlock:
         """The block after `index`, from the one after `known`; raises ExecutionError, ValueError."""
-        before, receipts, raws = self.ground, list[Receipt](), list[bytes]()
+        steps = self.steps[: index + 1]
+        before, receipts, emitters = self.ground, tuple[bytes, ...](), set[bytes]()
         if known >= 0:
-            sealed, count = self.sealed(known), len(self.transactions(known))
-            before, receipts, raws = sealed.state, [*sealed.receipts[:count]], [*sealed.transactions[:count]]
+            block, count = self.block(known), sum(len(step.flashblock.diff.transactions) for step in steps[: known + 1])
+            before, receipts, emitters = self.after(known)[1], block.body().receipts[:count], set(block.emitters())
         changes, header = Changes(), b""
-        for step in self.steps[known + 1 : index + 1]:
+        for step in steps[known + 1 :]:
             assert step.told is not None and step.told.outcome is not None, "else it was executed"
             outcome = step.told.outcome
             header = outcome.header
             changes.add(outcome.changes)
-            for packed, tx in zip(outcome.receipts, _decoded(step), strict=True):
-                receipts.append(unpack_receipt(packed, tx.hash))
-                raws.append(tx.raw)
+            receipts += outcome.receipts
+            emitters |= emitters_of(outcome.receipts)
         read = Header.from_rlp(header)
         state = before.apply_diff(changes.between(before.root, read.state_root))
-        return Sealed(read, state, tuple(receipts), tuple(raws))
+        raws = tuple(chain.from_iterable(step.flashblock.diff.transactions for step in steps))
+        senders = tuple(chain.from_iterable(step.found.senders for step in steps))
+        return ChainBlock.packed(read, Body(raws, receipts), state, senders, tuple(emitters))
 
 
 def _decoded(step: Step) -> tuple[Transaction, ...]:

@@ -7,7 +7,8 @@ snapshots are kept as far apart as bounds that work and their size alike (`Chain
 
 from collections.abc import Generator, Iterable
 
-from flashblocks.execution.chain.chain import Chain, ChainBlock
+from flashblocks.execution.chain.block import ChainBlock
+from flashblocks.execution.chain.chain import Chain
 from flashblocks.execution.chain.snapshot import Snapshot, SnapshotMark, load_snapshot, snapshots_on_disk
 from flashblocks.execution.chain.store import ChainStore, StoreError
 from flashblocks.execution.errors import ExecutionError, MissingState

@@ -8,7 +8,8 @@ from collections.abc import Collection, Generator, Iterator
 from contextlib import suppress
 from zlib import crc32
 
-from flashblocks.execution.chain.chain import STATES_IN_MEMORY_MAX, Chain, ChainBlock
+from flashblocks.execution.chain.block import Body, ChainBlock
+from flashblocks.execution.chain.chain import STATES_IN_MEMORY_MAX, Chain
 from flashblocks.execution.chain.past import PastStates
 from flashblocks.execution.chain.snapshot import (
     Snapshot,
@@ -29,8 +30,6 @@ from flashblocks.execution.chain.transactions import Indexed, TransactionIndex
 from flashblocks.execution.chain_spec import ChainSpec
 from flashblocks.execution.errors import ExecutionError
 from flashblocks.execution.primitives.header import Block
-from flashblocks.execution.primitives.receipt import pack_receipt, unpack_receipt
-from flashblocks.execution.primitives.transaction import decode_transaction
 from flashblocks.execution.state.world import StateDiff, WorldState
 
 SNAPSHOT_EVERY_BLOCKS = 512
@@ -75,6 +74,13 @@ class ChainKeeper:
         """Read a block back; its state is not rebuilt. Raises StoreCorrupt."""
         stored = self.store.read_block(block_hash)
         return None if stored is None else _restored(stored, None)
+
+    def body(self, block_hash: bytes) -> Body:
+        """Read back what a block has let go of. Raises StoreCorrupt."""
+        block = self.find(block_hash)
+        if block is None:
+            raise StoreCorrupt(f"{self.store.directory}: block 0x{block_hash.hex()} is gone")
+        return block.body()
 
     def find_transaction(self, tx_hash: bytes) -> int | None:
         """The height at which a transaction may be, however old."""
@@ -189,14 +195,11 @@ class ChainKeeper:
 
     def _indexed(self, chain: Chain, number: int, block_hash: bytes | None) -> Indexed:
         assert block_hash is not None, "the canonical chain has no gap"
-        try:
+        with suppress(StoreCorrupt):  # whoever asks for the block is told
             block = chain.loaded(block_hash) or self.find(block_hash)
-        except StoreCorrupt:
-            block = None  # whoever asks for the block is told
-        if block is None:
-            return Indexed(number, (), ())
-        emitters = (log.address for receipt in block.receipts for log in receipt.logs)
-        return Indexed(number, [tx.hash for tx in block.transactions], emitters)
+            if block is not None:
+                return Indexed(number, block.hashes(), block.emitters())
+        return Indexed(number, (), ())
 
     def open(self, spec: ChainSpec, genesis: Block, genesis_state: WorldState) -> Chain:
         """Build the chain that the store holds; raises StoreError when it is another chain's, or damaged throughout."""
@@ -281,21 +284,18 @@ def _replay(chain: Chain, record: StoredBlock) -> bool:
 
 
 def _stored(block: ChainBlock, diff: StateDiff) -> StoredBlock:
-    receipts = tuple(map(pack_receipt, block.receipts))
-    return StoredBlock(block.number, block.hash, block.header.parent_hash, block.block().rlp(), receipts, diff)
+    raws, receipts = block.body()
+    return StoredBlock(
+        block.number, block.hash, block.header.parent_hash, Block(block.header, raws).rlp(), receipts, diff
+    )
 
 
 def _restored(stored: StoredBlock, state: WorldState | None) -> ChainBlock:
     """The block out of its record. Raises StoreCorrupt when it does not hash to its name or does not decode."""
     try:
         block = Block.from_rlp(stored.block)
-        transactions = tuple(decode_transaction(raw) for raw in block.transactions)
-        receipts = tuple(
-            unpack_receipt(receipt, transaction.hash)
-            for receipt, transaction in zip(stored.receipts, transactions, strict=True)
-        )
     except (ExecutionError, ValueError) as error:
         raise StoreCorrupt(f"stored block {stored.number} does not decode: {error}") from error
     if block.hash != stored.hash:
         raise StoreCorrupt(f"stored block {stored.number} does not hash to its name")
-    return ChainBlock(block.header, transactions, receipts, state)
+    return ChainBlock.packed(block.header, Body(block.transactions, stored.receipts), state)

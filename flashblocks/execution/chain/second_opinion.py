@@ -6,7 +6,7 @@ from typing import Any
 import msgspec
 
 from flashblocks.execution.block.open_block import OpenBlock
-from flashblocks.execution.chain.chain import ChainBlock
+from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.chain_spec import ChainSpec
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.primitives.header import Header

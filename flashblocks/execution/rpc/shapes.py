@@ -8,6 +8,7 @@ flashblock, and no client may take it for a block it can ask for later.
 
 from typing import Any, Protocol
 
+from flashblocks.execution.chain.block import HASH_BYTES, Listing
 from flashblocks.execution.primitives.header import EMPTY_UNCLES_HASH, Block, Header
 from flashblocks.execution.primitives.post_exec import POST_EXEC_TYPE
 from flashblocks.execution.primitives.receipt import Log, Receipt
@@ -51,14 +52,21 @@ class ShownBlock(Protocol):
         """One for each."""
 
     @property
+    def listing(self) -> Listing:
+        """What can be told without its transactions."""
+
+    @property
     def state(self) -> WorldState | None:
         """After the block."""
 
 
 def time_ms_of_block(block: ShownBlock) -> int | None:
     """When the block was due, in milliseconds since 1970; None where whole seconds are all that there is."""
-    part_ms = part_ms_of([tx.raw for tx in block.transactions[:2]])
-    return None if part_ms is None else block.header.timestamp * 1000 + part_ms
+    return _time_ms(block.header, part_ms_of([tx.raw for tx in block.transactions[:2]]))
+
+
+def _time_ms(header: Header, part_ms: int | None) -> int | None:
+    return None if part_ms is None else header.timestamp * 1000 + part_ms
 
 
 def _when(timestamp: int, time_ms: int | None) -> Json:
@@ -104,12 +112,15 @@ def header_json(header: Header, block_hash: bytes | None = None, time_ms: int | 
 
 def block_json(block: ShownBlock, *, full: bool) -> Json:
     """A block with hashes of transactions or, when `full`, whole ones."""
-    listed: list[Any] = [data(tx.hash) for tx in block.transactions]
+    hashes, size_bytes, part_ms = block.listing
+    listed: list[Any] = []
     if full:
         listed = [included_json(block, index) for index in range(len(block.transactions))]
+    elif hashes:
+        listed = ("0x" + hashes.hex(" ", HASH_BYTES).replace(" ", " 0x")).split()
     return {
-        **header_json(block.header, block.hash, time_ms_of_block(block)),
-        "size": quantity(len(raw_block(block))),
+        **header_json(block.header, block.hash, _time_ms(block.header, part_ms)),
+        "size": quantity(size_bytes),
         "transactions": listed,
         "uncles": [],
         "withdrawals": [],

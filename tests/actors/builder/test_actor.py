@@ -18,7 +18,8 @@ from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.claims import flashblock_from
 from flashblocks.execution.block.genesis import load_genesis
 from flashblocks.execution.block.open_block import OpenBlock
-from flashblocks.execution.chain.chain import Chain, ChainBlock
+from flashblocks.execution.chain.block import ChainBlock
+from flashblocks.execution.chain.chain import Chain
 from flashblocks.execution.chain.follow import PayloadFollower
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.wire.assembly import assemble

@@ -5,7 +5,8 @@ import pytest
 
 from flashblocks.actors.execution.warm_up import warm_up
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
-from flashblocks.execution.chain.chain import Chain, ChainBlock
+from flashblocks.execution.chain.block import ChainBlock
+from flashblocks.execution.chain.chain import Chain
 
 
 def test_warming_up_leaves_the_chain_as_it_was() -> None:

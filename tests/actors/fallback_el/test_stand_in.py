@@ -8,7 +8,8 @@ import pytest
 from flashblocks.actors.links.rpc_client import RpcRefused
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import load_genesis
-from flashblocks.execution.chain.chain import Chain, ChainBlock
+from flashblocks.execution.chain.block import ChainBlock
+from flashblocks.execution.chain.chain import Chain
 from flashblocks.execution.chain.follow import PayloadFollower
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.execution.primitives.transaction import decode_transaction

@@ -11,7 +11,8 @@ from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.chain import chain as chain_module
 from flashblocks.execution.chain import recovery
-from flashblocks.execution.chain.chain import Chain, ChainBlock
+from flashblocks.execution.chain.block import ChainBlock
+from flashblocks.execution.chain.chain import Chain
 from flashblocks.execution.chain.recovery import SNAPSHOT_DEPTH_BLOCKS, ChainKeeper
 from flashblocks.execution.chain.snapshot import load_snapshots
 from flashblocks.execution.chain.store import ChainStore, StoreCorrupt, StoredBlock, StoreError

@@ -6,7 +6,7 @@ import pytest
 
 pytest.importorskip("wasmtime")
 
-from flashblocks.execution.chain.chain import ChainBlock
+from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.chain.second_opinion import Difference, second_opinion
 from flashblocks.execution.errors import OutOfTime
 from flashblocks.execution.evm import result

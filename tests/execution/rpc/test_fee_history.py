@@ -5,7 +5,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from flashblocks.execution.chain.chain import ChainBlock
+from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.primitives.transaction import decode_transaction
 from flashblocks.execution.rpc.fee_history import TIP_WEI_DEFAULT, fee_history, read_percentiles, suggested_tip
 from flashblocks.wire.hexadecimal import WireError

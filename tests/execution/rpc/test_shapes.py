@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
-from flashblocks.execution.chain.chain import ChainBlock
+from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.primitives.header import Header
 from flashblocks.execution.primitives.receipt import Log, Receipt
 from flashblocks.execution.primitives.transaction import decode_transaction, encode_deposit

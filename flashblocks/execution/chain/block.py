@@ -1,0 +1,166 @@
+"""A block of the chain, in the form in which it came: its transactions and receipts are decoded when somebody asks.
+
+Of most blocks nobody does. A builder that follows only stores them, and whoever asks for an old one mostly wants its
+header. Decoded, a transaction with its receipt takes over a kilobyte, so older blocks let go of them.
+"""
+
+from collections.abc import Callable, Collection, Iterable, Sequence
+from typing import NamedTuple
+
+from flashblocks.execution.chain.store import StoreCorrupt
+from flashblocks.execution.errors import ExecutionError
+from flashblocks.execution.primitives.header import Block, Header
+from flashblocks.execution.primitives.keccak import keccak256
+from flashblocks.execution.primitives.receipt import Receipt, pack_receipt, unpack_receipt
+from flashblocks.execution.primitives.transaction import Transaction, claim_sender, decode_transaction
+from flashblocks.execution.state.world import WorldState
+from flashblocks.wire.base_time import part_ms_of
+
+HASH_BYTES, ADDRESS_BYTES = 32, 20
+
+
+class Body(NamedTuple):
+    """Transactions and receipts as bytes, for a disk or a wire."""
+
+    transactions: tuple[bytes, ...]
+    receipts: tuple[bytes, ...]  # `pack_receipt`
+
+
+class Listing(NamedTuple):
+    """What is told of a block beside its header where its transactions are only named."""
+
+    joined_hashes: bytes
+    size_bytes: int
+    part_ms: int | None  # of its second, where it is one of several
+
+    @staticmethod
+    def of(header: Header, transactions: Sequence[Transaction]) -> "Listing":
+        """That of a block whose transactions are decoded."""
+        return _listing(Block(header, tuple([tx.raw for tx in transactions])), [tx.hash for tx in transactions])
+
+
+class _Decoded(NamedTuple):
+    transactions: tuple[Transaction, ...]
+    receipts: tuple[Receipt, ...]
+
+
+class ChainBlock:
+    """An executed block. `state` is None once the block is too old.
+
+    What is read back from the store may raise StoreCorrupt. One thread may read while another one calls `shed`.
+    """
+
+    __slots__ = ("_decoded", "_emitters", "_listing", "_read", "_senders", "count", "header", "state")
+
+    def __init__(
+        self,
+        header: Header,
+        transactions: tuple[Transaction, ...],
+        receipts: tuple[Receipt, ...],
+        state: WorldState | None,
+    ) -> None:
+        self.header, self.state, self.count = header, state, len(transactions)
+        self._decoded: _Decoded | None = _Decoded(transactions, receipts)
+        self._read: Callable[[bytes], Body]  # by the block's hash, where it is not decoded
+        self._senders = b""  # joined, where known: to recover them takes longer than all the rest
+        self._listing: Listing | None = None
+        self._emitters: Collection[bytes] | None = None
+
+    @staticmethod
+    def packed(
+        header: Header,
+        body: Body,
+        state: WorldState | None,
+        senders: Sequence[bytes] = (),
+        emitters: Collection[bytes] | None = None,
+    ) -> "ChainBlock":
+        """One of which nothing is decoded yet; who knows its `senders` or `emitters` tells them."""
+        block = ChainBlock(header, (), (), state)
+        block.count, block._decoded, block._read = len(body.transactions), None, lambda _: body
+        block._senders, block._emitters = b"".join(senders), emitters
+        return block
+
+    @property
+    def hash(self) -> bytes:
+        """The block hash."""
+        return self.header.hash
+
+    @property
+    def number(self) -> int:
+        """The height."""
+        return self.header.number
+
+    @property
+    def transactions(self) -> tuple[Transaction, ...]:
+        """In order."""
+        return (self._decoded or self._decode()).transactions
+
+    @property
+    def receipts(self) -> tuple[Receipt, ...]:
+        """One for each."""
+        return (self._decoded or self._decode()).receipts
+
+    @property
+    def listing(self) -> Listing:
+        """It stays in memory."""
+        if self._listing is None:
+            if (decoded := self._decoded) is not None:
+                self._listing = Listing.of(self.header, decoded.transactions)
+            else:
+                block = self.block()
+                self._listing = _listing(block, map(keccak256, block.transactions))
+        return self._listing
+
+    def hashes(self) -> list[bytes]:
+        """Of its transactions."""
+        return _pieces(self.listing.joined_hashes, HASH_BYTES)
+
+    def emitters(self) -> Collection[bytes]:
+        """The contracts of which it has logs."""
+        if self._emitters is None:
+            self._emitters = tuple({log.address for receipt in self.receipts for log in receipt.logs})
+        return self._emitters
+
+    def block(self) -> Block:
+        """Header and encoded transactions."""
+        decoded = self._decoded
+        raws = tuple([tx.raw for tx in decoded.transactions]) if decoded else self.body().transactions
+        return Block(self.header, raws)
+
+    def body(self) -> Body:
+        """Transactions and receipts as bytes."""
+        decoded = self._decoded
+        if decoded is None:
+            return self._read(self.hash)
+        return Body(tuple([tx.raw for tx in decoded.transactions]), tuple(map(pack_receipt, decoded.receipts)))
+
+    def shed(self, read: Callable[[bytes], Body]) -> None:
+        """Let go of transactions and receipts, which `read` finds by the block's hash."""
+        decoded = self._decoded
+        if decoded is not None:
+            self.emitters()
+            if not self._senders and not any([tx.sender_unknown for tx in decoded.transactions]):
+                self._senders = b"".join([tx.sender for tx in decoded.transactions])
+        self._read = read
+        self._decoded = None
+
+    def _decode(self) -> _Decoded:
+        body = self._read(self.hash)
+        try:
+            transactions = tuple(map(decode_transaction, body.transactions))
+            pairs = zip(body.receipts, transactions, strict=True)
+            receipts = tuple([unpack_receipt(packed, tx.hash) for packed, tx in pairs])
+        except (ExecutionError, ValueError) as error:
+            raise StoreCorrupt(f"stored block {self.number} does not decode: {error}") from error
+        for tx, sender in zip(transactions, _pieces(self._senders, ADDRESS_BYTES), strict=False):
+            claim_sender(tx, sender)
+        decoded = self._decoded = _Decoded(transactions, receipts)
+        return decoded
+
+
+def _listing(block: Block, hashes: Iterable[bytes]) -> Listing:
+    return Listing(b"".join(hashes), len(block.rlp()), part_ms_of(block.transactions))
+
+
+def _pieces(joined: bytes, size: int) -> list[bytes]:
+    return [joined[at : at + size] for at in range(0, len(joined), size)]
