@@ -167,7 +167,8 @@ class FlashblockSource:
             return
         self._is_used = block_hash in self._ground.values()
         if self._is_used:
-            self._allowance.block_came_back(whole=self._ground[max(self._ground)] == block_hash)
+            taken = max(index for index, ground in self._ground.items() if ground == block_hash)
+            self._allowance.block_came_back(missing=max(self._ground) - taken)
         if self.job.payload_id:
             self._tell(PayloadAsked(self.job.payload_id))
 

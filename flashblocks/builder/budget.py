@@ -8,6 +8,8 @@ A transaction is admitted by its gas *limit*; what it used is what counts afterw
 import enum
 from dataclasses import dataclass, replace
 
+import msgspec
+
 FLASHBLOCK_BYTES_MAX = 512 * 1024
 """Of a flashblock's transactions and receipts as they are encoded.
 
@@ -47,8 +49,7 @@ class Limits:
         return self if gas_limit is None else replace(self, gas_limit=min(self.gas_limit, gas_limit))
 
 
-@dataclass(frozen=True, slots=True)
-class Usage:
+class Usage(msgspec.Struct, frozen=True):
     """What the block so far has used, deposits included: gas, estimated compressed bytes, encoded bytes."""
 
     gas: int = 0

@@ -8,6 +8,8 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 
+import msgspec
+
 from flashblocks.builder.ahead import Ahead, NotForked
 from flashblocks.builder.budget import Budget, Usage
 from flashblocks.builder.bundles import BundlePool
@@ -39,8 +41,7 @@ class Made:
     counts: Counter[str] = field(default_factory=Counter)
 
 
-@dataclass(frozen=True, slots=True)
-class Ran:
+class Ran(msgspec.Struct, frozen=True):
     """One execution: gas used, whether it reverted, how long it took (seconds), and its encoded size."""
 
     gas_used: int

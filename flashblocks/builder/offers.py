@@ -7,16 +7,16 @@ this row only.
 import heapq
 from collections import defaultdict
 from collections.abc import Iterable
-from dataclasses import dataclass
 from typing import Protocol
+
+import msgspec
 
 from flashblocks.execution.block.fees import MILLION, estimated_l1_size
 from flashblocks.execution.pool.best import effective_tip
 from flashblocks.execution.primitives.transaction import Transaction
 
 
-@dataclass(frozen=True, slots=True)
-class Candidate:
+class Candidate(msgspec.Struct, frozen=True):
     """A transaction of the pool as the packer sees it; tip in wei per gas, sizes in bytes, ``arrival`` breaks ties."""
 
     hash: bytes

@@ -6,10 +6,11 @@ that one is always there – and again just before the trigger, when nearly ever
 
 How much is executed for one flashblock is bounded, because somebody else has to execute it again before it can be
 committed.  When a block comes back shorter than what was published (the judge or the ledger did not keep up), the bound
-is halved; with every block that comes back whole it grows again.  Times are seconds.
+is halved; with every block that comes back whole it grows again.  The last flashblock has far less time for its way
+than the others: where it alone is missing, only its own bound is halved.  Times are seconds.
 """
 
-from dataclasses import dataclass
+import msgspec
 
 from flashblocks.builder.schedule import Timing
 
@@ -34,8 +35,7 @@ ALLOWANCE_S_MIN = 0.010
 ALLOWANCE_GROWTH = 1.25
 
 
-@dataclass(frozen=True, slots=True)
-class Fill:
+class Fill(msgspec.Struct, frozen=True):
     """Execute until ``until_s``; what still runs at ``deadline_s`` is stopped. ``renew``: look at the pool first."""
 
     until_s: float
@@ -43,20 +43,17 @@ class Fill:
     renew: bool
 
 
-@dataclass(frozen=True, slots=True)
-class Seal:
+class Seal(msgspec.Struct, frozen=True):
     """Seal what is there: it is the candidate."""
 
 
-@dataclass(frozen=True, slots=True)
-class Rest:
+class Rest(msgspec.Struct, frozen=True):
     """Nothing to do until then."""
 
     until_s: float
 
 
-@dataclass(frozen=True, slots=True)
-class Done:
+class Done(msgspec.Struct, frozen=True):
     """The candidate is what it will be."""
 
 
@@ -87,16 +84,19 @@ class Allowance:
         # The last one has only the time until the payload is asked for to be judged and committed.
         rest_s = (timing.end_buffer_ms - timing.send_offset_ms) / 1000 - SEAL_BEFORE_S - LAST_COMMIT_S
         self._last_share = min(1.0, max(ALLOWANCE_S_MIN, rest_s) / self._most_s)
-        self._now_s = self._most_s
+        self._now_s = self._last_s = self._most_s
 
     def of(self, *, last: bool) -> float:
         """Seconds for a flashblock, or for the last one of a block."""
-        return max(ALLOWANCE_S_MIN, self._now_s * self._last_share if last else self._now_s)
+        return max(ALLOWANCE_S_MIN, self._last_s * self._last_share if last else self._now_s)
 
-    def block_came_back(self, *, whole: bool) -> None:
-        """A block was made of what was published: all of it, or only a part that was judged and committed in time."""
-        changed_s = self._now_s * ALLOWANCE_GROWTH if whole else self._now_s / 2
-        self._now_s = min(self._most_s, max(ALLOWANCE_S_MIN, changed_s))
+    def block_came_back(self, *, missing: int) -> None:
+        """A block was made of what was published, but for so many flashblocks that were not committed in time."""
+        self._now_s = self._adapted(self._now_s, in_time=missing <= 1)
+        self._last_s = self._adapted(self._last_s, in_time=not missing)
+
+    def _adapted(self, bound_s: float, *, in_time: bool) -> float:
+        return min(self._most_s, max(ALLOWANCE_S_MIN, bound_s * ALLOWANCE_GROWTH if in_time else bound_s / 2))
 
 
 class Pace:

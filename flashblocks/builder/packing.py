@@ -9,12 +9,13 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Protocol
 
+import msgspec
+
 from flashblocks.builder.budget import Budget, Refusal, Usage
 from flashblocks.builder.offers import Candidate, Offers
 
 
-@dataclass(frozen=True, slots=True)
-class Executed:
+class Executed(msgspec.Struct, frozen=True):
     """The transaction ran and is part of the block: its gas used, whether it reverted, its bytes in the flashblock."""
 
     gas_used: int
@@ -22,8 +23,7 @@ class Executed:
     size_bytes: int  # with its receipt
 
 
-@dataclass(frozen=True, slots=True)
-class Unexecutable:
+class Unexecutable(msgspec.Struct, frozen=True):
     """The transaction is invalid on this state and left no trace; ``stale`` when its nonce is already used."""
 
     reason: str

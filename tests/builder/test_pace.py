@@ -217,15 +217,24 @@ def test_the_allowance_halves_when_blocks_come_back_short_and_recovers() -> None
     allowance = Allowance(Timing())
     assert allowance.of(last=False) == pytest.approx(0.1)
     assert allowance.of(last=True) == pytest.approx(0.04), "60 ms until the payload is asked for, 20 for the commit"
-    allowance.block_came_back(whole=False)
+    allowance.block_came_back(missing=2)
     assert allowance.of(last=False) == pytest.approx(0.05)
     for _ in range(10):
-        allowance.block_came_back(whole=False)
+        allowance.block_came_back(missing=2)
     assert allowance.of(last=False) == allowance.of(last=True) == ALLOWANCE_S_MIN
     for _ in range(20):
-        allowance.block_came_back(whole=True)
+        allowance.block_came_back(missing=0)
     assert allowance.of(last=False) == pytest.approx(0.1)
 
 
 def test_without_room_before_get_payload_the_last_flashblock_is_small() -> None:
     assert Allowance(Timing(send_offset_ms=0)).of(last=True) == pytest.approx(ALLOWANCE_S_MIN)
+
+
+def test_a_last_flashblock_that_comes_too_late_does_not_starve_the_others() -> None:
+    allowance = Allowance(Timing())
+    usual_s, last_s = allowance.of(last=False), allowance.of(last=True)
+    for _ in range(10):
+        allowance.block_came_back(missing=1)
+    assert allowance.of(last=False) == usual_s
+    assert allowance.of(last=True) < last_s / 2
