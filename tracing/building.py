@@ -17,8 +17,8 @@ from flashblocks.tracing.context import (
     flashblock_span,
     transaction_root,
 )
+from flashblocks.tracing.recorded import Attribute
 from flashblocks.tracing.stages import Stages, flashblock_attributes
-from flashblocks.tracing.tracer import Attribute
 
 SAMPLED_PER_FLASHBLOCK_MAX = 16
 SLOW_PER_FLASHBLOCK_MAX = 16

@@ -12,8 +12,8 @@ import msgspec
 from flashblocks.tracing import names
 from flashblocks.tracing.building import SPREAD_S
 from flashblocks.tracing.context import TraceRoot, block_root, failover_root
+from flashblocks.tracing.recorded import Attribute
 from flashblocks.tracing.stages import Stages
-from flashblocks.tracing.tracer import Attribute
 from flashblocks.wire.base_time import BLOCKS_IN_TWO_SECONDS
 
 BLOCKS_REMEMBERED_MAX = 16

@@ -16,7 +16,7 @@ from typing import NamedTuple
 TRACEPARENT_LENGTH = 55
 SAMPLED_FLAG = 1
 FLASHBLOCK_MASK = 0xF1A5_4B10_C4B1_0C4B
-TRANSACTIONS_REMEMBERED = 2_048  # each is asked for several times between its arrival and its block
+TRANSACTIONS_REMEMBERED = 256  # each is asked for several times between its arrival and its block
 TRACED_TRANSACTIONS_MAX = 64
 """Per flashblock, whoever asks for it: what a frame's text can name at most."""
 
@@ -75,7 +75,7 @@ def flashblock_span(build: TraceRoot) -> TraceRoot:
 
     After a failover there may be two of one index: what the new leader's builder made is another flashblock.
     """
-    return build._replace(span_id=build.span_id ^ FLASHBLOCK_MASK or FLASHBLOCK_MASK)
+    return TraceRoot(build.trace_id, build.span_id ^ FLASHBLOCK_MASK or FLASHBLOCK_MASK, build.sampled)
 
 
 def root_of(context: TraceRoot) -> TraceRoot:
@@ -100,6 +100,7 @@ class FrameContext(NamedTuple):
         return f"{self.build.traceparent} {hashes}" if hashes else self.build.traceparent
 
 
+@lru_cache(1)  # each stage of a flashblock reads it
 def parse_frame_context(text: str) -> FrameContext | None:
     """Read a frame's text; None when there is none, or none of ours."""
     traceparent, _, hashes = text.partition(" ")
@@ -107,10 +108,10 @@ def parse_frame_context(text: str) -> FrameContext | None:
     if build is None:
         return None
     try:
-        named = tuple(bytes.fromhex(each) for each in hashes.split(".")) if hashes else ()
+        named = tuple(map(bytes.fromhex, hashes.split("."))) if hashes else ()
     except ValueError:
         named = ()
-    return FrameContext(build, tuple(each for each in named[:TRACED_TRANSACTIONS_MAX] if len(each) == 32))
+    return FrameContext(build, tuple([each for each in named[:TRACED_TRANSACTIONS_MAX] if len(each) == 32]))
 
 
 def traceparent_of(text: str) -> str:
@@ -135,4 +136,4 @@ def parse_traceparent(text: str | None) -> TraceRoot | None:
 
 def _root(kind: bytes, name: bytes) -> TraceRoot:
     trace_id = int.from_bytes(sha256(b"flashblocks " + kind + b"\0" + _Run.name + name).digest()[:16], "big")
-    return root_of(TraceRoot(trace_id, 0))
+    return TraceRoot(trace_id, trace_id >> 64)

@@ -17,6 +17,7 @@ import msgspec
 from opentelemetry.sdk.trace.export import SpanExporter
 
 from flashblocks.tracing.otlp_json import FileExporter
+from flashblocks.tracing.recorded import Exporter
 
 QUEUE_SPANS_MAX = 8192
 BATCH_SPANS_MAX = 512
@@ -84,7 +85,7 @@ def is_sampled(trace_id: int, share: float) -> bool:
     return trace_id % TRACE_ID_HALF < round(share * TRACE_ID_HALF)
 
 
-def make_exporter(path: Path | None, variables: Mapping[str, str]) -> SpanExporter | None:
+def make_exporter(path: Path | None, variables: Mapping[str, str]) -> Exporter | None:
     """The exporter that is asked for: to a collector, or without one to the file `path`; None for neither."""
     if not is_on(variables):
         return None

@@ -7,18 +7,25 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping, Sequence
+from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
 import orjson
-from opentelemetry.sdk.trace import ReadableSpan
-from opentelemetry.sdk.trace.export import SpanExporter, SpanExportResult
+from opentelemetry.sdk.resources import Resource
+from opentelemetry.sdk.trace.export import SpanExportResult
+from opentelemetry.trace import StatusCode
+
+from flashblocks.tracing.context import TraceRoot
+from flashblocks.tracing.recorded import SCOPE, Attribute, Recorded
 
 FILE_SIZE_BYTES_MAX = 16 * 1024 * 1024
 FILES_KEPT_MAX = 3
+ATTRIBUTES_REMEMBERED_MAX = 128  # the spans of one flashblock share nearly all
+NO_ERROR = {"code": StatusCode.UNSET.value, "message": ""}
 
 
-class FileExporter(SpanExporter):
+class FileExporter:
     """Appends one OTLP JSON object a batch to `path`; at the size limit the file becomes `path.1` and so on.
 
     Bounded: at most FILES_KEPT_MAX files of FILE_SIZE_BYTES_MAX each. A full disk drops the batch, nothing else.
@@ -29,11 +36,11 @@ class FileExporter(SpanExporter):
         self._size_bytes_max, self._files_max = size_bytes_max, files_max
         path.parent.mkdir(parents=True, exist_ok=True)
 
-    def export(self, spans: Sequence[ReadableSpan]) -> SpanExportResult:
+    def export(self, resource: Resource, spans: Sequence[Recorded]) -> SpanExportResult:
         """Write one batch."""
         if not spans:
             return SpanExportResult.SUCCESS
-        line = orjson.dumps(spans_to_json(spans)) + b"\n"
+        line = orjson.dumps(spans_to_json(resource, spans)) + b"\n"
         try:
             if self.path.exists() and self.path.stat().st_size + len(line) > self._size_bytes_max:
                 self._rotate()
@@ -51,39 +58,42 @@ class FileExporter(SpanExporter):
                 os.replace(older, self.path.with_name(f"{self.path.name}.{number}"))
 
 
-def spans_to_json(spans: Sequence[ReadableSpan]) -> dict[str, Any]:
-    """Return the TracesData object of spans that share one resource, as all spans of one process do."""
+def spans_to_json(resource: Resource, spans: Sequence[Recorded]) -> dict[str, Any]:
+    """Return the TracesData object of the spans of one process."""
     return {
         "resourceSpans": [
             {
-                "resource": {"attributes": attributes_json(spans[0].resource.attributes)},
-                "scopeSpans": [{"scope": {"name": "flashblocks"}, "spans": [_span(span) for span in spans]}],
+                "resource": {"attributes": attributes_json(resource.attributes)},
+                "scopeSpans": [{"scope": {"name": SCOPE.name}, "spans": [_span(span) for span in spans]}],
             }
         ]
     }
 
 
-def _span(span: ReadableSpan) -> dict[str, Any]:
-    context = span.get_span_context()
-    assert context is not None  # the SDK gives every recorded span one
-    obj: dict[str, Any] = {
-        "traceId": f"{context.trace_id:032x}",
-        "spanId": f"{context.span_id:016x}",
+def _span(span: Recorded) -> dict[str, Any]:
+    obj = {
+        **_ids(span.own),
         "name": span.name,
-        "kind": span.kind.value + 1,
-        "startTimeUnixNano": str(span.start_time),
-        "endTimeUnixNano": str(span.end_time),
-        "attributes": attributes_json(span.attributes or {}),
-        "status": {"code": span.status.status_code.value, "message": span.status.description or ""},
+        "kind": span.kind._value_ + 1,
+        "startTimeUnixNano": str(span.start_ns),
+        "endTimeUnixNano": str(span.end_ns),
+        "attributes": list(map(_attribute, span.attributes, span.attributes.values())),
+        "status": NO_ERROR if span.error is None else {"code": StatusCode.ERROR.value, "message": span.error},
     }
     if span.parent is not None:
-        obj["parentSpanId"] = f"{span.parent.span_id:016x}"
+        obj["parentSpanId"] = span.parent.span_id.to_bytes(8).hex()
     if span.links:
-        obj["links"] = [
-            {"traceId": f"{link.context.trace_id:032x}", "spanId": f"{link.context.span_id:016x}"}
-            for link in span.links
-        ]
+        obj["links"] = list(map(_ids, span.links))
     return obj
+
+
+def _ids(span: TraceRoot) -> dict[str, Any]:
+    return {"traceId": span.trace_id.to_bytes(16).hex(), "spanId": span.span_id.to_bytes(8).hex()}
+
+
+@lru_cache(ATTRIBUTES_REMEMBERED_MAX, typed=True)
+def _attribute(key: str, value: Attribute) -> dict[str, Any]:
+    return {"key": key, "value": _value(value)}
 
 
 def attributes_json(values: Mapping[str, Any]) -> list[dict[str, Any]]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Iterable
 
+import msgspec
 from opentelemetry.trace import SpanKind
 
 from flashblocks.tracing import names
@@ -18,8 +19,8 @@ from flashblocks.tracing.context import (
     parse_traceparent,
     transaction_root,
 )
+from flashblocks.tracing.recorded import Attribute
 from flashblocks.tracing.stages import MESSAGING, Stages, jsonrpc_attributes
-from flashblocks.tracing.tracer import Attribute
 
 WAITING_MAX = 16_384
 WAITING_S_MAX = 660.0  # an ingress gives up after ten minutes, and says why
@@ -27,15 +28,17 @@ SLOW_S = 1.0
 UNNAMED_PER_FLASHBLOCK_MAX = 64
 ERRORS_PER_S_MAX = 50
 SLOW_PER_FLASHBLOCK_MAX = 16
+OURS = "\0ours"
+"""In place of a traceparent, and no header can say it: the caller records the root of the transaction's own trace."""
 
 
-class Sent:
+class Sent(msgspec.Struct, gc=False):
     """A transaction that was taken in and has not been seen in a flashblock yet."""
 
-    __slots__ = ("end", "own_root", "parent", "start")
-
-    def __init__(self, start: float, end: float, own_root: bool, parent: TraceRoot | None) -> None:
-        self.start, self.end, self.own_root, self.parent = start, end, own_root, parent
+    start: float
+    end: float
+    own_root: bool
+    parent: TraceRoot | None
 
 
 class SendTrace:
@@ -157,6 +160,8 @@ class SendTrace:
 
     @staticmethod
     def _sent(tx_hash: bytes, start: float, end: float, traceparent: str) -> Sent:
+        if traceparent in ("", OURS):
+            return Sent(start, end, not traceparent, None)
         caller = parse_traceparent(traceparent)
         ours = caller is not None and caller.trace_id == transaction_root(tx_hash).trace_id
         return Sent(start, end, not ours, None if ours else caller)

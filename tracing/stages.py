@@ -2,26 +2,22 @@
 
 from __future__ import annotations
 
-import math
 import time
-from bisect import bisect_left
 from typing import TYPE_CHECKING
 
 from opentelemetry.trace import SpanKind
 
 from flashblocks.tracing import names
 from flashblocks.tracing.context import TraceRoot, flashblock_span, parse_frame_context, root_of, transaction_root
+from flashblocks.tracing.durations import Durations
 from flashblocks.tracing.engine_calls import PayloadTraces
-from flashblocks.tracing.tracer import Attribute, Tracer, component_tracer
+from flashblocks.tracing.recorded import Attribute
+from flashblocks.tracing.tracer import Tracer, component_tracer
 
 if TYPE_CHECKING:
-    from prometheus_client import CollectorRegistry, Histogram
+    from prometheus_client import CollectorRegistry
 
     from flashblocks.wire.frames import FlashblockFrame
-
-METRIC = "flashblocks_stage_seconds"
-BUCKETS_S = (0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.4, 0.8, 1.6, 3.2, 6.4)
-EXEMPLAR_EVERY_S = 1.0
 
 NOT_OF_TRANSACTIONS = frozenset((names.PUBLISH, names.PENDING, names.APPLY))
 """Of a transaction's trace the first is too short to see, the second is what `PRECONFIRM` shows, and the third goes on
@@ -53,34 +49,14 @@ class Stages:
     def __init__(self, tracer: Tracer, registry: CollectorRegistry | None = None) -> None:
         self.tracer = tracer
         self._payloads = PayloadTraces()
-        self._seconds: Histogram | None = None
-        self._of_stage: dict[str, Histogram] = {}
-        self._exemplar_at_s: dict[tuple[str, int], float] = {}  # by stage and bucket: when the next one is told
+        self._durations = Durations()
         if registry is not None:
-            from prometheus_client import Histogram
-
-            self._seconds = Histogram(
-                METRIC,
-                "Duration of a stage on the way to a preconfirmation",
-                ["stage"],
-                buckets=BUCKETS_S,
-                registry=registry,
-            )
+            registry.register(self._durations)
 
     def observe(self, stage: str, seconds: float, trace: TraceRoot | None = None) -> None:
         """Count a duration; the trace, where it is recorded, is its exemplar."""
-        if self._seconds is None or not math.isfinite(seconds):
-            return
-        histogram = self._of_stage.get(stage)
-        if histogram is None:
-            histogram = self._of_stage[stage] = self._seconds.labels(stage)
-        exemplar = None
-        if trace is not None and trace.sampled and self.tracer.enabled:
-            kept, now = (stage, bisect_left(BUCKETS_S, seconds)), time.monotonic()
-            if now >= self._exemplar_at_s.get(kept, now):  # each costs more than the counting, and only the last stays
-                self._exemplar_at_s[kept] = now + EXEMPLAR_EVERY_S
-                exemplar = {"trace_id": f"{trace.trace_id:032x}"}
-        histogram.observe(max(0.0, seconds), exemplar)
+        is_recorded = trace is not None and trace.sampled and self.tracer.enabled
+        self._durations.count(stage, seconds, trace if is_recorded else None)
 
     def flashblock(
         self,

@@ -14,16 +14,9 @@ from pathlib import Path
 from random import getrandbits
 
 from opentelemetry.sdk.resources import Resource
-from opentelemetry.sdk.trace import ReadableSpan
-from opentelemetry.sdk.trace.export import BatchSpanProcessor, SpanExporter
-from opentelemetry.sdk.util.instrumentation import InstrumentationScope
+from opentelemetry.sdk.trace.export import BatchSpanProcessor
 from opentelemetry.trace import (
-    Link,
-    SpanContext,
     SpanKind,
-    Status,
-    StatusCode,
-    TraceFlags,
 )
 
 from flashblocks.tracing import names
@@ -36,16 +29,11 @@ from flashblocks.tracing.exporting import (
     make_exporter,
     sampled_share,
 )
+from flashblocks.tracing.recorded import Attribute, Exporter, Outlet, Recorded
 
 CLOSE_S_MAX = 1.0
 SLOW_S = 1.0
 """A span as long as this is kept although its trace is not."""
-
-SAMPLED = TraceFlags(TraceFlags.SAMPLED)
-UNSET = Status(StatusCode.UNSET)
-SCOPE = InstrumentationScope("flashblocks")
-
-Attribute = str | bool | int | float
 
 
 class Tracer:
@@ -59,7 +47,7 @@ class Tracer:
         self,
         component: str,
         group: str,
-        exporter: SpanExporter | None,
+        exporter: Exporter | None,
         *,
         sampled_share: float = 1.0,
         batching: Batching | None = None,
@@ -70,13 +58,12 @@ class Tracer:
         self._share = sampled_share
         self._closed = False
         self._group = group
-        self._exporter = exporter
         self._processor: BatchSpanProcessor | None = None
         if exporter is not None:
-            self._resource = _resource(component, group, namespace)
+            self._outlet = Outlet(_resource(component, group, namespace), exporter)
             batching = batching or Batching()
             self._processor = BatchSpanProcessor(
-                exporter,
+                self._outlet,
                 max_queue_size=batching.queue_spans_max,
                 max_export_batch_size=batching.batch_spans_max,
                 schedule_delay_millis=batching.delay_ms,
@@ -186,7 +173,7 @@ class Tracer:
     ) -> TraceRoot:
         if self._processor is None:
             return own or parent or TraceRoot(1, 1)
-        links = [link for link in links if link.sampled]
+        links = links and [link for link in links if link.sampled]
         whole = own or parent
         if whole is not None and not whole.sampled:
             if error is not None or (parent is not None and end - start >= SLOW_S):
@@ -211,20 +198,10 @@ class Tracer:
         assert self._processor is not None
         if error is not None:
             attributes = {names.ERROR_TYPE: names.OTHER_ERROR, **attributes}
-        span = ReadableSpan(
-            name,
-            context=SpanContext(made.trace_id, made.span_id, is_remote=False, trace_flags=SAMPLED),
-            parent=None if parent is None else _remote(parent),
-            resource=self._resource,
-            attributes=attributes,
-            links=[Link(_remote(link)) for link in links],
-            kind=kind,
-            status=UNSET if error is None else Status(StatusCode.ERROR, error),
-            start_time=int(start * 1e9),
-            end_time=int(max(start, end) * 1e9),
-            instrumentation_scope=SCOPE,
+        span = Recorded(
+            parent, made, name, int(start * 1e9), int(max(start, end) * 1e9), attributes, kind, error, links
         )
-        self._processor.on_end(span)
+        self._processor.on_end(span)  # type: ignore[arg-type]
 
     def flush(self) -> None:
         """Hand everything recorded so far to the exporter."""
@@ -244,8 +221,8 @@ class Tracer:
         closing = threading.Thread(target=self._processor.shutdown, name="end of tracing", daemon=True)
         closing.start()
         closing.join(CLOSE_S_MAX)
-        if closing.is_alive() and self._exporter is not None:
-            self._exporter.shutdown()  # ends its retries, and with them the thread
+        if closing.is_alive():
+            self._outlet.shutdown()  # ends its retries, and with them the thread
 
 
 def _resource(component: str, group: str, namespace: str) -> Resource:
@@ -287,7 +264,3 @@ def no_tracer() -> Tracer:
 
 def _new_trace() -> TraceRoot:
     return TraceRoot(getrandbits(128) or 1, getrandbits(64) or 1)
-
-
-def _remote(root: TraceRoot) -> SpanContext:
-    return SpanContext(root.trace_id, root.span_id, is_remote=True, trace_flags=SAMPLED)

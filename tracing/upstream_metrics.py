@@ -60,7 +60,7 @@ class UpstreamMetrics(Collector):
 
     def observe(self, name: str, value: float, **labels: str) -> None:
         """Add a value to a summary (quantiles over the last values, sum and count over all)."""
-        key = tuple(sorted(labels.items()))
+        key = tuple(sorted(labels.items())) if labels else ()
         samples = self._samples[name].get(key)
         if samples is None:
             samples = self._samples[name][key] = deque(maxlen=SAMPLES_KEPT_MAX)

@@ -12,6 +12,7 @@ from typing import Final
 
 SLEW: Final = 0.05
 """Seconds gained or lost in a second while there is a difference: a flashblock every 190 to 210 ms."""
+AGREE_S: Final = 1e-5  # two looks at clocks that agree differ by less
 JUMP_S_MAX: Final = 10.0
 """A larger difference is taken over at once: the machine slept, or the clock was never right."""
 UNWATCHED_S_MAX: Final = 1.0
@@ -30,7 +31,9 @@ class SteadyClock:
         """The time now."""
         now = self._monotonic()
         wrong_s = self._wall() - now - self._ahead_s
-        if abs(wrong_s) <= JUMP_S_MAX:
+        if -AGREE_S < wrong_s < AGREE_S:
+            wrong_s = 0.0
+        elif abs(wrong_s) <= JUMP_S_MAX:
             slewed_s = SLEW * min(now - self._looked_at, UNWATCHED_S_MAX)
             wrong_s = max(-slewed_s, min(slewed_s, wrong_s))
         self._ahead_s += wrong_s

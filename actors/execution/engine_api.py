@@ -27,7 +27,7 @@ from flashblocks.execution.chain.store import StoreError
 from flashblocks.execution.errors import ExecutionError, InvalidBlock
 from flashblocks.execution.primitives.header import ZERO_HASH, Header
 from flashblocks.tracing import names
-from flashblocks.tracing.tracer import Attribute
+from flashblocks.tracing.recorded import Attribute
 from flashblocks.wire.engine import (
     INVALID,
     INVALID_FORKCHOICE_STATE,

@@ -9,10 +9,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import os
 import time
 from collections.abc import Callable, Sequence
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
@@ -20,14 +21,14 @@ from prometheus_client import CollectorRegistry, Counter, Gauge
 
 from flashblocks.actors.component.chain_files import read_jwt_secret
 from flashblocks.actors.component.tasks import Tasks
-from flashblocks.actors.component.trusted import trusted_proxies
 from flashblocks.actors.ingress.admin import IngressAdmin
+from flashblocks.actors.ingress.admitting import Admitting
 from flashblocks.actors.ingress.chain import IngressChain
 from flashblocks.actors.ingress.giving_up import GivingUp
 from flashblocks.actors.ingress.journal import OutboxJournal
+from flashblocks.actors.ingress.settings import Settings
 from flashblocks.actors.ingress.targets import PoolTarget
 from flashblocks.actors.links.caller import CALLER, Caller
-from flashblocks.actors.links.limits import ServerLimits
 from flashblocks.actors.links.operator_methods import behind_token
 from flashblocks.actors.links.rpc_client import RpcRefused, RpcUnknown
 from flashblocks.actors.links.rpc_server import Probes, RpcServer
@@ -37,58 +38,21 @@ from flashblocks.execution.pool.overload import Overload
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.ingress import admission
 from flashblocks.ingress.decisions import Decision, Forgotten, LookUp, Send, Settled
-from flashblocks.ingress.limits import RateLimit
 from flashblocks.ingress.outbox import (
-    SIZE_BYTES_MAX,
-    SIZE_BYTES_PER_SENDER_MAX,
     Outbox,
 )
-from flashblocks.ingress.refusals import OVERLOADED, Refusal
+from flashblocks.ingress.refusals import Refusal
 from flashblocks.tracing import names
-from flashblocks.tracing.context import transaction_root
 from flashblocks.tracing.sending import SendTrace
 from flashblocks.tracing.stages import component_stages
 from flashblocks.wire import transactions as handover
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int
-from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, SERVER_ERROR, RpcError
+from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 from flashblocks.wire.jwt import place_secret
+from flashblocks.wire.keccak import keccak256
 from flashblocks.wire.transactions import Handed, Outcome
 
-FIRST_ANSWER_S_MAX = 2.0
 TICK_S = 0.1
-RATED_BYTES = 4_096  # for the rates a large transaction counts once more for each of these
-
-
-class Settings(ServerLimits, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Every option of an ingress. Rates are per second; 0 means no limit."""
-
-    name: str
-    group: int = 0
-    host: str = "127.0.0.1"
-    port: int = 8080
-    data_dir: str = ""
-    log_level: str = "info"
-    target_urls: list[str]  # every builder's and execution client's RPC
-    jwt_secret_path: str = ""  # with it, builders of ours believe the senders recovered here
-    stream_urls: tuple[str, ...] = ()
-    execution_urls: tuple[str, ...] = ()
-    admissions_max: int = 4_096  # being taken in at the same time
-    admissions_size_bytes_max: int = 64 << 20
-    transactions_max: int = 20_000
-    per_sender_max: int = 1_024
-    size_bytes_max: int = SIZE_BYTES_MAX
-    """Of all transactions that wait; when it is reached, whoever has most of them gives way to the others."""
-    size_bytes_per_sender_max: int = SIZE_BYTES_PER_SENDER_MAX
-    resend_after_ms: int = 4_000
-    lifetime_s: float = 600.0
-    rewindable: bool = False
-    """A development chain that is taken back: what was withdrawn is not sent again."""
-    per_ip_rate: float = 2_000.0
-    per_ip_burst: int = 4_000
-    per_sender_rate: float = 1_000.0
-    per_sender_burst: int = 2_000
-    trusted_proxy_addresses: tuple[str, ...] = ("127.0.0.1", "::1")
-    """Whose X-Forwarded-For counts: addresses, networks, or `*`."""
 
 
 class Ingress:
@@ -109,9 +73,6 @@ class Ingress:
         secret = read_jwt_secret(settings.jwt_secret_path)
         clients = settings.execution_urls or settings.target_urls
         self._chain = IngressChain(settings.stream_urls, clients, self, log, place_secret(secret))
-        self._trusted_proxies = trusted_proxies(settings.trusted_proxy_addresses, log)
-        self._per_ip = RateLimit(settings.per_ip_rate, settings.per_ip_burst)
-        self._per_sender = RateLimit(settings.per_sender_rate, settings.per_sender_burst)
         self._overload = Overload()
         self._public_names = {url: f"target-{number}" for number, url in enumerate(settings.target_urls)}
         """What /metrics calls the targets: where they are is nobody's business."""
@@ -120,22 +81,20 @@ class Ingress:
             url: PoolTarget(url, self._on_link(url), secret, self._on_gone, self._on_builds(url)) for url in urls
         }
         admin = IngressAdmin(self._outbox, tuple(self._targets.values()), self._carry_out, self._rewrite)
-        self._waiting: dict[bytes, asyncio.Future[Refusal | None]] = {}
         self._tasks = Tasks()
         port = HandoverPort(self._take, secret, gone=self._outbox.gone)
         self._giving_up = GivingUp(tuple(self._targets.values()), port.tell_gone, self._tasks, log)
         self._flush: asyncio.TimerHandle | None = None
-        self.admitting = self._admitting_bytes = 0  # transactions being taken in
         registry = CollectorRegistry()
         self._stages = component_stages("ingress", settings.name, settings.data_dir, registry)
         self._trace = SendTrace(self._stages, names.ADMIT)
-        self._accepted = Counter("ingress_transactions_accepted", "Transactions taken in", registry=registry)
-        self._refused = Counter(
-            "ingress_transactions_refused", "Transactions refused, by whom", ["by"], registry=registry
+        self._door = Admitting(
+            settings, self._chain, self._outbox, self._overload, self._accept, self._trace, self._tasks, registry, log
         )
-        self._done = Counter(
+        done = Counter(
             "ingress_transactions_done", "Transactions the ingress is done with", ["reason"], registry=registry
         )
+        self._done_for = cache(done.labels)
         self._sent = Counter("ingress_sends", "Transactions sent to a target", ["target"], registry=registry)
         self._journal_errors = Counter("ingress_journal_errors", "Transactions not written down", registry=registry)
         held = Gauge("ingress_transactions_held", "Transactions not yet sealed", registry=registry)
@@ -211,100 +170,30 @@ class Ingress:
 
     async def send_raw_transaction(self, raw: str) -> str:
         """eth_sendRawTransaction: the hash once a first pool has it; else a client's error text."""
-        return data(await self._take_in(to_bytes(raw), CALLER.get(), traced=False))
+        transaction, told = to_bytes(raw), asyncio.Queue[Refusal | None]()
+        self._door.take(transaction, CALLER.get(), told.put_nowait)
+        refusal = await told.get()
+        if refusal is not None:
+            raise RpcError(refusal.code, refusal.message)
+        return data(keccak256(transaction))
 
     async def _take(
         self, transactions: tuple[Handed, ...], trusted: bool, answer: Callable[[Sequence[Outcome]], None]
     ) -> None:
         """What an rpc-node hands over on its link. Each is taken in, and answered, for itself."""
+
+        def tell(number: int, refusal: Refusal | None) -> None:
+            answer((Outcome(number) if refusal is None else Outcome(number, refusal.code, refusal.message),))
+
         link = CALLER.get()
         for each in transactions:
-            sender = each.sender if trusted else b""
-            self._tasks.begin(self._take_one(each, sender, link._replace(forwarded_for=each.caller), answer), "take")
+            caller, sender = Caller(link.address, each.caller, link.traceparent), each.sender if trusted else b""
+            self._door.take(each.raw, caller, partial(tell, each.number), traced=each.traced, sender=sender)
 
-    async def _take_one(
-        self, each: Handed, sender: bytes, caller: Caller, answer: Callable[[Sequence[Outcome]], None]
-    ) -> None:
-        try:
-            await self._take_in(each.raw, caller, traced=each.traced, sender=sender)
-        except RpcError as error:
-            answer((Outcome(each.number, error.code, str(error)),))
-        else:
-            answer((Outcome(each.number),))
-
-    async def _take_in(self, raw: bytes, caller: Caller, *, traced: bool, sender: bytes = b"") -> bytes:
-        """Admit one transaction and wait until a first pool has it: its hash; raises RpcError."""
-        size_bytes, settings = len(raw), self.settings
-        is_full = self._admitting_bytes + size_bytes > settings.admissions_size_bytes_max
-        if is_full or self.admitting >= settings.admissions_max:
-            self._refused.labels("busy").inc()
-            text = f"the ingress is busy: {self.admitting} transactions are being taken in; try again"
-            raise RpcError(LIMIT_EXCEEDED, text)
-        self.admitting += 1
-        self._admitting_bytes += size_bytes
-        try:
-            return await self._admit(raw, caller, traced, sender)
-        finally:
-            self.admitting -= 1
-            self._admitting_bytes -= size_bytes
-
-    async def _admit(self, raw: bytes, caller: Caller, traced: bool, sender: bytes) -> bytes:
-        began, context = time.time(), caller.traceparent
-        if not _within(self._per_ip, caller.origin(self._trusted_proxies), raw):
-            self._refused.labels("rate").inc()
-            raise RpcError(LIMIT_EXCEEDED, "rate limit exceeded: too many transactions from this address")
-        try:
-            transaction = admission.read(raw, sender)
-            if traced:
-                context = transaction_root(transaction.hash).traceparent
-            terms = await self._chain.learn_terms()
-            account = await self._chain.account(transaction.sender)
-            queued = self._outbox.queued_cost(transaction.sender, transaction.nonce)
-            admission.check(transaction, terms, account, queued)
-        except InvalidTransaction as refused:
-            self._refused.labels("ingress").inc()
-            self._trace.refused(b"", began, time.time(), context, str(refused))
-            raise RpcError(SERVER_ERROR, str(refused)) from None
-        refusal = self._outbox.room_for(transaction)
-        if refusal is None and not _within(self._per_sender, transaction.sender, raw):
-            refusal = Refusal(LIMIT_EXCEEDED, "rate limit exceeded: too many transactions of this sender")
-        if refusal is None and not self._has_room(transaction):
-            refusal = OVERLOADED
-        if refusal is None:
-            self._note(began, raw)
-            self._trace.took(transaction.hash, began, time.time(), context)
-            refusal = await self._hand_out(transaction)
-            self._trace.answered(transaction.hash, time.time())
-        if refusal is not None:
-            self._trace.refused(transaction.hash, began, time.time(), context, refusal.message)
-            self._refused.labels("target").inc()
-            raise RpcError(refusal.code, refusal.message)
-        self._accepted.inc()
-        return transaction.hash
-
-    def _has_room(self, transaction: Transaction) -> bool:
-        now, sender = time.monotonic(), transaction.sender
-        if not self._overload.lasts(now):
-            return True
-        return self._overload.admits(now, sender, transaction.nonce, self._outbox.highest_nonce(sender))
-
-    async def _hand_out(self, transaction: Transaction) -> Refusal | None:
-        loop, tx_hash = asyncio.get_running_loop(), transaction.hash
-        answer: asyncio.Future[Refusal | None] = loop.create_future()
-        self._waiting[tx_hash] = answer
-        patience = loop.call_later(FIRST_ANSWER_S_MAX, self._waited_enough, tx_hash)
-        try:
-            self._carry_out(self._outbox.accept(time.monotonic(), transaction))
-            return await answer
-        finally:
-            patience.cancel()
-            self._waiting.pop(tx_hash, None)
-
-    def _waited_enough(self, tx_hash: bytes) -> None:
-        self._carry_out(self._outbox.waited_enough(tx_hash))
-        answer = self._waiting[tx_hash]
-        if not answer.done():
-            answer.set_result(None)
+    def _accept(self, arrived: float, transaction: Transaction) -> None:
+        """What comes in one turn of the loop goes on in one batch."""
+        self._note(arrived, transaction.raw)
+        self._carry_out(self._outbox.hold(time.monotonic(), transaction))
 
     async def _chain_id(self) -> str:
         return quantity((await self._chain.learn_terms()).chain_id)
@@ -437,13 +326,11 @@ class Ingress:
                 case Send():
                     self._tasks.begin(self._send(decision), "send")
                 case Settled(tx_hash, refusal):
-                    answer = self._waiting.get(tx_hash)
-                    if answer is not None and not answer.done():
-                        answer.set_result(refusal)
+                    self._door.settled(tx_hash, refusal)
                 case LookUp(tx_hash):
                     self._tasks.begin(self._look_up(tx_hash), "look up")
                 case Forgotten(tx_hash, reason, why):
-                    self._done.labels(reason).inc()
+                    self._done_for(reason).inc()
                     if why:
                         self._log.info("transaction given up", tx=data(tx_hash), reason=reason, why=why)
                         self._trace.gone(tx_hash, time.time(), why)
@@ -451,10 +338,14 @@ class Ingress:
                         self._giving_up.gone(decision)
 
     def _plan_flush(self) -> None:
-        due = self._outbox.next_flush()
-        if due is not None and self._flush is None:
-            loop = asyncio.get_running_loop()
-            self._flush = loop.call_later(max(0.0, due - time.monotonic()), self._flush_now)
+        """At the earliest moment: a target that is tried again later holds up no other."""
+        loop = asyncio.get_running_loop()
+        planned = math.inf if self._flush is None else self._flush.when()
+        due = None if planned <= loop.time() else self._outbox.next_flush()
+        if due is not None and due < planned:
+            if self._flush is not None:
+                self._flush.cancel()
+            self._flush = loop.call_at(max(due, loop.time()), self._flush_now)
 
     def _flush_now(self) -> None:
         self._flush = None
@@ -478,6 +369,9 @@ class Ingress:
     async def _tick(self) -> None:
         while True:
             await asyncio.sleep(TICK_S)
+            for tx_hash in self._door.overdue(time.monotonic()):
+                self._carry_out(self._outbox.waited_enough(tx_hash))
+                self._door.settled(tx_hash, None)
             self._carry_out(self._outbox.tick(time.monotonic()))
             if self._journal is not None and self._journal.wants_rewriting():
                 self._rewrite()
@@ -485,8 +379,3 @@ class Ingress:
 
 def _write_gone(tx_hash: bytes, why: str, journal: OutboxJournal) -> None:
     journal.gone(tx_hash, why)
-
-
-def _within(limit: RateLimit, key: str | bytes, raw: bytes) -> bool:
-    """Whether the rate allows one more; a large one counts as several, but never as more than can come at once."""
-    return limit.take(key, time.monotonic(), min(1 + len(raw) // RATED_BYTES, limit.burst))

@@ -95,9 +95,13 @@ class IngressChain:
 
     # Accounts and terms
 
+    def known_account(self, sender: bytes) -> AccountFacts | None:
+        """What is known of the sender without asking."""
+        return self._accounts.get(sender, time.monotonic())
+
     async def account(self, sender: bytes) -> AccountFacts | None:
         """What is known of the sender, asked once however many of its transactions come at the same time."""
-        known = self._accounts.get(sender, time.monotonic())
+        known = self.known_account(sender)
         if known is not None:
             return known
         asking = self._asking.get(sender)

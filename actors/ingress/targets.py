@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from flashblocks.actors.links.deadlines import Deadlines
 from flashblocks.actors.links.execution_peers import call_batch
 from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused, RpcUnknown
 from flashblocks.actors.links.transaction_link import HandoverClient
@@ -43,6 +45,7 @@ class PoolTarget:
         self._rpc = RpcClient(url, timeout_s=ANSWER_S_MAX)
         self._admin = RpcClient(url, timeout_s=ANSWER_S_MAX, jwt_secret=secret)
         self._sending = asyncio.Lock()
+        self._deadlines = Deadlines()
 
     @property
     def up(self) -> bool:
@@ -90,8 +93,8 @@ class PoolTarget:
 
     async def _over_link(self, transactions: Sequence[Transaction]) -> dict[bytes, Answer]:
         try:
-            async with asyncio.timeout(LINK_ANSWER_S_MAX):
-                outcomes = await self._link.hand_over([(tx.raw, tx.sender, "", True) for tx in transactions])
+            asked = self._link.hand_over([(tx.raw, tx.sender, "", True) for tx in transactions])
+            outcomes = await self._deadlines.wait(asked, time.monotonic() + LINK_ANSWER_S_MAX)
         except TimeoutError:
             await self._link.cut()
             raise RpcUnknown(f"{self.url}: no answer") from None

@@ -40,7 +40,9 @@ CALLER: ContextVar[Caller] = ContextVar("caller", default=UNKNOWN_CALLER)
 def caller_of(address: str, transport: asyncio.BaseTransport | None, headers: Mapping[str, str]) -> Caller:
     """Of a request with these headers, whose names are found in small letters."""
     said = ("x-forwarded-for", "traceparent", "authorization", "user-agent")
-    forwarded_for, traceparent, authorization, agent = (passable(headers.get(name, "")) for name in said)
+    forwarded_for, traceparent, authorization, agent = [
+        passable(headers[name]) if name in headers else "" for name in said
+    ]
     page = is_strange_page(headers.get("origin"))
     here = not page and is_here(transport, headers)
     return Caller(address, forwarded_for, traceparent, authorization, agent, here, page)

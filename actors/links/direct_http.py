@@ -9,13 +9,17 @@ from __future__ import annotations
 import asyncio
 import ipaddress
 from collections.abc import Mapping
+from functools import lru_cache
 from typing import Final
 from urllib.parse import urlsplit
+
+from flashblocks.actors.links.deadlines import Deadlines
 
 HEAD_BYTES_MAX: Final = 64 * 1024
 LINE_END: Final = b"\r\n"
 HEAD_END: Final = b"\r\n\r\n"
 WITHOUT_BODY: Final = (204, 304)
+HEADS_REMEMBERED_MAX: Final = 16
 IDLE_S_MAX: Final = 20.0
 """Servers close who says nothing for a while, ours after 30 s: a request that meets the end gets no answer."""
 
@@ -49,28 +53,24 @@ class Connections:
         self._turns = asyncio.Semaphore(most)
         self._idle: list[_Connection] = []
         self._busy: set[_Connection] = set()
+        self._deadlines = Deadlines()
 
     async def request(
         self, method: str, path: str, headers: Mapping[str, str], body: bytes, timeout_s: float, size_bytes_max: int
     ) -> tuple[int, bytes]:
         """Status and body of the answer; raises TimeoutError, OSError, or AnswerTooLarge."""
-        fields = {"Host": self._name, "Accept": "*/*", "User-Agent": "flashblocks", **headers}
-        fields["Content-Length"] = str(len(body))
-        head = "".join((f"{method} {path} HTTP/1.1\r\n", *(f"{name}: {value}\r\n" for name, value in fields.items())))
-        if head.count("\n") > len(fields) + 1 or head.count("\r") > len(fields) + 1:
-            raise ValueError("a header has more than one line")
-        async with asyncio.timeout(timeout_s), self._turns:
-            connection = await self._connection()
-            self._busy.add(connection)
-            try:
-                answer = await connection.ask(head.encode() + LINE_END + body, size_bytes_max)
-            finally:
-                self._busy.discard(connection)
-                if connection.reusable:
-                    self._idle.append(connection)
-                else:
-                    connection.cut()
-            return answer
+        head = _request_head(method, path, self._name, *headers.items())
+        due = asyncio.get_running_loop().time() + timeout_s
+        if self._turns.locked():
+            async with asyncio.timeout_at(due):
+                await self._turns.acquire()
+        else:
+            await self._turns.acquire()
+        try:
+            connection = self._idle_one() or await self._new_one(due)
+            return await self._ask(connection, b"%b%d\r\n\r\n%b" % (head, len(body), body), due, size_bytes_max)
+        finally:
+            self._turns.release()
 
     def close(self) -> None:
         """End all connections; who waits for an answer gets none."""
@@ -78,14 +78,33 @@ class Connections:
             connection.cut()
         self._idle.clear()
 
-    async def _connection(self) -> _Connection:
+    async def _ask(self, connection: _Connection, request: bytes, due: float, size_bytes_max: int) -> tuple[int, bytes]:
+        self._busy.add(connection)
+        try:
+            answer = await self._deadlines.wait(connection.ask(request, size_bytes_max), due)
+        except BaseException:
+            connection.cut()
+            raise
+        finally:
+            self._busy.discard(connection)
+        if connection.reusable:
+            self._idle.append(connection)
+        else:
+            connection.cut()
+        return answer
+
+    def _idle_one(self) -> _Connection | None:
         while self._idle:
             connection = self._idle.pop()
             if connection.reusable:
                 return connection
             connection.cut()
+        return None
+
+    async def _new_one(self, due: float) -> _Connection:
         loop = asyncio.get_running_loop()
-        _, connection = await loop.create_connection(lambda: _Connection(loop), self._host, self._port)
+        async with asyncio.timeout_at(due):
+            _, connection = await loop.create_connection(lambda: _Connection(loop), self._host, self._port)
         return connection
 
 
@@ -109,16 +128,13 @@ class _Connection(asyncio.Protocol):
         alive = alive and self._loop.time() < self._answered_at + IDLE_S_MAX
         return alive and self._stays and self._waiting is None and not self._received
 
-    async def ask(self, request: bytes, size_bytes_max: int) -> tuple[int, bytes]:
-        """Send a request and wait for its answer."""
+    def ask(self, request: bytes, size_bytes_max: int) -> asyncio.Future[tuple[int, bytes]]:
+        """Send a request; its answer. Who gives that up cuts the connection."""
         assert self._transport is not None and self._waiting is None
         self._size_bytes_max, self._body = size_bytes_max, None
         self._waiting = self._loop.create_future()
         self._transport.write(request)
-        answer = await self._waiting  # one that is given up stays set: this connection is not used again
-        self._waiting = None
-        self._answered_at = self._loop.time()
-        return answer
+        return self._waiting
 
     def cut(self) -> None:
         """End the connection at once; what has arrived is no answer."""
@@ -162,23 +178,15 @@ class _Connection(asyncio.Protocol):
             if len(self._received) > HEAD_BYTES_MAX:
                 raise BadAnswer("the answer's head does not end")
             return None
-        lines = bytes(self._received[:end]).decode("latin-1").split("\r\n")
+        status, self._stays, headers = _answer_head(bytes(self._received[:end]))
         del self._received[: end + len(HEAD_END)]
-        version, _, rest = lines[0].partition(" ")
-        if not version.startswith("HTTP/1."):
-            raise BadAnswer("the answer is not HTTP")
-        status = int(rest[:3])
-        if 100 <= status < 200:
-            return self._read_head()
-        named = (line.partition(":") for line in lines[1:])
-        headers = {name.strip().lower(): value.strip().lower() for name, _, value in named}
-        self._stays = version != "HTTP/1.0" and headers.get("connection") != "close"
-        return _Body(status, headers)
+        return self._read_head() if 100 <= status < 200 else _Body(status, headers)
 
     def _finish(self) -> None:
         assert self._body is not None
         if self._waiting is not None and not self._waiting.done():
             self._waiting.set_result((self._body.status, bytes(self._body.content)))
+            self._waiting, self._body, self._answered_at = None, None, self._loop.time()
 
     def _fail(self, error: Exception) -> None:
         if self._waiting is not None and not self._waiting.done():
@@ -240,6 +248,28 @@ class _Body:
             self._trailing = size == 0
             self._left = size + len(LINE_END) if size else 0
         return False
+
+
+@lru_cache(HEADS_REMEMBERED_MAX)
+def _request_head(method: str, path: str, host: str, *headers: tuple[str, str]) -> bytes:
+    """All of it up to the value of the length."""
+    fields = {"Host": host, "Accept": "*/*", "User-Agent": "flashblocks", **dict(headers)}
+    head = "".join((f"{method} {path} HTTP/1.1\r\n", *(f"{name}: {value}\r\n" for name, value in fields.items())))
+    if head.count("\n") > len(fields) + 1 or head.count("\r") > len(fields) + 1:
+        raise ValueError("a header has more than one line")
+    return head.encode() + b"Content-Length: "
+
+
+@lru_cache(HEADS_REMEMBERED_MAX)
+def _answer_head(head: bytes) -> tuple[int, bool, Mapping[str, str]]:
+    """The status, whether the connection stays, and the headers in small letters."""
+    first, *lines = head.decode("latin-1").split("\r\n")
+    version, _, rest = first.partition(" ")
+    if not version.startswith("HTTP/1."):
+        raise BadAnswer("the answer is not HTTP")
+    named = (line.partition(":") for line in lines)
+    headers = {name.strip().lower(): value.strip().lower() for name, _, value in named}
+    return int(rest[:3]), version != "HTTP/1.0" and headers.get("connection") != "close", headers
 
 
 def _not_negative(size: int) -> int:

@@ -157,7 +157,7 @@ def is_here(transport: asyncio.BaseTransport | None, headers: Container[str]) ->
     No packet from outside gets in with an address of our own; the kernel drops it.
     """
     peer = transport.get_extra_info("peername") if transport is not None else None
-    if not isinstance(peer, tuple) or any(name in headers for name in PASSED_ON):
+    if not isinstance(peer, tuple) or any(map(headers.__contains__, PASSED_ON)):
         return False
     assert transport is not None
     return is_loopback(str(peer[0])) or peer[0] == transport.get_extra_info("sockname")[0]

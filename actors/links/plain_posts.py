@@ -9,9 +9,11 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import Awaitable, Callable, Mapping
+from functools import lru_cache
 from http import HTTPStatus
 from typing import Final, NamedTuple
 
+import msgspec
 from aiohttp.helpers import rfc822_formatted_time
 from aiohttp.http import SERVER_SOFTWARE
 from aiohttp.log import server_logger
@@ -20,6 +22,8 @@ from flashblocks.actors.links.held import Held, bare
 
 BODY_BYTES_MAX: Final = 4 * 1024 * 1024
 AHEAD_BYTES_MAX: Final = 64 * 1024  # of the next requests, while one is answered
+HEADS_REMEMBERED_MAX: Final = 32  # those of one client differ in the length of the body alone
+REMEMBERED_BYTES_MAX: Final = 1024
 HEAD: Final = re.compile(rb"POST (/[!-~]{0,256}) HTTP/1\.1\r\n((?:[A-Za-z0-9-]{1,64}:[\t -~]{0,2048}\r\n){1,64})\r\n")
 LEFT_TO_AIOHTTP: Final = frozenset(
     ("content-encoding", "expect", "origin", "sec-websocket-key", "trailer", "transfer-encoding", "upgrade")
@@ -27,7 +31,7 @@ LEFT_TO_AIOHTTP: Final = frozenset(
 FAILED: Final = b"HTTP/1.1 500 Internal Server Error\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
 
 
-class Said(NamedTuple):
+class Said(msgspec.Struct, frozen=True):
     """An answer."""
 
     body: bytes
@@ -129,24 +133,20 @@ class PlainPosts(asyncio.Protocol):
         if len(received) < self._wanted:
             self._half.grow(len(received) - self._head_end - self._half.size_bytes)
             return
-        head = HEAD.match(received)
-        headers = None if head is None else _headers(head[2])
-        length = "" if headers is None else headers.get("content-length", "")
-        if head is None or headers is None or not length.isdecimal() or int(length[:9]) > BODY_BYTES_MAX:
+        head_end = received.find(b"\r\n\r\n") + 4
+        head = (_remembered_head if head_end <= REMEMBERED_BYTES_MAX else _head)(bytes(received[:head_end]))
+        answer = None if head is None else self._service.reads(transport, head.path, head.headers)
+        if head is None or answer is None:
             self._leave()
             return
-        answer = self._service.reads(transport, head[1].decode(), headers)
-        if answer is None:
-            self._leave()
-            return
-        end = head.end() + int(length)
+        end = head_end + head.length
         if len(received) < end:
-            self._head_end, self._wanted = head.end(), end
-            self._half.grow(len(received) - head.end())
+            self._head_end, self._wanted = head_end, end
+            self._half.grow(len(received) - head_end)
             self._late = self._loop.call_later(self._service.request_s_max, self._leave)
             return
         self._forget_half()
-        body = bytes(received[head.end() : end])
+        body = bytes(received[head_end:end])
         del received[:end]
         self._answering = self._loop.create_task(self._answer(answer, body))
         self._serving.add(self._answering)
@@ -195,15 +195,8 @@ class PlainPosts(asyncio.Protocol):
     async def _write(self, said: Said) -> None:
         if self._transport is None:
             return
-        lines = (
-            f"HTTP/1.1 {said.status} {HTTPStatus(said.status).phrase}",
-            f"Content-Type: {said.content_type}",
-            *self._service.headers,
-            f"Content-Length: {len(said.body)}",
-            f"Date: {rfc822_formatted_time()}",
-            f"Server: {SERVER_SOFTWARE}\r\n\r\n",
-        )
-        self._transport.write("\r\n".join(lines).encode() + said.body)
+        head = _answer_head(said.status, said.content_type, self._service.headers, rfc822_formatted_time())
+        self._transport.write(b"%b\r\nContent-Length: %d\r\n\r\n%b" % (head, len(said.body), said.body))
         if self._written is None:
             return
         unread = self._service.unread.holding(self._address, self._cut)
@@ -240,6 +233,34 @@ class PlainPosts(asyncio.Protocol):
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
+
+
+class _Head(NamedTuple):
+    path: str
+    headers: Headers
+    length: int
+
+
+def _head(raw: bytes) -> _Head | None:
+    """None for one that is aiohttp's."""
+    head = HEAD.fullmatch(raw)
+    headers = None if head is None else _headers(head[2])
+    length = "" if headers is None else headers.get("content-length", "")
+    if head is None or headers is None or not length.isdecimal() or int(length) > BODY_BYTES_MAX:
+        return None
+    return _Head(head[1].decode(), headers, int(length))
+
+
+_remembered_head = lru_cache(HEADS_REMEMBERED_MAX)(_head)
+
+
+@lru_cache(HEADS_REMEMBERED_MAX)
+def _answer_head(status: int, content_type: str, headers: tuple[str, ...], date: str) -> bytes:
+    """All of it but the length."""
+    first = f"HTTP/1.1 {status} {HTTPStatus(status).phrase}"
+    return "\r\n".join(
+        (first, f"Content-Type: {content_type}", *headers, f"Date: {date}", f"Server: {SERVER_SOFTWARE}")
+    ).encode()
 
 
 def _headers(lines: bytes) -> dict[str, str] | None:

@@ -14,6 +14,7 @@ from aiohttp.http_exceptions import HttpProcessingError
 from flashblocks.actors.links.held import Holding, bare
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, INVALID_REQUEST, PARSE_ERROR, RpcError
 
+NO_MARKS = bytes(set(range(256)) - set(b"[{,"))
 ENCODED_LEVELS_MAX = 254
 """Of what orjson writes; it reads 1024."""
 
@@ -43,8 +44,9 @@ def takes(handler: Callable[..., Awaitable[Any]], params: list[Any]) -> bool:
 
 def parsed(raw: bytes, values_max: int) -> Any:
     """The JSON of a request; raises RpcError for what is none, or would be too much in memory or for our encoder."""
-    openings = raw.count(b"[") + raw.count(b"{")
-    if openings + raw.count(b",") > values_max:
+    marks = raw.translate(None, NO_MARKS)  # one pass: a whole block may be in it
+    openings = len(marks) - marks.count(b",")
+    if len(marks) > values_max:
         raise RpcError(INVALID_REQUEST, f"request has more than {values_max} values")
     try:
         obj = orjson.loads(raw)

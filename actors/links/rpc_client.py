@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import time
+from functools import lru_cache
 from http import HTTPStatus
 from typing import Any
 from urllib.parse import urlsplit
@@ -144,6 +145,7 @@ async def _read(response: aiohttp.ClientResponse, size_bytes_max: int) -> bytes:
         body.clear()  # as in `reading.body_of`
 
 
+@lru_cache
 def _path(url: str) -> str:
     parts = urlsplit(url)
     return (parts.path or "/") + (f"?{parts.query}" if parts.query else "")

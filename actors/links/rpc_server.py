@@ -50,6 +50,7 @@ SHUTDOWN_S_MAX = 1.0
 LINGER_S_MAX = 1.0
 """How long the rest of a request that was already refused is read, so that its sender sees the answer."""
 
+IDENTIFIER = int | float | str | None
 DEFAULT_LIMITS = ServerLimits()
 TOO_LARGE = RpcError(RESPONSE_TOO_LARGE, "response too large")
 TOO_LATE = RpcError(REQUEST_TIMED_OUT, "request timed out")
@@ -228,7 +229,7 @@ class RpcServer:
 
     async def _answer_one(self, obj: Any, session: RpcSession | None) -> dict[str, Any] | None:
         identifier = obj.get("id") if isinstance(obj, dict) else None
-        if not isinstance(identifier, int | float | str | None):
+        if not isinstance(identifier, IDENTIFIER):
             identifier = None  # what cannot be one is not said back
         try:
             request = read_request(obj)

@@ -10,8 +10,8 @@ from flashblocks.actors.links.caller import CALLER
 from flashblocks.op_node.driver import AskOpenBlock, Commit, Insert, SealBlock, StartBuild, Step
 from flashblocks.tracing import names
 from flashblocks.tracing.context import TraceRoot, block_root, parse_traceparent, root_of
+from flashblocks.tracing.recorded import Attribute
 from flashblocks.tracing.stages import Stages, jsonrpc_attributes
-from flashblocks.tracing.tracer import Attribute
 from flashblocks.wire.base_time import is_one_of_many
 from flashblocks.wire.engine import Envelope
 from flashblocks.wire.payload_id import payload_id

@@ -13,6 +13,7 @@ from typing import Any
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.execution.view import ChainView
 from flashblocks.actors.links.caller import CALLER
+from flashblocks.actors.links.deadlines import Deadlines
 from flashblocks.actors.links.execution_peers import ExecutionPeers
 from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused, RpcUnknown
 from flashblocks.actors.links.rpc_server import Method
@@ -80,7 +81,7 @@ class RpcSender:
             for url in ingress_urls
         }
         self._unheld = OrderedDict[bytes, Transaction]()  # which no ingress has, as none answered
-        self._tasks = Tasks()
+        self._tasks, self._deadlines = Tasks(), Deadlines()
         self._asked = Counter[str]()  # client → transactions that it has not answered
         self._waiting: dict[bytes, list[asyncio.Future[None]]] = {}
         self._waiting_count = 0
@@ -206,8 +207,7 @@ class RpcSender:
             # Its flashblock may be shown before the ingress has answered: the trace begins first.
             self._trace.took(transaction.hash, began, began, caller)
             try:
-                with self._in_time(transaction):
-                    await self._hand_on(transaction, raw)
+                await self._hand_on_in_time(transaction, raw)
             except RpcError as error:
                 self._trace.refused(transaction.hash, began, time.time(), caller, error.message)
                 raise
@@ -216,8 +216,7 @@ class RpcSender:
         self._publish(TransactionSent(transaction))
         return transaction
 
-    @contextmanager
-    def _in_time(self, transaction: Transaction) -> Iterator[None]:
+    async def _hand_on_in_time(self, transaction: Transaction, raw: str) -> None:
         """Raises RpcError where more is sent than is taken in time; an ingress sees only its own part of the way."""
         now, sender = time.monotonic(), transaction.sender
         if self._overload.lasts(now):
@@ -226,7 +225,7 @@ class RpcSender:
                 raise RpcError(LIMIT_EXCEEDED, BUSY)
         self._on_their_way += 1
         try:
-            yield
+            await self._hand_on(transaction, raw)
         finally:
             self._on_their_way -= 1
             self._took_s.append(time.monotonic() - now)
@@ -237,11 +236,10 @@ class RpcSender:
 
     async def _hand_on(self, transaction: Transaction, raw: str) -> None:
         """One ingress after another; then every execution client at once. A refusal is final, no answer is not."""
-        traceparent = transaction_root(transaction.hash).traceparent
         maybe_sent = False
         for ingress in self._ingresses:
             try:
-                await self._hand_to_ingress(ingress, transaction, raw, traceparent)
+                await self._hand_to_ingress(ingress, transaction, raw)
                 return
             except RpcRefused as refused:
                 if maybe_sent and "already known" in refused.message:
@@ -250,7 +248,7 @@ class RpcSender:
             except RpcUnknown as unknown:
                 maybe_sent = True
                 self._log.warning("ingress does not answer", error=str(unknown))
-        await self._hand_to_clients(raw, maybe_sent, traceparent)
+        await self._hand_to_clients(raw, maybe_sent, transaction_root(transaction.hash).traceparent)
         if self._links:
             self._unheld[transaction.hash] = transaction
             if len(self._unheld) > UNHELD_MAX:
@@ -270,17 +268,18 @@ class RpcSender:
             except RpcUnknown:
                 self._unheld[transaction.hash] = transaction
 
-    async def _hand_to_ingress(self, ingress: RpcClient, transaction: Transaction, raw: str, traceparent: str) -> None:
+    async def _hand_to_ingress(self, ingress: RpcClient, transaction: Transaction, raw: str) -> None:
         """Over the link, else with a request; raises RpcRefused or RpcUnknown."""
         caller, link = CALLER.get(), self._links[ingress.url]
         origin = caller.origin(self._trusted_proxies)
         if not link.connected:
+            traceparent = transaction_root(transaction.hash).traceparent
             headers = {"traceparent": traceparent} | ({"X-Forwarded-For": origin} if origin else {})
             await ingress.call("eth_sendRawTransaction", raw, headers=headers)
             return
         try:
-            async with asyncio.timeout(LINK_ANSWER_S_MAX):
-                (outcome,) = await link.hand_over([(transaction.raw, transaction.sender, origin, True)])
+            asked = link.hand_over([(transaction.raw, transaction.sender, origin, True)])
+            (outcome,) = await self._deadlines.wait(asked, time.monotonic() + LINK_ANSWER_S_MAX)
         except TimeoutError:
             raise RpcUnknown(f"{ingress.url}: no answer") from None
         if outcome.code != TAKEN:

@@ -5,6 +5,8 @@ The stateless part (sizes, type, chain id, gas) is the pool's own; the account's
 of the sender and is skipped where it knows nothing: the pools look again.
 """
 
+from functools import lru_cache
+
 import msgspec
 
 from flashblocks.execution.block.open_block import NO_L1_PARAMETERS
@@ -91,6 +93,7 @@ def outbids(transaction: Transaction, old: Transaction) -> bool:
     )
 
 
+@lru_cache(1)
 def _pool_head(terms: Terms) -> PoolHead:
     """The pool's stateless checks look at a head; ours has no state, and the gas limit of the open block."""
     header = Header(

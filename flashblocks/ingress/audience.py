@@ -6,7 +6,7 @@ everything goes at once. Where everybody waits, a moment is longer: a busy chain
 """
 
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 SPREAD_AFTER_S = 1.0
 WAITS_MORE = 2.0  # times what others wait
@@ -40,9 +40,10 @@ class Audience:
         if target == self._builder:
             self._builder = None
 
-    def is_first(self, target: str) -> bool:
-        """Whether it has everything at once."""
-        return self._builder in (None, target) or target not in self._linked
+    def first_of(self, targets: Iterable[str]) -> list[str]:
+        """Those that have everything at once."""
+        builder, linked = self._builder, self._linked
+        return [target for target in targets if builder is None or target == builder or target not in linked]
 
     def note(self, now: float, tx_hash: bytes) -> None:
         """A transaction went to those that are first."""

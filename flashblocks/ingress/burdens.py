@@ -2,7 +2,8 @@
 
 from collections.abc import Set
 from heapq import heapify, heappop, heappush
-from typing import NamedTuple
+
+import msgspec
 
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.ingress.admission import most_it_takes
@@ -11,7 +12,7 @@ STALE_MAX = 1_024
 GIVES_WAY_FACTOR = 4
 
 
-class Burden(NamedTuple):
+class Burden(msgspec.Struct, frozen=True, gc=False):
     """What waits of one sender."""
 
     transactions: int = 0

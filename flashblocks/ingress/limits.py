@@ -18,8 +18,9 @@ class RateLimit:
         """Take `amount` tokens of `key`; False, and nothing taken, when there are not enough."""
         if self.per_second <= 0:
             return True
-        tokens, since = self._buckets.get(key, (float(self.burst), now))
-        tokens = min(float(self.burst), tokens + max(0.0, now - since) * self.per_second)
+        tokens, since = self._buckets.get(key) or (self.burst, now)
+        if now > since:
+            tokens = min(self.burst, tokens + (now - since) * self.per_second)
         taken = tokens >= amount
         self._buckets[key] = (tokens - amount if taken else tokens, now)
         self._buckets.move_to_end(key)

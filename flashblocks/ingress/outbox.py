@@ -9,7 +9,7 @@ All that waits is bounded, in number and bytes. When it is full, whoever has mos
 
 from collections import OrderedDict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import islice
+from itertools import islice, takewhile
 
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.ingress.admission import most_it_takes, outbids
@@ -93,6 +93,10 @@ class Outbox:
 
     def accept(self, now: float, transaction: Transaction, *, settled: bool = False) -> list[Decision]:
         """Take in what `room_for` found no refusal for; `settled`: its sender knows already that it is accepted."""
+        return self.hold(now, transaction, settled=settled) + self._sends(now)
+
+    def hold(self, now: float, transaction: Transaction, *, settled: bool = False) -> list[Decision]:
+        """The same, but it is sent with the next `flush`."""
         decisions: list[Decision] = []
         queue = self._by_sender.setdefault(transaction.sender, {})
         replaced = queue.get(transaction.nonce)
@@ -106,10 +110,10 @@ class Outbox:
         self._size_bytes += len(transaction.raw)
         queue[transaction.nonce] = transaction.hash
         self._burdens.add(transaction)
-        for target in filter(self._audience.is_first, self._waiting):
+        for target in self._audience.first_of(self._waiting):
             self._want(target, transaction.hash)
         self._audience.note(now, transaction.hash)
-        return decisions + self._sends(now)
+        return decisions
 
     def answered(self, now: float, target: str, answers: dict[bytes, Answer]) -> list[Decision]:
         """The target answered the batch on its way; what it did not mention goes again."""
@@ -193,7 +197,7 @@ class Outbox:
                 self._included[entry.included_in].discard(tx_hash)
             entry.included_in = number
             self._included.setdefault(number, set()).add(tx_hash)
-            for waiting in self._waiting.values():
+            for waiting in filter(None, self._waiting.values()):
                 waiting.pop(tx_hash, None)
         decisions: list[Decision] = []
         for old in [n for n in self._included if n <= number - FORGET_AFTER_BLOCKS]:
@@ -253,9 +257,8 @@ class Outbox:
     def tick(self, now: float) -> list[Decision]:
         """Time passed: expire, send again what no block took, retry targets that did not answer."""
         decisions: list[Decision] = []
-        for tx_hash, entry in list(self._entries.items()):
-            if entry.arrived > now - min(self._resend_after_s, self._lifetime_s):
-                break  # ordered by arrival: all later ones are younger
+        old = now - min(self._resend_after_s, self._lifetime_s)
+        for tx_hash, entry in list(takewhile(lambda each: each[1].arrived <= old, self._entries.items())):
             if entry.arrived <= now - self._lifetime_s:
                 decisions += self._forget(tx_hash, "expired", f"no block took it within {self._lifetime_s:.0f} s")
             elif entry.included_in is None and entry.sent_at <= now - self._resend_after_s - self._audience.patience_s:
@@ -377,7 +380,7 @@ class Outbox:
 
     def _want_elsewhere(self, tx_hash: bytes) -> None:
         entry = self._entries.get(tx_hash)
-        for target in () if entry is None else self._waiting.keys() - entry.outcomes.keys():
+        for target in () if entry is None or entry.included_in else self._waiting.keys() - entry.outcomes.keys():
             self._want(target, tx_hash)
 
     def _want_everywhere(self, tx_hash: bytes) -> None:
@@ -485,7 +488,7 @@ class Outbox:
         del self._by_sender[sender][nonce]
         if not self._by_sender[sender]:
             del self._by_sender[sender]
-        for waiting in self._waiting.values():
+        for waiting in filter(None, self._waiting.values()):
             waiting.pop(tx_hash, None)
         if entry.included_in is None:
             self._burdens.remove(entry.transaction)

@@ -12,6 +12,7 @@ IPV6_PREFIX_BITS = 64
 """What one customer has at least: its addresses count as one, or each of them would have a rate of its own."""
 PARSED_MAX = 4096
 DOUBTED_MAX = 8
+HOPS_REMEMBERED_MAX = 64
 
 
 class Addresses(Container[str]):
@@ -25,9 +26,13 @@ class Addresses(Container[str]):
         names = set(named)
         self._everybody = EVERYBODY in names
         self._networks = tuple(ip_network(name) for name in sorted(names - {EVERYBODY}))
+        self._has = lru_cache(HOPS_REMEMBERED_MAX)(self._look_up)
 
     def __contains__(self, address: object) -> bool:
-        found = _parsed(str(address))
+        return self._has(str(address))
+
+    def _look_up(self, address: str) -> bool:
+        found = _parsed(address)
         return found is not None and (self._everybody or any(_within(found, network) for network in self._networks))
 
     def doubt(self, address: str) -> None:
@@ -39,10 +44,12 @@ class Addresses(Container[str]):
 
 def client_address(socket_address: str, forwarded_for: str, trusted: Container[str]) -> str:
     """The last address that no trusted hop has; what is no address there is not believed, nor anything before it."""
+    if not forwarded_for:
+        return counted(socket_address)
     address = socket_address
-    if forwarded_for and isinstance(trusted, Addresses) and socket_address not in trusted:
+    if isinstance(trusted, Addresses) and socket_address not in trusted:
         trusted.doubt(socket_address)
-    for stated in reversed(forwarded_for.split(",") if forwarded_for else ()):
+    for stated in reversed(forwarded_for.split(",")):
         heard = _parsed(stated.strip())
         if address not in trusted or heard is None:
             break

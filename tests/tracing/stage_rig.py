@@ -2,7 +2,7 @@
 
 from collections import defaultdict
 
-from opentelemetry.sdk.trace.export import SpanExporter, SpanExportResult
+from opentelemetry.sdk.trace.export import SpanExportResult
 from prometheus_client import CollectorRegistry
 
 from flashblocks.tracing.otlp_json import spans_to_json
@@ -11,12 +11,12 @@ from flashblocks.tracing.stages import Stages
 from flashblocks.tracing.tracer import Tracer
 
 
-class Kept(SpanExporter):
+class Kept:
     def __init__(self):
         self.lines = []
 
-    def export(self, spans):
-        self.lines.append(spans_to_json(spans))
+    def export(self, resource, spans):
+        self.lines.append(spans_to_json(resource, spans))
         return SpanExportResult.SUCCESS
 
 

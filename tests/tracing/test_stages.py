@@ -20,10 +20,11 @@ from flashblocks.tracing.context import (
     root_of,
     transaction_root,
 )
+from flashblocks.tracing.durations import METRIC
 from flashblocks.tracing.pending import PendingTrace
 from flashblocks.tracing.reading import orphans, root, trace
 from flashblocks.tracing.sending import ERRORS_PER_S_MAX, WAITING_S_MAX, SendTrace
-from flashblocks.tracing.stages import METRIC, Stages
+from flashblocks.tracing.stages import Stages
 from flashblocks.tracing.tracer import Tracer, no_tracer
 from tests.tracing.stage_rig import Kept, Rig, hex_id
 

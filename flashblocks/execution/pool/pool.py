@@ -130,7 +130,7 @@ class TransactionPool:
         replaced = queue.get(tx.nonce)
         queued_cost = self._costs.get(sender, 0) - (replaced.cost if replaced else 0)
         pending = self.pending_state()
-        check_sender(tx, self.head, pending, queued_cost)
+        cost = check_sender(tx, self.head, pending, queued_cost)
         if replaced is not None and not self._outbids(tx, replaced.tx):
             raise InvalidTransaction("replacement transaction underpriced")
         size_bytes = self._sizes.get(sender, 0) + len(tx.raw) - (len(replaced.tx.raw) if replaced else 0)
@@ -140,12 +140,12 @@ class TransactionPool:
         if replaced is None:
             self._check_room_of_sender(tx, queue, pending or self.head.state)
         authorities = authorities_of(tx)
-        if any(self._waiting(authority, pending or self.head.state) > 1 for authority in authorities):
+        if authorities and any(self._waiting(authority, pending or self.head.state) > 1 for authority in authorities):
             raise InvalidTransaction("authority already reserved")
         self._make_room(tx, replaced)
         if replaced is not None:
             self._remove(replaced)
-        self._place(Pooled(tx, self.head.cost(tx), now, self._order, authorities))
+        self._place(Pooled(tx, cost, now, self._order, authorities))
         self._order += 1
         self.unwanted.discard(tx.hash)
 
@@ -305,7 +305,8 @@ class TransactionPool:
         self._costs[sender] = self._costs.get(sender, 0) + pooled.cost
         self._sizes[sender] = self._sizes.get(sender, 0) + len(tx.raw)
         self._size_bytes += len(tx.raw)
-        self._authorities.update(pooled.authorities)
+        if pooled.authorities:
+            self._authorities.update(pooled.authorities)
         self.revision += 1
         self._note_tail(sender)
 
@@ -318,7 +319,8 @@ class TransactionPool:
         self._costs[sender] -= pooled.cost
         self._sizes[sender] -= len(tx.raw)
         self._size_bytes -= len(tx.raw)
-        self._authorities -= Counter(pooled.authorities)
+        if pooled.authorities:
+            self._authorities -= Counter(pooled.authorities)
         self._overruns.pop(tx.hash, None)
         self._begun.pop(tx.hash, None)
         self.revision += 1

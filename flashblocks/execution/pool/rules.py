@@ -94,7 +94,7 @@ def check_alone(tx: Transaction, chain_id: int, head: PoolHead, tip_wei_min: int
         raise InvalidTransaction(
             f"insufficient gas for floor data gas cost: gas {tx.gas_limit}, minimum needed {tx.floor_gas}"
         )
-    if da_footprint(tx.fee_size_max, head.l1) > head.header.gas_limit:
+    if head.l1.da_footprint_gas_scalar and da_footprint(tx.fee_size_max, head.l1) > head.header.gas_limit:
         footprint = da_footprint(tx.fee_size, head.l1)
         if footprint > head.header.gas_limit:
             text = f"DA footprint {footprint}, limit {head.header.gas_limit}"
@@ -105,8 +105,8 @@ def check_alone(tx: Transaction, chain_id: int, head: PoolHead, tip_wei_min: int
         )
 
 
-def check_sender(tx: Transaction, head: PoolHead, pending: WorldState | None, queued_cost: int) -> None:
-    """Refuse what the sender's account does not allow; raises InvalidTransaction.
+def check_sender(tx: Transaction, head: PoolHead, pending: WorldState | None, queued_cost: int) -> int:
+    """Refuse what the sender's account does not allow; raises InvalidTransaction. Returns `PoolHead.cost`.
 
     `pending` is the state after the flashblocks on top of the head, where there are any: what came in there can be
     spent, what was sent there cannot be sent again. `queued_cost` (wei) is what the sender's other transactions in the
@@ -131,3 +131,4 @@ def check_sender(tx: Transaction, head: PoolHead, pending: WorldState | None, qu
             "insufficient funds for gas * price + value: "
             f"balance {balance}, queued cost {queued_cost}, tx cost {cost}, overshot {queued_cost + cost - balance}"
         )
+    return cost

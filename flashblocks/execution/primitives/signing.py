@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from flashblocks.execution.primitives.keccak import keccak256
-from flashblocks.execution.primitives.rlp import RlpItem, encode, minimal_bytes
+from flashblocks.execution.primitives.rlp import RlpItem, encode, encode_uint, minimal_bytes, wrap_list
 from flashblocks.execution.primitives.secp256k1 import public_key, sign
 from flashblocks.execution.primitives.transaction import (
     ACCESS_LIST_TYPE,
@@ -67,8 +67,9 @@ def sign_transaction(
         fields = [chain, count, tip, fee, *tail, entries]
     if kind == SET_CODE_TYPE:
         fields.append([_authorization(entry) for entry in authorization_list])
-    r, s, parity = _signature(keccak256(bytes((kind,)) + encode(fields)), private_key)
-    return bytes((kind,)) + encode([*fields, *map(minimal_bytes, (parity, r, s))])
+    signed = b"".join(map(encode, fields))
+    r, s, parity = _signature(keccak256(bytes((kind,)) + wrap_list(signed)), private_key)
+    return bytes((kind,)) + wrap_list(signed + encode_uint(parity) + encode_uint(r) + encode_uint(s))
 
 
 def _signature(digest: bytes, private_key: bytes | None) -> tuple[int, int, int]:

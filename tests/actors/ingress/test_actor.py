@@ -100,7 +100,7 @@ async def test_who_makes_the_blocks_has_it_at_once(
     other, builder = clients
     builder.handover.tell_building()
     if linked:
-        await until(lambda: not ingress._outbox._audience.is_first(other.server.url), "the ingress has heard it")
+        await until(lambda: not ingress._outbox._audience.first_of([other.server.url]), "the ingress has heard it")
     tx_hash = to_bytes(await wallet.call("eth_sendRawTransaction", raw()))
     assert tx_hash in builder.pool or not linked
     assert tx_hash not in other.pool or not linked
@@ -243,7 +243,7 @@ async def test_what_is_being_taken_in_at_once_is_bounded(clients: list[SmallClie
     running = asyncio.create_task(ingress.run())
     wallet = RpcClient(ingress.server.url, timeout_s=20)
     first = asyncio.create_task(wallet.call("eth_sendRawTransaction", raw()))
-    await until(lambda: ingress.admitting == 1, "the first is being taken in")
+    await until(lambda: ingress._door.count == 1, "the first is being taken in")
     with pytest.raises(RpcRefused, match="the ingress is busy: 1 transactions are being taken in") as refused:
         await wallet.call("eth_sendRawTransaction", raw(1))
     assert refused.value.code == -32005

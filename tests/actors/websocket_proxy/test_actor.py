@@ -15,7 +15,7 @@ from flashblocks.actors.links.fanout import LinkClientConnection
 from flashblocks.actors.websocket_proxy.actor import WebsocketProxy
 from flashblocks.actors.websocket_proxy.settings import Settings
 from flashblocks.tracing.context import TraceRoot
-from flashblocks.tracing.stages import METRIC
+from flashblocks.tracing.durations import METRIC
 from flashblocks.wire.flashblock import (
     FlashblockLog,
     decode_body,

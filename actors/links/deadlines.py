@@ -1,0 +1,46 @@
+"""Time-outs of answers that nearly always come in time: one timer for all, where `asyncio.timeout` has one each."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+
+LATE_S_MAX = 0.01  # where many are overdue one after the other, all are looked through no more often
+
+
+class Deadlines:
+    """The answers that somebody waits for."""
+
+    def __init__(self) -> None:
+        self._due: dict[asyncio.Future[Any], float] = {}
+        self._timer: asyncio.TimerHandle | None = None
+        self._loop: asyncio.AbstractEventLoop | None = None
+
+    async def wait(self, answer: asyncio.Future[T], due: float) -> T:
+        """The answer; TimeoutError is its outcome where it has none at `due`, by the loop's clock."""
+        self._due[answer] = due
+        loop = answer.get_loop()
+        if self._timer is None or due < self._timer.when() or loop is not self._loop:
+            self._look_at(loop, due)
+        try:
+            return await answer
+        finally:
+            del self._due[answer]
+
+    def _look_at(self, loop: asyncio.AbstractEventLoop, due: float) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._loop, self._timer = loop, loop.call_at(due, self._look, loop)
+
+    def _look(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._timer, now, soonest = None, loop.time(), math.inf
+        for answer, due in self._due.items():
+            if due > now:
+                soonest = min(soonest, due)
+            elif not answer.done():
+                answer.set_exception(TimeoutError())
+        if soonest < math.inf:
+            self._look_at(loop, max(soonest, now + LATE_S_MAX))

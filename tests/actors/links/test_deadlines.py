@@ -1,0 +1,28 @@
+"""Each answer has its own time, though all share one timer."""
+
+import asyncio
+
+import pytest
+
+from flashblocks.actors.links.deadlines import Deadlines
+
+
+async def test_a_short_time_ends_before_a_long_one_that_was_there_first():
+    loop, deadlines = asyncio.get_running_loop(), Deadlines()
+    slow = loop.create_future()
+    waiting = asyncio.create_task(deadlines.wait(slow, loop.time() + 1_000))
+    await asyncio.sleep(0)
+    with pytest.raises(TimeoutError):
+        await deadlines.wait(loop.create_future(), loop.time() + 0.01)
+    slow.set_result("in time")
+    assert await waiting == "in time"
+
+
+async def test_the_timer_of_one_that_was_answered_ends_no_other_early_and_forgets_none():
+    loop, deadlines = asyncio.get_running_loop(), Deadlines()
+    quick, due = loop.create_future(), loop.time() + 0.05
+    quick.set_result(1)
+    await deadlines.wait(quick, loop.time() + 0.01)
+    with pytest.raises(TimeoutError):
+        await deadlines.wait(loop.create_future(), due)
+    assert loop.time() >= due

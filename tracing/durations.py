@@ -1,0 +1,61 @@
+"""The histogram of stages. Each transaction is counted in it six times, so counting is an addition and no more.
+
+prometheus-client's own takes two locks and walks the buckets; here everything but the count waits for whoever reads.
+"""
+
+from __future__ import annotations
+
+import time
+from bisect import bisect_left
+from collections import defaultdict
+from collections.abc import Iterator
+from itertools import accumulate
+from math import isfinite
+from typing import TYPE_CHECKING
+
+from flashblocks.tracing.context import TraceRoot
+
+if TYPE_CHECKING:
+    from prometheus_client import Metric
+
+METRIC = "flashblocks_stage_seconds"
+BUCKETS_S = (0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.4, 0.8, 1.6, 3.2, 6.4)
+
+
+class _Stage:
+    def __init__(self) -> None:
+        self.counts = [0] * (len(BUCKETS_S) + 1)
+        self.sum_s, self.created = 0.0, time.time()
+        self.exemplars: dict[int, tuple[int, float, float]] = {}  # by bucket: the last trace, its duration, and when
+
+
+class Durations:
+    """A collector for a Prometheus registry; counted and read on the component's loop."""
+
+    def __init__(self) -> None:
+        self._stages = defaultdict[str, _Stage](_Stage)
+
+    def count(self, name: str, seconds: float, exemplar: TraceRoot | None) -> None:
+        """One more duration of this stage; less than none, as clocks differ, counts as none."""
+        if not isfinite(seconds):
+            return
+        seconds = seconds if seconds > 0 else 0.0
+        stage, bucket = self._stages[name], bisect_left(BUCKETS_S, seconds)
+        stage.counts[bucket] += 1
+        stage.sum_s += seconds
+        if exemplar is not None:
+            stage.exemplars[bucket] = exemplar.trace_id, seconds, time.time()
+
+    def collect(self) -> Iterator[Metric]:
+        """Write everything; called by the registry."""
+        from prometheus_client.core import Exemplar, Metric
+
+        metric = Metric(METRIC, "Duration of a stage on the way to a preconfirmation", "histogram")
+        for name, stage in list(self._stages.items()):
+            for bucket, (bound, count) in enumerate(zip((*BUCKETS_S, "+Inf"), accumulate(stage.counts), strict=True)):
+                last = stage.exemplars.get(bucket)
+                exemplar = None if last is None else Exemplar({"trace_id": f"{last[0]:032x}"}, *last[1:])
+                metric.add_sample(f"{METRIC}_bucket", {"stage": name, "le": str(bound)}, count, exemplar=exemplar)
+            for part, value in (("count", sum(stage.counts)), ("sum", stage.sum_s), ("created", stage.created)):
+                metric.add_sample(f"{METRIC}_{part}", {"stage": name}, value)
+        yield metric
