@@ -273,7 +273,7 @@ class RpcReads:
 
     async def _shaped(self, block: ShownBlock, make: Callable[[], T]) -> T:
         """A block with many transactions is written down where its callers take turns, not one after the other here."""
-        if len(block.transactions) <= SHAPED_AT_ONCE_MAX:
+        if block.count <= SHAPED_AT_ONCE_MAX:
             return make()
         made: T = await self._run(one_step(make))
         return made
@@ -422,11 +422,11 @@ def _header(found: ShownBlock | None) -> dict[str, Any] | None:
 
 
 def _count(found: ShownBlock | None) -> str | None:
-    return None if found is None else quantity(len(found.transactions))
+    return None if found is None else quantity(found.count)
 
 
 def _transaction_at(found: ShownBlock | None, position: int) -> dict[str, Any] | None:
-    return None if found is None or position >= len(found.transactions) else included_json(found, position)
+    return None if found is None or position >= found.count else included_json(found, position)
 
 
 def _height(found: ShownBlock | None, name: BlockName, head: int) -> int:

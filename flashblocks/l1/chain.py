@@ -56,6 +56,11 @@ class L1Block(msgspec.Struct, frozen=True):
         return self.header.hash
 
     @property
+    def count(self) -> int:
+        """How many transactions it has."""
+        return len(self.transactions)
+
+    @property
     def listing(self) -> Listing:
         """What can be told without its transactions."""
         return Listing.of(self.header, self.transactions)

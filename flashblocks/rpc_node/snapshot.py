@@ -43,6 +43,11 @@ class PendingSnapshot:
         return self.header.number
 
     @property
+    def count(self) -> int:
+        """How many transactions it has."""
+        return len(self.transactions)
+
+    @property
     def listing(self) -> Listing:
         """Of the block so far."""
         return Listing.of(self.header, self.transactions)

@@ -52,6 +52,10 @@ class ShownBlock(Protocol):
         """One for each."""
 
     @property
+    def count(self) -> int:
+        """How many transactions it has."""
+
+    @property
     def listing(self) -> Listing:
         """What can be told without its transactions."""
 
