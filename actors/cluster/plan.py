@@ -388,6 +388,7 @@ class _Wiring:
             **self._rewindable(),
             "engine_port": own.fallback_el_engine,
             "rpc_port": own.fallback_el_rpc,
+            **({"second_opinions": False} if host in self.at.groups[:group] else {}),
             "peer_urls": self._execution_urls(without_group=group),
         }
         addresses = {

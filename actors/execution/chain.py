@@ -101,7 +101,7 @@ class LiveChain:
         self._importing = asyncio.Lock()  # one block at a time
         self.keeper, self._sync_every_block = keeper, sync_every_block
         self._make_metrics(registry)
-        self._second = SecondOpinion(chain, registry, log, is_wanted=gives_second_opinions, group=group)
+        self._second = SecondOpinion(chain, registry, log, is_wanted=gives_second_opinions)
 
     def close(self) -> None:
         """Let go of threads and store; idempotent."""

@@ -64,7 +64,7 @@ class ClientOptions(msgspec.Struct, frozen=True, kw_only=True):
     archive: bool = False
     rewindable: bool = False  # a development chain: what is withdrawn does not wait again
     pool: PoolLimits = PoolLimits()
-    gives_second_opinions: bool = False  # on blocks, by the interpreter, which takes 15 MB; one client of a group does
+    gives_second_opinions: bool = False  # on blocks, by the interpreter, which takes 15 MB
     believes_senders: bool = False  # of transactions that a holder of the JWT hands over
 
 

@@ -15,7 +15,6 @@ from flashblocks.execution.errors import OutOfTime
 from flashblocks.execution.evm import running
 
 EVERY_S_MIN = 60.0
-APART_S = 12.0  # between two groups, which may share a machine: the first opinion loads the interpreter, for a second
 IDLE_LOAD_MAX = 0.5
 """Programs that run or wait to, for each processor, on average: with more the machine is not idle."""
 REST_RATIO = 300
@@ -28,12 +27,10 @@ PAUSE_RATIO = 10  # within a block, so that others have the interpreter's lock m
 class SecondOpinion:
     """Looks at the head now and then; a difference is an error in the log and in `execution_second_opinions_total`.
 
-    Where none is wanted it still tells of the engine's own faults. `group`: whose turn it is.
+    Where none is wanted it still tells of the engine's own faults.
     """
 
-    def __init__(
-        self, chain: Chain, registry: CollectorRegistry, log: Any, *, is_wanted: bool = True, group: int = 0
-    ) -> None:
+    def __init__(self, chain: Chain, registry: CollectorRegistry, log: Any, *, is_wanted: bool = True) -> None:
         self._chain, self._log, self._is_wanted = chain, log, is_wanted
         self._found = Counter(
             "execution_second_opinions",
@@ -43,7 +40,7 @@ class SecondOpinion:
         )
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="second-opinion")
         self._running: Future[Difference | None] | None = None
-        self._next_s, self._seen = time.monotonic() + EVERY_S_MIN + APART_S * group, 0
+        self._next_s, self._seen = time.monotonic() + EVERY_S_MIN, 0
 
     def close(self) -> None:
         """What runs ends by itself."""
@@ -65,7 +62,7 @@ class SecondOpinion:
     def _begin(self) -> None:
         block = self._chain.head
         parent = self._chain.block(block.header.parent_hash)
-        if parent is None or parent.state is None or block.number == self._seen or len(block.transactions) < 2:
+        if parent is None or parent.state is None or block.number == self._seen or block.count < 2:
             return
         self._seen, state = block.number, parent.state
         hashes = self._chain.ancestor_hashes(parent.hash)

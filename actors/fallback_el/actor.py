@@ -35,6 +35,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     """Force each block to the medium, so that it survives power loss and not only a killed process."""
     archive: bool = False
     """Answer the state after every block, not only after the last 128."""
+    second_opinions: bool = True
+    """Execute a block with both engines now and then; one client of a machine is enough for that."""
     rewindable: bool = False
     """A development chain that is taken back: to any block, and what is withdrawn does not wait in the pool again."""
 
@@ -60,7 +62,7 @@ class FallbackEl:
             sync_every_block=settings.sync_every_block,
             archive=settings.archive,
             rewindable=settings.rewindable,
-            gives_second_opinions=True,
+            gives_second_opinions=settings.second_opinions,
         )
         self.client = ExecutionClient(options, log, PlainPayloads)
 

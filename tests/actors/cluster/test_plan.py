@@ -183,3 +183,8 @@ def test_a_host_of_its_own_opens_what_users_need_and_nothing_else() -> None:
     assert "0.0.0.0:" not in repr(plan), "nobody connects to that"
     believing = [each.settings["trusted_proxy_addresses"] for each in plan if each.component in opened]
     assert believing == [["10.0.0.0/8", "127.0.0.1", "::1"]] * 4
+
+
+def test_one_client_of_a_machine_gives_second_opinions() -> None:
+    judges = [each for each in plan_of() if each.component == "fallback-el"]
+    assert [each.settings.get("second_opinions", True) for each in judges] == [True, False, False, False, False]
