@@ -2,12 +2,10 @@
 
 import asyncio
 import multiprocessing
-import os
 import secrets
 import time
 from collections import deque
 from multiprocessing.connection import Connection
-from pathlib import Path
 
 from flashblocks.actors.ingress.targets import PoolTarget
 from flashblocks.actors.links.rpc_client import RpcRefused, RpcUnknown
@@ -17,7 +15,6 @@ from flashblocks.execution.primitives.transaction import Transaction, decode_tra
 from flashblocks.ingress.outbox import BATCH_TRANSACTIONS_MAX, PACE_S
 
 WAITING_MAX = 20_000
-TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 
 
 class ControlClock:
@@ -116,10 +113,9 @@ async def _hand_over(url: str, secret: bytes, queue: deque[Transaction]) -> None
 def cpu_s(pid: int) -> float:
     """Processor time of a process so far, seconds; 0 when it is gone."""
     try:
-        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+        return time.clock_gettime(~pid << 3 | 2)  # as clock_getcpuclockid(3) names it; /proc counts in steps of 10 ms
     except OSError:
         return 0.0
-    return (int(fields[11]) + int(fields[12])) / TICKS_PER_S
 
 
 def quantiles(values: list[float]) -> dict[str, float]:
