@@ -21,7 +21,7 @@ from websockets.asyncio.server import Server, ServerConnection
 from websockets.datastructures import Headers
 from websockets.frames import CloseCode, Frame, Opcode
 from websockets.http11 import Request, Response
-from websockets.protocol import State
+from websockets.protocol import Event, State
 from websockets.typing import DataLike
 
 from flashblocks.actors.links.held import Ended, bare
@@ -31,6 +31,7 @@ SEND_TIMEOUT_S_DEFAULT = 5.0
 MESSAGES_AT_ONCE = 16  # of a queue, before others have their turn
 HANDSHAKES_MAX = 256
 """Connections at once that have not asked for anything yet; the next one takes the place of the oldest."""
+READ_BYTES_MAX = 96 * 1024  # for asyncio's 256 KiB the C library maps fresh memory at every read
 ACCEPT_STEPS = 3
 """Turns of the event loop from a socket's accept to its `connection_made`, with one to spare."""
 
@@ -199,27 +200,63 @@ class Attentive(Connection):
 
     patience = 1.0  # in ping intervals
     _heard_at = float("-inf")
+    _silence: asyncio.Future[None] | None = None  # what a ping waits for
+    _timer: asyncio.TimerHandle | None = None
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Asyncio's word that there is a socket."""
+        super().connection_made(transport)
+        if hasattr(transport, "max_size"):
+            transport.max_size = READ_BYTES_MAX
 
     def data_received(self, data: bytes) -> None:
         """Asyncio's word that something came, whatever it is."""
         self._heard_at = self.loop.time()
         super().data_received(data)
+        if self._timer is not None and self._timer.when() < self._heard_at + self._patience_s / 2:
+            self._timer.cancel()  # to put it off now costs less than to be woken for that
+            self._listen()
 
     async def ping(self, data: DataLike | None = None) -> Awaitable[float]:
-        """Send a ping, or say when to look again: the library waits for an interval less the latency that it hears."""
-        interval_s = self.ping_interval
-        due_s = 0.0 if interval_s is None else self._heard_at + self.patience * interval_s - self.loop.time()
-        if data is not None or interval_s is None or due_s <= 0:
-            return await super().ping(data)
-        answered = self.loop.create_future()
-        answered.set_result(interval_s - due_s)
-        return answered
+        """Send a ping; the library's own only when the other end has been silent."""
+        if asyncio.current_task() is self.keepalive_task:
+            self._silence = self.loop.create_future()
+            self._listen()
+            try:
+                await self._silence
+            finally:
+                if self._timer is not None:
+                    self._timer.cancel()
+                self._timer = self._silence = None
+        return await super().ping(data)
+
+    @property
+    def _patience_s(self) -> float:
+        return self.patience * (self.ping_interval or 0.0)
+
+    def _listen(self) -> None:
+        due, self._timer = self._heard_at + self._patience_s, None
+        if due > self.loop.time():
+            self._timer = self.loop.call_at(due, self._listen)
+        elif self._silence is not None and not self._silence.done():
+            self._silence.set_result(None)
 
 
 class LinkClientConnection(Attentive, ClientConnection):
     """A client connection whose end may be noticed twice without harm, and leaves nothing."""
 
     patience = 1.1  # so that the server asks first, and is heard
+    take: Callable[[str | bytes], None] | None = None
+    """Gets a message of one frame at once, where none waits before it; `recv` gets the others, a turn later."""
+
+    def process_event(self, event: Event) -> None:
+        """The library's word that a frame came."""
+        if self.take is not None and isinstance(event, Frame) and event.fin and not self.recv_messages.frames.queue:
+            if event.opcode is Opcode.BINARY:
+                return self.take(bytes(event.data))
+            if event.opcode is Opcode.TEXT and (text := str(event.data, "latin-1")).isascii():
+                return self.take(text)
+        super().process_event(event)
 
     async def close(self, code: CloseCode | int = CloseCode.NORMAL_CLOSURE, reason: str = "") -> None:
         """Say goodbye, or hear that there is nobody: either way it was read to its end."""
@@ -296,6 +333,8 @@ class SubscriberConnection(Attentive, ServerConnection):
     """
 
     entrance: Entrance | None = None
+    on_stirred: Callable[[], None] | None = None
+    """Hears once that its `idle_socket` is so no more."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
@@ -322,11 +361,29 @@ class SubscriberConnection(Attentive, ServerConnection):
         """How many messages wait for this reader beyond what its socket buffers hold."""
         return len(self._queued)
 
+    def idle_socket(self) -> int | None:
+        """Its descriptor, if it is open and nothing waits to be written: whole messages may go straight there."""
+        transport = self.transport
+        is_busy = self._queued or transport.is_closing() or transport.get_write_buffer_size()
+        return None if is_busy or self.protocol.state is not State.OPEN else transport.get_extra_info("socket").fileno()
+
+    def stir(self) -> None:
+        """Something else is written to it, or it ends."""
+        told, self.on_stirred = self.on_stirred, None
+        if told is not None:
+            told()
+
+    def send_data(self) -> None:
+        """The library's way to the socket, taken after all that it hears or says."""
+        self.stir()
+        super().send_data()
+
     def offer(self, message: bytes) -> bool:
         """Write one prepared message, or queue it; False when the reader is too slow and should be shed.
 
         A closing or closed connection takes and forgets everything.
         """
+        self.stir()
         if self.protocol.state is not State.OPEN or self.transport.is_closing():
             return True
         if not self.paused and not self._queued:
@@ -344,6 +401,7 @@ class SubscriberConnection(Attentive, ServerConnection):
 
         It may have asked for thousands: each is made when there is room for it, and others are served in between.
         """
+        self.stir()
         self._queued.extend(messages)
         self._greeting_queued += len(messages)
         self._write_queued()
@@ -363,6 +421,7 @@ class SubscriberConnection(Attentive, ServerConnection):
         """Asyncio's word that the socket is gone."""
         if self.entrance is not None:
             self.entrance.leave(self)
+        self.stir()
         self._queued.clear()
         super().connection_lost(exc)
         self.transport = ClosedTransport(self.transport)

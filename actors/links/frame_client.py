@@ -3,6 +3,7 @@
 import asyncio
 import time
 from collections.abc import Callable
+from functools import partial
 from urllib.parse import urlencode, urlsplit
 
 from websockets.asyncio.client import ClientConnection, connect
@@ -138,16 +139,18 @@ class FrameClient:
             max_size=FRAME_SIZE_BYTES_MAX,
             create_connection=LinkClientConnection,
         )
+        assert isinstance(connection, LinkClientConnection)
         try:
             self._connection = connection
             self.counters.connects += 1
             if self._on_change is not None:
                 self._on_change(True)
             speaks_frames = connection.subprotocol == FRAME_SUBPROTOCOL
+            connection.take = partial(self._take, speaks_frames)
             async for message in connection:
                 self._receive(message, speaks_frames)
         finally:
-            self._connection = None
+            self._connection = connection.take = None
             self.counters.losses += 1
             try:
                 if self._on_change is not None:
@@ -165,6 +168,16 @@ class FrameClient:
             return self.url
         joint = "&" if urlsplit(self.url).query else "?"
         return f"{self.url}{joint}{urlencode({'from': f'{start[0]}.{start[1]}'})}"
+
+    def _take(self, speaks_frames: bool, message: str | bytes) -> None:
+        """As if the link's task had received it: nothing once that is to end, and a bug ends it."""
+        task = self._task
+        if task is not None and not task.cancelling():
+            try:
+                self._receive(message, speaks_frames)
+            except Exception as bug:
+                self._tasks.fail(bug)
+                task.cancel()
 
     def _receive(self, message: str | bytes, speaks_frames: bool) -> None:
         if not speaks_frames and self._on_foreign is not None:

@@ -1,7 +1,8 @@
 """The public side of the websocket-proxy: who is let in, in which format, and one write per subscriber."""
 
 import time
-from collections.abc import Awaitable, Callable, Container, Iterable, Sequence
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Container, Sequence
 from functools import cached_property
 from typing import Any
 
@@ -13,6 +14,7 @@ from websockets.exceptions import ConnectionClosed
 from websockets.http11 import Request, Response
 from websockets.typing import Subprotocol
 
+from flashblocks.actors.links.crowd import Crowd
 from flashblocks.actors.links.fanout import (
     BadQuery,
     Query,
@@ -231,7 +233,7 @@ class Subscribers:
             pong_timeout_s=options.pong_timeout_s,
             message_bytes_max=CLIENT_MESSAGE_BYTES_MAX,
         )
-        self._plain: dict[Format, dict[ProxyConnection, None]] = {form: {} for form in subprotocols.values()}
+        self._plain: dict[Format, Crowd[ProxyConnection]] = defaultdict(Crowd)
         self._filtered: dict[ProxyConnection, None] = {}
         self._announced: dict[ProxyConnection, None] = {}
 
@@ -241,7 +243,7 @@ class Subscribers:
         return self._server.port
 
     def __len__(self) -> int:
-        return len(self._filtered) + sum(len(group) for group in self._plain.values())
+        return len(self._filtered) + sum(map(len, self._plain.values()))
 
     @property
     def queued_max(self) -> int:
@@ -260,8 +262,9 @@ class Subscribers:
     def publish(self, outgoing: Outgoing) -> None:
         """Give a flashblock to everybody who wants it: no await, no copy, one write each."""
         for form, group in self._plain.items():
-            if group:
-                self._write(group, outgoing.message(form))
+            if count := len(group):
+                message = outgoing.message(form)
+                self._offered(message, count, group.offer(message))
         if self._filtered:
             touched = outgoing.touched
             wishes = [each.door.filter for each in self._filtered if each.door.filter is not None]
@@ -269,22 +272,19 @@ class Subscribers:
             for connection in list(self._filtered):
                 wish = connection.door.filter
                 if wish is None or wish.passes(touched):
-                    self._write((connection,), outgoing.message(connection.form))
+                    self._write(connection, outgoing.message(connection.form))
 
     def announce(self, told: Announced) -> None:
         """Tell of a gap or a rewind to those who understand it."""
         made = Announcement(told)
         for connection in list(self._announced):
-            self._write((connection,), made.message(connection.form))
+            self._write(connection, made.message(connection.form))
 
-    def _write(self, connections: Iterable[ProxyConnection], message: bytes) -> None:
-        slow: list[ProxyConnection] = []
-        count = 0
-        for connection in connections:
-            if connection.offer(message):
-                count += 1
-            else:
-                slow.append(connection)
+    def _write(self, connection: ProxyConnection, message: bytes) -> None:
+        self._offered(message, 1, () if connection.offer(message) else (connection,))
+
+    def _offered(self, message: bytes, count: int, slow: Sequence[ProxyConnection]) -> None:
+        count -= len(slow)
         self.counters.sent_messages += count
         self.counters.bytes_broadcasted += count * len(message)
         for connection in slow:
@@ -364,12 +364,12 @@ class Subscribers:
             messages = [*(Announcement(each).message(connection.form) for each in told), *messages]
         connection.greet(messages)
         if wish is None:
-            self._plain[connection.form][connection] = None
+            self._plain[connection.form].add(connection)
         else:
             self._filtered[connection] = None
 
     def _forget(self, connection: ProxyConnection) -> None:
-        self._plain[connection.form].pop(connection, None)
+        self._plain[connection.form].discard(connection)
         self._filtered.pop(connection, None)
         self._announced.pop(connection, None)
 

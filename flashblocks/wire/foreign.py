@@ -72,10 +72,10 @@ class Foreign:
         self.gas_used = to_int(head.diff.gas_used, "gas_used")
         post_exec_tx = head.diff.post_exec_tx
         self.post_exec_tx = None if post_exec_tx is None else to_bytes(post_exec_tx, None, "post_exec_tx")
-        self._transactions = bytes(head.diff.transactions)
-        if not self._transactions.startswith(b"["):
+        self._transactions = memoryview(head.diff.transactions)  # of the text
+        if self._transactions[0] != ord("["):
             raise WireError("diff transactions: expected an array")
-        self.digest = sha256(b"%b%d:%b" % (self.payload_id, self.index, self._transactions)).digest()
+        self.digest = sha256(b"%b%d:" % (self.payload_id, self.index) + self._transactions).digest()
         self.previous: Place | None = read_place(head.metadata.prev_flashblock_id)
 
     @cached_property

@@ -23,6 +23,7 @@ SHORT = {
     "ingress": "--tps 20 --seconds 0.5 --pools 2",
     "long_chain": "--blocks 2000",
     "proxy_fanout": "--subscribers 5 --rounds 3 --turns 1",
+    "proxy_race": "--cases 5x19 --rounds 2 --turns 1",
     "rpc_port": "--calls 100 --turns 1",
     "raft_commit": "--seconds 0.2 --kills 1",
     "tracing_cost": "",

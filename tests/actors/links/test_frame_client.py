@@ -1,4 +1,5 @@
 import asyncio
+from unittest.mock import Mock
 
 from websockets.asyncio.server import serve
 from websockets.utils import accept_key
@@ -6,6 +7,7 @@ from websockets.utils import accept_key
 from flashblocks.actors.links.frame_client import FrameClient
 from flashblocks.actors.links.frame_server import FrameServer
 from tests.actors.links.inbox import Inbox, started
+from tests.waiting import until
 
 
 async def test_the_client_comes_back_by_itself_and_says_what_it_missed():
@@ -61,17 +63,39 @@ async def test_messages_of_a_foreign_stream_are_handed_over_raw():
         await client.close()
 
 
-async def test_only_who_has_heard_nothing_for_a_while_asks_whether_the_other_end_lives():
-    server = FrameServer("127.0.0.1", 0)
-    client = FrameClient(await started(server), Inbox(), changes := Inbox(), ping_interval_s=100.0)
-    await client.start()
-    await changes.have(1)
-    connection = client._connection
-    again = await connection.ping()
-    assert again.done(), "the handshake was heard"
-    assert not connection.pending_pings
-    assert 100.0 < 100.0 - again.result() <= 110.0, "the library looks again when the silence is long enough"
-    connection._heard_at -= 111.0
-    assert await (await connection.ping()) >= 0.0
-    await client.close()
-    await server.close()
+async def test_only_who_has_heard_nothing_for_a_while_asks_whether_the_other_end_lives(monkeypatch):
+    loop, ahead_s = asyncio.get_running_loop(), []
+    monkeypatch.setattr(loop, "time", lambda real=loop.time: real() + sum(ahead_s))
+    async with serve(lambda connection: connection.wait_closed(), "127.0.0.1", 0, ping_interval=None) as server:
+        url = f"ws://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        client = FrameClient(url, Inbox(), changes := Inbox(), on_foreign=(heard := Inbox()), ping_interval_s=100.0)
+        await client.start()
+        await changes.have(1)
+        protocol, (other_end,) = client._connection.protocol, server.connections
+        protocol.send_ping = Mock(wraps=protocol.send_ping)
+        pings = []
+        for silent_s in (40, 40, 40, 100, 10, 100, 111):
+            ahead_s.append(silent_s)
+            await asyncio.sleep(0.01)
+            await other_end.send("here")
+            await heard.have(len(ahead_s))
+            pings.append(protocol.send_ping.call_count)
+        await client.close()
+    assert pings == [0, 0, 0, 0, 0, 0, 1]
+
+
+async def test_whole_messages_do_not_overtake_those_that_come_in_pieces():
+    sent, heard = ["a", ["b", "c"], "d", "ü", b"e", [b"f", b"g"], b"h"], []
+
+    async def speak(connection):
+        await until(lambda: client.connected, "the client reads")
+        for message in sent:
+            await connection.send(message)
+        await connection.wait_closed()
+
+    async with serve(speak, "127.0.0.1", 0) as server:
+        client = FrameClient(f"ws://127.0.0.1:{server.sockets[0].getsockname()[1]}", print, on_foreign=heard.append)
+        await client.start()
+        await until(lambda: len(heard) == len(sent), "all are heard")
+        await client.close()
+    assert heard == ["a", "bc", "d", "ü", b"e", b"fg", b"h"]

@@ -1,0 +1,98 @@
+"""The websocket-proxy beside the original in Rust: processor time for one delivery, the same bytes, by turns.
+
+    python benchmarks/proxy_race.py [--original flashblocks-websocket-proxy] [--cases 100x19,1000x189]
+
+Each runs in a process of its own and reads flashblocks as JSON from this one, every 200 ms; the subscribers are those
+of `proxy_fanout.py`. Without the original, ours is measured alone.
+"""
+
+import argparse
+import asyncio
+import shutil
+import socket
+import statistics
+import subprocess
+import sys
+from pathlib import Path
+
+from beside import cpu_s
+from proxy_fanout import Audience, make_frames
+from websockets.asyncio.server import broadcast, serve
+
+from flashblocks.actors.component.open_files import raise_limit
+from flashblocks.wire.flashblock import decode_body
+from flashblocks.wire.flashblock_json import encode_json
+
+OURS = [str(Path(sys.executable).with_name("flashblocks")), "run", "websocket-proxy"]
+INTERVAL_S = 0.2
+START_S_MAX = 30.0
+FIRST_ROUNDS = 11  # are not counted: the sockets' buffers still grow
+
+
+def free_port() -> int:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        return listener.getsockname()[1]
+
+
+async def turn(command: list[str], subscribers: int, texts: list[bytes]) -> float:
+    """Microseconds for one delivery."""
+    connected, port = asyncio.Event(), free_port()
+
+    async def hold(connection) -> None:
+        connected.set()
+        await connection.wait_closed()
+
+    async with serve(hold, "127.0.0.1", 0, compression=None, ping_interval=None) as upstream:
+        settings = {
+            "UPSTREAM_WS": f"ws://127.0.0.1:{upstream.sockets[0].getsockname()[1]}/ws",
+            "LISTEN_ADDR": f"127.0.0.1:{port}",
+            "METRICS_ADDR": f"127.0.0.1:{free_port()}",
+            "INSTANCE_CONNECTION_LIMIT": "100000",
+            "PER_IP_CONNECTION_LIMIT": "100000",
+            "CLIENT_PING_ENABLED": "false",
+            "LOG_LEVEL": "error",
+        }
+        proxy = await asyncio.create_subprocess_exec(*command, env=settings, stdout=subprocess.DEVNULL)
+        try:
+            await asyncio.wait_for(connected.wait(), START_S_MAX)
+            audience = Audience(port, subscribers, len(texts))
+            await audience.ready()
+            used_s = []
+            for text in texts:
+                await asyncio.sleep(INTERVAL_S)
+                used_s.append(cpu_s(proxy.pid))  # before each: after the last one the subscribers leave
+                broadcast(upstream.connections, text, text=True)
+            await audience.times_ns()
+        finally:
+            proxy.kill()
+            await proxy.wait()
+    return 1e6 * (used_s[-1] - used_s[FIRST_ROUNDS]) / (len(texts) - 1 - FIRST_ROUNDS) / subscribers
+
+
+async def main(options: argparse.Namespace) -> None:
+    commands = {"ours": OURS}
+    if original := shutil.which(options.original):
+        commands["the original"] = [original]
+    else:
+        print(f"no {options.original} here (name it with --original): ours alone")
+    for case in options.cases.split(","):
+        subscribers, kilobytes = map(int, case.split("x"))
+        frames = make_frames(FIRST_ROUNDS + options.rounds + 1, kilobytes)
+        texts = [encode_json(decode_body(frame.body)) for frame in frames]
+        turns = [[await turn(each, subscribers, texts) for each in commands.values()] for _ in range(options.turns)]
+        medians = [statistics.median(taken) for taken in zip(*turns, strict=True)]
+        said = ", ".join(f"{name} {median:.1f} µs" for name, median in zip(commands, medians, strict=True))
+        if original:
+            ratios = sorted(ours / theirs for ours, theirs in turns)
+            said += f"; ratio {statistics.median(ratios):.2f} ({ratios[0]:.2f} to {ratios[-1]:.2f})"
+        print(f"{subscribers} × {kilobytes} KB: {said}", flush=True)
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser.add_argument("--original", default="flashblocks-websocket-proxy", help="its program")
+    parser.add_argument("--cases", default="100x19,1000x19,5000x19,1000x189", help="subscribers x kilobytes")
+    parser.add_argument("--rounds", type=int, default=33, help="flashblocks in a turn")
+    parser.add_argument("--turns", type=int, default=3, help="of each proxy")
+    raise_limit()
+    asyncio.run(main(parser.parse_args()))
