@@ -209,10 +209,11 @@ def _missing(
     # Where nobody knows how many are missing – whole blocks, the end of one – the first of them is announced alone.
     unstreamed = [chain.get(number) for number in range(last.number + 1, event.number)]
     silent = [block for block in unstreamed if block is not None and block.deposits_only]
-    if len(silent) < len(unstreamed) and (last.number + 1, 0) not in announced:
-        missing.append(f"nothing of blocks {last.number + 1} to {event.number - 1} was streamed")
     # A later rewind may have put other blocks there: of those it stood on when it was seen, nothing is known then.
-    replaced = bool(silent) and event.parent_hash not in (None, silent[-1].block_hash)
+    ground = unstreamed[-1] if unstreamed else None
+    replaced = ground is not None and event.parent_hash not in (None, ground.block_hash)
+    if len(silent) < len(unstreamed) and not replaced and (last.number + 1, 0) not in announced:
+        missing.append(f"nothing of blocks {last.number + 1} to {event.number - 1} was streamed")
     adjacent = len(silent) == len(unstreamed) and not replaced and (last.number, last.index + 1) not in announced
     parent_hash = silent[0].parent_hash if silent else event.parent_hash
     if adjacent and _went_on(last, ending, parent_hash, chain.get(last.number)):

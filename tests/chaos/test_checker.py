@@ -169,12 +169,13 @@ def test_nobody_streams_a_block_of_deposits_alone():
     assert rules(history(1, deposits_only=True)) == {GAP}, "the block before it went on unseen"
 
 
-def test_a_silent_block_that_was_replaced_later_says_nothing_of_the_one_before_it():
+@pytest.mark.parametrize("by_a_silent_one", [True, False])
+def test_a_silent_block_that_was_replaced_later_says_nothing_of_the_one_before_it(by_a_silent_one):
     old = [*(seen(1, index, "a") for index in range(INDICES)), seen(3, 0, "a", parent_hash="old")]
     other = {"payload_id": "new", "epoch": 2, "transactions": ("t",), "block_hash": "new"}
     chain = [
         sealed(1, block_hash="new", transactions=("t",)),
-        sealed(2, parent_hash="new", transactions=("d",), deposits_only=True),
+        sealed(2, parent_hash="new", transactions=("d",), deposits_only=by_a_silent_one),
     ]
     assert rules([*old, rewound_at(35.0, number=0), seen(1, 0, "a", at=40.0, **other), *chain]) == set()
 
