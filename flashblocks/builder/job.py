@@ -20,6 +20,7 @@ import msgspec
 from flashblocks.builder.schedule import Timing, leaves_time, trigger_times_s
 
 RECENT_PAYLOADS_MAX = 16
+SOON_S = 0.03  # about what a flashblock takes until it is committed
 EXTRA_DEADLINE_S_DEFAULT = 20.0  # how long after its timestamp a payload may still be asked for
 
 
@@ -206,9 +207,9 @@ class Job:
             self.phase, self.index = Phase.OPENING, 0
             return [*decisions, BuildOpening(fact.payload_id)]
         self.resumed = fact.followed_index
-        return [*decisions, *self._schedule(fact.followed_index + 1, now_s)]
+        return [*decisions, *self._schedule(fact.followed_index + 1, now_s, taken_over=True)]
 
-    def _schedule(self, next_index: int, now_s: float) -> list[Decision]:
+    def _schedule(self, next_index: int, now_s: float, *, taken_over: bool = False) -> list[Decision]:
         """Fix the triggers, after index 0 is built: its building time comes out of the slot."""
         self.index = next_index
         if self.no_tx_pool or self._is_made:
@@ -216,6 +217,8 @@ class Job:
         self.triggers = trigger_times_s(self._timing, self.timestamp_s, now_s)
         if self.whole:
             self.triggers = self.triggers[-1:]
+        elif taken_over and self.shares < self._timing.flashblocks_per_block and self.triggers[0] > now_s + SOON_S:
+            self.triggers = (now_s, *self.triggers)  # one fell due while nobody led: it does not wait for the next beat
         return self._begin_next()
 
     @property

@@ -1,3 +1,4 @@
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
@@ -138,9 +139,9 @@ def test_a_new_leader_s_builder_continues_after_what_it_followed() -> None:
     job = Job(Timing())
     log = drive(job, job.step(Attributes(A, T0 + 2, followed_index=4), T0 + 1.0), T0 + 1.0, T0 + 2)
     builds = [decision for decision in log if isinstance(decision, Build)]
-    assert [build.index for build in builds] == [5, 6, 7, 8, 9]
-    assert [(build.share, build.shares) for build in builds] == [(5, 9), (6, 9), (7, 9), (8, 9), (9, 9)]
-    assert publishes(log) == [5, 6, 7, 8, 9]
+    assert [build.index for build in builds] == [5, 6, 7, 8, 9, 10]
+    assert [(build.share, build.shares) for build in builds] == [(share, 10) for share in range(5, 11)]
+    assert publishes(log) == [5, 6, 7, 8, 9, 10]
 
 
 def test_a_foreign_commit_moves_the_job_behind_it_and_voids_what_was_built() -> None:
@@ -270,3 +271,10 @@ def test_a_whole_block_that_came_from_elsewhere_ends_the_job() -> None:
             job.step(Committed(A, 0, foreign=True), T0 + 0.25)
         assert job.phase is Phase.COMPLETE
         job.check()
+
+
+@pytest.mark.parametrize(("followed", "due_s"), [(3, 98.85), (4, 98.97)])
+def test_who_takes_over_makes_up_a_missed_flashblock_at_once_and_else_keeps_the_beat(followed, due_s) -> None:
+    job = Job(Timing(send_offset_ms=-30))
+    build, _ = job.step(Attributes(b"payload!", 100.0, False, followed, False), 98.85)
+    assert (build.index, build.due_s, build.shares) == (followed + 1, pytest.approx(due_s), 10)
