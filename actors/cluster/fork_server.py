@@ -5,10 +5,7 @@ which is 13 s on two cores.  This process imports all of it once; whenever Ray s
 hands over its arguments, environment and descriptors, and a copy of this process goes on as that worker: 0.06 s, and
 the imported code is shared memory.  A killed actor is back sooner for the same reason.
 
-    python -P -m flashblocks.actors.cluster.fork_server SOCKET WORKERS MODULE[:FUNCTION] …
-
-WORKERS is how many the cluster has; whoever is asked for after them takes a dead one's place.  That waits a moment:
-another group takes over just then, and five processes that connect to Ray would take 0.4 s of the processor from it.
+    python -P -m flashblocks.actors.cluster.fork_server SOCKET MODULE[:FUNCTION] …
 
 Ray itself is imported at the first request, with that request's environment: it reads RAY_… names once, when it is
 imported.  A later request whose RAY_… environment says something else is declined; the client then starts a worker
@@ -18,13 +15,13 @@ the ordinary way, as it does when this process is gone.
 from __future__ import annotations
 
 import array
+import ctypes
 import gc
 import importlib
 import os
 import signal
 import socket
 import sys
-import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -40,9 +37,9 @@ LENGTH_BYTES = 4
 REQUEST_BYTES_MAX = 1024 * 1024
 DESCRIPTORS = 3  # stdin, stdout, stderr
 REQUEST_S_MAX = 5.0
-TAKE_OVER_S = 0.3
-"""How long after a death its successor is forked: by then another group leads."""
 FORKED = b"f"
+PYTHON_GAP_SIZES, C_GAP_SIZES = range(16, 513, 16), (4_000, 1_000, 520, 200, 100, 40, 24)  # bytes
+GAP_BYTES_EACH = 128 * 1024
 
 # A worker that is started ahead of any job carries the nil job and is given one later; ours are all of one job.
 RAY_NAMES_THAT_MAY_DIFFER = frozenset({"RAY_JOB_ID"})
@@ -71,9 +68,7 @@ class Request(msgspec.Struct, frozen=True):
 class ForkServer:
     """Accepts requests one after another; `serve` returns in the forked child only."""
 
-    def __init__(self, path: Path, workers: int) -> None:
-        self._first_ones = workers
-        self._revived_at = float("-inf")
+    def __init__(self, path: Path) -> None:
         self._programs: dict[str, CodeType] = {}
         self._ray_environment: dict[str, str] | None = None
         self._listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
@@ -92,7 +87,6 @@ class ForkServer:
                     self.program(request.arguments[0])
                 except (OSError, ValueError):
                     continue
-                self._let_others_take_over()
                 if self._accepts(request.environment) and _is_waiting(client) and os.fork() == 0:
                     self._listener.close()
                     _become(request, descriptors)
@@ -106,14 +100,6 @@ class ForkServer:
         if path not in self._programs:
             self._programs[path] = compile(Path(path).read_bytes(), path, "exec")
         return self._programs[path]
-
-    def _let_others_take_over(self) -> None:
-        self._first_ones -= 1
-        if self._first_ones >= 0:
-            return
-        if time.monotonic() - self._revived_at > TAKE_OVER_S:
-            time.sleep(TAKE_OVER_S)  # those that died together have waited as well then
-        self._revived_at = time.monotonic()
 
     def _accepts(self, environment: Mapping[str, str]) -> bool:
         """Whether a worker with this environment can be a copy of us; the first one decides what Ray reads."""
@@ -194,6 +180,7 @@ def _import_ray() -> None:
         importlib.import_module(name)
     spare_additions()
     _keep()
+    _fill_gaps()
 
 
 def _keep() -> None:
@@ -202,11 +189,25 @@ def _keep() -> None:
     gc.freeze()
 
 
+def _fill_gaps() -> None:
+    """Use up the small gaps that the imports left in the heaps, for good.
+
+    A child would put its first objects there, and copy a whole shared page for each: 1 MB in each of thirty.
+    """
+    for allocate, sizes in (
+        (ctypes.pythonapi.PyObject_Malloc, PYTHON_GAP_SIZES),
+        (ctypes.CDLL(None).malloc, C_GAP_SIZES),
+    ):
+        for size in sizes:
+            for _ in range(GAP_BYTES_EACH // max(size, 32)):
+                allocate(ctypes.c_size_t(size))
+
+
 def main(arguments: Sequence[str]) -> None:
     """Import, serve, and – in a child – run the worker's program."""
-    path, workers, modules = Path(arguments[0]), int(arguments[1]), arguments[2:]
+    path, modules = Path(arguments[0]), arguments[1:]
     spare_imports()
-    server = ForkServer(path, workers)  # clients may come while we import: they wait
+    server = ForkServer(path)  # clients may come while we import: they wait
     for name in modules:
         _prepare(name)
     with suppress(ImportError):

@@ -16,6 +16,9 @@ from flashblocks.actors.component.components import PROGRAM, SEAT, place_of
 
 SOCKET_FILE = "f"
 LAUNCHER_FILE = "python"
+STARTED_FILE = "started"
+TAKE_OVER_S = 0.3
+"""How long after a death its successor begins: by then another group leads."""
 EVM_COMPONENTS = frozenset({"builder", "fallback-el", "rpc-node"})
 WARM_UP = "flashblocks.actors.execution.warm_up:warm_up_process"
 OTLP_EXPORTER = "flashblocks.tracing.exporting:import_exporter"
@@ -28,8 +31,10 @@ class ForkedWorkers:
     def __init__(self, directory: Path, plan: Sequence[ComponentPlan]) -> None:
         self._socket = directory / SOCKET_FILE
         self._launcher = directory / LAUNCHER_FILE
+        self._started = directory / STARTED_FILE
         self._launcher.write_text(
-            f"#!/bin/sh\nexec {shlex.quote(sys.executable)} -I -S {shlex.quote(fork_client.__file__)} "
+            f"#!/bin/sh\n[ -e {shlex.quote(str(self._started))} ] && sleep {TAKE_OVER_S}\n"
+            f"exec {shlex.quote(sys.executable)} -I -S {shlex.quote(fork_client.__file__)} "
             f'{shlex.quote(sys.executable)} "$@"\n'
         )
         self._launcher.chmod(0o700)
@@ -39,8 +44,7 @@ class ForkedWorkers:
         if OTLP_VARIABLES & os.environ.keys():
             modules.append(OTLP_EXPORTER)
         command = [sys.executable, "-P", "-m", "flashblocks.actors.cluster.fork_server", str(self._socket)]
-        command += [str(len(plan)), *modules]
-        self._process = subprocess.Popen(command, stdin=subprocess.DEVNULL)
+        self._process = subprocess.Popen([*command, *modules], stdin=subprocess.DEVNULL)
 
     @contextlib.contextmanager
     def in_place_of_the_interpreter(self, *, whole_ray: bool) -> Iterator[None]:
@@ -54,6 +58,13 @@ class ForkedWorkers:
             yield
         finally:
             sys.executable = usual
+
+    def all_started(self) -> None:
+        """Whoever is asked for from now on takes a dead one's place, and waits a moment before any Python starts.
+
+        Another group takes over just then, and five new processes would take 0.5 s of the processor from it.
+        """
+        self._started.touch()
 
     def end(self) -> None:
         """Stop forking; workers that live go on."""

@@ -133,6 +133,8 @@ class Supervisor:
             self._progress.tell("actors-created", actors=len(plan))
             await asyncio.wait([makes_blocks], timeout=FIRST_S_MAX)
             await asyncio.gather(makes_blocks, await self._create(plan[first:]))
+        assert self._forked is not None
+        self._forked.all_started()
         self._progress.tell("ready")
 
     async def _create(self, plan: Sequence[ComponentPlan]) -> asyncio.Future[Any]:

@@ -10,7 +10,8 @@ from pathlib import Path
 import pytest
 
 from flashblocks.actors.cluster import fork_client
-from flashblocks.actors.cluster.fork_server import RAY_MODULES, TAKE_OVER_S
+from flashblocks.actors.cluster.fork_server import RAY_MODULES
+from flashblocks.actors.cluster.fork_workers import LAUNCHER_FILE, TAKE_OVER_S, ForkedWorkers
 from tests.waiting import wait_until
 
 WORKER = """
@@ -18,7 +19,6 @@ import json, os, sys
 os.write(1, (json.dumps({"pid": os.getpid(), "arguments": sys.argv, "directory": os.getcwd(),
     "secret": os.environ.get("SECRET"), "warm": "warm_module" in sys.modules}) + "\\n").encode())
 """
-WORKERS = 3
 
 
 @pytest.fixture
@@ -35,7 +35,7 @@ def socket_path(tmp_path: Path) -> Iterator[Path]:
         tmp_path.joinpath(*name.split(".")).mkdir(parents=True, exist_ok=True)  # a Ray that is quick to import
     path = tmp_path / "s"
     environment = {**os.environ, "PYTHONPATH": str(tmp_path)}
-    command = [sys.executable, "-P", "-m", "flashblocks.actors.cluster.fork_server", str(path), str(WORKERS)]
+    command = [sys.executable, "-P", "-m", "flashblocks.actors.cluster.fork_server", str(path)]
     command += ["warm_module:prepare"]
     with subprocess.Popen(command, env=environment) as server:
         deadline = time.monotonic() + 20
@@ -73,13 +73,17 @@ def test_another_environment_of_ray_is_declined_and_started_the_usual_way(progra
     assert run(program, socket_path, RAY_X="1", RAY_JOB_ID="01000000")["warm"] is True
 
 
-def test_who_takes_a_dead_ones_place_waits_until_others_have_taken_over(program: Path, socket_path: Path) -> None:
-    took = []
-    for _ in range(WORKERS + 1):
-        began = time.monotonic()
-        assert run(program, socket_path)["warm"] is True
-        took.append(time.monotonic() - began)
-    assert took[-1] >= TAKE_OVER_S
+def test_who_takes_a_dead_ones_place_waits_until_others_have_taken_over(tmp_path: Path) -> None:
+    workers = ForkedWorkers(tmp_path, [])
+    workers.end()
+    command = ["/bin/sh", "-x", tmp_path / LAUNCHER_FILE, "-c", "print('runs')"]
+    first = subprocess.run(command, capture_output=True, text=True, check=True)
+    workers.all_started()
+    began = time.monotonic()
+    later = subprocess.run(command, capture_output=True, text=True, check=True)
+    assert time.monotonic() - began >= TAKE_OVER_S
+    assert "+ sleep" not in first.stderr and "+ sleep" in later.stderr
+    assert first.stdout == later.stdout == "runs\n"
 
 
 def test_without_a_server_workers_start_the_usual_way(program: Path, tmp_path: Path) -> None:
