@@ -117,6 +117,12 @@ class Block:
     execution: Cursor = field(default_factory=Cursor)
     builder: Cursor = field(default_factory=Cursor)
 
+    def lighten(self) -> None:
+        """Once it is over and the builder has all of it, keep the frames alone: the rest is several times as large."""
+        if self.done and self.builder.next_index >= len(self.pieces):
+            for piece in self.pieces:
+                piece.found, piece._decoded = b"", None
+
     @property
     def whole(self) -> bool:
         """Whether it is one of several to a second: made whole, as a single flashblock."""

@@ -42,6 +42,7 @@ class Blocks:
         if block is None:
             block = self._blocks[payload_id] = Block(payload_id, parent_hash, mode=mode, opened_s=now, grown_s=now)
             for old in [key for key in self._blocks if key not in (payload_id, self.current)]:
+                self._blocks[old].lighten()
                 if len(self._blocks) > BLOCKS_KEPT_MAX:
                     self._forget(old)
         return block

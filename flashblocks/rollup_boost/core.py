@@ -364,6 +364,8 @@ class Core:
 
 
 def _weight(fact: Fact) -> int:
-    """How many bytes of flashblocks a fact holds on to."""
+    """How many bytes of flashblocks, and of what was found in them, a fact holds on to."""
+    if isinstance(fact, Applied):
+        return len(fact.found)
     frame = fact.frame if isinstance(fact, FlashblockArrived | Committed | StoodIn) else None
     return 0 if frame is None else len(frame.body)
