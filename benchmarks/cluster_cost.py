@@ -34,7 +34,7 @@ from flashblocks.execution.primitives.secp256k1 import recover, sign
 
 FLASHBLOCKS = Path(sys.executable).with_name("flashblocks")
 NAME = "cost"
-START_OVER_S = 25  # after 20 the rpc-node loads what traces need, which takes it a second
+START_OVER_S = 25  # after 20 the rpc-node and a fallback EL load the interpreter, which takes them a second
 SETTLE_S = 10  # every process has executed something
 HOLDS_MS = {"p50": 300, "p99": 1_000}
 PHASES = {"starting": "the supervisor runs", "chain-prepared": "genesis", "ray-up": "Ray", "ready": "all serve"}

@@ -28,6 +28,7 @@ from flashblocks.actors.execution.payload_source import PayloadSource
 from flashblocks.actors.execution.pool_admin import PoolAdmin
 from flashblocks.actors.execution.pool_intake import PoolIntake
 from flashblocks.actors.execution.trace import traced_methods
+from flashblocks.actors.execution.warm_up import load_interpreter
 from flashblocks.actors.fork.reader import open_reader
 from flashblocks.actors.links.execution_peers import FOUND_METHOD
 from flashblocks.actors.links.limits import ServerLimits
@@ -168,6 +169,8 @@ class ExecutionClient:
             group.create_task(self.live.maintain())
             group.create_task(collect_between_blocks(lambda: self.live.chain.head.number))
             group.create_task(self.backfill.run())
+            if self.options.gives_second_opinions:
+                group.create_task(load_interpreter())
 
     async def close(self) -> None:
         """Close ports, tasks, threads and the store; idempotent."""

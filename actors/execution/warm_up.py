@@ -62,7 +62,7 @@ def warm_up_process() -> None:
 
 
 async def load_interpreter() -> None:
-    """The first trace shall not wait for it, nor the start of a cluster, nor anybody who sends transactions."""
+    """In a quiet moment: no trace shall wait for it, nor the start of a cluster, nor anybody who sends transactions."""
     await asyncio.sleep(INTERPRETER_AFTER_S)
     used_s = float("-inf")
     while time.process_time() - used_s > QUIET_SHARE:
