@@ -154,20 +154,28 @@ def shares(amounts: Counter[str], unit: str, digits: int = 2) -> str:
     return f"{sum(amounts.values()):.{digits}f} {unit} ({parts})"
 
 
-def measure(cluster: Cluster, speed: Yardstick, tps: float, seconds: float) -> None:
+def at_rest(cluster: Cluster, seconds: float) -> Counter[str]:
+    """Shares of a core by kind of process, while nothing is sent."""
+    before, began = cluster.used(), time.monotonic()
+    time.sleep(seconds)
+    return Counter({kind: used / (time.monotonic() - began) for kind, used in (cluster.used() - before).items()})
+
+
+def measure(cluster: Cluster, speed: Yardstick, tps: float, seconds: float, turns: int) -> None:
     """Print what start, rest and load cost."""
     print("start: " + ", ".join(f"{phase} {after_s:.1f} s" for after_s, phase in cluster.start_s()), flush=True)
     time.sleep(START_OVER_S)
-    before, began = cluster.used(), time.monotonic()
-    time.sleep(seconds)
-    rest = Counter({kind: used / (time.monotonic() - began) for kind, used in (cluster.used() - before).items()})
+    rest = at_rest(cluster, seconds)
     print(f"at rest: {shares(rest, 'of a core')}; {speed.read()}", flush=True)
     cluster.load(tps, SETTLE_S)
-    before, began = cluster.used(), time.monotonic()
-    report = cluster.load(tps, seconds)
-    took_s, used = time.monotonic() - began, cluster.used() - before
-    each = Counter({kind: 1000 * (used[kind] - rest[kind] * took_s) / report["sealed"] for kind in used})
-    print(f"per transaction at {tps:g} tx/s: {shares(each, 'ms')}, {_seen(report)}; {speed.read()}", flush=True)
+    for turn in range(turns):
+        if turn:
+            rest = at_rest(cluster, seconds)
+        before, began = cluster.used(), time.monotonic()
+        report = cluster.load(tps, seconds)
+        took_s, used = time.monotonic() - began, cluster.used() - before
+        each = Counter({kind: 1000 * (used[kind] - rest[kind] * took_s) / report["sealed"] for kind in used})
+        print(f"per transaction at {tps:g} tx/s: {shares(each, 'ms')}, {_seen(report)}; {speed.read()}", flush=True)
     print("memory: " + shares(cluster.memory_mb(), "MB", 0), flush=True)
 
 
@@ -203,12 +211,13 @@ def main() -> None:
     parser.add_argument("--groups", type=int, default=5, help="groups of the cluster")
     parser.add_argument("--tps", type=float, default=100, help="transactions a second for the cost of one")
     parser.add_argument("--seconds", type=float, default=20, help="how long each is looked at")
+    parser.add_argument("--turns", type=int, default=1, help="of rest and load: what a transaction costs varies")
     parser.add_argument("--rates", default="300,400,500,600,700", help="transactions a second to try, with commas")
     parser.add_argument("--rate-seconds", type=float, help="how long each of them lasts (as --seconds)")
     options = parser.parse_args()
     rates, speed = [float(each) for each in options.rates.split(",") if each], Yardstick()
     with Cluster(options.groups) as cluster:
-        measure(cluster, speed, options.tps, options.seconds)
+        measure(cluster, speed, options.tps, options.seconds, options.turns)
         if rates:
             highest_rate(cluster, speed, rates, options.rate_seconds or options.seconds)
 
