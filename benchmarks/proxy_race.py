@@ -9,13 +9,13 @@ of `proxy_fanout.py`. Without the original, ours is measured alone.
 import argparse
 import asyncio
 import shutil
-import socket
 import statistics
 import subprocess
 import sys
 from pathlib import Path
 
 from beside import cpu_s
+from flashblock_path import free_ports
 from proxy_fanout import Audience, make_frames
 from websockets.asyncio.server import broadcast, serve
 
@@ -29,14 +29,9 @@ START_S_MAX = 30.0
 FIRST_ROUNDS = 11  # are not counted: the sockets' buffers still grow
 
 
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return listener.getsockname()[1]
-
-
 async def turn(command: list[str], subscribers: int, texts: list[bytes]) -> float:
     """Microseconds for one delivery."""
-    connected, port = asyncio.Event(), free_port()
+    connected, (port, metrics_port) = asyncio.Event(), free_ports(2)
 
     async def hold(connection) -> None:
         connected.set()
@@ -46,7 +41,7 @@ async def turn(command: list[str], subscribers: int, texts: list[bytes]) -> floa
         settings = {
             "UPSTREAM_WS": f"ws://127.0.0.1:{upstream.sockets[0].getsockname()[1]}/ws",
             "LISTEN_ADDR": f"127.0.0.1:{port}",
-            "METRICS_ADDR": f"127.0.0.1:{free_port()}",
+            "METRICS_ADDR": f"127.0.0.1:{metrics_port}",
             "INSTANCE_CONNECTION_LIMIT": "100000",
             "PER_IP_CONNECTION_LIMIT": "100000",
             "CLIENT_PING_ENABLED": "false",
