@@ -347,7 +347,7 @@ class Chain:
     def _shed_old(self) -> None:
         """Have older blocks let go of what the archive has, also those that were read back since the last time."""
         room = self.whole_transactions_max
-        if self.archive is None or len(self._transactions) <= room:
+        if self.archive is None or len(self._transactions) < min(room, TRANSACTIONS_IN_MEMORY_MAX):
             return
         read = self.archive.body
         for block in reversed(self._blocks.values()):

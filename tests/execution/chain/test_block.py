@@ -5,6 +5,7 @@ from unittest.mock import patch
 import pytest
 
 from flashblocks.execution.chain import block as block_module
+from flashblocks.execution.chain import chain as chain_module
 from flashblocks.execution.chain.block import Body, ChainBlock
 from flashblocks.execution.chain.recovery import ChainKeeper
 from flashblocks.execution.chain.store import ChainStore, StoreCorrupt
@@ -16,9 +17,10 @@ def answers(block):
     return block_json(block, full=False), block_json(block, full=True), receipts_json(block), set(block.emitters())
 
 
-@pytest.fixture
-def stored(forge, tmp_path):
+@pytest.fixture(params=[4, 100], ids="an index of {}".format)
+def stored(forge, tmp_path, request, monkeypatch):
     """A chain of six blocks of two transactions with room for four, and what each answered when it was the head."""
+    monkeypatch.setattr(chain_module, "TRANSACTIONS_IN_MEMORY_MAX", request.param)
     keeper = ChainKeeper(ChainStore(tmp_path))
     chain, said = keeper.open(forge.spec, forge.block, forge.state), []
     chain.whole_transactions_max = 4
