@@ -241,18 +241,18 @@ async def test_bad_attributes_are_refused_and_change_nothing(tmp_path: Path) -> 
 
 
 async def test_committed_flashblocks_of_another_builder_are_continued_not_repeated(tmp_path: Path) -> None:
-    async with driving(tmp_path) as driver:
-        attributes = await driver.on_time()
-        theirs = [driver.transfer(0), driver.transfer(1)]
-        frames = driver.elsewhere(attributes, [theirs[0]], [theirs[1]])
+    async with driving(tmp_path, block_time_s=30) as driver:  # a block that outlasts any stall of this process
+        attributes = driver.attributes(timestamp=int(time.time()) + 30)
+        frames = driver.elsewhere(attributes, [driver.transfer(0)], [driver.transfer(1)])
         for frame in frames:
             await driver.apply(frame)
         ours = await driver.send(2)
         identifier = await driver.build(attributes)
-        await until(lambda: driver.frames, "the block goes on")
-        assert driver.frames[0].index == 3
-        assert ours in driver.frames[0].diff.transactions
+        await until(lambda: any(one.diff.transactions for one in driver.frames), "a transaction is streamed")
         envelope = await driver.engine.get_payload(identifier)
+        await until(lambda: driver.frames[-1].diff.block_hash == envelope.payload.block_hash, "the stream is complete")
+        assert driver.frames[0].index == 3
+        assert [raw for one in driver.frames for raw in one.diff.transactions] == [ours]
         assert envelope == assemble([*(decode_body(frame.body) for frame in frames), *driver.frames])
 
 
