@@ -1,0 +1,29 @@
+"""The client address that an RPC server derives from `X-Forwarded-For`."""
+
+import aiohttp
+import pytest
+import structlog
+
+from flashblocks.actors.links.caller import CALLER
+from flashblocks.actors.links.rpc_server import RpcServer
+
+CLAIMED_BY_CLIENT = "192.0.2.1"
+SEEN_BY_PROXY = "198.51.100.7"
+
+
+@pytest.mark.xfail(raises=AssertionError, strict=True, reason="only the first header line is read")
+async def test_repeated_header_lines_form_one_list():
+    """HAProxy's `option forwardfor` adds a line of its own after the client's (RFC 9110, section 5.3)."""
+
+    async def client_address():
+        return CALLER.get().origin({"127.0.0.1"})
+
+    server = RpcServer("127.0.0.1", 0, {"address": client_address}, name="test", log=structlog.get_logger())
+    await server.start()
+    request = {"jsonrpc": "2.0", "id": 1, "method": "address"}
+    headers = [("X-Forwarded-For", CLAIMED_BY_CLIENT), ("X-Forwarded-For", SEEN_BY_PROXY)]
+    try:
+        async with aiohttp.request("POST", server.url, json=request, headers=headers) as response:
+            assert (await response.json())["result"] == SEEN_BY_PROXY
+    finally:
+        await server.close()
