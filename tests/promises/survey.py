@@ -1,6 +1,7 @@
 """What programs written against a release use of it: options, RPC methods, the keys of what `--json` prints."""
 
 import argparse
+import inspect
 import json
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
@@ -9,8 +10,11 @@ from unittest.mock import patch
 
 import aiohttp
 
+from flashblocks import client
 from flashblocks.actors.component.components import COMPONENTS
+from flashblocks.cli import pytest_plugin
 from flashblocks.cli.main import COMMANDS, main
+from flashblocks.wire import flashblock
 
 RELEASED_FILE = Path(__file__).with_name("released.json")
 """All that ever was in a release, as words by command or component. It only grows."""
@@ -19,10 +23,9 @@ TOO_MANY = [None] * 30
 METHOD_NOT_FOUND = -32601
 
 
-def released(part: str) -> dict[str, Any]:
-    """``options``, ``rpc``, ``json`` or ``exit`` of the list."""
-    found: dict[str, Any] = json.loads(RELEASED_FILE.read_bytes())[part]
-    return found
+def released(part: str) -> Any:
+    """Return one section of `released.json`, such as ``options``, ``rpc`` or ``metrics``."""
+    return json.loads(RELEASED_FILE.read_bytes())[part]
 
 
 def missing(part: str, now: Mapping[str, Iterable[str]]) -> dict[str, list[str]]:
@@ -98,3 +101,24 @@ def keys(value: Any, path: str = "") -> set[str]:
     if isinstance(value, list):
         return set().union(*(keys(each, f"{path}[]") for each in value))
     return set()
+
+
+def python_names() -> dict[str, list[str]]:
+    """Return the public attributes and parameters of the Python API, by the module, class or function that has them."""
+    endpoints = {"rpc": {"http": "", "ws": ""}, "stream": [], "chain_id": 0, "accounts": []}
+    objects = {
+        "Preconfirmation": client.Preconfirmation,
+        "Flashblock": flashblock.Flashblock,
+        "Flashblock.base": flashblock.FlashblockBase,
+        "Flashblock.diff": flashblock.FlashblockDiff,
+        "Flashblock.metadata": flashblock.FlashblockMetadata,
+        "Preconfirmation.receipt": flashblock.FlashblockReceipt,
+        "Account": pytest_plugin.Account,
+        "Chain": pytest_plugin.Chain("", endpoints),
+    }
+    return {
+        "client": client.__all__,
+        "pytest_plugin": [name for name in ("flashblocks", "flashblocks_clean") if hasattr(pytest_plugin, name)],
+        **{each.__name__: list(inspect.signature(each).parameters) for each in (client.stream, client.preconfirmed)},
+        **{name: [key for key in dir(each) if not key.startswith("_")] for name, each in objects.items()},
+    }

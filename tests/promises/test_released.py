@@ -1,13 +1,16 @@
 """What scripts were written with goes on working: every option and exit status that a release had."""
 
+import ast
 import json
 from pathlib import Path
 
 import pytest
 
+import flashblocks
 from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE
 from flashblocks.cli.main import main
-from tests.promises.survey import keys, missing, options, released
+from flashblocks.tracing import names
+from tests.promises.survey import keys, missing, options, python_names, released
 
 
 def test_every_option_of_an_earlier_release_is_taken() -> None:
@@ -42,3 +45,26 @@ def test_options_that_do_nothing_any_more_are_taken_with_a_word(capsys: pytest.C
     said = capsys.readouterr().err
     for flag in ("--raft-fsync", "--backruns-enabled", "--gas-limiter-max-gas-per-address"):
         assert f"{flag} has no effect: " in said
+
+
+def test_released_drills_are_listed(capsys):
+    assert main(["drill", "list", "--json"]) == 0
+    assert missing("drills", {"names": [drill["name"] for drill in json.loads(capsys.readouterr().out)]}) == {}
+
+
+def test_released_span_and_attribute_names_are_defined():
+    assert set(released("traces")) <= {value for key, value in vars(names).items() if key.isupper()}
+
+
+def test_released_python_names_exist():
+    assert missing("python", python_names()) == {}
+
+
+def test_documented_log_events_are_logged():
+    events = {
+        node.args[0].value
+        for path in (Path(flashblocks.__file__).parent / "actors").rglob("*.py")
+        for node in ast.walk(ast.parse(path.read_bytes()))
+        if isinstance(node, ast.Call) and node.args and isinstance(node.args[0], ast.Constant)
+    }
+    assert set(released("log events")) <= events

@@ -3,10 +3,12 @@
 import asyncio
 import json
 import os
+import re
 import tarfile
 import time
 import urllib.request
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -21,8 +23,11 @@ from tests.waiting import wait_until
 STORED = Path(__file__).with_name("stored")
 NAME = f"old-{os.getpid()}"
 OPTIONS = ("--rewindable", "--log-level", "warn", "--trusted-proxy-addresses", "10.0.0.9")
-# A chain of before Jovian gets it, and what came later, by its own options.
-UPGRADES = {"data-3ee4a56": ("--upgrade", "jovian@+10m", "--upgrade", "karst@+20m")}
+EXTRA_OPTIONS = {
+    # A chain from before Jovian schedules that upgrade and the next.
+    "data-3ee4a56": ("--upgrade", "jovian@+10m", "--upgrade", "karst@+20m"),
+    "data-6bcfbdb-200ms": ("--block-time", "0.2"),
+}
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(400)]
 on_one = pytest.mark.parametrize("opened", ["data-224e1ef"], indirect=True)
 """What programs are promised has nothing to do with whose data it is."""
@@ -66,7 +71,7 @@ def opened(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
             "--data-dir",
             str(data_dir),
             *OPTIONS,
-            *UPGRADES.get(request.param, ()),
+            *EXTRA_OPTIONS.get(request.param, ()),
         )
         up = flashblocks("up", "--name", NAME, *words, "--detach", "--json", root=root)
         told = json.loads((STORED / f"{request.param}.json").read_bytes())
@@ -123,3 +128,18 @@ def test_every_key_of_an_earlier_release_is_printed(opened: Opened, command: str
 @on_one
 def test_endpoints_json_names_what_it_always_did(opened: Opened) -> None:
     assert "up" not in missing("json", {"up": keys(opened.endpoints)})
+
+
+@on_one
+def test_released_metrics_are_exported_with_their_types(opened):
+    exported = {}
+
+    def all_exported():
+        text = flashblocks("metrics", "--name", NAME, root=opened.root).stdout
+        for name, kind in re.findall(r"^# TYPE (\S+) (\S+)", text, re.MULTILINE):
+            exported.setdefault(kind, set()).add(name)
+        return not missing("metrics", exported)
+
+    with suppress(AssertionError):  # some metrics appear with the first block
+        wait_until(all_exported, "all metrics are exported")
+    assert missing("metrics", exported) == {}
