@@ -42,7 +42,7 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
 def run(options: argparse.Namespace) -> int:
     """Ask, keep and show."""
     from flashblocks.conductor.telling import last_claim, lines, text
-    from flashblocks.story import read
+    from flashblocks.story import read_story
 
     stories = _kept(options.kept) if options.kept else asyncio.run(_ask(options))
     if options.save is not None:
@@ -52,7 +52,7 @@ def run(options: argparse.Namespace) -> int:
         if OF_ANOTHER in node:
             continue
         try:
-            _, moments, ahead_s = read(story)
+            _, moments, ahead_s = read_story(story)
         except (ValueError, KeyError, TypeError, AttributeError) as error:
             raise CommandError(f"the story of {node} cannot be read: {error}") from None
         told[node] = [moment._replace(now=moment.now + ahead_s) for moment in moments]

@@ -15,33 +15,33 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-MOMENTS_PER_PART: Final = 2048
-PART_BYTES_MAX: Final = 8 * 1024 * 1024
+STEPS_PER_SEGMENT: Final = 2048
+SEGMENT_BYTES_MAX: Final = 8 * 1024 * 1024
 """Flashblocks and payloads that a part may hold on to; there are two parts."""
-WEIGHED_TOGETHER: Final = 16
+SIZE_CHECK_INTERVAL_STEPS: Final = 16
 VERSION: Final = 1
-CORES: Final = (
+CORE_PACKAGES: Final = (
     "flashblocks.conductor.",
     "flashblocks.op_node.",
     "flashblocks.rollup_boost.",
     "flashblocks.websocket_proxy.",
 )
 """Whose objects change from step to step."""
-ROOMS: Final = (*CORES, "flashblocks.ledger.", "flashblocks.wire.")
+ALLOWED_PACKAGES: Final = (*CORE_PACKAGES, "flashblocks.ledger.", "flashblocks.wire.")
 """Whose types a file may name."""
-QUESTIONS: Final = ("asked", "request")
+REQUEST_FIELDS: Final = ("asked", "request")
 """The fields of facts that are answers."""
 INT_MAX: Final = 2**63 - 1
 
 
-class Moment(NamedTuple):
+class Step(NamedTuple):
     """One fact at `now`, what the core was told besides (None: nothing), the numbers it drew, and its decisions."""
 
     now: float
-    fact: Any
-    standing: Any
-    drawn: tuple[float, ...]
-    decided: list[Any]
+    event: Any
+    context: Any
+    random_values: tuple[float, ...]
+    actions: list[Any]
 
 
 class Story:
@@ -54,93 +54,95 @@ class Story:
     def __init__(
         self,
         core: Any,
-        weigh: Callable[[Any], int],
-        draw: Callable[[], float] = lambda: 0.0,
-        left_out: Sequence[str] = (),
+        size_of: Callable[[Any], int],
+        random: Callable[[], float] = lambda: 0.0,
+        omitted_fields: Sequence[str] = (),
     ) -> None:
-        self._core, self._weigh, self._draw, self._left_out = core, weigh, draw, left_out
-        self._drawn: tuple[float, ...] = ()
-        self._parts: list[tuple[Any, list[tuple[Any, ...]]]] = []
-        self._moments: list[tuple[Any, ...]] = []
+        self._core, self._size_of, self._random, self._omitted_fields = core, size_of, random, omitted_fields
+        self._random_values: tuple[float, ...] = ()
+        self._segments: list[tuple[Any, list[tuple[Any, ...]]]] = []
+        self._steps: list[tuple[Any, ...]] = []
         self._bytes = 0
         self.is_full = True
         """A new part is to begin before the next step."""
 
-    def draw(self) -> float:
+    def random(self) -> float:
         """A number from 0 to 1, remembered."""
-        self._drawn = *self._drawn, self._draw()
-        return self._drawn[-1]
+        self._random_values = *self._random_values, self._random()
+        return self._random_values[-1]
 
-    def begin(self) -> None:
+    def start_segment(self) -> None:
         """Keep the core as it is now, and forget what is older than the part before."""
-        self._moments, self._bytes, self.is_full = [], 0, False
-        self._parts = [*self._parts[-1:], (_copy(self._core, {}), self._moments)]
+        self._steps, self._bytes, self.is_full = [], 0, False
+        self._segments = [*self._segments[-1:], (_copy(self._core, {}), self._steps)]
 
-    def add(self, now: float, fact: Any, standing: Any, decided: list[Any]) -> None:
+    def record(self, now: float, event: Any, context: Any, actions: list[Any]) -> None:
         """A step was taken."""
-        moments = self._moments
-        moments.append((now, fact, standing, self._drawn, decided))
-        if self._drawn:
-            self._drawn = ()
-        if len(moments) % WEIGHED_TOGETHER == 0:
-            self._bytes += sum(self._weigh(moment[1]) for moment in moments[-WEIGHED_TOGETHER:])
-            self.is_full = len(moments) >= MOMENTS_PER_PART or self._bytes > PART_BYTES_MAX
+        steps = self._steps
+        steps.append((now, event, context, self._random_values, actions))
+        if self._random_values:
+            self._random_values = ()
+        if len(steps) % SIZE_CHECK_INTERVAL_STEPS == 0:
+            self._bytes += sum(self._size_of(step[1]) for step in steps[-SIZE_CHECK_INTERVAL_STEPS:])
+            self.is_full = len(steps) >= STEPS_PER_SEGMENT or self._bytes > SEGMENT_BYTES_MAX
 
-    def lines(self, ahead_s: float = 0.0) -> Iterator[bytes]:
+    def encode_lines(self, clock_offset_s: float = 0.0) -> Iterator[bytes]:
         """Its file up to now, `ahead_s` being how far the wall clock is ahead of the moments'.
 
         What is written does not change any more, so that may be done in another thread.
         """
-        if not self._parts:
-            self.begin()
-        core, moments = self._parts[0][0], [moment for _, moments in self._parts for moment in moments]
-        return _lines(core, moments, ahead_s, _Writer(self._left_out))
+        if not self._segments:
+            self.start_segment()
+        core, steps = self._segments[0][0], [step for _, steps in self._segments for step in steps]
+        return _encode_lines(core, steps, clock_offset_s, _Encoder(self._omitted_fields))
 
 
-def _lines(core: Any, moments: Iterable[tuple[Any, ...]], ahead_s: float, writer: _Writer) -> Iterator[bytes]:
-    yield msgspec.json.encode({"version": VERSION, "ahead_s": ahead_s, "core": writer.plain(core)})
-    for moment in moments:
-        yield msgspec.json.encode([writer.plain(part) for part in moment])
+def _encode_lines(
+    core: Any, steps: Iterable[tuple[Any, ...]], clock_offset_s: float, encoder: _Encoder
+) -> Iterator[bytes]:
+    yield msgspec.json.encode({"version": VERSION, "ahead_s": clock_offset_s, "core": encoder.encode(core)})
+    for step in steps:
+        yield msgspec.json.encode([encoder.encode(part) for part in step])
 
 
-def read(lines: Iterable[bytes | str]) -> tuple[Any, list[Moment], float]:
+def read_story(lines: Iterable[bytes | str]) -> tuple[Any, list[Step], float]:
     """The core as it was at first, every moment since, and `ahead_s`. Raises ValueError for what is no such file."""
     decoded: list[Any] = [msgspec.json.decode(line) for line in lines if line.strip()]
     first, rest = decoded[:1], decoded[1:]
     if not first or not isinstance(first[0], dict) or first[0].get("version") != VERSION:
         raise ValueError(f"no story of version {VERSION}")
-    reader = _Reader()
-    core = reader.value(first[0]["core"])
-    return core, [Moment(*(reader.value(part) for part in moment)) for moment in rest], float(first[0]["ahead_s"])
+    decoder = _Decoder()
+    core = decoder.decode(first[0]["core"])
+    return core, [Step(*(decoder.decode(part) for part in step)) for step in rest], float(first[0]["ahead_s"])
 
 
-def tell(core: Any, moments: Iterable[Moment]) -> Iterator[tuple[Moment, list[Any]]]:
+def replay(core: Any, steps: Iterable[Step]) -> Iterator[tuple[Step, list[Any]]]:
     """Tell a core all of it again: each moment, and what the core decides now.
 
     Its questions are new objects: what answers one of the story's is given as the answer to the core's own.
     """
-    asked: dict[int, Any] = {}
-    for moment in moments:
-        core.story = Untold(iter(moment.drawn).__next__)
-        fact = moment.fact
-        for name in QUESTIONS:
-            if (question := getattr(fact, name, None)) is not None and id(question) in asked:
-                fact = msgspec.structs.replace(fact, **{name: asked[id(question)]})
-        besides = () if moment.standing is None else (moment.standing,)
-        decided = core.step(fact, *besides, moment.now)
-        asked |= {id(then): now for then, now in zip(moment.decided, decided, strict=False)}
-        yield moment, decided
+    requests: dict[int, Any] = {}
+    for step in steps:
+        core.story = NullStory(iter(step.random_values).__next__)
+        event = step.event
+        for name in REQUEST_FIELDS:
+            if (request := getattr(event, name, None)) is not None and id(request) in requests:
+                event = msgspec.structs.replace(event, **{name: requests[id(request)]})
+        extra_arguments = () if step.context is None else (step.context,)
+        actions = core.step(event, *extra_arguments, step.now)
+        requests |= {id(then): now for then, now in zip(step.actions, actions, strict=False)}
+        yield step, actions
 
 
-class Untold:
+class NullStory:
     """In the place of a core's story where nobody will ask for it: it keeps nothing."""
 
     is_full = False
 
-    def __init__(self, draw: Callable[[], float]) -> None:
-        self.draw = draw
+    def __init__(self, random: Callable[[], float]) -> None:
+        self.random = random
 
-    def add(self, now: float, fact: Any, standing: Any, decided: list[Any]) -> None:
+    def record(self, now: float, event: Any, context: Any, actions: list[Any]) -> None:
         """Nothing is kept."""
 
 
@@ -151,11 +153,13 @@ def _attributes(value: Any) -> Iterator[tuple[str, Any]]:
     return ((name, each) for name, each in attributes.items() if name != "story")
 
 
-def _is_part(value: Any) -> bool:
+def _is_mutable_state(value: Any) -> bool:
     """Whether it is a part of the core that changes; whatever else there is does not."""
     if isinstance(value, msgspec.Struct):
         return not value.__struct_config__.frozen
-    return type(value).__module__.startswith(CORES) and not isinstance(value, Enum | tuple) and not callable(value)
+    return (
+        type(value).__module__.startswith(CORE_PACKAGES) and not isinstance(value, Enum | tuple) and not callable(value)
+    )
 
 
 def _copy(value: Any, known: dict[int, Any]) -> Any:
@@ -166,32 +170,32 @@ def _copy(value: Any, known: dict[int, Any]) -> Any:
             return type(value)(_copy(each, known) for each in value)
         case dict():
             return type(value)({key: _copy(each, known) for key, each in value.items()})
-    if not _is_part(value):
+    if not _is_mutable_state(value):
         return value
     if id(value) not in known:
         if isinstance(value, msgspec.Struct):
             fields = {name: _copy(getattr(value, name), known) for name in value.__struct_fields__}
             known[id(value)] = type(value)(**fields)
             return known[id(value)]
-        made = known[id(value)] = object.__new__(type(value))
+        instance = known[id(value)] = object.__new__(type(value))
         for name, each in _attributes(value):
-            setattr(made, name, _copy(each, known))
+            setattr(instance, name, _copy(each, known))
     return known[id(value)]
 
 
-class _Writer:
+class _Encoder:
     """Values as JSON has them; an object that comes again is its number."""
 
-    def __init__(self, left_out: Sequence[str]) -> None:
-        self._left_out = left_out
+    def __init__(self, omitted_fields: Sequence[str]) -> None:
+        self._omitted_fields = omitted_fields
         self._known: dict[int, tuple[int, Any]] = {}
 
-    def plain(self, value: Any) -> Any:
+    def encode(self, value: Any) -> Any:
         match value:
             case None | bool() | int() if not isinstance(value, Enum):
                 return value if value is None or abs(value) <= INT_MAX else {"int": str(value)}
             case Enum():
-                return {"enum": _name(type(value)), "name": value.name}
+                return {"enum": _qualified_name(type(value)), "name": value.name}
             case float():
                 return value if math.isfinite(value) else {"float": str(value)}
             case str():
@@ -199,13 +203,13 @@ class _Writer:
             case bytes():
                 return "0x" + value.hex()
             case tuple():
-                return [self.plain(each) for each in value]
+                return [self.encode(each) for each in value]
             case deque():
-                return {"deque": [self.plain(each) for each in value], "maxlen": value.maxlen}
+                return {"deque": [self.encode(each) for each in value], "maxlen": value.maxlen}
             case list() | set():
-                return {type(value).__name__: [self.plain(each) for each in value]}
+                return {type(value).__name__: [self.encode(each) for each in value]}
             case dict():
-                pairs = [[self.plain(key), self.plain(each)] for key, each in value.items()]
+                pairs = [[self.encode(key), self.encode(each)] for key, each in value.items()]
                 return {"counter" if isinstance(value, Counter) else "dict": pairs}
         if callable(value) and not isinstance(value, msgspec.Struct):
             return None
@@ -218,28 +222,34 @@ class _Writer:
         self._known[id(value)] = number, value
         if isinstance(value, msgspec.Struct):
             fields = {name: getattr(value, name) for name in value.__struct_fields__}
-            fields |= {name: b"" for name in self._left_out if name in fields}
+            fields |= {name: b"" for name in self._omitted_fields if name in fields}
         else:
             fields = dict(_attributes(value))
-        return {"#": number, "is": _name(type(value)), **{name: self.plain(each) for name, each in fields.items()}}
+        return {
+            "#": number,
+            "is": _qualified_name(type(value)),
+            **{name: self.encode(each) for name, each in fields.items()},
+        }
 
 
-class _Reader:
+class _Decoder:
     """The way back."""
 
     def __init__(self) -> None:
         self._known: dict[int, Any] = {}
 
-    def value(self, plain: Any) -> Any:
-        match plain:
+    def decode(self, encoded: Any) -> Any:
+        match encoded:
             case {"#": number, "is": name}:
-                return self._object(number, _type(name), {key: plain[key] for key in plain if key not in ("#", "is")})
-            case str() if plain[:2] == "0x":
-                return bytes.fromhex(plain[2:])
+                return self._object(
+                    number, _resolve_type(name), {key: encoded[key] for key in encoded if key not in ("#", "is")}
+                )
+            case str() if encoded[:2] == "0x":
+                return bytes.fromhex(encoded[2:])
             case list():
-                return tuple(self.value(each) for each in plain)
+                return tuple(self.decode(each) for each in encoded)
             case {"enum": name, "name": member}:
-                return _type(name)[member]
+                return _resolve_type(name)[member]
             case {"float": text}:
                 return float(text)
             case {"int": text}:
@@ -247,34 +257,34 @@ class _Reader:
             case {"text": text}:
                 return text
             case {"deque": values, "maxlen": maxlen}:
-                return deque(map(self.value, values), maxlen)
+                return deque(map(self.decode, values), maxlen)
             case {"list": values}:
-                return [self.value(each) for each in values]
+                return [self.decode(each) for each in values]
             case {"set": values}:
-                return {self.value(each) for each in values}
+                return {self.decode(each) for each in values}
             case {"dict": pairs} | {"counter": pairs}:
-                made = {self.value(key): self.value(each) for key, each in pairs}
-                return Counter(made) if "counter" in plain else made
+                instance = {self.decode(key): self.decode(each) for key, each in pairs}
+                return Counter(instance) if "counter" in encoded else instance
             case {"#": number}:
                 return self._known[number]
-        return plain
+        return encoded
 
     def _object(self, number: int, kind: Any, fields: dict[str, Any]) -> Any:
         if issubclass(kind, msgspec.Struct):
-            made = self._known[number] = kind(**{name: self.value(each) for name, each in fields.items()})
-            return made
-        made = self._known[number] = object.__new__(kind)
+            instance = self._known[number] = kind(**{name: self.decode(each) for name, each in fields.items()})
+            return instance
+        instance = self._known[number] = object.__new__(kind)
         for name, each in fields.items():
-            setattr(made, name, self.value(each))
-        return made
+            setattr(instance, name, self.decode(each))
+        return instance
 
 
-def _name(kind: type) -> str:
+def _qualified_name(kind: type) -> str:
     return f"{kind.__module__}.{kind.__qualname__}"
 
 
-def _type(name: str) -> Any:
+def _resolve_type(name: str) -> Any:
     module, _, kind = name.rpartition(".")
-    if not module.startswith(ROOMS):
+    if not module.startswith(ALLOWED_PACKAGES):
         raise ValueError(f"a story names {name}")
     return getattr(import_module(module), kind)

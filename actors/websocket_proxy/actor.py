@@ -437,7 +437,7 @@ class WebsocketProxy:
         """What the core took in last and decided, for who shows a token of the cluster's."""
         if not shows_token(self._own_secret, AUTHORIZATION.get(), time.time()):
             return json_reply(403, {"error": "a token of the JWT secret is needed"})
-        lines = self.core.story.lines(time.time() - self._now())
+        lines = self.core.story.encode_lines(time.time() - self._now())
         return HttpReply(200, b"\n".join(lines), "application/x-ndjson")
 
     def _metrics(self, *, public: bool = False) -> HttpReply:

@@ -40,7 +40,7 @@ from flashblocks.chaos.simulation.raft_disk import RaftDisk
 from flashblocks.chaos.simulation.schedule import FaultPlan, draw_schedule
 from flashblocks.op_node.l1 import SimulatedL1
 from flashblocks.op_node.rollup import RollupConfig, SystemConfig
-from flashblocks.story import Untold
+from flashblocks.story import NullStory
 from flashblocks.wire.base_time import part_ms_of
 from flashblocks.wire.engine import holds_only_deposits
 from flashblocks.wire.hexadecimal import data
@@ -202,7 +202,7 @@ class Cluster:
         def made(process: Process, disk: Any) -> Any:
             component = make(process, disk)
             if not self._keeps_stories:
-                core_of(component).story = Untold(self.clock.draw)
+                core_of(component).story = NullStory(self.clock.draw)
             alter(component)
             return component
 

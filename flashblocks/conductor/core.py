@@ -97,7 +97,7 @@ class Core:
         self._claims = Claims(self.situation)
         self._levelling = Levelling(self.situation)
         self._reorgs = Reorgs(self.situation, followed=follows_reorgs)
-        self.story = Story(self, _weight, draw, left_out=("body",))
+        self.story = Story(self, _weight, draw, omitted_fields=("body",))
         """Its last facts and decisions."""
         self.questions = Questions(self.situation, check_interval_s, limits.silence_s_max)
         self._running = False
@@ -139,13 +139,13 @@ class Core:
     def step(self, fact: Fact, standing: Standing, now: float) -> list[Decision]:
         """Take in one fact at this time (seconds, of a clock that never jumps) and say what to do, in order."""
         if self.story.is_full:
-            self.story.begin()
+            self.story.start_segment()
         situation = self.situation
         situation.standing, situation.now = standing, now
         out = situation.out = []
         if self._take_in(fact, now):
             self._advance(now)
-        self.story.add(now, fact, standing, out)
+        self.story.record(now, fact, standing, out)
         return out
 
     def check(self) -> None:
@@ -402,7 +402,7 @@ class Core:
     def _acted(self, ok: bool, *, silent: bool = False) -> None:
         busy = self.control.busy
         assert busy is not None
-        self.control.on_done(self.situation.now, ok, self.story.draw(), silent=silent)
+        self.control.on_done(self.situation.now, ok, self.story.random(), silent=silent)
         self.situation.out.append(Ended(busy, ok))
 
     # What has become possible

@@ -21,7 +21,7 @@ from flashblocks.conductor.facts import (
 )
 from flashblocks.ledger.commands import Append, Appended, Claimed, Rewound
 from flashblocks.ledger.view import SealedBlock
-from flashblocks.story import Moment
+from flashblocks.story import Step
 from flashblocks.wire.frames import FlashblockFrame
 
 ROUTINE: Final = (AskOpNode, AskRollupBoost, Checked, OpNodeTold, PeerTold, RollupBoostTold, Tick, WakeAt)
@@ -42,29 +42,29 @@ class Line(msgspec.Struct, frozen=True):
     decided: tuple[str, ...]
 
 
-def last_claim(stories: Mapping[str, Sequence[Moment]]) -> float | None:
+def last_claim(stories: Mapping[str, Sequence[Step]]) -> float | None:
     """When the newest epoch began that any of them heard of live."""
     claims = [
-        (moment.fact.event.epoch, -moment.now)
+        (moment.event.event.epoch, -moment.now)
         for moments in stories.values()
         for moment in moments
-        if isinstance(moment.fact, Applied) and isinstance(moment.fact.event, Claimed | Rewound)
-        if not moment.fact.replayed
+        if isinstance(moment.event, Applied) and isinstance(moment.event.event, Claimed | Rewound)
+        if not moment.event.replayed
     ]
     return -max(claims)[1] if claims else None
 
 
-def lines(stories: Mapping[str, Sequence[Moment]], since: float, until: float) -> list[Line]:
+def lines(stories: Mapping[str, Sequence[Step]], since: float, until: float) -> list[Line]:
     """All conductors' lines between two moments, in the order of their time."""
     found = [line for node, moments in stories.items() for line in _lines(node, moments, since, until)]
     return sorted(found, key=lambda line: (line.at, line.node))
 
 
-def _lines(node: str, moments: Iterable[Moment], since: float, until: float) -> Iterator[Line]:
+def _lines(node: str, moments: Iterable[Step], since: float, until: float) -> Iterator[Line]:
     for moment in moments:
-        decided = tuple(words(each) for each in moment.decided if not isinstance(each, ROUTINE))
-        if since <= moment.now <= until and (decided or not isinstance(moment.fact, ROUTINE)):
-            yield Line(moment.now, node, words(moment.fact), decided)
+        decided = tuple(words(each) for each in moment.actions if not isinstance(each, ROUTINE))
+        if since <= moment.now <= until and (decided or not isinstance(moment.event, ROUTINE)):
+            yield Line(moment.now, node, words(moment.event), decided)
 
 
 def text(found: Sequence[Line], zero: float = 0.0) -> str:

@@ -108,7 +108,7 @@ class Core:
     def step(self, fact: Fact, now: float) -> list[Decision]:
         """Take in one fact at this time (Unix seconds) and say what to do, in order."""
         if self.story.is_full:
-            self.story.begin()
+            self.story.start_segment()
         self._out, self._now = [], now
         match fact:
             case StartAsked(token, block_hash):
@@ -140,7 +140,7 @@ class Core:
             case Tick():
                 pass
         self._advance()
-        self.story.add(now, fact, None, self._out)
+        self.story.record(now, fact, None, self._out)
         return self._out
 
     def check(self) -> None:

@@ -121,7 +121,7 @@ class Core:
     def step(self, fact: Fact, now: float) -> list[Decision]:
         """Take in one fact at this time (seconds) and say what to do, in order."""
         if self.story.is_full:
-            self.story.begin()
+            self.story.start_segment()
         situation = self.situation
         situation.out, situation.now = [], now
         if situation.untold_since_s is None:
@@ -163,7 +163,7 @@ class Core:
             case Called() | Linked() | HeadSeen():
                 executing.peer_news(situation, fact)
         self._advance()
-        self.story.add(now, fact, None, situation.out)
+        self.story.record(now, fact, None, situation.out)
         return situation.out
 
     def check(self) -> None:

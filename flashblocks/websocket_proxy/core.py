@@ -36,14 +36,14 @@ class Core:
 
     def __init__(self, settings: OrderSettings) -> None:
         self.ordering = Ordering(settings)
-        self.story = Story(self, _weight, left_out=("item",))
+        self.story = Story(self, _weight, omitted_fields=("item",))
 
     def step(self, fact: Fact, now: float) -> list[Decision]:
         """Take in one fact at this time (seconds, of a clock that never jumps) and say what to do, in order."""
         if self.story.is_full:
-            self.story.begin()
+            self.story.start_segment()
         decided = self._decide(fact, now)
-        self.story.add(now, fact, None, decided)
+        self.story.record(now, fact, None, decided)
         return decided
 
     def check(self) -> None:

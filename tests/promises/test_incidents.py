@@ -34,7 +34,7 @@ def test_incident_command_prints_saved_incidents(incidents, capsys):
 
 def test_saved_stories_replay_to_the_same_actions(incidents):
     for path in (path for incident in incidents for path in incident.iterdir()):
-        core, moments, _ = story.read(path.read_bytes().splitlines())
+        core, moments, _ = story.read_story(path.read_bytes().splitlines())
         assert moments, path
-        for moment, actions in story.tell(core, moments):
-            assert actions == moment.decided, path
+        for moment, actions in story.replay(core, moments):
+            assert actions == moment.actions, path

@@ -34,10 +34,10 @@ async def test_the_story_of_a_conductor_is_told_again_alike(tmp_path: Path) -> N
         rpc = group.rpc()
         lines = await rpc.call("flashblocks_story")
         await rpc.close()
-    core, moments, _ = story.read(lines)
+    core, moments, _ = story.read_story(lines)
     assert telling.last_claim({group.name: moments}) is not None
-    for moment, decided in story.tell(core, moments):
-        assert decided == moment.decided
+    for moment, decided in story.replay(core, moments):
+        assert decided == moment.actions
 
 
 async def level(made: Cluster) -> None:

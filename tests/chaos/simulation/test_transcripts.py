@@ -36,9 +36,9 @@ def stories(kind, component):
         f"{group}/{component}" for group in cluster.groups for component in ("conductor", "op-node", "rollup-boost")
     ]
     living = {name: cluster.network.slots[name].component for name in (*names, "proxy-0", "proxy-1")}
-    files = {name: list(core_of(one).story.lines()) for name, one in living.items() if one is not None}
+    files = {name: list(core_of(one).story.encode_lines()) for name, one in living.items() if one is not None}
     cluster.clock.end()
-    return {name: story.read(lines) for name, lines in files.items()}
+    return {name: story.read_story(lines) for name, lines in files.items()}
 
 
 @pytest.mark.parametrize("scene", SCENES)
@@ -54,6 +54,6 @@ def test_a_failover_reads_as_it_did_and_every_core_that_is_told_it_decides_the_s
     assert page == path.read_text()
     for name, (core, moments, _) in found.items():
         assert len(moments) > 10, name
-        for moment, decided in story.tell(core, moments):
-            assert [telling.words(each) for each in decided] == [telling.words(each) for each in moment.decided], name
-            assert decided == moment.decided, name
+        for moment, decided in story.replay(core, moments):
+            assert [telling.words(each) for each in decided] == [telling.words(each) for each in moment.actions], name
+            assert decided == moment.actions, name
