@@ -35,7 +35,7 @@ from beside import ControlClock, Wallets, cpu_s, quantiles
 from flashblocks.actors.links.engine_client import EngineClient
 from flashblocks.actors.links.frame_client import FrameClient
 from flashblocks.actors.links.rpc_client import RpcClient, RpcUnknown
-from flashblocks.builder.schedule import Timing, triggers_ms
+from flashblocks.builder.schedule import FlashblockTiming, triggers_ms
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.primitives.transaction import encode_deposit
 from flashblocks.wire.engine import ForkchoiceState, PayloadAttributes
@@ -44,7 +44,7 @@ from flashblocks.wire.frames import CommittedFrame, FlashblockFrame, Frame, Lead
 run_one = (
     "import sys, json, flashblocks.actors.component.process as p; p.run_component(sys.argv[1], json.loads(sys.argv[2]))"
 )
-timing = Timing()
+timing = FlashblockTiming()
 block_time_s = timing.block_time_ms // 1000
 seal_before_s = 0.050
 start_s_max = 30.0

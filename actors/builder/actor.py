@@ -19,14 +19,14 @@ from flashblocks.actors.execution.chain import Hears, LiveChain
 from flashblocks.actors.execution.client import ClientOptions, ExecutionClient
 from flashblocks.actors.execution.warm_up import warm_up
 from flashblocks.actors.links.frame_server import FrameServer, Peer
-from flashblocks.builder.bundles import BundlePool, read_bundle
-from flashblocks.builder.job import EXTRA_DEADLINE_S_DEFAULT
+from flashblocks.builder.bundles import BundlePool, parse_bundle
+from flashblocks.builder.core import EXTRA_DEADLINE_S_DEFAULT
 from flashblocks.builder.schedule import (
     BLOCK_TIME_MS_DEFAULT,
     END_BUFFER_MS_DEFAULT,
     FLASHBLOCK_TIME_MS_DEFAULT,
     SEND_OFFSET_MS_DEFAULT,
-    Timing,
+    FlashblockTiming,
 )
 from flashblocks.execution.chain.chain import HeadChange
 from flashblocks.execution.chain.follow import Verdict
@@ -126,7 +126,7 @@ class Builder:
         settings = self.settings
         self.source = FlashblockSource(
             live,
-            Timing(
+            FlashblockTiming(
                 settings.block_time_s * 1000,
                 settings.flashblock_time_ms,
                 settings.send_offset_ms,
@@ -190,7 +190,7 @@ class Builder:
     def _head_changed(self, change: HeadChange) -> None:
         for block in change.added:
             for tx_hash in block.hashes() if len(self.bundles) else ():
-                self.bundles.landed(tx_hash)
+                self.bundles.remove_included(tx_hash)
         head = self.client.live.chain.head
         self.bundles.expire(head.number)
         self.source.head_moved(head.number, head.hash)
@@ -201,7 +201,7 @@ class Builder:
         self.metrics.count("bundle_requests")
         began = time.perf_counter()
         try:
-            bundle = read_bundle(obj, self.client.live.chain.head.number)
+            bundle = parse_bundle(obj, self.client.live.chain.head.number)
             tx_hash = self.bundles.add(bundle)
         except RpcError:
             self.metrics.count("failed_bundles")

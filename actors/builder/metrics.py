@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from flashblocks.builder.building import Made, Ran
-from flashblocks.builder.job import Cancellation
+from flashblocks.builder.core import CancelReason
+from flashblocks.builder.flashblock_builder import BuiltFlashblock, ExecutionStats
 from flashblocks.tracing.upstream_metrics import UpstreamMetrics
 
 METRICS_PREFIX = "op_rbuilder_"
@@ -35,7 +35,7 @@ COUNTERS = (
     "tx_da_size_exceeded_total",
     "valid_bundles",
     "ws_publish_lagged",
-    *(f"payload_job_cancellation_{reason.value}" for reason in Cancellation),
+    *(f"payload_job_cancellation_{reason.value}" for reason in CancelReason),
 )
 SUMMARIES = (
     "block_uncompressed_size",
@@ -92,7 +92,9 @@ def note(metrics: UpstreamMetrics, name: str, value: float) -> None:
     metrics.gauge(f"{name}_gauge", value)
 
 
-def note_flashblock(metrics: UpstreamMetrics, made: Made, ran: list[Ran], took_s: float, execution_s: float) -> None:
+def note_flashblock(
+    metrics: UpstreamMetrics, made: BuiltFlashblock, ran: list[ExecutionStats], took_s: float, execution_s: float
+) -> None:
     """A flashblock that was published: what was tried for it, and what it took (seconds)."""
     metrics.observe("flashblock_build_duration", took_s)
     note(metrics, "payload_transaction_simulation_duration", execution_s)

@@ -18,28 +18,41 @@ from flashblocks.actors.component.clock import beat_time
 from flashblocks.actors.execution.chain import LiveChain
 from flashblocks.actors.execution.payload_source import UnknownPayload
 from flashblocks.actors.links.frame_server import FrameServer, Peer
-from flashblocks.builder.budget import Limits, budget
-from flashblocks.builder.building import Building, Made, build_opening, execute_forced
+from flashblocks.builder.budget import BlockLimits, flashblock_budget
 from flashblocks.builder.bundles import BundlePool
-from flashblocks.builder.job import (
+from flashblocks.builder.core import (
     EXTRA_DEADLINE_S_DEFAULT,
-    Attributes,
-    Build,
-    BuildOpening,
-    Built,
-    Cancel,
-    Committed,
-    Decision,
-    Fact,
-    Failed,
-    Job,
-    PayloadAsked,
-    Publish,
-    Tick,
-    WakeAt,
+    Action,
+    BuildBaseFlashblockAction,
+    BuilderCore,
+    BuildFailedEvent,
+    BuildFlashblockAction,
+    CancelJobAction,
+    CandidateBuiltEvent,
+    Event,
+    FlashblockCommittedEvent,
+    GetPayloadEvent,
+    PayloadAttributesEvent,
+    PublishAction,
+    ScheduleTickAction,
+    TickEvent,
 )
-from flashblocks.builder.pace import Allowance, Costs, Done, Fill, Pace, Rest, Seal
-from flashblocks.builder.schedule import Timing
+from flashblocks.builder.flashblock_builder import (
+    BuiltFlashblock,
+    FlashblockBuilder,
+    build_base_flashblock,
+    execute_forced,
+)
+from flashblocks.builder.pacing import (
+    BuildPacer,
+    CostEstimates,
+    DoneStep,
+    ExecutionAllowance,
+    FillStep,
+    SealStep,
+    SleepStep,
+)
+from flashblocks.builder.schedule import FlashblockTiming
 from flashblocks.execution.block.fees import read_l1_parameters
 from flashblocks.execution.block.open_block import OpenBlock
 from flashblocks.execution.block.payloads import envelope_of
@@ -60,7 +73,7 @@ REST_S_MIN = 0.040
 class _Ready(msgspec.Struct, frozen=True):
     """A candidate, encoded; when it was sealed (Unix seconds), and how much work it took."""
 
-    made: Made
+    made: BuiltFlashblock
     body: bytes
     sealed_s: float
     took_s: float
@@ -74,7 +87,7 @@ class FlashblockSource:
     def __init__(
         self,
         live: LiveChain,
-        timing: Timing,
+        timing: FlashblockTiming,
         stream: FrameServer,
         bundles: BundlePool,
         metrics: UpstreamMetrics,
@@ -86,7 +99,7 @@ class FlashblockSource:
         on_begun: Callable[[], None] = lambda: None,
     ) -> None:
         """`on_begun` hears that a block is made here, unless the last one was taken from somebody else."""
-        self.job = Job(timing, extra_deadline_s)
+        self.job = BuilderCore(timing, extra_deadline_s)
         self.published: list[FlashblockFrame] = []
         self._live, self._timing, self._stream = live, timing, stream
         self._bundles, self._metrics, self._log = bundles, metrics, live.log
@@ -97,10 +110,10 @@ class FlashblockSource:
         self._ready: _Ready | None = None
         self._begun: tuple[OpenBlock, tuple[Transaction, ...]] | None = None
         """A block that is made whole, after its forced transactions."""
-        self._building: Building | None = None
+        self._building: FlashblockBuilder | None = None
         self._build: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
-        self._costs, self._allowance = Costs(), Allowance(timing)
+        self._costs, self._allowance = CostEstimates(), ExecutionAllowance(timing)
         self._began_s = 0.0
         self._fees = 0  # of the candidate, in wei
         self._is_used = True  # the last block of a row of ours was made of what was published here
@@ -123,7 +136,7 @@ class FlashblockSource:
             block_time_ms = BLOCK_TIME_MS if attributes.whole else self._timing.block_time_ms
             slot_began_s = attributes.time_s - block_time_ms / 1000
             self._metrics.observe("fcu_arrival_delay", (beat_time() - slot_began_s) * 1000)
-        self._tell(Attributes(payload_id, attributes.time_s, attributes.no_tx_pool, last, attributes.whole))
+        self._tell(PayloadAttributesEvent(payload_id, attributes.time_s, attributes.no_tx_pool, last, attributes.whole))
         if self._is_used:
             self._on_begun()
 
@@ -131,7 +144,7 @@ class FlashblockSource:
         """The block of what was published, after which nothing more is; raises UnknownPayload."""
         ending = self.job.payload_id == payload_id
         scheduled, began_s = len(self.job.triggers), self._began_s
-        self._tell(PayloadAsked(payload_id))
+        self._tell(GetPayloadEvent(payload_id))
         followed = self._live.follower.open(payload_id)
         if followed is None or followed.last_index < 0:
             raise UnknownPayload(payload_id.hex())
@@ -159,7 +172,7 @@ class FlashblockSource:
         self._ground = {each: ground for each, ground in self._ground.items() if each < index}
         self._ground[index] = block_hash
         self.published = [frame for frame in self.published if frame.index < index]
-        self._tell(Committed(flashblock.payload_id, index, foreign=True))
+        self._tell(FlashblockCommittedEvent(flashblock.payload_id, index, foreign=True))
 
     def head_moved(self, number: int, block_hash: bytes) -> None:
         """The head reached the height of the job's block: whoever made it, building on is pointless."""
@@ -168,9 +181,9 @@ class FlashblockSource:
         self._is_used = block_hash in self._ground.values()
         if self._is_used:
             taken = max(index for index, ground in self._ground.items() if ground == block_hash)
-            self._allowance.block_came_back(missing=max(self._ground) - taken)
+            self._allowance.on_block_sealed(missing=max(self._ground) - taken)
         if self.job.payload_id:
-            self._tell(PayloadAsked(self.job.payload_id))
+            self._tell(GetPayloadEvent(self.job.payload_id))
 
     def greet(self, peer: Peer, joined: bool) -> None:
         """Give a new subscriber of ours the flashblocks of the open block that it has missed."""
@@ -180,7 +193,7 @@ class FlashblockSource:
 
     # The job's door
 
-    def _tell(self, fact: Fact) -> None:
+    def _tell(self, fact: Event) -> None:
         try:
             for decision in self.job.step(fact, beat_time()):
                 self._carry_out(decision)
@@ -190,26 +203,26 @@ class FlashblockSource:
             self._on_bug(bug)
             raise
 
-    def _carry_out(self, decision: Decision) -> None:
+    def _carry_out(self, decision: Action) -> None:
         match decision:
-            case BuildOpening():
+            case BuildBaseFlashblockAction():
                 self._build_opening(decision)
-            case Build():
+            case BuildFlashblockAction():
                 self._cancel_build()
                 self._ready = None
                 self._build = asyncio.create_task(self._build_one(decision), name=f"flashblock {decision.index}")
                 self._build.add_done_callback(self._build_done)
-            case Publish():
+            case PublishAction():
                 self._publish(decision)
-            case WakeAt(at_s):
+            case ScheduleTickAction(at_s):
                 self._wake_at(at_s)
-            case Cancel():
+            case CancelJobAction():
                 self._cancel(decision)
 
     def _wake_at(self, at_s: float) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = asyncio.get_running_loop().call_later(max(0.0, at_s - beat_time()), self._tell, Tick())
+        self._timer = asyncio.get_running_loop().call_later(max(0.0, at_s - beat_time()), self._tell, TickEvent())
 
     def _cancel_build(self) -> None:
         if self._build is not None and self._build is not asyncio.current_task():
@@ -220,7 +233,7 @@ class FlashblockSource:
         if not task.cancelled() and (error := task.exception()) is not None:
             self._on_bug(error)
 
-    def _cancel(self, cancel: Cancel) -> None:
+    def _cancel(self, cancel: CancelJobAction) -> None:
         self._cancel_build()
         self._ready = None
         self._metrics.count(f"payload_job_cancellation_{cancel.reason.value}")
@@ -229,12 +242,12 @@ class FlashblockSource:
 
     # Building
 
-    def _build_opening(self, opening: BuildOpening) -> None:
+    def _build_opening(self, opening: BuildBaseFlashblockAction) -> None:
         began = time.perf_counter()
         assert self._parent is not None and self._attributes is not None
         found = self._live.follower.parent_of(self._parent.hash)
         if found is None:
-            self._tell(Failed(opening.payload_id, 0))
+            self._tell(BuildFailedEvent(opening.payload_id, 0))
             raise InvalidAttributes("the parent's state is not here")
         header, state = found
         hashes = self._live.follower.ancestor_hashes(header.hash)
@@ -242,13 +255,13 @@ class FlashblockSource:
             block = OpenBlock.start(self._live.spec, header, state, self._attributes, block_hashes=hashes)
             forced = self._attributes.transactions
             made = None
-            if self.job.whole and not self._attributes.no_tx_pool:
+            if self.job.single_flashblock and not self._attributes.no_tx_pool:
                 self._begun = block, execute_forced(block, forced)
             else:
-                made = build_opening(block, opening.payload_id, forced)
+                made = build_base_flashblock(block, opening.payload_id, forced)
         except ExecutionError:
             self._metrics.count("invalid_built_blocks_count")
-            self._tell(Failed(opening.payload_id, 0))
+            self._tell(BuildFailedEvent(opening.payload_id, 0))
             raise
         took_s = time.perf_counter() - began
         note(self._metrics, "sequencer_tx_duration", took_s)
@@ -256,52 +269,52 @@ class FlashblockSource:
             self._ready = _Ready(made, encode_body(made.flashblock), beat_time(), took_s)
             if self._attributes.no_tx_pool:
                 self._adopt(made)
-        self._tell(Built(opening.payload_id, 0))
+        self._tell(CandidateBuiltEvent(opening.payload_id, 0))
 
-    async def _build_one(self, build: Build) -> None:
+    async def _build_one(self, build: BuildFlashblockAction) -> None:
         """Grow a candidate until its trigger; ends early when another flashblock is begun instead."""
         building = self._begin_building(build)
         if building is None:
-            self._tell(Failed(build.payload_id, build.index))
+            self._tell(BuildFailedEvent(build.payload_id, build.index))
             return
         pool, bundles = self._live.pool, self._bundles
         due_s = await self._give_time(building, build.due_s) if build.may_be_late else build.due_s
-        pace = Pace(beat_time(), due_s, self._allowance.of(last=build.last), self._costs, last=build.last)
+        pace = BuildPacer(beat_time(), due_s, self._allowance.seconds(last=build.last), self._costs, last=build.last)
         while self._building is building:
             began_s, revision = beat_time(), pool.revision + bundles.revision
-            match pace.next(began_s, revision):
-                case Fill(until_s, deadline_s, renew):
+            match pace.next_step(began_s, revision):
+                case FillStep(until_s, deadline_s, renew):
                     if renew:
-                        building.look()
+                        building.refresh_candidates()
                         looked_s = beat_time()
-                        pace.looked(began_s, looked_s, revision)
+                        pace.record_scan(began_s, looked_s, revision)
                         note(self._metrics, "transaction_pool_fetch_duration", looked_s - began_s)
                     filling = time.thread_time()  # a machine that is busy with others is no reason for fewer
                     exhausted = building.run(until_s, deadline_s)
                     took_s = time.thread_time() - filling
-                    pace.filled(took_s, exhausted=exhausted, unsealed=building.unsealed)
+                    pace.record_fill(took_s, exhausted=exhausted, unsealed=building.has_unsealed_changes)
                     await asyncio.sleep(0)
-                case Seal():
+                case SealStep():
                     self._seal(building, build, pace)
-                case Rest(until_s):
+                case SleepStep(until_s):
                     await asyncio.sleep(max(0.0, until_s - began_s))
-                case Done():
+                case DoneStep():
                     return
 
-    async def _give_time(self, building: Building, due_s: float) -> float:
+    async def _give_time(self, building: FlashblockBuilder, due_s: float) -> float:
         """Execute what takes longer than a flashblock, if there is such a thing; when the flashblock is due now.
 
         In a thread, so that the loop hears and answers; rollup-boost is told that this builder is at work.
         """
-        while self._building is building and (longest := building.longest()) is not None:
+        while self._building is building and (longest := building.next_long_running()) is not None:
             self._log.info("a transaction needs longer than a flashblock", tx="0x" + longest.hash.hex())
-            running = asyncio.create_task(asyncio.to_thread(building.run_longest, longest))
+            running = asyncio.create_task(asyncio.to_thread(building.run_long_running, longest))
             while not running.done():
                 self._tell_frames(HealthFrame(HEALTHY, "a transaction needs longer than a flashblock", silent=True))
                 await asyncio.wait((running,), timeout=self._timing.flashblock_time_ms / 1000)
             await running
-            building.learn()
-            self._log.info("it had its time", tx="0x" + longest.hash.hex(), included=len(building.packing.included))
+            building.report_to_pool()
+            self._log.info("it had its time", tx="0x" + longest.hash.hex(), included=len(building.packer.included))
             due_s = max(due_s, beat_time() + REST_S_MIN)
         return due_s
 
@@ -310,7 +323,7 @@ class FlashblockSource:
             if peer.frames:
                 self._stream.send(peer, frame)
 
-    def _begin_building(self, build: Build) -> Building | None:
+    def _begin_building(self, build: BuildFlashblockAction) -> FlashblockBuilder | None:
         followed, forced = self._live.follower.open(build.payload_id), tuple[Transaction, ...]()
         if (-1 if followed is None else followed.last_index) != build.index - 1:
             self._log.error("the block is not where the job is", index=build.index)
@@ -323,8 +336,8 @@ class FlashblockSource:
             block, forced = self._begun
             self._begun = None
         fault_points.diverge(block.state.delta_balance)
-        share = budget(self._limits(block), build.share, build.shares)
-        self._building = Building(
+        share = flashblock_budget(self._limits(block), build.share, build.shares)
+        self._building = FlashblockBuilder(
             build.payload_id,
             build.index,
             block,
@@ -332,24 +345,24 @@ class FlashblockSource:
             self._bundles,
             share,
             clock=beat_time,
-            ahead=self._live.ahead,
+            prefetcher=self._live.ahead,
             forced=forced,
         )
         return self._building
 
-    def _seal(self, building: Building, build: Build, pace: Pace) -> None:
+    def _seal(self, building: FlashblockBuilder, build: BuildFlashblockAction, pace: BuildPacer) -> None:
         began_s = beat_time()
         made = building.seal()
         note(self._metrics, "state_root_calculation_duration", beat_time() - began_s)
         body = encode_body(made.flashblock)
         ended_s = beat_time()
-        pace.sealed(began_s, ended_s)
+        pace.record_seal(began_s, ended_s)
         self._note_candidate(building, pace.executed_s + pace.sealing_s)
         self._ready = _Ready(made, body, ended_s, pace.executed_s + pace.sealing_s, pace.executed_s, build.last)
-        self._tell(Built(build.payload_id, build.index))
+        self._tell(CandidateBuiltEvent(build.payload_id, build.index))
 
-    def _note_candidate(self, building: Building, worked_s: float) -> None:
-        metrics, fees = self._metrics, building.packing.fees
+    def _note_candidate(self, building: FlashblockBuilder, worked_s: float) -> None:
+        metrics, fees = self._metrics, building.packer.fees
         metrics.observe("continuous_build_duration", worked_s)
         metrics.count("continuous_candidates_evaluated")
         if self._ready is not None:
@@ -357,10 +370,10 @@ class FlashblockSource:
             metrics.observe("continuous_fee_improvement", fees - self._fees)
         self._fees = fees
 
-    def _limits(self, block: OpenBlock) -> Limits:
+    def _limits(self, block: OpenBlock) -> BlockLimits:
         rules = block.state.environment.rules
         scalar = read_l1_parameters(block.state, rules).da_footprint_gas_scalar if rules.jovian else 0
-        limits = Limits(
+        limits = BlockLimits(
             gas_limit=block.gas_limit,
             da_footprint_gas_scalar=scalar or None,
             uncompressed_bytes_per_block=self._uncompressed_bytes_per_block,
@@ -379,16 +392,16 @@ class FlashblockSource:
         )
         return frame_of(flashblock, ready.body, self._parent.hash, traceparent=trace)
 
-    def _note_build(self, ready: _Ready, building: Building) -> None:
+    def _note_build(self, ready: _Ready, building: FlashblockBuilder) -> None:
         """Count what was done for a published flashblock, and give up what cannot be had."""
         made = ready.made
-        note_flashblock(self._metrics, made, building.bench.ran, ready.took_s, ready.execution_s)
-        for candidate, reason in building.packing.dropped:
+        note_flashblock(self._metrics, made, building.executor.stats, ready.took_s, ready.execution_s)
+        for candidate, reason in building.packer.dropped:
             self._log.info("transaction dropped", tx="0x" + candidate.hash.hex(), reason=reason)
 
     # Publishing
 
-    def _publish(self, publish: Publish) -> None:
+    def _publish(self, publish: PublishAction) -> None:
         ready, self._ready = self._ready, None
         building, self._building = self._building, None
         assert ready is not None and ready.made.flashblock.index == publish.index
@@ -415,7 +428,7 @@ class FlashblockSource:
                 "flashblock_publish_timing_milliseconds", publish.late_s * 1000, flashblock_index=str(publish.index)
             )
         for transaction in made.transactions:
-            self._bundles.landed(transaction.hash)
+            self._bundles.remove_included(transaction.hash)
         self._log.debug(
             "flashblock",
             number=made.flashblock.number,
@@ -424,11 +437,11 @@ class FlashblockSource:
             late_ms=round(publish.late_s * 1000, 1),
         )
 
-    def _trace_published(self, made: Made) -> None:
+    def _trace_published(self, made: BuiltFlashblock) -> None:
         flashblock, hashes = made.flashblock, [transaction.hash for transaction in made.transactions]
         self._trace.published(flashblock.payload_id, flashblock.number, flashblock.index, hashes, time.time())
 
-    def _adopt(self, made: Made) -> bool:
+    def _adopt(self, made: BuiltFlashblock) -> bool:
         flashblock = made.flashblock
         known = self._live.follower.open(flashblock.payload_id)
         if flashblock.index != (0 if known is None else known.last_index + 1):

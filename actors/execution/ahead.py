@@ -79,18 +79,18 @@ class ReadingAhead:
         except NoAnswer as error:
             raise InvalidTransaction(f"the sender's account cannot be read: {error}") from None
 
-    def is_reading_for(self, tx_hash: bytes) -> bool:
+    def is_prefetching(self, tx_hash: bytes) -> bool:
         """Whether to try it is in vain for now."""
         return tx_hash in self._reading or tx_hash in self._coming
 
-    def lacks(self, transaction: Transaction) -> None:
+    def prefetch(self, transaction: Transaction) -> None:
         """Begin to read for it."""
         if transaction.hash in self._reading or len(self._reading) >= READING_MAX:
             return
         task = asyncio.ensure_future(self._read_for(transaction))
         self._reading[transaction.hash] = task
 
-    def deposits(self, state: WorldState) -> tuple[bytes, ...]:
+    def state_deposits(self, state: WorldState) -> tuple[bytes, ...]:
         """What was read and `state` does not have, as transactions that bring it in."""
         if not self._wanted:
             return ()

@@ -8,7 +8,12 @@ import time
 from flashblocks.actors.execution.chain import LiveChain
 from flashblocks.actors.execution.payload_source import UnknownPayload
 from flashblocks.actors.fallback_el.stand_in import filling, give_time, stand_in
-from flashblocks.builder.building import Building, Made, build_opening, execute_forced
+from flashblocks.builder.flashblock_builder import (
+    BuiltFlashblock,
+    FlashblockBuilder,
+    build_base_flashblock,
+    execute_forced,
+)
 from flashblocks.execution.block.open_block import OpenBlock, Sealed
 from flashblocks.execution.block.payloads import envelope_of
 from flashblocks.execution.primitives.header import Header
@@ -32,9 +37,9 @@ class PlainBuild:
         assert state is not None, "builds begin on the head"
         hashes = live.chain.ancestor_hashes(parent.hash)
         opened = OpenBlock.start(live.spec, parent, state, attributes, block_hashes=hashes)
-        self.opening = build_opening(opened, payload_id, attributes.transactions)
+        self.opening = build_base_flashblock(opened, payload_id, attributes.transactions)
         self._flashblocks = [self.opening.flashblock]
-        self._building: Building | None = None
+        self._building: FlashblockBuilder | None = None
         self.block = opened.fork()
         self.takes_from_pool = not attributes.no_tx_pool
         self.task: asyncio.Task[None] | None = None
@@ -55,7 +60,7 @@ class PlainBuild:
                     now = time.monotonic()
                     exhausted = building.run(now + FILL_SLICE_S, now + TRANSACTION_S_MAX)
                     await asyncio.sleep(0)
-                if not building.packing.included:
+                if not building.packer.included:
                     seen = revision  # else there may be more than one flashblock holds
 
     async def give_time(self) -> None:
@@ -84,10 +89,10 @@ class PlainBuild:
         until_s = time.monotonic() + LAST_FILL_S
         building.run(until_s, until_s + LAST_FILL_S)  # what was begun in time may end
 
-    def _look(self) -> Building:
+    def _look(self) -> FlashblockBuilder:
         """What the pool has now, as a flashblock behind those that there are."""
         building = filling(self._live, self._payload_id, len(self.flashblocks()), self.block)
-        building.look()
+        building.refresh_candidates()
         self._building = building
         return building
 
@@ -98,7 +103,7 @@ class PlainBuild:
     def flashblocks(self) -> list[Flashblock]:
         """The block so far as flashblocks: index 0 with the forced transactions, the others with some of the pool's."""
         building, self._building = self._building, None
-        if building is not None and building.packing.included:
+        if building is not None and building.packer.included:
             self._flashblocks.append(building.seal().flashblock)
         return self._flashblocks
 
@@ -116,11 +121,11 @@ class WholeBuild:
         self._live, self._payload_id = live, payload_id
         self._begin = parent, state, attributes
         self._giving_time = asyncio.Lock()
-        self._building: Building | None = None
-        self._made: Made | None = None
+        self._building: FlashblockBuilder | None = None
+        self._made: BuiltFlashblock | None = None
 
     @property
-    def opening(self) -> Building:
+    def opening(self) -> FlashblockBuilder:
         """The block's flashblock, to be filled. Raises InvalidAttributes."""
         parent, state, attributes = self._begin
         hashes = self._live.chain.ancestor_hashes(parent.hash)
@@ -140,7 +145,7 @@ class WholeBuild:
     def fill_rest(self) -> None:
         """Make the block from what the pool has, for a short time: it is about to be taken."""
         building = self._building or self.opening
-        building.look()
+        building.refresh_candidates()
         until_s = time.monotonic() + LAST_FILL_S
         building.run(until_s, until_s + LAST_FILL_S)  # what was begun in time may end
         self._made = building.seal()

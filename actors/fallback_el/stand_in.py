@@ -8,9 +8,9 @@ from collections.abc import Callable
 
 from flashblocks.actors.execution.chain import LiveChain
 from flashblocks.actors.execution.payload_source import OutOfStep
-from flashblocks.builder.budget import Limits, budget
-from flashblocks.builder.building import Building, Made
+from flashblocks.builder.budget import BlockLimits, flashblock_budget
 from flashblocks.builder.bundles import BundlePool
+from flashblocks.builder.flashblock_builder import BuiltFlashblock, FlashblockBuilder
 from flashblocks.execution.block.open_block import OpenBlock
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.wire.flashblock import Flashblock
@@ -20,7 +20,7 @@ SLICE_S = 0.004  # then the sockets get a turn
 
 
 async def stand_in(
-    live: LiveChain, payload_id: bytes, index: int, opening: Callable[[], Made | Building]
+    live: LiveChain, payload_id: bytes, index: int, opening: Callable[[], BuiltFlashblock | FlashblockBuilder]
 ) -> Flashblock:
     """Make flashblock `index` of a payload, adopt it and return it; `opening` gives index 0, or what makes it.
 
@@ -34,7 +34,7 @@ async def stand_in(
             raise OutOfStep(f"index {index} is not next, {expected} is")
         if followed is None:
             opened = opening()
-            made = opened if isinstance(opened, Made) else await _fill(opened)
+            made = opened if isinstance(opened, BuiltFlashblock) else await _fill(opened)
         else:
             building = filling(live, payload_id, index, followed.working())
             if index == 1:  # the block has just begun
@@ -46,26 +46,26 @@ async def stand_in(
 
 def filling(
     live: LiveChain, payload_id: bytes, index: int, block: OpenBlock, forced: tuple[Transaction, ...] = ()
-) -> Building:
+) -> FlashblockBuilder:
     """A flashblock to be filled from the client's own pool; the whole gas limit is allowed, nobody else fills it.
 
     `forced`: transactions of the block that are the flashblock's, too (see `Building`).
     """
-    limits = Limits(gas_limit=block.gas_limit)
+    limits = BlockLimits(gas_limit=block.gas_limit)
     limits = limits.with_da_size(*live.max_da_size).with_gas_limit(live.gas_limit_override)
-    room, clock = budget(limits, 1, 1), time.monotonic
-    return Building(payload_id, index, block, live.pool, BundlePool(), room, clock, live.ahead, forced)
+    room, clock = flashblock_budget(limits, 1, 1), time.monotonic
+    return FlashblockBuilder(payload_id, index, block, live.pool, BundlePool(), room, clock, live.ahead, forced)
 
 
-async def give_time(building: Building) -> None:
+async def give_time(building: FlashblockBuilder) -> None:
     """Execute one transaction that takes longer than a flashblock, if there is such a thing, in a thread."""
-    while (longest := building.longest()) is not None:
-        await asyncio.to_thread(building.run_longest, longest)
-        building.learn()
+    while (longest := building.next_long_running()) is not None:
+        await asyncio.to_thread(building.run_long_running, longest)
+        building.report_to_pool()
 
 
-async def _fill(building: Building) -> Made:
-    building.look()
+async def _fill(building: FlashblockBuilder) -> BuiltFlashblock:
+    building.refresh_candidates()
     deadline_s = time.monotonic() + EXECUTION_S_MAX
     exhausted = False
     while not exhausted and time.monotonic() < deadline_s:

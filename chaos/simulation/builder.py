@@ -8,22 +8,22 @@ from __future__ import annotations
 
 import msgspec
 
-from flashblocks.builder.job import (
-    Attributes,
-    Build,
-    BuildOpening,
-    Built,
-    Cancel,
-    Committed,
-    Fact,
-    Failed,
-    Job,
-    PayloadAsked,
-    Publish,
-    Tick,
-    WakeAt,
+from flashblocks.builder.core import (
+    BuildBaseFlashblockAction,
+    BuilderCore,
+    BuildFailedEvent,
+    BuildFlashblockAction,
+    CancelJobAction,
+    CandidateBuiltEvent,
+    Event,
+    FlashblockCommittedEvent,
+    GetPayloadEvent,
+    PayloadAttributesEvent,
+    PublishAction,
+    ScheduleTickAction,
+    TickEvent,
 )
-from flashblocks.builder.schedule import Timing
+from flashblocks.builder.schedule import FlashblockTiming
 from flashblocks.chaos.simulation.blocks import Block, envelope_of, flashblock, frame_of, header_of, opened
 from flashblocks.chaos.simulation.execution import TRANSACTIONS_PER_FLASHBLOCK_MAX, ChainDisk, Client, Followed, Step
 from flashblocks.chaos.simulation.kernel import Process
@@ -50,11 +50,11 @@ class Builder(Client):
         process: Process,
         disk: ChainDisk,
         peers: list[str],
-        timing: Timing,
+        timing: FlashblockTiming,
         clock_skew: list[float],
     ) -> None:
         super().__init__(network, process, disk, peers)
-        self.job = Job(timing)
+        self.job = BuilderCore(timing)
         self._skew = clock_skew
         self._subscribers: list[Connection] = []
         self._published: list[FlashblockFrame] = []
@@ -81,11 +81,11 @@ class Builder(Client):
         if not self.resumes:
             last = None
             self.followed.pop(identifier, None)
-        self._tell(Attributes(identifier, attributes.time_s, attributes.no_tx_pool, last, attributes.whole))
+        self._tell(PayloadAttributesEvent(identifier, attributes.time_s, attributes.no_tx_pool, last, attributes.whole))
 
     def get_payload(self, identifier: bytes) -> Envelope:
         """engine_getPayload: what was published is the block, and nothing follows."""
-        self._tell(PayloadAsked(identifier))
+        self._tell(GetPayloadEvent(identifier))
         followed = self.followed.get(identifier)
         if followed is None or not followed.steps:
             raise RpcError(UNKNOWN_PAYLOAD, "Unknown payload")
@@ -99,12 +99,12 @@ class Builder(Client):
         self._ground = {index: ground for index, ground in self._ground.items() if index < made.index}
         self._ground[made.index] = block_hash
         self._published = [frame for frame in self._published if frame.index < made.index]
-        self._tell(Committed(made.payload_id, made.index, foreign=True))
+        self._tell(FlashblockCommittedEvent(made.payload_id, made.index, foreign=True))
 
     def on_head(self) -> None:
         """The head reached the height of the job's block."""
         if self._parent is not None and self.head.number == self._parent.number + 1 and self.job.payload_id:
-            self._tell(PayloadAsked(self.job.payload_id))
+            self._tell(GetPayloadEvent(self.job.payload_id))
 
     # The stream
 
@@ -124,28 +124,28 @@ class Builder(Client):
 
     # The job's door
 
-    def _tell(self, fact: Fact) -> None:
+    def _tell(self, fact: Event) -> None:
         for decision in self.job.step(fact, self._now()):
             match decision:
-                case BuildOpening():
+                case BuildBaseFlashblockAction():
                     self._build_opening(decision)
-                case Build():
+                case BuildFlashblockAction():
                     self._begin_building(decision)
-                case Publish():
+                case PublishAction():
                     self._publish()
-                case WakeAt(at_s):
+                case ScheduleTickAction(at_s):
                     self._wakes += 1
                     self.process.after(max(0.0, at_s - self._now()), self._tick, self._wakes)
-                case Cancel():
+                case CancelJobAction():
                     self._builds += 1
                     self._ready = None
-        self.job.check()
+        self.job.check_invariants()
 
     def _tick(self, wake: int) -> None:
         if wake == self._wakes:
-            self._tell(Tick())
+            self._tell(TickEvent())
 
-    def _build_opening(self, opening: BuildOpening) -> None:
+    def _build_opening(self, opening: BuildBaseFlashblockAction) -> None:
         assert self._parent is not None and self._attributes is not None
         attributes, parent = self._attributes, self._parent
         state = self.execute(parent.state, attributes.transactions)
@@ -156,15 +156,15 @@ class Builder(Client):
         self._ready = (followed, Step(made, state, committed=False), frame_of(made, parent.hash))
         if attributes.no_tx_pool:
             self._adopt(self._ready)
-        self._tell(Built(opening.payload_id, 0))
+        self._tell(CandidateBuiltEvent(opening.payload_id, 0))
 
-    def _begin_building(self, build: Build) -> None:
+    def _begin_building(self, build: BuildFlashblockAction) -> None:
         """A first candidate soon, the last one shortly before the trigger."""
         self._builds += 1
         self._ready = None
         followed = self.followed.get(build.payload_id) if build.index else self._opened
         if followed is None or len(followed.steps) != build.index:
-            self._tell(Failed(build.payload_id, build.index))
+            self._tell(BuildFailedEvent(build.payload_id, build.index))
             return
         took_s = BUILD_S_MIN + BUILD_S_SPREAD * self.process.clock.draw()
         late_s = build.due_s - self._now() - took_s
@@ -172,7 +172,7 @@ class Builder(Client):
         if late_s > took_s:
             self.process.after(late_s, self._build_one, build, followed, self._builds)
 
-    def _build_one(self, build: Build, followed: Followed, number: int) -> None:
+    def _build_one(self, build: BuildFlashblockAction, followed: Followed, number: int) -> None:
         if number != self._builds:
             return
         chosen = self.pool.best(followed.state, TRANSACTIONS_PER_FLASHBLOCK_MAX)
@@ -184,7 +184,7 @@ class Builder(Client):
         made = flashblock(followed.header, build.payload_id, build.index, state, so_far, chosen)
         frame = frame_of(made, followed.header.parent_hash)
         self._ready = (followed, Step(made, state, committed=False), frame)
-        self._tell(Built(build.payload_id, build.index))
+        self._tell(CandidateBuiltEvent(build.payload_id, build.index))
 
     def _publish(self) -> None:
         ready, self._ready = self._ready, None

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 import msgspec
 
-from flashblocks.builder.schedule import Timing
+from flashblocks.builder.schedule import FlashblockTiming
 from flashblocks.chaos.checker import Report, Violation
 from flashblocks.chaos.history import Event, SealedBlock, Seen
 from flashblocks.chaos.simulation import schedule as faults
@@ -175,7 +175,7 @@ class Cluster:
             karst_time=self.fork_at,
             denim_time=self.whole_from,
         )
-        timing = Timing(shape.block_s * 1000, shape.flashblock_ms, shape.send_offset_ms)
+        timing = FlashblockTiming(shape.block_s * 1000, shape.flashblock_ms, shape.send_offset_ms)
         clients = [f"{group}/{kind}" for group in self.groups for kind in ("fallback-el", "builder")]
         fleet = Random(f"op-nodes {self.seed}")
         upstreams_share = fleet.choice(UPSTREAMS_SHARES)
@@ -212,7 +212,7 @@ class Cluster:
         return FallbackEl(self.network, process, disk, others)
 
     def _make_builder(
-        self, others: list[str], timing: Timing, skew: list[float], process: Process, disk: ChainDisk
+        self, others: list[str], timing: FlashblockTiming, skew: list[float], process: Process, disk: ChainDisk
     ) -> Builder:
         return self._parts.builder(self.network, process, disk, others, timing, skew)
 

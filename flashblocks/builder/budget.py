@@ -18,7 +18,7 @@ the next, and than the others wait before they elect somebody else.
 """
 
 
-class Refusal(enum.Enum):
+class ExceededLimit(enum.Enum):
     """Why a transaction does not fit now; the value is the name of the builder's counter for it."""
 
     TRANSACTION_DA = "tx_da_size_exceeded_total"
@@ -29,7 +29,7 @@ class Refusal(enum.Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Limits:
+class BlockLimits:
     """Limits of one block; None means unlimited.  The operator's ``miner_set…`` calls replace fields of it."""
 
     gas_limit: int
@@ -40,44 +40,44 @@ class Limits:
     gas_per_transaction: int | None = None
     flashblock_bytes: int = FLASHBLOCK_BYTES_MAX
 
-    def with_da_size(self, per_transaction: int, per_block: int) -> "Limits":
+    def with_da_size(self, per_transaction: int, per_block: int) -> "BlockLimits":
         """Apply ``miner_setMaxDASize(maxTx, maxBlock)``, bytes; 0 means unlimited."""
         return replace(self, da_bytes_per_transaction=per_transaction or None, da_bytes_per_block=per_block or None)
 
-    def with_gas_limit(self, gas_limit: int | None) -> "Limits":
+    def with_gas_limit(self, gas_limit: int | None) -> "BlockLimits":
         """Apply ``miner_setGasLimit``: it throttles filling and never raises the block's own limit."""
         return self if gas_limit is None else replace(self, gas_limit=min(self.gas_limit, gas_limit))
 
 
-class Usage(msgspec.Struct, frozen=True):
+class BlockUsage(msgspec.Struct, frozen=True):
     """What the block so far has used, deposits included: gas, estimated compressed bytes, encoded bytes."""
 
     gas: int = 0
     da_bytes: int = 0
     uncompressed_bytes: int = 0
 
-    def plus(self, gas: int, da_bytes: int, uncompressed_bytes: int) -> "Usage":
+    def plus(self, gas: int, da_bytes: int, uncompressed_bytes: int) -> "BlockUsage":
         """The usage after one more transaction."""
-        return Usage(self.gas + gas, self.da_bytes + da_bytes, self.uncompressed_bytes + uncompressed_bytes)
+        return BlockUsage(self.gas + gas, self.da_bytes + da_bytes, self.uncompressed_bytes + uncompressed_bytes)
 
 
 @dataclass(frozen=True, slots=True)
-class Budget:
+class FlashblockBudget:
     """The cumulative targets of one flashblock."""
 
-    limits: Limits
+    limits: BlockLimits
     gas: int
     da_bytes: int | None
     da_footprint_gas: int | None
 
-    def without(self, size_bytes: int) -> "Budget":
+    def minus_bytes(self, size_bytes: int) -> "FlashblockBudget":
         """The same with so much of the flashblock taken already."""
-        room = self.limits.flashblock_bytes - size_bytes
-        return replace(self, limits=replace(self.limits, flashblock_bytes=room))
+        remaining = self.limits.flashblock_bytes - size_bytes
+        return replace(self, limits=replace(self.limits, flashblock_bytes=remaining))
 
-    def refuses(
-        self, usage: Usage, gas_limit: int, da_bytes: int, size_bytes: int, *, may_overdraw: bool = False
-    ) -> Refusal | None:
+    def exceeded_limit(
+        self, usage: BlockUsage, gas_limit: int, da_bytes: int, size_bytes: int, *, may_overdraw: bool = False
+    ) -> ExceededLimit | None:
         """Say why a transaction with these figures does not fit after ``usage``, in the field's order of checks.
 
         The first of a flashblock ``may_overdraw``, on the shares of those to come: one that is larger than a share
@@ -85,26 +85,26 @@ class Budget:
         """
         limits = self.limits
         if may_overdraw:
-            return budget(limits, 1, 1).refuses(usage, gas_limit, da_bytes, size_bytes)
+            return flashblock_budget(limits, 1, 1).exceeded_limit(usage, gas_limit, da_bytes, size_bytes)
         if limits.da_bytes_per_transaction is not None and da_bytes > limits.da_bytes_per_transaction:
-            return Refusal.TRANSACTION_DA
+            return ExceededLimit.TRANSACTION_DA
         if self.da_bytes is not None and usage.da_bytes + da_bytes > self.da_bytes:
-            return Refusal.BLOCK_DA
+            return ExceededLimit.BLOCK_DA
         if (
             limits.da_footprint_gas_scalar is not None
             and self.da_footprint_gas is not None
             and (usage.da_bytes + da_bytes) * limits.da_footprint_gas_scalar > self.da_footprint_gas
         ):
-            return Refusal.DA_FOOTPRINT
+            return ExceededLimit.DA_FOOTPRINT
         if usage.gas + gas_limit > self.gas:
-            return Refusal.GAS
+            return ExceededLimit.GAS
         uncompressed = limits.uncompressed_bytes_per_block
         if uncompressed is not None and usage.uncompressed_bytes + size_bytes > uncompressed:
-            return Refusal.UNCOMPRESSED
+            return ExceededLimit.UNCOMPRESSED
         return None
 
 
-def budget(limits: Limits, share: int, shares: int) -> Budget:
+def flashblock_budget(limits: BlockLimits, share: int, shares: int) -> FlashblockBudget:
     """The targets of flashblock number ``share`` of ``shares``, counted from 1 (index 0 takes no pool transaction)."""
     if not 1 <= share <= shares:
         raise ValueError(f"share {share} of {shares}")
@@ -113,7 +113,7 @@ def budget(limits: Limits, share: int, shares: int) -> Budget:
         # The last share gets the whole limit: what integer division loses is not lost to the block.
         return limit if share == shares else limit // shares * share
 
-    return Budget(
+    return FlashblockBudget(
         limits=limits,
         gas=part(limits.gas_limit),
         da_bytes=None if limits.da_bytes_per_block is None else part(limits.da_bytes_per_block),

@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from flashblocks.builder.offers import Candidate, candidate_of
+from flashblocks.builder.best_transactions import CandidateTransaction, to_candidate
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.pool.rules import decode_for_pool
 from flashblocks.execution.primitives.transaction import Transaction
@@ -19,7 +19,7 @@ from flashblocks.wire.jsonrpc import INVALID_PARAMS, RpcError
 BLOCK_RANGE_BLOCKS_MAX = 10
 BUNDLES_MAX = 4_096
 BUNDLES_BYTES_MAX = 64 << 20
-DROPPED_REMEMBERED_MAX = 4_096
+DROPPED_HASHES_MAX = 4_096
 
 
 class Bundle(msgspec.Struct, frozen=True):
@@ -34,36 +34,39 @@ class Bundle(msgspec.Struct, frozen=True):
     timestamp_min: int = 0
     timestamp_max: int | None = None
 
-    def fits(self, number: int, timestamp: int) -> bool:
+    def is_valid_for_block(self, number: int, timestamp: int) -> bool:
         """Say whether it may land in the block of this number and time."""
         in_time = timestamp >= self.timestamp_min and (self.timestamp_max is None or timestamp <= self.timestamp_max)
         return in_time and self.block_min <= number <= self.block_max
 
 
-def read_bundle(obj: Any, head_number: int) -> Bundle:
+def parse_bundle(obj: Any, head_number: int) -> Bundle:
     """Read and check the parameter of eth_sendBundle; raises RpcError (invalid params) with the reason.
 
     Members that it does not know are ignored: apps send other builders' too.
     """
     if not isinstance(obj, Mapping):
-        raise _invalid("expected an object")
-    transaction = _only_transaction(obj.get("txs"))
-    block_min, block_max = _quantity(obj, "minBlockNumber"), _quantity(obj, "maxBlockNumber")
+        raise _invalid_bundle_error("expected an object")
+    transaction = _parse_single_transaction(obj.get("txs"))
+    block_min, block_max = _optional_quantity(obj, "minBlockNumber"), _optional_quantity(obj, "maxBlockNumber")
     latest_max = head_number + BLOCK_RANGE_BLOCKS_MAX
     if block_max is None:
         block_max = latest_max
     if block_max <= head_number:
-        raise _invalid(f"block_number_max ({block_max}) is a past block (current: {head_number})")
+        raise _invalid_bundle_error(f"block_number_max ({block_max}) is a past block (current: {head_number})")
     if block_max > latest_max:
-        raise _invalid(f"block_number_max ({block_max}) is too high (max allowed: {latest_max})")
+        raise _invalid_bundle_error(f"block_number_max ({block_max}) is too high (max allowed: {latest_max})")
     _check_range("block_number", block_min, block_max)
-    index_min, index_max = _quantity(obj, "minFlashblockNumber"), _quantity(obj, "maxFlashblockNumber")
+    index_min, index_max = (
+        _optional_quantity(obj, "minFlashblockNumber"),
+        _optional_quantity(obj, "maxFlashblockNumber"),
+    )
     _check_range("flashblock_number", index_min, index_max)
-    time_min, time_max = _plain(obj, "minTimestamp"), _plain(obj, "maxTimestamp")
+    time_min, time_max = _optional_seconds(obj, "minTimestamp"), _optional_seconds(obj, "maxTimestamp")
     _check_range("timestamp", time_min, time_max)
     return Bundle(
         transaction=transaction,
-        revert_protected=transaction.hash not in _hashes(obj.get("revertingTxHashes")),
+        revert_protected=transaction.hash not in _parse_hashes(obj.get("revertingTxHashes")),
         block_max=block_max,
         block_min=block_min or 0,
         index_min=index_min or 0,
@@ -104,21 +107,21 @@ class BundlePool:
         self._dropped.pop(bundle.transaction.hash, None)
         return bundle.transaction.hash
 
-    def candidates(self, number: int, timestamp: int, base_fee: int) -> list[Candidate]:
+    def candidates(self, number: int, timestamp: int, base_fee: int) -> list[CandidateTransaction]:
         """The bundles that may land in this block and pay its base fee (wei)."""
         found = [
-            candidate_of(
+            to_candidate(
                 bundle.transaction,
                 base_fee,
                 arrival=arrival,
                 bundle=(bundle.index_min, bundle.index_max, bundle.revert_protected),
             )
             for arrival, bundle in self._bundles.values()
-            if bundle.fits(number, timestamp)
+            if bundle.is_valid_for_block(number, timestamp)
         ]
         return [candidate for candidate in found if candidate.tip >= 0]
 
-    def landed(self, transaction_hash: bytes) -> None:
+    def remove_included(self, transaction_hash: bytes) -> None:
         """Forget a bundle whose transaction is in a block."""
         self._remove(transaction_hash)
 
@@ -126,7 +129,7 @@ class BundlePool:
         """Drop a bundle that cannot land, and remember that it was dropped."""
         if self._remove(transaction_hash):
             self._dropped[transaction_hash] = None
-            while len(self._dropped) > DROPPED_REMEMBERED_MAX:
+            while len(self._dropped) > DROPPED_HASHES_MAX:
                 del self._dropped[next(iter(self._dropped))]
 
     def _remove(self, transaction_hash: bytes) -> bool:
@@ -147,49 +150,49 @@ class BundlePool:
         return transaction_hash in self._dropped
 
 
-def _only_transaction(transactions: Any) -> Transaction:
+def _parse_single_transaction(transactions: Any) -> Transaction:
     if not isinstance(transactions, list) or len(transactions) != 1:
-        raise _invalid("bundle must contain exactly one transaction")
+        raise _invalid_bundle_error("bundle must contain exactly one transaction")
     try:
         transaction = decode_for_pool(to_bytes(transactions[0], None, "txs"))
         _ = transaction.sender
     except (WireError, InvalidTransaction) as error:
-        raise _invalid(str(error)) from None
+        raise _invalid_bundle_error(str(error)) from None
     return transaction
 
 
-def _hashes(values: Any) -> set[bytes]:
+def _parse_hashes(values: Any) -> set[bytes]:
     if values is None:
         return set()
     if not isinstance(values, list):
-        raise _invalid("revertingTxHashes: expected an array")
+        raise _invalid_bundle_error("revertingTxHashes: expected an array")
     try:
         return {to_bytes(value, 32, "revertingTxHashes") for value in values}
     except WireError as error:
-        raise _invalid(str(error)) from None
+        raise _invalid_bundle_error(str(error)) from None
 
 
-def _quantity(obj: Mapping[str, Any], name: str) -> int | None:
+def _optional_quantity(obj: Mapping[str, Any], name: str) -> int | None:
     value = obj.get(name)
     if value is None:
         return None
     try:
         return to_int(value, name)
     except WireError as error:
-        raise _invalid(str(error)) from None
+        raise _invalid_bundle_error(str(error)) from None
 
 
-def _plain(obj: Mapping[str, Any], name: str) -> int | None:
+def _optional_seconds(obj: Mapping[str, Any], name: str) -> int | None:
     value = obj.get(name)
     if value is not None and (isinstance(value, bool) or not isinstance(value, int) or value < 0):
-        raise _invalid(f"{name}: expected a number of seconds")
+        raise _invalid_bundle_error(f"{name}: expected a number of seconds")
     return value
 
 
 def _check_range(name: str, low: int | None, high: int | None) -> None:
     if low is not None and high is not None and low > high:
-        raise _invalid(f"{name}_min ({low}) is greater than {name}_max ({high})")
+        raise _invalid_bundle_error(f"{name}_min ({low}) is greater than {name}_max ({high})")
 
 
-def _invalid(reason: str) -> RpcError:
+def _invalid_bundle_error(reason: str) -> RpcError:
     return RpcError(INVALID_PARAMS, f"invalid bundle: {reason}")

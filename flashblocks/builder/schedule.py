@@ -18,7 +18,7 @@ END_BUFFER_MS_DEFAULT = 0
 
 
 @dataclass(frozen=True, slots=True)
-class Timing:
+class FlashblockTiming:
     """The cadence of a chain in ms; the offset moves every trigger (negative: earlier), the buffer is a quiet end."""
 
     block_time_ms: int = BLOCK_TIME_MS_DEFAULT
@@ -42,12 +42,12 @@ class Timing:
         return self.block_time_ms // self.flashblock_time_ms
 
 
-def remaining_ms(timing: Timing, timestamp_s: float, now_s: float) -> int:
+def remaining_ms(timing: FlashblockTiming, timestamp_s: float, now_s: float) -> int:
     """Milliseconds left until the block's timestamp: at most a block time, 0 when it is past (a late update)."""
     return max(0, min(round(timestamp_s * 1000) - round(now_s * 1000), timing.block_time_ms))
 
 
-def triggers_ms(timing: Timing, remaining: int) -> tuple[int, ...]:
+def triggers_ms(timing: FlashblockTiming, remaining: int) -> tuple[int, ...]:
     """Publish times of indices 1, 2, … in ms from now when ``remaining`` ms are left until the block's timestamp."""
     interval = timing.flashblock_time_ms
     trigger = max(0, max(0, remaining - 1) % interval + 1 + timing.send_offset_ms)
@@ -60,11 +60,11 @@ def triggers_ms(timing: Timing, remaining: int) -> tuple[int, ...]:
     return tuple(triggers[: timing.flashblocks_per_block])
 
 
-def trigger_times_s(timing: Timing, timestamp_s: float, now_s: float) -> tuple[float, ...]:
+def trigger_times_s(timing: FlashblockTiming, timestamp_s: float, now_s: float) -> tuple[float, ...]:
     """The same as points in time (Unix seconds)."""
     return tuple(now_s + trigger / 1000 for trigger in triggers_ms(timing, remaining_ms(timing, timestamp_s, now_s)))
 
 
-def leaves_time(timing: Timing, timestamp_s: float, at_s: float) -> bool:
+def is_in_first_half(timing: FlashblockTiming, timestamp_s: float, at_s: float) -> bool:
     """Whether half of the block or more is left at this time (Unix seconds): then a flashblock may be late."""
     return at_s + timing.block_time_ms / 2000 <= timestamp_s

@@ -58,17 +58,17 @@ def attributes(genesis: SimpleNamespace, deposit: bytes) -> PayloadAttributes:
 
 
 @pytest.fixture
-def identifier(genesis: SimpleNamespace, attributes: PayloadAttributes) -> bytes:
+def block_payload_id(genesis: SimpleNamespace, attributes: PayloadAttributes) -> bytes:
     return payload_id(genesis.header.hash, attributes)
 
 
 @pytest.fixture
-def opened(genesis: SimpleNamespace, attributes: PayloadAttributes) -> OpenBlock:
+def open_block(genesis: SimpleNamespace, attributes: PayloadAttributes) -> OpenBlock:
     return OpenBlock.start(genesis.spec, genesis.header, genesis.state, attributes)
 
 
 @pytest.fixture
-def judge(genesis: SimpleNamespace) -> PayloadFollower:
+def validator(genesis: SimpleNamespace) -> PayloadFollower:
     """The fallback execution client's own judge, on the same genesis."""
     return PayloadFollower(Chain(genesis.spec, ChainBlock(genesis.header, (), (), genesis.state)))
 

@@ -30,9 +30,9 @@ from flashblocks.actors.links.frame_server import FrameServer
 from flashblocks.actors.links.rpc_client import RpcClient
 from flashblocks.actors.rollup_boost.actor import RollupBoost
 from flashblocks.actors.rollup_boost.actor import Settings as BoostSettings
-from flashblocks.builder.budget import Limits, budget
-from flashblocks.builder.building import Building, Made, build_opening
+from flashblocks.builder.budget import BlockLimits, flashblock_budget
 from flashblocks.builder.bundles import BundlePool
+from flashblocks.builder.flashblock_builder import BuiltFlashblock, FlashblockBuilder, build_base_flashblock
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.block.open_block import OpenBlock
@@ -143,13 +143,15 @@ class ScriptedSource:
         found = self.live.follower.parent_of(parent.hash)
         assert found is not None
         block = OpenBlock.start(self.live.spec, *found, attributes)
-        made: list[Made] = [build_opening(block, payload_id, attributes.transactions)]
-        everything = budget(Limits(gas_limit=21_000 * 3 * 5), 1, 1)
+        made: list[BuiltFlashblock] = [build_base_flashblock(block, payload_id, attributes.transactions)]
+        everything = flashblock_budget(BlockLimits(gas_limit=21_000 * 3 * 5), 1, 1)
         for index in range(1, FLASHBLOCKS_PER_BLOCK + 1):
             block = made[-1].working or block
-            share = budget(everything.limits, index, FLASHBLOCKS_PER_BLOCK)
-            building = Building(payload_id, index, block.fork(), self.live.pool, BundlePool(), share, time.time)
-            building.look()
+            share = flashblock_budget(everything.limits, index, FLASHBLOCKS_PER_BLOCK)
+            building = FlashblockBuilder(
+                payload_id, index, block.fork(), self.live.pool, BundlePool(), share, time.time
+            )
+            building.refresh_candidates()
             building.run(float("inf"), float("inf"))
             made.append(building.seal())
         self.made = [frame_of(one.flashblock, encode_body(one.flashblock), parent.hash) for one in made]

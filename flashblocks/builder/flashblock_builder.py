@@ -10,11 +10,11 @@ from dataclasses import dataclass, field, replace
 
 import msgspec
 
-from flashblocks.builder.ahead import Ahead, NotForked
-from flashblocks.builder.budget import Budget, Usage
+from flashblocks.builder.best_transactions import CandidateQueue, CandidateTransaction, MergedBestTransactions
+from flashblocks.builder.budget import BlockUsage, FlashblockBudget
 from flashblocks.builder.bundles import BundlePool
-from flashblocks.builder.offers import Candidate, CandidateQueue, PoolAndBundles
-from flashblocks.builder.packing import Executed, Packing, Unexecutable
+from flashblocks.builder.packing import Executed, TransactionPacker, Unexecutable
+from flashblocks.builder.prefetch import NullPrefetcher, Prefetcher
 from flashblocks.execution.block.claims import flashblock_from
 from flashblocks.execution.block.open_block import Mark, OpenBlock, Sealed
 from flashblocks.execution.errors import InvalidAttributes, InvalidTransaction, NeedsState, OutOfTime
@@ -28,7 +28,7 @@ RECEIPT_BYTES, LOG_BYTES, TOPIC_BYTES = 64, 32, 34
 
 
 @dataclass(frozen=True, slots=True)
-class Made:
+class BuiltFlashblock:
     """A sealed flashblock; ``working`` is the open block standing after it, to be forked for the next one.
 
     Without ``working`` the transactions are executed once more when the next one begins.
@@ -41,7 +41,7 @@ class Made:
     counts: Counter[str] = field(default_factory=Counter)
 
 
-class Ran(msgspec.Struct, frozen=True):
+class ExecutionStats(msgspec.Struct, frozen=True):
     """One execution: gas used, whether it reverted, how long it took (seconds), and its encoded size."""
 
     gas_used: int
@@ -50,50 +50,50 @@ class Ran(msgspec.Struct, frozen=True):
     size_bytes: int
 
 
-class Bench:
+class OpenBlockExecutor:
     """The open block as the packer's workbench; a transaction still running at ``deadline_s`` is stopped."""
 
-    def __init__(self, block: OpenBlock, clock: Callable[[], float], ahead: Ahead) -> None:
-        self.block, self._ahead = block, ahead
+    def __init__(self, block: OpenBlock, clock: Callable[[], float], prefetcher: Prefetcher) -> None:
+        self.block, self._prefetcher = block, prefetcher
         self.deadline_s: float | None = None
-        self.overran: list[Transaction] = []  # what was stopped
-        self.lacking: list[Transaction] = []  # what touches parts of a forked chain that are not here
-        self.ran: list[Ran] = []
+        self.timed_out: list[Transaction] = []  # what was stopped
+        self.missing_state: list[Transaction] = []  # what touches parts of a forked chain that are not here
+        self.stats: list[ExecutionStats] = []
         self._clock = clock
         self._marks: list[Mark] = []  # before each transaction that was kept
 
-    def execute(self, candidate: Candidate) -> Executed | Unexecutable:
+    def execute(self, candidate: CandidateTransaction) -> Executed | Unexecutable:
         """Append the transaction, or leave the block as it was and say why not."""
         transaction = candidate.transaction
-        if self._ahead.is_reading_for(transaction.hash):
+        if self._prefetcher.is_prefetching(transaction.hash):
             return Unexecutable("what it needs is being read")
         mark, began_s = self.block.mark(), self._clock()
         try:
             receipt = self.block.append(transaction, deadline=self.deadline_s, clock=self._clock)
         except OutOfTime as error:
-            self.overran.append(transaction)
+            self.timed_out.append(transaction)
             return Unexecutable(str(error))
         except NeedsState as error:
-            self.lacking.append(transaction)
+            self.missing_state.append(transaction)
             return Unexecutable(str(error))
         except InvalidTransaction as error:
             return Unexecutable(str(error), stale=transaction.nonce < self.block.state.get_nonce(transaction.sender))
         self._marks.append(mark)
         reverted = receipt.status == 0
-        self.ran.append(Ran(receipt.gas_used, reverted, self._clock() - began_s, candidate.size_bytes))
+        self.stats.append(ExecutionStats(receipt.gas_used, reverted, self._clock() - began_s, candidate.size_bytes))
         return Executed(receipt.gas_used, reverted, candidate.size_bytes + size_of_receipt(receipt))
 
     def undo(self) -> None:
         """Take back the transaction executed last."""
         self.block.rollback(self._marks.pop())
 
-    def back_to(self, count: int) -> None:
+    def rollback_to(self, count: int) -> None:
         """Take back all but the first ``count`` transactions of this flashblock."""
         self.block.rollback(self._marks[count])
         del self._marks[count:]
 
 
-def build_opening(block: OpenBlock, payload_id: bytes, forced: tuple[bytes, ...]) -> Made:
+def build_base_flashblock(block: OpenBlock, payload_id: bytes, forced: tuple[bytes, ...]) -> BuiltFlashblock:
     """Build index 0: the forced transactions of the attributes, and nothing else; raises InvalidAttributes."""
     return _seal(block, payload_id, 0, 0, execute_forced(block, forced))
 
@@ -111,7 +111,7 @@ def execute_forced(block: OpenBlock, forced: tuple[bytes, ...]) -> tuple[Transac
     return tuple(transactions)
 
 
-class Building:
+class FlashblockBuilder:
     """One flashblock growing between two triggers; what was sealed last is the candidate.
 
     It is index 1 or later, or all of its block: then it has the forced transactions too, which `block` has as `forced`.
@@ -128,84 +128,86 @@ class Building:
         block: OpenBlock,
         pool: TransactionPool,
         bundles: BundlePool,
-        budget: Budget,
+        budget: FlashblockBudget,
         clock: Callable[[], float],
-        ahead: Ahead | None = None,
+        prefetcher: Prefetcher | None = None,
         forced: tuple[Transaction, ...] = (),
     ) -> None:
-        ahead = ahead or NotForked()
+        prefetcher = prefetcher or NullPrefetcher()
         self.payload_id, self.index, self._block = payload_id, index, block
         self._pool, self._bundles = pool, bundles
         self._first_transaction = block.transaction_count - len(forced)
         self._clock = clock
-        self._ahead = ahead
-        self.bench = Bench(block, clock, ahead)
-        brought = tuple(map(decode_transaction, ahead.deposits(block.state.world())))
-        for transaction in brought:
+        self._prefetcher = prefetcher
+        self.executor = OpenBlockExecutor(block, clock, prefetcher)
+        state_deposits = tuple(map(decode_transaction, prefetcher.state_deposits(block.state.world())))
+        for transaction in state_deposits:
             block.append(transaction)
-            budget = budget.without(len(transaction.raw))
-        self._first = (*forced, *brought)  # of its transactions
-        usage = Usage(block.gas_used, block.da_size, sum(len(raw) for raw in block.transactions))
-        self.packing = Packing(index, budget, usage, CandidateQueue(()), self.bench, pool.needs_time)
-        self.candidate: Made | None = None
+            budget = budget.minus_bytes(len(transaction.raw))
+        self._leading_transactions = (*forced, *state_deposits)  # of its transactions
+        usage = BlockUsage(block.gas_used, block.da_size, sum(len(raw) for raw in block.transactions))
+        self.packer = TransactionPacker(index, budget, usage, CandidateQueue(()), self.executor, pool.needs_time)
+        self.candidate: BuiltFlashblock | None = None
         self._sealed_count = 0
         self._sealed_mark: Mark | None = block.mark()
-        self._settled = False  # what is sealed stays, whoever pays more: it took long
-        self._given_up = self._stopped = 0  # how many of the dropped and the stopped the pool knows of
+        self._order_pinned = False  # what is sealed stays, whoever pays more: it took long
+        self._dropped_reported = self._timed_out_reported = (
+            0  # how many of the dropped and the stopped the pool knows of
+        )
 
     @property
-    def unsealed(self) -> bool:
+    def has_unsealed_changes(self) -> bool:
         """Whether the block is another than the candidate's, or there is none."""
         sealed = self.candidate is not None and self._sealed_mark is not None
-        return not sealed or len(self.packing.included) != self._sealed_count
+        return not sealed or len(self.packer.included) != self._sealed_count
 
-    def look(self) -> None:
+    def refresh_candidates(self) -> None:
         """Take a picture of the pool and the bundles: ``run`` goes on with what is in it.
 
         Where something new pays more than what is included already, that is taken back as far as it should come
         before it, and put in again in its order.
         """
-        packing = self.packing
-        if packing.included:
-            newcomer = self._best_newcomer()
-            place = len(packing.included) if newcomer is None else _place_of(newcomer, packing.included)
-            if self._settled:
-                place = max(place, self._sealed_count, 1)  # else what took long would be executed again
-            for position, candidate in enumerate(packing.included[:place]):
+        packer = self.packer
+        if packer.included:
+            newcomer = self._best_new_candidate()
+            insert_at = len(packer.included) if newcomer is None else _insertion_position(newcomer, packer.included)
+            if self._order_pinned:
+                insert_at = max(insert_at, self._sealed_count, 1)  # else what took long would be executed again
+            for position, candidate in enumerate(packer.included[:insert_at]):
                 if candidate.hash in self._pool.unwanted:
-                    place = position  # the operator wants it gone
+                    insert_at = position  # the operator wants it gone
                     break
-            if place < self._sealed_count:
+            if insert_at < self._sealed_count:
                 self._sealed_mark = None  # the candidate is good, but the block does not lead to it any more
-            packing.back_to(place)
-        packing.best = self._offers()
+            packer.rollback_to(insert_at)
+        packer.best = self._best_transactions()
 
-    def longest(self) -> Candidate | None:
+    def next_long_running(self) -> CandidateTransaction | None:
         """The best offer of those that need longer than a flashblock has, to be run now.
 
         None when there is none, when one is done, or when others have their turn first.
         """
         pool, bundles = self._pool, self._bundles
-        if self.packing.included or not any(each in pool or each in bundles for each in pool.needing_time()):
+        if self.packer.included or not any(each in pool or each in bundles for each in pool.needing_time()):
             return None
-        offers = self._offers()
-        while (candidate := offers.take()) is not None:
-            is_new = candidate.hash not in self.packing.considered
+        best_transactions = self._best_transactions()
+        while (candidate := best_transactions.pop_best()) is not None:
+            is_new = candidate.hash not in self.packer.considered
             if is_new and pool.needs_time(candidate.hash) and pool.may_begin(candidate.hash):
                 pool.begins(candidate.hash)
                 return candidate
-            offers.put_aside(candidate.sender)
+            best_transactions.skip_sender(candidate.sender)
         return None
 
-    def run_longest(self, candidate: Candidate) -> None:
+    def run_long_running(self, candidate: CandidateTransaction) -> None:
         """Execute it before all others, however long it takes: nothing stops it, and nobody puts it in again.
 
         To be called in a thread, while nobody else touches this object. ``learn`` tells the pool what came of it.
         """
-        self.bench.deadline_s = None
-        self.packing.best = CandidateQueue((candidate,))
-        self.packing.run(lambda: False, patient=True)
-        self._settled = bool(self.packing.included)
+        self.executor.deadline_s = None
+        self.packer.best = CandidateQueue((candidate,))
+        self.packer.run(lambda: False, allow_long_running=True)
+        self._order_pinned = bool(self.packer.included)
 
     def run(self, until_s: float, deadline_s: float) -> bool:
         """Append transactions until none is left (True), or until ``until_s``, a pause, or the deadline (False).
@@ -213,58 +215,58 @@ class Building:
         A transaction begun before ``until_s`` may run on until ``deadline_s``, when it is stopped and taken back. What
         was executed and can never be included leaves the pool, so that it costs no other flashblock its time.
         """
-        self.bench.deadline_s = deadline_s
+        self.executor.deadline_s = deadline_s
         stop_s = min(until_s, deadline_s)
-        exhausted = self.packing.run(lambda: self._clock() >= stop_s)
-        self.learn()
+        exhausted = self.packer.run(lambda: self._clock() >= stop_s)
+        self.report_to_pool()
         return exhausted
 
-    def learn(self) -> None:
+    def report_to_pool(self) -> None:
         """Have pool and bundles forget what can never be included, and others hear what needs more time or state."""
-        for transaction in self.bench.overran[self._stopped :]:
+        for transaction in self.executor.timed_out[self._timed_out_reported :]:
             self._pool.overran(transaction)
-        self._stopped = len(self.bench.overran)
-        for transaction in self.bench.lacking:
-            self._ahead.lacks(transaction)
-        self.bench.lacking.clear()
-        dropped = self.packing.dropped
-        for candidate, reason in dropped[self._given_up :]:
+        self._timed_out_reported = len(self.executor.timed_out)
+        for transaction in self.executor.missing_state:
+            self._prefetcher.prefetch(transaction)
+        self.executor.missing_state.clear()
+        dropped = self.packer.dropped
+        for candidate, reason in dropped[self._dropped_reported :]:
             self._bundles.drop(candidate.hash)
             if not candidate.revert_protected:
                 self._pool.give_up(candidate.hash, reason)
-        self._given_up = len(dropped)
+        self._dropped_reported = len(dropped)
 
-    def seal(self) -> Made:
+    def seal(self) -> BuiltFlashblock:
         """Make what is there, be it nothing, the candidate."""
-        packing = self.packing
-        made = (*self._first, *(candidate.transaction for candidate in packing.included))
+        packer = self.packer
+        transactions = (*self._leading_transactions, *(candidate.transaction for candidate in packer.included))
         self.candidate = _seal(
             self._block,
             self.payload_id,
             self.index,
             self._first_transaction,
-            made,
-            Counter(packing.counts),
+            transactions,
+            Counter(packer.counts),
         )
-        self._sealed_count, self._sealed_mark = len(packing.included), self._block.mark()
+        self._sealed_count, self._sealed_mark = len(packer.included), self._block.mark()
         return self.candidate
 
-    def freeze(self) -> Made | None:
+    def freeze(self) -> BuiltFlashblock | None:
         """The candidate, with the block taken back to where it stood then; None before the first ``seal``."""
         if self.candidate is None:
             return None
         if self._sealed_mark is None:
             return replace(self.candidate, working=None)
-        if len(self.packing.included) > self._sealed_count:
+        if len(self.packer.included) > self._sealed_count:
             self._block.rollback(self._sealed_mark)
         return self.candidate
 
-    def _offers(self) -> PoolAndBundles:
+    def _best_transactions(self) -> MergedBestTransactions:
         block = self._block
         bundled = self._bundles.candidates(block.number, block.timestamp, block.base_fee)
         waiting = [candidate for candidate in bundled if candidate.nonce >= self._nonce_of(candidate.sender)]
         best = self._pool.best(block.base_fee, self._nonce_of)
-        return PoolAndBundles(best, CandidateQueue(waiting), block.base_fee)
+        return MergedBestTransactions(best, CandidateQueue(waiting), block.base_fee)
 
     def _nonce_of(self, sender: bytes) -> int:
         try:
@@ -272,13 +274,13 @@ class Building:
         except NeedsState:  # it has done nothing here yet: the pool knows the nonce it came with
             return self._pool.head.state.nonce(sender)
 
-    def _best_newcomer(self) -> Candidate | None:
+    def _best_new_candidate(self) -> CandidateTransaction | None:
         """The best offer that was never looked at in this flashblock, of senders whose next one is new."""
-        offers = self._offers()
-        while (candidate := offers.take()) is not None:
-            if candidate.hash not in self.packing.considered:
+        best_transactions = self._best_transactions()
+        while (candidate := best_transactions.pop_best()) is not None:
+            if candidate.hash not in self.packer.considered:
                 return candidate
-            offers.put_aside(candidate.sender)
+            best_transactions.skip_sender(candidate.sender)
         return None
 
 
@@ -288,15 +290,15 @@ def size_of_receipt(receipt: Receipt) -> int:
     return RECEIPT_BYTES + logs
 
 
-def _place_of(newcomer: Candidate, included: list[Candidate]) -> int:
+def _insertion_position(newcomer: CandidateTransaction, included: list[CandidateTransaction]) -> int:
     """Before how many of the included it belongs: behind its sender's own, before the first that pays less."""
-    place = len(included)
+    insert_at = len(included)
     for position in range(len(included) - 1, -1, -1):
         if included[position].sender == newcomer.sender:
             break
         if included[position].tip < newcomer.tip:
-            place = position
-    return place
+            insert_at = position
+    return insert_at
 
 
 def _seal(
@@ -306,7 +308,7 @@ def _seal(
     first: int,
     transactions: tuple[Transaction, ...],
     counts: Counter[str] | None = None,
-) -> Made:
+) -> BuiltFlashblock:
     sealed = block.seal()
     flashblock = flashblock_from(payload_id, index, sealed, block.new_account_balances(), first)
-    return Made(flashblock, sealed, block, transactions, counts or Counter())
+    return BuiltFlashblock(flashblock, sealed, block, transactions, counts or Counter())

@@ -16,7 +16,7 @@ from flashblocks.execution.pool.best import effective_tip
 from flashblocks.execution.primitives.transaction import Transaction
 
 
-class Candidate(msgspec.Struct, frozen=True):
+class CandidateTransaction(msgspec.Struct, frozen=True):
     """A transaction of the pool as the packer sees it; tip in wei per gas, sizes in bytes, ``arrival`` breaks ties."""
 
     hash: bytes
@@ -33,24 +33,24 @@ class Candidate(msgspec.Struct, frozen=True):
     index_max: int | None = None
 
 
-class Offers(Protocol):
+class BestTransactions(Protocol):
     """Candidates, the best first; the one taken last counts as included unless its sender is put aside."""
 
-    def take(self) -> Candidate | None:
+    def pop_best(self) -> CandidateTransaction | None:
         """The best candidate left, or None."""
 
-    def put_aside(self, sender: bytes) -> None:
+    def skip_sender(self, sender: bytes) -> None:
         """Leave out the rest of this sender's transactions in this iteration."""
 
 
 class CandidateQueue:
     """A few candidates in the order of the effective tip, highest first, each sender's in nonce order."""
 
-    def __init__(self, candidates: Iterable[Candidate]) -> None:
-        queues: defaultdict[bytes, list[Candidate]] = defaultdict(list)
+    def __init__(self, candidates: Iterable[CandidateTransaction]) -> None:
+        queues: defaultdict[bytes, list[CandidateTransaction]] = defaultdict(list)
         for candidate in candidates:
             queues[candidate.sender].append(candidate)
-        self._queues: dict[bytes, list[Candidate]] = {}
+        self._queues: dict[bytes, list[CandidateTransaction]] = {}
         self._heads: list[tuple[int, int, bytes]] = []
         for sender, queue in queues.items():
             queue.sort(key=lambda candidate: candidate.nonce, reverse=True)
@@ -63,7 +63,7 @@ class CandidateQueue:
         if queue:
             heapq.heappush(self._heads, (-queue[-1].tip, queue[-1].arrival, sender))
 
-    def take(self) -> Candidate | None:
+    def pop_best(self) -> CandidateTransaction | None:
         """The best transaction left, or None; the sender's next nonce becomes a candidate in its turn."""
         while self._heads:
             _, _, sender = heapq.heappop(self._heads)
@@ -74,7 +74,7 @@ class CandidateQueue:
                 return best
         return None
 
-    def put_aside(self, sender: bytes) -> None:
+    def skip_sender(self, sender: bytes) -> None:
         """Leave out the rest of this sender's transactions in this iteration."""
         if sender in self._queues:
             self._queues[sender] = []
@@ -90,58 +90,58 @@ class PoolIterator(Protocol):
         """The last one was not included: leave out its sender."""
 
 
-class PoolAndBundles:
+class MergedBestTransactions:
     """The pool and the bundles as one row of offers, the better tip first and the pool first at the same tip."""
 
     def __init__(self, pool: PoolIterator, bundles: CandidateQueue, base_fee: int) -> None:
         self._pool = pool
         self._bundles = bundles
         self._base_fee = base_fee
-        self._from_pool = self._next_of_pool()
-        self._from_bundles = bundles.take()
-        self._pool_is_owed = self._bundle_was_last = False
+        self._from_pool = self._next_from_pool()
+        self._from_bundles = bundles.pop_best()
+        self._pool_needs_advance = self._bundle_was_last = False
 
-    def take(self) -> Candidate | None:
+    def pop_best(self) -> CandidateTransaction | None:
         """The best candidate left, or None."""
-        if self._pool_is_owed:
+        if self._pool_needs_advance:
             # Asked for only now: whether the one before it was included decides what the pool offers next.
-            self._from_pool, self._pool_is_owed = self._next_of_pool(), False
+            self._from_pool, self._pool_needs_advance = self._next_from_pool(), False
         pooled, bundled = self._from_pool, self._from_bundles
         if bundled is not None and (pooled is None or bundled.tip > pooled.tip):
-            self._from_bundles, self._bundle_was_last = self._bundles.take(), True
+            self._from_bundles, self._bundle_was_last = self._bundles.pop_best(), True
             return bundled
-        self._pool_is_owed, self._bundle_was_last = pooled is not None, False
+        self._pool_needs_advance, self._bundle_was_last = pooled is not None, False
         return pooled
 
-    def put_aside(self, sender: bytes) -> None:
+    def skip_sender(self, sender: bytes) -> None:
         """Leave out the rest of this sender's transactions: of the bundles, and of the pool if the last was from it.
 
         A bundle that has to wait says nothing about what the sender has in the pool under the same nonce.
         """
         if not self._bundle_was_last:
             self._pool.invalidate(sender)
-        self._bundles.put_aside(sender)
+        self._bundles.skip_sender(sender)
         if self._from_bundles is not None and self._from_bundles.sender == sender:
-            self._from_bundles = self._bundles.take()
+            self._from_bundles = self._bundles.pop_best()
 
-    def _next_of_pool(self) -> Candidate | None:
+    def _next_from_pool(self) -> CandidateTransaction | None:
         try:
             tx = next(self._pool)  # type: ignore[call-overload]
         except StopIteration:
             return None
-        return candidate_of(tx, self._base_fee)
+        return to_candidate(tx, self._base_fee)
 
 
-def candidate_of(
+def to_candidate(
     tx: Transaction,
     base_fee: int,
     *,
     arrival: int = 0,
     bundle: tuple[int, int | None, bool] | None = None,
-) -> Candidate:
+) -> CandidateTransaction:
     """Describe a transaction; ``bundle`` is (first index, last index, revert protection) of one sent as a bundle."""
     index_min, index_max, revert_protected = bundle or (0, None, False)
-    return Candidate(
+    return CandidateTransaction(
         hash=tx.hash,
         sender=tx.sender,
         nonce=tx.nonce,

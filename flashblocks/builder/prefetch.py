@@ -6,30 +6,30 @@ from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.execution.state.world import WorldState
 
 
-class Ahead(Protocol):
+class Prefetcher(Protocol):
     """The reader, as the builder knows it."""
 
-    def lacks(self, transaction: Transaction) -> None:
+    def prefetch(self, transaction: Transaction) -> None:
         """It cannot run yet. What it needs is read, and then it is offered again."""
 
-    def is_reading_for(self, tx_hash: bytes) -> bool:
+    def is_prefetching(self, tx_hash: bytes) -> bool:
         """Whether to try it is in vain for now."""
 
-    def deposits(self, state: WorldState) -> tuple[bytes, ...]:
+    def state_deposits(self, state: WorldState) -> tuple[bytes, ...]:
         """What was read and `state` does not have, as transactions that bring it in."""
 
 
-class NotForked:
+class NullPrefetcher:
     """On every other chain: nothing is ever missing."""
 
-    def lacks(self, transaction: Transaction) -> None:
+    def prefetch(self, transaction: Transaction) -> None:
         """Cannot happen."""
         raise AssertionError(f"0x{transaction.hash.hex()} lacks something of a chain that was not forked")
 
-    def is_reading_for(self, tx_hash: bytes) -> bool:
+    def is_prefetching(self, tx_hash: bytes) -> bool:
         """No."""
         return False
 
-    def deposits(self, state: WorldState) -> tuple[bytes, ...]:
+    def state_deposits(self, state: WorldState) -> tuple[bytes, ...]:
         """None."""
         return ()

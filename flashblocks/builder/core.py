@@ -1,0 +1,342 @@
+"""The life of one building job: index 0 at once, then one flashblock per trigger, resumed where others left off.
+
+The next flashblock is begun as soon as the one before it is published; how candidates of it are made until its trigger
+is `pace`'s.
+
+One job at a time, as in op-rbuilder: a new payload id cancels the old job, the same id again never restarts it.
+Facts go into ``step`` with the time; decisions come out.  Times are Unix seconds.
+
+A block that is one of several to its second is made whole: its only flashblock is index 0, published at the last
+trigger with the forced transactions and all others.
+
+A job can begin in the middle of its block.  When the committed flashblocks 0..k of its payload were already executed
+here (this node followed a leader that died), building goes on at k+1 and nothing is streamed twice.
+"""
+
+import enum
+
+import msgspec
+
+from flashblocks.builder.schedule import FlashblockTiming, is_in_first_half, trigger_times_s
+
+RECENT_PAYLOADS_MAX = 16
+COMMIT_LATENCY_S = 0.03  # about what a flashblock takes until it is committed
+EXTRA_DEADLINE_S_DEFAULT = 20.0  # how long after its timestamp a payload may still be asked for
+
+
+class JobPhase(enum.Enum):
+    """What the job is doing."""
+
+    IDLE = "idle"
+    OPENING = "opening"
+    BUILDING = "building"
+    COMPLETE = "complete"
+
+
+class CancelReason(enum.Enum):
+    """Why a job ended; the value is the metric's label."""
+
+    RESOLVED = "resolved"
+    NEW_FCU = "new_fcu"
+    DEADLINE = "deadline"
+    COMPLETE = "complete"
+    ERROR = "error"
+
+
+class PayloadAttributesEvent(msgspec.Struct, frozen=True):
+    """A forkchoice update with attributes; ``followed_index``: the last index of it already executed here, or None."""
+
+    payload_id: bytes
+    timestamp_s: float
+    no_tx_pool: bool = False
+    followed_index: int | None = None
+    single_flashblock: bool = False
+
+
+class CandidateBuiltEvent(msgspec.Struct, frozen=True):
+    """There is a sealed candidate of the flashblock asked for, or a better one than before."""
+
+    payload_id: bytes
+    index: int
+
+
+class BuildFailedEvent(msgspec.Struct, frozen=True):
+    """The flashblock asked for could not be built."""
+
+    payload_id: bytes
+    index: int
+
+
+class FlashblockCommittedEvent(msgspec.Struct, frozen=True):
+    """A committed flashblock was executed here; ``foreign`` when it is not the one this builder made."""
+
+    payload_id: bytes
+    index: int
+    foreign: bool
+
+
+class GetPayloadEvent(msgspec.Struct, frozen=True):
+    """getPayload: what was published is the block, nothing may follow."""
+
+    payload_id: bytes
+
+
+class TickEvent(msgspec.Struct, frozen=True):
+    """The time asked for by ``WakeAt`` has come."""
+
+
+Event = (
+    PayloadAttributesEvent
+    | CandidateBuiltEvent
+    | BuildFailedEvent
+    | FlashblockCommittedEvent
+    | GetPayloadEvent
+    | TickEvent
+)
+
+
+class BuildBaseFlashblockAction(msgspec.Struct, frozen=True):
+    """Build index 0 of this payload now: the forced transactions and nothing else.
+
+    Where the block is made whole, they are executed, and index 0 is built upon them later.
+    """
+
+    payload_id: bytes
+
+
+class BuildFlashblockAction(msgspec.Struct, frozen=True):
+    """Have candidates of this flashblock, instead of any other, ready until ``due_s``, when the last one is published.
+
+    It may fill ``share``/``shares`` of the budgets; ``last`` is the block's last flashblock. ``may_be_late``: a
+    transaction may have longer than a flashblock's time, as the block is young or begins here.
+    """
+
+    payload_id: bytes
+    index: int
+    share: int
+    shares: int
+    due_s: float
+    last: bool = False
+    may_be_late: bool = False
+
+
+class PublishAction(msgspec.Struct, frozen=True):
+    """Stream the candidate; ``late_s`` is the delay after its trigger (0 for index 0).
+
+    ``waited``: there was none at the trigger, and this is the first one.
+    """
+
+    payload_id: bytes
+    index: int
+    late_s: float
+    waited: bool = False
+
+
+class ScheduleTickAction(msgspec.Struct, frozen=True):
+    """Call ``step`` with a Tick at this time; replaces an earlier request."""
+
+    at_s: float
+
+
+class CancelJobAction(msgspec.Struct, frozen=True):
+    """Stop all work for this payload and forget what was built but not published."""
+
+    payload_id: bytes
+    reason: CancelReason
+    unpublished: bool
+
+
+Action = BuildBaseFlashblockAction | BuildFlashblockAction | PublishAction | ScheduleTickAction | CancelJobAction
+
+
+class BuilderCore:
+    """The builder's one job; see the module's docstring."""
+
+    def __init__(self, timing: FlashblockTiming, extra_deadline_s: float = EXTRA_DEADLINE_S_DEFAULT) -> None:
+        self._timing, self._extra_deadline_s = timing, extra_deadline_s
+        self._resolved: list[bytes] = []
+        self.phase = JobPhase.IDLE
+        self.has_candidate = False
+        """There is a candidate of the flashblock being built."""
+        self.failed = False
+        """It cannot be built: the next try begins at its trigger."""
+        self.payload_id = b""
+        self.timestamp_s = 0.0
+        self.no_tx_pool = self.single_flashblock = False
+        self.index = 0
+        self.triggers: tuple[float, ...] = ()
+        self.used_triggers = 0
+        self.resumed_after_index = 0
+
+    @property
+    def shares(self) -> int:
+        """Into how many parts the budgets are divided: the flashblocks resumed after and those still to come."""
+        return self.resumed_after_index + len(self.triggers)
+
+    def step(self, event: Event, now_s: float) -> list[Action]:
+        """Take in one fact and say what to do."""
+        match event:
+            case PayloadAttributesEvent():
+                return self._on_payload_attributes(event, now_s)
+            case CandidateBuiltEvent():
+                return self._on_candidate_built(event, now_s)
+            case BuildFailedEvent():
+                return self._on_build_failed(event, now_s)
+            case FlashblockCommittedEvent():
+                return self._on_flashblock_committed(event, now_s)
+            case GetPayloadEvent():
+                return self._end_job(CancelReason.RESOLVED) if self._is_current(event.payload_id) else []
+            case TickEvent():
+                return self._advance(now_s)
+
+    def check_invariants(self) -> None:
+        """Assert what must hold between any two steps."""
+        assert self.used_triggers <= len(self.triggers)
+        assert (self.phase is JobPhase.IDLE) == (not self.payload_id)
+        assert self.phase is not JobPhase.OPENING or self.index == 0
+        assert self.phase is not JobPhase.BUILDING or (self.index == 0) == self.single_flashblock
+        assert self.phase is not JobPhase.BUILDING or self.used_triggers < len(self.triggers)
+        assert self.phase is JobPhase.BUILDING or not (self.has_candidate or self.failed)
+        assert not (self.has_candidate and self.failed)
+        assert self.payload_id not in self._resolved
+
+    def _is_current(self, payload_id: bytes) -> bool:
+        return self.phase is not JobPhase.IDLE and payload_id == self.payload_id
+
+    def _on_payload_attributes(self, event: PayloadAttributesEvent, now_s: float) -> list[Action]:
+        if self._is_current(event.payload_id) or event.payload_id in self._resolved:
+            # The same update again: a job of that id is running, or was stopped by getPayload; neither starts over.
+            return []
+        actions = self._end_job(CancelReason.NEW_FCU)
+        self.payload_id, self.timestamp_s, self.no_tx_pool = event.payload_id, event.timestamp_s, event.no_tx_pool
+        self.triggers, self.used_triggers, self.resumed_after_index, self.single_flashblock = (
+            (),
+            0,
+            0,
+            event.single_flashblock,
+        )
+        if event.followed_index is None:
+            self.phase, self.index = JobPhase.OPENING, 0
+            return [*actions, BuildBaseFlashblockAction(event.payload_id)]
+        self.resumed_after_index = event.followed_index
+        return [*actions, *self._schedule(event.followed_index + 1, now_s, taken_over=True)]
+
+    def _schedule(self, next_index: int, now_s: float, *, taken_over: bool = False) -> list[Action]:
+        """Fix the triggers, after index 0 is built: its building time comes out of the slot."""
+        self.index = next_index
+        if self.no_tx_pool or self._is_single_flashblock_done:
+            return self._complete()
+        self.triggers = trigger_times_s(self._timing, self.timestamp_s, now_s)
+        if self.single_flashblock:
+            self.triggers = self.triggers[-1:]
+        elif (
+            taken_over
+            and self.shares < self._timing.flashblocks_per_block
+            and self.triggers[0] > now_s + COMMIT_LATENCY_S
+        ):
+            self.triggers = (now_s, *self.triggers)  # one fell due while nobody led: it does not wait for the next beat
+        return self._start_next_flashblock()
+
+    @property
+    def _is_single_flashblock_done(self) -> bool:
+        """Whether a block that is made whole has its only flashblock."""
+        return self.single_flashblock and self.index > 0
+
+    def _start_next_flashblock(self) -> list[Action]:
+        """Begin to build the next flashblock, at once: its trigger shall find it ready."""
+        self.has_candidate = self.failed = False
+        if self.used_triggers == len(self.triggers) or self._is_single_flashblock_done:
+            return self._complete()
+        self.phase = JobPhase.BUILDING
+        due_s, last = self.triggers[self.used_triggers], self.used_triggers == len(self.triggers) - 1
+        share = min(self.resumed_after_index + self.used_triggers + 1, self.shares)
+        # Others have had a flashblock by then, whatever becomes of this one; some blocks have no more than one.
+        may_be_late = last if self.used_triggers == 0 else is_in_first_half(self._timing, self.timestamp_s, due_s)
+        return [
+            BuildFlashblockAction(self.payload_id, self.index, share, self.shares, due_s, last, may_be_late),
+            ScheduleTickAction(due_s),
+        ]
+
+    def _complete(self) -> list[Action]:
+        """Nothing more to build; a payload that nobody asks for ends with its deadline."""
+        self.phase = JobPhase.COMPLETE
+        return [ScheduleTickAction(self._deadline_s)]
+
+    @property
+    def _deadline_s(self) -> float:
+        return self.timestamp_s + self._extra_deadline_s
+
+    def _advance(self, now_s: float, *, waited: bool = False) -> list[Action]:
+        if self.phase is JobPhase.COMPLETE and now_s >= self._deadline_s:
+            return self._end_job(CancelReason.DEADLINE)
+        if self.phase is not JobPhase.BUILDING:
+            return []
+        due_s = self.triggers[self.used_triggers]
+        if now_s < due_s:
+            return [ScheduleTickAction(due_s)]
+        if self.failed:
+            self._consume_trigger(now_s)
+            return self._start_next_flashblock()
+        if not self.has_candidate:
+            return []  # published when there is something
+        published = PublishAction(self.payload_id, self.index, now_s - due_s, waited)
+        self._consume_trigger(now_s)
+        self.index += 1
+        return [published, *self._start_next_flashblock()]
+
+    def _consume_trigger(self, now_s: float) -> None:
+        """Go to the next trigger; those already past are skipped, their share of the budgets goes to the next one."""
+        self.used_triggers += 1
+        while self.used_triggers < len(self.triggers) - 1 and self.triggers[self.used_triggers] <= now_s:
+            self.used_triggers += 1
+
+    def _on_candidate_built(self, event: CandidateBuiltEvent, now_s: float) -> list[Action]:
+        if not self._is_current(event.payload_id) or event.index != self.index:
+            return []
+        if self.phase is JobPhase.OPENING:
+            if self.single_flashblock and not self.no_tx_pool:
+                return self._schedule(0, now_s)
+            published: list[Action] = [] if self.no_tx_pool else [PublishAction(event.payload_id, 0, 0.0)]
+            return [*published, *self._schedule(1, now_s)]
+        if self.phase is not JobPhase.BUILDING:
+            return []
+        waited = not self.has_candidate and now_s > self.triggers[self.used_triggers]
+        self.has_candidate, self.failed = True, False
+        return self._advance(now_s, waited=waited)
+
+    def _on_build_failed(self, event: BuildFailedEvent, now_s: float) -> list[Action]:
+        if not self._is_current(event.payload_id) or event.index != self.index:
+            return []
+        if self.phase is JobPhase.OPENING:
+            return self._end_job(CancelReason.ERROR)
+        if self.phase is not JobPhase.BUILDING:
+            return []
+        self.has_candidate, self.failed = False, True
+        return self._advance(now_s)
+
+    def _on_flashblock_committed(self, event: FlashblockCommittedEvent, now_s: float) -> list[Action]:
+        if not self._is_current(event.payload_id) or not event.foreign:
+            return []
+        # Another builder's flashblock took this index or a later one: what was built here on other ground is void.
+        if self.phase is JobPhase.OPENING:
+            self.resumed_after_index = event.index
+            return self._schedule(event.index + 1, now_s)
+        if self.phase is JobPhase.COMPLETE:
+            self.index = event.index + 1
+            return []
+        self.index = event.index + 1
+        return self._start_next_flashblock()
+
+    def _end_job(self, reason: CancelReason) -> list[Action]:
+        if self.phase is JobPhase.IDLE:
+            return []
+        unpublished = self.phase is JobPhase.OPENING or self.has_candidate
+        ended_by = reason
+        if self.phase is JobPhase.COMPLETE and reason is not CancelReason.DEADLINE:
+            ended_by = CancelReason.COMPLETE
+        ended = CancelJobAction(self.payload_id, ended_by, unpublished)
+        if reason in (CancelReason.RESOLVED, CancelReason.DEADLINE):
+            self._resolved = [*self._resolved, self.payload_id][-RECENT_PAYLOADS_MAX:]
+        self.phase, self.payload_id, self.triggers, self.used_triggers = JobPhase.IDLE, b"", (), 0
+        self.has_candidate = self.failed = False
+        return [ended]
