@@ -29,7 +29,7 @@ from flashblocks.chaos.history import Event, Restored, Upgraded
 from flashblocks.chaos.history import Fault as FaultEvent
 from flashblocks.chaos.senders import Sender
 from flashblocks.chaos.target import DrillError, Target
-from flashblocks.conductor.health import Sickness
+from flashblocks.conductor.health import UnhealthyReason
 from flashblocks.execution.block.genesis_files import UPGRADES, begins
 from flashblocks.wire.base_time import BLOCK_TIME_MS, GAS_LIMIT_DIVISOR
 
@@ -43,7 +43,7 @@ KNOW_THE_RULES = ("op-node", "builder", "fallback-el")
 """Who reads the schedule at its start."""
 ANSWER_S_MAX = 30.0
 POLL_S = 0.05
-OUTVOTED = Sickness.OTHER_FORKS.name.lower()
+OUTVOTED = UnhealthyReason.OTHER_FORKS.name.lower()
 
 TELLTALE = bytes.fromhex("60011e50600060006201ff406000600c625b8d80fa5000")
 """Code that uses another amount of gas under each of the rules: CLZ begins with Karst, and from Lagoon on BLS12-381's

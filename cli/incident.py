@@ -41,7 +41,7 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Ask, keep and show."""
-    from flashblocks.conductor.telling import last_claim, lines, text
+    from flashblocks.conductor.transcript import format_transcript, last_claim_time, transcript_lines
     from flashblocks.story import read_story
 
     stories = _kept(options.kept) if options.kept else asyncio.run(_ask(options))
@@ -56,15 +56,17 @@ def run(options: argparse.Namespace) -> int:
         except (ValueError, KeyError, TypeError, AttributeError) as error:
             raise CommandError(f"the story of {node} cannot be read: {error}") from None
         told[node] = [moment._replace(now=moment.now + ahead_s) for moment in moments]
-    claim = last_claim(told)
+    claim = last_claim_time(told)
     if claim is None:
         raise CommandError("no conductor remembers a change of leader: it was more than a minute or two ago")
-    found = lines(told, claim - options.seconds, claim + options.seconds)
+    found = transcript_lines(told, claim - options.seconds, claim + options.seconds)
     if options.json:
         say_json({"claimed_at": claim, "lines": msgspec.to_builtins(found)})
     else:
         at = time.strftime("%H:%M:%S", time.localtime(claim))
-        say(f"Seconds before and after the claim of {at}; -> is what was decided.\n{text(found, claim)}".rstrip())
+        say(
+            f"Seconds before and after the claim of {at}; -> is what was decided.\n{format_transcript(found, claim)}".rstrip()
+        )
     return 0
 
 

@@ -85,7 +85,7 @@ async def _status(client: Any) -> Mapping[str, Any] | None:
 async def _ask_the_leader(clients: Sequence[Any], block: int, reason: str) -> int:
     """One after the other: on a chain that stands still the lead changes often."""
     from flashblocks.actors.links.rpc_client import RpcRefused, RpcUnknown
-    from flashblocks.conductor.committing import NOT_LEADER
+    from flashblocks.conductor.proposals import NOT_LEADER
 
     deadline, problem = time.monotonic() + LEADER_S_MAX, ""
     while time.monotonic() < deadline:

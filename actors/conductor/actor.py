@@ -33,7 +33,7 @@ from flashblocks.actors.links.engine_client import EngineClient
 from flashblocks.actors.links.operator_methods import behind_token, commands_guarded
 from flashblocks.actors.links.platform import THIS_MACHINE, Platform
 from flashblocks.actors.links.rpc_server import Probes
-from flashblocks.conductor.facts import Running
+from flashblocks.conductor.events import RunningChangedEvent
 from flashblocks.raft.node import RaftNode
 from flashblocks.raft.settings import RaftSettings, for_distance, read_password
 from flashblocks.wire.frames import Frame
@@ -68,7 +68,7 @@ class Conductor:
             settings.host,
             settings.ws_port,
             "/ws",
-            greet=lambda query: self.control.core.streaming.owed(self.ledgers.view, query.start),
+            greet=lambda query: self.control.core.router.initial_frames(self.ledgers.view, query.start),
             traceparent_in_metadata=settings.traceparent_in_metadata,
             own_secret=place_secret(secret),
         )
@@ -160,11 +160,11 @@ class Conductor:
             "public stream": self.public.run(),
         }.items():
             self.control.tasks.begin(loop, name)
-        self.control.tell(Running(True))
+        self.control.tell(RunningChangedEvent(True))
         try:
             await self.control.tasks.wait()
         finally:
-            self.control.tell(Running(False))
+            self.control.tell(RunningChangedEvent(False))
 
     async def close(self) -> None:
         """Leave: a leader hands on first, so that nobody has to notice its death. Bounded, idempotent."""
@@ -212,7 +212,7 @@ class Conductor:
             "pid": os.getpid(),
             "role": "overridden" if self.ledgers.in_force else "leader" if self.raft.is_leader else "follower",
             "leader": self.raft.leader(),
-            "health": control.health.sickness.name.lower() if not control.health.healthy else "healthy",
+            "health": control.health.unhealthy_reason.name.lower() if not control.health.healthy else "healthy",
             "readiness": control.readiness.name.lower(),
             "active": control.active,
             "paused": control.paused,
@@ -222,7 +222,7 @@ class Conductor:
             "number": open_block.number if open_block is not None else view.head_number,
             "index": open_block.last_index if open_block is not None else None,
             "sealed": view.head_number,
-            "forks": core.forks,
+            "forks": core.fork_schedule,
             "rollup_boost": core.health.rollup_boost_status,
             "published": self.stream.published,
             "subscribers": len(self.public.peers),
@@ -231,11 +231,11 @@ class Conductor:
 
     def check(self) -> None:
         """Assert what must hold between any two events."""
-        self.control.core.check()
+        self.control.core.check_invariants()
 
     def _probes(self) -> Probes:
         verdict = self.control.core.control.health
-        health = (200, "OK") if verdict.healthy else (503, verdict.sickness.value)
+        health = (200, "OK") if verdict.healthy else (503, verdict.unhealthy_reason.value)
         ready = (200, "OK") if self.raft.leader() is not None else (503, "no raft leader")
         return Probes(health, ready)
 

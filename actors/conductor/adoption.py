@@ -7,8 +7,13 @@ from typing import Any
 
 from flashblocks.actors.links.execution_peers import PayloadBackfill
 from flashblocks.conductor.catch_up import envelope_of
-from flashblocks.conductor.committing import COMMIT_S_MAX, is_final, seal_command, seal_whole
-from flashblocks.conductor.facts import Adopt, Adopted
+from flashblocks.conductor.events import AdoptBlocksAction, AdoptBlocksResultEvent
+from flashblocks.conductor.proposals import (
+    COMMIT_S_MAX,
+    is_permanent_rejection,
+    seal_command,
+    seal_with_payload_command,
+)
 from flashblocks.ledger.alone import AloneLedger, appends, seal
 from flashblocks.ledger.commands import Accepted, Command
 from flashblocks.raft.node import RaftNode
@@ -38,7 +43,7 @@ async def readmission(
             yield number, seal(block, epoch, node)
             continue
         envelope = await fetch(number) if block is None else envelope_of(block)
-        yield number, None if envelope is None else seal_whole(envelope, epoch, node)
+        yield number, None if envelope is None else seal_with_payload_command(envelope, epoch, node)
     if alone.view.open is not None:
         for command in appends(alone.view.open, epoch, node):
             yield command.number, command
@@ -55,7 +60,7 @@ class Adoption:
     def __init__(self, raft: RaftNode, node: str, blocks: PayloadBackfill, log: Any) -> None:
         self._raft, self._node, self._blocks, self._log = raft, node, blocks, log
 
-    async def adopt(self, asked: Adopt) -> Adopted:
+    async def adopt(self, asked: AdoptBlocksAction) -> AdoptBlocksResultEvent:
         """Seal everything up to that block under our epoch."""
         first = self._raft.ledger.head_number + 1
         for number in range(first, min(asked.number, first + ADOPTED_BLOCKS_MAX - 1) + 1):
@@ -64,9 +69,11 @@ class Adoption:
             outcome = None if command is None else await self._raft.propose(command, COMMIT_S_MAX)
             if not isinstance(outcome, Accepted):
                 self._log.error("a block beyond the ledger is not adopted", block=number, outcome=str(outcome))
-                return Adopted(asked, ok=False, final=outcome is None or is_final(outcome))
+                return AdoptBlocksResultEvent(
+                    asked, ok=False, permanent=outcome is None or is_permanent_rejection(outcome)
+                )
         self._log.error("blocks made without a majority are adopted", first=first, last=asked.number, epoch=asked.epoch)
-        return Adopted(asked, ok=True)
+        return AdoptBlocksResultEvent(asked, ok=True)
 
     async def fetch(self, number: int) -> Envelope | None:
         """A block of the own execution client."""

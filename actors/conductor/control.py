@@ -19,52 +19,52 @@ from flashblocks.actors.conductor.trace import ConductorTrace
 from flashblocks.actors.conductor.upkeep import Upkeep
 from flashblocks.actors.links.rpc_client import RpcClient, RpcUnknown
 from flashblocks.conductor.catch_up import envelope_of
-from flashblocks.conductor.core import Core
-from flashblocks.conductor.facts import (
-    Adopt,
-    Adopted,
-    Announce,
-    Applied,
-    AskOpNode,
-    AskRollupBoost,
-    Began,
-    Checked,
-    Decision,
-    Ended,
-    Fact,
-    FilledUp,
-    FillUp,
-    FindFork,
-    ForkFound,
-    GoBack,
-    HandedOver,
-    HandOver,
-    Leadership,
-    Offered,
-    OpNodeLinked,
-    OpNodeTold,
-    Propose,
-    Proposed,
-    Publish,
-    PushBlock,
-    Pushed,
-    RollupBoostLinked,
-    RollupBoostTold,
-    SequencerStarted,
-    SequencerStopped,
-    StandBack,
-    StartSequencer,
-    StopSequencer,
-    StopWaiting,
-    Tell,
-    Tick,
-    TransferAsked,
-    TransferEnded,
-    WakeAt,
-    WentBack,
+from flashblocks.conductor.control_table import Operation
+from flashblocks.conductor.core import ConductorCore
+from flashblocks.conductor.events import (
+    Action,
+    AdoptBlocksAction,
+    AdoptBlocksResultEvent,
+    AnnounceRewindAction,
+    BackfillFinishedEvent,
+    BackfillOpNodeAction,
+    CancelStopSequencerAction,
+    CommonAncestorResultEvent,
+    CompleteTransferRequestAction,
+    Event,
+    FindCommonAncestorAction,
+    FlashblockSubmittedEvent,
+    LeadershipChangedEvent,
+    OpNodeConnectionEvent,
+    OpNodeStatusEvent,
+    ProposalResultEvent,
+    ProposeAction,
+    PublishAction,
+    PushBlockAction,
+    PushBlockResultEvent,
+    QueryOpNodeAction,
+    QueryRollupBoostAction,
+    RecordHealthCheckAction,
+    RecordOperationEndAction,
+    RecordOperationStartAction,
+    RewindOpNodeAction,
+    RewindOpNodeResultEvent,
+    RollupBoostConnectionEvent,
+    RollupBoostHealthEvent,
+    ScheduleTickAction,
+    SendToRollupBoostAction,
+    SetElectionPriorityAction,
+    StartSequencerAction,
+    StartSequencerResultEvent,
+    StateChangedEvent,
+    StopSequencerAction,
+    StopSequencerResultEvent,
+    TickEvent,
+    TransferLeadershipAction,
+    TransferRequestedEvent,
+    TransferResultEvent,
 )
 from flashblocks.conductor.health import HealthLimits
-from flashblocks.conductor.table import Action
 from flashblocks.ledger.commands import Accepted, Claimed, Event, Rewound
 from flashblocks.raft.node import Transferred
 from flashblocks.wire.frames import FlashblockFrame, Frame, HealthFrame
@@ -87,7 +87,7 @@ class ControlLoop:
         metrics: ConductorMetrics,
         log: Any,
     ) -> None:
-        self.core = Core(
+        self.core = ConductorCore(
             settings.name,
             [node for node in settings.peer_urls if node != settings.name],
             ledgers.standing(),
@@ -116,7 +116,7 @@ class ControlLoop:
         """Tell the core that time passes, for ever."""
         while True:
             await asyncio.sleep(self.core.tick_s)
-            self.tell(Tick())
+            self.tell(TickEvent())
 
     async def close(self) -> None:
         """End what is under way."""
@@ -125,7 +125,7 @@ class ControlLoop:
         await self.tasks.close()
         await asyncio.gather(self._boost.close(), self.adoption.close())
 
-    def tell(self, fact: Fact) -> list[Decision]:
+    def tell(self, fact: Event) -> list[Action]:
         """Give the core a fact and carry out what it decides."""
         decisions = self.core.step(fact, self._ledgers.standing(), self._now())
         for decision in decisions:
@@ -137,76 +137,78 @@ class ControlLoop:
     def _note_state(self) -> None:
         control = self.core.control
         self._metrics.looked(control.leader, control.health.healthy, control.active)
-        if control.health.sickness is not self._health.sickness:
-            self._log.info("health", sickness=control.health.sickness.name, readiness=control.health.readiness.name)
+        if control.health.unhealthy_reason is not self._health.unhealthy_reason:
+            self._log.info(
+                "health", sickness=control.health.unhealthy_reason.name, readiness=control.health.readiness.name
+            )
         self._health = control.health
 
-    def _carry_out(self, decision: Decision) -> None:
+    def _carry_out(self, decision: Action) -> None:
         match decision:
-            case Publish():
+            case PublishAction():
                 self._stream.publish(decision)
-            case Tell(frame):
+            case SendToRollupBoostAction(frame):
                 self._stream.tell_boost(frame)
-            case Announce(frame):
+            case AnnounceRewindAction(frame):
                 self._stream.announce(frame)
-            case Propose():
+            case ProposeAction():
                 self.tasks.begin(self._propose(decision), "propose")
-            case StartSequencer():
+            case StartSequencerAction():
                 self.tasks.begin(self._start_sequencer(decision), "start sequencer")
-            case StopSequencer():
+            case StopSequencerAction():
                 self._stopping = self.tasks.begin(self._stop_sequencer(decision), "stop sequencer")
-            case StopWaiting():
+            case CancelStopSequencerAction():
                 if self._stopping is not None:
                     self._stopping.cancel()
-            case HandOver():
+            case TransferLeadershipAction():
                 self.tasks.begin(self._hand_over(decision), "hand leadership over")
-            case PushBlock():
+            case PushBlockAction():
                 self.tasks.begin(self._push(decision), "push a block")
-            case FillUp():
+            case BackfillOpNodeAction():
                 self.tasks.begin(self._fill_up(decision), "fill the op-node up")
-            case GoBack():
+            case RewindOpNodeAction():
                 self.tasks.begin(self._go_back(decision), "go back")
-            case FindFork():
+            case FindCommonAncestorAction():
                 self.tasks.begin(self._find_fork(decision), "find the fork")
-            case Adopt():
+            case AdoptBlocksAction():
                 self.tasks.begin(self._adopt(decision), "adopt blocks")
-            case AskOpNode():
+            case QueryOpNodeAction():
                 self.tasks.begin(self._ask_op_node(decision), "ask the op-node")
-            case AskRollupBoost():
+            case QueryRollupBoostAction():
                 self.tasks.begin(self._ask_rollup_boost(decision), "ask rollup-boost")
-            case StandBack(reluctant):
+            case SetElectionPriorityAction(reluctant):
                 self._raft.stand_back(reluctant)
-            case WakeAt(at_s):
+            case ScheduleTickAction(at_s):
                 self._wake_at(at_s)
-            case TransferEnded(token, ok):
+            case CompleteTransferRequestAction(token, ok):
                 waiting = self._transfers.pop(token)
                 if not waiting.done():
                     waiting.set_result(ok)
-            case Began() | Ended() | Checked():
+            case RecordOperationStartAction() | RecordOperationEndAction() | RecordHealthCheckAction():
                 self._note(decision)
 
-    def _note(self, decision: Began | Ended | Checked) -> None:
+    def _note(self, decision: RecordOperationStartAction | RecordOperationEndAction | RecordHealthCheckAction) -> None:
         match decision:
-            case Began(acting):
+            case RecordOperationStartAction(acting):
                 self._acting_since = self._now()
-                if acting.action is Action.START:
+                if acting.operation is Operation.START:
                     self._trace.failover.starting(time.time())
                 epoch = self._raft.ledger.epoch
-                self._log.info("action", action=acting.action.value, target=acting.target, epoch=epoch)
-            case Ended(acting, ok):
+                self._log.info("action", action=acting.operation.value, target=acting.target, epoch=epoch)
+            case RecordOperationEndAction(acting, ok):
                 self._metrics.acted(self._now() - self._acting_since)
-                if acting.action is Action.START:
+                if acting.operation is Operation.START:
                     self._trace.failover.started(time.time())
                     self._metrics.started(ok)
                 if not ok:
-                    self._log.warning("action failed", action=acting.action.value, target=acting.target)
-            case Checked(health):
+                    self._log.warning("action failed", action=acting.operation.value, target=acting.target)
+            case RecordHealthCheckAction(health):
                 self._metrics.checked(health)
 
     def _wake_at(self, at_s: float) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = asyncio.get_running_loop().call_at(at_s, self.tell, Tick())
+        self._timer = asyncio.get_running_loop().call_at(at_s, self.tell, TickEvent())
 
     @staticmethod
     def _now() -> float:
@@ -219,45 +221,45 @@ class ControlLoop:
         if isinstance(event, Rewound) and not replayed:
             told = {"above": event.number, "by": event.node, "epoch": event.epoch, "reason": event.reason}
             self._log.error("REWIND: a majority withdraws what came after a block", **told)
-        decisions = self.tell(Applied(event, replayed))
+        decisions = self.tell(StateChangedEvent(event, replayed))
         if isinstance(event, Claimed) and event.epoch == self.core.epoch:
-            republished = sum(isinstance(decision, Publish) for decision in decisions)
+            republished = sum(isinstance(decision, PublishAction) for decision in decisions)
             trace_id = self._trace.failover.trace_id(event.epoch)
             self._log.info("epoch claimed", epoch=event.epoch, republished=republished, trace_id=trace_id)
 
     def on_leadership(self, leading: bool, term: int) -> None:
         """Raft gave or took leadership."""
         self._log.info("leadership", leading=leading, term=term, epoch=self._raft.ledger.epoch)
-        self.tell(Leadership(leading))
+        self.tell(LeadershipChangedEvent(leading))
 
-    async def _propose(self, asked: Propose) -> None:
+    async def _propose(self, asked: ProposeAction) -> None:
         if asked.frame is not None:
             self._stream.offering(asked.frame)
         outcome = await self._ledgers.propose(asked.command, asked.timeout_s)
-        self.tell(Proposed(asked, outcome))
+        self.tell(ProposalResultEvent(asked, outcome))
         if asked.frame is not None:
             self._stream.offered(asked.frame, outcome)
         elif not isinstance(outcome, Accepted):
             self._log.info("claim not accepted", epoch=asked.command.epoch, outcome=str(outcome))
 
-    async def _hand_over(self, asked: HandOver) -> None:
-        if not asked.first:
+    async def _hand_over(self, asked: TransferLeadershipAction) -> None:
+        if not asked.before_claim:
             self._trace.failover.handing_over(time.time())
         outcome = await self._raft.transfer_leadership(asked.target, asked.timeout_s)
         ok = isinstance(outcome, Transferred) or not self._raft.is_leader
-        if asked.first:
+        if asked.before_claim:
             self._log.warning("a group that went on alone leads first", node=asked.target, outcome=str(outcome))
         else:
             self._metrics.transferred(ok)
             self._log.info("transfer", target=asked.target, outcome=str(outcome))
-        self.tell(HandedOver(asked, ok))
+        self.tell(TransferResultEvent(asked, ok))
 
     async def transfer(self, target: str | None) -> bool:
         """Hand leadership to `target`, or to the fittest voter; True when it is elsewhere."""
         token = next(self._tokens)
         self._transfers[token] = asyncio.get_running_loop().create_future()
         ended = self._transfers[token]
-        self.tell(TransferAsked(token, target))
+        self.tell(TransferRequestedEvent(token, target))
         return await ended
 
     # The op-node
@@ -265,17 +267,17 @@ class ControlLoop:
     def on_op_node(self, up: bool) -> None:
         """The op-node is there, or gone."""
         self._log.info("op-node up" if up else "op-node down")
-        self.tell(OpNodeLinked(up))
+        self.tell(OpNodeConnectionEvent(up))
 
-    async def _ask_op_node(self, asked: AskOpNode) -> None:
-        self.tell(OpNodeTold(asked, await self._op_node.status()))
+    async def _ask_op_node(self, asked: QueryOpNodeAction) -> None:
+        self.tell(OpNodeStatusEvent(asked, await self._op_node.status()))
 
-    async def _start_sequencer(self, asked: StartSequencer) -> None:
+    async def _start_sequencer(self, asked: StartSequencerAction) -> None:
         error, silent = await self._op_node.start(asked.block_hash)
-        self.tell(SequencerStarted(asked, error, silent))
+        self.tell(StartSequencerResultEvent(asked, error, silent))
 
-    async def _stop_sequencer(self, asked: StopSequencer) -> None:
-        self.tell(SequencerStopped(asked, await self.stop_sequencer()))
+    async def _stop_sequencer(self, asked: StopSequencerAction) -> None:
+        self.tell(StopSequencerResultEvent(asked, await self.stop_sequencer()))
 
     async def stop_sequencer(self) -> bool:
         """Stop the own op-node; a dead one is stopped."""
@@ -283,23 +285,27 @@ class ControlLoop:
         self._metrics.stopped(ok)
         return ok
 
-    async def _push(self, asked: PushBlock) -> None:
-        if asked.batch > 1 and not asked.before:
-            self._log.info("the op-node catches up", block=asked.block.number, blocks=asked.batch)
-        before = [envelope_of(block) for block in asked.before]
-        self.tell(Pushed(asked, await self._op_node.push(envelope_of(asked.block), asked.block.payload_id, before)))
+    async def _push(self, asked: PushBlockAction) -> None:
+        if asked.batch_size > 1 and not asked.ancestors:
+            self._log.info("the op-node catches up", block=asked.block.number, blocks=asked.batch_size)
+        before = [envelope_of(block) for block in asked.ancestors]
+        self.tell(
+            PushBlockResultEvent(
+                asked, await self._op_node.push(envelope_of(asked.block), asked.block.payload_id, before)
+            )
+        )
 
-    async def _fill_up(self, asked: FillUp) -> None:
-        await self._upkeep.fill(asked.below)
-        self.tell(FilledUp(asked))
+    async def _fill_up(self, asked: BackfillOpNodeAction) -> None:
+        await self._upkeep.fill(asked.below_number)
+        self.tell(BackfillFinishedEvent(asked))
 
-    async def _go_back(self, asked: GoBack) -> None:
+    async def _go_back(self, asked: RewindOpNodeAction) -> None:
         ok = await self._op_node.go_back(asked.number, asked.block_hash)
         if ok is None:
             ok = await self._upkeep.take_back(asked.number, asked.block_hash)
-        self.tell(WentBack(asked, ok))
+        self.tell(RewindOpNodeResultEvent(asked, ok))
 
-    async def _find_fork(self, asked: FindFork) -> None:
+    async def _find_fork(self, asked: FindCommonAncestorAction) -> None:
         self._log.error("the op-node's safe chain is not what a majority sealed", block=asked.number)
         ledger = self._ledgers.view
         for number in range(asked.number - 1, -1, -1):
@@ -308,40 +314,40 @@ class ControlLoop:
             if ours is None or theirs is None:
                 break
             if ours == theirs:
-                self.tell(ForkFound(asked, number, ours))
+                self.tell(CommonAncestorResultEvent(asked, number, ours))
                 return
-        self.tell(ForkFound(asked))
+        self.tell(CommonAncestorResultEvent(asked))
 
-    async def _adopt(self, asked: Adopt) -> None:
+    async def _adopt(self, asked: AdoptBlocksAction) -> None:
         alone = self._ledgers.alone
         if alone is None or not self._ledgers.in_force:
             self.tell(await self.adoption.adopt(asked))
             return
         self._log.error("OVERRIDE: going on from the op-node's head", block=asked.number, ledger=alone.view.head_number)
         alone.begin_at(asked.number, asked.block_hash)
-        self.tell(Adopted(asked, ok=True))
+        self.tell(AdoptBlocksResultEvent(asked, ok=True))
 
     # rollup-boost
 
     def on_boost(self, up: bool) -> None:
         """The link to rollup-boost came up or was lost."""
         self._log.info("rollup-boost up" if up else "rollup-boost down")
-        self.tell(RollupBoostLinked(up))
+        self.tell(RollupBoostConnectionEvent(up))
 
     def on_boost_frame(self, frame: Frame) -> None:
         """What rollup-boost says."""
         if isinstance(frame, FlashblockFrame):
-            self.tell(Offered(frame))
+            self.tell(FlashblockSubmittedEvent(frame))
         elif isinstance(frame, HealthFrame):
-            self.tell(RollupBoostTold(frame.status, silent=frame.silent))
+            self.tell(RollupBoostHealthEvent(frame.status, no_flashblocks=frame.silent))
 
-    async def _ask_rollup_boost(self, asked: AskRollupBoost) -> None:
+    async def _ask_rollup_boost(self, asked: QueryRollupBoostAction) -> None:
         status = None
         try:
             status, _ = await self._boost.get("/healthz")
         except RpcUnknown as error:
             self._log.debug("rollup-boost did not answer", error=str(error))
-        self.tell(RollupBoostTold(status, asked))
+        self.tell(RollupBoostHealthEvent(status, asked))
 
 
 LOOKS_IN_VAIN = 3

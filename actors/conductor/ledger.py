@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from flashblocks.conductor.candidates import Voter
-from flashblocks.conductor.facts import Standing
+from flashblocks.conductor.events import RaftStatus
 from flashblocks.ledger.alone import AloneLedger
 from flashblocks.ledger.commands import Claim, Command, Event, Outcome, Rewind
 from flashblocks.ledger.view import LedgerView
@@ -23,7 +23,7 @@ class Ledgers:
         """This node leads by the operator's word, and `alone` counts."""
         self.changing = asyncio.Lock()
         """Held while an override begins or ends."""
-        self._following: Standing | None = None
+        self._following: RaftStatus | None = None
         """That of an ordinary follower, made once for each ledger: it is asked for at every fact."""
         self._hears: list[EventCallback] = []
 
@@ -41,23 +41,25 @@ class Ledgers:
         """The ledger that counts here."""
         return self.alone.view if self.alone is not None and self.in_force else self.raft.ledger
 
-    def standing(self) -> Standing:
+    def standing(self) -> RaftStatus:
         """Where this node stands now."""
         raft, alone = self.raft, self.alone
         elected = raft.is_leader
         if not elected and alone is None and not raft.disk_slow and not self.changing.locked():
-            if self._following is None or self._following.ledger is not raft.ledger:
-                self._following = Standing(ledger=raft.ledger, elected=False, epoch_min=raft.ledger.epoch + 1)
+            if self._following is None or self._following.replicated_state is not raft.ledger:
+                self._following = RaftStatus(
+                    replicated_state=raft.ledger, is_raft_leader=False, epoch_min=raft.ledger.epoch + 1
+                )
             return self._following
-        return Standing(
-            ledger=self.view,
-            elected=elected,
+        return RaftStatus(
+            replicated_state=self.view,
+            is_raft_leader=elected,
             epoch_min=max(raft.ledger.epoch, 0 if alone is None else alone.epoch) + 1,
             voters=self._voters() if elected else (),
             disk_slow=raft.disk_slow,
             overridden=self.in_force,
-            alone=alone is not None,
-            changing=self.changing.locked() or (alone is not None and elected),
+            standalone=alone is not None,
+            override_changing=self.changing.locked() or (alone is not None and elected),
         )
 
     def _voters(self) -> tuple[Voter, ...]:

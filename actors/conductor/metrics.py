@@ -78,7 +78,7 @@ class ConductorMetrics(Collector):
 
     def checked(self, health: Health) -> None:
         """One turn of the health check ended with that verdict."""
-        self._upstream.count("healthchecks_count", success=_text(health.healthy), error=health.sickness.value)
+        self._upstream.count("healthchecks_count", success=_text(health.healthy), error=health.unhealthy_reason.value)
 
     def looked(self, leader: bool, healthy: bool, active: bool) -> None:
         """The control loop looked at its three flags; a change of them is counted under what they are now."""

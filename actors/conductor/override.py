@@ -17,8 +17,8 @@ from typing import Any, Final
 from flashblocks.actors.conductor.adoption import readmission
 from flashblocks.actors.conductor.control import ControlLoop
 from flashblocks.actors.conductor.ledger import Ledgers
-from flashblocks.conductor.committing import COMMIT_S_MAX, is_final
-from flashblocks.conductor.facts import OverrideBegan, OverrideEnded
+from flashblocks.conductor.events import OverrideEndedEvent, OverrideStartedEvent
+from flashblocks.conductor.proposals import COMMIT_S_MAX, is_permanent_rejection
 from flashblocks.ledger.alone import AloneLedger
 from flashblocks.ledger.commands import Accepted, Claimed, Event
 
@@ -80,7 +80,7 @@ class Override:
         view = self._ledgers.alone.view
         index = None if view.open is None else view.open.last_index
         self._log.error("OVERRIDE IN FORCE", epoch=view.epoch, sealed=view.head_number, open_index=index)
-        self._control.tell(OverrideBegan())
+        self._control.tell(OverrideStartedEvent())
         self._ledgers.tell(Claimed(self._ledgers.alone.epoch, self._node))
 
     async def _end(self) -> None:
@@ -88,7 +88,7 @@ class Override:
         if self._ledgers.in_force:
             await self._control.stop_sequencer()
             self._ledgers.in_force = False
-            self._control.tell(OverrideEnded(stopped=True))
+            self._control.tell(OverrideEndedEvent(sequencer_stopped=True))
         self.wanted = False
         alone = self._ledgers.alone
         self._log.error("OVERRIDE ENDED", kept_to=None if alone is None else alone.view.head_number)
@@ -128,7 +128,7 @@ class Override:
             leader=event.node,
         )
         if was_in_force:
-            self._control.tell(OverrideEnded(stopped=False))  # the control loop stops the op-node
+            self._control.tell(OverrideEndedEvent(sequencer_stopped=False))  # the control loop stops the op-node
 
     async def _return(self, claimed: Claimed, alone: AloneLedger) -> None:
         """Our claim is committed by a majority: have it take in what was made alone, and lead as anybody does."""
@@ -139,7 +139,7 @@ class Override:
             try:
                 if self._ledgers.in_force:
                     await self._control.stop_sequencer()
-                    self._control.tell(OverrideEnded(stopped=True))
+                    self._control.tell(OverrideEndedEvent(sequencer_stopped=True))
                 complete = await self._take_in(claimed.epoch, alone)
                 while complete is None and self._raft.is_leader and self._ledgers.alone is alone:
                     await asyncio.sleep(RETRY_S)
@@ -164,7 +164,7 @@ class Override:
             outcome = None if command is None else await self._raft.propose(command, COMMIT_S_MAX)
             if isinstance(outcome, Accepted):
                 continue
-            if outcome is not None and not is_final(outcome):
+            if outcome is not None and not is_permanent_rejection(outcome):
                 return None
             last = alone.view.head_number
             self._log.error("OVERRIDE: not taken in, to be replaced", block=number, last=last, outcome=str(outcome))

@@ -8,8 +8,8 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused, RpcUnknown
-from flashblocks.conductor.candidates import Report
-from flashblocks.conductor.facts import PeerTold
+from flashblocks.conductor.candidates import PeerReport
+from flashblocks.conductor.events import PeerReportEvent
 from flashblocks.conductor.health import Readiness
 
 ASK_INTERVAL_S = 1.0
@@ -24,7 +24,7 @@ class ConductorPeers:
     def __init__(
         self,
         clients: Mapping[str, RpcClient],
-        tell: Callable[[PeerTold], object],
+        tell: Callable[[PeerReportEvent], object],
         log: Any,
         imported: Callable[[int, float], None] = lambda number, at: None,
     ) -> None:
@@ -47,25 +47,25 @@ class ConductorPeers:
     async def _keep_asking(self, node: str, client: RpcClient) -> None:
         while True:
             report = await self._ask(node, client)
-            self._tell(PeerTold(node, report))
+            self._tell(PeerReportEvent(node, report))
             if report is None or self._leads.is_set():
                 await asyncio.sleep(ASK_INTERVAL_S)
                 continue
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._leads.wait(), FOLLOWERS_INTERVAL_S)
 
-    async def _ask(self, node: str, client: RpcClient) -> Report | None:
+    async def _ask(self, node: str, client: RpcClient) -> PeerReport | None:
         try:
             answer = await client.call("flashblocks_readiness")
             number, at = answer.get("taken", (0, 0.0))
             self._imported(int(number), float(at))
-            return Report(
+            return PeerReport(
                 node=node,
                 readiness=Readiness(answer["readiness"]),
                 head_number=int(answer["headNumber"]),
                 paused=bool(answer["paused"]),
-                alone=bool(answer.get("alone", False)),
-                forks=str(answer.get("forks", "")),
+                standalone=bool(answer.get("alone", False)),
+                fork_schedule=str(answer.get("forks", "")),
                 received_at=asyncio.get_running_loop().time(),
             )
         except (RpcRefused, RpcUnknown, KeyError, TypeError, ValueError) as error:

@@ -7,7 +7,7 @@ from typing import Any
 from flashblocks.actors.conductor.control import ControlLoop
 from flashblocks.actors.conductor.ledger import Ledgers
 from flashblocks.actors.links.rpc_server import Method
-from flashblocks.conductor.committing import COMMIT_S_MAX, NOT_LEADER, why_not
+from flashblocks.conductor.proposals import COMMIT_S_MAX, NOT_LEADER, commit_error_message
 from flashblocks.ledger.commands import Rewind
 from flashblocks.wire.hexadecimal import quantity, to_bytes, to_int
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, SERVER_ERROR, RpcError
@@ -38,7 +38,7 @@ class RewindRpc:
             raise RpcError(SERVER_ERROR, NOT_LEADER)
         command = Rewind(view.epoch + 1, self._node, wanted, known, reason)
         self._log.error("REWIND asked for", block=wanted, head=view.head_number, reason=reason)
-        refusal = why_not(await self._ledgers.propose(command, COMMIT_S_MAX))
+        refusal = commit_error_message(await self._ledgers.propose(command, COMMIT_S_MAX))
         if refusal is not None:
             raise RpcError(SERVER_ERROR, refusal)
         return quantity(command.epoch)

@@ -20,15 +20,15 @@ from flashblocks.actors.links.engine_client import EngineClient, EngineRefused, 
 from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused, RpcUnknown
 from flashblocks.actors.links.rpc_server import Method
 from flashblocks.actors.links.stories import story_lines
-from flashblocks.conductor.committing import (
+from flashblocks.conductor.events import ConductorPausedEvent, ConductorResumedEvent, ConductorStoppedEvent
+from flashblocks.conductor.proposals import (
     COMMIT_S_MAX,
     LEADERSHIP_LOST,
     NOT_LEADER,
+    commit_error_message,
     is_sealed,
     seal_command,
-    why_not,
 )
-from flashblocks.conductor.facts import Paused, Resumed, Retired
 from flashblocks.ledger.commands import Reason, Refused, SealBlock
 from flashblocks.raft.membership import MemberChange
 from flashblocks.wire.assembly import attributes_of
@@ -122,10 +122,10 @@ class ConductorRpc:
 
     async def pause(self) -> None:
         """Let the control loop act on nothing; returns when what was under way is through."""
-        self._control.tell(Paused())
+        self._control.tell(ConductorPausedEvent())
         now = asyncio.get_running_loop().time
         deadline = now() + PAUSE_S_MAX
-        while self._control.core.control.busy is not None:
+        while self._control.core.control.in_progress is not None:
             if now() > deadline:
                 raise RpcError(SERVER_ERROR, "pause timed out")
             await asyncio.sleep(0.01)
@@ -134,11 +134,11 @@ class ConductorRpc:
         """Let the control loop act again, on what the op-node says now."""
         if self._control.core.control.stopped:
             raise RpcError(SERVER_ERROR, "cannot resume a stopped conductor")
-        self._control.tell(Resumed(await self._op_node.active()))
+        self._control.tell(ConductorResumedEvent(await self._op_node.active()))
 
     async def stop(self) -> None:
         """Stop acting for good; a leader hands on first. The node goes on voting and replicating."""
-        self._control.tell(Retired())
+        self._control.tell(ConductorStoppedEvent())
         if self._ledgers.in_force:
             await self._override.set(False)
         if self._raft.is_leader:
@@ -176,7 +176,7 @@ class ConductorRpc:
 
     async def transfer_leader(self) -> None:
         """Hand leadership to the fittest voter; nothing to do for a follower."""
-        if self._raft.is_leader and self._control.core.transfers.nobody_fit:
+        if self._raft.is_leader and self._control.core.transfers.no_eligible_target:
             raise RpcError(SERVER_ERROR, NOBODY_FIT)
         await self._transfer(None)
 
@@ -266,13 +266,13 @@ class ConductorRpc:
             assert view.open is not None
             committed = f"block {view.open.number} must be its flashblocks 0..{view.open.last_index}"
             raise RpcError(SERVER_ERROR, f"prefix mismatch: {committed}")
-        command = msgspec.structs.replace(command, final=self._control.core.final_number)
+        command = msgspec.structs.replace(command, final=self._control.core.finalized_number)
         payload = envelope.payload
         if isinstance(command, SealBlock):
             await self._judge(envelope)
         self._trace.sealing(payload.block_number, payload.timestamp - self._settings.block_time_s)
         outcome = await self._ledgers.propose(command, COMMIT_S_MAX)
-        refusal = why_not(outcome)
+        refusal = commit_error_message(outcome)
         if isinstance(outcome, Refused):
             reason, traceparent = outcome.reason.value, CALLER.get().traceparent
             self._log.warning("payload refused", block=payload.block_number, reason=reason, traceparent=traceparent)
@@ -320,7 +320,7 @@ class ConductorRpc:
             "headNumber": core.health.head_number,
             "paused": core.control.paused or core.control.stopped,
             "alone": self._ledgers.alone is not None,
-            "forks": core.forks,
+            "forks": core.fork_schedule,
             "taken": self._trace.taken,
         }
 

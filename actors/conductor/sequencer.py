@@ -8,9 +8,9 @@ from typing import Any
 
 from flashblocks.actors.links.execution_peers import call_batch
 from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused, RpcUnknown
-from flashblocks.conductor.candidates import forks_of
-from flashblocks.conductor.facts import OpNodeStatus
-from flashblocks.conductor.sequencer import stands_still
+from flashblocks.conductor.candidates import format_fork_schedule
+from flashblocks.conductor.events import OpNodeStatus
+from flashblocks.conductor.sequencer import is_stopped
 from flashblocks.wire.engine import Envelope, ExecutionPayload
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes
 from flashblocks.wire.jsonrpc import METHOD_NOT_FOUND
@@ -62,7 +62,7 @@ class OpNodeClient:
 
     def _forks_of(self, rollup: Any) -> str:
         if rollup != self._rollup:
-            self._rollup, self._forks = rollup, forks_of(rollup)
+            self._rollup, self._forks = rollup, format_fork_schedule(rollup)
         return self._forks
 
     async def start(self, block_hash: bytes) -> tuple[str | None, bool]:
@@ -82,7 +82,7 @@ class OpNodeClient:
         try:
             head = await self.client.call("admin_stopSequencer", timeout_s=STOP_S_MAX)
         except (RpcRefused, RpcUnknown) as error:
-            if isinstance(error, RpcRefused) and stands_still(error.message):
+            if isinstance(error, RpcRefused) and is_stopped(error.message):
                 return True
             self._log.warning("sequencer did not stop", error=str(error))
             return False
@@ -156,10 +156,10 @@ def _read_status(answers: list[Any], ahead_s: float, forks: Callable[[Any], str]
             safe_timestamp=float(status["safe_l2"]["timestamp"]) + ahead_s,
             safe_number=int(status["safe_l2"].get("number", 0)),
             safe_hash=to_bytes(status["safe_l2"].get("hash", "0x"), None, "hash"),
-            final_number=int((status.get("finalized_l2") or {}).get("number", 0)),
+            finalized_number=int((status.get("finalized_l2") or {}).get("number", 0)),
             peers=None if peers is None else int(peers["connected"]),
             active=bool(active),
-            forks=forks(rollup),
+            fork_schedule=forks(rollup),
         )
     except (TypeError, KeyError, ValueError) as error:
         raise WireError(f"op-node: {error!r}") from error

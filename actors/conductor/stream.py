@@ -10,7 +10,7 @@ from flashblocks.actors.component import fault_points
 from flashblocks.actors.conductor.trace import ConductorTrace
 from flashblocks.actors.links.frame_client import FrameClient
 from flashblocks.actors.links.frame_server import FrameServer
-from flashblocks.conductor.facts import Publish
+from flashblocks.conductor.events import PublishAction
 from flashblocks.ledger.commands import Accepted, Outcome, Refused
 from flashblocks.wire.frames import FlashblockFrame, Frame, RewindFrame, SealedFrame
 
@@ -28,11 +28,11 @@ class Stream:
         trace.failover.on_finished = lambda told: log.info("failover over", **told)
         self._untraced: list[tuple[FlashblockFrame, float, float]] = []
 
-    def publish(self, publish: Publish) -> None:
+    def publish(self, publish: PublishAction) -> None:
         """Give a flashblock to every subscriber."""
         self.published += 1
-        if publish.repeated:
-            self._server.publish(publish.frame, known=publish.known)
+        if publish.republished:
+            self._server.publish(publish.frame, known=publish.known_duplicate)
             return
         began = time.time()
         self._reach(fault_points.BEFORE_PUBLISH)

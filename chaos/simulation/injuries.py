@@ -18,8 +18,8 @@ from flashblocks.chaos.simulation.kernel import Killed
 from flashblocks.chaos.simulation.network import Network, Slot, Weather
 from flashblocks.chaos.simulation.schedule import FaultPlan
 from flashblocks.conductor.catch_up import envelope_of
-from flashblocks.conductor.committing import COMMIT_S_MAX
-from flashblocks.conductor.health import Sickness
+from flashblocks.conductor.health import UnhealthyReason
+from flashblocks.conductor.proposals import COMMIT_S_MAX
 from flashblocks.ledger.commands import SealBlock
 from flashblocks.wire.engine import envelope_to_bytes
 from flashblocks.wire.hexadecimal import data
@@ -226,7 +226,11 @@ class Injuries:
             if ended or [slot.component for slot in slots] != living or None in living:
                 return  # who starts again reads of them
             core = None if conductor is None else conductor.control.core
-            if core is None or core.epoch is not None or core.control.health.sickness is not Sickness.OTHER_FORKS:
+            if (
+                core is None
+                or core.epoch is not None
+                or core.control.health.unhealthy_reason is not UnhealthyReason.OTHER_FORKS
+            ):
                 self._network.clock.after(OUTVOTED_POLL_S, None, begin)
                 return
             for client in living[1:]:

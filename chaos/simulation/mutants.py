@@ -30,10 +30,10 @@ from flashblocks.chaos.simulation.builder import Builder
 from flashblocks.chaos.simulation.consensus import Variant
 from flashblocks.chaos.simulation.judge import STALLED
 from flashblocks.chaos.simulation.world import UNSETTLED, Options, Parts
-from flashblocks.conductor.committing import COMMIT_S_MAX, NOT_LEADER, seal_whole
-from flashblocks.conductor.facts import Publish
+from flashblocks.conductor.events import PublishAction
+from flashblocks.conductor.flashblock_router import FlashblockRouter
+from flashblocks.conductor.proposals import COMMIT_S_MAX, NOT_LEADER, seal_with_payload_command
 from flashblocks.conductor.publishing import Publisher
-from flashblocks.conductor.streaming import Streaming
 from flashblocks.ledger.commands import Accepted, Append, Seal
 from flashblocks.ledger.commands import SealBlock as SealWhole
 from flashblocks.ledger.ledger import Effect, Ledger, OpenBlock
@@ -77,7 +77,7 @@ class _UnfencedPublisher(Publisher):
 
 
 def _unfence(conductor: Conductor) -> None:
-    conductor.control.core.streaming.publisher = _UnfencedPublisher(conductor.settings.name)
+    conductor.control.core.router.publisher = _UnfencedPublisher(conductor.settings.name)
 
 
 _Unfenced = Parts(variant=Variant(forwards=True, ledger=_UnfencedLedger), alter={"conductor": _unfence})
@@ -86,18 +86,18 @@ _Unfenced = Parts(variant=Variant(forwards=True, ledger=_UnfencedLedger), alter=
 # Publish before commit
 
 
-class _HastyStreaming(Streaming):
-    def offered(self, frame: FlashblockFrame) -> None:
+class _HastyStreaming(FlashblockRouter):
+    def on_submitted(self, frame: FlashblockFrame) -> None:
         epoch = self.publisher.epoch
         if epoch is not None:
-            self._publish(Publish(msgspec.structs.replace(frame, epoch=epoch), repeated=True))
-        super().offered(frame)
+            self._publish(PublishAction(msgspec.structs.replace(frame, epoch=epoch), republished=True))
+        super().on_submitted(frame)
 
 
-def _streams_as(streaming: type[Streaming]) -> Callable[[Conductor], None]:
+def _streams_as(streaming: type[FlashblockRouter]) -> Callable[[Conductor], None]:
     def alter(conductor: Conductor) -> None:
         core = conductor.control.core
-        core.streaming = streaming(core.situation)
+        core.router = streaming(core.context)
 
     return alter
 
@@ -117,23 +117,23 @@ _ForgetsVote = Parts(variant=Variant(forgets_vote=True))
 # A follower that emits
 
 
-class _EmittingStreaming(Streaming):
+class _EmittingStreaming(FlashblockRouter):
     """It led once, and does not hear that it does not any more."""
 
     _last_epoch = 0
 
-    def tell_leadership(self) -> None:
+    def send_leadership(self) -> None:
         self._last_epoch = self.publisher.epoch or self._last_epoch
         if self._last_epoch:
-            self._tell(LeadershipFrame(self._last_epoch, True))
+            self._send_to_rollup_boost(LeadershipFrame(self._last_epoch, True))
         else:
-            super().tell_leadership()
+            super().send_leadership()
 
-    def offered(self, frame: FlashblockFrame) -> None:
+    def on_submitted(self, frame: FlashblockFrame) -> None:
         if self.publisher.epoch is None and self._last_epoch:
-            self._publish(Publish(msgspec.structs.replace(frame, epoch=self._last_epoch), repeated=True))
+            self._publish(PublishAction(msgspec.structs.replace(frame, epoch=self._last_epoch), republished=True))
         else:
-            super().offered(frame)
+            super().on_submitted(frame)
 
 
 _Emitting = Parts(alter={"conductor": _streams_as(_EmittingStreaming)})
@@ -205,7 +205,9 @@ def _seal_carelessly(conductor: Conductor) -> None:
         envelope, epoch = Envelope.from_json(obj), conductor.control.core.epoch
         if epoch is None:
             raise RpcError(SERVER_ERROR, NOT_LEADER)
-        outcome = await conductor.ledgers.propose(seal_whole(envelope, epoch, conductor.settings.name), COMMIT_S_MAX)
+        outcome = await conductor.ledgers.propose(
+            seal_with_payload_command(envelope, epoch, conductor.settings.name), COMMIT_S_MAX
+        )
         if not isinstance(outcome, Accepted):
             raise RpcError(SERVER_ERROR, "refused")
 
@@ -261,8 +263,8 @@ _Credulous = Parts(alter={"conductor": _streams_as(_EmittingStreaming), "proxy":
 # Conductors that keep a rewind to themselves
 
 
-class _SilentStreaming(Streaming):
-    def _announce(self) -> None:
+class _SilentStreaming(FlashblockRouter):
+    def _announce_rewinds(self) -> None:
         """Nobody hears of it."""
 
 

@@ -317,9 +317,9 @@ class Cluster:
         raft = {
             group: (
                 conductor.raft.is_leader,
-                conductor.raft.ledger.epoch,
-                conductor.raft.ledger.head_number,
-                conductor.control.core.control.health.sickness.name,
+                conductor.raft.replicated_state.epoch,
+                conductor.raft.replicated_state.head_number,
+                conductor.control.core.control.health.unhealthy_reason.name,
                 conductor.control.core.control.active,
             )
             for group in self.groups

@@ -16,7 +16,7 @@ TARGET_COOLDOWN_S: Final = 5.0
 """A voter that did not take, or gave back, what we handed it is not asked again for this long."""
 
 
-class Report(msgspec.Struct, frozen=True, kw_only=True):
+class PeerReport(msgspec.Struct, frozen=True, kw_only=True):
     """What another conductor said about its group at `received_at`."""
 
     node: str
@@ -24,9 +24,9 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     head_number: int
     paused: bool
     received_at: float
-    alone: bool = False
+    standalone: bool = False
     """It went on without a majority, and nobody has taken in yet what it made."""
-    forks: str = ""
+    fork_schedule: str = ""
     """`forks_of` its op-node; empty where that is not known."""
 
 
@@ -47,20 +47,20 @@ class Candidate(msgspec.Struct, frozen=True):
     lag_entries: int
 
 
-def forks_of(rollup: Mapping[str, Any]) -> str:
+def format_fork_schedule(rollup: Mapping[str, Any]) -> str:
     """`jovian 0, karst 1782000000`: which rules begin when, by a rollup.json; alike for all that agree."""
     times = {name.removesuffix("_time"): time for name, time in rollup.items() if name.endswith("_time")}
     return ", ".join(f"{fork} {time}" for fork, time in sorted(times.items()) if time is not None and fork != "block")
 
 
-def candidates(now: float, voters: Iterable[Voter], reports: Iterable[Report]) -> list[Candidate]:
+def rank_candidates(now: float, voters: Iterable[Voter], reports: Iterable[PeerReport]) -> list[Candidate]:
     """Judge every connected voter, best first; a voter without a fresh report is UNKNOWN, a paused one UNABLE."""
     by_node = {report.node: report for report in reports if now - report.received_at <= REPORT_AGE_S_MAX}
-    judged = [_judge(voter, by_node.get(voter.node)) for voter in voters if voter.connected]
-    return sorted(judged, key=lambda one: (-one.readiness.value, -one.head_number, one.lag_entries, one.node))
+    ranked = [_to_candidate(voter, by_node.get(voter.node)) for voter in voters if voter.connected]
+    return sorted(ranked, key=lambda one: (-one.readiness.value, -one.head_number, one.lag_entries, one.node))
 
 
-def _judge(voter: Voter, report: Report | None) -> Candidate:
+def _to_candidate(voter: Voter, report: PeerReport | None) -> Candidate:
     lag = 0 if voter.lag_entries is None else voter.lag_entries
     if report is None:
         return Candidate(voter.node, Readiness.UNKNOWN, -1, lag)
@@ -68,59 +68,61 @@ def _judge(voter: Voter, report: Report | None) -> Candidate:
     return Candidate(voter.node, readiness, report.head_number, lag)
 
 
-class Peers:
+class PeerReports:
     """What the other conductors said of their groups; `nodes` are their names."""
 
     def __init__(self, nodes: Iterable[str]) -> None:
-        self.unasked = set(nodes)
+        self.unqueried = set(nodes)
         """Those that neither answered nor failed to yet."""
-        self._members = len(self.unasked) + 1
-        self.alone: str | None = None
+        self._member_count = len(self.unqueried) + 1
+        self.standalone_node: str | None = None
         """One that went on without a majority by an operator's word, or None."""
-        self._reports: dict[str, Report] = {}
-        self._agreed_forks = ""
+        self._reports: dict[str, PeerReport] = {}
+        self._majority_fork_schedule = ""
         """What a majority of all members says that its op-nodes have; empty where there is none."""
 
-    def on_report(self, node: str, report: Report | None) -> bool:
+    def on_report(self, node: str, report: PeerReport | None) -> bool:
         """A peer answered; one that did not has no report. True when everybody has been asked for the first time."""
-        was_unasked = node in self.unasked
-        self.unasked.discard(node)
+        was_unqueried = node in self.unqueried
+        self.unqueried.discard(node)
         if report is None:
             self._reports.pop(node, None)
         else:
             self._reports[node] = report
-        self.alone = min((one.node for one in self._reports.values() if one.alone), default=None)
-        named = Counter(one.forks for one in self._reports.values() if one.forks)
-        self._agreed_forks = next((times for times, count in named.items() if count > self._members // 2), "")
-        return was_unasked and not self.unasked
+        self.standalone_node = min((one.node for one in self._reports.values() if one.standalone), default=None)
+        counts = Counter(one.fork_schedule for one in self._reports.values() if one.fork_schedule)
+        self._majority_fork_schedule = next(
+            (times for times, count in counts.items() if count > self._member_count // 2), ""
+        )
+        return was_unqueried and not self.unqueried
 
-    def outvote(self, forks: str) -> bool:
+    def majority_disagrees_with(self, fork_schedule: str) -> bool:
         """Whether a majority of all members agrees on other fork times than these."""
-        return "" not in (forks, self._agreed_forks) and self._agreed_forks != forks
+        return "" not in (fork_schedule, self._majority_fork_schedule) and self._majority_fork_schedule != fork_schedule
 
-    def candidates(self, now: float, voters: Iterable[Voter]) -> list[Candidate]:
+    def ranked_candidates(self, now: float, voters: Iterable[Voter]) -> list[Candidate]:
         """Every other voter in contact, the fittest first."""
-        return candidates(now, voters, self._reports.values())
+        return rank_candidates(now, voters, self._reports.values())
 
 
-class Successors:
+class SuccessorSelector:
     """Chooses whom to hand leadership to, and remembers whom that did not help with."""
 
     def __init__(self) -> None:
-        self._tried_at: dict[str, float] = {}
+        self._attempted_at: dict[str, float] = {}
 
-    def on_tried(self, now: float, node: str) -> None:
+    def on_transfer_attempt(self, now: float, node: str) -> None:
         """Leadership was offered to `node`."""
-        self._tried_at[node] = now
+        self._attempted_at[node] = now
 
-    def choose(self, now: float, own: Readiness, judged: Iterable[Candidate]) -> Candidate | None:
+    def choose(self, now: float, own_readiness: Readiness, ranked: Iterable[Candidate]) -> Candidate | None:
         """The best candidate that is strictly fitter than we are; None where nobody is.
 
         Strictly: two groups of equal fitness would otherwise hand leadership to and fro.
         """
-        for candidate in judged:
-            if candidate.readiness.value <= own.value:
+        for candidate in ranked:
+            if candidate.readiness.value <= own_readiness.value:
                 return None
-            if now - self._tried_at.get(candidate.node, float("-inf")) >= TARGET_COOLDOWN_S:
+            if now - self._attempted_at.get(candidate.node, float("-inf")) >= TARGET_COOLDOWN_S:
                 return candidate
         return None

@@ -15,48 +15,50 @@ from flashblocks.wire.hexadecimal import WireError
 CATCH_UP_BATCH_BLOCKS: Final = 16
 
 
-class Level(msgspec.Struct, frozen=True):
+class InSync(msgspec.Struct, frozen=True):
     """The op-node stands on the ledger's head: it may sequence."""
 
 
-class Push(msgspec.Struct, frozen=True):
+class PushBlocks(msgspec.Struct, frozen=True):
     """Hand these sealed blocks to the op-node, in order. `backfill`: it must fetch what lies below the first itself."""
 
     blocks: tuple[SealedBlock, ...]
-    backfill: bool
-    replaces: bool = False
+    needs_backfill: bool
+    replaces_head: bool = False
     """The op-node's head is not the committed block: perhaps blocks below it are not either."""
 
 
-class Ahead(msgspec.Struct, frozen=True):
+class AheadOfLog(msgspec.Struct, frozen=True):
     """The op-node's head is not in the ledger yet: this node's ledger is behind, or the head was never committed."""
 
 
-Plan = Level | Push | Ahead
+CatchUpPlan = InSync | PushBlocks | AheadOfLog
 
 
-def plan(head_number: int, head_hash: bytes, ledger: LedgerView, back: int = 0) -> Plan:
+def plan_catch_up(head_number: int, head_hash: bytes, state: LedgerView, reorg_depth: int = 0) -> CatchUpPlan:
     """What to do with an op-node whose head is that block.
 
     `back`: how many blocks below a head that is not the committed one to begin with. The op-node knows what it has in
     common with the ledger; where that ends below the first block, it cannot take it and more blocks are wanted.
     """
-    if (head_number, head_hash) == (ledger.head_number, ledger.head_hash):
-        return Level()
-    if head_number > ledger.head_number:
-        return Ahead()
-    window = ledger.sealed_blocks
+    if (head_number, head_hash) == (state.head_number, state.head_hash):
+        return InSync()
+    if head_number > state.head_number:
+        return AheadOfLog()
+    window = state.sealed_blocks
     if not window:
-        return Ahead()  # another genesis, or a ledger that was just restored: nothing to hand out
+        return AheadOfLog()  # another genesis, or a ledger that was just restored: nothing to hand out
     first, replaces = head_number + 1, False
     if head_number >= window[0].number:
         own = window[head_number - window[0].number]
         if own.block_hash != head_hash:
-            first, replaces = max(head_number - back, window[0].number), True
+            first, replaces = max(head_number - reorg_depth, window[0].number), True
     if first < window[0].number:
-        return Push((window[0],), backfill=True)  # one is enough to tell it how much it lacks
+        return PushBlocks((window[0],), needs_backfill=True)  # one is enough to tell it how much it lacks
     start = first - window[0].number
-    return Push(tuple(window[start : start + CATCH_UP_BATCH_BLOCKS]), backfill=False, replaces=replaces)
+    return PushBlocks(
+        tuple(window[start : start + CATCH_UP_BATCH_BLOCKS]), needs_backfill=False, replaces_head=replaces
+    )
 
 
 def envelope_of(block: SealedBlock) -> Envelope:

@@ -11,64 +11,71 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from flashblocks.conductor.candidates import Peers
-from flashblocks.conductor.claiming import Claims
-from flashblocks.conductor.facts import (
-    Adopted,
-    Applied,
-    Began,
-    Decision,
-    Ended,
-    Fact,
-    FilledUp,
-    ForkFound,
-    HandedOver,
-    Leadership,
-    Offered,
-    OpNodeLinked,
-    OpNodeTold,
-    OverrideBegan,
-    OverrideEnded,
-    Paused,
-    PeerTold,
-    Proposed,
-    Pushed,
-    Resumed,
-    Retired,
-    RollupBoostLinked,
-    RollupBoostTold,
-    Running,
-    SequencerStarted,
-    SequencerStopped,
-    StandBack,
-    Standing,
-    StopSequencer,
-    StopWaiting,
-    Tick,
-    TransferAsked,
-    TransferEnded,
-    WakeAt,
-    WentBack,
+from flashblocks.conductor.candidates import PeerReports
+from flashblocks.conductor.context import StepContext
+from flashblocks.conductor.control_table import ControlState, Operation, PlannedOperation
+from flashblocks.conductor.epoch_claim import EpochClaimer
+from flashblocks.conductor.events import (
+    Action,
+    AdoptBlocksResultEvent,
+    BackfillFinishedEvent,
+    CancelStopSequencerAction,
+    CommonAncestorResultEvent,
+    CompleteTransferRequestAction,
+    ConductorPausedEvent,
+    ConductorResumedEvent,
+    ConductorStoppedEvent,
+    Event,
+    FlashblockSubmittedEvent,
+    LeadershipChangedEvent,
+    OpNodeConnectionEvent,
+    OpNodeStatusEvent,
+    OverrideEndedEvent,
+    OverrideStartedEvent,
+    PeerReportEvent,
+    ProposalResultEvent,
+    PushBlockResultEvent,
+    RaftStatus,
+    RecordOperationEndAction,
+    RecordOperationStartAction,
+    RewindOpNodeResultEvent,
+    RollupBoostConnectionEvent,
+    RollupBoostHealthEvent,
+    RunningChangedEvent,
+    ScheduleTickAction,
+    SetElectionPriorityAction,
+    StartSequencerResultEvent,
+    StateChangedEvent,
+    StopSequencerAction,
+    StopSequencerResultEvent,
+    TickEvent,
+    TransferRequestedEvent,
+    TransferResultEvent,
 )
-from flashblocks.conductor.health import READINESS_OF, Health, HealthLimits, HealthMonitor, Readiness, Sickness
-from flashblocks.conductor.levelling import Levelling
-from flashblocks.conductor.questions import FOLLOWERS_TICK_S, TICK_S, Questions
-from flashblocks.conductor.reorgs import FORCED, Reorgs
-from flashblocks.conductor.sequencer import Start
-from flashblocks.conductor.situation import Situation
-from flashblocks.conductor.streaming import Streaming
-from flashblocks.conductor.table import Acting, Action, Control
-from flashblocks.conductor.transfers import Transfers
+from flashblocks.conductor.flashblock_router import FlashblockRouter
+from flashblocks.conductor.health import (
+    READINESS_BY_REASON,
+    Health,
+    HealthLimits,
+    HealthMonitor,
+    Readiness,
+    UnhealthyReason,
+)
+from flashblocks.conductor.health_poller import FOLLOWER_TICK_S, TICK_S, HealthPoller
+from flashblocks.conductor.op_node_sync import OpNodeSync
+from flashblocks.conductor.reorgs import FORCED_REORG_REASON, ReorgRecovery
+from flashblocks.conductor.sequencer import StartAttempt
+from flashblocks.conductor.transfers import TransferQueue
 from flashblocks.conductor.watchdog import ProgressWatchdog
 from flashblocks.ledger.commands import Appended, Claimed, Event, Restored, Rewound, Sealed
 from flashblocks.story import Story
 
-OWN_WISH: Final = 0
+CONTROL_LOOP_TOKEN: Final = 0
 """The token of the control loop's own transfers."""
 NEVER: Final = float("inf")
 
 
-class Core:
+class ConductorCore:
     """See the module's docstring. `cadence_s`: of flashblocks and blocks; `draw` gives numbers from 0 to 1.
 
     `rewindable`: a development chain, of which no block is ever final.
@@ -78,408 +85,422 @@ class Core:
         self,
         node: str,
         peers: Iterable[str],
-        standing: Standing,
+        raft_status: RaftStatus,
         limits: HealthLimits,
         cadence_s: tuple[float, float],
         check_interval_s: float,
-        draw: Callable[[], float],
+        random: Callable[[], float],
         *,
         paused: bool = False,
         follows_reorgs: bool = False,
         rewindable: bool = False,
     ) -> None:
-        self.situation = Situation(node, Peers(peers), standing)
-        self.control = Control(paused=paused)
+        self.context = StepContext(node, PeerReports(peers), raft_status)
+        self.control = ControlState(paused=paused)
         self.health = HealthMonitor(limits)
         self.watchdog = ProgressWatchdog(*cadence_s)
-        self.streaming = Streaming(self.situation)
-        self.transfers = Transfers(self.situation)
-        self._claims = Claims(self.situation)
-        self._levelling = Levelling(self.situation)
-        self._reorgs = Reorgs(self.situation, followed=follows_reorgs)
-        self.story = Story(self, _weight, draw, omitted_fields=("body",))
+        self.router = FlashblockRouter(self.context)
+        self.transfers = TransferQueue(self.context)
+        self._epoch_claimer = EpochClaimer(self.context)
+        self._op_node_sync = OpNodeSync(self.context)
+        self._reorgs = ReorgRecovery(self.context, enabled=follows_reorgs)
+        self.story = Story(self, _retained_bytes, random, omitted_fields=("body",))
         """Its last facts and decisions."""
-        self.questions = Questions(self.situation, check_interval_s, limits.silence_s_max)
+        self.poller = HealthPoller(self.context, check_interval_s, limits.silence_s_max)
         self._running = False
-        self.op_node_up = self._boost_up = False
-        self._start: Start | None = None
-        self._stop: StopSequencer | None = None
-        self._stuck_to = 0
-        self._reluctant = False
-        self._wake = NEVER
+        self.op_node_up = self._rollup_boost_up = False
+        self._start_attempt: StartAttempt | None = None
+        self._pending_stop: StopSequencerAction | None = None
+        self._unadopted_head_number = 0
+        self._low_priority = False
+        self._next_tick_at = NEVER
         self._rewinding = False
-        self.forks = ""
+        self.fork_schedule = ""
         """Which rules begin when, by the own op-node."""
         self._rewindable = rewindable
 
     @property
     def epoch(self) -> int | None:
         """The epoch in which this node publishes, or None."""
-        return self.streaming.publisher.epoch
+        return self.router.publisher.epoch
 
     @property
     def tick_s(self) -> float:
         """When to say again that time has passed."""
-        return FOLLOWERS_TICK_S if self._follows else TICK_S
+        return FOLLOWER_TICK_S if self._is_idle_follower else TICK_S
 
     @property
-    def _follows(self) -> bool:
-        return not self.control.leader and self.control.settled
+    def _is_idle_follower(self) -> bool:
+        return not self.control.leader and self.control.is_steady
 
     @property
-    def final_number(self) -> int:
+    def finalized_number(self) -> int:
         """The newest block that the op-node knows to be final, as blocks are sealed; 0 where none ever is."""
-        return self.situation.final_number
+        return self.context.finalized_number
 
     @property
     def sealing_epoch(self) -> int | None:
         """The epoch in which payloads of the own op-node may be sealed, or None."""
-        return None if self.situation.rewinding else self.epoch
+        return None if self.context.rewinding else self.epoch
 
-    def step(self, fact: Fact, standing: Standing, now: float) -> list[Decision]:
+    def step(self, event: Event, raft_status: RaftStatus, now: float) -> list[Action]:
         """Take in one fact at this time (seconds, of a clock that never jumps) and say what to do, in order."""
         if self.story.is_full:
             self.story.start_segment()
-        situation = self.situation
-        situation.standing, situation.now = standing, now
-        out = situation.out = []
-        if self._take_in(fact, now):
+        context = self.context
+        context.raft_status, context.now = raft_status, now
+        actions = context.actions = []
+        if self._handle_event(event, now):
             self._advance(now)
-        self.story.record(now, fact, standing, out)
-        return out
+        self.story.record(now, event, raft_status, actions)
+        return actions
 
-    def check(self) -> None:
+    def check_invariants(self) -> None:
         """Assert what must hold between any two steps."""
-        busy = self.control.busy
-        assert self._start is None or (busy is not None and busy.action is Action.START)
-        assert self.epoch is None or self.epoch <= self.situation.standing.ledger.epoch
+        in_progress = self.control.in_progress
+        assert self._start_attempt is None or (in_progress is not None and in_progress.operation is Operation.START)
+        assert self.epoch is None or self.epoch <= self.context.raft_status.replicated_state.epoch
 
-    def _take_in(self, fact: Fact, now: float) -> bool:
+    def _handle_event(self, event: Event, now: float) -> bool:
         """Whether something may have become possible by it."""
-        match fact:
-            case Tick():
+        match event:
+            case TickEvent():
                 pass
-            case Applied(event, replayed):
-                self._applied(event, replayed, now)
-                return not replayed or isinstance(event, Restored)
-            case OpNodeTold():
-                self._op_node_told(fact, now)
-            case PeerTold(node, report):
-                return self.situation.peers.on_report(node, report)
-            case RollupBoostTold():
-                self._rollup_boost_told(fact, now)
-            case Offered(frame):
-                self.streaming.offered(frame)
+            case StateChangedEvent(change, replayed):
+                self._on_state_change(change, replayed, now)
+                return not replayed or isinstance(change, Restored)
+            case OpNodeStatusEvent():
+                self._on_op_node_status(event, now)
+            case PeerReportEvent(node, report):
+                return self.context.peers.on_report(node, report)
+            case RollupBoostHealthEvent():
+                self._on_rollup_boost_health(event, now)
+            case FlashblockSubmittedEvent(frame):
+                self.router.on_submitted(frame)
                 return False
-            case Proposed(asked, outcome):
-                if asked.frame is not None:
-                    self.streaming.proposed(fact)
+            case ProposalResultEvent(request, outcome):
+                if request.frame is not None:
+                    self.router.on_proposal_result(event)
                     return False
-                if not self._reorgs.proposed(asked):
-                    self._claims.ended(asked, outcome)
-            case ForkFound():
-                self._reorgs.found(fact, self.epoch)
-            case Leadership(leading):
-                self._leadership(leading)
-            case OpNodeLinked(up):
-                self._op_node_linked(up, now)
-            case RollupBoostLinked(up):
-                self._rollup_boost_linked(up, now)
-            case SequencerStarted() | SequencerStopped() | Pushed() | FilledUp() | WentBack() | Adopted():
-                self._op_node_answered(fact, now)
-            case TransferAsked():
-                self.transfers.ask(fact)
-            case HandedOver():
-                self._handed_over(fact)
+                if not self._reorgs.on_proposal_result(request):
+                    self._epoch_claimer.on_result(request, outcome)
+            case CommonAncestorResultEvent():
+                self._reorgs.on_common_ancestor(event, self.epoch)
+            case LeadershipChangedEvent(leading):
+                self._on_leadership(leading)
+            case OpNodeConnectionEvent(up):
+                self._on_op_node_connection(up, now)
+            case RollupBoostConnectionEvent(up):
+                self._on_rollup_boost_connection(up, now)
+            case (
+                StartSequencerResultEvent()
+                | StopSequencerResultEvent()
+                | PushBlockResultEvent()
+                | BackfillFinishedEvent()
+                | RewindOpNodeResultEvent()
+                | AdoptBlocksResultEvent()
+            ):
+                self._on_op_node_result(event, now)
+            case TransferRequestedEvent():
+                self.transfers.enqueue(event)
+            case TransferResultEvent():
+                self._on_transfer_result(event)
             case _:
-                self._operator_said(fact)
+                self._on_operator_event(event)
         return True
 
-    def _operator_said(self, fact: Fact) -> None:
+    def _on_operator_event(self, event: Event) -> None:
         control = self.control
-        match fact:
-            case Running(running):
+        match event:
+            case RunningChangedEvent(running):
                 self._running = running
-                self._levelling.wanted = running
-            case Paused():
+                self._op_node_sync.needed = running
+            case ConductorPausedEvent():
                 control.paused = True
-            case Resumed(active):
+            case ConductorResumedEvent(active):
                 if active is not None:
                     control.on_active(active)
                 control.paused = False
-            case Retired():
+            case ConductorStoppedEvent():
                 control.stopped = True
-            case OverrideBegan():
+            case OverrideStartedEvent():
                 control.on_leadership(True)
-            case OverrideEnded(stopped):
+            case OverrideEndedEvent(stopped):
                 if stopped:
                     control.on_active(False)
-                control.on_leadership(self.situation.standing.elected)
-                self._follow()
-                self._levelling.wanted = True
+                control.on_leadership(self.context.raft_status.is_raft_leader)
+                self._become_follower()
+                self._op_node_sync.needed = True
 
     # Ledger and leadership
 
-    def _applied(self, event: Event, replayed: bool, now: float) -> None:
-        self.streaming.applied(event, replayed)
-        if replayed and not isinstance(event, Restored):
+    def _on_state_change(self, change: Event, replayed: bool, now: float) -> None:
+        self.router.on_state_change(change, replayed)
+        if replayed and not isinstance(change, Restored):
             return
-        if isinstance(event, Rewound):
-            self._levelling.rewound()
-            self._reorgs.following = event.reason == FORCED and event.node == self.situation.node
+        if isinstance(change, Rewound):
+            self._op_node_sync.on_rewind()
+            self._reorgs.adopting = change.reason == FORCED_REORG_REASON and change.node == self.context.node
             self.control.on_rewound(now)
-        if isinstance(event, Claimed | Rewound):
-            self._claimed(event, now)
-        elif isinstance(event, Appended | Sealed):
-            self.watchdog.on_commit(now, own=event.node == self.situation.node)
-        if isinstance(event, Sealed | Restored):
-            self._levelling.wanted = True
+        if isinstance(change, Claimed | Rewound):
+            self._on_epoch_claimed(change, now)
+        elif isinstance(change, Appended | Sealed):
+            self.watchdog.on_commit(now, own=change.node == self.context.node)
+        if isinstance(change, Sealed | Restored):
+            self._op_node_sync.needed = True
 
-    def _claimed(self, event: Claimed | Rewound, now: float) -> None:
-        own = event.epoch == self.epoch
+    def _on_epoch_claimed(self, change: Claimed | Rewound, now: float) -> None:
+        own = change.epoch == self.epoch
         self.watchdog.on_claim(now, own)
         if not own:
             return
         self.control.on_claimed()
-        if self.situation.standing.overridden:
-            self.streaming.tell_all()  # what only this node's log has is new to rollup-boost
+        if self.context.raft_status.overridden:
+            self.router.send_full_state()  # what only this node's log has is new to rollup-boost
 
-    def _leadership(self, leading: bool) -> None:
-        self._claims.on_leadership(leading)
-        if self.situation.standing.overridden:
+    def _on_leadership(self, leading: bool) -> None:
+        self._epoch_claimer.on_leadership(leading)
+        if self.context.raft_status.overridden:
             return  # the operator's word counts; a claim is made all the same, so that a majority takes in what is here
-        busy = self.control.busy
-        if leading and busy is not None and busy.action is Action.STOP:
-            self.situation.out.append(StopWaiting())  # a hung op-node takes its time-out; leading is more urgent now
-            self._stop = None
-            self._acted(False)
+        in_progress = self.control.in_progress
+        if leading and in_progress is not None and in_progress.operation is Operation.STOP:
+            self.context.actions.append(
+                CancelStopSequencerAction()
+            )  # a hung op-node takes its time-out; leading is more urgent now
+            self._pending_stop = None
+            self._finish_operation(False)
         self.control.on_leadership(leading)
         if not leading:
-            self._follow()
+            self._become_follower()
 
-    def _follow(self) -> None:
-        self.streaming.leadership_lost()
-        self.watchdog.on_follower()
+    def _become_follower(self) -> None:
+        self.router.on_leadership_lost()
+        self.watchdog.on_leadership_lost()
 
     # The group
 
-    def _op_node_linked(self, up: bool, now: float) -> None:
+    def _on_op_node_connection(self, up: bool, now: float) -> None:
         self.op_node_up = up
-        self._levelling.saw(None)
-        self.health.on_op_node(now, up)
+        self._op_node_sync.observe_status(None)
+        self.health.on_op_node_connection(now, up)
         if up:
-            self.questions.op_node_linked()
-            self._levelling.wanted = True
+            self.poller.on_op_node_connected()
+            self._op_node_sync.needed = True
         else:
             self.control.on_active(False)  # a dead op-node does not sequence, and a new one starts stopped
 
-    def _op_node_told(self, fact: OpNodeTold, now: float) -> None:
-        status = fact.status
-        self.questions.op_node_told(fact.asked)
+    def _on_op_node_status(self, event: OpNodeStatusEvent, now: float) -> None:
+        status = event.status
+        self.poller.on_op_node_status(event.request)
         if status is not None and self.op_node_up:
-            self.health.on_op_node_answer(
+            self.health.on_op_node_status(
                 now, status.head_number, status.head_timestamp, status.peers, status.safe_timestamp
             )
             self.watchdog.on_head(status.head_timestamp)
-            self.situation.final_number = 0 if self._rewindable else status.final_number
-            self.forks = status.forks
-            self._reorgs.told(status, self.epoch)
-            if self.control.busy is None and fact.asked.actions == self.control.actions:
+            self.context.finalized_number = 0 if self._rewindable else status.finalized_number
+            self.fork_schedule = status.fork_schedule
+            self._reorgs.on_op_node_status(status, self.epoch)
+            if self.control.in_progress is None and event.request.operation_count == self.control.operation_count:
                 self.control.on_active(status.active)
-        if fact.asked is not self._levelling.asked:
-            self._levelling.saw(status)
-            behind = status is not None and status.head_number < self.situation.standing.ledger.head_number
-            self._levelling.wanted = self._levelling.wanted or behind
+        if event.request is not self._op_node_sync.pending:
+            self._op_node_sync.observe_status(status)
+            behind = status is not None and status.head_number < self.context.raft_status.replicated_state.head_number
+            self._op_node_sync.needed = self._op_node_sync.needed or behind
         else:
-            adopts = self._reorgs.following or not self.control.active
+            adopts = self._reorgs.adopting or not self.control.active
             epoch = self.epoch if adopts else None  # our claim proves that the ledger is complete
-            self._levelled(self._levelling.told(status, epoch, self.control.actions))
+            self._on_sync_result(self._op_node_sync.on_status(status, epoch, self.control.operation_count))
 
-    def _op_node_answered(self, fact: Fact, now: float) -> None:
-        match fact:
-            case SequencerStarted():
-                if self._start is not None:
-                    ok = self._start.answered(fact)
+    def _on_op_node_result(self, event: Event, now: float) -> None:
+        match event:
+            case StartSequencerResultEvent():
+                if self._start_attempt is not None:
+                    ok = self._start_attempt.on_result(event)
                     if ok is not None:
-                        self._started(ok, silent=fact.silent)
-                    elif self._levelling.asked is None:
-                        self._levelling.begin(self.control.actions)
-            case SequencerStopped(asked, ok):
-                if asked is self._stop:
-                    self._stopped(ok or not self.op_node_up)
-            case Pushed(asked, ok):
+                        self._on_start_finished(ok, timed_out=event.timed_out)
+                    elif self._op_node_sync.pending is None:
+                        self._op_node_sync.start_pass(self.control.operation_count)
+            case StopSequencerResultEvent(request, ok):
+                if request is self._pending_stop:
+                    self._on_stop_finished(ok or not self.op_node_up)
+            case PushBlockResultEvent(request, ok):
                 if ok:
-                    self.health.on_head(now, asked.block.number, now)
-                if asked is self._levelling.asked:
-                    self._levelled(self._levelling.pushed(fact, self.control.actions))
-            case FilledUp(asked):
-                if asked is self._levelling.asked:
-                    self._levelling.filled_up(self.control.actions)
-            case WentBack(asked):
-                if asked is self._levelling.asked:
-                    self._levelling.went_back(fact, self.control.actions)
-            case Adopted(asked, ok, final):
+                    self.health.on_block_imported(now, request.block.number, now)
+                if request is self._op_node_sync.pending:
+                    self._on_sync_result(self._op_node_sync.on_push_result(event, self.control.operation_count))
+            case BackfillFinishedEvent(request):
+                if request is self._op_node_sync.pending:
+                    self._op_node_sync.on_backfill_finished(self.control.operation_count)
+            case RewindOpNodeResultEvent(request):
+                if request is self._op_node_sync.pending:
+                    self._op_node_sync.on_rewind_result(event, self.control.operation_count)
+            case AdoptBlocksResultEvent(request, ok, final):
                 if ok or final:
-                    self._stuck_to = 0 if ok else asked.number
-                if asked is self._levelling.asked:
-                    self._levelled(self._levelling.adopted(fact, self.control.actions))
+                    self._unadopted_head_number = 0 if ok else request.number
+                if request is self._op_node_sync.pending:
+                    self._on_sync_result(self._op_node_sync.on_adopt_result(event, self.control.operation_count))
 
-    def _levelled(self, level: bool | None) -> None:
-        if level and self._reorgs.following:
-            self._reorgs.following = False
-            self.streaming.tell_leadership()  # what it built meanwhile had no place yet
-        if level is None or self._start is None or not self._start.levels:
+    def _on_sync_result(self, in_sync: bool | None) -> None:
+        if in_sync and self._reorgs.adopting:
+            self._reorgs.adopting = False
+            self.router.send_leadership()  # what it built meanwhile had no place yet
+        if in_sync is None or self._start_attempt is None or not self._start_attempt.awaiting_sync:
             return
-        if level:
-            self._start.level()
+        if in_sync:
+            self._start_attempt.on_in_sync()
         else:
-            self._started(False)
+            self._on_start_finished(False)
 
-    def _rollup_boost_linked(self, up: bool, now: float) -> None:
-        self._boost_up = up
+    def _on_rollup_boost_connection(self, up: bool, now: float) -> None:
+        self._rollup_boost_up = up
         if up:
-            self.streaming.tell_all()
+            self.router.send_full_state()
         else:
-            self.health.on_rollup_boost(now, None)
+            self.health.on_rollup_boost_health(now, None)
 
-    def _rollup_boost_told(self, fact: RollupBoostTold, now: float) -> None:
-        self.questions.boost_told(fact.asked)
-        if fact.asked is None:
-            self.watchdog.silent_block = fact.silent
-            if fact.silent:
-                self.watchdog.on_work(now)
-        if fact.status is not None and self._boost_up:
-            self.health.on_rollup_boost(now, fact.status)
-            self.watchdog.builder = fact.status == 200
+    def _on_rollup_boost_health(self, event: RollupBoostHealthEvent, now: float) -> None:
+        self.poller.on_rollup_boost_health(event.request)
+        if event.request is None:
+            self.watchdog.no_flashblocks = event.no_flashblocks
+            if event.no_flashblocks:
+                self.watchdog.on_keepalive(now)
+        if event.status is not None and self._rollup_boost_up:
+            self.health.on_rollup_boost_health(now, event.status)
+            self.watchdog.has_builder = event.status == 200
 
     # Actions
 
-    def _begin(self, acting: Acting) -> None:
-        self.situation.out.append(Began(acting))
-        if acting.action is Action.START:
-            self._start = Start(self.situation, levels=self._levelling.follows)
-        elif acting.action is Action.STOP:
-            self._ask_to_stop()
+    def _start_operation(self, planned: PlannedOperation) -> None:
+        self.context.actions.append(RecordOperationStartAction(planned))
+        if planned.operation is Operation.START:
+            self._start_attempt = StartAttempt(self.context, awaiting_sync=self._op_node_sync.on_fast_path)
+        elif planned.operation is Operation.STOP:
+            self._request_sequencer_stop()
         else:
-            self.transfers.ask(TransferAsked(OWN_WISH, acting.target))
+            self.transfers.enqueue(TransferRequestedEvent(CONTROL_LOOP_TOKEN, planned.target))
 
-    def _ask_to_stop(self) -> None:
-        self._stop = StopSequencer()
-        self.situation.out.append(self._stop)
+    def _request_sequencer_stop(self) -> None:
+        self._pending_stop = StopSequencerAction()
+        self.context.actions.append(self._pending_stop)
 
-    def _started(self, ok: bool, *, silent: bool = False) -> None:
-        self._start = None
-        self._acted(ok, silent=silent)
+    def _on_start_finished(self, ok: bool, *, timed_out: bool = False) -> None:
+        self._start_attempt = None
+        self._finish_operation(ok, timed_out=timed_out)
 
-    def _stopped(self, ok: bool) -> None:
-        self._stop = None
-        busy = self.control.busy
-        if busy is not None and busy.action is Action.STOP_AND_TRANSFER:
+    def _on_stop_finished(self, ok: bool) -> None:
+        self._pending_stop = None
+        in_progress = self.control.in_progress
+        if in_progress is not None and in_progress.operation is Operation.STOP_AND_TRANSFER:
             self.control.on_active(not ok)
-            self._acted(True)
+            self._finish_operation(True)
         else:
-            self._acted(ok)
+            self._finish_operation(ok)
 
-    def _handed_over(self, fact: HandedOver) -> None:
-        if fact.asked.first:
-            self._claims.ended(fact.asked, None)
+    def _on_transfer_result(self, event: TransferResultEvent) -> None:
+        if event.request.before_claim:
+            self._epoch_claimer.on_result(event.request, None)
             return
-        token, ok = self.transfers.handed_over(fact)
+        token, ok = self.transfers.on_result(event)
         if not ok:
-            self.streaming.tell_all()  # its offers were refused meanwhile: we still lead
-        self._transferred(token, ok)
+            self.router.send_full_state()  # its offers were refused meanwhile: we still lead
+        self._on_transfer_finished(token, ok)
 
-    def _transferred(self, token: int, ok: bool) -> None:
-        busy = self.control.busy
-        if token != OWN_WISH:
-            self.situation.out.append(TransferEnded(token, ok))
-        elif ok and busy is not None and busy.action is Action.STOP_AND_TRANSFER:
+    def _on_transfer_finished(self, token: int, ok: bool) -> None:
+        in_progress = self.control.in_progress
+        if token != CONTROL_LOOP_TOKEN:
+            self.context.actions.append(CompleteTransferRequestAction(token, ok))
+        elif ok and in_progress is not None and in_progress.operation is Operation.STOP_AND_TRANSFER:
             # Leadership first: our op-node can commit nothing from here on, and its successor need not wait for it.
-            self._ask_to_stop()
+            self._request_sequencer_stop()
         else:
-            self._acted(ok)
+            self._finish_operation(ok)
 
-    def _acted(self, ok: bool, *, silent: bool = False) -> None:
-        busy = self.control.busy
-        assert busy is not None
-        self.control.on_done(self.situation.now, ok, self.story.random(), silent=silent)
-        self.situation.out.append(Ended(busy, ok))
+    def _finish_operation(self, ok: bool, *, timed_out: bool = False) -> None:
+        in_progress = self.control.in_progress
+        assert in_progress is not None
+        self.control.on_operation_finished(self.context.now, ok, self.story.random(), timed_out=timed_out)
+        self.context.actions.append(RecordOperationEndAction(in_progress, ok))
 
     # What has become possible
 
     def _advance(self, now: float) -> None:
-        situation, standing = self.situation, self.situation.standing
-        situation.wake = NEVER
-        if self._rewinding and not situation.rewinding:
-            self.streaming.tell_leadership()  # what was refused meanwhile is offered again
-        self._rewinding = situation.rewinding
-        self.health.on_ledger(now, standing.ledger.head_number)
-        self.control.on_health(self._verdict(now))
-        self._consider_standing_back()
-        if self.transfers.wishes:
-            self._hand_on()
+        context, raft_status = self.context, self.context.raft_status
+        context.next_tick_at = NEVER
+        if self._rewinding and not context.rewinding:
+            self.router.send_leadership()  # what was refused meanwhile is offered again
+        self._rewinding = context.rewinding
+        self.health.on_committed_head(now, raft_status.replicated_state.head_number)
+        self.control.on_health(self._evaluate_health(now))
+        self._update_election_priority()
+        if self.transfers.requests:
+            self._advance_transfers()
         if not self._running:
             return
-        if self._claims.wanted:
-            self._claims.advance()
+        if self._epoch_claimer.needed:
+            self._epoch_claimer.advance()
         control = self.control
-        self.questions.ask_op_node(control.health, control.actions, is_up=self.op_node_up, follows=self._follows)
-        if self._boost_up:
-            self.questions.ask_boost()
-        if self._levelling.wanted and self.op_node_up:
-            self._levelling.advance(self.control.active and self.control.leader, self.control.actions)
-        self._act(now)
-        if situation.wake != self._wake:
-            self._wake = situation.wake
-            if self._wake < NEVER:
-                situation.out.append(WakeAt(self._wake))
+        self.poller.poll_op_node(
+            control.health, control.operation_count, is_up=self.op_node_up, is_follower=self._is_idle_follower
+        )
+        if self._rollup_boost_up:
+            self.poller.poll_rollup_boost()
+        if self._op_node_sync.needed and self.op_node_up:
+            self._op_node_sync.advance(self.control.active and self.control.leader, self.control.operation_count)
+        self._run_control_table(now)
+        if context.next_tick_at != self._next_tick_at:
+            self._next_tick_at = context.next_tick_at
+            if self._next_tick_at < NEVER:
+                context.actions.append(ScheduleTickAction(self._next_tick_at))
 
-    def _verdict(self, now: float) -> Health:
-        verdict = self.health.health(now)
-        if self.situation.peers.outvote(self.forks):
-            sickness = Sickness.OTHER_FORKS  # after one of them its blocks would be nobody else's
-        elif self.watchdog.stuck(now) and not self.control.paused:
-            sickness = Sickness.NO_PROGRESS
-        elif self.situation.standing.ledger.head_number < self._stuck_to:
-            sickness = Sickness.LAGGING  # on blocks that a majority did not take, until the ledger is beyond them
-        elif self.situation.standing.disk_slow:
-            sickness = Sickness.DISK_SLOW
+    def _evaluate_health(self, now: float) -> Health:
+        health = self.health.evaluate(now)
+        if self.context.peers.majority_disagrees_with(self.fork_schedule):
+            reason = UnhealthyReason.OTHER_FORKS  # after one of them its blocks would be nobody else's
+        elif self.watchdog.is_stuck(now) and not self.control.paused:
+            reason = UnhealthyReason.NO_PROGRESS
+        elif self.context.raft_status.replicated_state.head_number < self._unadopted_head_number:
+            reason = UnhealthyReason.LAGGING  # on blocks that a majority did not take, until the ledger is beyond them
+        elif self.context.raft_status.disk_slow:
+            reason = UnhealthyReason.DISK_SLOW
         else:
-            return verdict
-        return Health(sickness, min(verdict.readiness, READINESS_OF[sickness], key=lambda readiness: readiness.value))
+            return health
+        return Health(reason, min(health.readiness, READINESS_BY_REASON[reason], key=lambda readiness: readiness.value))
 
-    def _consider_standing_back(self) -> None:
-        unfit = self.control.readiness in (Readiness.UNABLE, Readiness.BEHIND) or self.situation.peers.alone is not None
-        reluctant = unfit and not self.situation.standing.alone
-        if reluctant != self._reluctant:
-            self._reluctant = reluctant
-            self.situation.out.append(StandBack(reluctant))
+    def _update_election_priority(self) -> None:
+        unfit = (
+            self.control.readiness in (Readiness.UNABLE, Readiness.BEHIND)
+            or self.context.peers.standalone_node is not None
+        )
+        low_priority = unfit and not self.context.raft_status.standalone
+        if low_priority != self._low_priority:
+            self._low_priority = low_priority
+            self.context.actions.append(SetElectionPriorityAction(low_priority))
 
-    def _hand_on(self) -> None:
+    def _advance_transfers(self) -> None:
         for token, ok in self.transfers.advance():
-            self._transferred(token, ok)
+            self._on_transfer_finished(token, ok)
 
-    def _act(self, now: float) -> None:
-        control, situation = self.control, self.situation
-        while not control.settled:
-            if control.busy is not None or situation.standing.changing:
+    def _run_control_table(self, now: float) -> None:
+        control, context = self.control, self.context
+        while not control.is_steady:
+            if control.in_progress is not None or context.raft_status.override_changing:
                 return
-            judged = []
-            if control.leader and not situation.standing.overridden:
-                judged = situation.peers.candidates(now, situation.standing.voters)
-            acting = control.next(now, judged)
-            if acting is None:
+            ranked = []
+            if control.leader and not context.raft_status.overridden:
+                ranked = context.peers.ranked_candidates(now, context.raft_status.voters)
+            planned = control.next_operation(now, ranked)
+            if planned is None:
                 return
-            self._begin(acting)
-            if self.transfers.wishes:
-                self._hand_on()
+            self._start_operation(planned)
+            if self.transfers.requests:
+                self._advance_transfers()
 
 
-def _weight(fact: Fact) -> int:
+def _retained_bytes(event: Event) -> int:
     """How many bytes of flashblocks a fact holds on to."""
-    match fact:
-        case Offered(frame):
+    match event:
+        case FlashblockSubmittedEvent(frame):
             return len(frame.body)
-        case Applied(Appended(body=body)):
+        case StateChangedEvent(Appended(body=body)):
             return len(body)
     return 0

@@ -17,7 +17,7 @@ ROLLUP_BOOST_HEALTHY: Final = 200
 ROLLUP_BOOST_PARTIAL: Final = 206
 
 
-class Sickness(Enum):
+class UnhealthyReason(Enum):
     """Why a group is unhealthy; the value is op-conductor's error text where it has one."""
 
     NONE = ""
@@ -49,33 +49,33 @@ class Readiness(Enum):
     READY = 4
 
 
-READINESS_OF: Final = {
-    Sickness.NONE: Readiness.READY,
-    Sickness.STARTING: Readiness.UNKNOWN,
-    Sickness.CONNECTION_DOWN: Readiness.UNABLE,
-    Sickness.LAGGING: Readiness.BEHIND,
-    Sickness.SAFE_HEAD_OLD: Readiness.BEHIND,
-    Sickness.FEW_PEERS: Readiness.BEHIND,
-    Sickness.CHAIN_STALLED: Readiness.READY,
-    Sickness.NO_PROGRESS: Readiness.BEHIND,
-    Sickness.OTHER_FORKS: Readiness.UNABLE,
-    Sickness.DISK_SLOW: Readiness.WITHOUT_BUILDER,
-    Sickness.ROLLUP_BOOST_DOWN: Readiness.UNABLE,
-    Sickness.ROLLUP_BOOST_UNHEALTHY: Readiness.UNABLE,
-    Sickness.ROLLUP_BOOST_PARTIAL: Readiness.WITHOUT_BUILDER,
+READINESS_BY_REASON: Final = {
+    UnhealthyReason.NONE: Readiness.READY,
+    UnhealthyReason.STARTING: Readiness.UNKNOWN,
+    UnhealthyReason.CONNECTION_DOWN: Readiness.UNABLE,
+    UnhealthyReason.LAGGING: Readiness.BEHIND,
+    UnhealthyReason.SAFE_HEAD_OLD: Readiness.BEHIND,
+    UnhealthyReason.FEW_PEERS: Readiness.BEHIND,
+    UnhealthyReason.CHAIN_STALLED: Readiness.READY,
+    UnhealthyReason.NO_PROGRESS: Readiness.BEHIND,
+    UnhealthyReason.OTHER_FORKS: Readiness.UNABLE,
+    UnhealthyReason.DISK_SLOW: Readiness.WITHOUT_BUILDER,
+    UnhealthyReason.ROLLUP_BOOST_DOWN: Readiness.UNABLE,
+    UnhealthyReason.ROLLUP_BOOST_UNHEALTHY: Readiness.UNABLE,
+    UnhealthyReason.ROLLUP_BOOST_PARTIAL: Readiness.WITHOUT_BUILDER,
 }
 
 
 class Health(msgspec.Struct, frozen=True):
     """The verdict: the reason, and how fit the group is to lead."""
 
-    sickness: Sickness
+    unhealthy_reason: UnhealthyReason
     readiness: Readiness
 
     @property
     def healthy(self) -> bool:
         """Whether nothing is wrong: the answer of `conductor_sequencerHealthy`."""
-        return self.sickness is Sickness.NONE
+        return self.unhealthy_reason is UnhealthyReason.NONE
 
 
 class HealthLimits(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -109,29 +109,29 @@ class HealthMonitor:
     def __init__(self, limits: HealthLimits) -> None:
         self._limits = limits
         self._op_node_up: bool | None = None
-        self._answered_at = float("-inf")
+        self._op_node_responded_at = float("-inf")
         self._head_number = -1
-        self._moved_at = float("-inf")
-        self._ledger_number = -1
-        self._level_at = 0.0
-        self._peers: int | None = None
+        self._head_advanced_at = float("-inf")
+        self._committed_number = -1
+        self._in_sync_at = 0.0
+        self._peer_count: int | None = None
         self._safe_timestamp: float | None = None
         self._rollup_boost: int | None = None
         self._rollup_boost_known = False
         self._rollup_boost_at = float("-inf")
         self._partial_bucket = -1
-        self._partials = 0
-        self._sick_at = float("-inf")
-        self._was_well = False
-        self._last = Health(Sickness.STARTING, Readiness.UNKNOWN)
+        self._partial_count = 0
+        self._unhealthy_at = float("-inf")
+        self._was_healthy = False
+        self._last_health = Health(UnhealthyReason.STARTING, Readiness.UNKNOWN)
 
-    def on_op_node(self, now: float, up: bool) -> None:
+    def on_op_node_connection(self, now: float, up: bool) -> None:
         """The lifeline to the op-node opened or closed."""
         self._op_node_up = up
         if up:
-            self._answered_at = now  # it has its silence to answer the first question
+            self._op_node_responded_at = now  # it has its silence to answer the first question
 
-    def on_op_node_answer(
+    def on_op_node_status(
         self,
         now: float,
         head_number: int,
@@ -141,32 +141,32 @@ class HealthMonitor:
     ) -> None:
         """The op-node told its unsafe head, its number of peers and the time of its safe head."""
         self._op_node_up = True
-        self._answered_at = now
+        self._op_node_responded_at = now
         catches_up = 0 <= self._head_number < head_number  # its blocks may be old, but it does not stand still
-        self._moved_at = max(self._moved_at, now if catches_up else head_timestamp)
+        self._head_advanced_at = max(self._head_advanced_at, now if catches_up else head_timestamp)
         self._head_number = head_number
-        self._peers = peers
+        self._peer_count = peers
         self._safe_timestamp = safe_timestamp
-        self._see_level(now)
+        self._update_in_sync_time(now)
 
-    def on_head(self, now: float, number: int, timestamp: float) -> None:
+    def on_block_imported(self, now: float, number: int, timestamp: float) -> None:
         """The op-node has taken a block that the ledger sealed."""
         self._head_number = max(self._head_number, number)
-        self._moved_at = max(self._moved_at, timestamp)
-        self._see_level(now)
+        self._head_advanced_at = max(self._head_advanced_at, timestamp)
+        self._update_in_sync_time(now)
 
-    def on_ledger(self, now: float, head_number: int) -> None:
+    def on_committed_head(self, now: float, head_number: int) -> None:
         """The ledger's newest sealed block, as known on this node."""
-        if 0 <= self._ledger_number <= self._head_number:
-            self._level_at = now
-        self._ledger_number = head_number
-        self._see_level(now)
+        if 0 <= self._committed_number <= self._head_number:
+            self._in_sync_at = now
+        self._committed_number = head_number
+        self._update_in_sync_time(now)
 
-    def on_rollup_boost(self, now: float, status: int | None) -> None:
+    def on_rollup_boost_health(self, now: float, status: int | None) -> None:
         """Rollup-boost's health status (200, 206, 503), or None when the link to it is down."""
         if status == ROLLUP_BOOST_PARTIAL and self._limits.partial_tolerance_limit > 0:
             bucket = int(now // self._limits.partial_tolerance_interval_s)
-            self._partials = self._partials + 1 if bucket == self._partial_bucket else 1
+            self._partial_count = self._partial_count + 1 if bucket == self._partial_bucket else 1
             self._partial_bucket = bucket
         self._rollup_boost = status
         self._rollup_boost_known = self._rollup_boost_known or status is not None
@@ -182,62 +182,71 @@ class HealthMonitor:
         """The op-node's unsafe head, -1 before it is known."""
         return self._head_number
 
-    def health(self, now: float) -> Health:
+    def evaluate(self, now: float) -> Health:
         """The verdict at `now`: sick at once, well again only after `recovery_s` without trouble."""
-        sickness = self._sickness(now)
-        if sickness in (Sickness.NONE, Sickness.CHAIN_STALLED):
-            if self._was_well and now - self._sick_at < self._limits.recovery_s:
-                return self._last
-            self._was_well = True
-        elif sickness is not Sickness.STARTING:
-            self._sick_at = now
-        readiness = self._readiness(sickness)
-        if sickness is not self._last.sickness or readiness is not self._last.readiness:
-            self._last = Health(sickness, readiness)
-        return self._last
+        reason = self._unhealthy_reason(now)
+        if reason in (UnhealthyReason.NONE, UnhealthyReason.CHAIN_STALLED):
+            if self._was_healthy and now - self._unhealthy_at < self._limits.recovery_s:
+                return self._last_health
+            self._was_healthy = True
+        elif reason is not UnhealthyReason.STARTING:
+            self._unhealthy_at = now
+        readiness = self._readiness(reason)
+        if reason is not self._last_health.unhealthy_reason or readiness is not self._last_health.readiness:
+            self._last_health = Health(reason, readiness)
+        return self._last_health
 
-    def _sickness(self, now: float) -> Sickness:
+    def _unhealthy_reason(self, now: float) -> UnhealthyReason:
         limits = self._limits
         if self._head_number < 0:
-            return Sickness.STARTING  # not there yet, or without a head: no reason to hand on to one who knows no more
+            return (
+                UnhealthyReason.STARTING
+            )  # not there yet, or without a head: no reason to hand on to one who knows no more
         if not self._op_node_up:
-            return Sickness.CONNECTION_DOWN
-        if now - self._answered_at > limits.silence_s_max:
-            return Sickness.CONNECTION_DOWN
-        behind = self._ledger_number - self._head_number
-        if behind > LAG_BLOCKS_MAX or (behind > 0 and now - self._level_at > limits.lag_s_max):
-            return Sickness.LAGGING
+            return UnhealthyReason.CONNECTION_DOWN
+        if now - self._op_node_responded_at > limits.silence_s_max:
+            return UnhealthyReason.CONNECTION_DOWN
+        behind = self._committed_number - self._head_number
+        if behind > LAG_BLOCKS_MAX or (behind > 0 and now - self._in_sync_at > limits.lag_s_max):
+            return UnhealthyReason.LAGGING
         if self._safe_head_is_old(now):
-            return Sickness.SAFE_HEAD_OLD
-        if self._peers is not None and self._peers < limits.min_peer_count:
-            return Sickness.FEW_PEERS
-        rollup_boost = self._rollup_boost_sickness(now)
-        if rollup_boost is not Sickness.NONE:
+            return UnhealthyReason.SAFE_HEAD_OLD
+        if self._peer_count is not None and self._peer_count < limits.min_peer_count:
+            return UnhealthyReason.FEW_PEERS
+        rollup_boost = self._rollup_boost_unhealthy_reason(now)
+        if rollup_boost is not UnhealthyReason.NONE:
             return rollup_boost
-        return Sickness.CHAIN_STALLED if now - self._moved_at > limits.unsafe_interval_s else Sickness.NONE
+        return (
+            UnhealthyReason.CHAIN_STALLED
+            if now - self._head_advanced_at > limits.unsafe_interval_s
+            else UnhealthyReason.NONE
+        )
 
     def _safe_head_is_old(self, now: float) -> bool:
         limit, safe = self._limits.safe_interval_s, self._safe_timestamp
         return limit is not None and safe is not None and now - safe > limit
 
-    def _rollup_boost_sickness(self, now: float) -> Sickness:
+    def _rollup_boost_unhealthy_reason(self, now: float) -> UnhealthyReason:
         status = self._rollup_boost
         if status is None:
-            return Sickness.ROLLUP_BOOST_DOWN if self._rollup_boost_known else Sickness.STARTING
+            return UnhealthyReason.ROLLUP_BOOST_DOWN if self._rollup_boost_known else UnhealthyReason.STARTING
         if now - self._rollup_boost_at > self._limits.silence_s_max:
-            return Sickness.ROLLUP_BOOST_DOWN
+            return UnhealthyReason.ROLLUP_BOOST_DOWN
         if status == ROLLUP_BOOST_HEALTHY:
-            return Sickness.NONE
+            return UnhealthyReason.NONE
         if status != ROLLUP_BOOST_PARTIAL:
-            return Sickness.ROLLUP_BOOST_UNHEALTHY
-        tolerated = 0 < self._partials <= self._limits.partial_tolerance_limit
-        return Sickness.NONE if tolerated else Sickness.ROLLUP_BOOST_PARTIAL
+            return UnhealthyReason.ROLLUP_BOOST_UNHEALTHY
+        tolerated = 0 < self._partial_count <= self._limits.partial_tolerance_limit
+        return UnhealthyReason.NONE if tolerated else UnhealthyReason.ROLLUP_BOOST_PARTIAL
 
-    def _readiness(self, sickness: Sickness) -> Readiness:
-        if self._rollup_boost == ROLLUP_BOOST_PARTIAL and sickness in (Sickness.NONE, Sickness.CHAIN_STALLED):
+    def _readiness(self, reason: UnhealthyReason) -> Readiness:
+        if self._rollup_boost == ROLLUP_BOOST_PARTIAL and reason in (
+            UnhealthyReason.NONE,
+            UnhealthyReason.CHAIN_STALLED,
+        ):
             return Readiness.WITHOUT_BUILDER  # tolerated is not the same as good
-        return READINESS_OF[sickness]
+        return READINESS_BY_REASON[reason]
 
-    def _see_level(self, now: float) -> None:
-        if self._head_number >= self._ledger_number:
-            self._level_at = now
+    def _update_in_sync_time(self, now: float) -> None:
+        if self._head_number >= self._committed_number:
+            self._in_sync_at = now

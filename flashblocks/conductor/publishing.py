@@ -14,7 +14,7 @@ from flashblocks.wire.hexadecimal import WireError
 
 REPLAY_FRAMES_MAX: Final = 4096
 REPUBLISHED_BLOCKS_MAX: Final = 10
-SURE_AFTER_S: Final = 0.1
+ASSUME_PUBLISHED_AFTER_S: Final = 0.1
 
 
 def frame_of(block: SealedBlock | OpenBlock, entry: Entry, epoch: int) -> FlashblockFrame:
@@ -33,51 +33,51 @@ def frame_of(block: SealedBlock | OpenBlock, entry: Entry, epoch: int) -> Flashb
     )
 
 
-def placed(ledger: LedgerView, frame: FlashblockFrame) -> FlashblockFrame:
+def with_previous_position(state: LedgerView, frame: FlashblockFrame) -> FlashblockFrame:
     """The frame as subscribers get it: an index 0 upon a block that nobody streams says which flashblock it follows.
 
     Such a block holds deposits only: nothing of it could be preconfirmed, and nobody must look for its flashblocks.
     Where users' transactions came in a whole block, the hole in the stream is a hole.
     """
-    before = ledger.sealed(frame.number - 1) if frame.index == 0 else None
+    before = state.sealed(frame.number - 1) if frame.index == 0 else None
     if before is None or not before.fallback:
         return frame
     while before is not None and _holds_only_deposits(before):
-        before = ledger.sealed(before.number - 1)
+        before = state.sealed(before.number - 1)
     if before is None or before.fallback:
         return frame
     return msgspec.structs.replace(frame, previous=(before.number, before.entries[-1].index))
 
 
-def open_frames(ledger: LedgerView) -> list[FlashblockFrame]:
+def open_block_frames(state: LedgerView) -> list[FlashblockFrame]:
     """The open block's frames: what a rollup-boost that just connected has to know."""
-    return list(_frames(ledger, ledger.open, ledger.epoch)) if ledger.open is not None else []
+    return list(_frames(state, state.open, state.epoch)) if state.open is not None else []
 
 
-def frames_to_republish(ledger: LedgerView, epoch: int) -> list[FlashblockFrame]:
+def frames_to_republish(state: LedgerView, epoch: int) -> list[FlashblockFrame]:
     """What a new leader repeats under its epoch: the sealed blocks of the last two seconds or so, and the open one.
 
     The old leader may have died between a commit and its publication; listeners drop what they have seen.
     """
     frames: list[FlashblockFrame] = []
-    for block in reversed(ledger.sealed_blocks[-REPUBLISHED_BLOCKS_MAX:]):
-        frames = [*_frames(ledger, block, epoch), *frames]
+    for block in reversed(state.sealed_blocks[-REPUBLISHED_BLOCKS_MAX:]):
+        frames = [*_frames(state, block, epoch), *frames]
         if len(block.entries) != 1:
             break
-    return frames + (list(_frames(ledger, ledger.open, epoch)) if ledger.open is not None else [])
+    return frames + (list(_frames(state, state.open, epoch)) if state.open is not None else [])
 
 
-def frames_from(ledger: LedgerView, number: int, index: int) -> list[FlashblockFrame]:
+def frames_from(state: LedgerView, number: int, index: int) -> list[FlashblockFrame]:
     """The committed frames from (number, index) on, as far as the ledger's window reaches, at most REPLAY_FRAMES_MAX.
 
     They carry the current epoch: what is committed is true in every later one.
     """
     frames: list[FlashblockFrame] = []
-    blocks: list[SealedBlock | OpenBlock] = [block for block in ledger.sealed_blocks if block.number >= number]
-    if ledger.open is not None and ledger.open.number >= number:
-        blocks.append(ledger.open)
+    blocks: list[SealedBlock | OpenBlock] = [block for block in state.sealed_blocks if block.number >= number]
+    if state.open is not None and state.open.number >= number:
+        blocks.append(state.open)
     for block in blocks:
-        frames += [frame for frame in _frames(ledger, block, ledger.epoch) if frame.key >= (number, index)]
+        frames += [frame for frame in _frames(state, block, state.epoch) if frame.key >= (number, index)]
         if len(frames) >= REPLAY_FRAMES_MAX:
             return frames[:REPLAY_FRAMES_MAX]
     return frames
@@ -92,11 +92,11 @@ def _holds_only_deposits(block: SealedBlock) -> bool:
         return False  # nobody here needs it to be one of ours
 
 
-def _frames(ledger: LedgerView, block: SealedBlock | OpenBlock, epoch: int) -> Iterator[FlashblockFrame]:
-    return (placed(ledger, frame_of(block, entry, epoch)) for entry in block.entries)
+def _frames(state: LedgerView, block: SealedBlock | OpenBlock, epoch: int) -> Iterator[FlashblockFrame]:
+    return (with_previous_position(state, frame_of(block, entry, epoch)) for entry in block.entries)
 
 
-class Newest:
+class RecentCommits:
     """The flashblocks that the last leader may not have published: the newest, and those right before it.
 
     A leader that had a later one committed some time after this one was alive to publish this one. For those who do not
@@ -109,10 +109,10 @@ class Newest:
 
     def on_appended(self, now: float, number: int, index: int) -> None:
         """The ledger on this node applied it at `now` (seconds)."""
-        self._committed = [one for one in self._committed if now - one[1] < SURE_AFTER_S]
+        self._committed = [one for one in self._committed if now - one[1] < ASSUME_PUBLISHED_AFTER_S]
         self._committed.append(((number, index), now))
 
-    def unsure(self, frame: FlashblockFrame) -> bool:
+    def may_be_unpublished(self, frame: FlashblockFrame) -> bool:
         """Whether the last leader may not have published it."""
         return any(key == frame.key for key, _ in self._committed)
 
@@ -142,6 +142,6 @@ class Publisher:
         """Raft says that somebody else may lead."""
         self._epoch = None
 
-    def publishes(self, epoch: int, node: str) -> bool:
+    def should_publish(self, epoch: int, node: str) -> bool:
         """Whether an append of that epoch and node, committed just now, is ours to publish."""
         return self._epoch is not None and epoch == self._epoch and node == self._node

@@ -9,51 +9,58 @@ from __future__ import annotations
 
 from typing import Final
 
-from flashblocks.conductor.facts import FindFork, ForkFound, OpNodeStatus, Propose
-from flashblocks.conductor.situation import Situation
+from flashblocks.conductor.context import StepContext
+from flashblocks.conductor.events import (
+    CommonAncestorResultEvent,
+    FindCommonAncestorAction,
+    OpNodeStatus,
+    ProposeAction,
+)
 from flashblocks.ledger.commands import Rewind
 
 REWIND_S_MAX: Final = 1.0
-FORCED: Final = "derivation from L1 forces a reorg"
+FORCED_REORG_REASON: Final = "derivation from L1 forces a reorg"
 
 
-class Reorgs:
+class ReorgRecovery:
     """Looks at what the leader's op-node says is safe. One is followed at a time."""
 
-    def __init__(self, situation: Situation, *, followed: bool) -> None:
-        self._situation, self._followed = situation, followed
-        self._asked: FindFork | Propose | None = None
-        self.following = False
+    def __init__(self, context: StepContext, *, enabled: bool) -> None:
+        self._context, self._enabled = context, enabled
+        self._pending: FindCommonAncestorAction | ProposeAction | None = None
+        self.adopting = False
         """A majority went back for the op-node: what it has beyond the ledger is to be adopted."""
 
-    def told(self, status: OpNodeStatus, epoch: int | None) -> None:
+    def on_op_node_status(self, status: OpNodeStatus, epoch: int | None) -> None:
         """The op-node told its heads; `epoch` is ours, or None."""
-        standing = self._situation.standing
-        ledger, adopting = standing.ledger, self.following or standing.alone
-        known = ledger.head_at(status.safe_number)
-        beyond = status.safe_number > ledger.head_number and not adopting  # what is safe was to be committed before
+        raft_status = self._context.raft_status
+        state, adopting = raft_status.replicated_state, self.adopting or raft_status.standalone
+        known = state.head_at(status.safe_number)
+        beyond = status.safe_number > state.head_number and not adopting  # what is safe was to be committed before
         contradicts = bool(status.safe_hash) and (beyond or known not in (None, status.safe_hash))
-        if not (self._followed and contradicts) or status.head_hash in ledger.withdrawn:
+        if not (self._enabled and contradicts) or status.head_hash in state.withdrawn:
             return
-        if self._asked is None and epoch is not None:
-            self._asked = FindFork(min(status.safe_number, ledger.head_number + 1))
-            self._situation.out.append(self._asked)
+        if self._pending is None and epoch is not None:
+            self._pending = FindCommonAncestorAction(min(status.safe_number, state.head_number + 1))
+            self._context.actions.append(self._pending)
 
-    def found(self, fact: ForkFound, epoch: int | None) -> None:
+    def on_common_ancestor(self, event: CommonAncestorResultEvent, epoch: int | None) -> None:
         """Where the two chains part: have a majority go back there."""
-        if fact.asked is not self._asked:
+        if event.request is not self._pending:
             return
-        self._asked = None
-        if fact.block_hash is None or epoch is None:
+        self._pending = None
+        if event.block_hash is None or epoch is None:
             return
-        situation = self._situation
-        rewind = Rewind(situation.standing.epoch_min, situation.node, fact.number, fact.block_hash, FORCED)
-        self._asked = Propose(rewind, REWIND_S_MAX)
-        situation.out.append(self._asked)
+        context = self._context
+        rewind = Rewind(
+            context.raft_status.epoch_min, context.node, event.number, event.block_hash, FORCED_REORG_REASON
+        )
+        self._pending = ProposeAction(rewind, REWIND_S_MAX)
+        context.actions.append(self._pending)
 
-    def proposed(self, asked: Propose) -> bool:
+    def on_proposal_result(self, request: ProposeAction) -> bool:
         """Whether that was the rewind; whatever became of it, the next look at the op-node tells."""
-        if asked is not self._asked:
+        if request is not self._pending:
             return False
-        self._asked = None
+        self._pending = None
         return True

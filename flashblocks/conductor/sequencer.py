@@ -4,45 +4,45 @@ from __future__ import annotations
 
 from typing import Final
 
-from flashblocks.conductor.facts import SequencerStarted, StartSequencer
-from flashblocks.conductor.situation import Situation
+from flashblocks.conductor.context import StepContext
+from flashblocks.conductor.events import StartSequencerAction, StartSequencerResultEvent
 
 ALREADY_RUNNING: Final = "sequencer already running"
 NOT_RUNNING: Final = "sequencer not running"
-STALE_HEAD: Final = ("block hash does not match", "no prestate")
+STALE_HEAD_ERRORS: Final = ("block hash does not match", "no prestate")
 
 
-def stands_still(error: str | None) -> bool:
+def is_stopped(error: str | None) -> bool:
     """Whether a sequencer that gave this answer to a stop (None: no error) does not run."""
     return error is None or NOT_RUNNING in error
 
 
-class Start:
+class StartAttempt:
     """One start: upon the ledger's head, and once more after the op-node was brought level with it."""
 
-    def __init__(self, situation: Situation, *, levels: bool = False) -> None:
-        self.levels = levels
+    def __init__(self, context: StepContext, *, awaiting_sync: bool = False) -> None:
+        self.awaiting_sync = awaiting_sync
         """It waits until the op-node is level."""
-        self._situation = situation
-        self._again = False
-        self._asked = None if levels else self._ask()
+        self._context = context
+        self._is_retry = False
+        self._pending = None if awaiting_sync else self._request_start()
 
-    def _ask(self) -> StartSequencer:
-        asked = StartSequencer(self._situation.standing.ledger.head_hash)
-        self._situation.out.append(asked)
-        return asked
+    def _request_start(self) -> StartSequencerAction:
+        request = StartSequencerAction(self._context.raft_status.replicated_state.head_hash)
+        self._context.actions.append(request)
+        return request
 
-    def answered(self, fact: SequencerStarted) -> bool | None:
+    def on_result(self, event: StartSequencerResultEvent) -> bool | None:
         """Whether it runs; None where the op-node has to be brought level first."""
-        assert fact.asked is self._asked
-        if fact.error is None or ALREADY_RUNNING in fact.error:
+        assert event.request is self._pending
+        if event.error is None or ALREADY_RUNNING in event.error:
             return True
-        if fact.silent or self._again or not any(text in fact.error for text in STALE_HEAD):
+        if event.timed_out or self._is_retry or not any(text in event.error for text in STALE_HEAD_ERRORS):
             return False
-        self.levels = True
+        self.awaiting_sync = True
         return None
 
-    def level(self) -> None:
+    def on_in_sync(self) -> None:
         """The op-node is level now: start it."""
-        self.levels, self._again = False, self._asked is not None
-        self._asked = self._ask()
+        self.awaiting_sync, self._is_retry = False, self._pending is not None
+        self._pending = self._request_start()

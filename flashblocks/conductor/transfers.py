@@ -5,53 +5,53 @@ from __future__ import annotations
 from typing import Final
 
 from flashblocks.conductor.candidates import Candidate
-from flashblocks.conductor.facts import HandedOver, HandOver, TransferAsked
+from flashblocks.conductor.context import StepContext
+from flashblocks.conductor.events import TransferLeadershipAction, TransferRequestedEvent, TransferResultEvent
 from flashblocks.conductor.health import Readiness
-from flashblocks.conductor.situation import Situation
 
 TRANSFER_S_MAX: Final = 0.5
 
 
-class Transfers:
+class TransferQueue:
     """The first wish is under way, the others wait."""
 
-    def __init__(self, situation: Situation) -> None:
-        self._situation = situation
-        self.wishes: list[TransferAsked] = []
-        self._asked: HandOver | None = None
+    def __init__(self, context: StepContext) -> None:
+        self._context = context
+        self.requests: list[TransferRequestedEvent] = []
+        self._pending: TransferLeadershipAction | None = None
 
-    def ask(self, wish: TransferAsked) -> None:
+    def enqueue(self, request: TransferRequestedEvent) -> None:
         """Somebody wants leadership elsewhere."""
-        self.wishes.append(wish)
+        self.requests.append(request)
 
-    def handed_over(self, fact: HandedOver) -> tuple[int, bool]:
+    def on_result(self, event: TransferResultEvent) -> tuple[int, bool]:
         """The hand-over ended: whose wish it was, and whether leadership is elsewhere."""
-        assert fact.asked is self._asked
-        self._asked = None
-        return self.wishes.pop(0).token, fact.ok or not self._situation.standing.elected
+        assert event.request is self._pending
+        self._pending = None
+        return self.requests.pop(0).token, event.ok or not self._context.raft_status.is_raft_leader
 
     def advance(self) -> list[tuple[int, bool]]:
         """Hand over, if somebody wants it; the wishes that ended without."""
-        ended: list[tuple[int, bool]] = []
-        while self.wishes and self._asked is None:
-            wish, target = self.wishes[0], self.wishes[0].target
-            elsewhere = not self._situation.standing.elected
-            if elsewhere or (target is None and self.nobody_fit):
-                ended.append((wish.token, elsewhere))
-                del self.wishes[0]
+        finished: list[tuple[int, bool]] = []
+        while self.requests and self._pending is None:
+            request, target = self.requests[0], self.requests[0].target
+            not_leader = not self._context.raft_status.is_raft_leader
+            if not_leader or (target is None and self.no_eligible_target):
+                finished.append((request.token, not_leader))
+                del self.requests[0]
                 continue
             if target is None:
-                judged = self._judged()
-                target = judged[0].node if judged else None
-            self._asked = HandOver(target, TRANSFER_S_MAX)
-            self._situation.out.append(self._asked)
-        return ended
+                ranked = self._ranked_candidates()
+                target = ranked[0].node if ranked else None
+            self._pending = TransferLeadershipAction(target, TRANSFER_S_MAX)
+            self._context.actions.append(self._pending)
+        return finished
 
     @property
-    def nobody_fit(self) -> bool:
+    def no_eligible_target(self) -> bool:
         """Whether every other member within reach is known to be paused or sick: none is handed leadership unasked."""
-        judged = self._judged()
-        return bool(judged) and judged[0].readiness is Readiness.UNABLE
+        ranked = self._ranked_candidates()
+        return bool(ranked) and ranked[0].readiness is Readiness.UNABLE
 
-    def _judged(self) -> list[Candidate]:
-        return self._situation.peers.candidates(self._situation.now, self._situation.standing.voters)
+    def _ranked_candidates(self) -> list[Candidate]:
+        return self._context.peers.ranked_candidates(self._context.now, self._context.raft_status.voters)

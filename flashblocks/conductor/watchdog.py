@@ -4,21 +4,21 @@ from __future__ import annotations
 
 from typing import Final
 
-SILENT_SLOTS_MAX: Final = 3
-PAUSES_MAX: Final = 2
+MISSED_SLOTS_MAX: Final = 3
+PAUSE_TOLERANCE_FACTOR: Final = 2
 """As many times the longest pause that lately ended by itself are waited for: a busy machine is slow, not stuck."""
-PATIENCE_MAX: Final = 4
+TIMEOUT_FACTOR_MAX: Final = 4
 """By which factor such pauses make the patience longer at most."""
-PAUSE_FADES: Final = 0.98
+PAUSE_DECAY: Final = 0.98
 """What every commit leaves of the remembered pause: half of it after some seven seconds."""
 START_GRACE_S: Final = 0.5
 """What a start may take on top before the first flashblock: claim, catch-up, the builder's first block."""
-FRUITLESS_DOUBLINGS_MAX: Final = 4
-SETTLED_S: Final = 5.0
+TIMEOUT_DOUBLINGS_MAX: Final = 4
+STABLE_LEADERSHIP_S: Final = 5.0
 """A leadership that still commits this long after its claim has lasted."""
-BRIEF_MAX: Final = 2
+BRIEF_LEADERSHIPS_MAX: Final = 2
 """As many brief leaderships in a row are ordinary: a start, a hand-over, a fault soon after another."""
-DISTRUST_S: Final = 3.0
+STUCK_PENALTY_S: Final = 3.0
 """How long a leader that was given up on counts as unfit, so that nobody hands leadership straight back to it."""
 
 
@@ -36,45 +36,47 @@ class ProgressWatchdog:
         self._block_time_s = block_time_s
         self._leading = False
         self._claimed_at = 0.0
-        self._brief = 0
-        self._since = 0.0
-        self._pause_s = 0.0
+        self._brief_leaderships = 0
+        self._last_progress_at = 0.0
+        self._longest_pause_s = 0.0
         self._grace_s = 0.0
         self._doublings = 0
         self._not_before = 0.0
-        self._bit_at = float("-inf")
-        self.builder = True
-        self.silent_block = False
+        self._tripped_at = float("-inf")
+        self.has_builder = True
+        self.no_flashblocks = False
 
     def on_claim(self, now: float, own: bool) -> None:
         """An epoch began, ours or another's."""
         self._claimed_at = now
-        self._brief += 1
+        self._brief_leaderships += 1
         self._leading = own
         if own:
-            self._since = now
+            self._last_progress_at = now
             self._grace_s = START_GRACE_S
-            self._doublings = min(max(self._brief - 1 - BRIEF_MAX, 0), FRUITLESS_DOUBLINGS_MAX)
+            self._doublings = min(max(self._brief_leaderships - 1 - BRIEF_LEADERSHIPS_MAX, 0), TIMEOUT_DOUBLINGS_MAX)
 
-    def on_follower(self) -> None:
+    def on_leadership_lost(self) -> None:
         """We do not lead any more."""
         self._leading = False
 
     def on_commit(self, now: float, own: bool) -> None:
         """A flashblock or a block was committed, in our epoch or in another's."""
-        if now - self._claimed_at >= SETTLED_S:
-            self._brief = self._doublings = 0
+        if now - self._claimed_at >= STABLE_LEADERSHIP_S:
+            self._brief_leaderships = self._doublings = 0
         if own:
-            if self._leading and not self._whole_blocks:
-                self._pause_s = max(now - max(self._since, self._not_before), self._pause_s * PAUSE_FADES)
-            self._since = now
+            if self._leading and not self._expects_blocks_only:
+                self._longest_pause_s = max(
+                    now - max(self._last_progress_at, self._not_before), self._longest_pause_s * PAUSE_DECAY
+                )
+            self._last_progress_at = now
             self._grace_s = 0.0
-            self._bit_at = float("-inf")
+            self._tripped_at = float("-inf")
 
-    def on_work(self, now: float) -> None:
+    def on_keepalive(self, now: float) -> None:
         """The group says why nothing is committed: of this block there are no flashblocks, or the next takes longer."""
         if self._leading:
-            self._since = now
+            self._last_progress_at = now
 
     def on_head(self, timestamp: float) -> None:
         """The newest block's time: its successor is not begun before that."""
@@ -85,18 +87,18 @@ class ProgressWatchdog:
         """When the leader is given up on, unless something is committed before; None while following."""
         if not self._leading:
             return None
-        silence_s = SILENT_SLOTS_MAX * self._slot_s
-        silence_s = max(silence_s, min(PAUSES_MAX * self._pause_s, PATIENCE_MAX * silence_s))
-        pause_s = silence_s + (self._block_time_s if self._whole_blocks else 0.0)
-        return max(self._since, self._not_before) + (pause_s + self._grace_s) * float(1 << self._doublings)
+        silence_s = MISSED_SLOTS_MAX * self._slot_s
+        silence_s = max(silence_s, min(PAUSE_TOLERANCE_FACTOR * self._longest_pause_s, TIMEOUT_FACTOR_MAX * silence_s))
+        pause_s = silence_s + (self._block_time_s if self._expects_blocks_only else 0.0)
+        return max(self._last_progress_at, self._not_before) + (pause_s + self._grace_s) * float(1 << self._doublings)
 
     @property
-    def _whole_blocks(self) -> bool:
-        return self.silent_block or not self.builder
+    def _expects_blocks_only(self) -> bool:
+        return self.no_flashblocks or not self.has_builder
 
-    def stuck(self, now: float) -> bool:
+    def is_stuck(self, now: float) -> bool:
         """Whether the leader is silent for too long, or was given up on a moment ago."""
         deadline = self.deadline
         if deadline is not None and now > deadline:
-            self._bit_at = now
-        return now - self._bit_at < DISTRUST_S
+            self._tripped_at = now
+        return now - self._tripped_at < STUCK_PENALTY_S

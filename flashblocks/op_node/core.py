@@ -105,20 +105,20 @@ class Core:
         safe, finalized = (min(label, head, key=_height) for label in (self.labels.safe, self.labels.finalized))
         return ForkchoiceState(head.hash, safe.hash, finalized.hash)
 
-    def step(self, fact: Fact, now: float) -> list[Decision]:
+    def step(self, event: Fact, now: float) -> list[Decision]:
         """Take in one fact at this time (Unix seconds) and say what to do, in order."""
         if self.story.is_full:
             self.story.start_segment()
         self._out, self._now = [], now
-        match fact:
+        match event:
             case StartAsked(token, block_hash):
                 self._start_asked(AskLeader(token, block_hash))
             case StopAsked(token):
                 self._stop_asked(token)
             case PayloadArrived():
-                self._arrived.append(fact)
+                self._arrived.append(event)
             case GoBack():
-                self._back.append(fact)
+                self._back.append(event)
             case DepositPlaced(number, deposit_id, deposit):
                 self.l1.place(number, deposit_id, deposit)
             case DepositsForced(token, transactions):
@@ -136,11 +136,11 @@ class Core:
                 self._done(request, answer)
             case Failed(request):
                 self._end(request)
-                self._failed(request, fact)
+                self._failed(request, event)
             case Tick():
                 pass
         self._advance()
-        self.story.record(now, fact, None, self._out)
+        self.story.record(now, event, None, self._out)
         return self._out
 
     def check(self) -> None:

@@ -118,7 +118,7 @@ class Core:
                     return block
         return None
 
-    def step(self, fact: Fact, now: float) -> list[Decision]:
+    def step(self, event: Fact, now: float) -> list[Decision]:
         """Take in one fact at this time (seconds) and say what to do, in order."""
         if self.story.is_full:
             self.story.start_segment()
@@ -126,44 +126,44 @@ class Core:
         situation.out, situation.now = [], now
         if situation.untold_since_s is None:
             situation.untold_since_s = now
-        match fact:
+        match event:
             case Forkchoice():
-                self._forkchoice(fact)
+                self._forkchoice(event)
             case PayloadIdAnswered():
-                self._payload_id_answered(fact)
+                self._payload_id_answered(event)
             case FlashblockArrived():
-                self._flashblock_arrived(fact.frame, fact.flashblock)
+                self._flashblock_arrived(event.frame, event.flashblock)
             case GarbageArrived():
-                situation.accuse(self.blocks.of_now, "garbage", fact.detail)
+                situation.accuse(self.blocks.of_now, "garbage", event.detail)
             case Working():
                 now_built = self.blocks.of_now
                 sees_work(situation, now_built, 0 if now_built is None else len(now_built.pieces), by_maker=True)
             case Applied():
-                executing.applied(situation, fact)
+                executing.applied(situation, event)
             case StoodIn():
-                standing_in.stood_in(situation, fact)
+                standing_in.stood_in(situation, event)
             case Committed():
-                self._committed(fact.frame)
+                self._committed(event.frame)
             case Refused():
-                self._refused(fact)
+                self._refused(event)
             case Sealed():
-                self._sealed(fact.number)
+                self._sealed(event.number)
             case Rewound():
-                self._went_back(fact)
+                self._went_back(event)
             case Leadership():
-                self._leadership(fact.epoch, fact.leading, told=True)
+                self._leadership(event.epoch, event.leading, told=True)
             case ConductorLost():
                 self._leadership(self.epoch, False, told=False)
             case PayloadAsked():
-                self._answering.asked(fact)
+                self._answering.asked(event)
             case BlocksOffered():
-                self._answering.offered(fact)
+                self._answering.offered(event)
             case ModeSet():
-                situation.mode = fact.mode
+                situation.mode = event.mode
             case Called() | Linked() | HeadSeen():
-                executing.peer_news(situation, fact)
+                executing.peer_news(situation, event)
         self._advance()
-        self.story.record(now, fact, None, situation.out)
+        self.story.record(now, event, None, situation.out)
         return situation.out
 
     def check(self) -> None:

@@ -38,12 +38,12 @@ class Core:
         self.ordering = Ordering(settings)
         self.story = Story(self, _weight, omitted_fields=("item",))
 
-    def step(self, fact: Fact, now: float) -> list[Decision]:
+    def step(self, event: Fact, now: float) -> list[Decision]:
         """Take in one fact at this time (seconds, of a clock that never jumps) and say what to do, in order."""
         if self.story.is_full:
             self.story.start_segment()
-        decided = self._decide(fact, now)
-        self.story.record(now, fact, None, decided)
+        decided = self._decide(event, now)
+        self.story.record(now, event, None, decided)
         return decided
 
     def check(self) -> None:

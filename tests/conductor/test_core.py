@@ -4,110 +4,112 @@ from typing import Any
 
 import msgspec
 
-from flashblocks.conductor.candidates import Report, Voter
-from flashblocks.conductor.claiming import ALONE_TRANSFER_S_MAX, CLAIM_RETRY_S, PEERS_S_MAX
-from flashblocks.conductor.core import Core
-from flashblocks.conductor.facts import (
-    Adopt,
-    Adopted,
-    Applied,
-    AskOpNode,
-    AskRollupBoost,
-    Decision,
-    Fact,
-    FilledUp,
-    FillUp,
-    HandedOver,
-    HandOver,
-    Leadership,
-    Offered,
-    OpNodeLinked,
+from flashblocks.conductor.candidates import PeerReport, Voter
+from flashblocks.conductor.core import ConductorCore
+from flashblocks.conductor.epoch_claim import CLAIM_RETRY_S, PEER_REPORTS_WAIT_S_MAX, STANDALONE_TRANSFER_S_MAX
+from flashblocks.conductor.events import (
+    Action,
+    AdoptBlocksAction,
+    AdoptBlocksResultEvent,
+    BackfillFinishedEvent,
+    BackfillOpNodeAction,
+    CancelStopSequencerAction,
+    CompleteTransferRequestAction,
+    ConductorPausedEvent,
+    ConductorResumedEvent,
+    Event,
+    FlashblockSubmittedEvent,
+    LeadershipChangedEvent,
+    OpNodeConnectionEvent,
     OpNodeStatus,
-    OpNodeTold,
-    Paused,
-    PeerTold,
-    Propose,
-    Proposed,
-    Publish,
-    PushBlock,
-    Pushed,
-    Resumed,
-    RollupBoostLinked,
-    RollupBoostTold,
-    Running,
-    SequencerStarted,
-    SequencerStopped,
-    Standing,
-    StartSequencer,
-    StopSequencer,
-    StopWaiting,
-    Tell,
-    Tick,
-    TransferAsked,
-    TransferEnded,
-    WakeAt,
+    OpNodeStatusEvent,
+    PeerReportEvent,
+    ProposalResultEvent,
+    ProposeAction,
+    PublishAction,
+    PushBlockAction,
+    PushBlockResultEvent,
+    QueryOpNodeAction,
+    QueryRollupBoostAction,
+    RaftStatus,
+    RollupBoostConnectionEvent,
+    RollupBoostHealthEvent,
+    RunningChangedEvent,
+    ScheduleTickAction,
+    SendToRollupBoostAction,
+    StartSequencerAction,
+    StartSequencerResultEvent,
+    StateChangedEvent,
+    StopSequencerAction,
+    StopSequencerResultEvent,
+    TickEvent,
+    TransferLeadershipAction,
+    TransferRequestedEvent,
+    TransferResultEvent,
 )
-from flashblocks.conductor.health import HealthLimits, Readiness, Sickness
-from flashblocks.conductor.levelling import FOLLOW_EVERY_S, STANDS_S_MAX
-from flashblocks.conductor.publishing import open_frames
-from flashblocks.conductor.questions import FOLLOWERS_TICK_S
-from flashblocks.conductor.sequencer import ALREADY_RUNNING, STALE_HEAD
+from flashblocks.conductor.health import HealthLimits, Readiness, UnhealthyReason
+from flashblocks.conductor.health_poller import FOLLOWER_TICK_S
+from flashblocks.conductor.op_node_sync import FOLLOWER_BATCH_INTERVAL_S, STALL_S_MAX
+from flashblocks.conductor.publishing import open_block_frames
+from flashblocks.conductor.sequencer import ALREADY_RUNNING, STALE_HEAD_ERRORS
 from flashblocks.ledger.commands import Accepted, Claim, Claimed, Reason, Refused, Sealed, Unknown
 from flashblocks.wire.frames import CommittedFrame, LeadershipFrame, RefusedFrame
-from tests.conductor.ledgers import NODE, Chain
+from tests.conductor.chain_builder import NODE, ChainBuilder
 
 OTHER = "sequencer-1"
 
 
-class Group:
+class CoreHarness:
     """One core in a group that is well; `does` are the decisions of the last fact."""
 
     def __init__(self, blocks: int = 1, others: tuple[str, ...] = (OTHER,)) -> None:
-        self.chain, self.now, self.elected, self.disk_slow = Chain(epoch=3), 100.0, False, False
-        self.chain.blocks(blocks)
-        self.does: list[Decision] = []
-        self.forks = ""
-        self.core = Core(NODE, others, self.standing, HealthLimits(), (0.2, 2.0), 0.25, lambda: 0.0)
-        self._begin()
+        self.chain, self.now, self.elected, self.disk_slow = ChainBuilder(epoch=3), 100.0, False, False
+        self.chain.add_blocks(blocks)
+        self.actions: list[Action] = []
+        self.fork_schedule = ""
+        self.core = ConductorCore(NODE, others, self.raft_status, HealthLimits(), (0.2, 2.0), 0.25, lambda: 0.0)
+        self._start()
 
-    def _begin(self) -> None:
-        self.tell(Running(True))
-        for other in self.core.situation.peers.unasked.copy():
-            self.tell(PeerTold(other, self.report(Readiness.READY)))
-        self.tell(OpNodeLinked(True))
-        self.op_node_tells(self.one(AskOpNode))
-        self.tell(RollupBoostLinked(True))
-        self.tell(RollupBoostTold(200))
+    def _start(self) -> None:
+        self.dispatch(RunningChangedEvent(True))
+        for other in self.core.context.peers.unqueried.copy():
+            self.dispatch(PeerReportEvent(other, self.report(Readiness.READY)))
+        self.dispatch(OpNodeConnectionEvent(True))
+        self.report_op_node_status(self.last_action(QueryOpNodeAction))
+        self.dispatch(RollupBoostConnectionEvent(True))
+        self.dispatch(RollupBoostHealthEvent(200))
 
     @property
-    def standing(self) -> Standing:
-        view = self.chain.ledger.view
+    def raft_status(self) -> RaftStatus:
+        view = self.chain.state_machine.view
         voters = (Voter(node=OTHER, connected=True, lag_entries=0),) if self.elected else ()
-        return Standing(
-            ledger=view,
-            elected=self.elected,
+        return RaftStatus(
+            replicated_state=view,
+            is_raft_leader=self.elected,
             epoch_min=view.epoch + 1,
             voters=voters,
             disk_slow=self.disk_slow,
         )
 
-    def report(self, readiness: Readiness, **more: Any) -> Report:
-        return Report(node=OTHER, readiness=readiness, head_number=1, paused=False, received_at=self.now, **more)
+    def report(self, readiness: Readiness, **more: Any) -> PeerReport:
+        return PeerReport(node=OTHER, readiness=readiness, head_number=1, paused=False, received_at=self.now, **more)
 
-    def tell(self, fact: Fact) -> list[Decision]:
-        self.does = self.core.step(fact, self.standing, self.now)
-        self.core.check()
-        return self.does
+    def dispatch(self, event: Event) -> list[Action]:
+        self.actions = self.core.step(event, self.raft_status, self.now)
+        self.core.check_invariants()
+        return self.actions
 
-    def one(self, kind: type) -> Any:
+    def last_action(self, kind: type) -> Any:
         """The last decision of that kind."""
-        return [decision for decision in self.does if isinstance(decision, kind)][-1]
+        return [action for action in self.actions if isinstance(action, kind)][-1]
 
-    def kinds(self) -> set[type]:
-        return {type(decision) for decision in self.does}
+    def action_types(self) -> set[type]:
+        return {type(action) for action in self.actions}
 
-    def op_node_tells(self, asked: AskOpNode, head: tuple[int, bytes] | None = None, active: bool = False) -> None:
-        number, block_hash = head or self.chain.ledger.head
+    def report_op_node_status(
+        self, request: QueryOpNodeAction, head: tuple[int, bytes] | None = None, active: bool = False
+    ) -> None:
+        number, block_hash = head or self.chain.state_machine.head
         status = OpNodeStatus(
             head_number=number,
             head_hash=block_hash,
@@ -115,347 +117,358 @@ class Group:
             safe_timestamp=self.now,
             peers=4,
             active=active,
-            forks=self.forks,
+            fork_schedule=self.fork_schedule,
         )
-        self.tell(OpNodeTold(asked, status))
+        self.dispatch(OpNodeStatusEvent(request, status))
 
     def elect(self) -> None:
         self.elected = True
-        self.tell(Leadership(True))
+        self.dispatch(LeadershipChangedEvent(True))
 
-    def claim(self) -> None:
+    def commit_claim(self) -> None:
         """Our claim is committed."""
-        command = self.one(Propose).command
-        self.chain.ledger.apply(command)
+        command = self.last_action(ProposeAction).command
+        self.chain.state_machine.apply(command)
         self.chain.epoch = command.epoch
-        self.tell(Applied(Claimed(command.epoch, NODE), False))
+        self.dispatch(StateChangedEvent(Claimed(command.epoch, NODE), False))
 
-    def lead(self) -> None:
+    def become_leader(self) -> None:
         self.elect()
-        self.claim()
-        self.tell(SequencerStarted(self.one(StartSequencer), None))
+        self.commit_claim()
+        self.dispatch(StartSequencerResultEvent(self.last_action(StartSequencerAction), None))
 
 
-def test_a_new_leader_claims_republishes_and_starts_without_waiting_for_anything() -> None:
-    group = Group()
-    group.chain.flashblocks(2)
-    group.elect()
-    assert group.one(Propose).command == Claim(4, NODE)
-    group.claim()
-    published = [decision for decision in group.does if isinstance(decision, Publish)]
+def test_new_leader_claims_republishes_and_starts_without_timers() -> None:
+    harness = CoreHarness()
+    harness.chain.add_flashblocks(2)
+    harness.elect()
+    assert harness.last_action(ProposeAction).command == Claim(4, NODE)
+    harness.commit_claim()
+    published = [action for action in harness.actions if isinstance(action, PublishAction)]
     assert [one.frame.key for one in published] == [(1, 0), (1, 1), (1, 2), (2, 0), (2, 1)]
-    assert all(one.repeated and one.frame.epoch == 4 for one in published)
-    assert all(one.known for one in published), "it has heard of none of them lately"
-    assert Tell(LeadershipFrame(4, True)) in group.does
-    assert group.one(StartSequencer).block_hash == group.chain.ledger.head[1]
+    assert all(one.republished and one.frame.epoch == 4 for one in published)
+    assert all(one.known_duplicate for one in published), "it has heard of none of them lately"
+    assert SendToRollupBoostAction(LeadershipFrame(4, True)) in harness.actions
+    assert harness.last_action(StartSequencerAction).block_hash == harness.chain.state_machine.head[1]
 
 
-def test_a_claim_is_made_again_at_once_where_the_epoch_was_stale_and_after_a_pause_otherwise() -> None:
-    group = Group()
-    group.elect()
-    group.tell(Proposed(group.one(Propose), Refused(Reason.STALE_EPOCH)))
-    asked = group.one(Propose)
-    group.tell(Proposed(asked, Unknown("timeout")))
-    assert Propose not in group.kinds()
-    assert group.one(WakeAt).at_s == group.now + CLAIM_RETRY_S
-    group.now += CLAIM_RETRY_S
-    group.tell(Tick())
-    group.tell(Proposed(group.one(Propose), Accepted()))
-    group.now += 1.0
-    assert Propose not in {type(decision) for decision in group.tell(Tick())}
+def test_claim_is_retried_immediately_if_stale_and_after_delay_otherwise() -> None:
+    harness = CoreHarness()
+    harness.elect()
+    harness.dispatch(ProposalResultEvent(harness.last_action(ProposeAction), Refused(Reason.STALE_EPOCH)))
+    request = harness.last_action(ProposeAction)
+    harness.dispatch(ProposalResultEvent(request, Unknown("timeout")))
+    assert ProposeAction not in harness.action_types()
+    assert harness.last_action(ScheduleTickAction).at_s == harness.now + CLAIM_RETRY_S
+    harness.now += CLAIM_RETRY_S
+    harness.dispatch(TickEvent())
+    harness.dispatch(ProposalResultEvent(harness.last_action(ProposeAction), Accepted()))
+    harness.now += 1.0
+    assert ProposeAction not in {type(action) for action in harness.dispatch(TickEvent())}
 
 
-def test_a_claim_that_this_node_made_before_it_was_started_again_is_not_enough() -> None:
-    group = Group()
-    group.elect()
-    group.tell(Proposed(group.one(Propose), Accepted(duplicate=True)))
-    assert isinstance(group.one(Propose).command, Claim)
+def test_duplicate_claim_from_before_restart_is_followed_by_new_claim() -> None:
+    harness = CoreHarness()
+    harness.elect()
+    harness.dispatch(ProposalResultEvent(harness.last_action(ProposeAction), Accepted(duplicate=True)))
+    assert isinstance(harness.last_action(ProposeAction).command, Claim)
 
 
-def test_an_answer_to_a_claim_of_an_earlier_leadership_says_nothing() -> None:
-    group = Group()
-    group.elect()
-    earlier = group.one(Propose)
-    group.elected = False
-    group.tell(Leadership(False))
-    group.elect()
-    now = group.one(Propose)
-    group.tell(Proposed(earlier, Accepted()))
-    group.tell(Proposed(now, Refused(Reason.STALE_EPOCH)))
-    assert Propose in group.kinds(), "the later claim is still wanted"
+def test_ignores_claim_result_from_earlier_leadership() -> None:
+    harness = CoreHarness()
+    harness.elect()
+    earlier = harness.last_action(ProposeAction)
+    harness.elected = False
+    harness.dispatch(LeadershipChangedEvent(False))
+    harness.elect()
+    now = harness.last_action(ProposeAction)
+    harness.dispatch(ProposalResultEvent(earlier, Accepted()))
+    harness.dispatch(ProposalResultEvent(now, Refused(Reason.STALE_EPOCH)))
+    assert ProposeAction in harness.action_types(), "the later claim is still wanted"
 
 
-def test_a_group_that_went_on_alone_leads_first() -> None:
-    group = Group()
-    group.tell(PeerTold(OTHER, group.report(Readiness.READY, alone=True)))
-    group.elect()
-    assert group.one(HandOver) == HandOver(OTHER, ALONE_TRANSFER_S_MAX, first=True)
-    assert Propose not in group.kinds()
+def test_transfers_leadership_to_standalone_peer_before_claiming() -> None:
+    harness = CoreHarness()
+    harness.dispatch(PeerReportEvent(OTHER, harness.report(Readiness.READY, standalone=True)))
+    harness.elect()
+    assert harness.last_action(TransferLeadershipAction) == TransferLeadershipAction(
+        OTHER, STANDALONE_TRANSFER_S_MAX, before_claim=True
+    )
+    assert ProposeAction not in harness.action_types()
 
 
-def test_a_claim_waits_a_moment_for_peers_that_were_never_asked() -> None:
-    group = Group()
-    group.core.situation.peers.unasked.add(OTHER)
-    group.elect()
-    assert Propose not in group.kinds()
-    assert group.one(WakeAt).at_s == group.now + PEERS_S_MAX
-    assert Propose in {type(decision) for decision in group.tell(PeerTold(OTHER, None))}
+def test_claim_waits_briefly_for_unqueried_peers() -> None:
+    harness = CoreHarness()
+    harness.core.context.peers.unqueried.add(OTHER)
+    harness.elect()
+    assert ProposeAction not in harness.action_types()
+    assert harness.last_action(ScheduleTickAction).at_s == harness.now + PEER_REPORTS_WAIT_S_MAX
+    assert ProposeAction in {type(action) for action in harness.dispatch(PeerReportEvent(OTHER, None))}
 
 
-def test_only_who_publishes_takes_offers_and_only_what_is_committed_is_published() -> None:
-    group = Group()
-    group.chain.flashblocks(1)
-    frame = open_frames(group.chain.ledger.view)[0]
-    assert group.tell(Offered(frame)) == [Tell(RefusedFrame(2, 0, frame.payload_id, "not_leader"))]
-    group.lead()
-    group.tell(Offered(frame))
-    assert group.kinds() == {Propose}
-    offered = group.one(Propose)
-    assert offered.command.epoch == 4
+def test_only_leader_accepts_submissions_and_publishes_only_commits() -> None:
+    harness = CoreHarness()
+    harness.chain.add_flashblocks(1)
+    frame = open_block_frames(harness.chain.state_machine.view)[0]
+    assert harness.dispatch(FlashblockSubmittedEvent(frame)) == [
+        SendToRollupBoostAction(RefusedFrame(2, 0, frame.payload_id, "not_leader"))
+    ]
+    harness.become_leader()
+    harness.dispatch(FlashblockSubmittedEvent(frame))
+    assert harness.action_types() == {ProposeAction}
+    proposal = harness.last_action(ProposeAction)
+    assert proposal.command.epoch == 4
     repeated = msgspec.structs.replace(frame, epoch=4)
-    assert group.tell(Proposed(offered, Accepted(duplicate=True))) == [Tell(CommittedFrame(repeated))]
-    assert group.tell(Proposed(offered, Unknown("timeout"))) == []
-    refusal = Tell(RefusedFrame(2, 0, frame.payload_id, "index_gap"))
-    assert group.tell(Proposed(offered, Refused(Reason.INDEX_GAP))) == [refusal]
+    assert harness.dispatch(ProposalResultEvent(proposal, Accepted(duplicate=True))) == [
+        SendToRollupBoostAction(CommittedFrame(repeated))
+    ]
+    assert harness.dispatch(ProposalResultEvent(proposal, Unknown("timeout"))) == []
+    rejection = SendToRollupBoostAction(RefusedFrame(2, 0, frame.payload_id, "index_gap"))
+    assert harness.dispatch(ProposalResultEvent(proposal, Refused(Reason.INDEX_GAP))) == [rejection]
 
 
-def test_a_leader_whose_disk_is_slow_hands_leadership_on_while_another_one_is_not() -> None:
-    group = Group()
-    group.lead()
-    group.disk_slow = True
-    group.tell(PeerTold(OTHER, group.report(Readiness.WITHOUT_BUILDER)))
-    group.tell(Tick())
-    assert HandOver not in group.kinds(), "the other disk is no better"
-    group.tell(PeerTold(OTHER, group.report(Readiness.READY)))
-    group.tell(Tick())
-    assert group.one(HandOver).target == OTHER
+def test_leader_with_slow_disk_transfers_only_to_healthier_peer() -> None:
+    harness = CoreHarness()
+    harness.become_leader()
+    harness.disk_slow = True
+    harness.dispatch(PeerReportEvent(OTHER, harness.report(Readiness.WITHOUT_BUILDER)))
+    harness.dispatch(TickEvent())
+    assert TransferLeadershipAction not in harness.action_types(), "the other disk is no better"
+    harness.dispatch(PeerReportEvent(OTHER, harness.report(Readiness.READY)))
+    harness.dispatch(TickEvent())
+    assert harness.last_action(TransferLeadershipAction).target == OTHER
 
 
-def test_a_leader_with_other_fork_times_than_a_majority_hands_leadership_on() -> None:
-    group = Group(others=(OTHER, "sequencer-2"))
-    group.forks = "karst 5"
-    group.lead()
-    group.op_node_tells(AskOpNode(0), active=True)
-    new = group.report(Readiness.READY, forks="karst 5, lagoon 9")
-    group.tell(PeerTold(OTHER, new))
-    group.tell(Tick())
-    assert HandOver not in group.kinds(), "one of three"
-    group.tell(PeerTold("sequencer-2", msgspec.structs.replace(new, node="sequencer-2")))
-    group.tell(Tick())
-    assert group.one(HandOver).target == OTHER
-    assert group.core.control.health.sickness is Sickness.OTHER_FORKS
+def test_leader_with_minority_fork_schedule_transfers_leadership() -> None:
+    harness = CoreHarness(others=(OTHER, "sequencer-2"))
+    harness.fork_schedule = "karst 5"
+    harness.become_leader()
+    harness.report_op_node_status(QueryOpNodeAction(0), active=True)
+    new = harness.report(Readiness.READY, fork_schedule="karst 5, lagoon 9")
+    harness.dispatch(PeerReportEvent(OTHER, new))
+    harness.dispatch(TickEvent())
+    assert TransferLeadershipAction not in harness.action_types(), "one of three"
+    harness.dispatch(PeerReportEvent("sequencer-2", msgspec.structs.replace(new, node="sequencer-2")))
+    harness.dispatch(TickEvent())
+    assert harness.last_action(TransferLeadershipAction).target == OTHER
+    assert harness.core.control.health.unhealthy_reason is UnhealthyReason.OTHER_FORKS
 
 
-def test_a_leader_whose_op_node_dies_hands_leadership_on_and_stops_publishing() -> None:
-    group = Group()
-    group.lead()
-    assert group.core.control.active
-    group.tell(OpNodeLinked(False))
-    handing = group.one(HandOver)
-    assert handing.target == OTHER
-    group.elected = False
-    group.tell(Leadership(False))
-    assert group.core.epoch is None
-    group.tell(HandedOver(handing, ok=True))
-    assert group.core.control.busy is None
+def test_leader_whose_op_node_dies_transfers_and_stops_publishing() -> None:
+    harness = CoreHarness()
+    harness.become_leader()
+    assert harness.core.control.active
+    harness.dispatch(OpNodeConnectionEvent(False))
+    transfer = harness.last_action(TransferLeadershipAction)
+    assert transfer.target == OTHER
+    harness.elected = False
+    harness.dispatch(LeadershipChangedEvent(False))
+    assert harness.core.epoch is None
+    harness.dispatch(TransferResultEvent(transfer, ok=True))
+    assert harness.core.control.in_progress is None
 
 
-def test_rollup_boost_is_asked_when_it_is_quiet_and_in_time() -> None:
-    group = Group()
-    group.tell(RollupBoostTold(200, group.core.questions.boost))
+def test_polls_idle_rollup_boost_before_its_timeout() -> None:
+    harness = CoreHarness()
+    harness.dispatch(RollupBoostHealthEvent(200, harness.core.poller.pending_rollup_boost_query))
 
     def quiet_for_s(seconds: float) -> float | None:
         """After which time it is asked, if it is."""
-        group.tell(RollupBoostTold(200))
-        began = group.now
-        while group.now < began + seconds:
-            group.now += FOLLOWERS_TICK_S
-            if AskRollupBoost in {type(each) for each in group.tell(Tick())}:
-                return group.now - began
+        harness.dispatch(RollupBoostHealthEvent(200))
+        started_at = harness.now
+        while harness.now < started_at + seconds:
+            harness.now += FOLLOWER_TICK_S
+            if QueryRollupBoostAction in {type(each) for each in harness.dispatch(TickEvent())}:
+                return harness.now - started_at
         return None
 
     assert [quiet_for_s(0.35) for _ in range(5)] == [None] * 5
-    asked_s = quiet_for_s(5.0)
-    assert asked_s is not None and asked_s <= HealthLimits().silence_s_max - FOLLOWERS_TICK_S
-    assert group.core.health.health(group.now).sickness is not Sickness.ROLLUP_BOOST_DOWN
-    group.now += HealthLimits().silence_s_max
-    assert group.core.health.health(group.now).sickness in (Sickness.ROLLUP_BOOST_DOWN, Sickness.CONNECTION_DOWN)
+    polled_after_s = quiet_for_s(5.0)
+    assert polled_after_s is not None and polled_after_s <= HealthLimits().silence_s_max - FOLLOWER_TICK_S
+    assert harness.core.health.evaluate(harness.now).unhealthy_reason is not UnhealthyReason.ROLLUP_BOOST_DOWN
+    harness.now += HealthLimits().silence_s_max
+    assert harness.core.health.evaluate(harness.now).unhealthy_reason in (
+        UnhealthyReason.ROLLUP_BOOST_DOWN,
+        UnhealthyReason.CONNECTION_DOWN,
+    )
 
 
-def test_a_follower_s_op_node_that_hangs_is_noticed_as_soon_as_a_leader_s() -> None:
-    group = Group()
-    last = group.now
-    while group.core.control.health.sickness is not Sickness.CONNECTION_DOWN:
-        group.tell(RollupBoostTold(200))
-        group.now += group.core.tick_s
-        group.tell(Tick())
-        if AskOpNode in group.kinds() and group.now < 102.0:
-            group.op_node_tells(group.one(AskOpNode))
-            last = group.now
-        assert group.now < 110.0
-    assert group.now - last <= HealthLimits().silence_s_max + 1.01 * FOLLOWERS_TICK_S
+def test_follower_detects_hung_op_node_as_fast_as_leader() -> None:
+    harness = CoreHarness()
+    last = harness.now
+    while harness.core.control.health.unhealthy_reason is not UnhealthyReason.CONNECTION_DOWN:
+        harness.dispatch(RollupBoostHealthEvent(200))
+        harness.now += harness.core.tick_s
+        harness.dispatch(TickEvent())
+        if QueryOpNodeAction in harness.action_types() and harness.now < 102.0:
+            harness.report_op_node_status(harness.last_action(QueryOpNodeAction))
+            last = harness.now
+        assert harness.now < 110.0
+    assert harness.now - last <= HealthLimits().silence_s_max + 1.01 * FOLLOWER_TICK_S
 
 
-def test_leadership_goes_first_and_the_sequencer_stops_after_it() -> None:
-    group = Group()
-    group.lead()
-    group.tell(RollupBoostTold(503))
-    assert StopSequencer not in group.kinds()
-    group.tell(HandedOver(group.one(HandOver), ok=True))
-    group.tell(SequencerStopped(group.one(StopSequencer), ok=True))
-    assert not group.core.control.active and group.core.control.busy is None
+def test_transfers_leadership_before_stopping_sequencer() -> None:
+    harness = CoreHarness()
+    harness.become_leader()
+    harness.dispatch(RollupBoostHealthEvent(503))
+    assert StopSequencerAction not in harness.action_types()
+    harness.dispatch(TransferResultEvent(harness.last_action(TransferLeadershipAction), ok=True))
+    harness.dispatch(StopSequencerResultEvent(harness.last_action(StopSequencerAction), ok=True))
+    assert not harness.core.control.active and harness.core.control.in_progress is None
 
 
-def test_a_stop_that_hangs_does_not_keep_a_new_leader_from_starting() -> None:
-    group = Group()
-    group.core.control.on_active(True)
-    group.tell(Tick())
-    stop = group.one(StopSequencer)
-    group.elect()
-    assert StopWaiting() in group.does
-    group.tell(SequencerStopped(stop, ok=True))
-    assert group.core.control.active, "an answer that nobody waits for changes nothing"
+def test_hung_stop_does_not_block_new_leader() -> None:
+    harness = CoreHarness()
+    harness.core.control.on_active(True)
+    harness.dispatch(TickEvent())
+    stop = harness.last_action(StopSequencerAction)
+    harness.elect()
+    assert CancelStopSequencerAction() in harness.actions
+    harness.dispatch(StopSequencerResultEvent(stop, ok=True))
+    assert harness.core.control.active, "an answer that nobody waits for changes nothing"
 
 
-def test_an_op_node_that_is_not_level_gets_its_blocks_before_it_starts() -> None:
-    group = Group(blocks=20)
-    group.elect()
-    group.claim()
-    group.tell(SequencerStarted(group.one(StartSequencer), f"{STALE_HEAD[0]}: …"))
-    first = group.chain.ledger.view.sealed_blocks[0]
-    group.op_node_tells(group.one(AskOpNode), (1, first.block_hash))
+def test_syncs_lagging_op_node_before_starting_sequencer() -> None:
+    harness = CoreHarness(blocks=20)
+    harness.elect()
+    harness.commit_claim()
+    harness.dispatch(StartSequencerResultEvent(harness.last_action(StartSequencerAction), f"{STALE_HEAD_ERRORS[0]}: …"))
+    first = harness.chain.state_machine.view.sealed_blocks[0]
+    harness.report_op_node_status(harness.last_action(QueryOpNodeAction), (1, first.block_hash))
     pushed = []
-    while PushBlock in group.kinds() or AskOpNode in group.kinds():
-        if PushBlock in group.kinds():
-            pushed.append(group.one(PushBlock).block)
-            group.tell(Pushed(group.one(PushBlock), ok=True))
+    while PushBlockAction in harness.action_types() or QueryOpNodeAction in harness.action_types():
+        if PushBlockAction in harness.action_types():
+            pushed.append(harness.last_action(PushBlockAction).block)
+            harness.dispatch(PushBlockResultEvent(harness.last_action(PushBlockAction), ok=True))
         else:
-            group.op_node_tells(group.one(AskOpNode), (pushed[-1].number, pushed[-1].block_hash))
+            harness.report_op_node_status(
+                harness.last_action(QueryOpNodeAction), (pushed[-1].number, pushed[-1].block_hash)
+            )
     assert [block.number for block in pushed] == list(range(2, 21))
-    group.tell(SequencerStarted(group.one(StartSequencer), ALREADY_RUNNING))
-    assert group.core.control.active
+    harness.dispatch(StartSequencerResultEvent(harness.last_action(StartSequencerAction), ALREADY_RUNNING))
+    assert harness.core.control.active
 
 
-def test_where_blocks_come_whole_a_new_leaders_op_node_is_handed_them_while_the_claim_is_on_its_way() -> None:
-    group = Group()
-    stands = group.chain.ledger.head
+def test_pushes_single_flashblock_blocks_while_claim_is_pending() -> None:
+    harness = CoreHarness()
+    op_node_head = harness.chain.state_machine.head
     pushed = []
     for _ in range(9):
-        if (asked := group.core.questions.op_node) is not None:
-            group.op_node_tells(asked, stands)
-        group.tell(RollupBoostTold(200))
-        group.chain.blocks(1, flashblocks=1)
-        group.now += 0.2
-        group.tell(Applied(Sealed(3, OTHER, *group.chain.ledger.head, False), False))
-        if PushBlock in group.kinds():
-            push = group.one(PushBlock)
-            pushed.append(len(push.before) + 1)
-            stands = push.block.number, push.block.block_hash
-            group.tell(Pushed(push, ok=True))
+        if (request := harness.core.poller.pending_op_node_query) is not None:
+            harness.report_op_node_status(request, op_node_head)
+        harness.dispatch(RollupBoostHealthEvent(200))
+        harness.chain.add_blocks(1, flashblocks=1)
+        harness.now += 0.2
+        harness.dispatch(StateChangedEvent(Sealed(3, OTHER, *harness.chain.state_machine.head, False), False))
+        if PushBlockAction in harness.action_types():
+            push = harness.last_action(PushBlockAction)
+            pushed.append(len(push.ancestors) + 1)
+            op_node_head = push.block.number, push.block.block_hash
+            harness.dispatch(PushBlockResultEvent(push, ok=True))
     assert pushed == [5], "a follower's gets those of a second together"
-    group.elect()
-    push = group.one(PushBlock)
-    assert [block.number for block in (*push.before, push.block)] == [7, 8, 9, 10]
-    group.claim()
-    assert StartSequencer not in group.kinds()
-    group.tell(Pushed(push, ok=True))
-    assert group.one(StartSequencer).block_hash == group.chain.ledger.head[1]
+    harness.elect()
+    push = harness.last_action(PushBlockAction)
+    assert [block.number for block in (*push.ancestors, push.block)] == [7, 8, 9, 10]
+    harness.commit_claim()
+    assert StartSequencerAction not in harness.action_types()
+    harness.dispatch(PushBlockResultEvent(push, ok=True))
+    assert harness.last_action(StartSequencerAction).block_hash == harness.chain.state_machine.head[1]
 
 
-def test_an_op_node_that_does_not_take_what_comes_whole_is_asked_where_it_stands() -> None:
-    group = Group()
-    group.chain.blocks(1, flashblocks=1)
-    group.now += FOLLOW_EVERY_S
-    group.tell(Applied(Sealed(3, OTHER, *group.chain.ledger.head, False), False))
-    group.tell(Pushed(group.one(PushBlock), ok=False))
-    assert AskOpNode in group.kinds()
+def test_queries_op_node_after_fast_path_push_fails() -> None:
+    harness = CoreHarness()
+    harness.chain.add_blocks(1, flashblocks=1)
+    harness.now += FOLLOWER_BATCH_INTERVAL_S
+    harness.dispatch(StateChangedEvent(Sealed(3, OTHER, *harness.chain.state_machine.head, False), False))
+    harness.dispatch(PushBlockResultEvent(harness.last_action(PushBlockAction), ok=False))
+    assert QueryOpNodeAction in harness.action_types()
 
 
-def test_an_op_node_that_stands_still_whatever_it_is_handed_is_filled_up() -> None:
-    group = Group(blocks=20)
-    first = group.chain.ledger.view.sealed_blocks[0]
-    group.tell(Applied(Sealed(3, OTHER, *group.chain.ledger.head, False), False))
-    begun, waiting = group.now, list[Decision]()
-    while FillUp not in group.kinds() and group.now < begun + 10:
-        waiting += [each for each in group.does if isinstance(each, AskOpNode | PushBlock)]
+def test_backfills_stalled_op_node() -> None:
+    harness = CoreHarness(blocks=20)
+    first = harness.chain.state_machine.view.sealed_blocks[0]
+    harness.dispatch(StateChangedEvent(Sealed(3, OTHER, *harness.chain.state_machine.head, False), False))
+    started_at, waiting = harness.now, list[Action]()
+    while BackfillOpNodeAction not in harness.action_types() and harness.now < started_at + 10:
+        waiting += [each for each in harness.actions if isinstance(each, QueryOpNodeAction | PushBlockAction)]
         if not waiting:
-            group.now += 0.01
-            group.tell(Tick())
-        elif isinstance(asked := waiting.pop(0), AskOpNode):
-            group.op_node_tells(asked, (1, first.block_hash))
+            harness.now += 0.01
+            harness.dispatch(TickEvent())
+        elif isinstance(request := waiting.pop(0), QueryOpNodeAction):
+            harness.report_op_node_status(request, (1, first.block_hash))
         else:
-            group.tell(Pushed(asked, ok=True))
-    assert STANDS_S_MAX <= group.now - begun < 2 * STANDS_S_MAX
-    assert group.one(FillUp).below == first.number
-    group.tell(FilledUp(group.one(FillUp)))
-    group.op_node_tells(group.one(AskOpNode))
-    assert not {PushBlock, FillUp, AskOpNode} & group.kinds(), "it is level"
+            harness.dispatch(PushBlockResultEvent(request, ok=True))
+    assert STALL_S_MAX <= harness.now - started_at < 2 * STALL_S_MAX
+    assert harness.last_action(BackfillOpNodeAction).below_number == first.number
+    harness.dispatch(BackfillFinishedEvent(harness.last_action(BackfillOpNodeAction)))
+    harness.report_op_node_status(harness.last_action(QueryOpNodeAction))
+    assert not {PushBlockAction, BackfillOpNodeAction, QueryOpNodeAction} & harness.action_types(), "it is level"
 
 
-def test_an_op_node_that_does_not_answer_a_start_is_given_up_for_a_fitter_group() -> None:
-    group = Group()
-    group.elect()
-    group.claim()
-    group.tell(SequencerStarted(group.one(StartSequencer), "timeout", silent=True))
-    group.now += 0.1
-    group.tell(Tick())
-    assert group.one(HandOver).target == OTHER
+def test_transfers_leadership_when_sequencer_start_times_out() -> None:
+    harness = CoreHarness()
+    harness.elect()
+    harness.commit_claim()
+    harness.dispatch(StartSequencerResultEvent(harness.last_action(StartSequencerAction), "timeout", timed_out=True))
+    harness.now += 0.1
+    harness.dispatch(TickEvent())
+    assert harness.last_action(TransferLeadershipAction).target == OTHER
 
 
-def test_a_sealed_block_reaches_a_following_op_node_and_is_offered_again_when_it_is_not_taken() -> None:
-    group = Group()
-    before = group.chain.ledger.head
-    group.chain.blocks(1)
-    number, block_hash = group.chain.ledger.head
-    group.tell(Applied(Sealed(3, OTHER, number, block_hash, False), False))
-    group.op_node_tells(group.one(AskOpNode), before)
-    push = group.one(PushBlock)
+def test_pushes_sealed_block_to_follower_and_retries_on_failure() -> None:
+    harness = CoreHarness()
+    before = harness.chain.state_machine.head
+    harness.chain.add_blocks(1)
+    number, block_hash = harness.chain.state_machine.head
+    harness.dispatch(StateChangedEvent(Sealed(3, OTHER, number, block_hash, False), False))
+    harness.report_op_node_status(harness.last_action(QueryOpNodeAction), before)
+    push = harness.last_action(PushBlockAction)
     assert push.block.block_hash == block_hash
-    group.tell(Pushed(push, ok=False))
-    group.now = group.one(WakeAt).at_s
-    assert AskOpNode in {type(decision) for decision in group.tell(Tick())}
+    harness.dispatch(PushBlockResultEvent(push, ok=False))
+    harness.now = harness.last_action(ScheduleTickAction).at_s
+    assert QueryOpNodeAction in {type(action) for action in harness.dispatch(TickEvent())}
 
 
-def test_blocks_beyond_the_ledger_are_adopted_by_a_leader_and_make_it_unfit_when_they_are_refused() -> None:
-    group = Group()
-    group.elect()
-    group.claim()
-    group.tell(SequencerStarted(group.one(StartSequencer), f"{STALE_HEAD[1]}: …"))
-    group.op_node_tells(group.one(AskOpNode), (5, b"\x05" * 32))
-    adopt = group.one(Adopt)
+def test_leader_adopts_blocks_ahead_of_log_and_is_unhealthy_if_rejected() -> None:
+    harness = CoreHarness()
+    harness.elect()
+    harness.commit_claim()
+    harness.dispatch(StartSequencerResultEvent(harness.last_action(StartSequencerAction), f"{STALE_HEAD_ERRORS[1]}: …"))
+    harness.report_op_node_status(harness.last_action(QueryOpNodeAction), (5, b"\x05" * 32))
+    adopt = harness.last_action(AdoptBlocksAction)
     assert (adopt.epoch, adopt.number) == (4, 5)
-    group.tell(Adopted(adopt, ok=False, final=True))
-    assert group.core.control.readiness is Readiness.BEHIND
-    assert group.one(HandOver).target == OTHER
+    harness.dispatch(AdoptBlocksResultEvent(adopt, ok=False, permanent=True))
+    assert harness.core.control.readiness is Readiness.BEHIND
+    assert harness.last_action(TransferLeadershipAction).target == OTHER
 
 
-def test_an_operators_transfer_is_answered_also_where_there_is_nothing_to_hand_over() -> None:
-    group = Group()
-    assert group.tell(TransferAsked(5, None)) == [TransferEnded(5, True)]
-    group.lead()
-    group.tell(TransferAsked(6, None))
-    group.tell(HandedOver(group.one(HandOver), ok=False))
-    assert TransferEnded(6, False) in group.does
-    assert Tell(LeadershipFrame(4, True)) in group.does, "offers were refused meanwhile"
-    group.tell(PeerTold(OTHER, group.report(Readiness.UNABLE)))
-    assert group.tell(TransferAsked(7, None)) == [TransferEnded(7, False)]
+def test_operator_transfer_request_always_completes() -> None:
+    harness = CoreHarness()
+    assert harness.dispatch(TransferRequestedEvent(5, None)) == [CompleteTransferRequestAction(5, True)]
+    harness.become_leader()
+    harness.dispatch(TransferRequestedEvent(6, None))
+    harness.dispatch(TransferResultEvent(harness.last_action(TransferLeadershipAction), ok=False))
+    assert CompleteTransferRequestAction(6, False) in harness.actions
+    assert SendToRollupBoostAction(LeadershipFrame(4, True)) in harness.actions, "offers were refused meanwhile"
+    harness.dispatch(PeerReportEvent(OTHER, harness.report(Readiness.UNABLE)))
+    assert harness.dispatch(TransferRequestedEvent(7, None)) == [CompleteTransferRequestAction(7, False)]
 
 
-def test_nothing_begins_before_the_conductor_runs() -> None:
-    group = Group()
-    group.tell(Running(False))
-    group.elect()
-    assert group.does == []
-    group.tell(Running(True))
-    assert group.one(Propose).command == Claim(4, NODE)
+def test_no_actions_before_conductor_runs() -> None:
+    harness = CoreHarness()
+    harness.dispatch(RunningChangedEvent(False))
+    harness.elect()
+    assert harness.actions == []
+    harness.dispatch(RunningChangedEvent(True))
+    assert harness.last_action(ProposeAction).command == Claim(4, NODE)
 
 
-def test_a_paused_conductor_claims_but_leaves_its_op_node_alone_until_it_is_resumed() -> None:
-    group = Group()
-    group.tell(PeerTold(OTHER, group.report(Readiness.UNABLE)))
-    group.tell(Paused())
-    group.elect()
-    group.claim()
-    assert StartSequencer not in group.kinds()
-    group.tell(Resumed(False))
-    assert StartSequencer in group.kinds()
+def test_paused_conductor_claims_but_starts_sequencer_only_after_resume() -> None:
+    harness = CoreHarness()
+    harness.dispatch(PeerReportEvent(OTHER, harness.report(Readiness.UNABLE)))
+    harness.dispatch(ConductorPausedEvent())
+    harness.elect()
+    harness.commit_claim()
+    assert StartSequencerAction not in harness.action_types()
+    harness.dispatch(ConductorResumedEvent(False))
+    assert StartSequencerAction in harness.action_types()

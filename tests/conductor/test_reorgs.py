@@ -3,53 +3,53 @@
 import msgspec
 import pytest
 
-from flashblocks.conductor.core import Core
-from flashblocks.conductor.facts import (
-    Adopt,
-    Adopted,
-    Applied,
-    AskOpNode,
-    FindFork,
-    ForkFound,
-    GoBack,
+from flashblocks.conductor.core import ConductorCore
+from flashblocks.conductor.events import (
+    AdoptBlocksAction,
+    AdoptBlocksResultEvent,
+    CommonAncestorResultEvent,
+    FindCommonAncestorAction,
     OpNodeStatus,
-    OpNodeTold,
-    Propose,
-    Proposed,
-    Standing,
-    WentBack,
+    OpNodeStatusEvent,
+    ProposalResultEvent,
+    ProposeAction,
+    QueryOpNodeAction,
+    RaftStatus,
+    RewindOpNodeAction,
+    RewindOpNodeResultEvent,
+    StateChangedEvent,
 )
 from flashblocks.conductor.health import HealthLimits
-from flashblocks.conductor.reorgs import FORCED
+from flashblocks.conductor.reorgs import FORCED_REORG_REASON
 from flashblocks.ledger.commands import Accepted, Rewind
-from tests.conductor.ledgers import NODE
-from tests.conductor.test_core import OTHER, Group
+from tests.conductor.chain_builder import NODE
+from tests.conductor.test_core import OTHER, CoreHarness
 
-THEIRS = b"\x77" * 32
+DERIVED_HASH = b"\x77" * 32
 
 
-class Following(Group):
+class ReorgHarness(CoreHarness):
     """One that follows reorgs, if so said."""
 
-    alone = False
+    standalone = False
 
     @property
-    def standing(self) -> Standing:
-        return msgspec.structs.replace(super().standing, alone=self.alone)
+    def raft_status(self) -> RaftStatus:
+        return msgspec.structs.replace(super().raft_status, standalone=self.standalone)
 
-    def __init__(self, follows: bool) -> None:
+    def __init__(self, enabled: bool) -> None:
         super().__init__(blocks=5)
-        asked = self.core
-        self.core = Core(
-            NODE, [OTHER], self.standing, HealthLimits(), (0.2, 2.0), 0.25, lambda: 0.0, follows_reorgs=follows
+        previous_core = self.core
+        self.core = ConductorCore(
+            NODE, [OTHER], self.raft_status, HealthLimits(), (0.2, 2.0), 0.25, lambda: 0.0, follows_reorgs=enabled
         )
-        self.core.situation.peers = asked.situation.peers
-        self._begin()
+        self.core.context.peers = previous_core.context.peers
+        self._start()
 
-    def says_safe(self, asked: AskOpNode, number: int, block_hash: bytes, head: int = 5) -> None:
+    def report_safe_head(self, request: QueryOpNodeAction, number: int, block_hash: bytes, head: int = 5) -> None:
         status = OpNodeStatus(
             head_number=head,
-            head_hash=THEIRS,
+            head_hash=DERIVED_HASH,
             head_timestamp=self.now,
             safe_timestamp=self.now,
             peers=4,
@@ -57,64 +57,66 @@ class Following(Group):
             safe_number=number,
             safe_hash=block_hash,
         )
-        self.tell(OpNodeTold(asked, status))
+        self.dispatch(OpNodeStatusEvent(request, status))
 
 
 @pytest.mark.parametrize("follows", [True, False])
-def test_the_leader_goes_back_to_where_the_chains_part_and_adopts_what_derivation_made(follows: bool) -> None:
-    group = Following(follows)
-    group.lead()
-    asked = group.core.questions.op_node
+def test_leader_rewinds_to_common_ancestor_and_adopts_derived_blocks(follows: bool) -> None:
+    harness = ReorgHarness(follows)
+    harness.become_leader()
+    asked = harness.core.poller.pending_op_node_query
     assert asked is not None
-    group.says_safe(asked, 4, THEIRS)
+    harness.report_safe_head(asked, 4, DERIVED_HASH)
     if not follows:
-        assert FindFork not in group.kinds()
+        assert FindCommonAncestorAction not in harness.action_types()
         return
-    finding = group.one(FindFork)
-    fork = group.chain.ledger.view.sealed(3)
+    search = harness.last_action(FindCommonAncestorAction)
+    fork = harness.chain.state_machine.view.sealed(3)
     assert fork is not None
-    group.tell(ForkFound(finding, 3, fork.block_hash))
-    proposed = group.one(Propose)
-    assert isinstance(proposed.command, Rewind) and proposed.command.reason == FORCED
-    answer, events = group.chain.ledger.apply(proposed.command)
-    assert answer == Accepted()
-    group.tell(Applied(events[0], False))
-    look = group.one(AskOpNode)
-    group.tell(Proposed(proposed, answer))
-    group.says_safe(look, 4, THEIRS)
-    back = group.one(GoBack)
-    assert (back.number, back.block_hash) == (5, THEIRS), "it stays where it is, and begins its next block anew"
-    group.tell(WentBack(back, ok=True))
-    group.says_safe(group.one(AskOpNode), 4, THEIRS)
-    adopt = group.one(Adopt)
-    assert (adopt.number, adopt.block_hash) == (5, THEIRS)
-    group.tell(Adopted(adopt, ok=True))
-    assert AskOpNode in group.kinds()
+    harness.dispatch(CommonAncestorResultEvent(search, 3, fork.block_hash))
+    proposed = harness.last_action(ProposeAction)
+    assert isinstance(proposed.command, Rewind) and proposed.command.reason == FORCED_REORG_REASON
+    result, changes = harness.chain.state_machine.apply(proposed.command)
+    assert result == Accepted()
+    harness.dispatch(StateChangedEvent(changes[0], False))
+    query = harness.last_action(QueryOpNodeAction)
+    harness.dispatch(ProposalResultEvent(proposed, result))
+    harness.report_safe_head(query, 4, DERIVED_HASH)
+    rewind = harness.last_action(RewindOpNodeAction)
+    assert (rewind.number, rewind.block_hash) == (5, DERIVED_HASH), (
+        "it stays where it is, and begins its next block anew"
+    )
+    harness.dispatch(RewindOpNodeResultEvent(rewind, ok=True))
+    harness.report_safe_head(harness.last_action(QueryOpNodeAction), 4, DERIVED_HASH)
+    adopt = harness.last_action(AdoptBlocksAction)
+    assert (adopt.number, adopt.block_hash) == (5, DERIVED_HASH)
+    harness.dispatch(AdoptBlocksResultEvent(adopt, ok=True))
+    assert QueryOpNodeAction in harness.action_types()
 
 
-def test_derivation_that_has_overtaken_the_ledger_is_followed_from_the_ledger_s_head() -> None:
-    group = Following(True)
-    group.lead()
-    asked = group.core.questions.op_node
+def test_safe_head_ahead_of_log_is_followed_from_committed_head() -> None:
+    harness = ReorgHarness(True)
+    harness.become_leader()
+    asked = harness.core.poller.pending_op_node_query
     assert asked is not None
-    group.says_safe(asked, 9, THEIRS, head=9)
-    finding = group.one(FindFork)
-    assert finding.number == 6
-    group.tell(ForkFound(finding, *group.chain.ledger.head))
-    proposed = group.one(Propose)
-    answer, events = group.chain.ledger.apply(proposed.command)
-    group.tell(Applied(events[0], False))
-    look = group.one(AskOpNode)
-    group.tell(Proposed(proposed, answer))
-    group.says_safe(look, 9, THEIRS, head=9)
-    assert FindFork not in group.kinds(), "once is enough: it is adopted next"
+    harness.report_safe_head(asked, 9, DERIVED_HASH, head=9)
+    search = harness.last_action(FindCommonAncestorAction)
+    assert search.number == 6
+    harness.dispatch(CommonAncestorResultEvent(search, *harness.chain.state_machine.head))
+    proposed = harness.last_action(ProposeAction)
+    result, changes = harness.chain.state_machine.apply(proposed.command)
+    harness.dispatch(StateChangedEvent(changes[0], False))
+    query = harness.last_action(QueryOpNodeAction)
+    harness.dispatch(ProposalResultEvent(proposed, result))
+    harness.report_safe_head(query, 9, DERIVED_HASH, head=9)
+    assert FindCommonAncestorAction not in harness.action_types(), "once is enough: it is adopted next"
 
 
-def test_what_was_made_without_a_majority_is_taken_in_and_not_taken_back() -> None:
-    group = Following(True)
-    group.lead()
-    group.alone = True
-    asked = group.core.questions.op_node
+def test_standalone_blocks_do_not_trigger_reorg_recovery() -> None:
+    harness = ReorgHarness(True)
+    harness.become_leader()
+    harness.standalone = True
+    asked = harness.core.poller.pending_op_node_query
     assert asked is not None
-    group.says_safe(asked, 9, THEIRS, head=9)
-    assert FindFork not in group.kinds()
+    harness.report_safe_head(asked, 9, DERIVED_HASH, head=9)
+    assert FindCommonAncestorAction not in harness.action_types()

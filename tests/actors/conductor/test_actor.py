@@ -8,7 +8,7 @@ import pytest
 
 from flashblocks import story
 from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused
-from flashblocks.conductor import telling
+from flashblocks.conductor import transcript
 from flashblocks.conductor.catch_up import envelope_of
 from tests.actors.group_under_test import Cluster, Group, Listener, cluster
 from tests.waiting import POLL_S, until
@@ -35,7 +35,7 @@ async def test_the_story_of_a_conductor_is_told_again_alike(tmp_path: Path) -> N
         lines = await rpc.call("flashblocks_story")
         await rpc.close()
     core, moments, _ = story.read_story(lines)
-    assert telling.last_claim({group.name: moments}) is not None
+    assert transcript.last_claim_time({group.name: moments}) is not None
     for moment, decided in story.replay(core, moments):
         assert decided == moment.actions
 
@@ -224,7 +224,7 @@ async def test_no_leadership_is_given_where_everybody_is_paused_and_it_waits_for
             core = leader.conductor.component.control.core
             for name, rpc in rpcs.items():
                 await rpc.call("conductor_resume" if name == leader.name else "conductor_pause")
-            await until(lambda: core.transfers.nobody_fit or not leader.leads, "the leader knows")
+            await until(lambda: core.transfers.no_eligible_target or not leader.leads, "the leader knows")
             with pytest.raises(RpcRefused, match="no other member is fit to lead"):
                 await rpcs[leader.name].call("conductor_transferLeader")
 

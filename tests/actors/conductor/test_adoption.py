@@ -7,39 +7,39 @@ import pytest
 import structlog
 
 from flashblocks.actors.conductor.adoption import READMITTED_WITH_FLASHBLOCKS_MAX, Adoption, readmission
-from flashblocks.conductor.committing import append_command, appended_frame, seal_command
-from flashblocks.conductor.facts import Adopt
-from flashblocks.conductor.publishing import open_frames
+from flashblocks.conductor.events import AdoptBlocksAction
+from flashblocks.conductor.proposals import append_command, appended_frame, seal_command
+from flashblocks.conductor.publishing import open_block_frames
 from flashblocks.ledger.alone import AloneLedger, appends, seal
 from flashblocks.ledger.commands import TRACE_CONTEXT_CHARACTERS_MAX, Accepted, Appended, Claim, Seal, SealBlock
 from flashblocks.raft.node import RaftNode
 from flashblocks.raft.settings import RaftSettings
 from flashblocks.wire.engine import Envelope, envelope_to_bytes
-from tests.conductor.ledgers import GENESIS, NODE, Chain
+from tests.conductor.chain_builder import GENESIS, NODE, ChainBuilder
 from tests.ports import free_ports
 from tests.waiting import until
 
 
-def open_chain() -> Chain:
-    chain = Chain(epoch=3)
-    chain.blocks(1)
-    chain.flashblocks(2)
+def open_chain() -> ChainBuilder:
+    chain = ChainBuilder(epoch=3)
+    chain.add_blocks(1)
+    chain.add_flashblocks(2)
     return chain
 
 
 def test_a_frame_comes_out_of_the_ledger_as_it_went_in() -> None:
     chain = open_chain()
-    frame = open_frames(chain.ledger.view)[1]
-    chain = Chain(epoch=3)
-    chain.blocks(1)
-    chain.flashblocks(1)
-    answer, events = chain.ledger.apply(append_command(3, NODE, frame))
+    frame = open_block_frames(chain.state_machine.view)[1]
+    chain = ChainBuilder(epoch=3)
+    chain.add_blocks(1)
+    chain.add_flashblocks(1)
+    answer, events = chain.state_machine.apply(append_command(3, NODE, frame))
     assert isinstance(answer, Accepted)
     assert [appended_frame(event) for event in events if isinstance(event, Appended)] == [frame]
 
 
 def test_a_trace_context_too_long_for_the_ledger_is_left_out() -> None:
-    frame = open_frames(open_chain().ledger.view)[1]
+    frame = open_block_frames(open_chain().state_machine.view)[1]
     longest = "x" * TRACE_CONTEXT_CHARACTERS_MAX
     for told, kept in ((longest, longest), (longest + "x", "")):
         assert append_command(3, NODE, msgspec.structs.replace(frame, traceparent=told)).traceparent == kept
@@ -47,8 +47,8 @@ def test_a_trace_context_too_long_for_the_ledger_is_left_out() -> None:
 
 def test_the_open_blocks_own_payload_is_sealed_by_reference() -> None:
     chain = open_chain()
-    block = chain.ledger.open
-    assert seal_command(chain.ledger.view, 3, NODE, chain.envelopes[2]) == Seal(
+    block = chain.state_machine.open
+    assert seal_command(chain.state_machine.view, 3, NODE, chain.envelopes[2]) == Seal(
         3, NODE, 2, block.payload_id, 1, block.block_hash
     )
 
@@ -58,15 +58,15 @@ def test_any_other_payload_of_the_open_block_has_to_be_sealed_again(change: dict
     chain = open_chain()
     right = chain.envelopes[2]
     wrong = Envelope(right.parent_beacon_block_root, msgspec.structs.replace(right.payload, **change))
-    assert seal_command(chain.ledger.view, 3, NODE, wrong) is None
+    assert seal_command(chain.state_machine.view, 3, NODE, wrong) is None
 
 
 def test_where_nothing_is_committed_the_payload_goes_in_whole() -> None:
-    chain = Chain(epoch=3)
-    chain.fallback()
+    chain = ChainBuilder(epoch=3)
+    chain.add_fallback_block()
     envelope = chain.envelopes[1]
-    chain = Chain(epoch=3)
-    command = seal_command(chain.ledger.view, 3, NODE, envelope)
+    chain = ChainBuilder(epoch=3)
+    command = seal_command(chain.state_machine.view, 3, NODE, envelope)
     assert isinstance(command, SealBlock)
     assert (command.number, command.parent_hash, command.payload) == (1, GENESIS, envelope_to_bytes(envelope))
 
@@ -74,28 +74,28 @@ def test_where_nothing_is_committed_the_payload_goes_in_whole() -> None:
 async def test_what_was_made_alone_is_the_majoritys_chain_after_it_is_taken_in() -> None:
     blocks = READMITTED_WITH_FLASHBLOCKS_MAX + 5
     real, made = open_chain(), open_chain()
-    alone = AloneLedger(real.ledger.view, [], "b")
-    made.blocks(blocks)
-    made.fallback()
-    made.flashblocks(3)
-    for block in made.ledger.view.sealed_blocks[1:]:
+    alone = AloneLedger(real.state_machine.view, [], "b")
+    made.add_blocks(blocks)
+    made.add_fallback_block()
+    made.add_flashblocks(3)
+    for block in made.state_machine.view.sealed_blocks[1:]:
         for command in [*appends(block, 3, NODE), seal(block, 3, NODE)] if not block.fallback else [whole(block)]:
             assert isinstance(alone.apply(command)[0], Accepted), command
-    for command in appends(made.ledger.open, 3, NODE):
+    for command in appends(made.state_machine.open, 3, NODE):
         alone.apply(command)
-    assert alone.view.head == made.ledger.head
+    assert alone.view.head == made.state_machine.head
 
     async def fetch(number: int) -> None:
         raise AssertionError(f"block {number} is kept")
 
-    real.ledger.apply(Claim(9, "b"))
+    real.state_machine.apply(Claim(9, "b"))
     asked = [command async for _, command in readmission(alone, 2, 9, "b", fetch)]
-    assert all(isinstance(real.ledger.apply(command)[0], Accepted) for command in asked)
-    real.ledger.check()
-    assert real.ledger.head == made.ledger.head
-    assert real.ledger.open.block_hash == made.ledger.open.block_hash
-    by_flashblocks = [block.number for block in real.ledger.view.sealed_blocks if not block.fallback]
-    last = made.ledger.head[0]
+    assert all(isinstance(real.state_machine.apply(command)[0], Accepted) for command in asked)
+    real.state_machine.check()
+    assert real.state_machine.head == made.state_machine.head
+    assert real.state_machine.open.block_hash == made.state_machine.open.block_hash
+    by_flashblocks = [block.number for block in real.state_machine.view.sealed_blocks if not block.fallback]
+    last = made.state_machine.head[0]
     assert by_flashblocks == [1, 2, *range(last - READMITTED_WITH_FLASHBLOCKS_MAX + 1, last)]
 
 
@@ -133,9 +133,9 @@ class Blocks:
 async def test_blocks_made_under_an_override_are_adopted_in_order(
     tmp_path: Path, missing: int | None, adopted: bool, head: int
 ) -> None:
-    made = Chain()
+    made = ChainBuilder()
     for _ in range(3):
-        made.fallback()
+        made.add_fallback_block()
     envelopes = {number: envelope for number, envelope in made.envelopes.items() if number != missing}
     node = single_node(tmp_path)
     await node.start()
@@ -143,7 +143,7 @@ async def test_blocks_made_under_an_override_are_adopted_in_order(
         await until(lambda: node.is_leader, "the only node leads")
         await node.propose(Claim(5, NODE), 5.0)
         adoption = Adoption(node, NODE, Blocks(envelopes), structlog.get_logger())
-        assert (await adoption.adopt(Adopt(5, 3, made.ledger.head[1]))).ok is adopted
+        assert (await adoption.adopt(AdoptBlocksAction(5, 3, made.state_machine.head[1]))).ok is adopted
         assert node.ledger.head_number == head
         await adoption.close()
     finally:

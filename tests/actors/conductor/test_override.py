@@ -133,7 +133,7 @@ async def test_what_a_majority_cannot_take_in_is_replaced(tmp_path: Path) -> Non
     """The lone conductor dies with what only it had; its execution client is on a chain that nobody else has."""
     async with cluster(tmp_path, 3) as made, Listener(made) as listener:
         alone = await majority_lost(made)
-        first = alone.conductor.component.raft.ledger.head_number + 1
+        first = alone.conductor.component.raft.replicated_state.head_number + 1
         await ask(alone.rpc(), "conductor_overrideLeader", True)
         await streams_on(listener)
         await until(lambda: alone.head > first + 1, "blocks made alone")
@@ -145,7 +145,7 @@ async def test_what_a_majority_cannot_take_in_is_replaced(tmp_path: Path) -> Non
         await back(made)
         await until(lambda: made.leader, "a leader")
         await level(made)
-        view = made.groups[0].conductor.component.raft.ledger
+        view = made.groups[0].conductor.component.raft.replicated_state
         assert view.sealed(first).block_hash != made_alone[first]
         on_top = {alone.boost.numbers[hash_]: hash_ for hash_ in alone.boost.chain()}
         assert on_top[first] == view.sealed(first).block_hash

@@ -36,7 +36,7 @@ async def test_an_op_node_whose_p2p_is_off_has_no_number_of_peers() -> None:
         for _ in range(2):  # the second time without the question that it does not understand
             status = await client.status()
             assert status is not None
-            assert (status.head_number, status.peers, status.active, status.forks) == (7, None, True, "karst 7")
+            assert (status.head_number, status.peers, status.active, status.fork_schedule) == (7, None, True, "karst 7")
         assert server.registry.get_sample_value("flashblocks_rpc_errors_total", {"code": "-32601"}) == 1
         assert await client.status() is None, "it has just begun and knows no head"
     finally:

@@ -13,7 +13,7 @@ from flashblocks.chaos.simulation import schedule as faults
 from flashblocks.chaos.simulation.components import core_of
 from flashblocks.chaos.simulation.schedule import LEADER, FaultPlan
 from flashblocks.chaos.simulation.world import Cluster, Options, Shape
-from flashblocks.conductor import telling
+from flashblocks.conductor import transcript
 
 PAGES = Path(__file__).parent / "transcripts"
 SHAPE = Shape(3, 1, 250, -70, 1.0, 1)
@@ -45,9 +45,9 @@ def stories(kind, component):
 def test_a_failover_reads_as_it_did_and_every_core_that_is_told_it_decides_the_same(scene):
     found = stories(*SCENES[scene])
     told = {name.split("/")[0]: moments for name, (_, moments, _) in found.items() if name.endswith("/conductor")}
-    claim = telling.last_claim(told)
+    claim = transcript.last_claim_time(told)
     assert claim is not None and claim > FAULT_AT_S, "leadership or the chain must have changed"
-    page = telling.text(telling.lines(told, FAULT_AT_S, claim + 0.3), FAULT_AT_S)
+    page = transcript.format_transcript(transcript.transcript_lines(told, FAULT_AT_S, claim + 0.3), FAULT_AT_S)
     path = PAGES / f"{scene}.txt"
     if os.environ.get("REGENERATE"):
         path.write_text(page)
@@ -55,5 +55,7 @@ def test_a_failover_reads_as_it_did_and_every_core_that_is_told_it_decides_the_s
     for name, (core, moments, _) in found.items():
         assert len(moments) > 10, name
         for moment, decided in story.replay(core, moments):
-            assert [telling.words(each) for each in decided] == [telling.words(each) for each in moment.actions], name
+            assert [transcript.describe(each) for each in decided] == [
+                transcript.describe(each) for each in moment.actions
+            ], name
             assert decided == moment.actions, name

@@ -30,19 +30,19 @@ def flashblock(number: int, index: int, parent_hash: bytes) -> Flashblock:
     )
 
 
-class Chain:
+class ChainBuilder:
     """Grows a ledger block by block under one epoch."""
 
     def __init__(self, epoch: int = 1) -> None:
-        self.ledger, self.epoch = Ledger(0, GENESIS), epoch
+        self.state_machine, self.epoch = Ledger(0, GENESIS), epoch
         self.envelopes: dict[int, Envelope] = {}
         self._apply(Claim(epoch, NODE))
 
-    def flashblocks(self, count: int) -> None:
+    def add_flashblocks(self, count: int) -> None:
         """Open the next block with that many flashblocks."""
-        number, parent = self.ledger.head[0] + 1, self.ledger.head[1]
-        made = [flashblock(number, index, parent) for index in range(count)]
-        for one in made:
+        number, parent = self.state_machine.head[0] + 1, self.state_machine.head[1]
+        flashblocks_built = [flashblock(number, index, parent) for index in range(count)]
+        for one in flashblocks_built:
             body = encode_body(one)
             self._apply(
                 Append(
@@ -58,16 +58,16 @@ class Chain:
                     f"00-{number:032x}-{one.index + 1:016x}-01",
                 )
             )
-        self.envelopes[number] = assemble(made)
+        self.envelopes[number] = assemble(flashblocks_built)
 
     def seal(self) -> None:
         """Seal the open block."""
-        block = self.ledger.open
+        block = self.state_machine.open
         self._apply(Seal(self.epoch, NODE, block.number, block.payload_id, block.last_index, block.block_hash))
 
-    def fallback(self, *transactions: bytes) -> None:
+    def add_fallback_block(self, *transactions: bytes) -> None:
         """Seal a block without flashblocks; without a word it has one transaction of a user's."""
-        number, parent = self.ledger.head[0] + 1, self.ledger.head[1]
+        number, parent = self.state_machine.head[0] + 1, self.state_machine.head[1]
         envelope = assemble([flashblock(number, 0, parent)])
         if transactions:
             payload = msgspec.structs.replace(envelope.payload, transactions=transactions)
@@ -76,11 +76,11 @@ class Chain:
         self._apply(SealBlock(self.epoch, NODE, number, parent, payload.block_hash, envelope_to_bytes(envelope)))
         self.envelopes[number] = envelope
 
-    def blocks(self, count: int, flashblocks: int = 3) -> None:
+    def add_blocks(self, count: int, flashblocks: int = 3) -> None:
         for _ in range(count):
-            self.flashblocks(flashblocks)
+            self.add_flashblocks(flashblocks)
             self.seal()
 
     def _apply(self, command) -> None:
-        answer, _ = self.ledger.apply(command)
-        assert isinstance(answer, Accepted), answer
+        result, _ = self.state_machine.apply(command)
+        assert isinstance(result, Accepted), result

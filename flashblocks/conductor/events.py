@@ -4,20 +4,20 @@ from __future__ import annotations
 
 import msgspec
 
-from flashblocks.conductor.candidates import Report, Voter
+from flashblocks.conductor.candidates import PeerReport, Voter
+from flashblocks.conductor.control_table import PlannedOperation
 from flashblocks.conductor.health import Health
-from flashblocks.conductor.table import Acting
 from flashblocks.ledger.commands import Command, Event, Outcome
 from flashblocks.ledger.view import LedgerView, SealedBlock
 from flashblocks.wire.frames import FlashblockFrame, Frame, RewindFrame
 
 
-class Standing(msgspec.Struct, frozen=True, kw_only=True):
+class RaftStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Where this node stands at the moment of a fact. The last three fields are about an operator's override."""
 
-    ledger: LedgerView
+    replicated_state: LedgerView
     """The ledger that counts here."""
-    elected: bool
+    is_raft_leader: bool
     """Whether Raft says that this node leads."""
     epoch_min: int
     """The lowest epoch that is above everything published from here."""
@@ -27,15 +27,15 @@ class Standing(msgspec.Struct, frozen=True, kw_only=True):
     """The disk of this node holds up each flashblock."""
     overridden: bool = False
     """This node leads without a majority, by the operator's word."""
-    alone: bool = False
+    standalone: bool = False
     """It has made blocks without a majority that none has taken in yet."""
-    changing: bool = False
+    override_changing: bool = False
     """An override begins or ends just now: the control loop waits."""
 
     @property
-    def leads(self) -> bool:
+    def is_leader(self) -> bool:
         """Whether this node leads, by Raft's word or by the operator's."""
-        return self.overridden or self.elected
+        return self.overridden or self.is_raft_leader
 
 
 class OpNodeStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -45,7 +45,7 @@ class OpNodeStatus(msgspec.Struct, frozen=True, kw_only=True):
     head_hash: bytes
     head_timestamp: float
     safe_timestamp: float
-    final_number: int = 0
+    finalized_number: int = 0
     """The newest block that derivation made final."""
     safe_number: int = 0
     safe_hash: bytes = b""
@@ -53,14 +53,14 @@ class OpNodeStatus(msgspec.Struct, frozen=True, kw_only=True):
     peers: int | None
     """None where its p2p is off: blocks reach it through its conductor."""
     active: bool
-    forks: str = ""
+    fork_schedule: str = ""
     """`flashblocks.conductor.candidates.forks_of` its configuration."""
 
 
 # Decisions
 
 
-class Propose(msgspec.Struct, frozen=True):
+class ProposeAction(msgspec.Struct, frozen=True):
     """Have a command committed. `frame` is the flashblock where it is one that rollup-boost offered."""
 
     command: Command
@@ -68,84 +68,84 @@ class Propose(msgspec.Struct, frozen=True):
     frame: FlashblockFrame | None = None
 
 
-class Publish(msgspec.Struct, frozen=True):
+class PublishAction(msgspec.Struct, frozen=True):
     """Give a committed flashblock to the public stream. `repeated`: an earlier leader may have done so already.
 
     `known`: it certainly has. Only peers that tell repeats apart hear it again, not listeners of plain JSON.
     """
 
     frame: FlashblockFrame
-    repeated: bool = False
-    known: bool = False
+    republished: bool = False
+    known_duplicate: bool = False
 
 
-class Tell(msgspec.Struct, frozen=True):
+class SendToRollupBoostAction(msgspec.Struct, frozen=True):
     """Say this to the own rollup-boost, if it is there."""
 
     frame: Frame
 
 
-class Announce(msgspec.Struct, frozen=True):
+class AnnounceRewindAction(msgspec.Struct, frozen=True):
     """Tell every subscriber of the public stream, on whatever node, what a majority has withdrawn."""
 
     frame: RewindFrame
 
 
-class AskOpNode(msgspec.Struct, frozen=True):
+class QueryOpNodeAction(msgspec.Struct, frozen=True):
     """Ask the op-node how it is. `actions`: how many actions had begun by then."""
 
-    actions: int
+    operation_count: int
 
 
-class AskRollupBoost(msgspec.Struct, frozen=True):
+class QueryRollupBoostAction(msgspec.Struct, frozen=True):
     """Ask rollup-boost for its health."""
 
 
-class StartSequencer(msgspec.Struct, frozen=True):
+class StartSequencerAction(msgspec.Struct, frozen=True):
     """Have the op-node sequence upon this block."""
 
     block_hash: bytes
 
 
-class StopSequencer(msgspec.Struct, frozen=True):
+class StopSequencerAction(msgspec.Struct, frozen=True):
     """Have the op-node stop sequencing."""
 
 
-class StopWaiting(msgspec.Struct, frozen=True):
+class CancelStopSequencerAction(msgspec.Struct, frozen=True):
     """Do not wait for the sequencer to stop any longer."""
 
 
-class PushBlock(msgspec.Struct, frozen=True):
+class PushBlockAction(msgspec.Struct, frozen=True):
     """Hand the op-node a sealed block, the first of `batch` (0: one of those that follow it).
 
     `before`: blocks right below it that go along. Its engine has executed them, and need hear of the last one alone.
     """
 
     block: SealedBlock
-    batch: int
-    before: tuple[SealedBlock, ...] = ()
+    batch_size: int
+    ancestors: tuple[SealedBlock, ...] = ()
 
 
-class FillUp(msgspec.Struct, frozen=True):
+class BackfillOpNodeAction(msgspec.Struct, frozen=True):
     """The op-node stands still: have it look at its engine again, and hand it what it lacks below this block."""
 
-    below: int
+    below_number: int
 
 
-class GoBack(msgspec.Struct, frozen=True):
+class RewindOpNodeAction(msgspec.Struct, frozen=True):
     """Have the op-node make this block its head again: what it has above it was withdrawn."""
 
     number: int
     block_hash: bytes
 
 
-class FindFork(msgspec.Struct, frozen=True):
+class FindCommonAncestorAction(msgspec.Struct, frozen=True):
     """Find the newest block below this one that the op-node's chain and the ledger have in common."""
 
     number: int
 
 
-class Adopt(msgspec.Struct, frozen=True):
+class AdoptBlocksAction(msgspec.Struct, frozen=True):
     """Take the op-node's blocks up to this one into the ledger: they were made without a majority."""
 
     epoch: int
@@ -153,267 +153,267 @@ class Adopt(msgspec.Struct, frozen=True):
     block_hash: bytes
 
 
-class HandOver(msgspec.Struct, frozen=True):
+class TransferLeadershipAction(msgspec.Struct, frozen=True):
     """Hand leadership to `target` (None: to whoever is most level) and wait until it is elsewhere."""
 
     target: str | None
     timeout_s: float
-    first: bool = False
+    before_claim: bool = False
     """The target went on without a majority and leads first, before an epoch is claimed here."""
 
 
-class TransferEnded(msgspec.Struct, frozen=True):
+class CompleteTransferRequestAction(msgspec.Struct, frozen=True):
     """Answer who asked for a transfer: whether leadership is elsewhere."""
 
     token: int
     ok: bool
 
 
-class StandBack(msgspec.Struct, frozen=True):
+class SetElectionPriorityAction(msgspec.Struct, frozen=True):
     """Say to Raft whether other members had better lead."""
 
-    reluctant: bool
+    low_priority: bool
 
 
-class Began(msgspec.Struct, frozen=True):
+class RecordOperationStartAction(msgspec.Struct, frozen=True):
     """The control loop acts, for logs, traces and metrics."""
 
-    acting: Acting
+    planned: PlannedOperation
 
 
-class Ended(msgspec.Struct, frozen=True):
+class RecordOperationEndAction(msgspec.Struct, frozen=True):
     """What it did is through."""
 
-    acting: Acting
+    planned: PlannedOperation
     ok: bool
 
 
-class Checked(msgspec.Struct, frozen=True):
+class RecordHealthCheckAction(msgspec.Struct, frozen=True):
     """One turn of the health check, for the metrics."""
 
     health: Health
 
 
-class WakeAt(msgspec.Struct, frozen=True):
+class ScheduleTickAction(msgspec.Struct, frozen=True):
     """Call `step` with a Tick at this time; replaces an earlier request."""
 
     at_s: float
 
 
-Decision = (
-    Propose
-    | Publish
-    | Tell
-    | Announce
-    | AskOpNode
-    | AskRollupBoost
-    | StartSequencer
-    | StopSequencer
-    | StopWaiting
-    | PushBlock
-    | FillUp
-    | GoBack
-    | FindFork
-    | Adopt
-    | HandOver
-    | TransferEnded
-    | StandBack
-    | Began
-    | Ended
-    | Checked
-    | WakeAt
+Action = (
+    ProposeAction
+    | PublishAction
+    | SendToRollupBoostAction
+    | AnnounceRewindAction
+    | QueryOpNodeAction
+    | QueryRollupBoostAction
+    | StartSequencerAction
+    | StopSequencerAction
+    | CancelStopSequencerAction
+    | PushBlockAction
+    | BackfillOpNodeAction
+    | RewindOpNodeAction
+    | FindCommonAncestorAction
+    | AdoptBlocksAction
+    | TransferLeadershipAction
+    | CompleteTransferRequestAction
+    | SetElectionPriorityAction
+    | RecordOperationStartAction
+    | RecordOperationEndAction
+    | RecordHealthCheckAction
+    | ScheduleTickAction
 )
 
 
 # Facts
 
 
-class Tick(msgspec.Struct, frozen=True):
+class TickEvent(msgspec.Struct, frozen=True):
     """Time has passed."""
 
 
-class Running(msgspec.Struct, frozen=True):
+class RunningChangedEvent(msgspec.Struct, frozen=True):
     """The conductor begins to act, or ends."""
 
     running: bool
 
 
-class Applied(msgspec.Struct, frozen=True):
+class StateChangedEvent(msgspec.Struct, frozen=True):
     """The ledger applied something. `replayed`: it was committed before it reached this process."""
 
-    event: Event
+    change: Event
     replayed: bool
 
 
-class Leadership(msgspec.Struct, frozen=True):
+class LeadershipChangedEvent(msgspec.Struct, frozen=True):
     """Raft gave or took leadership."""
 
     leading: bool
 
 
-class Proposed(msgspec.Struct, frozen=True):
+class ProposalResultEvent(msgspec.Struct, frozen=True):
     """What became of a proposal."""
 
-    asked: Propose
+    request: ProposeAction
     outcome: Outcome
 
 
-class OpNodeLinked(msgspec.Struct, frozen=True):
+class OpNodeConnectionEvent(msgspec.Struct, frozen=True):
     """The op-node is there, or gone."""
 
     up: bool
 
 
-class OpNodeTold(msgspec.Struct, frozen=True):
+class OpNodeStatusEvent(msgspec.Struct, frozen=True):
     """The op-node's answer; None where it gave none."""
 
-    asked: AskOpNode
+    request: QueryOpNodeAction
     status: OpNodeStatus | None
 
 
-class SequencerStarted(msgspec.Struct, frozen=True):
+class StartSequencerResultEvent(msgspec.Struct, frozen=True):
     """The op-node's answer to a start: its refusal, or None. `silent`: it gave no answer at all."""
 
-    asked: StartSequencer
+    request: StartSequencerAction
     error: str | None
-    silent: bool = False
+    timed_out: bool = False
 
 
-class SequencerStopped(msgspec.Struct, frozen=True):
+class StopSequencerResultEvent(msgspec.Struct, frozen=True):
     """Whether the sequencer stands still."""
 
-    asked: StopSequencer
+    request: StopSequencerAction
     ok: bool
 
 
-class Pushed(msgspec.Struct, frozen=True):
+class PushBlockResultEvent(msgspec.Struct, frozen=True):
     """Whether the op-node took the block."""
 
-    asked: PushBlock
+    request: PushBlockAction
     ok: bool
 
 
-class FilledUp(msgspec.Struct, frozen=True):
+class BackfillFinishedEvent(msgspec.Struct, frozen=True):
     """What could be done is done."""
 
-    asked: FillUp
+    request: BackfillOpNodeAction
 
 
-class WentBack(msgspec.Struct, frozen=True):
+class RewindOpNodeResultEvent(msgspec.Struct, frozen=True):
     """Whether the op-node did."""
 
-    asked: GoBack
+    request: RewindOpNodeAction
     ok: bool
 
 
-class ForkFound(msgspec.Struct, frozen=True):
+class CommonAncestorResultEvent(msgspec.Struct, frozen=True):
     """The block after which the two differ; None where that cannot be told."""
 
-    asked: FindFork
+    request: FindCommonAncestorAction
     number: int = 0
     block_hash: bytes | None = None
 
 
-class Adopted(msgspec.Struct, frozen=True):
+class AdoptBlocksResultEvent(msgspec.Struct, frozen=True):
     """Whether the ledger has the op-node's blocks now. `final`: it refused them for good."""
 
-    asked: Adopt
+    request: AdoptBlocksAction
     ok: bool
-    final: bool = False
+    permanent: bool = False
 
 
-class RollupBoostLinked(msgspec.Struct, frozen=True):
+class RollupBoostConnectionEvent(msgspec.Struct, frozen=True):
     """The link to rollup-boost came up or was lost."""
 
     up: bool
 
 
-class RollupBoostTold(msgspec.Struct, frozen=True):
+class RollupBoostHealthEvent(msgspec.Struct, frozen=True):
     """Rollup-boost's health (200, 206, 503); None where it did not answer. `asked`: the question, if there was one.
 
     `silent`: there are no flashblocks of the block being built; told by itself alone, not as an answer.
     """
 
     status: int | None
-    asked: AskRollupBoost | None = None
-    silent: bool = False
+    request: QueryRollupBoostAction | None = None
+    no_flashblocks: bool = False
 
 
-class Offered(msgspec.Struct, frozen=True):
+class FlashblockSubmittedEvent(msgspec.Struct, frozen=True):
     """Rollup-boost offers a judged flashblock."""
 
     frame: FlashblockFrame
 
 
-class PeerTold(msgspec.Struct, frozen=True):
+class PeerReportEvent(msgspec.Struct, frozen=True):
     """Another conductor's report on its group; None where it did not answer."""
 
     node: str
-    report: Report | None
+    report: PeerReport | None
 
 
-class TransferAsked(msgspec.Struct, frozen=True):
+class TransferRequestedEvent(msgspec.Struct, frozen=True):
     """Somebody wants leadership handed to `target`, or to the fittest; answered with the same token, above 0."""
 
     token: int
     target: str | None
 
 
-class HandedOver(msgspec.Struct, frozen=True):
+class TransferResultEvent(msgspec.Struct, frozen=True):
     """A hand-over ended; `ok`: another member leads."""
 
-    asked: HandOver
+    request: TransferLeadershipAction
     ok: bool
 
 
-class Paused(msgspec.Struct, frozen=True):
+class ConductorPausedEvent(msgspec.Struct, frozen=True):
     """An operator wants the control loop to act on nothing."""
 
 
-class Resumed(msgspec.Struct, frozen=True):
+class ConductorResumedEvent(msgspec.Struct, frozen=True):
     """It may act again. `active`: whether the op-node sequences, None where it does not say."""
 
     active: bool | None
 
 
-class Retired(msgspec.Struct, frozen=True):
+class ConductorStoppedEvent(msgspec.Struct, frozen=True):
     """It is never to act again."""
 
 
-class OverrideBegan(msgspec.Struct, frozen=True):
+class OverrideStartedEvent(msgspec.Struct, frozen=True):
     """This node leads by the operator's word, and the ledger that counts is its own."""
 
 
-class OverrideEnded(msgspec.Struct, frozen=True):
+class OverrideEndedEvent(msgspec.Struct, frozen=True):
     """Raft's word counts again. `stopped`: the op-node was stopped before."""
 
-    stopped: bool
+    sequencer_stopped: bool
 
 
-Fact = (
-    Tick
-    | Running
-    | Applied
-    | Leadership
-    | Proposed
-    | OpNodeLinked
-    | OpNodeTold
-    | SequencerStarted
-    | SequencerStopped
-    | Pushed
-    | FilledUp
-    | WentBack
-    | ForkFound
-    | Adopted
-    | RollupBoostLinked
-    | RollupBoostTold
-    | Offered
-    | PeerTold
-    | TransferAsked
-    | HandedOver
-    | Paused
-    | Resumed
-    | Retired
-    | OverrideBegan
-    | OverrideEnded
+Event = (
+    TickEvent
+    | RunningChangedEvent
+    | StateChangedEvent
+    | LeadershipChangedEvent
+    | ProposalResultEvent
+    | OpNodeConnectionEvent
+    | OpNodeStatusEvent
+    | StartSequencerResultEvent
+    | StopSequencerResultEvent
+    | PushBlockResultEvent
+    | BackfillFinishedEvent
+    | RewindOpNodeResultEvent
+    | CommonAncestorResultEvent
+    | AdoptBlocksResultEvent
+    | RollupBoostConnectionEvent
+    | RollupBoostHealthEvent
+    | FlashblockSubmittedEvent
+    | PeerReportEvent
+    | TransferRequestedEvent
+    | TransferResultEvent
+    | ConductorPausedEvent
+    | ConductorResumedEvent
+    | ConductorStoppedEvent
+    | OverrideStartedEvent
+    | OverrideEndedEvent
 )

@@ -27,15 +27,15 @@ from flashblocks.wire.frames import FlashblockFrame
 COMMIT_S_MAX: Final = 1.0
 NOT_LEADER: Final = "node is not the leader"
 LEADERSHIP_LOST: Final = "leadership lost while committing log"
-MISMATCHES: Final = (Reason.PREFIX_MISMATCH, Reason.FLASHBLOCKS_COMMITTED, Reason.OTHER_PAYLOAD)
-LEADER_REASONS: Final = (
+PREFIX_MISMATCH_REASONS: Final = (Reason.PREFIX_MISMATCH, Reason.FLASHBLOCKS_COMMITTED, Reason.OTHER_PAYLOAD)
+NOT_LEADER_REASONS: Final = (
     Reason.NOT_LEADER,
     Reason.TRANSFERRING,
     Reason.STALE_EPOCH,
     Reason.UNCLAIMED_EPOCH,
     Reason.WRONG_OWNER,
 )
-PASSING: Final = (*LEADER_REASONS, Reason.QUEUE_FULL)
+TRANSIENT_REASONS: Final = (*NOT_LEADER_REASONS, Reason.QUEUE_FULL)
 """Refusals of the proposer; they say nothing about what was proposed."""
 
 
@@ -59,30 +59,30 @@ def append_command(epoch: int, node: str, frame: FlashblockFrame, final: int = 0
     )
 
 
-def appended_frame(event: Appended) -> FlashblockFrame:
+def appended_frame(change: Appended) -> FlashblockFrame:
     """What was committed, as it is published."""
     return FlashblockFrame(
-        event.epoch,
-        event.number,
-        event.index,
-        event.payload_id,
-        event.parent_hash,
-        event.block_hash,
-        event.digest,
-        event.traceparent,
-        event.body,
+        change.epoch,
+        change.number,
+        change.index,
+        change.payload_id,
+        change.parent_hash,
+        change.block_hash,
+        change.digest,
+        change.traceparent,
+        change.body,
     )
 
 
-def seal_command(view: LedgerView, epoch: int, node: str, envelope: Envelope) -> Seal | SealBlock | None:
+def seal_command(state: LedgerView, epoch: int, node: str, envelope: Envelope) -> Seal | SealBlock | None:
     """By reference when the payload is exactly the open block's flashblocks, whole where there are none.
 
     None when the block is open and the payload is something else: it has to be sealed again.
     """
-    payload, open_block = envelope.payload, view.open
+    payload, open_block = envelope.payload, state.open
     if open_block is None or open_block.number != payload.block_number:
-        return seal_whole(envelope, epoch, node)
-    if not _is_block_of(open_block, envelope):
+        return seal_with_payload_command(envelope, epoch, node)
+    if not _matches_open_block(open_block, envelope):
         return None
     return Seal(
         epoch=epoch,
@@ -94,19 +94,19 @@ def seal_command(view: LedgerView, epoch: int, node: str, envelope: Envelope) ->
     )
 
 
-def is_sealed(view: LedgerView, envelope: Envelope) -> bool:
+def is_sealed(state: LedgerView, envelope: Envelope) -> bool:
     """Whether that very payload is sealed already, as one is that was committed whole."""
-    return view.head_at(envelope.payload.block_number) == envelope.payload.block_hash
+    return state.head_at(envelope.payload.block_number) == envelope.payload.block_hash
 
 
-def _is_block_of(open_block: OpenBlock, envelope: Envelope) -> bool:
+def _matches_open_block(open_block: OpenBlock, envelope: Envelope) -> bool:
     """Whether the payload is what the committed flashblocks make, field by field: a hash alone could be claimed."""
     if envelope.payload.block_hash != open_block.block_hash:
         return False
     return assemble([decode_body(entry.body) for entry in open_block.entries]) == envelope
 
 
-def seal_whole(envelope: Envelope, epoch: int, node: str) -> SealBlock:
+def seal_with_payload_command(envelope: Envelope, epoch: int, node: str) -> SealBlock:
     """The seal of a block without flashblocks."""
     payload = envelope.payload
     return SealBlock(
@@ -119,17 +119,17 @@ def seal_whole(envelope: Envelope, epoch: int, node: str) -> SealBlock:
     )
 
 
-def is_final(outcome: Outcome | None) -> bool:
+def is_permanent_rejection(outcome: Outcome | None) -> bool:
     """Whether the ledger refused the content itself, so that asking again is of no use."""
-    return isinstance(outcome, Refused) and outcome.reason not in PASSING
+    return isinstance(outcome, Refused) and outcome.reason not in TRANSIENT_REASONS
 
 
-def why_not(outcome: Outcome) -> str | None:
+def commit_error_message(outcome: Outcome) -> str | None:
     """What the op-node is told of a payload that is not committed; `prefix mismatch` asks for another seal."""
     if isinstance(outcome, Accepted):
         return None
     if not isinstance(outcome, Refused):
         return "timed out enqueuing operation" if outcome.reason == "timeout" else LEADERSHIP_LOST
-    if outcome.reason in MISMATCHES:
+    if outcome.reason in PREFIX_MISMATCH_REASONS:
         return f"prefix mismatch: {outcome.detail}"
-    return NOT_LEADER if outcome.reason in LEADER_REASONS else f"{outcome.reason.value}: {outcome.detail}"
+    return NOT_LEADER if outcome.reason in NOT_LEADER_REASONS else f"{outcome.reason.value}: {outcome.detail}"

@@ -1,0 +1,146 @@
+"""The data path: rollup-boost's flashblocks into the ledger, the ledger's commits out to the world.
+
+The public stream is fed from the ledger's events and from nothing else: what is published is committed.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from flashblocks.conductor.context import StepContext
+from flashblocks.conductor.events import (
+    AnnounceRewindAction,
+    ProposalResultEvent,
+    ProposeAction,
+    PublishAction,
+    SendToRollupBoostAction,
+)
+from flashblocks.conductor.proposals import append_command, appended_frame
+from flashblocks.conductor.publishing import (
+    Publisher,
+    RecentCommits,
+    frames_from,
+    frames_to_republish,
+    open_block_frames,
+    with_previous_position,
+)
+from flashblocks.ledger.commands import Accepted, Appended, Claimed, Event, Refused, Restored, Rewound
+from flashblocks.ledger.view import LedgerView
+from flashblocks.wire.frames import (
+    CommittedFrame,
+    FlashblockFrame,
+    Frame,
+    LeadershipFrame,
+    RefusedFrame,
+    SealedFrame,
+)
+
+APPEND_S_MAX: Final = 2.0
+
+
+class FlashblockRouter:
+    """What is published, refused, and told to the own rollup-boost."""
+
+    def __init__(self, context: StepContext) -> None:
+        self.publisher = Publisher(context.node)
+        self._context = context
+        self._replaying = True
+        self._recent_commits = RecentCommits()
+
+    def on_state_change(self, change: Event, replayed: bool) -> None:
+        """The ledger applied something on this node."""
+        if replayed:
+            self._replaying = True
+            return
+        if self._replaying or isinstance(change, Restored):
+            self._replaying = False
+            self.send_full_state()
+            self._announce_rewinds()
+        if isinstance(change, Rewound):
+            self._announce_rewinds()
+            self._send_to_rollup_boost(self._context.raft_status.replicated_state.rewinds[-1])
+        if isinstance(change, Appended):
+            frame = with_previous_position(self._context.raft_status.replicated_state, appended_frame(change))
+            self._recent_commits.on_appended(self._context.now, frame.number, frame.index)
+            if self.publisher.should_publish(change.epoch, change.node):
+                self._publish(PublishAction(frame))
+            self._send_to_rollup_boost(CommittedFrame(frame))
+        elif isinstance(change, Claimed | Rewound):
+            self._on_epoch_claimed(change)
+        elif not isinstance(change, Restored):
+            self._send_to_rollup_boost(SealedFrame(change.number, change.block_hash))
+
+    def _announce_rewinds(self) -> None:
+        """Every node does: a leader that dies right after a rewind must not leave anybody on what was withdrawn."""
+        for frame in self._context.raft_status.replicated_state.rewinds:
+            self._context.actions.append(AnnounceRewindAction(frame))
+
+    def _on_epoch_claimed(self, change: Claimed | Rewound) -> None:
+        raft_status = self._context.raft_status
+        if self.publisher.on_claimed(change.epoch, change.node, raft_status.is_leader):
+            for frame in frames_to_republish(raft_status.replicated_state, change.epoch):
+                self._publish(
+                    PublishAction(
+                        frame, republished=True, known_duplicate=not self._recent_commits.may_be_unpublished(frame)
+                    )
+                )
+        self.send_leadership()
+
+    def on_leadership_lost(self) -> None:
+        """Stop publishing and stop taking offers, at once."""
+        self.publisher.on_leadership_lost()
+        self.send_leadership()
+
+    def on_submitted(self, frame: FlashblockFrame) -> None:
+        """Rollup-boost offers a judged flashblock: propose it in our epoch, or refuse it."""
+        epoch = self.publisher.epoch
+        if epoch is None:
+            self._reject(frame, "not_leader")
+        elif self._context.rewinding:
+            self._reject(frame, "rewinding")
+        else:
+            command = append_command(epoch, self._context.node, frame, self._context.finalized_number)
+            self._context.actions.append(ProposeAction(command, APPEND_S_MAX, frame))
+
+    def on_proposal_result(self, event: ProposalResultEvent) -> None:
+        """What became of an offer. Unknown is not refused: the commit, or the next leadership, will tell."""
+        frame, outcome = event.request.frame, event.outcome
+        assert frame is not None
+        if isinstance(outcome, Refused):
+            self._reject(frame, outcome.reason.value)
+        elif isinstance(outcome, Accepted) and outcome.duplicate:  # there is no event for what was committed before
+            self._send_to_rollup_boost(
+                CommittedFrame(msgspec.structs.replace(frame, epoch=event.request.command.epoch))
+            )
+
+    def initial_frames(self, state: LedgerView, start: tuple[int, int] | None) -> list[Frame]:
+        """What a new subscriber gets: what was withdrawn, then what it asked for, or the open block from the node that
+        publishes it."""
+        if start is not None:
+            return [*state.rewinds, *frames_from(state, *start)]
+        return [*state.rewinds, *(open_block_frames(state) if self.publisher.epoch is not None else [])]
+
+    def send_full_state(self) -> None:
+        """What was withdrawn, who leads, and what is committed of the open block."""
+        for rewind in self._context.raft_status.replicated_state.rewinds:
+            self._send_to_rollup_boost(rewind)
+        self.send_leadership()
+        for frame in open_block_frames(self._context.raft_status.replicated_state):
+            self._send_to_rollup_boost(CommittedFrame(frame))
+
+    def send_leadership(self) -> None:
+        """Who leads."""
+        epoch = self.publisher.epoch
+        known = self._context.raft_status.replicated_state.epoch if epoch is None else epoch
+        self._send_to_rollup_boost(LeadershipFrame(known, epoch is not None))
+
+    def _reject(self, frame: FlashblockFrame, reason: str) -> None:
+        self._send_to_rollup_boost(RefusedFrame(frame.number, frame.index, frame.payload_id, reason))
+
+    def _send_to_rollup_boost(self, frame: Frame) -> None:
+        self._context.actions.append(SendToRollupBoostAction(frame))
+
+    def _publish(self, publish: PublishAction) -> None:
+        self._context.actions.append(publish)

@@ -1,0 +1,123 @@
+"""A story for people: what conductors took in and decided around a change of leader, a line for each."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from enum import Enum
+from typing import Any, Final
+
+import msgspec
+
+from flashblocks.conductor.events import (
+    OpNodeStatusEvent,
+    PeerReportEvent,
+    QueryOpNodeAction,
+    QueryRollupBoostAction,
+    RecordHealthCheckAction,
+    RollupBoostHealthEvent,
+    ScheduleTickAction,
+    StateChangedEvent,
+    TickEvent,
+)
+from flashblocks.ledger.commands import Append, Appended, Claimed, Rewound
+from flashblocks.ledger.view import SealedBlock
+from flashblocks.story import Step
+from flashblocks.wire.frames import FlashblockFrame
+
+ROUTINE_TYPES: Final = (
+    QueryOpNodeAction,
+    QueryRollupBoostAction,
+    RecordHealthCheckAction,
+    OpNodeStatusEvent,
+    PeerReportEvent,
+    RollupBoostHealthEvent,
+    TickEvent,
+    ScheduleTickAction,
+)
+"""Said only where something else comes of it."""
+OMITTED_FIELDS: Final = ("body", "digest", "traceparent", "timeout_s", "payload")
+NEGATABLE_FLAGS: Final = ("leading", "up", "ok", "running")
+BYTES_SHOWN: Final = 4
+BEFORE_S, AFTER_S = 1.0, 1.0
+"""What belongs to a change of leader: so long before the new epoch's claim, and after it."""
+
+
+class TranscriptLine(msgspec.Struct, frozen=True):
+    """One fact of one conductor, with what it decided."""
+
+    at: float
+    node: str
+    fact: str
+    decided: tuple[str, ...]
+
+
+def last_claim_time(stories: Mapping[str, Sequence[Step]]) -> float | None:
+    """When the newest epoch began that any of them heard of live."""
+    claims = [
+        (step.event.change.epoch, -step.now)
+        for steps in stories.values()
+        for step in steps
+        if isinstance(step.event, StateChangedEvent) and isinstance(step.event.change, Claimed | Rewound)
+        if not step.event.replayed
+    ]
+    return -max(claims)[1] if claims else None
+
+
+def transcript_lines(stories: Mapping[str, Sequence[Step]], since: float, until: float) -> list[TranscriptLine]:
+    """All conductors' lines between two moments, in the order of their time."""
+    found = [line for node, steps in stories.items() for line in _node_lines(node, steps, since, until)]
+    return sorted(found, key=lambda line: (line.at, line.node))
+
+
+def _node_lines(node: str, steps: Iterable[Step], since: float, until: float) -> Iterator[TranscriptLine]:
+    for step in steps:
+        actions = tuple(describe(each) for each in step.actions if not isinstance(each, ROUTINE_TYPES))
+        if since <= step.now <= until and (actions or not isinstance(step.event, ROUTINE_TYPES)):
+            yield TranscriptLine(step.now, node, describe(step.event), actions)
+
+
+def format_transcript(lines: Sequence[TranscriptLine], origin: float = 0.0) -> str:
+    """The lines as a page, times in seconds after `zero`."""
+    width = max((len(line.node) for line in lines), default=0)
+    page = []
+    for line in lines:
+        page.append(f"{line.at - origin:8.3f}  {line.node:<{width}}  {line.fact}")
+        page += [f"{'':{width + 12}}    -> {action}" for action in line.decided]
+    return "\n".join(page) + "\n"
+
+
+def describe(value: Any) -> str:
+    """A fact, a decision or a part of one, in short."""
+    match value:
+        case FlashblockFrame():
+            return f"{value.number}/{value.index}"
+        case SealedBlock():
+            return f"block {value.number}"
+        case Enum():
+            return value.name.lower()
+        case bytes():
+            return value[:BYTES_SHOWN].hex()
+        case float():
+            return f"{value:.3f}"
+        case Append() | Appended():
+            return f"{type(value).__name__} {value.number}/{value.index} epoch={value.epoch}"
+        case msgspec.Struct():
+            return " ".join([type(value).__name__, *_describe_fields(value)])
+    return str(value)
+
+
+def _describe_fields(value: msgspec.Struct) -> Iterator[str]:
+    for name in value.__struct_fields__:
+        field = getattr(value, name)
+        if field is False and name in NEGATABLE_FLAGS:
+            yield f"not {name}"
+        if (
+            name in OMITTED_FIELDS
+            or field in (None, "", b"", (), False)
+            or (name == "frame" and hasattr(value, "command"))
+        ):
+            continue
+        if name in ("asked", "frame", "event", "command", "acting", "health", "report", "status", "outcome"):
+            yield f"({describe(field)})" if isinstance(field, msgspec.Struct) else describe(field)
+        else:
+            yield name if field is True else f"{name}={describe(field)}"
