@@ -16,8 +16,8 @@ from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.block.open_block import OpenBlock
 from flashblocks.execution.chain.chain import Chain
-from flashblocks.execution.chain.follow import finish
-from flashblocks.execution.chain.recovery import ChainKeeper
+from flashblocks.execution.chain.follower import run_to_completion
+from flashblocks.execution.chain.persistence import ChainPersistence
 from flashblocks.execution.chain.store import ChainStore
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.execution.primitives.transaction import decode_transaction
@@ -37,7 +37,7 @@ def main() -> None:
 
 
 def measure(directory: Path, blocks: int, transactions: int) -> None:
-    keeper = ChainKeeper(ChainStore(directory), archive=True)
+    keeper = ChainPersistence(ChainStore(directory), archive=True)
     chain = keeper.open(*load_genesis(default_genesis()))
     for number in range(blocks):
         extend(chain, [transfer(number * transactions + nonce) for nonce in range(transactions)])
@@ -50,13 +50,13 @@ def measure(directory: Path, blocks: int, transactions: int) -> None:
     ):
         size = sum(path.stat().st_size for path in directory.glob(pattern))
         print(f"{what}: {size / blocks:.0f} bytes/block")
-    assert keeper.past is not None
+    assert keeper.historical_states is not None
     seconds = []
     for number in random.Random(1).sample(range(blocks - 200), ASKED):
         block = chain.by_number(number)
         assert block is not None
         began = time.process_time()
-        finish(keeper.past.steps(chain, block))
+        run_to_completion(keeper.historical_states.rebuild_steps(chain, block))
         seconds.append(time.process_time() - began)
     print(f"an old state: p50 {statistics.median(seconds):.2f} s, max {max(seconds):.2f} s of processor time")
     keeper.close()

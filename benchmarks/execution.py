@@ -26,15 +26,15 @@ from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.open_block import OpenBlock
 from flashblocks.execution.chain_spec import TRANSACTION_GAS_MAX
 from flashblocks.execution.errors import OutOfTime
-from flashblocks.execution.evm import precompiles, running
+from flashblocks.execution.evm import backend, precompiles
 from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.execution.primitives.rlp import encode_uint
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction, recover_sender
-from flashblocks.execution.replay import build, load_fixture
+from flashblocks.execution.replay import load_fixture, rebuild_block
 from flashblocks.execution.state.code import NO_CODE
-from flashblocks.execution.state.ordered import ordered_root
+from flashblocks.execution.state.ordered_trie import ordered_root
 from flashblocks.execution.state.world import Account, WorldState
-from tests.execution.stock import StockBlock, build_stock
+from tests.execution.stock_py_evm import StockBlock, build_stock
 
 STATE_ACCOUNTS = 100_000
 LONG_HASHES, LONG_HASH_BYTES, KECCAK_WORD_GAS = "keccak of 100 kB", 100_000, 6
@@ -64,17 +64,17 @@ def real_blocks(repeats: int) -> dict[str, Any]:
 
     def all_blocks() -> None:
         nonlocal gas
-        headers = [build(fixture, 10) for fixture in fixtures]
+        headers = [rebuild_block(fixture, 10) for fixture in fixtures]
         assert [header.hash for header in headers] == [fixture.expected_hash for fixture in fixtures]
         gas = sum(header.gas_used for header in headers)
 
     cold = cpu(all_blocks)
     warm = statistics.median(cpu(all_blocks) for _ in range(repeats))
     stock = cpu(lambda: [build_stock(fixture, 10) for fixture in fixtures])
-    engine = running.module()
-    running.use(None)
+    engine = backend.selected_module()
+    backend.select_module(None)
     interpreted = cpu(all_blocks)
-    running.use(engine)
+    backend.select_module(engine)
     speeds = {"first sight": cold, "again": warm, "interpreter": interpreted, "stock": stock}
     found: dict[str, Any] = {f"{name} Mgas/s": round(gas / seconds / 1e6, 1) for name, seconds in speeds.items()}
     return found | {"ratio to stock": round(stock / warm, 1)}
@@ -176,7 +176,7 @@ def hostile() -> dict[str, Any]:
     Names what takes longer than `TRANSACTION_S`, and how far a deadline of that length is overrun by it. Long hashes
     are compared with OpenSSL's: nobody is much faster than that on one core.
     """
-    running.warm_up()
+    backend.warm_up()
     precompiles.warm_up()
     found: dict[str, Any] = {}
     slow: dict[str, int] = {}
@@ -185,7 +185,7 @@ def hostile() -> dict[str, Any]:
         block = chain.open()
         tx = decode_transaction(hostile_transaction(chain, gas_limit=TRANSACTION_GAS_MAX))
         recover_sender(tx)
-        mark = block.mark()
+        mark = block.checkpoint()
         seconds = best_time(block, tx)
         ms = round(seconds * 1e3)
         used = block.receipts[-1].gas_used
@@ -204,7 +204,7 @@ def best_time(block: OpenBlock, tx: Transaction) -> float:
 
     What else runs on the same core makes some of it slower.
     """
-    mark, times = block.mark(), [math.inf]
+    mark, times = block.checkpoint(), [math.inf]
     while len(times) <= TRIES and min(times) > TRANSACTION_S:
         block.rollback(mark)
         times.append(cpu(lambda: block.append(tx)))

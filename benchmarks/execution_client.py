@@ -19,11 +19,11 @@ from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.block.import_block import execute_block
 from flashblocks.execution.block.open_block import OpenBlock
-from flashblocks.execution.block.payloads import block_of
+from flashblocks.execution.block.payloads import block_from_envelope
 from flashblocks.execution.chain.chain import Chain
-from flashblocks.execution.chain.follow import PayloadFollower, flashblock_from
-from flashblocks.execution.chain.recovery import ChainKeeper
-from flashblocks.execution.chain.snapshot import SnapshotMark, SnapshotWriter
+from flashblocks.execution.chain.follower import PayloadFollower, build_flashblock
+from flashblocks.execution.chain.persistence import ChainPersistence
+from flashblocks.execution.chain.snapshot import SnapshotMetadata, SnapshotWriter
 from flashblocks.execution.chain.store import ChainStore
 from flashblocks.execution.primitives.header import Block, Header
 from flashblocks.execution.primitives.signing import sign_transaction
@@ -74,7 +74,7 @@ def measure(directory: Path, accounts: int, transactions: int, blocks: int) -> N
     funded = [account.address for account in TEST_ACCOUNTS]
     funded += [(FIRST_ACCOUNT + number).to_bytes(20, "big") for number in range(accounts)]
     genesis = default_genesis(funded=funded)
-    keeper = ChainKeeper(ChainStore(directory))
+    keeper = ChainPersistence(ChainStore(directory))
     chain = keeper.open(*load_genesis(genesis))
     follower, wallets = PayloadFollower(chain), Wallets(accounts)
     judged: list[float] = []
@@ -86,13 +86,13 @@ def measure(directory: Path, accounts: int, transactions: int, blocks: int) -> N
     for _ in range(blocks):
         made = build(chain, [[wallets.transfer() for _ in range(transactions)] for _ in range(FLASHBLOCKS_PER_BLOCK)])
         judged += [judge(follower, flashblock) for flashblock in made][1:]
-        block = block_of(chain.spec, assemble(made))
+        block = block_from_envelope(chain.spec, assemble(made))
         again.append(execute_again(chain, block))
         began = time.process_time()
-        assert follower.take(block).status == "VALID"
+        assert follower.import_block(block).status == "VALID"
         taken.append(time.process_time() - began)
         chain.set_head(block.hash)
-        follower.forget_below(chain.head.number + 1)
+        follower.prune_below(chain.head.number + 1)
     report("judge a flashblock", judged)
     report("take and store a followed block", taken)
     report("execute that block again", again)
@@ -112,7 +112,7 @@ def build(chain: Chain, pieces: Sequence[Sequence[bytes]]) -> list[Flashblock]:
         for raw in piece:
             working.append(raw)
         balances = working.new_account_balances()
-        flashblock = flashblock_from(PAYLOAD_ID, index, working.seal(), balances, before)
+        flashblock = build_flashblock(PAYLOAD_ID, index, working.seal(), balances, before)
         made.append(decode_body(encode_body(flashblock)))
     return made
 
@@ -139,10 +139,10 @@ def execute_again(chain: Chain, block: Block) -> float:
     return time.process_time() - began
 
 
-def report_disk(keeper: ChainKeeper, chain: Chain, genesis: dict[str, Any]) -> None:
+def report_disk(keeper: ChainPersistence, chain: Chain, genesis: dict[str, Any]) -> None:
     head, directory = chain.head, keeper.store.directory
     assert head.state is not None
-    writer = SnapshotWriter(directory, SnapshotMark(head.number, head.hash, head.header.state_root), head.state)
+    writer = SnapshotWriter(directory, SnapshotMetadata(head.number, head.hash, head.header.state_root), head.state)
     slices: list[float] = []
     done = False
     while not done:
@@ -153,7 +153,7 @@ def report_disk(keeper: ChainKeeper, chain: Chain, genesis: dict[str, Any]) -> N
     keeper.close()
     parts = load_genesis(genesis)
     began = time.process_time()
-    reopened = ChainKeeper(ChainStore(directory))
+    reopened = ChainPersistence(ChainStore(directory))
     reopened.open(*parts)
     report("reopen from the snapshot", [time.process_time() - began])
     reopened.close()

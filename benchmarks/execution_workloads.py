@@ -267,14 +267,14 @@ def world(hostile: str | None = None) -> World:
     times = {"jovian_time": 0, "karst_time": 0} if hostile else {}  # stock py-evm ends before Karst
     spec, block, state = load_genesis(default_genesis(gas_limit=10**9, **times))
     slots = {hashed_slot(balance_slot(account.address)): 10**18 for account in TEST_ACCOUNTS}
-    accounts = {TOKEN: Account(1, 0, Code.of(TOKEN_CODE), trie.update(None, dict(slots)))}
+    accounts = {TOKEN: Account(1, 0, Code.from_bytes(TOKEN_CODE), trie.update(None, dict(slots)))}
     if hostile:
-        accounts[ATTACKER] = Account(1, 10**18, Code.of(HOSTILE[hostile]), None)
+        accounts[ATTACKER] = Account(1, 10**18, Code.from_bytes(HOSTILE[hostile]), None)
     if hostile == "large contracts met once":
         first = int.from_bytes(FIRST_OF_MANY, "big")
         for index in range(1, MANY_CONTRACTS):
             address = (first + index).to_bytes(20, "big")
-            accounts[address] = Account(1, 0, Code.of(contract_of_many(index)), None)
+            accounts[address] = Account(1, 0, Code.from_bytes(contract_of_many(index)), None)
     state = state.with_accounts({hashed_address(address): account for address, account in accounts.items()})
     return World(spec, msgspec.structs.replace(block.header, state_root=state.root), state)
 

@@ -29,10 +29,10 @@ from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.block.open_block import OpenBlock
 from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.chain.chain import Chain
-from flashblocks.execution.chain.recovery import SNAPSHOT_DEPTH_BLOCKS, ChainKeeper
-from flashblocks.execution.chain.snapshot import SnapshotMark, SnapshotWriter
+from flashblocks.execution.chain.persistence import SNAPSHOT_DEPTH_BLOCKS, ChainPersistence
+from flashblocks.execution.chain.snapshot import SnapshotMetadata, SnapshotWriter
 from flashblocks.execution.chain.store import ChainStore, StoredForkchoice
-from flashblocks.execution.chain.transactions import Indexed
+from flashblocks.execution.chain.transaction_index import IndexEntry
 from flashblocks.execution.primitives.receipt import Log, bloom_bits
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction
 from flashblocks.op_node.deposits import L1Info, encode_l1_info
@@ -109,24 +109,26 @@ def like(block: ChainBlock, parent: ChainBlock, *, event: bool) -> ChainBlock:
 def write(directory: Path, blocks: int) -> None:
     """A chain of so many blocks."""
     store = ChainStore(directory)
-    keeper = ChainKeeper(store)
+    keeper = ChainPersistence(store)
     chain = keeper.open(*GENESIS)
     first = block = extend(chain)
     assert first.state is not None
-    index, indexed = keeper.transactions, list[Indexed]()
+    index, indexed = keeper.transaction_index, list[IndexEntry]()
     blocks += first.number - blocks % len(
         PARTS_MS
     )  # the next one follows it by what the state says of the milliseconds
     while block.number < blocks:
         event = block.number % (blocks // EVENTS) == 0
         block = like(first, block, event=event)
-        keeper.keep(block, first.state)
-        indexed.append(Indexed(block.number, [tx.hash for tx in block.transactions], [CONTRACT] if event else []))
+        keeper.store_block(block, first.state)
+        indexed.append(IndexEntry(block.number, [tx.hash for tx in block.transactions], [CONTRACT] if event else []))
         if len(indexed) == INDEXED_AT_ONCE or block.number == blocks:
             index.add(indexed)
             indexed = []
         if block.number == blocks - SNAPSHOT_DEPTH_BLOCKS:
-            writer = SnapshotWriter(directory, SnapshotMark(block.number, block.hash, first.state.root), first.state)
+            writer = SnapshotWriter(
+                directory, SnapshotMetadata(block.number, block.hash, first.state.root), first.state
+            )
             while not writer.step():
                 pass
     store.append_forkchoice(StoredForkchoice(block.hash, bytes(32), bytes(32)))
@@ -144,7 +146,7 @@ async def timed(times: int, ask: Callable[[int], Awaitable[Any]]) -> str:
     return f"p50 {points['p50']:7.1f}   p99 {points['p99']:7.1f} ms"
 
 
-async def ask(keeper: ChainKeeper, chain: Chain) -> None:
+async def ask(keeper: ChainPersistence, chain: Chain) -> None:
     """What serving it costs."""
     chance, last = random.Random(1), chain.head.number
 
@@ -199,7 +201,7 @@ def measure(blocks: int) -> None:
             return
         before = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
         began = time.perf_counter()
-        keeper = ChainKeeper(ChainStore(directory))
+        keeper = ChainPersistence(ChainStore(directory))
         chain = keeper.open(*GENESIS)
         memory = (resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before) / 1024
         print(f"  opened in {time.perf_counter() - began:.1f} s, {memory:.0f} MB of memory more")

@@ -30,7 +30,7 @@ from flashblocks.chaos.history import Fault as FaultEvent
 from flashblocks.chaos.senders import Sender
 from flashblocks.chaos.target import DrillError, Target
 from flashblocks.conductor.health import UnhealthyReason
-from flashblocks.execution.block.genesis_files import UPGRADES, begins
+from flashblocks.execution.block.genesis_files import UPGRADES, activation_time
 from flashblocks.wire.base_time import BLOCK_TIME_MS, GAS_LIMIT_DIVISOR
 
 EITHER = frozenset(("lagoon", "denim"))
@@ -55,7 +55,7 @@ TELLTALE_GAS = 7_000_000
 def next_rules(target: Target, wanted: str = "") -> str:
     """The rules that the chain can change to next, or `wanted`; raises DrillError where it cannot."""
     genesis = orjson.loads(Path(target.endpoints()["genesis"]).read_bytes())
-    has = {fork for fork in UPGRADES if (at := begins(genesis, fork)) is not None and at <= time.time()}
+    has = {fork for fork in UPGRADES if (at := activation_time(genesis, fork)) is not None and at <= time.time()}
     left = UPGRADES[max((UPGRADES.index(fork) + 1 for fork in has), default=0) :]
     if has | {wanted} >= EITHER:
         raise DrillError("a chain has Lagoon or Denim, not both: start another one")
@@ -80,7 +80,7 @@ def none_left(target: Target, wanted: str = "") -> str | None:
 def comes_whole(target: Target) -> str | None:
     """Why a block of this chain has no first, middle and last flashblock; None where it has."""
     path = Path(target.endpoints().get("genesis", ""))
-    begun = begins(orjson.loads(path.read_bytes()), DENIM) if path.is_file() else None
+    begun = activation_time(orjson.loads(path.read_bytes()), DENIM) if path.is_file() else None
     if begun is None or begun > time.time():
         return None
     return "its blocks come whole, one every 200 ms: kill-conductor is the same there"

@@ -29,7 +29,7 @@ from flashblocks.builder.schedule import (
     FlashblockTiming,
 )
 from flashblocks.execution.chain.chain import HeadChange
-from flashblocks.execution.chain.follow import Verdict
+from flashblocks.execution.chain.follower import ValidationResult
 from flashblocks.tracing.upstream_metrics import version_info
 from flashblocks.wire.flashblock import Flashblock
 from flashblocks.wire.hexadecimal import data, to_bytes
@@ -179,7 +179,7 @@ class Builder:
     def _applied(self, flashblock: Flashblock, committed: bool) -> None:
         self.source.applied(flashblock, committed)
 
-    def _judged(self, verdict: Verdict, took_s: float) -> None:
+    def _judged(self, verdict: ValidationResult, took_s: float) -> None:
         """A flashblock of another builder was executed here."""
         if verdict.status == "VALID":
             self.metrics.count("block_synced_success")
@@ -189,7 +189,7 @@ class Builder:
 
     def _head_changed(self, change: HeadChange) -> None:
         for block in change.added:
-            for tx_hash in block.hashes() if len(self.bundles) else ():
+            for tx_hash in block.transaction_hashes() if len(self.bundles) else ():
                 self.bundles.remove_included(tx_hash)
         head = self.client.live.chain.head
         self.bundles.expire(head.number)

@@ -55,7 +55,7 @@ from flashblocks.builder.pacing import (
 from flashblocks.builder.schedule import FlashblockTiming
 from flashblocks.execution.block.fees import read_l1_parameters
 from flashblocks.execution.block.open_block import OpenBlock
-from flashblocks.execution.block.payloads import envelope_of
+from flashblocks.execution.block.payloads import envelope_from_block
 from flashblocks.execution.errors import ExecutionError, InvalidAttributes
 from flashblocks.execution.primitives.header import Header
 from flashblocks.execution.primitives.transaction import Transaction
@@ -122,7 +122,7 @@ class FlashblockSource:
 
     def start(self, payload_id: bytes, parent: Header, attributes: PayloadAttributes) -> None:
         """Begin a build, or go on behind what was followed of it; raises InvalidAttributes."""
-        followed = self._live.follower.open(payload_id)
+        followed = self._live.follower.followed_block(payload_id)
         last = None if followed is None or followed.last_index < 0 else followed.last_index
         if self.job.payload_id != payload_id:
             goes_on = self._parent is not None and parent.number == self._parent.number + 1
@@ -145,11 +145,11 @@ class FlashblockSource:
         ending = self.job.payload_id == payload_id
         scheduled, began_s = len(self.job.triggers), self._began_s
         self._tell(GetPayloadEvent(payload_id))
-        followed = self._live.follower.open(payload_id)
+        followed = self._live.follower.followed_block(payload_id)
         if followed is None or followed.last_index < 0:
             raise UnknownPayload(payload_id.hex())
         sealed = followed.sealed()
-        envelope = envelope_of(sealed.block, sealed.receipts)
+        envelope = envelope_from_block(sealed.block, sealed.receipts)
         if ending:
             flashblocks = sum(1 for frame in self.published if frame.index)
             usual, took_s = self._timing.flashblocks_per_block, beat_time() - began_s
@@ -245,7 +245,7 @@ class FlashblockSource:
     def _build_opening(self, opening: BuildBaseFlashblockAction) -> None:
         began = time.perf_counter()
         assert self._parent is not None and self._attributes is not None
-        found = self._live.follower.parent_of(self._parent.hash)
+        found = self._live.follower.header_and_state(self._parent.hash)
         if found is None:
             self._tell(BuildFailedEvent(opening.payload_id, 0))
             raise InvalidAttributes("the parent's state is not here")
@@ -324,13 +324,13 @@ class FlashblockSource:
                 self._stream.send(peer, frame)
 
     def _begin_building(self, build: BuildFlashblockAction) -> FlashblockBuilder | None:
-        followed, forced = self._live.follower.open(build.payload_id), tuple[Transaction, ...]()
+        followed, forced = self._live.follower.followed_block(build.payload_id), tuple[Transaction, ...]()
         if (-1 if followed is None else followed.last_index) != build.index - 1:
             self._log.error("the block is not where the job is", index=build.index)
             return None
         if build.index:
             assert followed is not None
-            block = followed.working()
+            block = followed.fork_open_block()
         else:
             assert self._begun is not None, "its forced transactions were executed"
             block, forced = self._begun
@@ -443,7 +443,7 @@ class FlashblockSource:
 
     def _adopt(self, made: BuiltFlashblock) -> bool:
         flashblock = made.flashblock
-        known = self._live.follower.open(flashblock.payload_id)
+        known = self._live.follower.followed_block(flashblock.payload_id)
         if flashblock.index != (0 if known is None else known.last_index + 1):
             return False  # no_tx_pool adopts at once; a chain that is past this block has forgotten it
         self._live.follower.adopt(

@@ -24,9 +24,9 @@ from flashblocks.actors.component.chain_files import CHAIN_FILE, RUN_BYTES
 from flashblocks.actors.seats.programs import L1_CHAIN_FILE, ROLLUP_FILE
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis_files import (
-    beginning,
-    begins,
+    activation_time,
     check_genesis,
+    plan_chain_start,
     read_alloc,
     read_genesis,
     with_alloc,
@@ -132,7 +132,7 @@ def _new_chain(data_dir: Path, options: ClusterOptions, now: int, own: OwnChain 
     if options.whole_blocks:
         genesis = _with_upgrades(genesis, {"denim": 0})
     genesis = _rewindable(_with_upgrades(genesis, options.upgrades), options)
-    first = beginning(genesis, now, options.slow_block_time_s)
+    first = plan_chain_start(genesis, now, options.slow_block_time_s)
     spec, block, state = _loaded(first.genesis)
     if spec.chain_id != options.chain_id:
         raise ChainMismatch(f"the genesis has chain_id {spec.chain_id}, not {options.chain_id}")
@@ -198,7 +198,7 @@ def upgrade(data_dir: Path, upgrades: Mapping[str, int], block_time_s: int, now:
 
 def _upgraded(data_dir: Path, genesis: dict[str, Any], upgrades: Mapping[str, int], now: int) -> dict[str, Any]:
     for fork, wanted in upgrades.items():
-        there = begins(genesis, fork)
+        there = activation_time(genesis, fork)
         if there is not None and there != wanted and there <= now:
             since = f"{now - there} s ago" if there else "with its first block"
             raise ChainMismatch(f"--upgrade {fork}: {data_dir} holds a chain that changed to {fork} {since}")

@@ -15,8 +15,8 @@ from flashblocks.actors.fork.endpoints import NoAnswer
 from flashblocks.actors.fork.reader import ForkReader
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.primitives.transaction import Transaction
-from flashblocks.execution.state.fork import deposit_of
-from flashblocks.execution.state.world import Behind, WorldState
+from flashblocks.execution.state.fork_import import encode_import_deposit
+from flashblocks.execution.state.world import ForkStateSource, WorldState
 from flashblocks.fork.known import PLENTY, KnownParts, Looking
 from flashblocks.fork.questions import Key, likely
 from flashblocks.wire.hexadecimal import data, quantity
@@ -31,7 +31,7 @@ TRIES_MAX: Final = 3
 AGAIN_S: Final = 2.0
 
 
-TryOut = Callable[[Sequence[Transaction]], Callable[[Behind], None]]
+TryOut = Callable[[Sequence[Transaction]], Callable[[ForkStateSource], None]]
 """What executes transactions on the newest state, to no avail; `Behind` hears what they touch."""
 
 
@@ -101,12 +101,12 @@ class ReadingAhead:
         if first is None:
             self._wanted.clear()
             return ()
-        return (deposit_of(first, token_bytes(8)),)
+        return (encode_import_deposit(first, token_bytes(8)),)
 
     async def parts_for(self, transactions: Sequence[Transaction], state: WorldState) -> list[bytes]:
         """What has to be in the chain before these deposits, as others; raises NoAnswer."""
         missing = self.known.parts(await self._touched(transactions)).missing_in(state)
-        return [deposit_of(piece, token_bytes(8)) for piece in missing.split(PARTS_BYTES_MAX // 2)]
+        return [encode_import_deposit(piece, token_bytes(8)) for piece in missing.split(PARTS_BYTES_MAX // 2)]
 
     async def _read_for(self, transaction: Transaction) -> None:
         refusal = "nobody has read what it needs of the forked chain"

@@ -93,7 +93,7 @@ class ChainBackfill:
     def _choose_head(self) -> None:
         """What the op-node chose while the block was missing holds now."""
         forkchoice, self._forkchoice = self._forkchoice, None
-        if forkchoice is None or self._live.chain.loaded(forkchoice.head) is None:
+        if forkchoice is None or self._live.chain.block_in_memory(forkchoice.head) is None:
             return
         known = [each if each in self._live.chain else bytes(32) for each in (forkchoice.safe, forkchoice.finalized)]
         try:
@@ -115,7 +115,7 @@ class ChainBackfill:
         return True
 
     def _can_import(self, block: Block) -> bool:
-        return self._live.follower.parent_of(block.header.parent_hash) is not None
+        return self._live.follower.header_and_state(block.header.parent_hash) is not None
 
     async def _import_by_number(self, end: int) -> None:
         """Import the peers' canonical blocks from where our chains part, up to but not including `end`."""

@@ -13,20 +13,20 @@ from flashblocks.actors.execution.view import ChainView
 from flashblocks.actors.links.limits import CallLimits
 from flashblocks.actors.links.rpc_server import Method
 from flashblocks.execution.errors import CallReverted, InvalidTransaction, OutOfTime
-from flashblocks.execution.evm import running
+from flashblocks.execution.evm import backend
 from flashblocks.execution.primitives.header import Header
 from flashblocks.execution.rpc.access_list import create_access_list
 from flashblocks.execution.rpc.arguments import (
     LATEST,
     PENDING,
-    block_name,
-    block_override,
-    call_arguments,
-    overrides,
+    parse_block_id,
+    parse_block_override,
+    parse_call_arguments,
+    parse_state_overrides,
 )
 from flashblocks.execution.rpc.calls import call, estimate_gas
 from flashblocks.execution.rpc.reverts import revert_error
-from flashblocks.execution.rpc.shapes import access_list_json
+from flashblocks.execution.rpc.serialization import access_list_json
 from flashblocks.execution.state.world import WorldState
 from flashblocks.wire.hexadecimal import data, quantity
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
@@ -66,7 +66,7 @@ class RpcCalls:
         `latest` means `pending` too: libraries send it where the user said nothing, and an estimate that does not see
         a contract deployed two hundred milliseconds ago makes the next transaction run out of gas.
         """
-        name = block_name(block, PENDING)
+        name = parse_block_id(block, PENDING)
         header, state = await self._view.state_of(PENDING if name == LATEST else name)
         try:
             return quantity(await self.execute(estimate_gas, header, state, message, state_overrides, block_overrides))
@@ -76,7 +76,7 @@ class RpcCalls:
     async def create_access_list(self, message: Any, block: Any = None, state_overrides: Any = None) -> dict[str, Any]:
         """eth_createAccessList: what a message touches, and what it costs with that said before."""
         header, state = await self._view.state(block, PENDING)
-        await asyncio.to_thread(running.load_interpreter)  # not in the call's own time
+        await asyncio.to_thread(backend.load_interpreter)  # not in the call's own time
         made = await self.execute(create_access_list, header, state, message, state_overrides)
         answer = {"accessList": access_list_json(made.access_list), "gasUsed": quantity(made.gas_used)}
         return answer if made.error is None else {**answer, "error": made.error}
@@ -97,8 +97,8 @@ class RpcCalls:
 
         def run(deadline: float, clock: Callable[[], float]) -> Any:
             # Read here, beside the loop: a caller may pretend megabytes.
-            arguments, changed = call_arguments(message), overrides(state_overrides)
-            pretended = block_override(block_overrides)
+            arguments, changed = parse_call_arguments(message), parse_state_overrides(state_overrides)
+            pretended = parse_block_override(block_overrides)
             there = msgspec.structs.replace(header, **pretended.header)
             arguments["gas"] = min(arguments.get("gas", there.gas_limit), self._limits.call_gas_max)
             arguments |= {"blob_base_fee": pretended.blob_base_fee} if pretended.blob_base_fee is not None else {}

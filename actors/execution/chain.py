@@ -21,18 +21,18 @@ from flashblocks.actors.execution.slices import Steps, in_slices
 from flashblocks.actors.fork.reader import ForkReader
 from flashblocks.actors.links.caller import CALLER
 from flashblocks.execution.chain.block import ChainBlock
-from flashblocks.execution.chain.chain import Chain, HeadChange, Imported
-from flashblocks.execution.chain.follow import PayloadFollower, Verdict
-from flashblocks.execution.chain.found import NOTHING_FOUND, Found
-from flashblocks.execution.chain.recovery import ChainKeeper
+from flashblocks.execution.chain.chain import Chain, HeadChange, ImportResult
+from flashblocks.execution.chain.execution_result import EMPTY_RESULT, ExecutionResult
+from flashblocks.execution.chain.follower import PayloadFollower, ValidationResult
+from flashblocks.execution.chain.persistence import ChainPersistence
+from flashblocks.execution.chain.stagger import ExecutionStagger
 from flashblocks.execution.chain.store import StoreError
-from flashblocks.execution.chain.turns import Turn
 from flashblocks.execution.errors import InvalidTransaction
-from flashblocks.execution.pool.pool import LONG_GAS_MIN, PoolLimits, TransactionPool, authorities_of
-from flashblocks.execution.pool.rules import PoolHead, decode_for_pool
+from flashblocks.execution.pool.pool import LONG_RUNNING_GAS_MIN, PoolLimits, TransactionPool, authorities_of
+from flashblocks.execution.pool.validation import PoolHead, decode_for_pool
 from flashblocks.execution.primitives.header import Block
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction, recover_sender
-from flashblocks.execution.state.world import Behind, WorldState
+from flashblocks.execution.state.world import ForkStateSource, WorldState
 from flashblocks.fork.trial import touch
 from flashblocks.tracing.building import BuildTrace
 from flashblocks.tracing.stages import Stages
@@ -51,7 +51,7 @@ class Hears(NamedTuple):
 
     applied: Callable[[Flashblock, bool], None] = lambda flashblock, committed: None
     """A flashblock of others was applied."""
-    judged: Callable[[Verdict, float], None] = lambda verdict, took_s: None
+    judged: Callable[[ValidationResult, float], None] = lambda verdict, took_s: None
     moved: Callable[[HeadChange], None] = lambda change: None
     """Forkchoice moved the head."""
 
@@ -65,7 +65,7 @@ class LiveChain:
     def __init__(
         self,
         chain: Chain,
-        keeper: ChainKeeper | None,
+        keeper: ChainPersistence | None,
         pool: PoolLimits,
         stages: Stages,
         registry: CollectorRegistry,
@@ -86,7 +86,7 @@ class LiveChain:
         self.chain, self.spec, self.stages, self.log = chain, chain.spec, stages, log
         self.building = BuildTrace(stages, chain.spec.chain_id)
         self.follower = PayloadFollower(chain)
-        self.follower.misled = self._misled
+        self.follower.on_bad_shared_result = self._misled
         self.pool = TransactionPool(self.spec, self._pool_head(), pool)
         self.pool.pending_state = self._pending_state
         self._hears, self._want = hears, want
@@ -95,7 +95,7 @@ class LiveChain:
         self.bad_blocks: deque[ChainBlock] = deque(maxlen=BAD_BLOCKS_KEPT)  # for debug_getBadBlocks
         self.store_error: str | None = None
         self._rewindable, self._era = rewindable, -1
-        self._turn = Turn(group, LONG_GAS_MIN)
+        self._turn = ExecutionStagger(group, LONG_RUNNING_GAS_MIN)
         self.judges = False  # whether flashblocks of others have come
         self.applying = asyncio.Lock()  # one flashblock at a time is executed, or made
         self._importing = asyncio.Lock()  # one block at a time
@@ -126,11 +126,11 @@ class LiveChain:
         if self.ahead is not None:
             await self.ahead.know(transactions)
 
-    def try_out(self, transactions: Sequence[Transaction]) -> Callable[[Behind], None]:
+    def try_out(self, transactions: Sequence[Transaction]) -> Callable[[ForkStateSource], None]:
         """What executes them on what is there now; `Behind` hears what of the forked chain they touch."""
         followed = next((each for each in reversed(self.follower.blocks()) if each.steps), None)
         head = self.chain.head
-        header, state = (head.header, head.state) if followed is None else followed.after()
+        header, state = (head.header, head.state) if followed is None else followed.header_and_state()
         assert state is not None, "the head always has its state"
         return partial(
             touch,
@@ -156,7 +156,7 @@ class LiveChain:
     def waits_no_more(self, tx_hash: bytes, refusal: str = "") -> None:
         """What a transaction needs of the forked chain is here; or nobody can read it, and it never runs."""
         if refusal:
-            self.pool.give_up(tx_hash, refusal)
+            self.pool.drop_permanently(tx_hash, refusal)
         self.pool.revision += 1
 
     def submitted(self, tx_hash: bytes) -> None:
@@ -171,10 +171,10 @@ class LiveChain:
         """
         await in_slices(_recovering(transactions))
 
-    async def decode(self, raws: Iterable[bytes], found: Found = NOTHING_FOUND) -> tuple[Transaction, ...]:
+    async def decode(self, raws: Iterable[bytes], found: ExecutionResult = EMPTY_RESULT) -> tuple[Transaction, ...]:
         """Decode transactions with their senders, using the pool's copy where it has one; raises InvalidTransaction."""
         known = [self.pool.get(tx.hash) or tx for tx in map(decode_transaction, raws)]
-        found.claim(known)
+        found.assign_senders(known)
         fresh = [tx for tx in known if tx.sender_unknown]
         if fresh:
             await self.recover(fresh)
@@ -183,8 +183,8 @@ class LiveChain:
     # Blocks
 
     async def apply(
-        self, flashblock: Flashblock, *, committed: bool, found: Found = NOTHING_FOUND
-    ) -> tuple[Verdict, float]:
+        self, flashblock: Flashblock, *, committed: bool, found: ExecutionResult = EMPTY_RESULT
+    ) -> tuple[ValidationResult, float]:
         """Judge a flashblock of others in turn; the verdict, and the seconds its execution took.
 
         `found` is what another client has found in it.
@@ -197,14 +197,14 @@ class LiveChain:
                 spared = found.outcome is not None or self._is_known(flashblock)
                 decoded = None if spared else await self.decode(flashblock.diff.transactions, found)
             except InvalidTransaction as error:
-                followed = self.follower.open(flashblock.payload_id)
+                followed = self.follower.followed_block(flashblock.payload_id)
                 expected = followed.last_index + 1 if followed else 0
-                return Verdict("INVALID", expected, b"", str(error)), 0.0
+                return ValidationResult("INVALID", expected, b"", str(error)), 0.0
             if committed and decoded and not found.runs:
-                longest = self.follower.longest(flashblock)
-                await asyncio.sleep(self._turn.wait_s(time.monotonic(), longest))  # others go first
+                longest = self.follower.max_transaction_gas(flashblock)
+                await asyncio.sleep(self._turn.delay_s(time.monotonic(), longest))  # others go first
             began = time.perf_counter()
-            steps = self.follower.apply_steps(flashblock, committed=committed, decoded=decoded, found=found)
+            steps = self.follower.apply_steps(flashblock, committed=committed, decoded=decoded, shared_result=found)
             verdict = await in_slices(steps, behind_others=committed)
             took = time.perf_counter() - began
             if verdict.status in ("VALID", "DUPLICATE"):
@@ -224,7 +224,7 @@ class LiveChain:
 
     def _is_known(self, flashblock: Flashblock) -> bool:
         """Whether applying it will find it a duplicate."""
-        followed = self.follower.open(flashblock.payload_id)
+        followed = self.follower.followed_block(flashblock.payload_id)
         if followed is None or flashblock.index > followed.last_index:
             return False
         return followed.flashblock(flashblock.index) == flashblock
@@ -234,16 +234,16 @@ class LiveChain:
         era, before = era_of(payload_id), self._era
         self._era = era
         if self._rewindable and before not in (-1, era):
-            self.pool.drop([tx.hash for tx in self.pool.transactions()])
+            self.pool.drop_by_operator([tx.hash for tx in self.pool.transactions()])
 
     async def revive(self, block_hash: bytes) -> None:
         """Make the state after an old block again, so that a development chain can go back to it."""
-        past, known = None if self.keeper is None else self.keeper.past, self.chain.block(block_hash)
+        past, known = None if self.keeper is None else self.keeper.historical_states, self.chain.block(block_hash)
         if not self._rewindable or past is None or known is None or self.chain.state(block_hash) is not None:
             return
-        self.chain.revive(known, await in_slices(past.steps(self.chain, known)))
+        self.chain.restore_state(known, await in_slices(past.rebuild_steps(self.chain, known)))
 
-    async def import_block(self, block: Block) -> Imported:
+    async def import_block(self, block: Block) -> ImportResult:
         """Take a whole block; the loop gets a turn every few milliseconds. Raises StoreError: nothing has changed."""
         known = self._judged(block)
         if known is not None:
@@ -251,21 +251,21 @@ class LiveChain:
         async with self._importing:  # who asks again, as it took long, is answered when it is done
             return self._judged(block) or await self._import(block)
 
-    def _judged(self, block: Block) -> Imported | None:
+    def _judged(self, block: Block) -> ImportResult | None:
         """What can be said of it without executing it."""
-        known = self.chain.judged(block.header)
+        known = self.chain.known_status(block.header)
         here = known is not None and known.status != "SYNCING"
-        return known if here or self.follower.parent_of(block.header.parent_hash) is None else None
+        return known if here or self.follower.header_and_state(block.header.parent_hash) is None else None
 
-    async def _import(self, block: Block) -> Imported:
+    async def _import(self, block: Block) -> ImportResult:
         began = time.perf_counter()
         try:
-            if self.follower.settle(block.header.hash):  # nothing need be decoded
-                result = Imported("VALID", block.header.hash)
+            if self.follower.insert_into_chain(block.header.hash):  # nothing need be decoded
+                result = ImportResult("VALID", block.header.hash)
             else:
-                decoded = self.follower.decoded(block)
+                decoded = self.follower.decoded_prefix(block)
                 decoded += await self.decode(block.transactions[len(decoded) :])
-                result = await in_slices(self.follower.take_steps(block, decoded))
+                result = await in_slices(self.follower.import_block_steps(block, decoded))
         except InvalidTransaction as error:
             return self.chain.reject(block.header, str(error))
         except StoreError as error:
@@ -288,21 +288,21 @@ class LiveChain:
     def set_head(self, head: bytes, safe: bytes, finalized: bytes) -> HeadChange:
         """Move the head and all that depends on it. Raises UnknownBlock, StoreError."""
         try:
-            self.follower.settle(head)
+            self.follower.insert_into_chain(head)
             change = self.chain.set_head(head, safe, finalized)
         except StoreError as error:
             self._store_failed(error)
             raise
         if change.added or change.removed:
             now = time.time()
-            joined = {tx_hash for block in change.added for tx_hash in block.hashes()}
+            joined = {tx_hash for block in change.added for tx_hash in block.transaction_hashes()}
             concerning = change.added if len(self.pool) else ()  # a follower's is mostly empty
             signed = [tx for block in concerning for tx in block.transactions if tx.is_signed]
             senders = {tx.sender for tx in signed} | {each for tx in signed for each in authorities_of(tx)}
             self.pool.set_head(self._pool_head(), now, senders)
             for block in () if self._rewindable else reversed(change.removed):
                 self.pool.reinject([tx for tx in block.transactions if tx.hash not in joined], now)
-            self.follower.forget_below(self.chain.head.number)
+            self.follower.prune_below(self.chain.head.number)
             if change.removed:
                 self.log.warning("reorganised", removed=len(change.removed), number=self.chain.head.number)
             self.building.landed(*joined)
@@ -312,17 +312,17 @@ class LiveChain:
     def _pool_head(self) -> PoolHead:
         head = self.chain.head
         assert head.state is not None, "the head always has its state"
-        return PoolHead.of(self.spec, head.header, self._seen(head.state))
+        return PoolHead.from_header(self.spec, head.header, self._seen(head.state))
 
     def _pending_state(self) -> WorldState | None:
         """The state after the flashblocks that lie on the head, of the payload begun last."""
         for followed in reversed(self.follower.blocks()):
             if followed.parent_hash == self.chain.head.hash and followed.steps:
-                return self._seen(followed.after()[1])
+                return self._seen(followed.header_and_state()[1])
         return None
 
     def _seen(self, state: WorldState) -> WorldState:
-        return state if self.ahead is None else state.seeing(self.ahead.known)
+        return state if self.ahead is None else state.with_fork_source(self.ahead.known)
 
     def _store_failed(self, error: StoreError) -> None:
         if self.store_error is None:

@@ -90,8 +90,8 @@ class ExecutionClient:
         self._beside = Beside(working_max=1, rests=True)
         secret = read_jwt_secret(options.jwt_secret_path)
         intake = PoolIntake(live.pool, live.recover, live.submitted, believes=options.believes_senders, know=live.know)
-        self.handover = port = HandoverPort(intake.take, secret, gone=lambda: live.pool.given_up)
-        live.pool.on_given_up = port.tell_gone
+        self.handover = port = HandoverPort(intake.take, secret, gone=lambda: live.pool.drop_reasons)
+        live.pool.on_dropped = port.tell_gone
         engine = EngineApi(live, self.source, self.backfill)
         public = {
             **EthRpc(live, self.backfill, self._beside).methods(),
@@ -207,7 +207,7 @@ class ExecutionClient:
 
     async def _found(self, payload_id: str, index: int) -> str | None:
         """What the long code of a flashblock did, for who follows the same block; null where there is none."""
-        found = self.live.follower.found_in(to_bytes(payload_id, 8, "payloadId"), index)
+        found = self.live.follower.execution_result(to_bytes(payload_id, 8, "payloadId"), index)
         return data(found.to_bytes()) if found.runs else None
 
     def _probes(self) -> Probes:

@@ -18,11 +18,11 @@ from flashblocks.actors.execution.lasting import Lasting
 from flashblocks.actors.execution.payload_source import OutOfStep, PayloadSource, StreamablePayloads, UnknownPayload
 from flashblocks.actors.links.plain_posts import Said
 from flashblocks.actors.links.rpc_server import Method, Post
-from flashblocks.execution.block.base_time import Due
-from flashblocks.execution.block.payloads import block_of
-from flashblocks.execution.chain.chain import Imported, UnknownBlock
-from flashblocks.execution.chain.follow import Verdict
-from flashblocks.execution.chain.found import NOTHING_FOUND, Found
+from flashblocks.execution.block.base_time import ExpectedBlockTime
+from flashblocks.execution.block.payloads import block_from_envelope
+from flashblocks.execution.chain.chain import ImportResult, UnknownBlock
+from flashblocks.execution.chain.execution_result import EMPTY_RESULT, ExecutionResult
+from flashblocks.execution.chain.follower import ValidationResult
 from flashblocks.execution.chain.store import StoreError
 from flashblocks.execution.errors import ExecutionError, InvalidBlock
 from flashblocks.execution.primitives.header import ZERO_HASH, Header
@@ -77,7 +77,7 @@ class EngineApi:
 
     def __init__(self, live: LiveChain, source: PayloadSource, backfill: ChainBackfill) -> None:
         self._live, self._source, self._backfill = live, source, backfill
-        self._applying: Lasting[tuple[Verdict, float]] = Lasting()
+        self._applying: Lasting[tuple[ValidationResult, float]] = Lasting()
         self._standing_in: Lasting[Flashblock] = Lasting()
 
     def methods(self) -> dict[str, Method]:
@@ -111,7 +111,7 @@ class EngineApi:
         if status.status != VALID or attributes is None:
             return {"payloadStatus": status.to_json(), "payloadId": None}
         head = self._live.chain.head.header
-        if not self._live.spec.follows(head.timestamp, attributes.timestamp):
+        if not self._live.spec.is_valid_child_timestamp(head.timestamp, attributes.timestamp):
             raise RpcError(INVALID_PAYLOAD_ATTRIBUTES, "Invalid payload attributes", "timestamp not after the head's")
         self._check_time(head, attributes)
         name = payload_id(head.hash, attributes)
@@ -126,8 +126,8 @@ class EngineApi:
         """Of several blocks of one second, the second transaction has to tell which one this is."""
         state = self._live.chain.head.state
         assert state is not None, "the head always has its state"
-        due = Due.after(self._live.spec, head, state, attributes.timestamp)
-        fault = None if due is None else due.fault(attributes.timestamp, attributes.transactions)
+        due = ExpectedBlockTime.for_child(self._live.spec, head, state, attributes.timestamp)
+        fault = None if due is None else due.find_error(attributes.timestamp, attributes.transactions)
         if fault is not None:
             raise RpcError(INVALID_PARAMS, "Invalid params", fault)
 
@@ -144,13 +144,13 @@ class EngineApi:
 
     def _choose(self, state: ForkchoiceState) -> PayloadStatus:
         live = self._live
-        bad = live.chain.invalid(state.head)
+        bad = live.chain.cached_rejection(state.head)
         if bad is not None:
             return PayloadStatus(INVALID, bad.latest_valid_hash, bad.error)
         if state.head == ZERO_HASH:
             return PayloadStatus(INVALID, None, "forkchoice requested update to zero hash")
         try:
-            known = live.follower.settle(state.head)
+            known = live.follower.insert_into_chain(state.head)
             if known:
                 self._check_ancestors(state)
                 live.set_head(state.head, state.safe, state.finalized)
@@ -171,7 +171,7 @@ class EngineApi:
     def _check_ancestors(self, state: ForkchoiceState) -> None:
         """Safe and finalized must be known, and of the head's branch; zero says nothing."""
         chain = self._live.chain
-        head = chain.loaded(state.head)
+        head = chain.block_in_memory(state.head)
         assert head is not None
         for name, wanted in (("safe", state.safe), ("finalized", state.finalized)):
             if wanted in (ZERO_HASH, state.head):
@@ -230,7 +230,9 @@ class EngineApi:
         if self._live.spec.is_isthmus(envelope.payload.timestamp) != isthmus:
             raise RpcError(UNSUPPORTED_FORK, "Unsupported fork")
         try:
-            block = block_of(self._live.spec, envelope, self._live.follower.transactions_root(envelope.payload))
+            block = block_from_envelope(
+                self._live.spec, envelope, self._live.follower.transactions_root(envelope.payload)
+            )
         except InvalidBlock as error:
             return PayloadStatus(INVALID, None, str(error)).to_json()
         try:
@@ -247,9 +249,9 @@ class EngineApi:
         Its status is WORKING where a transaction takes long: who asks again is told the verdict when it is there.
         """
         try:
-            frame, found = decode_frame(body), NOTHING_FOUND
+            frame, found = decode_frame(body), EMPTY_RESULT
             if isinstance(frame, CommittedFrame):
-                found = Found.from_bytes(frame.found) if frame.found else NOTHING_FOUND
+                found = ExecutionResult.from_bytes(frame.found) if frame.found else EMPTY_RESULT
                 frame = frame.frame
             if not isinstance(frame, FlashblockFrame):
                 raise WireError("expected a flashblock frame")
@@ -273,9 +275,9 @@ class EngineApi:
             "error": verdict.error,
             "execution_us": int(took_s * 1e6),
         }
-        if committed and found == NOTHING_FOUND:  # the group's builder need not find it out again
+        if committed and found == EMPTY_RESULT:  # the group's builder need not find it out again
             follower = self._live.follower
-            tell = follower.told if verdict.status == VALID else follower.found_in
+            tell = follower.full_execution_result if verdict.status == VALID else follower.execution_result
             answer["found"] = tell(frame.payload_id, frame.index).to_bytes()
         return Said(msgpack.packb(answer))
 
@@ -310,7 +312,7 @@ class EngineApi:
             return Said.text(404, str(error))
         if made is None:
             return Said.text(202, "at work")
-        followed = self._live.follower.open(name)
+        followed = self._live.follower.followed_block(name)
         assert followed is not None, "it was just adopted"
         frame = self._framed(made, followed.parent_hash, began)
         return Said(encode_frame(frame))
@@ -325,5 +327,5 @@ class EngineApi:
         return frame
 
 
-def _status_of(imported: Imported) -> PayloadStatus:
+def _status_of(imported: ImportResult) -> PayloadStatus:
     return PayloadStatus(imported.status, imported.latest_valid_hash, imported.error)

@@ -24,8 +24,8 @@ from flashblocks.actors.links.limits import CallLimits
 from flashblocks.actors.links.rpc_server import Method
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction
-from flashblocks.execution.rpc.arguments import address
-from flashblocks.execution.rpc.shapes import block_json, raw_block, transaction_json
+from flashblocks.execution.rpc.arguments import parse_address
+from flashblocks.execution.rpc.serialization import block_json, raw_block, transaction_json
 from flashblocks.wire.hexadecimal import data, quantity, to_bytes, to_int
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, SERVER_ERROR, RpcError
 
@@ -37,7 +37,7 @@ class EthRpc:
 
     def __init__(self, live: LiveChain, backfill: ChainBackfill, beside: Beside) -> None:
         self._live, self._backfill, self._beside = live, backfill, beside
-        past = None if live.keeper is None else live.keeper.past
+        past = None if live.keeper is None else live.keeper.historical_states
         self._forked = forked = ForkedAnswers(live.reader)
         past_reader = None if past is None else PastReader(live.chain, past, beside)
         self._view = ChainView(live.chain, past_reader, forked.seen)
@@ -106,7 +106,7 @@ class EthRpc:
 
     async def pool_content_from(self, account: Any) -> dict[str, Any]:
         """One sender's part of the pool."""
-        return self._content_of(address(account))
+        return self._content_of(parse_address(account))
 
     async def pool_inspect(self) -> dict[str, Any]:
         """Everything in the pool as one line each, in geth's words."""

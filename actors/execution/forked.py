@@ -46,7 +46,7 @@ class ForkedAnswers:
         """The state as a method shall see it."""
         if self._reader is None:
             return state
-        return state.seeing(_LOOKING.get() or self._reader.known)
+        return state.with_fork_source(_LOOKING.get() or self._reader.known)
 
     def reading(self, part: T) -> T:
         """The same part, whose methods read what they need; others of ours may call them, too."""

@@ -16,7 +16,7 @@ from hashlib import sha256
 from pathlib import Path
 from typing import BinaryIO
 
-from flashblocks.execution.evm import running
+from flashblocks.execution.evm import backend
 
 WRITABLE_BY_OTHERS = stat.S_IWGRP | stat.S_IWOTH
 
@@ -26,24 +26,24 @@ def load_engine(directory: Path | None = None) -> None:
 
     Where the cache cannot be used, the engine is compiled for this process alone: a third of a second.
     """
-    if running.is_chosen():
+    if backend.is_selected():
         return
     try:
         from flashblocks.execution.evm.wasm import VERSION, Module, WasmtimeError
     except ImportError:
-        running.use(None)
+        backend.select_module(None)
         return
-    raw = running.engine_code()
+    raw = backend.engine_code()
     name = sha256(f"{VERSION} {platform.machine()} ".encode() + raw).hexdigest()[:16]
     path = (directory or cache_directory()) / f"engine-{name}.bin"
     with suppress(OSError, WasmtimeError):
         with _open_own(path) as file:
-            running.use(Module.load(f"/dev/fd/{file.fileno()}"))
+            backend.select_module(Module.load(f"/dev/fd/{file.fileno()}"))
         return
     module = Module.compile(raw)
     with suppress(OSError):
         _write(path, module.machine_code())
-    running.use(module)
+    backend.select_module(module)
 
 
 def cache_directory() -> Path:

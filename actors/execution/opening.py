@@ -13,7 +13,7 @@ from typing import Any
 
 from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.chain.chain import Chain
-from flashblocks.execution.chain.recovery import ChainKeeper
+from flashblocks.execution.chain.persistence import ChainPersistence
 from flashblocks.execution.chain.store import ChainStore, StoreCorrupt, StoreLocked
 from flashblocks.execution.chain_spec import ChainSpec
 from flashblocks.execution.primitives.header import Block
@@ -29,7 +29,7 @@ Genesis = tuple[ChainSpec, Block, WorldState]
 
 def open_chain(
     genesis: Genesis, data_dir: Path | None, log: Any, *, archive: bool = False
-) -> tuple[ChainKeeper | None, Chain]:
+) -> tuple[ChainPersistence | None, Chain]:
     """The chain under `data_dir`, at the head where it was left; a new one where there is none, or a damaged one.
 
     Without a directory it is kept in memory only. An `archive` can make the state after every block again.
@@ -49,8 +49,8 @@ def open_chain(
     return _open(directory, genesis, archive)
 
 
-def _open(directory: Path, genesis: Genesis, archive: bool) -> tuple[ChainKeeper, Chain]:
-    keeper = ChainKeeper(_open_store(directory), archive=archive)
+def _open(directory: Path, genesis: Genesis, archive: bool) -> tuple[ChainPersistence, Chain]:
+    keeper = ChainPersistence(_open_store(directory), archive=archive)
     try:
         return keeper, keeper.open(*genesis)
     except BaseException:

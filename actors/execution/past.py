@@ -7,10 +7,10 @@ import asyncio
 from flashblocks.actors.execution.beside import Beside
 from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.chain.chain import Chain
-from flashblocks.execution.chain.past import PastStates
+from flashblocks.execution.chain.historical_states import HistoricalStates
 from flashblocks.execution.chain.store import StoreError
 from flashblocks.execution.errors import ExecutionError
-from flashblocks.execution.rpc.shapes import ShownBlock
+from flashblocks.execution.rpc.serialization import RpcBlock
 from flashblocks.execution.state.world import WorldState
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 
@@ -18,19 +18,19 @@ from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 class PastReader:
     """The past of one chain, for all who ask its ports."""
 
-    def __init__(self, chain: Chain, states: PastStates, beside: Beside) -> None:
+    def __init__(self, chain: Chain, states: HistoricalStates, beside: Beside) -> None:
         self._chain, self._states, self._beside = chain, states, beside
         self._making: dict[bytes, asyncio.Future[WorldState]] = {}
 
-    async def state_after(self, block: ShownBlock) -> WorldState:
+    async def state_after(self, block: RpcBlock) -> WorldState:
         """The state that the block left; raises RpcError."""
         assert isinstance(block, ChainBlock), "open blocks have their states"
-        known = self._states.known(block.hash)
+        known = self._states.cached(block.hash)
         if known is not None:
             return known
         making = self._making.get(block.hash)
         if making is None:
-            steps = self._states.steps(self._chain, block)
+            steps = self._states.rebuild_steps(self._chain, block)
             making = self._making[block.hash] = asyncio.ensure_future(self._beside.run_steps(steps))
             making.add_done_callback(lambda _: self._making.pop(block.hash))
         try:

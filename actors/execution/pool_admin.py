@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from flashblocks.actors.execution.chain import LiveChain
 from flashblocks.actors.links.operator_methods import DropMethods
 from flashblocks.execution.primitives.transaction import Transaction
-from flashblocks.execution.rpc.arguments import address
+from flashblocks.execution.rpc.arguments import parse_address
 from flashblocks.wire.hexadecimal import data, to_bytes
 
 
@@ -23,7 +23,7 @@ class PoolAdmin(DropMethods):
 
     async def drop_sender_transactions(self, account: str) -> list[str]:
         """All of one account's: the hashes of what was dropped, by nonce."""
-        queue = self._live.pool.queue(address(account))
+        queue = self._live.pool.queue(parse_address(account))
         return [data(tx.hash) for tx in self._drop(tx.hash for tx in queue)]
 
     async def clear(self) -> int:
@@ -38,7 +38,7 @@ class PoolAdmin(DropMethods):
             if followed.number > live.chain.head.number
             for tx in followed.transactions()
         }
-        dropped = live.pool.drop(tx_hash for tx_hash in hashes if tx_hash not in shown)
+        dropped = live.pool.drop_by_operator(tx_hash for tx_hash in hashes if tx_hash not in shown)
         if dropped:
             live.log.warning("dropped for the operator", count=len(dropped), first=data(dropped[0].hash))
         return dropped

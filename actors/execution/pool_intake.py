@@ -9,9 +9,9 @@ from flashblocks.actors.execution.slices import Steps, in_slices
 from flashblocks.actors.links.caller import CALLER
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.pool.pool import TransactionPool
-from flashblocks.execution.pool.rules import check_size, decode_for_pool
+from flashblocks.execution.pool.validation import decode_for_pool, validate_size
 from flashblocks.execution.primitives.keccak import keccak256
-from flashblocks.execution.primitives.transaction import Transaction, claim_sender
+from flashblocks.execution.primitives.transaction import Transaction, set_trusted_sender
 from flashblocks.tracing.context import transaction_root
 from flashblocks.wire.jsonrpc import SERVER_ERROR
 from flashblocks.wire.transactions import Handed, Outcome
@@ -77,14 +77,14 @@ class PoolIntake:
     def _decode(self, handed: Handed, believe: bool) -> Transaction | str:
         """The transaction, or why it is none."""
         try:
-            check_size(handed.raw, self._pool.limits.transaction_size_bytes_max)
+            validate_size(handed.raw, self._pool.limits.transaction_size_bytes_max)
             # Sent again because no block has taken it yet: that must cost next to nothing.
-            self._pool.refuse_known(keccak256(handed.raw))
+            self._pool.reject_known(keccak256(handed.raw))
             tx = decode_for_pool(handed.raw, self._pool.limits.transaction_size_bytes_max)
         except InvalidTransaction as error:
             return str(error)
         if believe and handed.sender:
-            claim_sender(tx, handed.sender)
+            set_trusted_sender(tx, handed.sender)
         return tx
 
     def _add(self, tx: Transaction) -> str | None:

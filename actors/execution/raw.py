@@ -6,7 +6,7 @@ from typing import Any
 
 from flashblocks.actors.execution.view import ChainView
 from flashblocks.actors.links.rpc_server import Method
-from flashblocks.execution.rpc.shapes import ShownBlock, raw_block
+from flashblocks.execution.rpc.serialization import RpcBlock, raw_block
 from flashblocks.wire.hexadecimal import data, to_bytes
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 
@@ -43,7 +43,7 @@ class RpcRaw:
         place = self._view.tell(to_bytes(tx_hash, 32, "transaction hash"))
         return "0x" if place is None else data(place[0].transactions[place[1]].raw)
 
-    async def _required(self, name: Any) -> ShownBlock:
+    async def _required(self, name: Any) -> RpcBlock:
         block = await self._view.block(name)
         if block is None:
             raise RpcError(SERVER_ERROR, "block not found")

@@ -17,14 +17,14 @@ from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.execution.rpc.arguments import (
     PENDING,
-    BlockName,
+    BlockId,
     LogFilter,
-    address,
-    block_name,
-    log_filter,
-    proof_keys,
-    slot,
-    slots,
+    parse_address,
+    parse_block_id,
+    parse_log_filter,
+    parse_proof_keys,
+    parse_slot,
+    parse_slots,
 )
 from flashblocks.execution.rpc.chain_config import chain_config
 from flashblocks.execution.rpc.fee_history import (
@@ -34,11 +34,11 @@ from flashblocks.execution.rpc.fee_history import (
     suggested_tip,
 )
 from flashblocks.execution.rpc.proofs import STORAGE_KEYS_MAX, account_proof
-from flashblocks.execution.rpc.shapes import (
-    ShownBlock,
+from flashblocks.execution.rpc.serialization import (
+    RpcBlock,
     block_json,
     header_json,
-    included_json,
+    included_transaction_json,
     logs_json,
     receipt_json,
     receipts_json,
@@ -206,7 +206,7 @@ class RpcReads:
         """eth_feeHistory; where the open block is the last one, it is as full as it is by now."""
         wanted = count if isinstance(count, int) and not isinstance(count, bool) else to_int(count)
         values = read_percentiles(percentiles)
-        found = await self._view.find_state(block_name(newest))
+        found = await self._view.find_state(parse_block_id(newest))
         if found is None:
             raise RpcError(SERVER_ERROR, f"request beyond head block: requested {newest}, head {self._head()}")
         if wanted == 0:
@@ -214,7 +214,7 @@ class RpcReads:
         first = max(0, found.number - min(max(wanted, 1), FEE_HISTORY_BLOCKS_MAX) + 1)
 
         def steps() -> Steps[dict[str, Any]]:
-            blocks: list[ShownBlock] = []
+            blocks: list[RpcBlock] = []
             for number in range(first, found.number):
                 block = self._view.chain.by_number(number)
                 if block is not None:
@@ -271,9 +271,9 @@ class RpcReads:
             self._view.tell(found.transactions[-1].hash)
         return None if found is None else await self._shaped(found, lambda: receipts_json(found))
 
-    async def _shaped(self, block: ShownBlock, make: Callable[[], T]) -> T:
+    async def _shaped(self, block: RpcBlock, make: Callable[[], T]) -> T:
         """A block with many transactions is written down where its callers take turns, not one after the other here."""
-        if block.count <= SHAPED_AT_ONCE_MAX:
+        if block.transaction_count <= SHAPED_AT_ONCE_MAX:
             return make()
         made: T = await self._run(one_step(make))
         return made
@@ -285,11 +285,11 @@ class RpcReads:
         wanted = to_bytes(tx_hash, 32)
         place = self._view.tell(wanted)
         if place is not None:
-            return included_json(*place)
+            return included_transaction_json(*place)
         waiting = await self._waiting(wanted)
         place = self._view.tell(wanted)  # it may have come in while the ingress was asked
         if place is not None:
-            return included_json(*place)
+            return included_transaction_json(*place)
         return None if waiting is None else transaction_json(waiting)
 
     async def raw_transaction_by_hash(self, tx_hash: str) -> str | None:
@@ -317,30 +317,30 @@ class RpcReads:
     async def balance(self, account: str, block: Any = None) -> str:
         """eth_getBalance in wei."""
         _, state = await self._view.state(block)
-        return quantity(state.balance(address(account)))
+        return quantity(state.balance(parse_address(account)))
 
     async def nonce(self, account: str, block: Any = None) -> str:
         """eth_getTransactionCount; `pending` counts what is preconfirmed and what waits in the pool."""
-        who = address(account)
+        who = parse_address(account)
         _, state = await self._view.state(block)
         nonce = state.nonce(who)
-        if block_name(block) == PENDING:
+        if parse_block_id(block) == PENDING:
             nonce = await self._pool_nonce(who, nonce)
         return quantity(nonce)
 
     async def code(self, account: str, block: Any = None) -> str:
         """eth_getCode."""
         _, state = await self._view.state(block)
-        return data(state.code(address(account)))
+        return data(state.code(parse_address(account)))
 
     async def storage(self, account: str, position: str, block: Any = None) -> str:
         """eth_getStorageAt: the 32-byte word."""
         _, state = await self._view.state(block)
-        return data(state.storage(address(account), slot(position)).to_bytes(32, "big"))
+        return data(state.storage(parse_address(account), parse_slot(position)).to_bytes(32, "big"))
 
     async def storage_values(self, wanted: Any, block: Any = None) -> dict[str, list[str]]:
         """eth_getStorageValues: slots of several accounts at once."""
-        asked = {who: (address(who), slots(keys)) for who, keys in to_object(wanted, "requests").items()}
+        asked = {who: (parse_address(who), parse_slots(keys)) for who, keys in to_object(wanted, "requests").items()}
         count = sum(len(positions) for _, positions in asked.values())
         if not count:
             raise RpcError(INVALID_PARAMS, "empty request")
@@ -354,7 +354,7 @@ class RpcReads:
 
     async def account_info(self, account: str, block: Any = None) -> dict[str, str]:
         """eth_getAccountInfo, which Foundry asks for instead of three others."""
-        who = address(account)
+        who = parse_address(account)
         _, state = await self._view.state(block)
         return {
             "balance": quantity(state.balance(who)),
@@ -364,7 +364,7 @@ class RpcReads:
 
     async def proof(self, account: str, keys: Any, block: Any = None) -> dict[str, Any]:
         """Account and slots with the nodes that prove them under the block's state root (EIP-1186), pending too."""
-        who, asked = address(account), proof_keys(keys)
+        who, asked = parse_address(account), parse_proof_keys(keys)
         found = await self._view.block(block)  # not as other state: a proof is checked against the root of that block
         if found is None:
             raise RpcError(SERVER_ERROR, "header not found")
@@ -378,7 +378,7 @@ class RpcReads:
 
         Pollers go on from the block after their last one: above a named end there is nothing yet.
         """
-        wanted = log_filter(criteria)
+        wanted = parse_log_filter(criteria)
         if wanted.block_hash is not None:
             found = self._view.chain.block(wanted.block_hash)
             if found is None:
@@ -396,9 +396,9 @@ class RpcReads:
         answer: list[dict[str, Any]] = await self._run(self._collect(wanted, start, last))
         return answer
 
-    def _collect(self, wanted: LogFilter, start: int, last: ShownBlock) -> Steps[list[dict[str, Any]]]:
+    def _collect(self, wanted: LogFilter, start: int, last: RpcBlock) -> Steps[list[dict[str, Any]]]:
         began, collected = time.monotonic(), list[dict[str, Any]]()
-        for number in self._view.chain.with_logs(wanted.addresses, start, last.number):
+        for number in self._view.chain.heights_with_logs(wanted.addresses, start, last.number):
             block = last if number == last.number else self._view.chain.by_number(number)
             if block is None:
                 raise RpcError(SERVER_ERROR, "unknown block")
@@ -417,19 +417,19 @@ def _what_works(first: int, last: int) -> str:
     return f"; this block range should work: [{first:#x}, {last:#x}]" if last >= first else ""
 
 
-def _header(found: ShownBlock | None) -> dict[str, Any] | None:
+def _header(found: RpcBlock | None) -> dict[str, Any] | None:
     return None if found is None else header_json(found.header, found.hash)
 
 
-def _count(found: ShownBlock | None) -> str | None:
-    return None if found is None else quantity(found.count)
+def _count(found: RpcBlock | None) -> str | None:
+    return None if found is None else quantity(found.transaction_count)
 
 
-def _transaction_at(found: ShownBlock | None, position: int) -> dict[str, Any] | None:
-    return None if found is None or position >= found.count else included_json(found, position)
+def _transaction_at(found: RpcBlock | None, position: int) -> dict[str, Any] | None:
+    return None if found is None or position >= found.transaction_count else included_transaction_json(found, position)
 
 
-def _height(found: ShownBlock | None, name: BlockName, head: int) -> int:
+def _height(found: RpcBlock | None, name: BlockId, head: int) -> int:
     """Of a block, or of one that is still to come; raises RpcError for one that is gone."""
     if found is not None:
         return found.number

@@ -10,9 +10,9 @@ from typing import Any
 from prometheus_client import CollectorRegistry, Counter
 
 from flashblocks.execution.chain.chain import Chain
-from flashblocks.execution.chain.second_opinion import Difference, second_opinion
+from flashblocks.execution.chain.cross_check import EngineMismatch, cross_check_block
 from flashblocks.execution.errors import OutOfTime
-from flashblocks.execution.evm import running
+from flashblocks.execution.evm import backend
 
 EVERY_S_MIN = 60.0
 IDLE_LOAD_MAX = 0.5
@@ -39,7 +39,7 @@ class SecondOpinion:
             registry=registry,
         )
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="second-opinion")
-        self._running: Future[Difference | None] | None = None
+        self._running: Future[EngineMismatch | None] | None = None
         self._next_s, self._seen = time.monotonic() + EVERY_S_MIN, 0
 
     def close(self) -> None:
@@ -48,29 +48,34 @@ class SecondOpinion:
 
     def step(self) -> None:
         """Tell what was found, begin anew when it is time; takes no time itself."""
-        while running.faults:
+        while backend.revm_faults:
             self._found.labels("fault").inc()
-            self._log.error("the EVM's engine failed, the interpreter took over", error=running.faults.popleft())
+            self._log.error("the EVM's engine failed, the interpreter took over", error=backend.revm_faults.popleft())
         if self._running is not None:
             if self._running.done():
                 self._tell(self._running)
                 self._running = None
             return
-        if self._is_wanted and time.monotonic() >= self._next_s and running.module() is not None and _is_idle():
+        if (
+            self._is_wanted
+            and time.monotonic() >= self._next_s
+            and backend.selected_module() is not None
+            and _is_idle()
+        ):
             self._begin()
 
     def _begin(self) -> None:
         block = self._chain.head
         parent = self._chain.block(block.header.parent_hash)
-        if parent is None or parent.state is None or block.number == self._seen or block.count < 2:
+        if parent is None or parent.state is None or block.number == self._seen or block.transaction_count < 2:
             return
         self._seen, state = block.number, parent.state
         hashes = self._chain.ancestor_hashes(parent.hash)
 
-        def compare() -> Difference | None:
+        def compare() -> EngineMismatch | None:
             clock = _Patient()
             try:
-                return second_opinion(
+                return cross_check_block(
                     self._chain.spec,
                     parent.header,
                     state,
@@ -84,7 +89,7 @@ class SecondOpinion:
 
         self._running = self._thread.submit(compare)
 
-    def _tell(self, done: Future[Difference | None]) -> None:
+    def _tell(self, done: Future[EngineMismatch | None]) -> None:
         try:
             found = done.result()
         except OutOfTime:
@@ -97,7 +102,7 @@ class SecondOpinion:
                 block=self._seen,
                 index=found.index,
                 tx=f"0x{found.transaction.hex()}",
-                what=found.what,
+                what=found.subject,
                 revm=found.revm,
                 interpreter=found.interpreter,
             )

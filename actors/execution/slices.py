@@ -10,8 +10,8 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Generic, TypeVar
 
-from flashblocks.execution.chain.follow import Steps
-from flashblocks.execution.pool.pool import LONG_GAS_MIN
+from flashblocks.execution.chain.follower import Steps
+from flashblocks.execution.pool.pool import LONG_RUNNING_GAS_MIN
 
 __all__ = ["Run", "Steps", "in_slices", "one_step"]
 
@@ -38,7 +38,7 @@ async def in_slices(steps: Steps[T], *, behind_others: bool = False) -> T:
     threads = _BEHIND_OTHERS if behind_others else None
     paused, gas = time.perf_counter(), None
     while True:
-        aside = gas is not None and gas >= LONG_GAS_MIN  # it has no pause in it, and is done in a thread
+        aside = gas is not None and gas >= LONG_RUNNING_GAS_MIN  # it has no pause in it, and is done in a thread
         if aside:
             end, gas = await asyncio.get_running_loop().run_in_executor(threads, _next, steps)
         else:

@@ -19,14 +19,14 @@ from flashblocks.actors.links.limits import CallLimits
 from flashblocks.actors.links.rpc_server import Method
 from flashblocks.execution.block.open_block import OpenBlock
 from flashblocks.execution.chain_spec import ChainSpec
-from flashblocks.execution.evm import running
+from flashblocks.execution.evm import backend
 from flashblocks.execution.primitives.header import Header
-from flashblocks.execution.primitives.post_exec import refunds_of
+from flashblocks.execution.primitives.post_exec import block_refunds
 from flashblocks.execution.primitives.transaction import Transaction
-from flashblocks.execution.rpc.arguments import block_name
-from flashblocks.execution.rpc.shapes import ShownBlock
-from flashblocks.execution.rpc.tracers.options import TraceOptions, trace_options
-from flashblocks.execution.rpc.tracers.room import Room, TraceTooLarge
+from flashblocks.execution.rpc.arguments import parse_block_id
+from flashblocks.execution.rpc.serialization import RpcBlock
+from flashblocks.execution.rpc.tracers.options import TraceOptions, parse_trace_options
+from flashblocks.execution.rpc.tracers.size_budget import TraceSizeBudget, TraceTooLarge
 from flashblocks.execution.state.world import WorldState
 from flashblocks.wire.hexadecimal import data, to_bytes, to_int, to_object
 from flashblocks.wire.jsonrpc import RESPONSE_TOO_LARGE, SERVER_ERROR, RpcError
@@ -50,7 +50,7 @@ class RpcTraces:
 
     async def transaction(self, tx_hash: Any, config: Any = None) -> Any:
         """debug_traceTransaction: of a mined or a preconfirmed one."""
-        return await self._one(*self._place(tx_hash), trace_options(config), lambda told: told)
+        return await self._one(*self._place(tx_hash), parse_trace_options(config), lambda told: told)
 
     async def calls_of(self, tx_hash: Any) -> Any:
         """trace_transaction: Parity's list of calls, for `cast trace`."""
@@ -65,19 +65,19 @@ class RpcTraces:
             block, position, TraceOptions(_flat_calls, None), lambda calls: [{**call, **where} for call in calls]
         )
 
-    def _place(self, tx_hash: Any) -> tuple[ShownBlock, int]:
+    def _place(self, tx_hash: Any) -> tuple[RpcBlock, int]:
         place = self._view.tell(to_bytes(tx_hash, 32, "transaction hash"))
         if place is None:
             raise RpcError(SERVER_ERROR, "transaction not found")
         return place
 
-    async def _one(self, block: ShownBlock, position: int, options: TraceOptions, shape: Callable[[Any], Any]) -> Any:
+    async def _one(self, block: RpcBlock, position: int, options: TraceOptions, shape: Callable[[Any], Any]) -> Any:
         before = block.transactions[: position + 1]
         return await self._trace(block, before, position, options, lambda told: shape(told[0]))
 
     async def block_by_number(self, number: Any, config: Any = None) -> Any:
         """debug_traceBlockByNumber, `pending` included: `[{txHash, result}]`."""
-        found = await self._view.find(block_name(number))
+        found = await self._view.find(parse_block_id(number))
         if found is None:
             raise RpcError(SERVER_ERROR, f"block #{to_int(number)} not found")
         return await self._whole(found, config)
@@ -89,34 +89,36 @@ class RpcTraces:
             raise RpcError(SERVER_ERROR, f"block {block_hash} not found")
         return await self._whole(found, config)
 
-    async def _whole(self, block: ShownBlock, config: Any) -> Any:
+    async def _whole(self, block: RpcBlock, config: Any) -> Any:
         def shape(told: list[Any]) -> Any:
             both = zip(block.transactions, told, strict=True)
             return [{"txHash": data(tx.hash), "result": result} for tx, result in both]
 
-        return await self._trace(block, block.transactions, 0, trace_options(config), shape)
+        return await self._trace(block, block.transactions, 0, parse_trace_options(config), shape)
 
     async def _trace(
         self,
-        block: ShownBlock,
+        block: RpcBlock,
         transactions: tuple[Transaction, ...],
         first: int,
         options: TraceOptions,
         shape: Callable[[list[Any]], Any],
     ) -> Any:
         opened = await self._opened(block)
-        await asyncio.to_thread(running.load_interpreter)
+        await asyncio.to_thread(backend.load_interpreter)
 
         def work(deadline: float, clock: Callable[[], float]) -> Any:
-            from flashblocks.execution.rpc.tracers.again import trace_block
+            from flashblocks.execution.rpc.tracers.reexecution import trace_block
 
-            room = Room(self._limits.answer_size_bytes_max)
-            told = trace_block(opened(), transactions, options.make, room, first=first, deadline=deadline, clock=clock)
+            room = TraceSizeBudget(self._limits.answer_size_bytes_max)
+            told = trace_block(
+                opened(), transactions, options.create_tracer, room, first=first, deadline=deadline, clock=clock
+            )
             return _encoded(shape(told))
 
         return await self._in_bounds(options, lambda limit_s: run_in_time(self._beside, limit_s, work))
 
-    async def _opened(self, block: ShownBlock) -> Callable[[], OpenBlock]:
+    async def _opened(self, block: RpcBlock) -> Callable[[], OpenBlock]:
         """The block as it was before its first transaction."""
         if block.number == self._view.chain.genesis_number:
             raise RpcError(SERVER_ERROR, "genesis is not traceable")
@@ -124,10 +126,10 @@ class RpcTraces:
         if parent is None:
             raise RpcError(SERVER_ERROR, f"parent {data(block.header.parent_hash)} not found")
         state, hashes = await self._view.state_after(parent), self._view.block_hashes(block.header)
-        spec, refunds = self._view.spec, refunds_of([tx.raw for tx in block.transactions])
+        spec, refunds = self._view.spec, block_refunds([tx.raw for tx in block.transactions])
 
         def opened() -> OpenBlock:
-            working = OpenBlock.on_header(spec, parent.header, block.header, state, block_hashes=hashes)
+            working = OpenBlock.from_header(spec, parent.header, block.header, state, block_hashes=hashes)
             working.expect_refunds(refunds)
             return working
 
@@ -135,21 +137,21 @@ class RpcTraces:
 
     async def call(self, message: Any, block: Any = None, config: Any = None) -> Any:
         """debug_traceCall: after a block, or with `txIndex` before that transaction of it."""
-        options = trace_options(config)
+        options = parse_trace_options(config)
         more = {} if config is None else to_object(config, "trace config")
         header, state = await self._view.state(block)
         index = more.get("txIndex")
         if index is not None:
-            found = await self._view.find_state(block_name(block))
+            found = await self._view.find_state(parse_block_id(block))
             assert found is not None, "its state was found"
             header, state = found.header, await self._state_before(found, to_int(index, "txIndex"))
-        await asyncio.to_thread(running.load_interpreter)
+        await asyncio.to_thread(backend.load_interpreter)
 
         def work(spec: ChainSpec, there: Header, on: WorldState, **call: Any) -> Any:
-            from flashblocks.execution.rpc.tracers.again import trace_call
+            from flashblocks.execution.rpc.tracers.reexecution import trace_call
 
-            room = Room(self._limits.answer_size_bytes_max)
-            return _encoded(trace_call(spec, there, on, options.make, room, **call))
+            room = TraceSizeBudget(self._limits.answer_size_bytes_max)
+            return _encoded(trace_call(spec, there, on, options.create_tracer, room, **call))
 
         return await self._in_bounds(
             options,
@@ -158,7 +160,7 @@ class RpcTraces:
             ),
         )
 
-    async def _state_before(self, block: ShownBlock, position: int) -> WorldState:
+    async def _state_before(self, block: RpcBlock, position: int) -> WorldState:
         if position >= len(block.transactions):
             raise RpcError(SERVER_ERROR, f"transaction index {position} out of range for block {data(block.hash)}")
         opened, before = await self._opened(block), block.transactions[:position]
@@ -182,10 +184,10 @@ def _state_after(
     """The state after `transactions`, the first ones of `block`. Raises OutOfTime."""
     for tx in transactions:
         block.append(tx, deadline=deadline, clock=clock)
-    return block.state.world()
+    return block.state.world_state()
 
 
-def _flat_calls(room: Room, _: int) -> Any:
+def _flat_calls(room: TraceSizeBudget, _: int) -> Any:
     from flashblocks.execution.rpc.tracers.flat_calls import FlatCallTracer
 
     return FlatCallTracer(room)

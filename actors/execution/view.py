@@ -9,8 +9,8 @@ from flashblocks.actors.execution.past import PastReader
 from flashblocks.execution.chain.chain import STATES_IN_MEMORY_MAX, Chain
 from flashblocks.execution.primitives.header import ZERO_HASH, Header
 from flashblocks.execution.primitives.transaction import Transaction
-from flashblocks.execution.rpc.arguments import LATEST, BlockName, block_name
-from flashblocks.execution.rpc.shapes import ShownBlock
+from flashblocks.execution.rpc.arguments import LATEST, BlockId, parse_block_id
+from flashblocks.execution.rpc.serialization import RpcBlock
 from flashblocks.execution.state.block_state import BlockHashes
 from flashblocks.execution.state.world import WorldState
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
@@ -38,7 +38,7 @@ class ChainView:
         """Of how many blocks the states are here; None for all."""
         return None if self._past is not None else STATES_IN_MEMORY_MAX
 
-    async def find(self, name: BlockName) -> ShownBlock | None:
+    async def find(self, name: BlockId) -> RpcBlock | None:
         """The block of this name; None when there is none. Raises RpcError for a tag that names nothing yet."""
         if name.hash is not None:
             return self.chain.block(name.hash)
@@ -55,32 +55,32 @@ class ChainView:
                 return block
         return self.chain.head
 
-    async def find_state(self, name: BlockName) -> ShownBlock | None:
+    async def find_state(self, name: BlockId) -> RpcBlock | None:
         """The block whose state is the one of this name."""
         return await self.find(name)
 
-    async def newest(self) -> ShownBlock:
+    async def newest(self) -> RpcBlock:
         """`latest`."""
         found = await self.find(LATEST)
         assert found is not None, "every chain has a head"
         return found
 
-    async def block(self, value: Any, default: BlockName = LATEST) -> ShownBlock | None:
+    async def block(self, value: Any, default: BlockId = LATEST) -> RpcBlock | None:
         """As `find`, from the JSON parameter."""
-        return await self.find(block_name(value, default))
+        return await self.find(parse_block_id(value, default))
 
-    async def state(self, value: Any, default: BlockName = LATEST) -> tuple[Header, WorldState]:
+    async def state(self, value: Any, default: BlockId = LATEST) -> tuple[Header, WorldState]:
         """As `state_of`, from the JSON parameter."""
-        return await self.state_of(block_name(value, default))
+        return await self.state_of(parse_block_id(value, default))
 
-    async def state_of(self, name: BlockName) -> tuple[Header, WorldState]:
+    async def state_of(self, name: BlockId) -> tuple[Header, WorldState]:
         """Header and state to read at; raises RpcError when the block or its state is not here."""
         found = await self.find_state(name)
         if found is None:
             raise RpcError(SERVER_ERROR, "header not found")
         return found.header, await self.state_after(found)
 
-    async def state_after(self, block: ShownBlock) -> WorldState:
+    async def state_after(self, block: RpcBlock) -> WorldState:
         """The state that a block left; raises RpcError when it is not here."""
         if block.state is not None:
             return self._seen(block.state)
@@ -94,7 +94,7 @@ class ChainView:
         """The function behind BLOCKHASH for code that runs in the block of `header`."""
         return self.chain.ancestor_hashes(header.parent_hash)
 
-    def transaction(self, tx_hash: bytes) -> tuple[ShownBlock, int] | None:
+    def transaction(self, tx_hash: bytes) -> tuple[RpcBlock, int] | None:
         """The block that holds a transaction, and its position there; None when no block does."""
         return self.chain.find_transaction(tx_hash)
 
@@ -105,6 +105,6 @@ class ChainView:
             return False
         return self.transaction(transaction.hash) is not None
 
-    def tell(self, tx_hash: bytes) -> tuple[ShownBlock, int] | None:
+    def tell(self, tx_hash: bytes) -> tuple[RpcBlock, int] | None:
         """As `transaction`, for an answer to the caller."""
         return self.transaction(tx_hash)

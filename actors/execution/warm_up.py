@@ -15,7 +15,7 @@ from flashblocks.execution.block.open_block import OpenBlock
 from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.chain.chain import Chain
 from flashblocks.execution.errors import ExecutionError
-from flashblocks.execution.evm import running
+from flashblocks.execution.evm import backend
 from flashblocks.execution.primitives.transaction import encode_deposit
 from flashblocks.wire.engine import PayloadAttributes
 
@@ -27,7 +27,7 @@ QUIET_SHARE = 0.1
 def warm_up(chain: Chain) -> None:
     """Execute a block on the head that nobody will ever see; takes about a second of CPU once per process."""
     load_engine()
-    running.warm_up()
+    backend.warm_up()
     head = chain.head
     assert head.state is not None
     attributes = PayloadAttributes(
@@ -68,4 +68,4 @@ async def load_interpreter() -> None:
     while time.process_time() - used_s > QUIET_SHARE:
         used_s = time.process_time()
         await asyncio.sleep(1.0)
-    await asyncio.to_thread(running.load_interpreter)
+    await asyncio.to_thread(backend.load_interpreter)

@@ -14,8 +14,8 @@ from flashblocks.builder.flashblock_builder import (
     build_base_flashblock,
     execute_forced,
 )
-from flashblocks.execution.block.open_block import OpenBlock, Sealed
-from flashblocks.execution.block.payloads import envelope_of
+from flashblocks.execution.block.open_block import OpenBlock, SealedBlock
+from flashblocks.execution.block.payloads import envelope_from_block
 from flashblocks.execution.primitives.header import Header
 from flashblocks.wire.engine import Envelope, PayloadAttributes
 from flashblocks.wire.flashblock import Flashblock
@@ -54,7 +54,7 @@ class PlainBuild:
         pool, seen, deadline_s = self._live.pool, -1, time.monotonic() + BUILD_LIFETIME_S
         while time.monotonic() < deadline_s:
             await asyncio.sleep(FILL_PAUSE_S)
-            if self._live.follower.open(self._payload_id) is None and seen != pool.revision:
+            if self._live.follower.followed_block(self._payload_id) is None and seen != pool.revision:
                 revision, exhausted, building = pool.revision, False, self._look()
                 while not exhausted:
                     now = time.monotonic()
@@ -72,7 +72,7 @@ class PlainBuild:
         async with self._giving_time:
             if not self._gave_time:
                 self.stop()
-                if self._live.pool.needing_time() and not self._live.judges:
+                if self._live.pool.long_running_hashes() and not self._live.judges:
                     await give_time(self._look())
                 self._gave_time = True
 
@@ -96,7 +96,7 @@ class PlainBuild:
         self._building = building
         return building
 
-    def sealed(self) -> Sealed:
+    def sealed(self) -> SealedBlock:
         """The block so far."""
         return self.block.seal()
 
@@ -150,7 +150,7 @@ class WholeBuild:
         building.run(until_s, until_s + LAST_FILL_S)  # what was begun in time may end
         self._made = building.seal()
 
-    def sealed(self) -> Sealed:
+    def sealed(self) -> SealedBlock:
         """The block."""
         assert self._made is not None, "filled before"
         return self._made.sealed
@@ -187,7 +187,7 @@ class PlainPayloads:
         if build is not None and build.takes_from_pool:
             await build.give_time()
         sealed = self._finish(payload_id).sealed()
-        return envelope_of(sealed.block, sealed.receipts)
+        return envelope_from_block(sealed.block, sealed.receipts)
 
     def flashblocks(self, payload_id: bytes) -> list[Flashblock]:
         """The same payload as flashblocks, for a stream without a builder. Raises UnknownPayload."""

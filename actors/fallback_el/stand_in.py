@@ -28,7 +28,7 @@ async def stand_in(
     Raises OutOfStep when another index is next, and what `opening` raises.
     """
     async with live.applying:
-        followed = live.follower.open(payload_id)
+        followed = live.follower.followed_block(payload_id)
         expected = 0 if followed is None else followed.last_index + 1
         if index != expected:
             raise OutOfStep(f"index {index} is not next, {expected} is")
@@ -36,7 +36,7 @@ async def stand_in(
             opened = opening()
             made = opened if isinstance(opened, BuiltFlashblock) else await _fill(opened)
         else:
-            building = filling(live, payload_id, index, followed.working())
+            building = filling(live, payload_id, index, followed.fork_open_block())
             if index == 1:  # the block has just begun
                 await give_time(building)
             made = await _fill(building)

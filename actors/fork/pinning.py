@@ -14,7 +14,7 @@ from flashblocks.actors.fork.store import directory_of, keep_block, kept_blocks
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import load_genesis
 from flashblocks.execution.state.block_state import HISTORY_ADDRESS
-from flashblocks.execution.state.fork import Parts
+from flashblocks.execution.state.fork_import import FetchedState
 from flashblocks.fork.beginning import first_keys, first_transactions, fork_genesis, usable_accounts
 from flashblocks.fork.known import Looking
 from flashblocks.fork.pinned import CannotFork, PinnedBlock, read_block
@@ -81,7 +81,7 @@ async def fork(options: ForkOptions, now: int, fresh: Sequence[bytes] = ()) -> F
         await reader.close()
 
 
-async def _first_parts(reader: ForkReader, block: PinnedBlock, now: int, whole_blocks: bool) -> Parts:
+async def _first_parts(reader: ForkReader, block: PinnedBlock, now: int, whole_blocks: bool) -> FetchedState:
     """Everything that a block touches before anybody sends anything."""
     used = dict.fromkeys(first_keys(whole_blocks=whole_blocks))
     await reader.read(used)

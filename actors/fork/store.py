@@ -15,7 +15,7 @@ from typing import Any, Final
 import msgspec
 import orjson
 
-from flashblocks.execution.state.fork import Parts, ReadAccount
+from flashblocks.execution.state.fork_import import FetchedAccount, FetchedState
 from flashblocks.fork.pinned import PinnedBlock, read_block
 from flashblocks.fork.questions import Key
 from flashblocks.wire.hexadecimal import WireError, data
@@ -78,9 +78,9 @@ class PartsStore:
         with closing(self._database.execute("SELECT COUNT(*) FROM parts")) as rows:
             return int(rows.fetchone()[0])
 
-    def find(self, keys: Iterable[Key]) -> Parts:
+    def find(self, keys: Iterable[Key]) -> FetchedState:
         """Those that are there."""
-        accounts: dict[bytes, ReadAccount] = {}
+        accounts: dict[bytes, FetchedAccount] = {}
         slots: dict[bytes, dict[bytes, bytes]] = {}
         wanted = [_encoded(key) for key in keys]
         for at in range(0, len(wanted), KEYS_PER_LOOK):
@@ -88,12 +88,12 @@ class PartsStore:
             question = f"SELECT key, value FROM parts WHERE key IN ({','.join('?' * len(some))})"
             for key, value in self._database.execute(question, some):
                 if len(key) == 20:
-                    accounts[key] = msgspec.msgpack.decode(value, type=ReadAccount)
+                    accounts[key] = msgspec.msgpack.decode(value, type=FetchedAccount)
                 else:
                     slots.setdefault(key[:20], {})[key[20:]] = value
-        return Parts(accounts, slots)
+        return FetchedState(accounts, slots)
 
-    def keep(self, parts: Parts) -> None:
+    def keep(self, parts: FetchedState) -> None:
         """Write them down."""
         rows: list[tuple[bytes, Any]] = [(key, msgspec.msgpack.encode(read)) for key, read in parts.accounts.items()]
         rows += [(key + slot, value) for key, values in parts.slots.items() for slot, value in values.items()]

@@ -34,7 +34,7 @@ from flashblocks.actors.links.rpc_client import RpcRefused, RpcUnknown
 from flashblocks.actors.links.rpc_server import Probes, RpcServer
 from flashblocks.actors.links.transaction_link import HandoverPort
 from flashblocks.execution.errors import InvalidTransaction
-from flashblocks.execution.pool.overload import Overload
+from flashblocks.execution.pool.load_shedding import LoadShedder
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.ingress import admission
 from flashblocks.ingress.decisions import Decision, Forgotten, LookUp, Send, Settled
@@ -73,7 +73,7 @@ class Ingress:
         secret = read_jwt_secret(settings.jwt_secret_path)
         clients = settings.execution_urls or settings.target_urls
         self._chain = IngressChain(settings.stream_urls, clients, self, log, place_secret(secret))
-        self._overload = Overload()
+        self._overload = LoadShedder()
         self._public_names = {url: f"target-{number}" for number, url in enumerate(settings.target_urls)}
         """What /metrics calls the targets: where they are is nobody's business."""
         urls = settings.target_urls
@@ -234,7 +234,7 @@ class Ingress:
         """A flashblock holds these."""
         at = time.monotonic()
         waited_s = self._outbox.waited_s(at, hashes)
-        self._overload.passed(at, waited_s, self._outbox.waiting_for_a_block)
+        self._overload.record_completed(at, waited_s, self._outbox.waiting_for_a_block)
         self._carry_out(self._outbox.included(number, hashes, waited_s))
         now = time.time()
         self._trace.seen(context, number, index, hashes, now, now)

@@ -9,7 +9,7 @@ from typing import Any
 from flashblocks.actors.ingress.targets import PoolTarget
 from flashblocks.actors.links.operator_methods import DropMethods
 from flashblocks.actors.links.rpc_client import RpcRefused, RpcUnknown
-from flashblocks.execution.rpc.arguments import address
+from flashblocks.execution.rpc.arguments import parse_address
 from flashblocks.ingress.decisions import Decision, Forgotten
 from flashblocks.ingress.outbox import Outbox
 from flashblocks.wire.hexadecimal import data, to_bytes
@@ -39,7 +39,7 @@ class IngressAdmin(DropMethods):
 
     async def drop_sender_transactions(self, account: str) -> list[str]:
         """All of one account's: the hashes of what was dropped anywhere, here by nonce, then those of pools alone."""
-        here = self._drop(self._outbox.queue(address(account)))
+        here = self._drop(self._outbox.queue(parse_address(account)))
         answers = await self._everywhere("admin_dropSenderTransactions", account)
         there = (tx_hash for answer in answers if isinstance(answer, list) for tx_hash in answer)
         return list(dict.fromkeys([*here, *there]))

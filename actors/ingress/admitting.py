@@ -19,7 +19,7 @@ from flashblocks.actors.ingress.chain import IngressChain
 from flashblocks.actors.ingress.settings import Settings
 from flashblocks.actors.links.caller import Caller
 from flashblocks.execution.errors import InvalidTransaction
-from flashblocks.execution.pool.overload import Overload
+from flashblocks.execution.pool.load_shedding import LoadShedder
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.ingress import admission
 from flashblocks.ingress.admission import AccountFacts, Terms
@@ -52,7 +52,7 @@ class Admitting:
         settings: Settings,
         chain: IngressChain,
         outbox: Outbox,
-        overload: Overload,
+        overload: LoadShedder,
         accept: Callable[[float, Transaction], None],
         trace: SendTrace,
         tasks: Tasks,
@@ -129,7 +129,9 @@ class Admitting:
         sender, overload = tx.sender, self._overload
         if not _within(self._per_sender, sender, tx.raw):
             return Refusal(LIMIT_EXCEEDED, "rate limit exceeded: too many transactions of this sender")
-        if overload.lasts(now) and not overload.admits(now, sender, tx.nonce, self._outbox.highest_nonce(sender)):
+        if overload.is_shedding(now) and not overload.try_admit(
+            now, sender, tx.nonce, self._outbox.highest_nonce(sender)
+        ):
             return OVERLOADED
         return None
 

@@ -13,10 +13,10 @@ import orjson
 from flashblocks.actors.component.clock import beat_time
 from flashblocks.actors.links.rpc_server import Method, RpcServer
 from flashblocks.execution.block.genesis_files import read_genesis
-from flashblocks.execution.rpc.arguments import proof_keys
-from flashblocks.execution.rpc.arguments import slot as read_slot
+from flashblocks.execution.rpc.arguments import parse_proof_keys
+from flashblocks.execution.rpc.arguments import parse_slot as read_slot
 from flashblocks.execution.rpc.proofs import account_proof
-from flashblocks.execution.rpc.shapes import block_json, included_json, receipts_json
+from flashblocks.execution.rpc.serialization import block_json, included_transaction_json, receipts_json
 from flashblocks.l1.chain import L1Block, L1Chain, L1Refused
 from flashblocks.l1.headers import BALANCE_WEI, BASE_FEE_WEI, BLOCK_TIME_S, CHAIN_ID, GAS_LIMIT, SEED
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int
@@ -151,7 +151,7 @@ class L1:
 
     async def _transaction(self, named: Any) -> Any:
         found = self.chain.place(to_bytes(named, 32, "transaction hash"))
-        return None if found is None else included_json(*found)
+        return None if found is None else included_transaction_json(*found)
 
     async def _transaction_count(self, address: Any, tag: Any = "latest") -> str:
         return quantity(self.chain.nonce(to_bytes(address, 20, "address"), pending=tag == "pending"))
@@ -163,11 +163,11 @@ class L1:
     async def _storage_at(self, address: Any, slot: Any, tag: Any = "latest") -> str:
         account = self.chain.state.account(to_bytes(address, 20, "address"))
         position = read_slot(slot)
-        value = 0 if account is None else self.chain.state.slot_of(account, position)
+        value = 0 if account is None else self.chain.state.read_slot(account, position)
         return data(value.to_bytes(32, "big"))
 
     async def _proof(self, address: Any, slots: Any, tag: Any = "latest") -> Any:
-        return account_proof(self.chain.state, to_bytes(address, 20, "address"), proof_keys(slots))
+        return account_proof(self.chain.state, to_bytes(address, 20, "address"), parse_proof_keys(slots))
 
     async def _send(self, raw: Any) -> str:
         try:

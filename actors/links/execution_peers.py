@@ -133,13 +133,13 @@ class PayloadBackfill:
     async def fetch(self, number: int) -> Envelope | None:
         """The payload of block `number`, or None when nobody has it now."""
         # Late: a conductor needs blocks only after a disaster, and must not carry the execution rules until then.
-        from flashblocks.execution.block.payloads import envelope_of
+        from flashblocks.execution.block.payloads import envelope_from_block
         from flashblocks.execution.errors import InvalidBlock, InvalidEncoding
         from flashblocks.execution.primitives.header import Block
 
         try:
             raw = to_bytes(await self._peers.call("debug_getRawBlock", quantity(number)), None, "block")
-            return envelope_of(Block.from_rlp(raw))
+            return envelope_from_block(Block.from_rlp(raw))
         except (RpcRefused, RpcUnknown, WireError, InvalidEncoding, InvalidBlock) as error:
             self._log.info("block not fetched", block=number, error=str(error))
             return None

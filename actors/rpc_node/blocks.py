@@ -7,10 +7,10 @@ from typing import Any, Protocol, TypeVar
 
 from flashblocks.actors.links.execution_peers import FOUND_METHOD, ExecutionPeers, call_batch
 from flashblocks.actors.links.rpc_client import RpcRefused, RpcUnknown
-from flashblocks.execution.chain.follow import PayloadFollower
-from flashblocks.execution.chain.found import NOTHING_FOUND, Found
+from flashblocks.execution.chain.execution_result import EMPTY_RESULT, ExecutionResult
+from flashblocks.execution.chain.follower import PayloadFollower
 from flashblocks.execution.errors import ExecutionError
-from flashblocks.execution.pool.pool import LONG_GAS_MIN
+from flashblocks.execution.pool.pool import LONG_RUNNING_GAS_MIN
 from flashblocks.execution.primitives.header import Block
 from flashblocks.rpc_node.facts import Backfill
 from flashblocks.wire.flashblock import Flashblock
@@ -58,17 +58,17 @@ class BlockFetcher:
                 self._log.warning("backfill refused", url=url, error=str(error))
                 self._peers.avoid(url)
 
-    async def found(self, flashblock: Flashblock) -> Found:
+    async def found(self, flashblock: Flashblock) -> ExecutionResult:
         """What took a judge long need not take as long here: it has been executed before it came."""
-        if self._follower.longest(flashblock) < LONG_GAS_MIN:
-            return NOTHING_FOUND
+        if self._follower.max_transaction_gas(flashblock) < LONG_RUNNING_GAS_MIN:
+            return EMPTY_RESULT
         place = data(flashblock.payload_id), flashblock.index
         raw = await self._peers.ask_all(FOUND_METHOD, *place, timeout_s=FOUND_S_MAX)
         try:
-            return NOTHING_FOUND if raw is None else Found.from_bytes(to_bytes(raw))
+            return EMPTY_RESULT if raw is None else ExecutionResult.from_bytes(to_bytes(raw))
         except (ExecutionError, WireError) as error:
             self._log.warning("what was found elsewhere cannot be read", error=str(error))
-            return NOTHING_FOUND
+            return EMPTY_RESULT
 
     async def _fetch_from(self, url: str, wanted: Backfill) -> bool:
         """Whether this client had what was wanted."""
@@ -95,7 +95,7 @@ class BlockFetcher:
         """Import a block and, where it lies on another branch, the ancestors that are missing; oldest first."""
         branch = [block]
         while await self._in_evm(lambda: self._follower.chain.state(branch[-1].header.parent_hash)) is None:
-            if await self._in_evm(lambda: self._follower.settle(branch[-1].header.parent_hash)):
+            if await self._in_evm(lambda: self._follower.insert_into_chain(branch[-1].header.parent_hash)):
                 break
             if len(branch) >= FORK_DEPTH_BLOCKS_MAX:
                 return False
@@ -106,7 +106,7 @@ class BlockFetcher:
                 return False
             branch.append(parent)
         for each in reversed(branch):
-            imported = await self._in_evm(lambda each=each: self._follower.take(each))  # type: ignore[misc]
+            imported = await self._in_evm(lambda each=each: self._follower.import_block(each))  # type: ignore[misc]
             if imported.status != "VALID":
                 self._log.warning("block refused", block=each.header.number, error=imported.error, url=url)
                 return False

@@ -20,8 +20,8 @@ from flashblocks.actors.links.rpc_server import Method
 from flashblocks.actors.rpc_node.filling import Filled
 from flashblocks.actors.rpc_node.follower import PreconfFollower
 from flashblocks.actors.rpc_node.forcing import Deposit, Forcing
-from flashblocks.execution.rpc.arguments import address
-from flashblocks.execution.rpc.shapes import time_ms_of_block
+from flashblocks.execution.rpc.arguments import parse_address
+from flashblocks.execution.rpc.serialization import block_time_ms
 from flashblocks.rpc_node.events import Event, HeadChanged
 from flashblocks.rpc_node.refusals import REFUSED
 from flashblocks.tracing.upstream_metrics import our_version
@@ -118,13 +118,13 @@ class RpcDevelopment:
 
     async def impersonate(self, account: Any) -> None:
         """Let `eth_sendTransaction` send from this account."""
-        self._impersonated[address(account)] = None
+        self._impersonated[parse_address(account)] = None
         if len(self._impersonated) > IMPERSONATED_MAX:
             del self._impersonated[next(iter(self._impersonated))]
 
     async def stop_impersonating(self, account: Any) -> None:
         """No more."""
-        self._impersonated.pop(address(account), None)
+        self._impersonated.pop(parse_address(account), None)
 
     async def impersonate_anybody(self, on: Any) -> None:
         """Let it send from every account, or only from those named."""
@@ -137,13 +137,15 @@ class RpcDevelopment:
         wanted = _number(wei, "balance")
         has = to_int(await self._reads.balance(account, "pending"))
         if wanted > has:
-            await self._pay(address(account), wanted - has)
+            await self._pay(parse_address(account), wanted - has)
         elif wanted < has:
-            await self._forcing.force(Deposit(sender=address(account), to=BURNT, value=has - wanted, gas=TRANSFER_GAS))
+            await self._forcing.force(
+                Deposit(sender=parse_address(account), to=BURNT, value=has - wanted, gas=TRANSFER_GAS)
+            )
 
     async def add_balance(self, account: Any, wei: Any) -> None:
         """So much more."""
-        await self._pay(address(account), _number(wei, "balance"))
+        await self._pay(parse_address(account), _number(wei, "balance"))
 
     async def _pay(self, account: bytes, wei: int) -> None:
         if wei > MINTED_MAX_WEI:
@@ -160,7 +162,7 @@ class RpcDevelopment:
         if missing > NONCES_MAX:
             raise RpcError(SERVER_ERROR, f"at most {NONCES_MAX} at a time: each is a transaction")
         if missing:
-            await self._forcing.force(*[Deposit(sender=address(account), to=BURNT)] * missing)
+            await self._forcing.force(*[Deposit(sender=parse_address(account), to=BURNT)] * missing)
 
     # Blocks
 
@@ -170,7 +172,7 @@ class RpcDevelopment:
             raise RpcError(SERVER_ERROR, REFUSED["evm_increaseTime"])
         count = 1 if blocks is None else _number(blocks, "blocks")
         head = self._follower.chain.head
-        most = MINED_MAX * (BLOCKS_IN_TWO_SECONDS if time_ms_of_block(head) is not None else 1)
+        most = MINED_MAX * (BLOCKS_IN_TWO_SECONDS if block_time_ms(head) is not None else 1)
         if count > most:
             raise RpcError(SERVER_ERROR, f"at most {most} blocks at a time: {REFUSED['evm_setIntervalMining']}")
         wanted = head.number + count

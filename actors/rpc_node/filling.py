@@ -18,8 +18,8 @@ from flashblocks.execution.primitives.transaction import (
     SET_CODE_TYPE,
     decode_transaction,
 )
-from flashblocks.execution.rpc.arguments import call_arguments
-from flashblocks.execution.rpc.shapes import transaction_json
+from flashblocks.execution.rpc.arguments import parse_call_arguments
+from flashblocks.execution.rpc.serialization import transaction_json
 from flashblocks.wire.hexadecimal import data, to_int, to_object
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, SERVER_ERROR, RpcError
 
@@ -62,7 +62,7 @@ class RpcFilling:
         given = to_object(transaction, "transaction")
         if len(orjson.dumps(given)) > WISH_BYTES_MAX:
             raise RpcError(SERVER_ERROR, "oversized data")
-        wish = call_arguments(transaction)
+        wish = parse_call_arguments(transaction)
         sender = wish.pop("sender", default_sender)
         if given.get("chainId") is not None and to_int(given["chainId"], "chainId") != self._chain_id:
             raise RpcError(

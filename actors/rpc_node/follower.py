@@ -28,8 +28,8 @@ from flashblocks.actors.links.rpc_client import RpcRefused, RpcUnknown
 from flashblocks.actors.rpc_node.blocks import BlockFetcher
 from flashblocks.actors.rpc_node.metrics import FollowerMetrics
 from flashblocks.execution.chain.block import ChainBlock
-from flashblocks.execution.chain.follow import PayloadFollower, Verdict, finish
-from flashblocks.execution.chain.found import NOTHING_FOUND
+from flashblocks.execution.chain.execution_result import EMPTY_RESULT
+from flashblocks.execution.chain.follower import PayloadFollower, ValidationResult, run_to_completion
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.primitives.header import Block
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction
@@ -103,9 +103,9 @@ class PreconfFollower:
         self._log, self.trace, self._own_secret = log, trace, own_secret
         self._known_transaction = known_transaction
         self._keeper, self.chain = open_chain(genesis, data_dir, log, archive=archive)
-        self.chain.whole_transactions_max = WHOLE_TRANSACTIONS_MAX
-        self.past = None if self._keeper is None else self._keeper.past
-        self._follower = PayloadFollower(self.chain, untold=True)
+        self.chain.decoded_transactions_max = WHOLE_TRANSACTIONS_MAX
+        self.past = None if self._keeper is None else self._keeper.historical_states
+        self._follower = PayloadFollower(self.chain, hashes_optional=True)
         head = self.chain.head
         self.machine = PendingMachine(
             BlockRef(head.number, head.hash),
@@ -348,12 +348,14 @@ class PreconfFollower:
         began = time.perf_counter()
         raws, committed = flashblock.diff.transactions, arrival.epoch > 0
         ours = [self._known_transaction(tx_hash) for tx_hash in arrival.transactions]
-        found = await self._blocks.found(flashblock) if committed else NOTHING_FOUND
+        found = await self._blocks.found(flashblock) if committed else EMPTY_RESULT
 
-        def work() -> tuple[Verdict, PendingSnapshot | None]:
+        def work() -> tuple[ValidationResult, PendingSnapshot | None]:
             decoded = _decoded(raws, ours)
-            verdict = finish(self._follower.apply_steps(flashblock, committed=committed, decoded=decoded, found=found))
-            followed = self._follower.open(flashblock.payload_id)
+            verdict = run_to_completion(
+                self._follower.apply_steps(flashblock, committed=committed, decoded=decoded, shared_result=found)
+            )
+            followed = self._follower.followed_block(flashblock.payload_id)
             if verdict.status not in ("VALID", "DUPLICATE") or followed is None or arrival.whole:
                 return verdict, None
             return verdict, PendingSnapshot(followed, flashblock.index, before)
@@ -378,14 +380,14 @@ class PreconfFollower:
         """An archive can go back to any block."""
         known = self.chain.block(block_hash)
         if known is not None and self.chain.state(block_hash) is None and self.past is not None:
-            self.chain.revive(known, finish(self.past.steps(self.chain, known)))
+            self.chain.restore_state(known, run_to_completion(self.past.rebuild_steps(self.chain, known)))
 
     async def _set_head(self, block_hash: bytes) -> None:
         def work() -> Any:
-            self._follower.settle(block_hash)
+            self._follower.insert_into_chain(block_hash)
             self._revive(block_hash)
             change = self.chain.set_head(block_hash, *(label.hash for label in self._labels))
-            self._follower.forget_below(self.chain.head.number)
+            self._follower.prune_below(self.chain.head.number)
             for _ in range(MAINTENANCE_SLICES_PER_BLOCK):
                 if self._keeper is None or not self._keeper.maintain(self.chain):
                     break
@@ -396,7 +398,7 @@ class PreconfFollower:
             returned_to = None if change.added else self.chain.head
             self._publish(HeadChanged(change.removed, change.added, returned_to))
             for block in change.added:
-                self.trace.sealed(block.number, block.hashes(), time.time())
+                self.trace.sealed(block.number, block.transaction_hashes(), time.time())
 
     def _show(self, arrival: Arrival) -> None:
         self._trace_shown(arrival)

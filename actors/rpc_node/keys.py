@@ -15,9 +15,9 @@ from flashblocks.actors.rpc_node.development import RpcDevelopment
 from flashblocks.actors.rpc_node.filling import Filled, RpcFilling, shown
 from flashblocks.actors.rpc_node.sender import RpcSender
 from flashblocks.execution.accounts import TEST_ACCOUNTS, FundedAccount
-from flashblocks.execution.primitives.messages import text_digest, typed_data_digest
+from flashblocks.execution.primitives.message_digests import text_digest, typed_data_digest
 from flashblocks.execution.primitives.signing import sign_digest, sign_transaction
-from flashblocks.execution.rpc.arguments import address
+from flashblocks.execution.rpc.arguments import parse_address
 from flashblocks.execution.state.world import WorldState
 from flashblocks.wire.forwarded import is_loopback
 from flashblocks.wire.hexadecimal import WireError, data, to_bytes
@@ -109,7 +109,7 @@ class RpcKeys:
         return await self._signature(account, typed, digest)
 
     async def _signature(self, account: Any, message: Any, digest: Callable[[], bytes]) -> str:
-        key = self._key(address(account))
+        key = self._key(parse_address(account))
         bounded(message, "message", MESSAGE_BYTES_MAX)
         r, s, parity = sign_digest(await self._run(one_step(digest)), key)
         return data(r.to_bytes(32, "big") + s.to_bytes(32, "big") + bytes((27 + parity,)))

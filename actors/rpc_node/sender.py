@@ -20,10 +20,10 @@ from flashblocks.actors.links.rpc_server import Method
 from flashblocks.actors.links.transaction_link import HandoverClient
 from flashblocks.actors.rpc_node.follower import PreconfFollower
 from flashblocks.execution.errors import InvalidTransaction
-from flashblocks.execution.pool.overload import BUSY, Overload
-from flashblocks.execution.pool.rules import decode_for_pool
+from flashblocks.execution.pool.load_shedding import BUSY_MESSAGE, LoadShedder
+from flashblocks.execution.pool.validation import decode_for_pool
 from flashblocks.execution.primitives.transaction import Transaction
-from flashblocks.execution.rpc.shapes import receipt_json
+from flashblocks.execution.rpc.serialization import receipt_json
 from flashblocks.rpc_node.events import Event, FlashblockShown, HeadChanged, TransactionSent
 from flashblocks.rpc_node.sent import SentTransactions
 from flashblocks.tracing.context import transaction_root
@@ -87,7 +87,7 @@ class RpcSender:
         self._waiting_count = 0
         self._waiting_of = Counter[str]()  # address → calls
         self._nonce_asked = OrderedDict[bytes, float]()  # account → when, last
-        self._overload = Overload()
+        self._overload = LoadShedder()
         self._on_their_way, self._noted_at = 0, 0.0
         self._took_s: list[float] = []  # of those that were taken or refused since then
         follower.listeners.append(self._on_event)
@@ -219,10 +219,10 @@ class RpcSender:
     async def _hand_on_in_time(self, transaction: Transaction, raw: str) -> None:
         """Raises RpcError where more is sent than is taken in time; an ingress sees only its own part of the way."""
         now, sender = time.monotonic(), transaction.sender
-        if self._overload.lasts(now):
+        if self._overload.is_shedding(now):
             highest = self._sent.highest_nonce(sender)
-            if not self._overload.admits(now, sender, transaction.nonce, highest):
-                raise RpcError(LIMIT_EXCEEDED, BUSY)
+            if not self._overload.try_admit(now, sender, transaction.nonce, highest):
+                raise RpcError(LIMIT_EXCEEDED, BUSY_MESSAGE)
         self._on_their_way += 1
         try:
             await self._hand_on(transaction, raw)
@@ -231,7 +231,7 @@ class RpcSender:
             self._took_s.append(time.monotonic() - now)
             if now >= self._noted_at + NOTE_S:
                 self._noted_at = now
-                self._overload.passed(time.monotonic(), self._took_s, self._on_their_way)
+                self._overload.record_completed(time.monotonic(), self._took_s, self._on_their_way)
                 self._took_s = []
 
     async def _hand_on(self, transaction: Transaction, raw: str) -> None:

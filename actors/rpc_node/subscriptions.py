@@ -17,7 +17,7 @@ from flashblocks.actors.links.held import Held, Holding
 from flashblocks.actors.links.reading import bounded
 from flashblocks.actors.links.rpc_server import Method
 from flashblocks.actors.links.session import RpcSession
-from flashblocks.execution.rpc.arguments import PENDING, log_filter
+from flashblocks.execution.rpc.arguments import PENDING, parse_log_filter
 from flashblocks.rpc_node.events import Event
 from flashblocks.rpc_node.filters import Filters, block_hashes
 from flashblocks.rpc_node.subscriptions import Emit, FirstSeen, Subscription, subscription
@@ -142,7 +142,7 @@ class RpcSubscriber:
     async def new_filter(self, criteria: Any = None) -> str:
         """eth_newFilter: logs of sealed blocks as they come; of flashblocks where the range reaches into `pending`."""
         bounded(criteria, "filter", PARAMETER_BYTES_MAX)
-        kind = "pendingLogs" if log_filter(criteria).to_block == PENDING else "logs"
+        kind = "pendingLogs" if parse_log_filter(criteria).to_block == PENDING else "logs"
         return self._install(subscription(kind, criteria), {} if criteria is None else criteria)
 
     async def new_block_filter(self) -> str:

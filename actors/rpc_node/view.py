@@ -14,8 +14,8 @@ from flashblocks.actors.execution.view import ChainView
 from flashblocks.actors.links.caller import CALLER
 from flashblocks.actors.rpc_node.follower import PreconfFollower
 from flashblocks.execution.primitives.transaction import Transaction
-from flashblocks.execution.rpc.arguments import BlockName
-from flashblocks.execution.rpc.shapes import ShownBlock
+from flashblocks.execution.rpc.arguments import BlockId
+from flashblocks.execution.rpc.serialization import RpcBlock
 from flashblocks.execution.state.world import WorldState
 from flashblocks.rpc_node.events import Event, HeadChanged, TakenBack
 from flashblocks.rpc_node.names import Answer, Open, Place, Sealed, Told, Unsealed, block_of, state_of
@@ -27,7 +27,7 @@ SEALED_S_MAX = 8.0
 SEALED_BLOCKS_MAX = 4  # where blocks take longer
 SEALED_S_LIMIT = 60.0  # the first block after an old genesis seems to take years
 
-Rule = Callable[[BlockName, int, Place | None, Place | None], Answer]
+Rule = Callable[[BlockId, int, Place | None, Place | None], Answer]
 
 
 class PreconfView(ChainView):
@@ -46,15 +46,15 @@ class PreconfView(ChainView):
         self._changed: asyncio.Future[None] | None = None
         follower.listeners.append(self._on_event)
 
-    async def find(self, name: BlockName) -> ShownBlock | None:
+    async def find(self, name: BlockId) -> RpcBlock | None:
         """The block of this name, when it is sealed if that is what the caller's receipts ask for."""
         return await self._answer(name, block_of)
 
-    async def find_state(self, name: BlockName) -> ShownBlock | None:
+    async def find_state(self, name: BlockId) -> RpcBlock | None:
         """The block whose state is the one of this name."""
         return await self._answer(name, state_of)
 
-    def transaction(self, tx_hash: bytes) -> tuple[ShownBlock, int] | None:
+    def transaction(self, tx_hash: bytes) -> tuple[RpcBlock, int] | None:
         """Where a transaction is: the sealed block first, then the open one."""
         sealed = self.chain.find_transaction(tx_hash)
         if sealed is not None:
@@ -71,14 +71,14 @@ class PreconfView(ChainView):
         shown = self._follower.pending()
         return (shown is not None and shown.find(transaction.hash) is not None) or super().has(transaction)
 
-    def tell(self, tx_hash: bytes) -> tuple[ShownBlock, int] | None:
+    def tell(self, tx_hash: bytes) -> tuple[RpcBlock, int] | None:
         """The same, for an answer to the caller: nothing that it asks next is older."""
         place = self.transaction(tx_hash)
         if place is not None and isinstance(place[0], PendingSnapshot):
             self._told.tell(self._client(), Place(place[0].number, place[1] + 1))
         return place
 
-    async def _answer(self, name: BlockName, rule: Rule) -> ShownBlock | None:
+    async def _answer(self, name: BlockId, rule: Rule) -> RpcBlock | None:
         if name.hash is not None or name.tag in ("earliest", "safe", "finalized"):
             return await super().find(name)
         client, loop = self._client(), asyncio.get_running_loop()

@@ -12,7 +12,7 @@ from typing import Protocol
 import msgspec
 
 from flashblocks.execution.block.fees import MILLION, estimated_l1_size
-from flashblocks.execution.pool.best import effective_tip
+from flashblocks.execution.pool.best_transactions import effective_tip
 from flashblocks.execution.primitives.transaction import Transaction
 
 

@@ -11,7 +11,7 @@ import msgspec
 
 from flashblocks.builder.best_transactions import CandidateTransaction, to_candidate
 from flashblocks.execution.errors import InvalidTransaction
-from flashblocks.execution.pool.rules import decode_for_pool
+from flashblocks.execution.pool.validation import decode_for_pool
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.wire.hexadecimal import WireError, to_bytes, to_int
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, RpcError

@@ -15,9 +15,9 @@ from flashblocks.builder.budget import BlockUsage, FlashblockBudget
 from flashblocks.builder.bundles import BundlePool
 from flashblocks.builder.packing import Executed, TransactionPacker, Unexecutable
 from flashblocks.builder.prefetch import NullPrefetcher, Prefetcher
-from flashblocks.execution.block.claims import flashblock_from
-from flashblocks.execution.block.open_block import Mark, OpenBlock, Sealed
-from flashblocks.execution.errors import InvalidAttributes, InvalidTransaction, NeedsState, OutOfTime
+from flashblocks.execution.block.claimed_results import build_flashblock
+from flashblocks.execution.block.open_block import BlockCheckpoint, OpenBlock, SealedBlock
+from flashblocks.execution.errors import InvalidAttributes, InvalidTransaction, OutOfTime, StateNotFetched
 from flashblocks.execution.pool.pool import TransactionPool
 from flashblocks.execution.primitives.receipt import Receipt
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction
@@ -35,7 +35,7 @@ class BuiltFlashblock:
     """
 
     flashblock: Flashblock
-    sealed: Sealed
+    sealed: SealedBlock
     working: OpenBlock | None
     transactions: tuple[Transaction, ...]
     counts: Counter[str] = field(default_factory=Counter)
@@ -60,20 +60,20 @@ class OpenBlockExecutor:
         self.missing_state: list[Transaction] = []  # what touches parts of a forked chain that are not here
         self.stats: list[ExecutionStats] = []
         self._clock = clock
-        self._marks: list[Mark] = []  # before each transaction that was kept
+        self._marks: list[BlockCheckpoint] = []  # before each transaction that was kept
 
     def execute(self, candidate: CandidateTransaction) -> Executed | Unexecutable:
         """Append the transaction, or leave the block as it was and say why not."""
         transaction = candidate.transaction
         if self._prefetcher.is_prefetching(transaction.hash):
             return Unexecutable("what it needs is being read")
-        mark, began_s = self.block.mark(), self._clock()
+        mark, began_s = self.block.checkpoint(), self._clock()
         try:
             receipt = self.block.append(transaction, deadline=self.deadline_s, clock=self._clock)
         except OutOfTime as error:
             self.timed_out.append(transaction)
             return Unexecutable(str(error))
-        except NeedsState as error:
+        except StateNotFetched as error:
             self.missing_state.append(transaction)
             return Unexecutable(str(error))
         except InvalidTransaction as error:
@@ -140,16 +140,16 @@ class FlashblockBuilder:
         self._clock = clock
         self._prefetcher = prefetcher
         self.executor = OpenBlockExecutor(block, clock, prefetcher)
-        state_deposits = tuple(map(decode_transaction, prefetcher.state_deposits(block.state.world())))
+        state_deposits = tuple(map(decode_transaction, prefetcher.state_deposits(block.state.world_state())))
         for transaction in state_deposits:
             block.append(transaction)
             budget = budget.minus_bytes(len(transaction.raw))
         self._leading_transactions = (*forced, *state_deposits)  # of its transactions
         usage = BlockUsage(block.gas_used, block.da_size, sum(len(raw) for raw in block.transactions))
-        self.packer = TransactionPacker(index, budget, usage, CandidateQueue(()), self.executor, pool.needs_time)
+        self.packer = TransactionPacker(index, budget, usage, CandidateQueue(()), self.executor, pool.is_long_running)
         self.candidate: BuiltFlashblock | None = None
         self._sealed_count = 0
-        self._sealed_mark: Mark | None = block.mark()
+        self._sealed_mark: BlockCheckpoint | None = block.checkpoint()
         self._order_pinned = False  # what is sealed stays, whoever pays more: it took long
         self._dropped_reported = self._timed_out_reported = (
             0  # how many of the dropped and the stopped the pool knows of
@@ -174,7 +174,7 @@ class FlashblockBuilder:
             if self._order_pinned:
                 insert_at = max(insert_at, self._sealed_count, 1)  # else what took long would be executed again
             for position, candidate in enumerate(packer.included[:insert_at]):
-                if candidate.hash in self._pool.unwanted:
+                if candidate.hash in self._pool.operator_dropped:
                     insert_at = position  # the operator wants it gone
                     break
             if insert_at < self._sealed_count:
@@ -188,13 +188,13 @@ class FlashblockBuilder:
         None when there is none, when one is done, or when others have their turn first.
         """
         pool, bundles = self._pool, self._bundles
-        if self.packer.included or not any(each in pool or each in bundles for each in pool.needing_time()):
+        if self.packer.included or not any(each in pool or each in bundles for each in pool.long_running_hashes()):
             return None
         best_transactions = self._best_transactions()
         while (candidate := best_transactions.pop_best()) is not None:
             is_new = candidate.hash not in self.packer.considered
-            if is_new and pool.needs_time(candidate.hash) and pool.may_begin(candidate.hash):
-                pool.begins(candidate.hash)
+            if is_new and pool.is_long_running(candidate.hash) and pool.may_start_long_run(candidate.hash):
+                pool.record_long_run(candidate.hash)
                 return candidate
             best_transactions.skip_sender(candidate.sender)
         return None
@@ -224,7 +224,7 @@ class FlashblockBuilder:
     def report_to_pool(self) -> None:
         """Have pool and bundles forget what can never be included, and others hear what needs more time or state."""
         for transaction in self.executor.timed_out[self._timed_out_reported :]:
-            self._pool.overran(transaction)
+            self._pool.record_overrun(transaction)
         self._timed_out_reported = len(self.executor.timed_out)
         for transaction in self.executor.missing_state:
             self._prefetcher.prefetch(transaction)
@@ -233,7 +233,7 @@ class FlashblockBuilder:
         for candidate, reason in dropped[self._dropped_reported :]:
             self._bundles.drop(candidate.hash)
             if not candidate.revert_protected:
-                self._pool.give_up(candidate.hash, reason)
+                self._pool.drop_permanently(candidate.hash, reason)
         self._dropped_reported = len(dropped)
 
     def seal(self) -> BuiltFlashblock:
@@ -248,7 +248,7 @@ class FlashblockBuilder:
             transactions,
             Counter(packer.counts),
         )
-        self._sealed_count, self._sealed_mark = len(packer.included), self._block.mark()
+        self._sealed_count, self._sealed_mark = len(packer.included), self._block.checkpoint()
         return self.candidate
 
     def freeze(self) -> BuiltFlashblock | None:
@@ -271,7 +271,7 @@ class FlashblockBuilder:
     def _nonce_of(self, sender: bytes) -> int:
         try:
             return self._block.state.get_nonce(sender)
-        except NeedsState:  # it has done nothing here yet: the pool knows the nonce it came with
+        except StateNotFetched:  # it has done nothing here yet: the pool knows the nonce it came with
             return self._pool.head.state.nonce(sender)
 
     def _best_new_candidate(self) -> CandidateTransaction | None:
@@ -310,5 +310,5 @@ def _seal(
     counts: Counter[str] | None = None,
 ) -> BuiltFlashblock:
     sealed = block.seal()
-    flashblock = flashblock_from(payload_id, index, sealed, block.new_account_balances(), first)
+    flashblock = build_flashblock(payload_id, index, sealed, block.new_account_balances(), first)
     return BuiltFlashblock(flashblock, sealed, block, transactions, counts or Counter())

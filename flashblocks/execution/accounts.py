@@ -10,7 +10,7 @@ class FundedAccount(NamedTuple):
     private_key: bytes
 
 
-_HEX = (
+_ADDRESS_KEY_PAIRS_HEX = (
     ("f39fd6e51aad88f6f4ce6ab8827279cfffb92266", "ac0974bec39a17e36ba4a6b4d238ff944bacb478cbed5efcae784d7bf4f2ff80"),
     ("70997970c51812dc3a010c7d01b50e0d17dc79c8", "59c6995e998f97a5a0044966f0945389dc9e86dae88c7a8412f4603b6b78690d"),
     ("3c44cdddb6a900fa2b585dd299e03d12fa4293bc", "5de4111afa1a4b94908f83103eb1f1706367c2e68ca870fc3fb9a804cdab365a"),
@@ -23,4 +23,6 @@ _HEX = (
     ("a0ee7a142d267c1f36714e4a8f75612f20a79720", "2a871d0798f97d79848a013d4936a73bf4cc922c825d33c1cf7073dff6d409c6"),
 )
 
-TEST_ACCOUNTS = tuple(FundedAccount(bytes.fromhex(address), bytes.fromhex(key)) for address, key in _HEX)
+TEST_ACCOUNTS = tuple(
+    FundedAccount(bytes.fromhex(address), bytes.fromhex(key)) for address, key in _ADDRESS_KEY_PAIRS_HEX
+)

@@ -47,16 +47,16 @@ FORK_TIMES = (
     "ecotone_time", "fjord_time", "granite_time", "holocene_time", "isthmus_time", "jovian_time", "osaka_time",
     "karst_time", "lagoon_time",
 )  # fmt: skip
-_SEPOLIA = (1_708_534_800, 1_716_998_400, 1_723_478_400, 1_732_633_200, 1_744_905_600, 1_763_568_001)
-_MAINNET = (1_710_374_401, 1_720_627_201, 1_726_070_401, 1_736_445_601, 1_746_806_401, 1_764_691_201)
+_SEPOLIA_FORK_TIMES = (1_708_534_800, 1_716_998_400, 1_723_478_400, 1_732_633_200, 1_744_905_600, 1_763_568_001)
+_MAINNET_FORK_TIMES = (1_710_374_401, 1_720_627_201, 1_726_070_401, 1_736_445_601, 1_746_806_401, 1_764_691_201)
 
 # When the forks began on chains of which real blocks are replayed (superchain-registry), in the order of FORK_TIMES:
 # Karst and Lagoon on OP's chains, Azul on Base's. Lagoon's time on OP Mainnet is subject to governance.
 KNOWN_FORK_TIMES: dict[int, tuple[int | None, ...]] = {
-    11_155_420: (*_SEPOLIA, None, 1_781_712_001, 1_796_918_401),
-    84_532: (*_SEPOLIA, 1_776_708_000, None, None),
-    10: (*_MAINNET, None, 1_783_526_401, 1_799_683_201),
-    8_453: (*_MAINNET, 1_779_991_200, None, None),
+    11_155_420: (*_SEPOLIA_FORK_TIMES, None, 1_781_712_001, 1_796_918_401),
+    84_532: (*_SEPOLIA_FORK_TIMES, 1_776_708_000, None, None),
+    10: (*_MAINNET_FORK_TIMES, None, 1_783_526_401, 1_799_683_201),
+    8_453: (*_MAINNET_FORK_TIMES, 1_779_991_200, None, None),
 }
 KNOWN_DENIM_TIMES = {8_453: 1_793_901_600, 84_532: 1_792_605_600}
 
@@ -97,18 +97,18 @@ class ChainSpec(msgspec.Struct, frozen=True, kw_only=True):
         """Whether a block of this time is one of several to its second, 200 ms after its parent."""
         return self.denim_time is not None and timestamp >= self.denim_time
 
-    def follows(self, parent_timestamp: int, timestamp: int) -> bool:
+    def is_valid_child_timestamp(self, parent_timestamp: int, timestamp: int) -> bool:
         """Whether a block of this second may be the child of one of that second."""
         return timestamp > parent_timestamp or (timestamp == parent_timestamp and self.is_denim(timestamp))
 
-    def holds_only_deposits(self, parent_timestamp: int, timestamp: int) -> bool:
+    def is_deposits_only(self, parent_timestamp: int, timestamp: int) -> bool:
         """Whether a block must: since Jovian it is invalid otherwise when it is the first of a fork of OP's."""
         forks = (self.jovian_time, self.karst_time, self.lagoon_time)
-        return any(begins is not None and parent_timestamp < begins <= timestamp for begins in forks)
+        return any(activation is not None and parent_timestamp < activation <= timestamp for activation in forks)
 
     def rules(self, timestamp: int) -> Rules:
         """The rules of a block of this time; raises ValueError for a block of before Ecotone."""
-        for rules, begins in (
+        for rules, activation in (
             (LAGOON, self.lagoon_time),
             (KARST, self.karst_time),
             (OSAKA, self.osaka_time),
@@ -119,7 +119,7 @@ class ChainSpec(msgspec.Struct, frozen=True, kw_only=True):
             (FJORD, self.fjord_time),
             (ECOTONE, self.ecotone_time),
         ):
-            if begins is not None and timestamp >= begins:
+            if activation is not None and timestamp >= activation:
                 return rules
         raise ValueError(f"a block of before Ecotone (time {timestamp}) cannot be executed")
 
@@ -136,7 +136,7 @@ class ChainSpec(msgspec.Struct, frozen=True, kw_only=True):
     def from_genesis(genesis: dict[str, Any]) -> "ChainSpec":
         """Read a genesis file of op-geth or op-reth; raises ValueError for a chain older than Holocene."""
         config = genesis["config"]
-        timestamp = _number(genesis.get("timestamp", 0))
+        timestamp = _parse_int(genesis.get("timestamp", 0))
         holocene = config.get("holoceneTime")
         if holocene is None or holocene > timestamp:
             raise ValueError("the genesis block must be Holocene or later")
@@ -172,5 +172,5 @@ class ChainSpec(msgspec.Struct, frozen=True, kw_only=True):
         )
 
 
-def _number(value: int | str) -> int:
+def _parse_int(value: int | str) -> int:
     return int(value, 0) if isinstance(value, str) else value

@@ -25,7 +25,7 @@ class MissingState(ExecutionError):
     """A trie node or a contract code that this partial state (a witness) does not contain."""
 
 
-class NeedsState(MissingState):
+class StateNotFetched(MissingState):
     """A forked chain does not hold this account yet, or this slot of it: who can read it there may try again."""
 
     def __init__(self, address: bytes, slot: int | None = None) -> None:
@@ -46,11 +46,11 @@ class OutOfTime(ExecutionError):
     """The caller's deadline passed while a transaction ran. Says nothing about the transaction's validity."""
 
 
-class Trapped(Exception):
+class WasmTrap(Exception):
     """The EVM's engine did what it may not: a fault of its own, not of what it ran. It is not to be used again."""
 
 
-class CannotRun(ExecutionError):
+class CallCannotStart(ExecutionError):
     """The first call of a transaction cannot begin: the sender has less than it sends. Only a deposit gets that far."""
 
 
@@ -68,7 +68,7 @@ _ERROR_TEXTS = {
 }
 
 
-def error_text(error: Exception) -> str:
+def geth_error_text(error: Exception) -> str:
     """geth's words for why an execution failed; whoever looked on has found more exact ones (`evm.failure`)."""
     exact: str | None = getattr(error, "exact_text", None)
     return exact or _ERROR_TEXTS.get(type(error).__name__, str(error))

@@ -13,7 +13,7 @@ import msgspec
 from flashblocks.execution.block.open_block import OpenBlock
 from flashblocks.execution.chain_spec import ChainSpec
 from flashblocks.execution.errors import MissingState
-from flashblocks.execution.evm import precompiles, running
+from flashblocks.execution.evm import backend, precompiles
 from flashblocks.execution.primitives.header import Header
 from flashblocks.execution.primitives.transaction import decode_transaction, recover_sender
 from flashblocks.execution.state.world import WorldState
@@ -21,7 +21,7 @@ from flashblocks.wire.engine import PayloadAttributes
 from flashblocks.wire.files import read_json
 
 
-class Fixture(msgspec.Struct, frozen=True):
+class BlockFixture(msgspec.Struct, frozen=True):
     """One real block to rebuild."""
 
     name: str
@@ -50,7 +50,7 @@ class ReplayResult(msgspec.Struct, frozen=True):
         return ReplayResult(file, False, 0, 0.0, 0.0, b"", b"", error)
 
 
-def load_fixture(path: str | Path) -> Fixture:
+def load_fixture(path: str | Path) -> BlockFixture:
     """Read a fixture file; raises OSError, or ValueError for one that is not a fixture."""
     try:
         return parse_fixture(read_json(path), Path(path).name)
@@ -58,7 +58,7 @@ def load_fixture(path: str | Path) -> Fixture:
         raise ValueError(f"not a block fixture: {type(error).__name__}: {error}") from error
 
 
-def parse_fixture(vector: dict[str, Any], name: str) -> Fixture:
+def parse_fixture(vector: dict[str, Any], name: str) -> BlockFixture:
     """A fixture from its JSON object. Forks whose time `rollup_config` leaves out begin when they did on that chain."""
     rollup = vector["rollup_config"]
     op_config = rollup.get("chain_op_config") or {}
@@ -70,30 +70,30 @@ def parse_fixture(vector: dict[str, Any], name: str) -> Fixture:
     )
     attributes = vector["payload_attributes"]
     minimum, params, gas_limit = (attributes.get(name) for name in ("minBaseFee", "eip1559Params", "gasLimit"))
-    return Fixture(
+    return BlockFixture(
         name=name,
         spec=spec,
-        parent=_header(vector["parent_header"]),
+        parent=_parse_header(vector["parent_header"]),
         attributes=PayloadAttributes(
-            timestamp=_number(attributes["timestamp"]),
-            prev_randao=_data(attributes["prevRandao"]),
-            fee_recipient=_data(attributes["suggestedFeeRecipient"]),
-            parent_beacon_block_root=_data(attributes["parentBeaconBlockRoot"]),
-            transactions=tuple(_data(raw) for raw in attributes.get("transactions") or ()),
+            timestamp=_parse_int(attributes["timestamp"]),
+            prev_randao=_parse_hex(attributes["prevRandao"]),
+            fee_recipient=_parse_hex(attributes["suggestedFeeRecipient"]),
+            parent_beacon_block_root=_parse_hex(attributes["parentBeaconBlockRoot"]),
+            transactions=tuple(_parse_hex(raw) for raw in attributes.get("transactions") or ()),
             no_tx_pool=True,
-            gas_limit=_number(vector["parent_header"]["gasLimit"] if gas_limit is None else gas_limit),
-            eip1559_params=bytes(8) if params is None else _data(params),
-            min_base_fee=None if minimum is None else _number(minimum),
+            gas_limit=_parse_int(vector["parent_header"]["gasLimit"] if gas_limit is None else gas_limit),
+            eip1559_params=bytes(8) if params is None else _parse_hex(params),
+            min_base_fee=None if minimum is None else _parse_int(minimum),
         ),
-        witness={bytes.fromhex(key.removeprefix("0x")): _data(value) for key, value in vector["witness"].items()},
-        expected_hash=_data(vector["expected_block_hash"]),
+        witness={bytes.fromhex(key.removeprefix("0x")): _parse_hex(value) for key, value in vector["witness"].items()},
+        expected_hash=_parse_hex(vector["expected_block_hash"]),
     )
 
 
-def build(fixture: Fixture, sub_blocks: int = 1) -> Header:
+def rebuild_block(fixture: BlockFixture, sub_blocks: int = 1) -> Header:
     """Rebuild the block on our engine, sealing after each of `sub_blocks` pieces; gives the last seal's header."""
     state = WorldState.from_witness(fixture.parent.state_root, fixture.witness)
-    ancestors = AncestorsInWitness(fixture.parent, fixture.witness)
+    ancestors = WitnessBlockHashes(fixture.parent, fixture.witness)
     block = OpenBlock.start(fixture.spec, fixture.parent, state, fixture.attributes, block_hashes=ancestors)
     raws = fixture.attributes.transactions
     at = 0
@@ -114,11 +114,11 @@ def build(fixture: Fixture, sub_blocks: int = 1) -> Header:
     return sealed.header
 
 
-Build = Callable[[Fixture, int], Header]
+BlockRebuilder = Callable[[BlockFixture, int], Header]
 """What rebuilds a fixture's block in so many pieces: `build`, or another engine to compare it with."""
 
 
-class AncestorsInWitness:
+class WitnessBlockHashes:
     """BLOCKHASH from a witness that holds ancestor headers by their hash: follows parent hashes as far as it goes."""
 
     def __init__(self, parent: Header, witness: dict[bytes, bytes]) -> None:
@@ -138,13 +138,16 @@ class AncestorsInWitness:
 
 
 def replay_file(
-    path: str | Path, sub_blocks: int = 1, clock: Callable[[], float] | None = None, build: Build = build
+    path: str | Path,
+    sub_blocks: int = 1,
+    clock: Callable[[], float] | None = None,
+    build: BlockRebuilder = rebuild_block,
 ) -> ReplayResult:
     """Rebuild the block of one fixture file and compare its hash; `clock` gives CPU seconds (`time.process_time`)."""
     fixture = load_fixture(path)
     if sub_blocks < 1:
         raise ValueError("sub_blocks must be at least 1")
-    running.warm_up()
+    backend.warm_up()
     precompiles.warm_up()
     started = clock() if clock else 0.0
     header = build(fixture, sub_blocks)
@@ -160,36 +163,36 @@ def replay_file(
     )
 
 
-def _header(fields: dict[str, Any]) -> Header:
+def _parse_header(fields: dict[str, Any]) -> Header:
     requests = fields.get("requestsHash")
     return Header(
-        parent_hash=_data(fields["parentHash"]),
-        uncles_hash=_data(fields["sha3Uncles"]),
-        fee_recipient=_data(fields["miner"]),
-        state_root=_data(fields["stateRoot"]),
-        transactions_root=_data(fields["transactionsRoot"]),
-        receipts_root=_data(fields["receiptsRoot"]),
-        logs_bloom=_data(fields["logsBloom"]),
-        difficulty=_number(fields["difficulty"]),
-        number=_number(fields["number"]),
-        gas_limit=_number(fields["gasLimit"]),
-        gas_used=_number(fields["gasUsed"]),
-        timestamp=_number(fields["timestamp"]),
-        extra_data=_data(fields["extraData"]),
-        prev_randao=_data(fields["mixHash"]),
-        nonce=_data(fields["nonce"]),
-        base_fee_per_gas=_number(fields["baseFeePerGas"]),
-        withdrawals_root=_data(fields["withdrawalsRoot"]),
-        blob_gas_used=_number(fields["blobGasUsed"]),
-        excess_blob_gas=_number(fields["excessBlobGas"]),
-        parent_beacon_root=_data(fields["parentBeaconBlockRoot"]),
-        requests_hash=None if requests is None else _data(requests),
+        parent_hash=_parse_hex(fields["parentHash"]),
+        uncles_hash=_parse_hex(fields["sha3Uncles"]),
+        fee_recipient=_parse_hex(fields["miner"]),
+        state_root=_parse_hex(fields["stateRoot"]),
+        transactions_root=_parse_hex(fields["transactionsRoot"]),
+        receipts_root=_parse_hex(fields["receiptsRoot"]),
+        logs_bloom=_parse_hex(fields["logsBloom"]),
+        difficulty=_parse_int(fields["difficulty"]),
+        number=_parse_int(fields["number"]),
+        gas_limit=_parse_int(fields["gasLimit"]),
+        gas_used=_parse_int(fields["gasUsed"]),
+        timestamp=_parse_int(fields["timestamp"]),
+        extra_data=_parse_hex(fields["extraData"]),
+        prev_randao=_parse_hex(fields["mixHash"]),
+        nonce=_parse_hex(fields["nonce"]),
+        base_fee_per_gas=_parse_int(fields["baseFeePerGas"]),
+        withdrawals_root=_parse_hex(fields["withdrawalsRoot"]),
+        blob_gas_used=_parse_int(fields["blobGasUsed"]),
+        excess_blob_gas=_parse_int(fields["excessBlobGas"]),
+        parent_beacon_root=_parse_hex(fields["parentBeaconBlockRoot"]),
+        requests_hash=None if requests is None else _parse_hex(requests),
     )
 
 
-def _data(text: str) -> bytes:
+def _parse_hex(text: str) -> bytes:
     return bytes.fromhex(text.removeprefix("0x"))
 
 
-def _number(value: int | str) -> int:
+def _parse_int(value: int | str) -> int:
     return int(value, 0) if isinstance(value, str) else value

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.base_time import IMPLEMENTATION as BASE_TIME_CODE
-from flashblocks.execution.block.base_time import PART_SLOT
+from flashblocks.execution.block.base_time import MILLIS_PART_SLOT
 from flashblocks.execution.block.fees import (
     BASE_FEE_VAULT,
     GAS_PRICE_ORACLE,
@@ -29,8 +29,8 @@ from flashblocks.execution.chain_spec import ChainSpec
 from flashblocks.execution.primitives.header import Header
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction
 from flashblocks.execution.state.block_state import HISTORY_ADDRESS
-from flashblocks.execution.state.fork import Parts, ReadAccount
-from flashblocks.execution.state.parts import FORK_ADDRESS
+from flashblocks.execution.state.fork_import import FetchedAccount, FetchedState
+from flashblocks.execution.state.fork_markers import FORK_ADDRESS
 from flashblocks.fork.pinned import CannotFork, PinnedBlock
 from flashblocks.fork.questions import IMPLEMENTATION_SLOT, Key, history_slot
 from flashblocks.op_node.deposits import L1_INFO_DEPOSITOR, encode_l1_info
@@ -58,14 +58,14 @@ def first_keys(*, whole_blocks: bool = False) -> list[Key]:
     return [*map(Key, sorted(accounts)), *(Key(L1_BLOCK, slot) for slot in slots)]
 
 
-def usable_accounts(parts: Parts) -> tuple[bytes, ...]:
+def usable_accounts(parts: FetchedState) -> tuple[bytes, ...]:
     """Of anvil's ten those without code: on live chains strangers have made most of them pass on what they get."""
     return tuple(each.address for each in TEST_ACCOUNTS if not parts.accounts[each.address].code)
 
 
 def fork_genesis(
     block: PinnedBlock,
-    parts: Parts,
+    parts: FetchedState,
     now: int,
     *,
     chain_id: int | None = None,
@@ -89,7 +89,7 @@ def fork_genesis(
         alloc |= {name: base["alloc"][name] for name in map(data, (BASE_TIME, BASE_TIME_CODE))}
     elif whole_blocks:  # the contract is there, and tells the milliseconds of the forked block
         contract = alloc[data(BASE_TIME)]
-        whole_second = _storage({PART_SLOT.to_bytes(32, "big"): b""})
+        whole_second = _storage({MILLIS_PART_SLOT.to_bytes(32, "big"): b""})
         alloc[data(BASE_TIME)] = {**contract, "storage": contract["storage"] | whole_second}
     for address in funded:
         alloc[data(address)] = {**alloc.get(data(address), {}), "balance": quantity(FUNDED_BALANCE_WEI)}
@@ -199,13 +199,13 @@ def _fork_entry(block: PinnedBlock) -> dict[str, Any]:
     }
 
 
-def _entries(parts: Parts) -> Iterable[tuple[str, dict[str, Any]]]:
+def _entries(parts: FetchedState) -> Iterable[tuple[str, dict[str, Any]]]:
     """Accounts as a genesis file has them; `part` says that slots may be missing."""
     for address, read in parts.accounts.items():
         yield data(address), _entry(read, parts.slots.get(address, {}))
 
 
-def _entry(read: ReadAccount, slots: dict[bytes, bytes]) -> dict[str, Any]:
+def _entry(read: FetchedAccount, slots: dict[bytes, bytes]) -> dict[str, Any]:
     entry: dict[str, Any] = {"balance": quantity(int.from_bytes(read.balance, "big")), "nonce": quantity(read.nonce)}
     if read.code:
         entry["code"] = data(read.code)

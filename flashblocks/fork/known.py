@@ -6,8 +6,8 @@ from collections import OrderedDict
 from collections.abc import Iterable
 from typing import Final
 
-from flashblocks.execution.errors import NeedsState
-from flashblocks.execution.state.fork import Parts, ReadAccount
+from flashblocks.execution.errors import StateNotFetched
+from flashblocks.execution.state.fork_import import FetchedAccount, FetchedState
 from flashblocks.execution.state.world import Account
 from flashblocks.fork.questions import Key
 
@@ -19,16 +19,16 @@ class KnownParts:
     """Parts in memory; the oldest go first. Other threads may read meanwhile."""
 
     def __init__(self) -> None:
-        self._accounts = OrderedDict[bytes, tuple[ReadAccount, Account | None]]()
+        self._accounts = OrderedDict[bytes, tuple[FetchedAccount, Account | None]]()
         self._slots = OrderedDict[Key, bytes]()
 
     def __contains__(self, key: Key) -> bool:
         return key.address in self._accounts if key.slot is None else key in self._slots
 
-    def add(self, parts: Parts) -> None:
+    def add(self, parts: FetchedState) -> None:
         """Take in what was read."""
         for address, read in parts.accounts.items():
-            self._accounts[address] = read, read.account(address)
+            self._accounts[address] = read, read.to_account(address)
         for address, values in parts.slots.items():
             for slot, value in values.items():
                 self._slots[Key(address, int.from_bytes(slot, "big"))] = value
@@ -37,9 +37,9 @@ class KnownParts:
         while len(self._slots) > SLOTS_MAX:
             self._slots.popitem(last=False)
 
-    def parts(self, keys: Iterable[Key]) -> Parts:
+    def parts(self, keys: Iterable[Key]) -> FetchedState:
         """These, as far as they are known."""
-        accounts: dict[bytes, ReadAccount] = {}
+        accounts: dict[bytes, FetchedAccount] = {}
         slots: dict[bytes, dict[bytes, bytes]] = {}
         for key in keys:
             if key.slot is None:
@@ -47,20 +47,20 @@ class KnownParts:
                     accounts[key.address] = self._accounts[key.address][0]
             elif key in self._slots:
                 slots.setdefault(key.address, {})[key.slot.to_bytes(32, "big")] = self._slots[key]
-        return Parts(accounts, slots)
+        return FetchedState(accounts, slots)
 
     def account(self, address: bytes) -> Account | None:
         """As `Behind` has it."""
         found = self._accounts.get(address)
         if found is None:
-            raise NeedsState(address)
+            raise StateNotFetched(address)
         return found[1]
 
     def slot(self, address: bytes, slot: int) -> int:
         """As `Behind` has it."""
         found = self._slots.get(Key(address, slot))
         if found is None:
-            raise NeedsState(address, slot)
+            raise StateNotFetched(address, slot)
         return int.from_bytes(found, "big")
 
 
@@ -85,7 +85,7 @@ class Looking:
         self.used[Key(address)] = None
         try:
             return self._known.account(address)
-        except NeedsState:
+        except StateNotFetched:
             self.missing[Key(address)] = None
             return None
 
@@ -94,7 +94,7 @@ class Looking:
         self.used[Key(address, slot)] = None
         try:
             return self._known.slot(address, slot)
-        except NeedsState:
+        except StateNotFetched:
             self.missing[Key(address, slot)] = None
             return self._guess
 

@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from flashblocks.execution.state.block_state import BLOCK_HASH_WINDOW_BLOCKS, HISTORY_ADDRESS, HISTORY_RING
-from flashblocks.execution.state.fork import Parts, ReadAccount
+from flashblocks.execution.state.fork_import import FetchedAccount, FetchedState
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int
 
 ACCOUNT_METHODS: Final = ("eth_getBalance", "eth_getTransactionCount", "eth_getCode")
@@ -86,7 +86,7 @@ def _by_account(keys: Iterable[Key]) -> dict[bytes, tuple[list[int], bool]]:
 
 def read_answers(
     keys: Iterable[Key], pin: Pin, answers: Sequence[Any], *, by_hash: bool, proofs: bool = False
-) -> Parts:
+) -> FetchedState:
     """The results of `questions`, in their order, as parts; raises WireError for what they cannot be."""
     rest = iter(answers)
     if not by_hash:
@@ -94,7 +94,7 @@ def read_answers(
         found = block.get("hash") if isinstance(block, dict) else None
         if found != data(pin.hash):
             raise OtherBlock(f"block {pin.number} is another one there")
-    accounts: dict[bytes, ReadAccount] = {}
+    accounts: dict[bytes, FetchedAccount] = {}
     slots: dict[bytes, dict[bytes, bytes]] = {}
     if proofs:
         for address, (wanted, whole) in _by_account(keys).items():
@@ -109,18 +109,18 @@ def read_answers(
                 raise NoProof(f"{len(values)} slots of {data(address)} instead of {len(wanted)}")
             for place, value in zip(wanted, values, strict=True):
                 slots.setdefault(address, {})[place.to_bytes(32, "big")] = _short(_word(value))
-        return Parts(accounts, slots)
+        return FetchedState(accounts, slots)
     for address, slot in keys:
         if slot is None:
             balance, nonce, code = (next(rest) for _ in ACCOUNT_METHODS)
             accounts[address] = _account(address, balance, nonce, code)
         else:
             slots.setdefault(address, {})[slot.to_bytes(32, "big")] = _short(_word(next(rest)))
-    return Parts(accounts, slots)
+    return FetchedState(accounts, slots)
 
 
-def _account(address: bytes, balance: Any, nonce: Any, code: Any) -> ReadAccount:
-    found = ReadAccount(to_int(nonce, "nonce", 64), _short(to_int(balance, "balance")), to_bytes(code, None, "code"))
+def _account(address: bytes, balance: Any, nonce: Any, code: Any) -> FetchedAccount:
+    found = FetchedAccount(to_int(nonce, "nonce", 64), _short(to_int(balance, "balance")), to_bytes(code, None, "code"))
     if len(found.code) > CODE_BYTES_MAX:
         raise WireError(f"code of {data(address)}: more than {CODE_BYTES_MAX} bytes")
     return found
@@ -151,7 +151,7 @@ def ancestor_questions(pin: Pin) -> list[Question]:
     return [Question("eth_getBlockByNumber", [quantity(number), False]) for number in numbers]
 
 
-def read_ancestors(answers: Iterable[Any]) -> Parts:
+def read_ancestors(answers: Iterable[Any]) -> FetchedState:
     """Their hashes as `ancestors`; raises WireError."""
     slots: dict[bytes, bytes] = {}
     for block in answers:
@@ -160,7 +160,7 @@ def read_ancestors(answers: Iterable[Any]) -> Parts:
         number = to_int(block.get("number"), "number")
         for place, name in ((number, "hash"), (number - 1, "parentHash")):
             slots[history_slot(place)] = to_bytes(block.get(name), 32, name).lstrip(b"\0")
-    return Parts({}, {HISTORY_ADDRESS: slots})
+    return FetchedState({}, {HISTORY_ADDRESS: slots})
 
 
 def hint_question(method: str, transaction: dict[str, Any], pin: Pin, *, by_hash: bool) -> Question:

@@ -12,7 +12,7 @@ from flashblocks.execution.errors import InvalidTransaction, OutOfTime
 from flashblocks.execution.primitives.header import Header
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.execution.state.block_state import BlockHashes
-from flashblocks.execution.state.world import Behind, WorldState
+from flashblocks.execution.state.world import ForkStateSource, WorldState
 
 
 def touch(
@@ -20,7 +20,7 @@ def touch(
     parent: Header,
     state: WorldState,
     transactions: Sequence[Transaction],
-    behind: Behind,
+    behind: ForkStateSource,
     *,
     block_hashes: BlockHashes | None = None,
     deadline: float | None = None,
@@ -38,8 +38,8 @@ def touch(
         gas_used=0,
         blob_gas_used=0,
     )
-    block = OpenBlock.on_header(spec, parent, header, state.seeing(behind), block_hashes=block_hashes)
-    block.is_trial = True
+    block = OpenBlock.from_header(spec, parent, header, state.with_fork_source(behind), block_hashes=block_hashes)
+    block.is_dry_run = True
     for transaction in transactions:
         try:
             block.append(transaction, deadline=deadline, clock=clock)

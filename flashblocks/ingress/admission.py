@@ -12,9 +12,9 @@ import msgspec
 from flashblocks.execution.block.open_block import NO_L1_PARAMETERS
 from flashblocks.execution.chain_spec import ISTHMUS
 from flashblocks.execution.errors import InvalidTransaction
-from flashblocks.execution.pool.rules import PoolHead, check_alone, decode_for_pool
+from flashblocks.execution.pool.validation import PoolHead, decode_for_pool, validate_stateless
 from flashblocks.execution.primitives.header import ZERO_HASH, Header
-from flashblocks.execution.primitives.transaction import Transaction, claim_sender
+from flashblocks.execution.primitives.transaction import Transaction, set_trusted_sender
 from flashblocks.execution.state.world import WorldState
 
 NONCES_AHEAD_MAX = 1_024  # as many of one sender as a pool holds
@@ -41,7 +41,7 @@ def read(raw: bytes, sender: bytes = b"") -> Transaction:
     """Decode the bytes and recover the sender, unless somebody trusted tells it; raises InvalidTransaction."""
     transaction = decode_for_pool(raw)
     if sender:
-        claim_sender(transaction, sender)
+        set_trusted_sender(transaction, sender)
     _ = transaction.sender
     return transaction
 
@@ -51,7 +51,7 @@ def check(transaction: Transaction, terms: Terms, account: AccountFacts | None, 
 
     `queued_cost` (wei) is what the sender's other waiting transactions may take, a replaced one left out.
     """
-    check_alone(transaction, terms.chain_id, _pool_head(terms), TIP_WEI_MIN)
+    validate_stateless(transaction, terms.chain_id, _pool_head(terms), TIP_WEI_MIN)
     sender = f"0x{transaction.sender.hex()}"
     if transaction.max_fee_per_gas < terms.base_fee:
         raise InvalidTransaction(

@@ -2,8 +2,8 @@
 
 import msgspec
 
-from flashblocks.execution.pool.overload import BUSY
-from flashblocks.execution.pool.rules import GIVEN_UP_TEXT
+from flashblocks.execution.pool.load_shedding import BUSY_MESSAGE
+from flashblocks.execution.pool.validation import DROPPED_PREFIX
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED
 
 KNOWN_TEXTS = ("already known", "alreadyknown", "already imported", "known transaction")
@@ -37,7 +37,7 @@ class Refusal(msgspec.Struct, frozen=True):
     @property
     def means_given_up(self) -> bool:
         """A builder executed it and can never include it."""
-        return self.message.startswith(GIVEN_UP_TEXT)
+        return self.message.startswith(DROPPED_PREFIX)
 
     @property
     def means_used_nonce(self) -> bool:
@@ -50,7 +50,7 @@ class Refusal(msgspec.Struct, frozen=True):
         return any(text in self.message.lower() for text in PASSING_TEXTS)
 
 
-OVERLOADED = Refusal(LIMIT_EXCEEDED, BUSY)
+OVERLOADED = Refusal(LIMIT_EXCEEDED, BUSY_MESSAGE)
 FULL = Refusal(-32000, "txpool is full")
 DROPPED = Refusal(-32000, "dropped by the operator")
 """By `admin_drop…`."""

@@ -12,12 +12,12 @@ from typing import Final
 
 import msgspec
 
-from flashblocks.execution.chain.block import Listing
+from flashblocks.execution.chain.block import BlockSummary
 from flashblocks.execution.errors import ExecutionError
 from flashblocks.execution.primitives.header import EMPTY_ROOT, Header
 from flashblocks.execution.primitives.receipt import Log, Receipt, bloom_bits
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction, recover_sender
-from flashblocks.execution.state.ordered import ordered_root
+from flashblocks.execution.state.ordered_trie import ordered_root
 from flashblocks.execution.state.world import WorldState
 from flashblocks.l1.contracts import DEPOSITS_GAS_MAX, deposit_log, gas_bought, genesis_state
 from flashblocks.l1.headers import (
@@ -56,14 +56,14 @@ class L1Block(msgspec.Struct, frozen=True):
         return self.header.hash
 
     @property
-    def count(self) -> int:
+    def transaction_count(self) -> int:
         """How many transactions it has."""
         return len(self.transactions)
 
     @property
-    def listing(self) -> Listing:
+    def listing(self) -> BlockSummary:
         """What can be told without its transactions."""
-        return Listing.of(self.header, self.transactions)
+        return BlockSummary.from_transactions(self.header, self.transactions)
 
     @property
     def number(self) -> int:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from flashblocks.execution.accounts import TEST_ACCOUNTS
-from flashblocks.execution.block.genesis import account_of
+from flashblocks.execution.block.genesis import parse_alloc_account
 from flashblocks.execution.primitives.keccak import hashed_address, keccak256
 from flashblocks.execution.primitives.receipt import Log
 from flashblocks.execution.primitives.transaction import Transaction
@@ -67,4 +67,6 @@ def genesis_state() -> WorldState:
         DEPOSIT_CONTRACT: stop,
         SYSTEM_CONFIG_CONTRACT: {**stop, "storage": {UNSAFE_BLOCK_SIGNER_SLOT: signer}},
     }
-    return WorldState().with_accounts({hashed_address(key): account_of(entry) for key, entry in accounts.items()})
+    return WorldState().with_accounts(
+        {hashed_address(key): parse_alloc_account(entry) for key, entry in accounts.items()}
+    )

@@ -10,7 +10,7 @@ from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.primitives.receipt import Log
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.execution.rpc.arguments import LogFilter
-from flashblocks.execution.rpc.shapes import included_json, logs_json, receipts_json
+from flashblocks.execution.rpc.serialization import included_transaction_json, logs_json, receipts_json
 from flashblocks.rpc_node.facts import Invalidated
 from flashblocks.rpc_node.snapshot import PendingSnapshot
 from flashblocks.wire.hexadecimal import data
@@ -123,7 +123,7 @@ def _executed(block: PendingSnapshot, first: int = 0) -> Executed:
 def _with_receipt(block: PendingSnapshot, place: int, receipt: dict[str, Any]) -> dict[str, Any]:
     """A transaction with what Base's node adds to it; the gas is the one number there that is no text."""
     added = {name: receipt[name] for name in ("status", "cumulativeGasUsed", "contractAddress", "logsBloom", "logs")}
-    return included_json(block, place) | added | {"gasUsed": block.receipts[place].gas_used}
+    return included_transaction_json(block, place) | added | {"gasUsed": block.receipts[place].gas_used}
 
 
 def _removed(logged: Logged) -> Logged:

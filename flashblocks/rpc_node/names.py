@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from flashblocks.execution.rpc.arguments import LATEST, PENDING, BlockName
+from flashblocks.execution.rpc.arguments import LATEST, PENDING, BlockId
 
 CLIENTS_TOLD_MAX: Final = 10_000
 
@@ -44,7 +44,7 @@ Answer = Sealed | Open | Unsealed | None
 """None: there is no such block yet."""
 
 
-def block_of(name: BlockName, head: int, shown: Place | None, told: Place | None) -> Answer:
+def block_of(name: BlockId, head: int, shown: Place | None, told: Place | None) -> Answer:
     """What to answer who asks for a block or what is in it, by number, `latest` or `pending`.
 
     `head` is the height of the newest sealed block, `shown` how much there is of the one above it, `told` of how much
@@ -60,7 +60,7 @@ def block_of(name: BlockName, head: int, shown: Place | None, told: Place | None
     return Unsealed(promised) if promised > head else Sealed(head)
 
 
-def state_of(name: BlockName, head: int, shown: Place | None, told: Place | None) -> Answer:
+def state_of(name: BlockId, head: int, shown: Place | None, told: Place | None) -> Answer:
     """The same for who asks for state: the one at `latest` belongs to no number yet, and needs not wait for one."""
     has_receipt = told is not None and told.number > head
     return block_of(PENDING if has_receipt and name == LATEST else name, head, shown, told)

@@ -12,8 +12,13 @@ import msgspec
 
 from flashblocks.execution.block.fees import MESSAGE_PASSER, next_base_fee
 from flashblocks.execution.block.open_block import NO_L1_PARAMETERS
-from flashblocks.execution.block.system_calls import begin_block
-from flashblocks.execution.block.transact import Outcome, apply_transaction, call_unpaid, precompile_addresses
+from flashblocks.execution.block.system_calls import run_system_calls
+from flashblocks.execution.block.transact import (
+    TransactionOutcome,
+    apply_transaction,
+    apply_without_fees,
+    precompile_addresses,
+)
 from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.chain_spec import ChainSpec
 from flashblocks.execution.errors import InvalidTransaction
@@ -23,7 +28,12 @@ from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.execution.primitives.receipt import Log, Receipt, bloom_bits
 from flashblocks.execution.primitives.rlp import RlpItem, encode, minimal_bytes
 from flashblocks.execution.primitives.transaction import Transaction
-from flashblocks.execution.rpc.arguments import BlockOverride, block_override, call_arguments, overrides
+from flashblocks.execution.rpc.arguments import (
+    BlockOverride,
+    parse_block_override,
+    parse_call_arguments,
+    parse_state_overrides,
+)
 from flashblocks.execution.rpc.calls import (
     GAS_CAP_DEFAULT,
     AccountOverride,
@@ -32,9 +42,9 @@ from flashblocks.execution.rpc.calls import (
     effective_price,
 )
 from flashblocks.execution.rpc.reverts import revert_error
-from flashblocks.execution.rpc.shapes import block_json, receipts_json
+from flashblocks.execution.rpc.serialization import block_json, receipts_json
 from flashblocks.execution.state.block_state import BlockState, Environment
-from flashblocks.execution.state.ordered import ordered_root
+from flashblocks.execution.state.ordered_trie import ordered_root
 from flashblocks.execution.state.world import WorldState
 from flashblocks.wire.base_time import BLOCK_TIME_MS, PREDEPLOY
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_int
@@ -104,14 +114,14 @@ def _read_block(obj: Any) -> SimulatedBlock:
     if not isinstance(calls, list):
         raise WireError("calls: expected an array")
     return SimulatedBlock(
-        block_override(obj.get("blockOverrides")),
-        overrides(obj.get("stateOverrides")) or {},
+        parse_block_override(obj.get("blockOverrides")),
+        parse_state_overrides(obj.get("stateOverrides")) or {},
         tuple(_read_call(call) for call in calls),
     )
 
 
 def _read_call(obj: Any) -> SimulatedCall:
-    arguments = call_arguments(obj)
+    arguments = parse_call_arguments(obj)
     max_fee = arguments.pop("gas_price", 0)
     max_tip = arguments.pop("tip", max_fee)
     nonce = obj.get("nonce")
@@ -142,20 +152,20 @@ def simulate(
         seconds, part_ms = divmod(time_ms, 1000)
         changed = {**block.pretended.header, "timestamp": seconds}
         header = _header_after(parent, changed, spec, simulation.validation)
-        working = BlockState(state, Environment.of(spec, header, lambda n: known.get(n) or block_hashes(n)))
+        working = BlockState(state, Environment.from_header(spec, header, lambda n: known.get(n) or block_hashes(n)))
         working.deadline, working.clock = deadline, clock
         if block.pretended.blob_base_fee is not None:
             working.blob_base_fee = block.pretended.blob_base_fee
-        begin_block(working, header.parent_hash, header.parent_beacon_root)
+        run_system_calls(working, header.parent_hash, header.parent_beacon_root)
         if spec.is_denim(base.timestamp):  # as the deposit would that each of these blocks has
             working.overwrite_storage(PREDEPLOY, 0, part_ms)
         try:
             apply_overrides(working, block.accounts)
         except InvalidTransaction as error:
             raise RpcError(SERVER_ERROR, str(error)) from None
-        working.shows_transfers = simulation.trace_transfers
+        working.logs_transfers = simulation.trace_transfers
         ran = _run_calls(spec, working, header, block.calls, gas_left, simulation.validation)
-        state = working.world()
+        state = working.world_state()
         transactions, receipts = [tx for tx, _, _ in ran], [receipt for _, receipt, _ in ran]
         header = _sealed(header, state, transactions, receipts)
         gas_left -= header.gas_used
@@ -185,7 +195,7 @@ def _time_ms_after(spec: ChainSpec, before_ms: int, wanted_s: int | None) -> int
     before_s = before_ms // 1000
     if wanted_s is None:
         return before_ms + (BLOCK_TIME_MS if spec.is_denim(before_s) else SLOW_BLOCK_TIME_MS)
-    if not spec.follows(before_s, wanted_s):
+    if not spec.is_valid_child_timestamp(before_s, wanted_s):
         raise RpcError(TIMES_NOT_ASCENDING, f"block timestamps must be in order: {wanted_s} <= {before_s}")
     return max(1000 * wanted_s, min(before_ms + BLOCK_TIME_MS, 1000 * wanted_s + 1000 - BLOCK_TIME_MS))
 
@@ -207,7 +217,7 @@ def _header_after(parent: Header, changed: dict[str, Any], spec: ChainSpec, vali
     )
 
 
-Ran = list[tuple[Transaction, Receipt, Outcome]]
+Ran = list[tuple[Transaction, Receipt, TransactionOutcome]]
 
 
 def _run_calls(
@@ -229,7 +239,7 @@ def _run_calls(
         tx = _transaction(spec, working, call, min(gas, room))
         outcome = _run_valid(working, warm, tx, room) if validation else _run_unpaid(working, warm, tx)
         working.end_transaction()
-        if working.shows_transfers and outcome.success and tx.value and not outcome.logs and tx.to is not None:
+        if working.logs_transfers and outcome.success and tx.value and not outcome.logs and tx.to is not None:
             # A plain transfer runs no code, so there was no frame to note it.
             outcome.logs = (_transfer_log(tx.sender, tx.to, tx.value),)
         used += outcome.gas_used
@@ -237,9 +247,9 @@ def _run_calls(
     return ran
 
 
-def _run_valid(working: BlockState, warm: frozenset[bytes], tx: Transaction, room: int) -> Outcome:
+def _run_valid(working: BlockState, warm: frozenset[bytes], tx: Transaction, room: int) -> TransactionOutcome:
     try:
-        return apply_transaction(working, warm, tx, NO_L1_PARAMETERS, room, contracts_send=True)
+        return apply_transaction(working, warm, tx, NO_L1_PARAMETERS, room, allow_contract_sender=True)
     except InvalidTransaction as error:
         raise _invalid(error) from None
 
@@ -249,14 +259,14 @@ def _invalid(error: InvalidTransaction) -> RpcError:
     return RpcError(next(codes, INVALID_PARAMS), str(error))
 
 
-def _run_unpaid(working: BlockState, warm: frozenset[bytes], tx: Transaction) -> Outcome:
+def _run_unpaid(working: BlockState, warm: frozenset[bytes], tx: Transaction) -> TransactionOutcome:
     need, have = tx.value, working.get_balance(tx.sender)
     if have < need:
         text = f"insufficient funds for gas * price + value: address {data(tx.sender)} have {have} want {need}"
         raise RpcError(INSUFFICIENT_FUNDS, text)
     try:
         price = effective_price(tx.sender, tx.max_fee_per_gas, tx.max_priority_fee_per_gas, working.base_fee)
-        return call_unpaid(working, warm, tx, price)
+        return apply_without_fees(working, warm, tx, price)
     except InvalidTransaction as error:
         raise _invalid(error) from None
 
@@ -266,7 +276,7 @@ def _transfer_log(sender: bytes, to: bytes, value: int) -> Log:
     return Log(TRANSFER_ADDRESS, topics, value.to_bytes(32, "big"))
 
 
-def _receipt(tx: Transaction, outcome: Outcome, used: int) -> Receipt:
+def _receipt(tx: Transaction, outcome: TransactionOutcome, used: int) -> Receipt:
     logs = tuple(log for log in outcome.logs if log.address != TRANSFER_ADDRESS)
     return Receipt(
         type=tx.type,

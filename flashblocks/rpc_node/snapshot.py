@@ -1,7 +1,7 @@
 """The pending block at one index, frozen: what every read of `pending` in that moment is answered from."""
 
-from flashblocks.execution.chain.block import Listing
-from flashblocks.execution.chain.follow import FollowedBlock
+from flashblocks.execution.chain.block import BlockSummary
+from flashblocks.execution.chain.follower import FollowedBlock
 from flashblocks.execution.primitives.header import ZERO_HASH, Header
 from flashblocks.execution.primitives.receipt import Receipt
 from flashblocks.execution.primitives.transaction import Transaction
@@ -43,14 +43,14 @@ class PendingSnapshot:
         return self.header.number
 
     @property
-    def count(self) -> int:
+    def transaction_count(self) -> int:
         """How many transactions it has."""
         return len(self.transactions)
 
     @property
-    def listing(self) -> Listing:
+    def listing(self) -> BlockSummary:
         """Of the block so far."""
-        return Listing.of(self.header, self.transactions)
+        return BlockSummary.from_transactions(self.header, self.transactions)
 
     def find(self, tx_hash: bytes) -> int | None:
         """The position of a transaction in the block, or None."""

@@ -12,8 +12,8 @@ from typing import Any
 import msgspec
 
 from flashblocks.execution.primitives.transaction import Transaction
-from flashblocks.execution.rpc.arguments import LATEST, LogFilter, log_filter
-from flashblocks.execution.rpc.shapes import block_json, header_json, time_ms_of_block, transaction_json
+from flashblocks.execution.rpc.arguments import LATEST, LogFilter, parse_log_filter
+from flashblocks.execution.rpc.serialization import block_json, block_time_ms, header_json, transaction_json
 from flashblocks.rpc_node.events import (
     Event,
     FlashblockShown,
@@ -65,7 +65,7 @@ def subscription(kind: Any, parameter: Any = None) -> Subscription:
 
 def _new_logs(parameter: Any) -> LogFilter:
     """The filter; equal ones come out equal, whatever names their open ends have."""
-    wanted = log_filter(parameter)
+    wanted = parse_log_filter(parameter)
     wanted.check_range()
     first, last = (name if name.number is not None else LATEST for name in (wanted.from_block, wanted.to_block))
     return msgspec.structs.replace(wanted, from_block=first, to_block=last)
@@ -76,7 +76,7 @@ def _new_heads(event: Event, _: Any) -> list[Any]:
     if not isinstance(event, HeadChanged):
         return []
     new = (event.returned_to,) if event.returned_to is not None else event.added
-    return [header_json(block.header, time_ms=time_ms_of_block(block)) for block in new]
+    return [header_json(block.header, time_ms=block_time_ms(block)) for block in new]
 
 
 def _new_flashblocks(event: Event, _: Any) -> list[Any]:

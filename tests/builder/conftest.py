@@ -10,9 +10,9 @@ from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.block.open_block import OpenBlock
 from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.chain.chain import Chain
-from flashblocks.execution.chain.follow import PayloadFollower
+from flashblocks.execution.chain.follower import PayloadFollower
 from flashblocks.execution.pool.pool import TransactionPool
-from flashblocks.execution.pool.rules import PoolHead
+from flashblocks.execution.pool.validation import PoolHead
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction, encode_deposit
 from flashblocks.wire.engine import PayloadAttributes
@@ -75,7 +75,7 @@ def validator(genesis: SimpleNamespace) -> PayloadFollower:
 
 @pytest.fixture
 def pool(genesis: SimpleNamespace) -> TransactionPool:
-    return TransactionPool(genesis.spec, PoolHead.of(genesis.spec, genesis.header, genesis.state))
+    return TransactionPool(genesis.spec, PoolHead.from_header(genesis.spec, genesis.header, genesis.state))
 
 
 @pytest.fixture

@@ -9,9 +9,9 @@ from flashblocks.builder.bundles import Bundle, BundlePool
 from flashblocks.builder.flashblock_builder import BuiltFlashblock, FlashblockBuilder, build_base_flashblock
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.open_block import OpenBlock
-from flashblocks.execution.chain.follow import PayloadFollower
+from flashblocks.execution.chain.follower import PayloadFollower
 from flashblocks.execution.errors import InvalidAttributes, InvalidTransaction
-from flashblocks.execution.pool.pool import LONG_GAS_MIN, TransactionPool
+from flashblocks.execution.pool.pool import LONG_RUNNING_GAS_MIN, TransactionPool
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction
 from flashblocks.wire.assembly import assemble
@@ -183,7 +183,7 @@ def test_transaction_running_past_the_deadline_is_rolled_back(
 def test_long_running_transaction_times_out_once_then_runs_without_deadline(
     base: BuiltFlashblock, pool: TransactionPool, sign: Sign, validator: PayloadFollower
 ) -> None:
-    long = sign(0, 0, to=SPINS, gas=LONG_GAS_MIN, tip=9)
+    long = sign(0, 0, to=SPINS, gas=LONG_RUNNING_GAS_MIN, tip=9)
     pool.add(long, now=0)
     pool.add(sign(1, 0), now=0)
     first = new_builder(base, pool)
@@ -191,7 +191,7 @@ def test_long_running_transaction_times_out_once_then_runs_without_deadline(
     first.refresh_candidates()
     assert first.next_long_running() is None
     first.run(NEVER, deadline_s=0.2)
-    assert pool.needs_time(long.hash)
+    assert pool.is_long_running(long.hash)
     built = fill_and_seal(new_builder(base, pool))
     assert [tx.sender for tx in built.transactions] == [TEST_ACCOUNTS[1].address]
     second = new_builder(built, pool, 2)
@@ -210,20 +210,20 @@ def test_long_running_transaction_times_out_once_then_runs_without_deadline(
 def test_low_gas_transaction_is_long_running_after_two_timeouts(pool: TransactionPool, sign: Sign) -> None:
     unlucky = sign(0, 0)
     pool.add(unlucky, now=0)
-    pool.overran(unlucky)
-    assert not pool.needs_time(unlucky.hash)
-    pool.overran(unlucky)
-    assert pool.needs_time(unlucky.hash)
+    pool.record_overrun(unlucky)
+    assert not pool.is_long_running(unlucky.hash)
+    pool.record_overrun(unlucky)
+    assert pool.is_long_running(unlucky.hash)
     pool.remove(unlucky.hash)
-    assert not pool.needing_time()
+    assert not pool.long_running_hashes()
 
 
 def test_long_running_transaction_is_retried_with_exponential_backoff(pool: TransactionPool) -> None:
     turns = []
     for block in range(16):
-        if pool.may_begin(b"long"):
+        if pool.may_start_long_run(b"long"):
             turns.append(block)
-            pool.begins(b"long")
+            pool.record_long_run(b"long")
         pool.set_head(pool.head, now=0)
     assert turns == [0, 2, 6, 14]
 
@@ -340,7 +340,7 @@ def test_transaction_dropped_by_operator_leaves_the_candidate(
     builder = new_builder(base, pool)
     fill(builder)
     assert builder.seal().transactions == (first, stuck, last)
-    pool.drop((stuck.hash,))
+    pool.drop_by_operator((stuck.hash,))
     fill(builder)
     assert builder.seal().transactions == (first, last)
     built = builder.freeze()

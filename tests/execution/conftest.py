@@ -12,16 +12,16 @@ import pytest
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.fees import SEQUENCER_FEE_VAULT
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
-from flashblocks.execution.block.open_block import OpenBlock, Sealed
+from flashblocks.execution.block.open_block import OpenBlock, SealedBlock
 from flashblocks.execution.chain_spec import ChainSpec
-from flashblocks.execution.evm import running
+from flashblocks.execution.evm import backend
 from flashblocks.execution.primitives.header import Header
 from flashblocks.execution.primitives.keccak import hashed_address
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.execution.state.world import Account, WorldState
 from flashblocks.op_node.deposits import L1Info, UserDeposit, encode_l1_info, encode_user_deposit
 from flashblocks.wire.engine import PayloadAttributes
-from tests.execution.forge import Forge
+from tests.execution.block_factory import BlockFactory
 
 GENESIS_TIME_S = 1_750_000_000
 
@@ -96,13 +96,13 @@ class Chain:
         arguments: dict[str, Any] = {"chain_id": self.spec.chain_id, **defaults, **fields}
         return sign_transaction(key, nonce=nonce, to=to, **arguments)
 
-    def advance(self, sealed: Sealed) -> None:
+    def advance(self, sealed: SealedBlock) -> None:
         self.head, self.state = sealed.header, sealed.state
 
 
 @pytest.fixture(scope="session")
-def forge() -> Forge:
-    return Forge()
+def block_factory() -> BlockFactory:
+    return BlockFactory()
 
 
 @pytest.fixture
@@ -121,7 +121,7 @@ def wallets() -> list[bytes]:
 
 
 @pytest.fixture(scope="session")
-def vectors() -> list[Path]:
+def block_vectors() -> list[Path]:
     """Real blocks, where they are: beside the repository or under FLASHBLOCKS_VECTORS."""
     default = Path(__file__).parents[2].parent / "shared" / "vectors"
     directory = Path(os.environ.get("FLASHBLOCKS_VECTORS", default))
@@ -137,5 +137,5 @@ def each_engine(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch)
     if request.param == "revm":
         pytest.importorskip("wasmtime")
     else:
-        monkeypatch.setattr(running, "_free", [])
-        monkeypatch.setattr(running, "_chosen", [None])
+        monkeypatch.setattr(backend, "_idle_instances", [])
+        monkeypatch.setattr(backend, "_selected_module", [None])

@@ -52,7 +52,7 @@ BASE_MAINNET = ChainSpec.with_times(8453, {})
 DEPOSITOR = bytes.fromhex("deaddeaddeaddeaddeaddeaddeaddeaddead0001")
 
 
-def test_headers_of_base_mainnet_are_read_and_follow_one_another():
+def test_decodes_and_validates_consecutive_base_mainnet_headers():
     second, third = (Header.from_rlp(bytes.fromhex(each)) for each in (SECOND_HEADER, THIRD_HEADER))
     assert (second.hash.hex(), third.hash.hex()) == (SECOND_HASH, THIRD_HASH)
     assert second.rlp().hex() == SECOND_HEADER
@@ -68,14 +68,14 @@ def test_base_fees_of_base_mainnets_first_blocks():
     assert next_base_fee(BASE_MAINNET, second) == 0x4CB886
 
 
-def test_two_blocks_of_one_second_need_denim():
+def test_equal_timestamps_require_denim():
     second, third = (Header.from_rlp(bytes.fromhex(each)) for each in (SECOND_HEADER, THIRD_HEADER))
     before = msgspec.structs.replace(BASE_MAINNET, denim_time=None)
     with pytest.raises(InvalidBlock, match="not after the parent"):
         check_header(before, second, third)
 
 
-class Denim:
+class DenimChain:
     """A chain whose blocks are executed, checked again as somebody else's, and appended."""
 
     def __init__(self, chain, **genesis):
@@ -85,94 +85,94 @@ class Denim:
         )
         chain.head = block.header
 
-    def open(self, time_ms, second=None, more=()):
+    def open_block(self, time_ms, second=None, more=()):
         number = self.chain.head.number + 1
-        told = encode_base_time(number, time_ms % 1000) if second is None else second
-        transactions = [self.chain.l1_deposit(), *([told] if told else []), *more]
+        time_deposit = encode_base_time(number, time_ms % 1000) if second is None else second
+        transactions = [self.chain.l1_deposit(), *([time_deposit] if time_deposit else []), *more]
         attributes = self.chain.attributes(transactions, timestamp=time_ms // 1000)
         block = OpenBlock.start(self.chain.spec, self.chain.head, self.chain.state, attributes)
         for transaction in transactions:
             block.append(transaction)
         return block
 
-    def grow(self, step_ms=200, **fields):
-        sealed = self.open(self.time_ms + step_ms, **fields).seal()
+    def add_block(self, step_ms=200, **fields):
+        sealed = self.open_block(self.time_ms + step_ms, **fields).seal()
         execute_block(self.chain.spec, self.chain.head, self.chain.state, sealed.block)
         self.chain.head, self.chain.state = sealed.header, sealed.state
         self.time_ms += step_ms
         return sealed
 
-    def told_ms(self):
-        answer = call(self.chain.spec, self.chain.head, self.chain.state, to=PREDEPLOY, data=bytes.fromhex("5745a677"))
-        return int.from_bytes(answer.output, "big")
+    def contract_time_ms(self):
+        result = call(self.chain.spec, self.chain.head, self.chain.state, to=PREDEPLOY, data=bytes.fromhex("5745a677"))
+        return int.from_bytes(result.output, "big")
 
 
 @pytest.fixture
 def denim(chain):
-    return Denim(chain, denim_time=0)
+    return DenimChain(chain, denim_time=0)
 
 
 def test_five_blocks_share_a_second(denim):
     second = denim.chain.head.timestamp
     times = []
     for _ in range(7):
-        times.append(denim.grow().header.timestamp - second)
-        assert denim.told_ms() == denim.time_ms
+        times.append(denim.add_block().header.timestamp - second)
+        assert denim.contract_time_ms() == denim.time_ms
     assert times == [0, 0, 0, 0, 1, 1, 1]
 
 
-def test_the_change_on_a_running_chain(chain):
-    denim = Denim(chain, denim_time=chain.head.timestamp + 3)
+def test_activates_on_running_chain(chain):
+    denim = DenimChain(chain, denim_time=chain.head.timestamp + 3)
     assert not denim.chain.state.storage(PREDEPLOY, IMPLEMENTATION_SLOT)
-    denim.grow(2000, second=b"")
+    denim.add_block(2000, second=b"")
     with pytest.raises(InvalidTransaction, match="due at"):
-        denim.open(denim.time_ms + 2200)  # the first one begins with a full second
-    first = denim.grow(2000)
+        denim.open_block(denim.time_ms + 2200)  # the first one begins with a full second
+    first = denim.add_block(2000)
     assert denim.chain.state.storage(PREDEPLOY, IMPLEMENTATION_SLOT) == int.from_bytes(IMPLEMENTATION, "big")
     assert first.receipts[1].status == 1
-    assert denim.grow().header.timestamp == first.header.timestamp
-    assert denim.told_ms() == denim.time_ms
+    assert denim.add_block().header.timestamp == first.header.timestamp
+    assert denim.contract_time_ms() == denim.time_ms
 
 
 @pytest.mark.parametrize("step_ms", [0, 100, 400, 1000, 2000])
 def test_no_slot_is_skipped(denim, step_ms):
     for _ in range(2):
-        denim.grow()
+        denim.add_block()
     with pytest.raises(InvalidTransaction, match=r"due at|must be the BaseTime"):
-        denim.open(denim.time_ms + step_ms)
+        denim.open_block(denim.time_ms + step_ms)
 
 
-def test_a_chain_that_is_taken_back_may_skip_slots_but_no_time_comes_again(denim):
+def test_rewindable_chain_may_skip_slots_but_not_repeat_them(denim):
     denim.chain.spec = msgspec.structs.replace(denim.chain.spec, skips_lost_time=True)
-    denim.grow()
-    denim.grow(60_000)
+    denim.add_block()
+    denim.add_block(60_000)
     with pytest.raises(InvalidTransaction, match="due at"):
-        denim.open(denim.time_ms)
+        denim.open_block(denim.time_ms)
 
 
-def test_a_genesis_may_lie_years_back(denim):
-    denim.grow(86_400_000 + 200)
+def test_first_block_may_be_long_after_genesis(denim):
+    denim.add_block(86_400_000 + 200)
     with pytest.raises(InvalidTransaction, match="due at"):
-        denim.open(denim.time_ms + 1000)
+        denim.open_block(denim.time_ms + 1000)
 
 
-def changed(place, value):
+def with_byte_changed(offset, value):
     def change(number):
         raw = bytearray(encode_base_time(number, 400))
-        raw[place] = value
+        raw[offset] = value
         return bytes(raw)
 
     return change
 
 
-WRONG = {
+INVALID_TIME_DEPOSITS = {
     "another number's": lambda number: encode_base_time(number + 1, 400),
-    "another source": changed(10, 1),
-    "another sender": changed(40, 1),
-    "another recipient": changed(60, 1),
-    "another gas limit": changed(80, 1),
-    "another selector": changed(87, 1),
-    "padding": changed(100, 1),
+    "another source": with_byte_changed(10, 1),
+    "another sender": with_byte_changed(40, 1),
+    "another recipient": with_byte_changed(60, 1),
+    "another gas limit": with_byte_changed(80, 1),
+    "another selector": with_byte_changed(87, 1),
+    "padding": with_byte_changed(100, 1),
     "no slot": lambda number: encode_base_time(number, 300),
     "no deposit": lambda number: sign_transaction(
         b"\1" * 32, chain_id=901, nonce=0, to=PREDEPLOY, value=0, max_fee_per_gas=1, max_priority_fee_per_gas=1
@@ -180,41 +180,41 @@ WRONG = {
 }
 
 
-@pytest.mark.parametrize("wrong", list(WRONG))
-def test_the_second_transaction_tells_the_time_and_nothing_else_will_do(denim, wrong):
-    denim.grow()
+@pytest.mark.parametrize("wrong", list(INVALID_TIME_DEPOSITS))
+def test_rejects_invalid_base_time_deposit(denim, wrong):
+    denim.add_block()
     with pytest.raises(InvalidTransaction):
-        denim.open(denim.time_ms + 200, second=WRONG[wrong](2))
+        denim.open_block(denim.time_ms + 200, second=INVALID_TIME_DEPOSITS[wrong](2))
 
 
-def test_a_block_without_its_time_is_invalid(denim):
-    block = denim.open(denim.time_ms + 200, second=b"").seal().block
+def test_block_without_base_time_deposit_is_invalid(denim):
+    block = denim.open_block(denim.time_ms + 200, second=b"").seal().block
     with pytest.raises(InvalidBlock, match="BaseTime"):
         execute_block(denim.chain.spec, denim.chain.head, denim.chain.state, block)
 
 
-def setter(sender):
+def setter_deposit(sender):
     data = SET_PART_SELECTOR + (600).to_bytes(32, "big")
     return encode_deposit(
         source_hash=bytes(32), sender=sender, to=PREDEPLOY, mint=0, value=0, gas_limit=100_000, data=data
     )
 
 
-def test_the_protocol_sets_the_time_once_and_only_since_denim(chain, denim):
+def test_rejects_repeated_or_pre_denim_base_time_deposit(chain, denim):
     with pytest.raises(InvalidTransaction, match="no place"):
-        denim.open(denim.time_ms + 200, more=[setter(DEPOSITOR)])
-    older = Denim(chain)
+        denim.open_block(denim.time_ms + 200, more=[setter_deposit(DEPOSITOR)])
+    older = DenimChain(chain)
     with pytest.raises(InvalidTransaction, match="no place"):
-        older.open(older.time_ms + 2000, second=setter(DEPOSITOR))
+        older.open_block(older.time_ms + 2000, second=setter_deposit(DEPOSITOR))
 
 
 def test_a_users_call_of_the_setter_is_valid_and_reverts(denim):
-    sealed = denim.grow(more=[setter(b"\x77" * 20)])
+    sealed = denim.add_block(more=[setter_deposit(b"\x77" * 20)])
     assert [receipt.status for receipt in sealed.receipts] == [1, 1, 0]
-    assert denim.told_ms() == denim.time_ms
+    assert denim.contract_time_ms() == denim.time_ms
 
 
-def test_a_chain_without_the_proxy_cannot_change(chain):
+def test_activation_requires_base_time_proxy(chain):
     genesis = default_genesis(timestamp=chain.head.timestamp, jovian_time=0, karst_time=0)
     del genesis["alloc"]["0x" + PREDEPLOY.hex()]
     with pytest.raises(ValueError, match="proxy of BaseTime"):
@@ -226,7 +226,7 @@ def test_a_chain_without_the_proxy_cannot_change(chain):
         OpenBlock.start(chain.spec, chain.head, chain.state, chain.attributes())
 
 
-def test_an_implementation_of_another_admins_proxy_is_refused(chain):
+def test_activation_rejects_proxy_with_wrong_admin(chain):
     genesis = default_genesis(timestamp=chain.head.timestamp, jovian_time=0, denim_time=chain.head.timestamp + 1)
     account = genesis["alloc"]["0x" + PREDEPLOY.hex()]
     account["storage"] = {
@@ -244,8 +244,8 @@ def test_lagoon_and_denim_exclude_one_another():
         with_upgrades(genesis, {"denim": 7})
 
 
-def test_a_timestamp_before_the_parents_is_refused(denim):
+def test_rejects_timestamp_before_parent(denim):
     for _ in range(6):
-        denim.grow()
+        denim.add_block()
     with pytest.raises(InvalidAttributes, match="not after the parent"):
-        denim.open(denim.time_ms - 1000)
+        denim.open_block(denim.time_ms - 1000)

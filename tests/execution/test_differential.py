@@ -63,7 +63,7 @@ ATTRIBUTES = PayloadAttributes(
 )
 
 # Every opcode that is safe with random arguments; memory, storage, jumps and calls come with arguments of their own.
-PLAIN = [
+PLAIN_OPCODES = [
     *range(0x01, 0x0C),
     *range(0x10, 0x1F),
     *range(0x30, 0x4B),
@@ -76,111 +76,111 @@ PLAIN = [
     0xFE,
     0x0C,
 ]
-EDGES = [0, 1, 2, 31, 32, 33, 64, 255, 256, 257, 2**255, 2**256 - 1, 2**255 - 1, 2**128, 2**64, 2**256 - 32]
+EDGE_VALUES = [0, 1, 2, 31, 32, 33, 64, 255, 256, 257, 2**255, 2**256 - 1, 2**255 - 1, 2**128, 2**64, 2**256 - 32]
 
 
-class ProgramMaker:
+class ProgramGenerator:
     """Random code that reaches deep: sane arguments where they matter, nonsense elsewhere."""
 
-    def __init__(self, chance: random.Random) -> None:
-        self.chance = chance
+    def __init__(self, rng: random.Random) -> None:
+        self.rng = rng
         self.code = bytearray()
         self.labels: list[int] = []
         self.jumps: list[int] = []
 
     def push(self, value: int) -> None:
-        if value == 0 and self.chance.random() < 0.5:
+        if value == 0 and self.rng.random() < 0.5:
             self.code.append(0x5F)
             return
         data = value.to_bytes(max(1, (value.bit_length() + 7) // 8), "big")
         self.code += bytes((0x5F + len(data),)) + data
 
     def word(self) -> int:
-        draw = self.chance.random()
+        draw = self.rng.random()
         if draw < 0.45:
-            return self.chance.randrange(70)
+            return self.rng.randrange(70)
         if draw < 0.7:
-            return self.chance.choice(EDGES)
+            return self.rng.choice(EDGE_VALUES)
         if draw < 0.9:
-            return self.chance.getrandbits(256)
-        return int.from_bytes(self.chance.choice(CONTRACTS), "big")
+            return self.rng.getrandbits(256)
+        return int.from_bytes(self.rng.choice(CONTRACTS), "big")
 
-    def small(self, *limits: int) -> None:
+    def push_small_values(self, *limits: int) -> None:
         for limit in limits:
-            self.push(self.chance.randrange(limit))
+            self.push(self.rng.randrange(limit))
 
     def call(self) -> None:
-        kind = self.chance.choice([0xF1, 0xF2, 0xF4, 0xFA])
-        self.small(64, 64, 64, 64)
+        kind = self.rng.choice([0xF1, 0xF2, 0xF4, 0xFA])
+        self.push_small_values(64, 64, 64, 64)
         if kind in (0xF1, 0xF2):
-            self.push(self.chance.choice([0, 0, 1, 5]))
+            self.push(self.rng.choice([0, 0, 1, 5]))
         targets = [
             *CONTRACTS,
-            bytes(19) + bytes([self.chance.choice([1, 2, 3, 4, 5, 9])]),
+            bytes(19) + bytes([self.rng.choice([1, 2, 3, 4, 5, 9])]),
             b"\x99" * 20,
             TEST_ACCOUNTS[2].address,
         ]
-        self.push(int.from_bytes(self.chance.choice(targets), "big"))
-        if self.chance.random() < 0.5:
+        self.push(int.from_bytes(self.rng.choice(targets), "big"))
+        if self.rng.random() < 0.5:
             self.code.append(0x5A)
         else:
-            self.small(60_000)
+            self.push_small_values(60_000)
         self.code.append(kind)
 
     def create(self) -> None:
         init = bytes(
-            self.chance.choice([0x5F, 0x60, 0x00, 0xF3, 0xFD, 0xFF, 0x33, 0x30, 0x55])
-            for _ in range(self.chance.randrange(9))
+            self.rng.choice([0x5F, 0x60, 0x00, 0xF3, 0xFD, 0xFF, 0x33, 0x30, 0x55])
+            for _ in range(self.rng.randrange(9))
         )
-        if self.chance.random() < 0.5:
+        if self.rng.random() < 0.5:
             init = bytes.fromhex(
-                self.chance.choice(
+                self.rng.choice(
                     ["60015f5260205ff3", "33ff", "6001600255", "60ef5f5360015ff3", "5f5ffd", "60055f55305f5260205ff3"]
                 )
             )
         self.push(int.from_bytes(init.ljust(32, b"\0"), "big"))
         self.code += b"\x5f\x52"
-        if self.chance.random() < 0.4:
-            self.push(self.chance.randrange(2))
-            self.small(40, 3)
-            self.push(self.chance.choice([0, 0, 1]))
+        if self.rng.random() < 0.4:
+            self.push(self.rng.randrange(2))
+            self.push_small_values(40, 3)
+            self.push(self.rng.choice([0, 0, 1]))
             self.code.append(0xF5)
         else:
-            self.small(40, 3)
-            self.push(self.chance.choice([0, 0, 1]))
+            self.push_small_values(40, 3)
+            self.push(self.rng.choice([0, 0, 1]))
             self.code.append(0xF0)
 
     def step(self) -> None:
-        draw = self.chance.random()
+        draw = self.rng.random()
         if draw < 0.40:
             self.push(self.word())
         elif draw < 0.50:
-            self.code.append(self.chance.choice([0x80, 0x81, 0x82, 0x83, 0x85, 0x8F, 0x90, 0x91, 0x92, 0x93, 0x97]))
+            self.code.append(self.rng.choice([0x80, 0x81, 0x82, 0x83, 0x85, 0x8F, 0x90, 0x91, 0x92, 0x93, 0x97]))
         elif draw < 0.57:
             self.labels.append(len(self.code))
             self.code.append(0x5B)
         elif draw < 0.65:
-            if self.chance.random() < 0.7:
+            if self.rng.random() < 0.7:
                 self.push(self.word() % 3)
             self.code += b"\x61\0\0"
             self.jumps.append(len(self.code) - 2)
-            self.code.append(self.chance.choice([0x56, 0x57, 0x57]))
+            self.code.append(self.rng.choice([0x56, 0x57, 0x57]))
         elif draw < 0.74:
-            self.small(200, 200)
-            self.code.append(self.chance.choice([0x20, 0x52, 0x53, 0xF3, 0xFD, 0xA0, 0x51]))
+            self.push_small_values(200, 200)
+            self.code.append(self.rng.choice([0x20, 0x52, 0x53, 0xF3, 0xFD, 0xA0, 0x51]))
         elif draw < 0.76:
-            self.small(3, 3, 3, 40, 200)
-            self.code.append(self.chance.choice([0xA1, 0xA2, 0xA3]))
+            self.push_small_values(3, 3, 3, 40, 200)
+            self.code.append(self.rng.choice([0xA1, 0xA2, 0xA3]))
         elif draw < 0.78:
-            self.small(200, 200, 200)
-            self.code.append(self.chance.choice([0x37, 0x39, 0x5E, 0x3E, 0x3E]))
+            self.push_small_values(200, 200, 200)
+            self.code.append(self.rng.choice([0x37, 0x39, 0x5E, 0x3E, 0x3E]))
         elif draw < 0.84:
             self.call()
         elif draw < 0.91:
-            self.small(4)
-            if self.chance.random() < 0.6:
-                self.small(3)
-            self.code.append(self.chance.choice([0x54, 0x55, 0x55, 0x55, 0x5C, 0x5D]))
+            self.push_small_values(4)
+            if self.rng.random() < 0.6:
+                self.push_small_values(3)
+            self.code.append(self.rng.choice([0x54, 0x55, 0x55, 0x55, 0x5C, 0x5D]))
         elif draw < 0.93:
             self.create()
         elif draw < 0.935:
@@ -188,65 +188,65 @@ class ProgramMaker:
         elif draw < 0.95:
             self.code.append(0x5A)
         else:
-            self.code.append(self.chance.choice(PLAIN))
+            self.code.append(self.rng.choice(PLAIN_OPCODES))
 
-    def make(self) -> bytes:
-        for _ in range(self.chance.choice([0, 6, 12, 17])):
+    def generate(self) -> bytes:
+        for _ in range(self.rng.choice([0, 6, 12, 17])):
             self.push(self.word())
-        for _ in range(self.chance.randrange(3, 60)):
+        for _ in range(self.rng.randrange(3, 60)):
             self.step()
         for at in self.jumps:
-            target = self.chance.randrange(len(self.code) + 3)
-            if self.labels and self.chance.random() < 0.93:
-                target = self.chance.choice(self.labels)
+            target = self.rng.randrange(len(self.code) + 3)
+            if self.labels and self.rng.random() < 0.93:
+                target = self.rng.choice(self.labels)
             self.code[at : at + 2] = target.to_bytes(2, "big")
         return bytes(self.code)
 
 
-def random_world(chance: random.Random) -> dict[bytes, tuple[int, int, bytes, dict[int, int]]]:
+def random_world(rng: random.Random) -> dict[bytes, tuple[int, int, bytes, dict[int, int]]]:
     world: dict[bytes, tuple[int, int, bytes, dict[int, int]]] = {}
     for address in CONTRACTS:
-        storage = {slot: chance.choice([1, 3, 9]) for slot in range(4) if chance.random() < 0.5}
-        world[address] = (1, chance.choice([0, 5, 7]), ProgramMaker(chance).make(), storage)
+        storage = {slot: rng.choice([1, 3, 9]) for slot in range(4) if rng.random() < 0.5}
+        world[address] = (1, rng.choice([0, 5, 7]), ProgramGenerator(rng).generate(), storage)
     for wallet in TEST_ACCOUNTS[:3]:
         world[wallet.address] = (0, 10**20, b"", {})
     return world
 
 
-def random_transactions(chance: random.Random) -> list[bytes]:
+def random_transactions(rng: random.Random) -> list[bytes]:
     raws = []
-    for nonce in range(chance.choice([1, 1, 2])):
-        kind = chance.choice([0, 1, 2, 2, 4])
-        data = chance.randbytes(chance.choice([0, 0, 4, 36, 68, 70]))
-        to: bytes | None = chance.choice(CONTRACTS)
-        if kind != 4 and chance.random() < 0.12:
-            to, data = None, ProgramMaker(chance).make()
+    for nonce in range(rng.choice([1, 1, 2])):
+        kind = rng.choice([0, 1, 2, 2, 4])
+        data = rng.randbytes(rng.choice([0, 0, 4, 36, 68, 70]))
+        to: bytes | None = rng.choice(CONTRACTS)
+        if kind != 4 and rng.random() < 0.12:
+            to, data = None, ProgramGenerator(rng).generate()
         fields: dict[str, Any] = {"authorization_list": (), "access_list": ()}
         if kind == 4:
             signers = [TEST_ACCOUNTS[1], TEST_ACCOUNTS[2], TEST_ACCOUNTS[0]]
             fields["authorization_list"] = [
                 sign_authorization(
-                    chance.choice(signers).private_key,
-                    chance.choice([0, 901]),
-                    chance.choice([*CONTRACTS, bytes(20), bytes(19) + b"\4"]),
-                    chance.choice([0, 0, 1]),
+                    rng.choice(signers).private_key,
+                    rng.choice([0, 901]),
+                    rng.choice([*CONTRACTS, bytes(20), bytes(19) + b"\4"]),
+                    rng.choice([0, 0, 1]),
                 )
-                for _ in range(chance.randrange(1, 4))
+                for _ in range(rng.randrange(1, 4))
             ]
-            to = chance.choice([*CONTRACTS, TEST_ACCOUNTS[1].address, TEST_ACCOUNTS[2].address])
-        if kind and chance.random() < 0.4:
-            fields["access_list"] = ((chance.choice(CONTRACTS), (0, 1)), (CONTRACTS[0], (2,)))
+            to = rng.choice([*CONTRACTS, TEST_ACCOUNTS[1].address, TEST_ACCOUNTS[2].address])
+        if kind and rng.random() < 0.4:
+            fields["access_list"] = ((rng.choice(CONTRACTS), (0, 1)), (CONTRACTS[0], (2,)))
         raws.append(
             sign_transaction(
                 TEST_ACCOUNTS[0].private_key,
                 chain_id=901,
                 nonce=nonce,
                 to=to,
-                value=chance.choice([0, 0, 1]),
+                value=rng.choice([0, 0, 1]),
                 data=data,
-                gas_limit=chance.choice([60_000, 130_000, 200_000, 250_000, 300_000]) + 40 * len(data),
+                gas_limit=rng.choice([60_000, 130_000, 200_000, 250_000, 300_000]) + 40 * len(data),
                 max_fee_per_gas=10**7,
-                max_priority_fee_per_gas=chance.choice([0, 5]),
+                max_priority_fee_per_gas=rng.choice([0, 5]),
                 kind=kind,
                 **fields,
             )
@@ -263,14 +263,14 @@ def run_ours(
     accounts = {}
     for address, (nonce, balance, code, storage) in world.items():
         slots = update(None, {hashed_slot(slot): value for slot, value in storage.items()})
-        accounts[hashed_address(address)] = Account(nonce, balance, Code.of(code) if code else NO_CODE, slots)
+        accounts[hashed_address(address)] = Account(nonce, balance, Code.from_bytes(code) if code else NO_CODE, slots)
     state = WorldState().with_accounts(accounts)
     parent, attributes = PARENT, ATTRIBUTES
     if fork is OSAKA:
         parent = msgspec.structs.replace(PARENT, extra_data=b"\1" + PARENT.extra_data[1:] + bytes(8))
         attributes = msgspec.structs.replace(ATTRIBUTES, min_base_fee=0)
     block = OpenBlock.start(SPECS[fork], parent, state, attributes)
-    block.state.is_interpreted = is_interpreted
+    block.state.force_interpreter = is_interpreted
     found: list[bytes | str] = []
     for raw in raws:
         try:
@@ -321,9 +321,9 @@ def run_eels(fork: EelsFork, world: dict[bytes, Any], raws: list[bytes], header:
     return found, bytes(eels_state.state_root(state))
 
 
-def check(fork: EelsFork, seed: int) -> None:
-    chance = random.Random(seed)
-    world, raws = random_world(chance), random_transactions(chance)
+def assert_engines_agree(fork: EelsFork, seed: int) -> None:
+    rng = random.Random(seed)
+    world, raws = random_world(rng), random_transactions(rng)
     ours, header = run_ours(fork, world, raws)
     interpreted, _ = run_ours(fork, world, raws, is_interpreted=True)
     assert ours == interpreted, seed
@@ -335,28 +335,28 @@ class TestDifferential:
     @pytest.mark.long
     def test_fixed_seeds(self, fork: EelsFork) -> None:
         for seed in range(50):
-            check(fork, seed)
+            assert_engines_agree(fork, seed)
 
     @settings(max_examples=20, deadline=None)
     @given(seed=st.integers(1_000, 2**32))
     def test_random_seeds(self, fork: EelsFork, seed: int) -> None:
-        check(fork, seed)
+        assert_engines_agree(fork, seed)
 
     @pytest.mark.slow
     @pytest.mark.timeout(3600)
     def test_long(self, fork: EelsFork) -> None:
         for seed in range(10_000, 14_000):
-            check(fork, seed)
+            assert_engines_agree(fork, seed)
 
 
-def test_a_gas_limit_is_capped_as_eels_caps_it() -> None:
+def test_transaction_gas_cap_matches_eels() -> None:
     wallet = TEST_ACCOUNTS[0]
     world: dict[bytes, Any] = {wallet.address: (0, 10**20, b"", {})}
     for gas_limit, karst in ((1 << 24, True), ((1 << 24) + 1, False)):
         raw = sign_transaction(
             wallet.private_key, chain_id=901, nonce=0, to=CONTRACTS[0], gas_limit=gas_limit, max_fee_per_gas=10**7
         )
-        for fork, taken in ((PRAGUE, True), (OSAKA, karst)):
+        for fork, accepted in ((PRAGUE, True), (OSAKA, karst)):
             ours, header = run_ours(fork, world, [raw])
             assert ours == run_eels(fork, world, [raw], header)
-            assert (ours[0] != ["invalid"]) == taken
+            assert (ours[0] != ["invalid"]) == accepted

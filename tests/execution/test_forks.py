@@ -15,15 +15,15 @@ from flashblocks.execution.evm.assembler import assemble
 from flashblocks.execution.primitives.header import Header
 from flashblocks.execution.primitives.keccak import hashed_slot
 from flashblocks.execution.primitives.signing import sign_authorization
-from flashblocks.execution.replay import build, load_fixture, replay_file
+from flashblocks.execution.replay import load_fixture, rebuild_block, replay_file
 from flashblocks.execution.state.code import Code
 from flashblocks.execution.state.trie import update
 from flashblocks.execution.state.world import Account, WorldState
 from flashblocks.wire.engine import PayloadAttributes
-from tests.execution.stock import build_stock
-from tests.execution.test_stock import FORKS, nodes_of, to_fork
+from tests.execution.stock_py_evm import build_stock
+from tests.execution.test_stock_py_evm import FORKS, switch_to_fork, trie_nodes
 
-STRANGER = b"\x77" * 20
+RECIPIENT = b"\x77" * 20
 PROBER, CALLER, DESTROYER, BLOBS, STORE = (bytes([0x79 + n]) * 20 for n in range(5))
 SLOTS = 24
 PRECOMPILES = [*range(0x01, 0x14), 0x100, 0x101]
@@ -47,7 +47,7 @@ CALLER_CODE = assemble(
 # Creates a contract that destroys itself at once, then itself, which it survives (EIP-6780).
 DESTROYER_CODE = assemble(
     "0x33ff push0 mstore 2 30 7 create dup1 extcodehash push0 sstore balance 1 sstore "
-    f"callvalue 2 sstore 0x{STRANGER.hex()} selfdestruct"
+    f"callvalue 2 sstore 0x{RECIPIENT.hex()} selfdestruct"
 )
 BLOBS_CODE = assemble(
     "blobbasefee push0 mstore push0 blobhash 32 mstore number 1 swap1 sub blockhash 64 mstore 96 push0 log0"
@@ -58,23 +58,23 @@ LARGE_RUNTIME = b"\x5b" * 24_576
 LARGE_INITCODE = assemble("24576 @end push0 codecopy 24576 push0 return end:")[:-1].ljust(24_576, b"\0") + LARGE_RUNTIME
 
 
-def world(new_chain: Any, fork: str) -> Any:
+def chain_at_fork(new_chain: Any, fork: str) -> Any:
     """A chain with the contracts above, the next block of which is one of `fork`."""
     slots = {hashed_slot(slot): 1 for slot in range(SLOTS)}
     chain = new_chain(
         {
-            PROBER: Account(1, 0, Code.of(PROBER_CODE), None),
-            CALLER: Account(1, 0, Code.of(CALLER_CODE), None),
-            DESTROYER: Account(1, 10, Code.of(DESTROYER_CODE), None),
-            BLOBS: Account(1, 0, Code.of(BLOBS_CODE), None),
-            STORE: Account(1, 0, Code.of(STORE_CODE), update(None, slots)),
+            PROBER: Account(1, 0, Code.from_bytes(PROBER_CODE), None),
+            CALLER: Account(1, 0, Code.from_bytes(CALLER_CODE), None),
+            DESTROYER: Account(1, 10, Code.from_bytes(DESTROYER_CODE), None),
+            BLOBS: Account(1, 0, Code.from_bytes(BLOBS_CODE), None),
+            STORE: Account(1, 0, Code.from_bytes(STORE_CODE), update(None, slots)),
         }
     )
-    to_fork(chain, fork)
+    switch_to_fork(chain, fork)
     return chain
 
 
-def inputs() -> list[bytes]:
+def precompile_inputs() -> list[bytes]:
     """Calldata that is right for some precompile, and for none."""
     word = (7).to_bytes(32, "big")
     g1 = (1).to_bytes(32, "big") + (2).to_bytes(32, "big")
@@ -83,13 +83,13 @@ def inputs() -> list[bytes]:
     return [b"", word, g1 * 2, g1 + word, modexp, blake, bytes(192), bytes(384), bytes(256), b"\xff" * 160, bytes(128)]
 
 
-def block_of_everything(chain: Any, fork: str) -> list[bytes]:
+def mixed_transactions(chain: Any, fork: str) -> list[bytes]:
     """Deposits of all kinds, creations, calls, failures, delegations."""
     set_code = chain.spec.isthmus_time is not None
     wallet = TEST_ACCOUNTS[5].address
     raws = [
         chain.l1_deposit(),
-        chain.deposit(STRANGER, wallet, 1, mint=10**18, value=10**17, gas=100_000),
+        chain.deposit(RECIPIENT, wallet, 1, mint=10**18, value=10**17, gas=100_000),
         chain.deposit(b"\x55" * 20, wallet, 2, mint=5, value=6, gas=100_000),  # cannot pay its value
         chain.deposit(b"\x56" * 20, wallet, 3, mint=5, value=0, gas=20_000),  # below its intrinsic gas
         chain.deposit(b"\x57" * 20, None, 4, mint=0, value=0, gas=200_000, data=assemble("push0 push0 revert")),
@@ -104,13 +104,13 @@ def block_of_everything(chain: Any, fork: str) -> list[bytes]:
         chain.send(2, DESTROYER, value=3, gas_limit=300_000),
         chain.send(2, DESTROYER, value=0, gas_limit=300_000),
         chain.send(2, BLOBS, gas_limit=100_000),
-        chain.send(2, STRANGER, data=b"\1" * 3_000, gas_limit=200_000, value=1),
+        chain.send(2, RECIPIENT, data=b"\1" * 3_000, gas_limit=200_000, value=1),
         chain.send(3, (0x100).to_bytes(20, "big"), data=b"\1" * 160, gas_limit=100_000),
         chain.send(3, (0x0B).to_bytes(20, "big"), data=bytes(256), gas_limit=100_000, value=1),
         chain.send(3, b"\x99" * 20, kind=0),
         chain.send(3, STORE, kind=1, access_list=((STORE, (0, 1)),), data=bytes(32), gas_limit=100_000),
     ]
-    raws += [chain.send(4, CALLER, data=data, gas_limit=6_000_000) for data in inputs()]
+    raws += [chain.send(4, CALLER, data=data, gas_limit=6_000_000) for data in precompile_inputs()]
     for slot in (*range(SLOTS - 1), *range(0, SLOTS, 3)):  # the storage trie collapses and grows again
         raws.append(chain.send(6, STORE, data=slot.to_bytes(32, "big"), gas_limit=100_000))
     if set_code:
@@ -142,7 +142,7 @@ def fixture_file(path: Path, chain: Any, raws: list[bytes], attributes: PayloadA
             "eip1559Params": None if pre_holocene else "0x" + attributes.eip1559_params.hex(),
             "minBaseFee": attributes.min_base_fee,
         },
-        "witness": {key.hex(): "0x" + value.hex() for key, value in nodes_of(chain.state).items()},
+        "witness": {key.hex(): "0x" + value.hex() for key, value in trie_nodes(chain.state).items()},
         "expected_block_hash": "0x" + expected.hex(),
     }
     path.write_bytes(gzip.compress(json.dumps(vector).encode(), 1))
@@ -150,17 +150,17 @@ def fixture_file(path: Path, chain: Any, raws: list[bytes], attributes: PayloadA
 
 
 def header_json(header: Header) -> dict[str, Any]:
-    from flashblocks.execution.rpc.shapes import header_json as shape
+    from flashblocks.execution.rpc.serialization import header_json as shape
 
     found = shape(header)
     return {**found, "withdrawalsRoot": "0x" + header.withdrawals_root.hex()}
 
 
 @pytest.fixture(params=list(FORKS))
-def recorded(request: pytest.FixtureRequest, new_chain: Any, tmp_path: Path) -> tuple[Path, Any]:
+def recorded_block(request: pytest.FixtureRequest, new_chain: Any, tmp_path: Path) -> tuple[Path, Any]:
     """A fixture file of one fork, and our own block of it."""
-    chain = world(new_chain, request.param)
-    raws = block_of_everything(chain, request.param)
+    chain = chain_at_fork(new_chain, request.param)
+    raws = mixed_transactions(chain, request.param)
     attributes = chain.attributes()
     block = OpenBlock.start(chain.spec, chain.head, chain.state, attributes)
     for raw in raws:
@@ -170,17 +170,17 @@ def recorded(request: pytest.FixtureRequest, new_chain: Any, tmp_path: Path) -> 
 
 
 @pytest.mark.filterwarnings("ignore:SELFDESTRUCT opcode:DeprecationWarning")  # of stock py-evm
-def test_both_engines_agree_whole_and_in_pieces(recorded: tuple[Path, Any]) -> None:
-    path, _ = recorded
-    for engine, pieces in ((build, 1), (build, 10), (build_stock, 1)):
+def test_both_engines_agree_with_one_or_many_seals(recorded_block: tuple[Path, Any]) -> None:
+    path, _ = recorded_block
+    for engine, pieces in ((rebuild_block, 1), (rebuild_block, 10), (build_stock, 1)):
         result = replay_file(path, pieces, build=engine)
         assert result.hash_match, (engine, pieces)
 
 
-def test_the_fork_decides_what_is_warm_and_what_is_there(new_chain: Any) -> None:
+def test_warm_precompiles_depend_on_fork(new_chain: Any) -> None:
     warm = {}
     for fork in FORKS:
-        chain = world(new_chain, fork)
+        chain = chain_at_fork(new_chain, fork)
         receipt = chain.open().append(chain.send(1, PROBER, gas_limit=300_000))
         data = receipt.logs[0].data
         costs = [int.from_bytes(data[at : at + 32], "big") for at in range(0, len(data), 32)]
@@ -191,8 +191,8 @@ def test_the_fork_decides_what_is_warm_and_what_is_there(new_chain: Any) -> None
     assert warm["isthmus"] == warm["jovian"] == cancun | {0x100} | set(range(0x0B, 0x12))
 
 
-def test_missing_parts_of_a_witness_are_named(recorded: tuple[Path, Any]) -> None:
-    path, _ = recorded
+def test_incomplete_witness_raises_missing_state(recorded_block: tuple[Path, Any]) -> None:
+    path, _ = recorded_block
     vector = json.loads(gzip.decompress(path.read_bytes()))
     vector["witness"].pop(vector["parent_header"]["stateRoot"][2:])
     path.write_bytes(gzip.compress(json.dumps(vector).encode(), 1))
@@ -205,7 +205,7 @@ def test_missing_parts_of_a_witness_are_named(recorded: tuple[Path, Any]) -> Non
 @pytest.mark.parametrize(
     "field", ["parent_header", "payload_attributes", "witness", "rollup_config", "expected_block_hash"]
 )
-def test_a_file_that_is_no_fixture_is_refused(tmp_path: Path, field: str) -> None:
+def test_rejects_malformed_fixture(tmp_path: Path, field: str) -> None:
     path = tmp_path / "block.json"
     vector: dict[str, Any] = {"parent_header": {}, "payload_attributes": {}, "witness": {}, "rollup_config": {}}
     vector.pop(field, None)
@@ -214,9 +214,9 @@ def test_a_file_that_is_no_fixture_is_refused(tmp_path: Path, field: str) -> Non
         load_fixture(path)
 
 
-def test_an_empty_block_and_one_of_deposits_only(new_chain: Any, tmp_path: Path) -> None:
+def test_replays_empty_and_deposit_only_blocks(new_chain: Any, tmp_path: Path) -> None:
     for raws in ([], None):
-        chain = world(new_chain, "isthmus")
+        chain = chain_at_fork(new_chain, "isthmus")
         transactions = [chain.l1_deposit()] if raws is None else raws
         attributes = chain.attributes()
         block = OpenBlock.start(chain.spec, chain.head, chain.state, attributes)
@@ -224,11 +224,11 @@ def test_an_empty_block_and_one_of_deposits_only(new_chain: Any, tmp_path: Path)
             block.append(raw)
         expected = block.seal().header.hash
         path = fixture_file(tmp_path / "block.json.gz", chain, transactions, attributes, expected)
-        for engine in (build, build_stock):
+        for engine in (rebuild_block, build_stock):
             assert replay_file(path, 10, build=engine).hash_match
 
 
-def test_forks_of_op_sepolia_begin_when_they_did() -> None:
+def test_op_sepolia_fork_times() -> None:
     times = dict(zip(FORK_TIMES, KNOWN_FORK_TIMES[11_155_420], strict=True))
     spec = ChainSpec.with_times(11_155_420, {"isthmus_time": times["isthmus_time"]})
     for name, begins in times.items():
@@ -240,13 +240,13 @@ def test_forks_of_op_sepolia_begin_when_they_did() -> None:
         spec.rules(times["ecotone_time"] - 1)
 
 
-def test_times_in_the_file_win_over_those_known_of_the_chain() -> None:
+def test_fixture_fork_times_override_known_times() -> None:
     spec = ChainSpec.with_times(11_155_420, {"jovian_time": 5})
     assert spec.jovian_time == 5
     assert ChainSpec.with_times(77, {"ecotone_time": 1}).holocene_time is None
 
 
-class Recording(dict[bytes, bytes]):
+class RecordingWitness(dict[bytes, bytes]):
     """A witness that remembers what was read of it."""
 
     def __init__(self, nodes: dict[bytes, bytes]) -> None:
@@ -261,7 +261,7 @@ class Recording(dict[bytes, bytes]):
 def minimal_fixture(path: Path, chain: Any, raws: list[bytes]) -> Path:
     """A fixture whose witness holds only what building the whole block reads."""
     attributes = chain.attributes()
-    witness = Recording(nodes_of(chain.state))
+    witness = RecordingWitness(trie_nodes(chain.state))
     state = WorldState.from_witness(chain.head.state_root, witness)
     block = OpenBlock.start(chain.spec, chain.head, state, attributes)
     for raw in raws:
@@ -275,21 +275,21 @@ def minimal_fixture(path: Path, chain: Any, raws: list[bytes]) -> Path:
 
 
 @pytest.mark.parametrize("fork", ["holocene", "jovian"])
-def test_a_witness_of_the_whole_block_is_enough_for_its_pieces(new_chain: Any, tmp_path: Path, fork: str) -> None:
-    chain = world(new_chain, fork)
-    raws = block_of_everything(chain, fork)
+def test_block_witness_suffices_for_sub_blocks(new_chain: Any, tmp_path: Path, fork: str) -> None:
+    chain = chain_at_fork(new_chain, fork)
+    raws = mixed_transactions(chain, fork)
     path = minimal_fixture(tmp_path / "block.json.gz", chain, raws)
     for pieces in (1, 3, 10, len(raws)):
         assert replay_file(path, pieces).hash_match, pieces
 
 
-def test_a_root_in_between_that_needs_more_than_the_witness_is_passed_over(
+def test_skips_intermediate_root_missing_from_witness(
     new_chain: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # Slot 0 is emptied and filled again. In between the trie's other leaf moves up, which nobody has read.
     two_slots = update(None, {hashed_slot(slot): 1 for slot in range(2)})
-    chain = new_chain({STORE: Account(1, 0, Code.of(STORE_CODE), two_slots)})
-    to_fork(chain, "holocene")
+    chain = new_chain({STORE: Account(1, 0, Code.from_bytes(STORE_CODE), two_slots)})
+    switch_to_fork(chain, "holocene")
     toggles = [chain.send(account, STORE, data=bytes(32), gas_limit=100_000) for account in (1, 2, 1, 2)]
     path = minimal_fixture(tmp_path / "block.json.gz", chain, [chain.l1_deposit(), *toggles])
     missed = []

@@ -14,7 +14,7 @@ from flashblocks.execution.rpc.calls import call, estimate_gas
 from flashblocks.execution.state.code import Code
 from flashblocks.execution.state.world import Account
 
-STRANGER, GREEDY = b"\x77" * 20, b"\x78" * 20
+RECIPIENT, GAS_HUNGRY_CONTRACT = b"\x77" * 20, b"\x78" * 20
 CAP = 16_777_216
 PAIR = bytes(192)
 MODEXP, PAIRING, P256 = (number.to_bytes(20, "big") for number in (0x05, 0x08, 0x100))
@@ -36,21 +36,21 @@ def run(chain: Any, to: bytes | None, gas_limit: int, data: bytes = b"") -> tupl
     return receipt.status, receipt.gas_used
 
 
-def test_a_transaction_may_ask_for_so_much_gas_and_a_deposit_for_more(jovian: Any, karst: Any) -> None:
+def test_gas_cap_applies_to_transactions_but_not_deposits(jovian: Any, karst: Any) -> None:
     for chain in (jovian, karst):
-        assert run(chain, STRANGER, CAP) == (1, 21_000)
-    assert run(jovian, STRANGER, CAP + 1) == (1, 21_000)
+        assert run(chain, RECIPIENT, CAP) == (1, 21_000)
+    assert run(jovian, RECIPIENT, CAP + 1) == (1, 21_000)
     with pytest.raises(InvalidTransaction, match=r"transaction gas limit too high \(cap: 16777216, tx: 16777217\)"):
-        run(karst, STRANGER, CAP + 1)
-    deposit = karst.deposit(STRANGER, STRANGER, mint=0, value=0, gas=CAP + 1)
+        run(karst, RECIPIENT, CAP + 1)
+    deposit = karst.deposit(RECIPIENT, RECIPIENT, mint=0, value=0, gas=CAP + 1)
     assert karst.open().append(deposit).status == 1
 
 
 def test_clz_in_initcode(jovian: Any, karst: Any) -> None:
     initcode = bytes.fromhex("60011e60005260206000f3")
     assert run(jovian, None, 100_000, initcode) == (0, 100_000)
-    made = karst.open().append(karst.send(1, None, data=initcode, gas_limit=100_000))
-    assert made.status == 1
+    receipt = karst.open().append(karst.send(1, None, data=initcode, gas_limit=100_000))
+    assert receipt.status == 1
     assert call(karst.spec, karst.head, karst.state, data=initcode).output == (255).to_bytes(32, "big")
 
 
@@ -63,7 +63,7 @@ def test_precompiles_cost_more(jovian: Any, karst: Any, to: bytes, too_little: i
     assert run(karst, to, enough) == (1, used)
 
 
-def test_a_pairing_takes_three_hundred_pairs(jovian: Any, karst: Any) -> None:
+def test_pairing_accepts_at_most_300_pairs(jovian: Any, karst: Any) -> None:
     gas = 12_000_000
     for chain, pairs, status in ((jovian, 300, 1), (jovian, 301, 1), (karst, 300, 1), (karst, 301, 0)):
         found, used = run(chain, PAIRING, gas, PAIR * pairs)
@@ -71,19 +71,19 @@ def test_a_pairing_takes_three_hundred_pairs(jovian: Any, karst: Any) -> None:
         assert (used == gas) == (status == 0)
 
 
-def test_an_estimate_stays_below_the_cap_and_a_call_does_not(new_chain: Any) -> None:
+def test_gas_cap_applies_to_estimates_but_not_calls(new_chain: Any) -> None:
     code = assemble("20000000 gas lt @poor jumpi stop poor: push0 push0 revert")
     for times, limited in (({}, False), ({"karst_time": 0}, True)):
-        chain = new_chain({GREEDY: Account(1, 0, Code.of(code), None)}, jovian_time=0, **times)
-        assert call(chain.spec, chain.head, chain.state, to=GREEDY, gas=30_000_000).error is None
+        chain = new_chain({GAS_HUNGRY_CONTRACT: Account(1, 0, Code.from_bytes(code), None)}, jovian_time=0, **times)
+        assert call(chain.spec, chain.head, chain.state, to=GAS_HUNGRY_CONTRACT, gas=30_000_000).error is None
         if limited:
             with pytest.raises(CallReverted):
-                estimate_gas(chain.spec, chain.head, chain.state, to=GREEDY)
+                estimate_gas(chain.spec, chain.head, chain.state, to=GAS_HUNGRY_CONTRACT)
         else:
-            assert estimate_gas(chain.spec, chain.head, chain.state, to=GREEDY) > 20_000_000
+            assert estimate_gas(chain.spec, chain.head, chain.state, to=GAS_HUNGRY_CONTRACT) > 20_000_000
 
 
-def test_a_chain_may_have_osaka_without_op_s_limit(new_chain: Any) -> None:
+def test_osaka_without_karst_has_no_op_pairing_limit(new_chain: Any) -> None:
     genesis = default_genesis(jovian_time=0)
     genesis["config"]["osakaTime"] = 0
     chain = new_chain(jovian_time=0)
@@ -91,7 +91,7 @@ def test_a_chain_may_have_osaka_without_op_s_limit(new_chain: Any) -> None:
     assert run(chain, PAIRING, 12_000_000, PAIR * 301)[0] == 1
     assert run(chain, P256, 28_000) == (1, 27_900)
     with pytest.raises(InvalidTransaction, match="gas limit too high"):
-        run(chain, STRANGER, CAP + 1)
+        run(chain, RECIPIENT, CAP + 1)
 
 
 @pytest.mark.parametrize(
@@ -102,14 +102,14 @@ def test_a_chain_may_have_osaka_without_op_s_limit(new_chain: Any) -> None:
         ({"jovianTime": 9, "karstTime": 8}, "before Jovian"),
     ],
 )
-def test_a_genesis_that_contradicts_itself_is_refused(times: dict[str, int], text: str) -> None:
+def test_rejects_inconsistent_fork_times(times: dict[str, int], text: str) -> None:
     genesis = default_genesis()
     genesis["config"].update(times)
     with pytest.raises(ValueError, match=text):
         ChainSpec.from_genesis(genesis)
 
 
-def test_karst_alone_brings_osaka() -> None:
+def test_karst_implies_osaka() -> None:
     genesis = default_genesis(jovian_time=5, karst_time=9)
     assert (genesis["config"]["osakaTime"], genesis["config"]["karstTime"]) == (9, 9)
     del genesis["config"]["osakaTime"]
@@ -118,15 +118,15 @@ def test_karst_alone_brings_osaka() -> None:
     assert spec.rules(9).osaka
 
 
-def test_the_first_block_holds_deposits_only(new_chain: Any) -> None:
+def test_activation_block_allows_only_deposits(new_chain: Any) -> None:
     chain = new_chain(jovian_time=0)
     as_jovian = chain.spec
     chain.spec = msgspec.structs.replace(as_jovian, karst_time=chain.head.timestamp + 1)
-    raw = chain.send(1, STRANGER)
+    raw = chain.send(1, RECIPIENT)
     block = chain.open()
     with pytest.raises(InvalidTransaction, match="deposits only"):
         block.append(raw)
-    block.append(chain.deposit(STRANGER, STRANGER, mint=0, value=0, gas=50_000))
+    block.append(chain.deposit(RECIPIENT, RECIPIENT, mint=0, value=0, gas=50_000))
     execute_block(chain.spec, chain.head, chain.state, block.seal().block)
     chain.spec, karst = as_jovian, chain.spec
     block = chain.open()

@@ -10,23 +10,23 @@ from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.fees import BASE_FEE_VAULT, L1_FEE_VAULT, OPERATOR_FEE_VAULT, SEQUENCER_FEE_VAULT
 from flashblocks.execution.block.genesis import default_genesis
 from flashblocks.execution.block.import_block import execute_block
-from flashblocks.execution.block.open_block import OpenBlock, Sealed
+from flashblocks.execution.block.open_block import OpenBlock, SealedBlock
 from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.chain.chain import Chain
-from flashblocks.execution.chain.follow import PayloadFollower, flashblock_from
+from flashblocks.execution.chain.follower import PayloadFollower, build_flashblock
 from flashblocks.execution.chain_spec import ChainSpec
 from flashblocks.execution.errors import InvalidBlock, InvalidTransaction
-from flashblocks.execution.pool.rules import decode_for_pool
+from flashblocks.execution.pool.validation import decode_for_pool
 from flashblocks.execution.primitives.header import ZERO_BLOOM
 from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.execution.primitives.post_exec import decode_post_exec, encode_post_exec
 from flashblocks.execution.primitives.transaction import decode_transaction
-from flashblocks.execution.rpc.shapes import included_json, receipts_json
+from flashblocks.execution.rpc.serialization import included_transaction_json, receipts_json
 from flashblocks.wire.dialects import as_subblock
 from flashblocks.wire.flashblock import decode_body, encode_body
 from flashblocks.wire.flashblock_json import decode_json, encode_json
 
-STRANGER = b"\x77" * 20
+RECIPIENT = b"\x77" * 20
 DATA = b"\x01" * 1000
 GAS = 21_000 + 10 * 4 * len(DATA)  # the floor of EIP-7623
 GOLDEN = {  # the first is OP's own golden value
@@ -47,25 +47,27 @@ def lagoon(new_chain: Any) -> Any:
     return new_chain(jovian_time=0, karst_time=0, lagoon_time=0)
 
 
-def build(chain: Any, refunds: Mapping[int, int], raws: list[bytes], said: bytes | None = None) -> Sealed:
+def build_block(
+    chain: Any, refunds: Mapping[int, int], raws: list[bytes], post_exec: bytes | None = None
+) -> SealedBlock:
     """A sequencer's block: the refunds are settled, and its last transaction says so, or says `said`."""
     block = OpenBlock.start(chain.spec, chain.head, chain.state, chain.attributes())
     block.expect_refunds(refunds)
     for raw in (chain.l1_deposit(), *raws):
         block.append(raw)
     sealed = block.seal()
-    if said is None:
+    if post_exec is None:
         block.append(encode_post_exec(block.number, refunds))
         return block.seal()
-    return msgspec.structs.replace(sealed, transactions=(*sealed.transactions, said))
+    return msgspec.structs.replace(sealed, transactions=(*sealed.transactions, post_exec))
 
 
-def three(chain: Any) -> list[bytes]:
-    return [chain.send(account, STRANGER, nonce=0, gas_limit=GAS, data=DATA) for account in (1, 2, 1 + 2)]
+def three_transactions(chain: Any) -> list[bytes]:
+    return [chain.send(account, RECIPIENT, nonce=0, gas_limit=GAS, data=DATA) for account in (1, 2, 1 + 2)]
 
 
 @pytest.mark.parametrize("told", GOLDEN)
-def test_the_encoding_is_the_specifications(told: tuple[int, tuple[tuple[int, int], ...]]) -> None:
+def test_encoding_matches_specification(told: tuple[int, tuple[tuple[int, int], ...]]) -> None:
     raw, tx_hash = GOLDEN[told]
     assert encode_post_exec(told[0], dict(told[1])).hex() == raw
     assert decode_post_exec(bytes.fromhex(raw)) == (told[0], dict(told[1]))
@@ -87,14 +89,14 @@ def test_the_encoding_is_the_specifications(told: tuple[int, tuple[tuple[int, in
         "7dc7012ac4c3820007",
     ],
 )
-def test_what_no_block_may_hold_does_not_decode(raw: str) -> None:
+def test_rejects_malformed_post_exec_transaction(raw: str) -> None:
     with pytest.raises(InvalidTransaction):
         decode_transaction(bytes.fromhex(raw))
 
 
-def test_a_refund_goes_back_to_the_sender_and_comes_from_those_who_earned(lagoon: Any) -> None:
-    refund, raws = 2_100, three(lagoon)
-    plain, block = lagoon.open(), build(lagoon, {2: refund}, raws)
+def test_refund_moves_from_fee_vaults_to_sender(lagoon: Any) -> None:
+    refund, raws = 2_100, three_transactions(lagoon)
+    plain, block = lagoon.open(), build_block(lagoon, {2: refund}, raws)
     for raw in raws:
         plain.append(raw)
     without = plain.seal()
@@ -119,11 +121,11 @@ def test_a_refund_goes_back_to_the_sender_and_comes_from_those_who_earned(lagoon
     assert (state.root, receipts) == (block.state.root, block.receipts)
 
 
-def test_the_golden_settlement_of_the_specification(lagoon: Any) -> None:
+def test_settlement_matches_specification_example(lagoon: Any) -> None:
     lagoon.l1 = {"operator_fee_scalar": 7, "operator_fee_constant": 1_000}
     lagoon.head = msgspec.structs.replace(lagoon.head, base_fee_per_gas=1_000_000, gas_used=lagoon.head.gas_limit // 6)
-    raw = lagoon.send(1, STRANGER, gas_limit=100_000, data=b"\x01" * 725, max_priority_fee_per_gas=2_000_000)
-    plain, block = lagoon.open(), build(lagoon, {1: 2_100}, [raw])
+    raw = lagoon.send(1, RECIPIENT, gas_limit=100_000, data=b"\x01" * 725, max_priority_fee_per_gas=2_000_000)
+    plain, block = lagoon.open(), build_block(lagoon, {1: 2_100}, [raw])
     assert (plain.append(raw).gas_used, block.receipts[1].gas_used) == (50_000, 47_900)
     without = plain.seal()
     paid = (TEST_ACCOUNTS[1].address, SEQUENCER_FEE_VAULT, BASE_FEE_VAULT, OPERATOR_FEE_VAULT)
@@ -131,15 +133,15 @@ def test_the_golden_settlement_of_the_specification(lagoon: Any) -> None:
     assert changes == [6_301_470_000, -4_200_000_000, -2_100_000_000, -1_470_000]
 
 
-def test_the_limit_is_one_on_the_gas_before_refunds(lagoon: Any) -> None:
+def test_block_gas_limit_counts_gas_before_refunds(lagoon: Any) -> None:
     limit = 1_000_000
     block = OpenBlock.start(lagoon.spec, lagoon.head, lagoon.state, lagoon.attributes(gas_limit=limit))
     block.expect_refunds({1: 20_000})
     left = limit - block.append(lagoon.l1_deposit()).gas_used - GAS
-    assert block.append(three(lagoon)[0]).gas_used == GAS - 20_000
+    assert block.append(three_transactions(lagoon)[0]).gas_used == GAS - 20_000
     with pytest.raises(InvalidTransaction, match="gas limit reached"):
-        block.append(lagoon.send(2, STRANGER, nonce=0, gas_limit=left + 1))
-    assert block.append(lagoon.send(2, STRANGER, nonce=0, gas_limit=left)).status == 1
+        block.append(lagoon.send(2, RECIPIENT, nonce=0, gas_limit=left + 1))
+    assert block.append(lagoon.send(2, RECIPIENT, nonce=0, gas_limit=left)).status == 1
 
 
 @pytest.mark.parametrize(
@@ -153,63 +155,61 @@ def test_the_limit_is_one_on_the_gas_before_refunds(lagoon: Any) -> None:
         ({}, encode_post_exec(1, {2: 5})),
     ],
 )
-def test_a_block_whose_last_transaction_does_not_fit_is_invalid(
-    lagoon: Any, refunds: dict[int, int], said: bytes
-) -> None:
-    block = build(lagoon, refunds, three(lagoon), said)
+def test_block_with_inconsistent_post_exec_is_invalid(lagoon: Any, refunds: dict[int, int], said: bytes) -> None:
+    block = build_block(lagoon, refunds, three_transactions(lagoon), said)
     with pytest.raises(InvalidBlock):
         execute_block(lagoon.spec, lagoon.head, lagoon.state, block.block)
 
 
-def test_it_is_the_last_one_there_is_one_and_nobody_sends_it(lagoon: Any, new_chain: Any) -> None:
+def test_post_exec_must_be_last_unique_and_not_from_pool(lagoon: Any, new_chain: Any) -> None:
     block = OpenBlock.start(lagoon.spec, lagoon.head, lagoon.state, lagoon.attributes())
-    first, second, _ = three(lagoon)
+    first, second, _ = three_transactions(lagoon)
     block.expect_refunds({1: 7})
     block.append(lagoon.l1_deposit())
     block.append(first)
     with pytest.raises(InvalidTransaction, match="too late"):
         block.expect_refunds({1: 8})
-    before, said = block.mark(), encode_post_exec(block.number, {1: 7})
-    block.append(said)
-    for more in (said, second):
+    before, post_exec = block.checkpoint(), encode_post_exec(block.number, {1: 7})
+    block.append(post_exec)
+    for more in (post_exec, second):
         with pytest.raises(InvalidTransaction, match="nothing follows"):
             block.append(more)
     block.rollback(before)
     assert block.append(second).status == 1
     with pytest.raises(InvalidTransaction, match="not supported"):
-        decode_for_pool(said)
+        decode_for_pool(post_exec)
     karst = new_chain(jovian_time=0, karst_time=0).open()
     with pytest.raises(InvalidTransaction, match="not supported"):
         karst.append(encode_post_exec(1, {1: 7}))
 
 
-def test_a_block_that_was_followed_without_its_refunds_is_executed_again(lagoon: Any) -> None:
+def test_block_followed_without_refunds_is_reexecuted(lagoon: Any) -> None:
     """The stream may be ahead of what the sequencer gives back in the end."""
     chain = Chain(lagoon.spec, ChainBlock(lagoon.head, (), (), lagoon.state))
-    follower, raws = PayloadFollower(chain), three(lagoon)
+    follower, raws = PayloadFollower(chain), three_transactions(lagoon)
     working = OpenBlock.start(lagoon.spec, lagoon.head, lagoon.state, lagoon.attributes())
     for index, piece in enumerate(([lagoon.l1_deposit()], raws[:2])):
         before = working.transaction_count
         for raw in piece:
             working.append(raw)
-        made = flashblock_from(bytes(8), index, working.seal(), working.new_account_balances(), before)
-        assert follower.apply(made).status == "VALID"
+        flashblock = build_flashblock(bytes(8), index, working.seal(), working.new_account_balances(), before)
+        assert follower.apply(flashblock).status == "VALID"
     for refunds in ({1: 500}, {3: 500}):
-        block = build(lagoon, refunds, raws)
-        assert follower.take(block.block).status == "VALID"
+        block = build_block(lagoon, refunds, raws)
+        assert follower.import_block(block.block).status == "VALID"
         kept = chain.block(block.header.hash)
         assert kept is not None and kept.receipts == block.receipts
 
 
-def test_rpc_shapes(lagoon: Any) -> None:
-    sealed = build(lagoon, {2: 500}, three(lagoon))
+def test_rpc_serialization(lagoon: Any) -> None:
+    sealed = build_block(lagoon, {2: 500}, three_transactions(lagoon))
     chain = Chain(lagoon.spec, ChainBlock(lagoon.head, (), (), lagoon.state))
     assert chain.import_block(sealed.block).status == "VALID"
     block = chain.block(sealed.header.hash)
     assert block is not None
-    shown = included_json(block, 4)
+    serialized = included_transaction_json(block, 4)
     of_the_block = {"blockHash", "blockNumber", "blockTimestamp", "transactionIndex"}
-    assert {name: value for name, value in shown.items() if name not in of_the_block} == {
+    assert {name: value for name, value in serialized.items() if name not in of_the_block} == {
         "type": "0x7d",
         "hash": "0x" + keccak256(sealed.transactions[4]).hex(),
         "from": "0x" + 40 * "0",
@@ -223,7 +223,7 @@ def test_rpc_shapes(lagoon: Any) -> None:
 
 
 @pytest.mark.parametrize(("precompile", "pair", "most"), [(0x0C, 160, 817), (0x0E, 288, 454), (0x0F, 384, 340)])
-def test_bls_inputs_are_smaller(new_chain: Any, lagoon: Any, precompile: int, pair: int, most: int) -> None:
+def test_bls_input_limits_are_lower(new_chain: Any, lagoon: Any, precompile: int, pair: int, most: int) -> None:
     def status(chain: Any, pairs: int) -> int:
         to = precompile.to_bytes(20, "big")
         raw = chain.send(1, to, nonce=0, gas_limit=16_777_216, data=bytes(pair * pairs))
@@ -233,37 +233,37 @@ def test_bls_inputs_are_smaller(new_chain: Any, lagoon: Any, precompile: int, pa
     assert [status(lagoon, most), status(lagoon, most + 1), status(karst, most + 1)] == [1, 0, 1]
 
 
-def test_lagoon_begins_after_karst_with_a_block_of_deposits() -> None:
+def test_activates_after_karst_with_deposit_only_block() -> None:
     genesis = default_genesis(jovian_time=5, karst_time=9, lagoon_time=12)
     spec = ChainSpec.from_genesis(genesis)
     assert [spec.rules(time).name for time in (9, 11, 12)] == ["karst", "karst", "lagoon"]
-    assert (spec.holds_only_deposits(11, 12), spec.holds_only_deposits(12, 14)) == (True, False)
+    assert (spec.is_deposits_only(11, 12), spec.is_deposits_only(12, 14)) == (True, False)
     genesis["config"]["lagoonTime"] = 8
     with pytest.raises(ValueError, match="before Karst"):
         ChainSpec.from_genesis(genesis)
 
 
-def test_a_stream_of_subblocks_says_by_now_what_is_given_back(lagoon: Any) -> None:
+def test_subblocks_may_revise_earlier_refunds(lagoon: Any) -> None:
     """Each may change the refunds of transactions that were shown before it; the last one's are the block's."""
     chain = Chain(lagoon.spec, ChainBlock(lagoon.head, (), (), lagoon.state))
-    follower, (first, second, third) = PayloadFollower(chain, untold=True), three(lagoon)
-    shown: list[bytes] = []
+    follower, (first, second, third) = PayloadFollower(chain, hashes_optional=True), three_transactions(lagoon)
+    published: list[bytes] = []
     pieces = [([lagoon.l1_deposit()], {}), ([first, second], {1: 500}), ([], {1: 500}), ([third], {1: 700, 3: 9})]
     for index, (piece, refunds) in enumerate([*pieces, ([], {})]):
         block = OpenBlock.start(lagoon.spec, lagoon.head, lagoon.state, lagoon.attributes())
         block.expect_refunds(refunds)
-        for raw in (*shown, *piece):
+        for raw in (*published, *piece):
             block.append(raw)
         if refunds:
             block.append(encode_post_exec(1, refunds))
         sealed = block.seal()
-        made = flashblock_from(bytes(8), index, sealed, block.new_account_balances(), len(shown))
-        assert (made.diff.transactions, made.diff.post_exec_tx is not None) == (tuple(piece), bool(refunds))
-        assert decode_body(encode_body(made)) == made == decode_json(encode_json(made))
-        verdict = follower.apply(decode_json(as_subblock(encode_json(made))))
-        assert (verdict.status, verdict.block_hash, verdict.error) == ("VALID", sealed.header.hash, None)
-        shown += piece
+        flashblock = build_flashblock(bytes(8), index, sealed, block.new_account_balances(), len(published))
+        assert (flashblock.diff.transactions, flashblock.diff.post_exec_tx is not None) == (tuple(piece), bool(refunds))
+        assert decode_body(encode_body(flashblock)) == flashblock == decode_json(encode_json(flashblock))
+        result = follower.apply(decode_json(as_subblock(encode_json(flashblock))))
+        assert (result.status, result.block_hash, result.error) == ("VALID", sealed.header.hash, None)
+        published += piece
         if index in (3, 4):
-            assert follower.settle(sealed.header.hash)
+            assert follower.insert_into_chain(sealed.header.hash)
             kept = chain.block(sealed.header.hash)
             assert kept is not None and kept.block() == sealed.block and kept.receipts == sealed.receipts

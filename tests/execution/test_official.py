@@ -14,7 +14,7 @@ import msgspec
 import pytest
 
 from flashblocks.execution.block.fees import BASE_FEE_VAULT, L1_FEE_VAULT, OPERATOR_FEE_VAULT, L1Parameters
-from flashblocks.execution.block.transact import Outcome, apply_transaction, precompile_addresses
+from flashblocks.execution.block.transact import TransactionOutcome, apply_transaction, precompile_addresses
 from flashblocks.execution.chain_spec import ECOTONE, Rules
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.primitives.keccak import hashed_address, hashed_slot, keccak256
@@ -48,8 +48,8 @@ def files() -> list[Path]:
 
 
 @pytest.mark.parametrize("path", files(), ids=lambda path: str(path.relative_to(FOLDER)))
-def test_the_state_after_each_transaction_is_the_official_one(path: Path) -> None:
-    wrong = [f"{name}: {problem}" for name, case in cases(path) if (problem := different(*case)) is not None]
+def test_post_state_matches_official_state_tests(path: Path) -> None:
+    wrong = [f"{name}: {problem}" for name, case in cases(path) if (problem := find_mismatch(*case)) is not None]
     assert not wrong, "\n".join(wrong)
 
 
@@ -62,9 +62,9 @@ def cases(path: Path) -> Iterator[tuple[str, tuple[dict[str, Any], str, dict[str
                     yield f"{name} {fork} {expected['indexes']}", (test, fork, expected)
 
 
-def different(test: dict[str, Any], fork: str, expected: dict[str, Any]) -> str | None:
+def find_mismatch(test: dict[str, Any], fork: str, expected: dict[str, Any]) -> str | None:
     """What is not as expected; None where all is."""
-    before = world(test["pre"])
+    before = build_state(test["pre"])
     state = BlockState(before, environment(test["env"], FORKS[fork]))
     state.blob_base_fee = blob_base_fee(number(test["env"].get("currentExcessBlobGas", "0x0")), fork)
     try:
@@ -74,14 +74,14 @@ def different(test: dict[str, Any], fork: str, expected: dict[str, Any]) -> str 
     if "expectException" in expected:
         return f"not refused: {expected['expectException']}"
     logs = keccak256(encode([[log.address, list(log.topics), log.data] for log in outcome.logs]))
-    after = state.world()
+    after = state.world_state()
     after = after.with_accounts({hashed_address(vault): before.account(vault) for vault in VAULTS})
     if logs.hex() != expected["logs"][2:]:
         return f"logs {outcome}"
     return None if after.root.hex() == expected["hash"][2:] else f"root {after.root.hex()}, {outcome}"
 
 
-def run(state: BlockState, expected: dict[str, Any]) -> Outcome:
+def run(state: BlockState, expected: dict[str, Any]) -> TransactionOutcome:
     tx = decode_transaction(bytes.fromhex(expected["txbytes"][2:]))
     rules = state.environment.rules
     warm = precompile_addresses(rules) | {state.environment.fee_recipient}
@@ -104,12 +104,12 @@ def environment(given: dict[str, Any], rules: Rules) -> Environment:
     )
 
 
-def world(accounts: dict[str, Any]) -> WorldState:
+def build_state(accounts: dict[str, Any]) -> WorldState:
     found = {}
     for address, account in accounts.items():
         slots = {hashed_slot(number(slot)): number(value) for slot, value in account["storage"].items()}
         storage = trie.update(None, {slot: value for slot, value in slots.items() if value})
-        code = Code.of(bytes.fromhex(account["code"][2:]))
+        code = Code.from_bytes(bytes.fromhex(account["code"][2:]))
         found[hashed_address(bytes.fromhex(address[2:]))] = Account(
             number(account["nonce"]), number(account["balance"]), code, storage
         )

@@ -8,8 +8,8 @@ from flashblocks.execution.replay import replay_file
 
 
 @pytest.mark.parametrize("sub_blocks", [1, 10])
-def test_real_blocks_come_out_exactly(vectors: list[Path], sub_blocks: int) -> None:
-    for path in vectors:
+def test_real_blocks_reproduce_their_hash(block_vectors: list[Path], sub_blocks: int) -> None:
+    for path in block_vectors:
         result = replay_file(path, sub_blocks)
         assert result.hash_match, (path.name, result.block_hash.hex())
         assert result.gas > 0

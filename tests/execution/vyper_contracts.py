@@ -18,16 +18,16 @@ def compiled(name: str) -> dict[str, Any]:
     """ABI and byte codes of one contract, made once for all processes of the tests."""
     source = (SOURCES / f"{name}.vy").read_text()
     key = hashlib.sha256((source + version("vyper")).encode()).hexdigest()[:16]
-    kept = SOURCES / "__pycache__" / f"{name}-{key}.json"
-    if not kept.exists():
+    cache_file = SOURCES / "__pycache__" / f"{name}-{key}.json"
+    if not cache_file.exists():
         import vyper
 
         found = vyper.compile_code(source, output_formats=["abi", "bytecode", "blueprint_bytecode"])
-        kept.parent.mkdir(exist_ok=True)
-        whole = kept.with_suffix(f".{os.getpid()}")  # another process may make it as well
-        whole.write_text(json.dumps(found))
-        whole.rename(kept)
-    read: dict[str, Any] = json.loads(kept.read_text())
+        cache_file.parent.mkdir(exist_ok=True)
+        temporary = cache_file.with_suffix(f".{os.getpid()}")  # another process may make it as well
+        temporary.write_text(json.dumps(found))
+        temporary.rename(cache_file)
+    read: dict[str, Any] = json.loads(cache_file.read_text())
     return read
 
 

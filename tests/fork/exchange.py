@@ -6,7 +6,7 @@ from typing import Any
 from web3 import Web3
 
 from flashblocks.execution.accounts import TEST_ACCOUNTS
-from flashblocks.execution.block.open_block import Sealed
+from flashblocks.execution.block.open_block import SealedBlock
 from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.primitives.transaction import decode_transaction
 from flashblocks.op_node.deposits import decode_l1_info
@@ -53,7 +53,7 @@ def address_of(account: int) -> str:
 
 def live_exchange(**moods: Any) -> Exchange:
     """Deployed and funded in blocks of its own; the head is the block to fork."""
-    chain, emitters, blocks = Chain.new(jovian_time=0, karst_time=0), list[bytes](), list[Sealed]()
+    chain, emitters, blocks = Chain.new(jovian_time=0, karst_time=0), list[bytes](), list[SealedBlock]()
 
     def block(*transactions: bytes) -> list[str]:
         opened = chain.open()

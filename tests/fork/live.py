@@ -11,9 +11,9 @@ from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.errors import MissingState
 from flashblocks.execution.primitives.header import Header
 from flashblocks.execution.primitives.keccak import keccak256
-from flashblocks.execution.replay import Fixture
-from flashblocks.execution.rpc.arguments import log_filter
-from flashblocks.execution.rpc.shapes import block_json, header_json, logs_json
+from flashblocks.execution.replay import BlockFixture
+from flashblocks.execution.rpc.arguments import parse_log_filter
+from flashblocks.execution.rpc.serialization import block_json, header_json, logs_json
 from flashblocks.execution.state.world import WorldState
 from flashblocks.op_node.deposits import L1_BLOCK_PREDEPLOY, L1Info
 from flashblocks.wire.hexadecimal import data, quantity
@@ -61,7 +61,7 @@ class LiveChain:
         self._pause: Pause | None = None
 
     @staticmethod
-    def before(fixture: Fixture, **more: Any) -> "LiveChain":
+    def before(fixture: BlockFixture, **more: Any) -> "LiveChain":
         """The chain as it stood before a recorded block."""
         state = WorldState.from_witness(fixture.parent.state_root, fixture.witness)
         return LiveChain(fixture.spec.chain_id, fixture.parent, state, l1_of(state), **more)
@@ -127,7 +127,7 @@ class LiveChain:
 
     def eth_getLogs(self, _: Any) -> Any:
         assert self.block is not None
-        return logs_json(self.block, log_filter({}))
+        return logs_json(self.block, parse_log_filter({}))
 
     def eth_gasPrice(self) -> str:
         return quantity(self.header.base_fee_per_gas)

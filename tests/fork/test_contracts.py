@@ -40,8 +40,8 @@ def live_contracts() -> tuple[Chain, LiveChain, list[bytes]]:
     slots = {hashed_slot(slot): slot + 1 for slot in range(8)}
     chain = Chain.new(
         {
-            STORE: Account(1, 0, Code.of(STORE_CODE), update(None, slots)),
-            DIARY: Account(1, 0, Code.of(DIARY_CODE), None),
+            STORE: Account(1, 0, Code.from_bytes(STORE_CODE), update(None, slots)),
+            DIARY: Account(1, 0, Code.from_bytes(DIARY_CODE), None),
         },
         jovian_time=0,
         karst_time=0,

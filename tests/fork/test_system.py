@@ -19,7 +19,7 @@ from flashblocks.execution.block.fees import SEQUENCER_FEE_VAULT
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.execution.replay import load_fixture
 from flashblocks.wire.hexadecimal import data
-from tests.execution.conftest import vectors  # noqa: F401
+from tests.execution.conftest import block_vectors  # noqa: F401
 from tests.fork.exchange import ALICE, BOB, address_of, live_exchange
 from tests.fork.live import LiveChain
 from tests.fork.one_process import System, eventually, one_process
@@ -181,9 +181,9 @@ async def test_the_example_swaps(tmp_path: Path):
         assert b"every swap stayed where it was seen first" in said
 
 
-async def test_contracts_of_a_recorded_block_of_op_sepolia(vectors: list[Path], tmp_path: Path):  # noqa: F811
+async def test_contracts_of_a_recorded_block_of_op_sepolia(block_vectors: list[Path], tmp_path: Path):  # noqa: F811
     """They answer as then, and take new transactions."""
-    async with LiveChain.before(load_fixture(vectors[0])) as live, forked(live, tmp_path) as user:
+    async with LiveChain.before(load_fixture(block_vectors[0])) as live, forked(live, tmp_path) as user:
         assert await user.number("eth_chainId") == 11_155_420
         assert await user.number("eth_getBalance", data(SEQUENCER_FEE_VAULT), "latest") >= live.state.balance(
             SEQUENCER_FEE_VAULT

@@ -5,7 +5,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from flashblocks.execution.rpc.arguments import LATEST, PENDING, BlockName
+from flashblocks.execution.rpc.arguments import LATEST, PENDING, BlockId
 from flashblocks.rpc_node.facts import BlockRef
 from flashblocks.rpc_node.names import Answer, Open, Place, Sealed, Told, Unsealed, block_of, state_of
 from tests.rpc_node.story import HEAD, Story, flashblock
@@ -13,8 +13,8 @@ from tests.rpc_node.story import HEAD, Story, flashblock
 ME = "10.0.0.1"
 
 
-def number(height: int) -> BlockName:
-    return BlockName(number=height)
+def number(height: int) -> BlockId:
+    return BlockId(number=height)
 
 
 @pytest.mark.parametrize(
@@ -41,7 +41,7 @@ def number(height: int) -> BlockName:
         (LATEST, Place(8, 1), Place(7, 2), Sealed(7), Sealed(7)),
     ],
 )
-def test_names(name: BlockName, shown: Place | None, told: Place | None, block: Answer, state: Answer) -> None:
+def test_names(name: BlockId, shown: Place | None, told: Place | None, block: Answer, state: Answer) -> None:
     assert block_of(name, 7, shown, told) == block
     assert state_of(name, 7, shown, told) == state
 
@@ -71,7 +71,7 @@ class Client(RuleBasedStateMachine):
         self.parent, self.last_hash = HEAD.hash, HEAD.hash
         self.hashes = {HEAD.number: HEAD.hash}  # answered under a number
         self.latest = self.pending = Place(HEAD.number, 0)  # the newest that was answered
-        self.held: list[tuple[BlockName, Place]] = []  # questions for a block that are not answered yet
+        self.held: list[tuple[BlockId, Place]] = []  # questions for a block that are not answered yet
 
     # The chain
 
@@ -128,7 +128,7 @@ class Client(RuleBasedStateMachine):
         self.ask(number(max(HEAD.number, self.story.machine.head.number + above)), self.known())
 
     @rule(name=st.sampled_from([LATEST, PENDING]))
-    def asks_for_state(self, name: BlockName) -> None:
+    def asks_for_state(self, name: BlockId) -> None:
         """At once, whatever was told; never older than anything that this client knows."""
         known, head = self.known(), self.story.machine.head.number
         answer = state_of(name, head, self.shown, self.told.of(ME))
@@ -149,7 +149,7 @@ class Client(RuleBasedStateMachine):
         assert self.shown is not None
         return self.shown
 
-    def ask(self, name: BlockName, known: Place) -> None:
+    def ask(self, name: BlockId, known: Place) -> None:
         head, told = self.story.machine.head.number, self.told.of(ME)
         answer = block_of(name, head, self.shown, told)
         if isinstance(answer, Unsealed):

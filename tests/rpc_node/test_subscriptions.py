@@ -4,30 +4,30 @@ from typing import Any
 
 import pytest
 
-from flashblocks.execution.chain.follow import PayloadFollower
+from flashblocks.execution.chain.follower import PayloadFollower
 from flashblocks.rpc_node import subscriptions
 from flashblocks.rpc_node.events import FlashblockShown, HeadChanged, TransactionSent, TransactionsFirstSeen
 from flashblocks.rpc_node.snapshot import PendingSnapshot
 from flashblocks.rpc_node.subscriptions import FirstSeen, subscription
 from flashblocks.wire.hexadecimal import data
-from tests.execution.forge import Forge
+from tests.execution.block_factory import BlockFactory
 
 
-def shown(forge: Forge) -> list[FlashblockShown]:
+def shown(forge: BlockFactory) -> list[FlashblockShown]:
     """A deposit, then two flashblocks with a transfer each."""
     follower = PayloadFollower(forge.chain())
     events = []
     pieces = [[forge.transfer(0, 0)], [forge.transfer(1, 0)]]
     for flashblock in forge.flashblocks(forge.block.header, forge.state, pieces):
         assert follower.apply(flashblock, committed=False).status == "VALID"
-        followed = follower.open(flashblock.payload_id)
+        followed = follower.followed_block(flashblock.payload_id)
         assert followed is not None
         events.append(FlashblockShown(PendingSnapshot(followed, flashblock.index)))
     return events
 
 
 def test_a_transaction_is_news_once_and_a_deposit_never() -> None:
-    deposit, first, second = shown(Forge())
+    deposit, first, second = shown(BlockFactory())
     (sent,), (other,) = (event.snapshot.transactions[event.snapshot.first_new :] for event in (first, second))
     news = FirstSeen()
     assert news.of(deposit) is None
@@ -40,7 +40,7 @@ def test_a_transaction_is_news_once_and_a_deposit_never() -> None:
 
 def test_the_table_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(subscriptions, "ANNOUNCED_TRANSACTIONS_MAX", 1)
-    _, first, second = shown(Forge())
+    _, first, second = shown(BlockFactory())
     news = FirstSeen()
     for event in (first, second):
         assert news.of(event) is not None
@@ -49,7 +49,7 @@ def test_the_table_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_the_subscription_gives_the_hash_or_all_of_it() -> None:
-    first = shown(Forge())[1]
+    first = shown(BlockFactory())[1]
     news = FirstSeen().of(first)
     assert news is not None
     (tx,) = news.transactions

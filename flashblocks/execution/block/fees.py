@@ -10,26 +10,26 @@ from flashblocks.execution.primitives.header import Header
 from flashblocks.execution.state.journal import Journal
 
 
-def predeploy(number: int) -> bytes:
+def predeploy_address(number: int) -> bytes:
     """The address 0x4200…00NN."""
     return b"\x42" + number.to_bytes(19, "big")
 
 
-WETH = predeploy(0x06)
-GAS_PRICE_ORACLE = predeploy(0x0F)
-SEQUENCER_FEE_VAULT = predeploy(0x11)
-L1_BLOCK = predeploy(0x15)
-MESSAGE_PASSER = predeploy(0x16)
-BASE_FEE_VAULT = predeploy(0x19)
-L1_FEE_VAULT = predeploy(0x1A)
-OPERATOR_FEE_VAULT = predeploy(0x1B)
+WETH = predeploy_address(0x06)
+GAS_PRICE_ORACLE = predeploy_address(0x0F)
+SEQUENCER_FEE_VAULT = predeploy_address(0x11)
+L1_BLOCK = predeploy_address(0x15)
+MESSAGE_PASSER = predeploy_address(0x16)
+BASE_FEE_VAULT = predeploy_address(0x19)
+L1_FEE_VAULT = predeploy_address(0x1A)
+OPERATOR_FEE_VAULT = predeploy_address(0x1B)
 
 # Fjord: estimated L1 size = max(100 bytes, 0.8365 * fastlz − 42.5856), here in millionths of a byte.
 L1_SIZE_INTERCEPT = 42_585_600
 L1_SIZE_COEFFICIENT = 836_500
 L1_SIZE_MINIMUM = 100_000_000
 MILLION = 10**6
-SIZES_REMEMBERED_MAX = 1_024
+L1_GAS_CACHE_ENTRIES = 1_024
 GAS_ZERO_BYTE, GAS_NONZERO_BYTE = 4, 16
 
 OPERATOR_FEE_SCALAR_UNIT = 10**6  # Isthmus
@@ -76,7 +76,7 @@ def estimated_l1_size(fastlz_size: int) -> int:
     return size if size > L1_SIZE_MINIMUM else L1_SIZE_MINIMUM
 
 
-@lru_cache(SIZES_REMEMBERED_MAX)
+@lru_cache(L1_GAS_CACHE_ENTRIES)
 def l1_gas_used(fastlz_size: int) -> int:
     """The receipt's l1GasUsed: the estimated size at 16 gas a byte."""
     return estimated_l1_size(fastlz_size) * 16 // MILLION

@@ -13,7 +13,7 @@ from flashblocks.execution.block.fees import (
     OPERATOR_FEE_JOVIAN_FACTOR,
     OPERATOR_FEE_SCALAR_UNIT,
 )
-from flashblocks.execution.evm.assembler import answer_text, assemble, dispatch, refuse_text, selector
+from flashblocks.execution.evm.assembler import assemble, dispatch, return_string, revert_with_reason, selector
 from flashblocks.execution.primitives.fastlz import (
     HASH_MASK,
     HASH_MULTIPLIER,
@@ -26,7 +26,7 @@ from flashblocks.execution.primitives.fastlz import (
 SIGNATURE_BYTES = 68
 
 # Memory: 0 is scratch, then variables, the table of FastLZ with four bytes per entry, and the transaction.
-LENGTH, AT, ANCHOR, SIZE, EARLIER, TABLE = 0x20, 0x40, 0x60, 0x80, 0xA0, 0xC0
+LENGTH, POSITION, ANCHOR, SIZE, MATCH_POSITION, TABLE = 0x20, 0x40, 0x60, 0x80, 0xA0, 0xC0
 DATA = TABLE + 4 * (HASH_MASK + 1) + 32
 
 _FUNCTIONS = {
@@ -46,7 +46,7 @@ _FUNCTIONS = {
     "overhead()": "overhead",
     "scalar()": "scalar",
 }
-_FROM_L1_BLOCK = {
+_L1_BLOCK_GETTERS = {
     "l1BaseFee()": "basefee()",
     "blobBaseFee()": "blobBaseFee()",
     "baseFeeScalar()": "baseFeeScalar()",
@@ -56,47 +56,47 @@ _FROM_L1_BLOCK = {
 
 def gas_price_oracle_code() -> bytes:
     """GasPriceOracle 1.6.0 of a chain that began with Isthmus; with a footprint scalar in L1Block, Jovian has come."""
-    passed_on = {signature: f"ask{index}" for index, signature in enumerate(_FROM_L1_BLOCK)}
+    getter_labels = {signature: f"ask{index}" for index, signature in enumerate(_L1_BLOCK_GETTERS)}
     source = [
         "callvalue @refuse jumpi",
-        dispatch(_FUNCTIONS | passed_on),
+        dispatch(_FUNCTIONS | getter_labels),
         "refuse: push0 push0 revert",
         "answer: push0 mstore 32 push0 return ; (value)",
         "yes: 1 @answer jump",
         "decimals: 6 @answer jump",
         "base_fee: basefee @answer jump",
-        f"version: {answer_text('1.6.0')}",
-        f"overhead: {refuse_text('GasPriceOracle: overhead() is deprecated')}",
-        f"scalar: {refuse_text('GasPriceOracle: scalar() is deprecated')}",
+        f"version: {return_string('1.6.0')}",
+        f"overhead: {revert_with_reason('GasPriceOracle: overhead() is deprecated')}",
+        f"scalar: {revert_with_reason('GasPriceOracle: scalar() is deprecated')}",
     ]
     source += [
-        f"{passed_on[ours]}: {_ask(theirs, f'got{index}')} @answer jump"
-        for index, (ours, theirs) in enumerate(_FROM_L1_BLOCK.items())
+        f"{getter_labels[oracle_signature]}: {_call_l1_block(l1_block_signature, f'got{index}')} @answer jump"
+        for index, (oracle_signature, l1_block_signature) in enumerate(_L1_BLOCK_GETTERS.items())
     ]
-    return assemble("\n".join([*source, _FEES, _FASTLZ]))
+    return assemble("\n".join([*source, _FEE_ASSEMBLY, _FASTLZ_ASSEMBLY]))
 
 
-def _ask(signature: str, label: str) -> str:
+def _call_l1_block(signature: str, label: str) -> str:
     """What L1Block answers, on the stack; `label` is one of its own for each use."""
     return f"@{label} 0x{selector(signature).hex()} @ask jump {label}:"
 
 
-_FEES = f"""
+_FEE_ASSEMBLY = f"""
     ask:                                    ; (return address, selector) -> answer of L1Block
         224 shl push0 mstore 32 push0 4 push0 0x{L1_BLOCK.hex()} gas staticcall @asked jumpi push0 push0 revert
     asked:
         push0 mload swap1 jump
 
     is_jovian:
-        {_ask("daFootprintGasScalar()", "footprint")} iszero iszero @answer jump
+        {_call_l1_block("daFootprintGasScalar()", "footprint")} iszero iszero @answer jump
 
     l1_fee:
         @l1_fee_size @compress jump
     l1_fee_size:                            ; (FastLZ size)
         @l1_fee_estimate swap1 @estimate jump
     l1_fee_estimate:                        ; (estimated size in millionths)
-        {_ask("baseFeeScalar()", "scalar_of_base")} {_ask("basefee()", "base")} mul 16 mul
-        {_ask("blobBaseFeeScalar()", "scalar_of_blobs")} {_ask("blobBaseFee()", "blobs")} mul add
+        {_call_l1_block("baseFeeScalar()", "scalar_of_base")} {_call_l1_block("basefee()", "base")} mul 16 mul
+        {_call_l1_block("blobBaseFeeScalar()", "scalar_of_blobs")} {_call_l1_block("blobBaseFee()", "blobs")} mul add
         mul {MILLION * MILLION} swap1 div @answer jump
 
     l1_fee_upper_bound:                     ; nothing of it compresses: one byte more for each 255, and 16
@@ -118,53 +118,53 @@ _FEES = f"""
         pop {L1_SIZE_MINIMUM} swap1 jump
 
     operator_fee:
-        {_ask("operatorFeeScalar()", "operator_scalar")} 4 calldataload mul
-        {_ask("daFootprintGasScalar()", "is_it_jovian")} @operator_fee_jovian jumpi
+        {_call_l1_block("operatorFeeScalar()", "operator_scalar")} 4 calldataload mul
+        {_call_l1_block("daFootprintGasScalar()", "is_it_jovian")} @operator_fee_jovian jumpi
         {OPERATOR_FEE_SCALAR_UNIT} swap1 div @operator_fee_constant jump
     operator_fee_jovian:
         {OPERATOR_FEE_JOVIAN_FACTOR} mul
     operator_fee_constant:
-        {_ask("operatorFeeConstant()", "operator_constant")} add @answer jump
+        {_call_l1_block("operatorFeeConstant()", "operator_constant")} add @answer jump
 """
 
-_LITERALS = "dup1 31 add 5 shr add"  # bytes that no earlier ones match: one more for each 32
+_LITERAL_SIZE_ASSEMBLY = "dup1 31 add 5 shr add"  # bytes that no earlier ones match: one more for each 32
 
-_FASTLZ = f"""
+_FASTLZ_ASSEMBLY = f"""
     compress:                               ; (return address) -> FastLZ size of the call's bytes
         4 calldataload dup1 0xffffffff lt @refuse jumpi
         4 add dup1 calldataload dup1 0xffffffff lt @refuse jumpi    ; (return, place of the length, length)
         dup2 32 add dup2 add calldatasize lt @refuse jumpi
         dup1 {LENGTH} mstore
         swap1 32 add {DATA} calldatacopy
-        2 {AT} mstore
+        2 {POSITION} mstore
 
     search:                                 ; three bytes that were there before, at most {WINDOW_BYTES} bytes ago
-        {AT} mload {INPUT_MARGIN_BYTES + 1} add {LENGTH} mload gt iszero @rest jumpi
-        @visited {AT} mload @visit jump
+        {POSITION} mload {INPUT_MARGIN_BYTES + 1} add {LENGTH} mload gt iszero @rest jumpi
+        @visited {POSITION} mload @visit jump
     visited:
-        dup1 {EARLIER} mstore
-        {DATA} add mload {AT} mload {DATA} add mload xor 232 shr @missed jumpi
-        {EARLIER} mload {AT} mload sub {WINDOW_BYTES} lt @missed jumpi
-        {ANCHOR} mload {AT} mload sub {_LITERALS} {SIZE} mload add {SIZE} mstore
+        dup1 {MATCH_POSITION} mstore
+        {DATA} add mload {POSITION} mload {DATA} add mload xor 232 shr @missed jumpi
+        {MATCH_POSITION} mload {POSITION} mload sub {WINDOW_BYTES} lt @missed jumpi
+        {ANCHOR} mload {POSITION} mload sub {_LITERAL_SIZE_ASSEMBLY} {SIZE} mload add {SIZE} mstore
         push0
     extend:                                 ; (length of the match behind the three); the first that differs counts
-        {AT} mload 7 add dup2 add {LENGTH} mload gt iszero @matched jumpi
-        dup1 {EARLIER} mload add {DATA + 3} add mload
-        dup2 {AT} mload add {DATA + 3} add mload xor 248 shr
+        {POSITION} mload 7 add dup2 add {LENGTH} mload gt iszero @matched jumpi
+        dup1 {MATCH_POSITION} mload add {DATA + 3} add mload
+        dup2 {POSITION} mload add {DATA + 3} add mload xor 248 shr
         swap1 1 add swap1 iszero @extend jumpi
     matched:
         1 dup2 sub dup1 {MAX_MATCH_BYTES} swap1 mod 5 lt
         swap1 {MAX_MATCH_BYTES} swap1 div 3 mul add 2 add {SIZE} mload add {SIZE} mstore
-        {AT} mload add {AT} mstore
-        @first_known {AT} mload @visit jump
+        {POSITION} mload add {POSITION} mstore
+        @first_known {POSITION} mload @visit jump
     first_known:
-        pop @second_known {AT} mload 1 add @visit jump
+        pop @second_known {POSITION} mload 1 add @visit jump
     second_known:
-        pop {AT} mload 2 add dup1 {AT} mstore {ANCHOR} mstore @search jump
+        pop {POSITION} mload 2 add dup1 {POSITION} mstore {ANCHOR} mstore @search jump
     missed:
-        {AT} mload 1 add {AT} mstore @search jump
+        {POSITION} mload 1 add {POSITION} mstore @search jump
     rest:
-        {ANCHOR} mload {LENGTH} mload sub {_LITERALS} {SIZE} mload add swap1 jump
+        {ANCHOR} mload {LENGTH} mload sub {_LITERAL_SIZE_ASSEMBLY} {SIZE} mload add swap1 jump
 
     visit:                                  ; (return address, position) -> what the table had for the bytes there
         dup1 {DATA} add mload

@@ -33,7 +33,7 @@ from flashblocks.execution.primitives.header import EMPTY_REQUESTS_HASH, EMPTY_R
 from flashblocks.execution.primitives.keccak import hashed_address, hashed_slot
 from flashblocks.execution.state.block_state import HISTORY_ADDRESS
 from flashblocks.execution.state.code import Code
-from flashblocks.execution.state.parts import part_of, write_slots
+from flashblocks.execution.state.fork_markers import unfetched_storage, write_slots
 from flashblocks.execution.state.world import Account, WorldState
 from flashblocks.wire.base_time import PREDEPLOY as BASE_TIME
 
@@ -109,7 +109,7 @@ def default_genesis(
         "difficulty": "0x0",
         "mixHash": "0x" + bytes(32).hex(),
         "coinbase": "0x" + SEQUENCER_FEE_VAULT.hex(),
-        "alloc": _alloc(funded, denim=denim),
+        "alloc": _default_alloc(funded, denim=denim),
         "number": "0x0",
         "gasUsed": "0x0",
         "parentHash": "0x" + bytes(32).hex(),
@@ -119,7 +119,7 @@ def default_genesis(
     }
 
 
-def _alloc(funded: Sequence[bytes], *, denim: bool) -> dict[str, dict[str, Any]]:
+def _default_alloc(funded: Sequence[bytes], *, denim: bool) -> dict[str, dict[str, Any]]:
     alloc: dict[str, dict[str, Any]] = {"0x" + bytes(20).hex(): {"balance": hex(10**18)}}
     for address in funded:
         alloc["0x" + address.hex()] = {"balance": hex(FUNDED_BALANCE_WEI)}
@@ -136,10 +136,12 @@ def _alloc(funded: Sequence[bytes], *, denim: bool) -> dict[str, dict[str, Any]]
     }
     for address, code in contracts.items():
         alloc["0x" + address.hex()] = {"balance": "0x0", "nonce": "0x1", "code": "0x" + code.hex()}
-    administered = {PROXY_ADMIN_SLOT: "0x" + bytes(12).hex() + PROXY_ADMIN.hex()}
-    alloc["0x" + MESSAGE_PASSER.hex()]["storage"] = administered
-    implemented = {f"0x{IMPLEMENTATION_SLOT:064x}": "0x" + bytes(12).hex() + IMPLEMENTATION.hex()} if denim else {}
-    alloc["0x" + BASE_TIME.hex()]["storage"] = administered | implemented
+    admin_storage = {PROXY_ADMIN_SLOT: "0x" + bytes(12).hex() + PROXY_ADMIN.hex()}
+    alloc["0x" + MESSAGE_PASSER.hex()]["storage"] = admin_storage
+    implementation_storage = (
+        {f"0x{IMPLEMENTATION_SLOT:064x}": "0x" + bytes(12).hex() + IMPLEMENTATION.hex()} if denim else {}
+    )
+    alloc["0x" + BASE_TIME.hex()]["storage"] = admin_storage | implementation_storage
     # Nonce 1 keeps the vaults from being empty accounts (EIP-161) before their first fee.
     for address in (SEQUENCER_FEE_VAULT, BASE_FEE_VAULT, L1_FEE_VAULT, OPERATOR_FEE_VAULT):
         alloc["0x" + address.hex()] = {"balance": "0x0", "nonce": "0x1"}
@@ -153,47 +155,48 @@ def load_genesis(genesis: dict[str, Any]) -> tuple[ChainSpec, Block, WorldState]
     """
     spec = ChainSpec.from_genesis(genesis)
     accounts = {
-        hashed_address(_data(address)): account_of(entry, _data(address)) for address, entry in genesis["alloc"].items()
+        hashed_address(_parse_hex(address)): parse_alloc_account(entry, _parse_hex(address))
+        for address, entry in genesis["alloc"].items()
     }
     state = WorldState().with_accounts(accounts)
-    timestamp = _number(genesis.get("timestamp", 0))
+    timestamp = _parse_int(genesis.get("timestamp", 0))
     isthmus = spec.is_isthmus(timestamp)
     header = Header(
-        parent_hash=_data(genesis.get("parentHash") or "0x" + bytes(32).hex()),
-        fee_recipient=_data(genesis.get("coinbase", "0x" + bytes(20).hex())),
+        parent_hash=_parse_hex(genesis.get("parentHash") or "0x" + bytes(32).hex()),
+        fee_recipient=_parse_hex(genesis.get("coinbase", "0x" + bytes(20).hex())),
         state_root=state.root,
-        number=_number(genesis.get("number") or 0),
-        gas_limit=_number(genesis["gasLimit"]),
-        gas_used=_number(genesis.get("gasUsed") or 0),
+        number=_parse_int(genesis.get("number") or 0),
+        gas_limit=_parse_int(genesis["gasLimit"]),
+        gas_used=_parse_int(genesis.get("gasUsed") or 0),
         timestamp=timestamp,
-        extra_data=_data(genesis.get("extraData", "0x")),
-        prev_randao=_data(genesis.get("mixHash", "0x" + bytes(32).hex())),
-        nonce=_number(genesis.get("nonce", 0)).to_bytes(8, "big"),
-        difficulty=_number(genesis.get("difficulty", 0)),
-        base_fee_per_gas=_number(genesis.get("baseFeePerGas") or 1_000_000_000),
+        extra_data=_parse_hex(genesis.get("extraData", "0x")),
+        prev_randao=_parse_hex(genesis.get("mixHash", "0x" + bytes(32).hex())),
+        nonce=_parse_int(genesis.get("nonce", 0)).to_bytes(8, "big"),
+        difficulty=_parse_int(genesis.get("difficulty", 0)),
+        base_fee_per_gas=_parse_int(genesis.get("baseFeePerGas") or 1_000_000_000),
         withdrawals_root=state.storage_root(MESSAGE_PASSER) if isthmus else EMPTY_ROOT,
-        blob_gas_used=_number(genesis.get("blobGasUsed") or 0),
-        excess_blob_gas=_number(genesis.get("excessBlobGas") or 0),
+        blob_gas_used=_parse_int(genesis.get("blobGasUsed") or 0),
+        excess_blob_gas=_parse_int(genesis.get("excessBlobGas") or 0),
         requests_hash=EMPTY_REQUESTS_HASH if isthmus else None,
     )
     return spec, Block(header, ()), state
 
 
-def account_of(entry: dict[str, Any], address: bytes = b"") -> Account:
+def parse_alloc_account(entry: dict[str, Any], address: bytes = b"") -> Account:
     """An account as a genesis file has it; where it is a `part` of a forked chain's, slots may be missing."""
     slots = {
-        hashed_slot(int.from_bytes(_data(slot), "big")): int.from_bytes(_data(value), "big")
+        hashed_slot(int.from_bytes(_parse_hex(slot), "big")): int.from_bytes(_parse_hex(value), "big")
         for slot, value in (entry.get("storage") or {}).items()
     }
-    code = Code.of(_data(entry.get("code") or "0x"))
-    storage = write_slots(part_of(address) if entry.get("part") else None, slots)
-    return Account(_number(entry.get("nonce") or 0), _number(entry.get("balance") or 0), code, storage)
+    code = Code.from_bytes(_parse_hex(entry.get("code") or "0x"))
+    storage = write_slots(unfetched_storage(address) if entry.get("part") else None, slots)
+    return Account(_parse_int(entry.get("nonce") or 0), _parse_int(entry.get("balance") or 0), code, storage)
 
 
-def _data(text: str) -> bytes:
+def _parse_hex(text: str) -> bytes:
     digits = text.removeprefix("0x")
     return bytes.fromhex(digits if len(digits) % 2 == 0 else "0" + digits)
 
 
-def _number(value: int | str) -> int:
+def _parse_int(value: int | str) -> int:
     return int(value, 0) if isinstance(value, str) else value

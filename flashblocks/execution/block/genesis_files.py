@@ -22,7 +22,7 @@ _HEADER_NUMBERS = (
 _HEADER_BYTES = {"extraData": None, "mixHash": 32, "parentHash": 32, "coinbase": 20}
 
 
-class Beginning(msgspec.Struct, frozen=True):
+class ChainStart(msgspec.Struct, frozen=True):
     """A genesis that a chain can begin with, and the time from which its blocks are counted."""
 
     genesis: dict[str, Any]
@@ -51,16 +51,18 @@ def check_genesis(genesis: Any, *, with_state: bool = True) -> dict[str, Any]:
         raise ValueError("it has the state's hash alone (stateHash): the accounts themselves are needed")
     if missing:
         raise ValueError(f"no genesis file: {' and '.join(missing)} missing")
-    spelled = {name: _quantity(genesis[name], name) for name in _HEADER_NUMBERS if genesis.get(name) is not None}
+    normalized = {
+        name: _normalize_quantity(genesis[name], name) for name in _HEADER_NUMBERS if genesis.get(name) is not None
+    }
     seconds_of(genesis.get("timestamp") or 0, "timestamp")
     for name, length in _HEADER_BYTES.items():
         if genesis.get(name) is not None:
-            spelled[name] = _bytes(genesis[name], name, length)
+            normalized[name] = _check_hex_bytes(genesis[name], name, length)
     return {
         **genesis,
-        **spelled,
-        "config": _config(genesis["config"]),
-        "alloc": _accounts(genesis.get("alloc") or {}, "alloc"),
+        **normalized,
+        "config": _normalize_config(genesis["config"]),
+        "alloc": _normalize_accounts(genesis.get("alloc") or {}, "alloc"),
     }
 
 
@@ -81,28 +83,28 @@ def read_alloc(document: Any) -> dict[str, dict[str, Any]]:
                 break
     if not isinstance(document, dict) or not document or not all(map(_is_address, document)):
         raise ValueError("no accounts by address: {address: {balance, nonce, code, storage}} is needed")
-    return {_spelled(address): account for address, account in _accounts(document, "").items()}
+    return {_normalize_address(address): account for address, account in _normalize_accounts(document, "").items()}
 
 
 def with_alloc(genesis: dict[str, Any], alloc: Mapping[str, dict[str, Any]]) -> dict[str, Any]:
     """The genesis with these accounts too, each in the place of the one that was there."""
-    there = {_spelled(address): account for address, account in genesis["alloc"].items()}
-    return {**genesis, "alloc": {**there, **alloc}}
+    existing = {_normalize_address(address): account for address, account in genesis["alloc"].items()}
+    return {**genesis, "alloc": {**existing, **alloc}}
 
 
-def beginning(genesis: dict[str, Any], now: int, block_time_s: int) -> Beginning:
+def plan_chain_start(genesis: dict[str, Any], now: int, block_time_s: int) -> ChainStart:
     """How a chain begins whose genesis may lie years back: its first block is of today.
 
     What is older than Isthmus is brought there by that block, as `--override.isthmus` does; the genesis block, and its
     hash, stay what they are.
     """
-    made_at = _number(genesis.get("timestamp") or 0)
-    begins_at = made_at + max(0, now - made_at) // block_time_s * block_time_s
+    genesis_time = _parse_int(genesis.get("timestamp") or 0)
+    begins_at = genesis_time + max(0, now - genesis_time) // block_time_s * block_time_s
     isthmus = genesis["config"].get("isthmusTime")
     if isthmus is None or isthmus > begins_at + block_time_s:
         config = {**genesis["config"], "isthmusTime": begins_at + block_time_s}
         genesis = {**genesis, "config": config}
-    return Beginning(genesis, begins_at)
+    return ChainStart(genesis, begins_at)
 
 
 def with_upgrades(genesis: dict[str, Any], upgrades: Mapping[str, int]) -> dict[str, Any]:
@@ -111,20 +113,20 @@ def with_upgrades(genesis: dict[str, Any], upgrades: Mapping[str, int]) -> dict[
     Raises ValueError where one would begin before another that it stands on.
     """
     config = dict(genesis["config"])
-    for fork, begins in upgrades.items():
+    for fork, activation_s in upgrades.items():
         if fork == "denim":
             _check_base_time(genesis)
-            config["base"] = {**(config.get("base") or {}), "denim": begins}
+            config["base"] = {**(config.get("base") or {}), "denim": activation_s}
             continue
-        config[f"{fork}Time"] = begins
+        config[f"{fork}Time"] = activation_s
         if fork == "karst":
-            config["osakaTime"] = begins
+            config["osakaTime"] = activation_s
     changed = {**genesis, "config": config}
     ChainSpec.from_genesis(changed)
     return changed
 
 
-def begins(genesis: Mapping[str, Any], fork: str) -> int | None:
+def activation_time(genesis: Mapping[str, Any], fork: str) -> int | None:
     """When a chain changes to one of `UPGRADES`, in seconds since 1970; None where it never does."""
     config = genesis["config"]
     found: int | None = (config.get("base") or {}).get("denim") if fork == "denim" else config.get(f"{fork}Time")
@@ -133,12 +135,12 @@ def begins(genesis: Mapping[str, Any], fork: str) -> int | None:
 
 def _check_base_time(genesis: Mapping[str, Any]) -> None:
     """The protocol puts the contract behind a proxy that the chain must have had from its first block on."""
-    alloc = {_spelled(address): account for address, account in genesis["alloc"].items()}
+    alloc = {_normalize_address(address): account for address, account in genesis["alloc"].items()}
     if not alloc.get("0x" + BASE_TIME.hex(), {}).get("code"):
         raise ValueError(f"Denim needs the proxy of BaseTime at 0x{BASE_TIME.hex()}, and the genesis has none")
 
 
-def _config(config: Any) -> dict[str, Any]:
+def _normalize_config(config: Any) -> dict[str, Any]:
     """Its numbers as numbers: some tools write them as text."""
     if not isinstance(config, dict):
         raise ValueError("config: an object is needed")
@@ -148,54 +150,61 @@ def _config(config: Any) -> dict[str, Any]:
         if value is not None and _CONFIG_NUMBER.fullmatch(name)
     }
     if config.get("optimism"):
-        numbers["optimism"] = _config(config["optimism"])
+        numbers["optimism"] = _normalize_config(config["optimism"])
     if config.get("base"):
         numbers["base"] = {name: number_of(value, f"config.base.{name}") for name, value in config["base"].items()}
     return {**config, **numbers}
 
 
-def _accounts(alloc: Any, place: str) -> dict[str, dict[str, Any]]:
+def _normalize_accounts(alloc: Any, json_path: str) -> dict[str, dict[str, Any]]:
     if not isinstance(alloc, dict):
-        raise ValueError(f"{place}: an object is needed")
-    return {address: _account(address, account, f"{place}.{address}".lstrip(".")) for address, account in alloc.items()}
-
-
-def _account(address: str, account: Any, place: str) -> dict[str, Any]:
-    if not _is_address(address) or not isinstance(account, dict):
-        raise ValueError(f"{place}: {{address: {{balance, nonce, code, storage}}}} is needed")
-    spell: dict[str, Callable[[Any, str], Any]] = {
-        "balance": _quantity,
-        "nonce": _quantity,
-        "code": _bytes,
-        "storage": _storage,
+        raise ValueError(f"{json_path}: an object is needed")
+    return {
+        address: _normalize_account(address, account, f"{json_path}.{address}".lstrip("."))
+        for address, account in alloc.items()
     }
-    return account | {name: spell[name](account[name], f"{place}.{name}") for name in spell if account.get(name)}
 
 
-def _storage(slots: Any, place: str) -> dict[str, str]:
+def _normalize_account(address: str, account: Any, json_path: str) -> dict[str, Any]:
+    if not _is_address(address) or not isinstance(account, dict):
+        raise ValueError(f"{json_path}: {{address: {{balance, nonce, code, storage}}}} is needed")
+    normalizers: dict[str, Callable[[Any, str], Any]] = {
+        "balance": _normalize_quantity,
+        "nonce": _normalize_quantity,
+        "code": _check_hex_bytes,
+        "storage": _normalize_storage,
+    }
+    return account | {
+        name: normalizers[name](account[name], f"{json_path}.{name}") for name in normalizers if account.get(name)
+    }
+
+
+def _normalize_storage(slots: Any, json_path: str) -> dict[str, str]:
     if not isinstance(slots, dict):
-        raise ValueError(f"{place}: an object is needed")
-    return {_word(slot, place): _word(value, f"{place}.{slot}") for slot, value in slots.items()}
+        raise ValueError(f"{json_path}: an object is needed")
+    return {
+        _normalize_word(slot, json_path): _normalize_word(value, f"{json_path}.{slot}") for slot, value in slots.items()
+    }
 
 
-def _word(value: Any, place: str) -> str:
+def _normalize_word(value: Any, json_path: str) -> str:
     """A slot or what is in it: hexadecimal digits, where not a number."""
     if isinstance(value, str) and re.fullmatch("(0x)?[0-9a-fA-F]{0,64}", value):
         return value
-    return _quantity(value, place)
+    return _normalize_quantity(value, json_path)
 
 
-def _quantity(value: Any, place: str) -> str:
+def _normalize_quantity(value: Any, json_path: str) -> str:
     """As it is where it is hexadecimal already."""
-    number = number_of(value, place)
+    number = number_of(value, json_path)
     return value if isinstance(value, str) and value[:2] == "0x" else hex(number)
 
 
-def _bytes(value: Any, place: str, length: int | None = None) -> str:
+def _check_hex_bytes(value: Any, json_path: str, length: int | None = None) -> str:
     if not isinstance(value, str) or not re.fullmatch("(0x)?[0-9a-fA-F]*", value):
-        raise ValueError(f"{place}: hexadecimal digits are needed")
+        raise ValueError(f"{json_path}: hexadecimal digits are needed")
     if length is not None and len(value.removeprefix("0x")) > 2 * length:
-        raise ValueError(f"{place}: {length} bytes are needed")
+        raise ValueError(f"{json_path}: {length} bytes are needed")
     return value
 
 
@@ -203,9 +212,9 @@ def _is_address(text: str) -> bool:
     return re.fullmatch("(0x|0X)?[0-9a-fA-F]{40}", text) is not None
 
 
-def _spelled(address: str) -> str:
+def _normalize_address(address: str) -> str:
     return "0x" + address[-40:].lower()
 
 
-def _number(value: int | str) -> int:
+def _parse_int(value: int | str) -> int:
     return int(value, 0) if isinstance(value, str) else value

@@ -5,7 +5,7 @@ from flashblocks.execution.block.open_block import GAS_LIMIT_END, OpenBlock
 from flashblocks.execution.chain_spec import ChainSpec
 from flashblocks.execution.errors import InvalidBlock, InvalidTransaction
 from flashblocks.execution.primitives.header import EMPTY_REQUESTS_HASH, EMPTY_UNCLES_HASH, Block, Header
-from flashblocks.execution.primitives.post_exec import refunds_of
+from flashblocks.execution.primitives.post_exec import block_refunds
 from flashblocks.execution.primitives.receipt import Receipt
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.execution.state.block_state import BlockHashes
@@ -28,7 +28,7 @@ def check_header(spec: ChainSpec, parent: Header, header: Header) -> None:
         raise InvalidBlock(f"parent hash 0x{header.parent_hash.hex()} is not 0x{parent.hash.hex()}")
     if header.number != parent.number + 1:
         raise InvalidBlock(f"invalid block number {header.number} after {parent.number}")
-    if not spec.follows(parent.timestamp, header.timestamp):
+    if not spec.is_valid_child_timestamp(parent.timestamp, header.timestamp):
         raise InvalidBlock(f"timestamp {header.timestamp} is not after the parent's {parent.timestamp}")
     if not 0 < header.gas_limit < GAS_LIMIT_END:
         raise InvalidBlock(f"invalid gasLimit: {header.gas_limit}")
@@ -64,9 +64,9 @@ def execute_block(
     """
     header = block.header
     check_header(spec, parent, header)
-    working = OpenBlock.on_header(spec, parent, header, parent_state, block_hashes=block_hashes)
+    working = OpenBlock.from_header(spec, parent, header, parent_state, block_hashes=block_hashes)
     try:
-        working.expect_refunds(refunds_of(block.transactions))
+        working.expect_refunds(block_refunds(block.transactions))
     except InvalidTransaction as error:
         raise InvalidBlock(str(error)) from error
     transactions: tuple[Transaction | bytes, ...] = block.transactions if decoded is None else decoded
@@ -75,7 +75,7 @@ def execute_block(
             working.append(transaction)
         except InvalidTransaction as error:
             raise InvalidBlock(f"could not apply tx {index}: {error}") from error
-    if working.lacks_time:
+    if working.needs_base_time_deposit:
         raise InvalidBlock("transactions[1] must be the BaseTime deposit")
     sealed = working.seal()
     for field in COMPUTED_FIELDS:

@@ -5,7 +5,12 @@ from copy import copy
 
 import msgspec
 
-from flashblocks.execution.block.base_time import Due, check_told, put_in_place, tells_time
+from flashblocks.execution.block.base_time import (
+    ExpectedBlockTime,
+    check_millis_stored,
+    install_implementation,
+    is_base_time_deposit,
+)
 from flashblocks.execution.block.fees import (
     MESSAGE_PASSER,
     L1Parameters,
@@ -16,17 +21,17 @@ from flashblocks.execution.block.fees import (
     next_base_fee,
     read_l1_parameters,
 )
-from flashblocks.execution.block.system_calls import begin_block
-from flashblocks.execution.block.transact import Outcome, apply_transaction, precompile_addresses
+from flashblocks.execution.block.system_calls import run_system_calls
+from flashblocks.execution.block.transact import TransactionOutcome, apply_transaction, precompile_addresses
 from flashblocks.execution.chain_spec import ChainSpec
-from flashblocks.execution.errors import InvalidAttributes, InvalidTransaction, NeedsState
+from flashblocks.execution.errors import InvalidAttributes, InvalidTransaction, StateNotFetched
 from flashblocks.execution.primitives.header import EMPTY_REQUESTS_HASH, EMPTY_ROOT, ZERO_BLOOM, Block, Header
-from flashblocks.execution.primitives.post_exec import POST_EXEC_TYPE, decode_post_exec, refunds_of
+from flashblocks.execution.primitives.post_exec import POST_EXEC_TYPE, block_refunds, decode_post_exec
 from flashblocks.execution.primitives.receipt import DEPOSIT_RECEIPT_VERSION, Receipt, bloom_bits
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction
 from flashblocks.execution.state.block_state import BlockHashes, BlockState, Environment
-from flashblocks.execution.state.fork import brings_parts, read_parts, with_parts
-from flashblocks.execution.state.ordered import OrderedTrie
+from flashblocks.execution.state.fork_import import decode_import_deposit, is_import_deposit, with_fetched_state
+from flashblocks.execution.state.ordered_trie import OrderedTrie
 from flashblocks.execution.state.world import WorldState
 from flashblocks.wire.engine import PayloadAttributes
 
@@ -35,7 +40,7 @@ GAS_LIMIT_END = 1 << 63
 NO_L1_PARAMETERS = L1Parameters(0, 0, 0, 0, 0, 0, 0)
 
 
-class Sealed(msgspec.Struct, frozen=True):
+class SealedBlock(msgspec.Struct, frozen=True):
     """The valid block of a prefix, with the state after it. `transactions` are the raw bytes."""
 
     header: Header
@@ -49,17 +54,17 @@ class Sealed(msgspec.Struct, frozen=True):
         return Block(self.header, self.transactions)
 
 
-class Mark(msgspec.Struct, frozen=True):
+class BlockCheckpoint(msgspec.Struct, frozen=True):
     """A place in an open block to which it can be rolled back. Good for that block only, and only backwards."""
 
     _state: BlockState
     _undo_length: int
-    _transactions: int
-    _progress: "_Progress"
+    _transaction_count: int
+    _totals: "_RunningTotals"
     _tries: tuple[OrderedTrie, OrderedTrie]
 
 
-class _Progress(msgspec.Struct):
+class _RunningTotals(msgspec.Struct):
     """The sums that grow with every transaction."""
 
     gas_used: int = 0
@@ -78,22 +83,28 @@ class OpenBlock:
     """
 
     def __init__(
-        self, spec: ChainSpec, header: Header, state: BlockState, *, only_deposits: bool, due: Due | None
+        self,
+        spec: ChainSpec,
+        header: Header,
+        state: BlockState,
+        *,
+        only_deposits: bool,
+        expected_time: ExpectedBlockTime | None,
     ) -> None:
         """For `start` and `on_header`, which open one."""
         self.spec = spec
         self.parent_hash, self.base_fee, self.number = header.parent_hash, header.base_fee_per_gas, header.number
         self.attributes: PayloadAttributes | None = None
-        self.is_trial = False
+        self.is_dry_run = False
         """Nobody will see it: a deposit that lacks parts of a forked chain raises NeedsState, as others do."""
         self._header, self._state = header, state
-        self._due = due  # among several blocks of one second
+        self._expected_time = expected_time  # among several blocks of one second
         self._warm = precompile_addresses(state.environment.rules) | {header.fee_recipient}
         self._only_deposits = only_deposits
         self._refunds: Mapping[int, int] = {}  # by index
         self._transactions: list[bytes] = []
         self._receipts: list[Receipt] = []
-        self._progress = _Progress()
+        self._totals = _RunningTotals()
         self._tries = OrderedTrie(), OrderedTrie()  # transactions and receipts, as of the last seal
 
     @staticmethod
@@ -110,7 +121,7 @@ class OpenBlock:
         The transactions in `attributes` are not executed: append them first. `block_hashes` gives the hashes of older
         ancestors to BLOCKHASH (see `BlockHashes`). Raises InvalidAttributes.
         """
-        if not spec.follows(parent.timestamp, attributes.timestamp):
+        if not spec.is_valid_child_timestamp(parent.timestamp, attributes.timestamp):
             raise InvalidAttributes(f"timestamp {attributes.timestamp} is not after the parent's {parent.timestamp}")
         if not 0 < attributes.gas_limit < GAS_LIMIT_END:
             raise InvalidAttributes(f"gas limit {attributes.gas_limit}")
@@ -129,13 +140,13 @@ class OpenBlock:
             parent_beacon_root=attributes.parent_beacon_block_root,
             requests_hash=EMPTY_REQUESTS_HASH if spec.is_isthmus(attributes.timestamp) else None,
         )
-        block = OpenBlock.on_header(spec, parent, header, state, block_hashes=block_hashes)
+        block = OpenBlock.from_header(spec, parent, header, state, block_hashes=block_hashes)
         block.attributes = attributes
-        block.expect_refunds(refunds_of(attributes.transactions))
+        block.expect_refunds(block_refunds(attributes.transactions))
         return block
 
     @staticmethod
-    def on_header(
+    def from_header(
         spec: ChainSpec,
         parent: Header,
         header: Header,
@@ -144,18 +155,18 @@ class OpenBlock:
         block_hashes: BlockHashes | None = None,
     ) -> "OpenBlock":
         """Open the block with the environment of `header` (its roots and sums are ignored) on the parent's `state`."""
-        working = BlockState(state, Environment.of(spec, header, block_hashes))
-        begin_block(working, header.parent_hash, header.parent_beacon_root)
-        due = Due.after(spec, parent, state, header.timestamp)
-        if due is not None and (not parent.number or not spec.is_denim(parent.timestamp)):
-            put_in_place(working)
-        only_deposits = spec.holds_only_deposits(parent.timestamp, header.timestamp)
-        return OpenBlock(spec, header, working, only_deposits=only_deposits, due=due)
+        working = BlockState(state, Environment.from_header(spec, header, block_hashes))
+        run_system_calls(working, header.parent_hash, header.parent_beacon_root)
+        expected_time = ExpectedBlockTime.for_child(spec, parent, state, header.timestamp)
+        if expected_time is not None and (not parent.number or not spec.is_denim(parent.timestamp)):
+            install_implementation(working)
+        only_deposits = spec.is_deposits_only(parent.timestamp, header.timestamp)
+        return OpenBlock(spec, header, working, only_deposits=only_deposits, expected_time=expected_time)
 
     @property
     def gas_used(self) -> int:
         """Gas of all appended transactions."""
-        return self._progress.gas_used
+        return self._totals.gas_used
 
     @property
     def gas_limit(self) -> int:
@@ -183,24 +194,24 @@ class OpenBlock:
         return len(self._transactions)
 
     @property
-    def lacks_time(self) -> bool:
+    def needs_base_time_deposit(self) -> bool:
         """Whether the transaction that tells the block's milliseconds is still to come."""
-        return self._due is not None and len(self._transactions) < 2
+        return self._expected_time is not None and len(self._transactions) < 2
 
     @property
     def da_size(self) -> int:
         """Estimated size of the paid transactions in an L1 batch, in bytes."""
-        return self._progress.da_size
+        return self._totals.da_size
 
     @property
     def da_footprint(self) -> int:
         """Gas of the block's DA budget used so far (Jovian; 0 before)."""
-        return self._progress.da_footprint
+        return self._totals.da_footprint
 
     @property
-    def ran(self) -> bytes | None:
+    def last_revm_result(self) -> bytes | None:
         """What the engine answered to the last transaction's call; None where none ran, or the interpreter did."""
-        return self._state.ran
+        return self._state.last_revm_result
 
     @property
     def state(self) -> BlockState:
@@ -224,7 +235,7 @@ class OpenBlock:
         *,
         deadline: float | None = None,
         clock: Callable[[], float] | None = None,
-        known: bytes | None = None,
+        precomputed: bytes | None = None,
     ) -> Receipt:
         """Execute one transaction at the end of the block.
 
@@ -234,15 +245,15 @@ class OpenBlock:
         """
         tx = transaction if isinstance(transaction, Transaction) else decode_transaction(transaction)
         state = self._state
-        progress = self._progress
-        if progress.closed:
+        totals = self._totals
+        if totals.closed:
             raise InvalidTransaction("nothing follows a post-exec transaction")
         if tx.type == POST_EXEC_TYPE:
-            return self._close(tx)
-        tells = (tx.is_deposit or self._due is not None) and self._tells_time(tx)
-        if state.base.is_forked and brings_parts(tx):
-            return self._bring_in(tx)
-        l1 = progress.l1
+            return self._append_post_exec(tx)
+        sets_base_time = (tx.is_deposit or self._expected_time is not None) and self._check_base_time_deposit(tx)
+        if state.base.is_forked and is_import_deposit(tx):
+            return self._import_fork_state(tx)
+        l1 = totals.l1
         if l1 is None and not tx.is_deposit:
             l1 = read_l1_parameters(state, state.environment.rules)
         footprint = 0
@@ -251,63 +262,68 @@ class OpenBlock:
                 raise InvalidTransaction("the first block of a fork holds deposits only")
             assert l1 is not None
             footprint = da_footprint(tx.fee_size, l1) if l1.da_footprint_gas_scalar else 0
-            if footprint and progress.da_footprint + footprint > self._header.gas_limit:
+            if footprint and totals.da_footprint + footprint > self._header.gas_limit:
                 raise InvalidTransaction("DA footprint limit reached")
         checkpoint = state.snapshot()
-        state.deadline, state.clock, state.known, state.ran = deadline, clock, known, None
+        state.deadline, state.clock, state.precomputed_result, state.last_revm_result = (
+            deadline,
+            clock,
+            precomputed,
+            None,
+        )
         try:
             outcome = apply_transaction(
                 state,
                 self._warm,
                 tx,
                 l1 or NO_L1_PARAMETERS,
-                self._header.gas_limit - progress.gas_used - progress.gas_refunded,
+                self._header.gas_limit - totals.gas_used - totals.gas_refunded,
                 gas_refund=self._refunds.get(len(self._transactions), 0),
             )
-            if tells:
-                check_told(state, tx, succeeded=outcome.success)
+            if sets_base_time:
+                check_millis_stored(state, tx, succeeded=outcome.success)
         except BaseException as error:
             state.revert(checkpoint)
-            if self.is_trial or not (isinstance(error, NeedsState) and tx.is_deposit):
+            if self.is_dry_run or not (isinstance(error, StateNotFetched) and tx.is_deposit):
                 raise
             # Everybody lacks the same parts. A deposit has to be in the block all the same, so it fails, whole.
-            outcome = Outcome(False, tx.gas_limit, (), b"", str(error), None, 0, 0, 0)
+            outcome = TransactionOutcome(False, tx.gas_limit, (), b"", str(error), None, 0, 0, 0)
         state.end_transaction()
-        return self._record(tx, outcome, l1, footprint)
+        return self._record_receipt(tx, outcome, l1, footprint)
 
-    def _bring_in(self, tx: Transaction) -> Receipt:
+    def _import_fork_state(self, tx: Transaction) -> Receipt:
         """Parts of the forked chain's state: what comes after them may touch them."""
-        parts = read_parts(tx)
-        self._state = self._state.fork(lambda state: with_parts(state, parts))
-        return self._record(tx, Outcome(True, 0, (), b"", None, None, 0, 0, 0), None, 0)
+        fetched = decode_import_deposit(tx)
+        self._state = self._state.fork(lambda state: with_fetched_state(state, fetched))
+        return self._record_receipt(tx, TransactionOutcome(True, 0, (), b"", None, None, 0, 0, 0), None, 0)
 
-    def _tells_time(self, tx: Transaction) -> bool:
+    def _check_base_time_deposit(self, tx: Transaction) -> bool:
         """Whether this is the transaction that tells the milliseconds: the second one, where there are any, and no
         other."""
-        if self.is_trial:
+        if self.is_dry_run:
             return False
-        if self._due is None or len(self._transactions) != 1:
-            if tx.is_deposit and tells_time(tx):
+        if self._expected_time is None or len(self._transactions) != 1:
+            if tx.is_deposit and is_base_time_deposit(tx):
                 raise InvalidTransaction("a BaseTime deposit has no place here")
             return False
-        fault = self._due.fault(self.timestamp, (self._transactions[0], tx.raw))
-        if fault is not None:
-            raise InvalidTransaction(fault)
+        error = self._expected_time.find_error(self.timestamp, (self._transactions[0], tx.raw))
+        if error is not None:
+            raise InvalidTransaction(error)
         return True
 
-    def _close(self, tx: Transaction) -> Receipt:
+    def _append_post_exec(self, tx: Transaction) -> Receipt:
         """End the block with what was given back in it; it must be what was settled."""
         if not self._state.environment.rules.lagoon:
             raise InvalidTransaction("transaction type not supported")
         settled = {index: receipt.gas_refund for index, receipt in enumerate(self._receipts) if receipt.gas_refund}
         if decode_post_exec(tx.raw) != (self.number, settled):
             raise InvalidTransaction("post-exec transaction: not of this block, or not the refunds that were settled")
-        progress = self._progress
-        progress.closed = True
+        totals = self._totals
+        totals.closed = True
         receipt = Receipt(
             type=tx.type,
             status=1,
-            cumulative_gas_used=progress.gas_used,
+            cumulative_gas_used=totals.gas_used,
             gas_used=0,
             logs=(),
             bloom=ZERO_BLOOM,
@@ -318,74 +334,76 @@ class OpenBlock:
         self._receipts.append(receipt)
         return receipt
 
-    def _record(self, tx: Transaction, outcome: Outcome, l1: L1Parameters | None, footprint: int) -> Receipt:
-        progress = self._progress
-        progress.gas_used += outcome.gas_used
-        progress.gas_refunded += outcome.gas_refund
+    def _record_receipt(
+        self, tx: Transaction, outcome: TransactionOutcome, l1: L1Parameters | None, footprint: int
+    ) -> Receipt:
+        totals = self._totals
+        totals.gas_used += outcome.gas_used
+        totals.gas_refunded += outcome.gas_refund
         bloom = ZERO_BLOOM
         if outcome.logs:
             bits = bloom_bits(outcome.logs)
-            progress.bloom |= bits
+            totals.bloom |= bits
             bloom = bits.to_bytes(256, "big")
-        receipt = make_receipt(
+        receipt = build_receipt(
             tx,
             outcome,
-            cumulative_gas_used=progress.gas_used,
+            cumulative_gas_used=totals.gas_used,
             bloom=bloom,
             l1=l1,
             footprint=footprint,
             environment=self._state.environment,
         )
         if not tx.is_deposit:
-            progress.l1 = l1
-            progress.da_size += l1_gas_used(tx.fee_size) // 16
-            progress.da_footprint += footprint
+            totals.l1 = l1
+            totals.da_size += l1_gas_used(tx.fee_size) // 16
+            totals.da_footprint += footprint
         self._transactions.append(tx.raw)
         self._receipts.append(receipt)
         return receipt
 
-    def seal(self) -> Sealed:
+    def seal(self) -> SealedBlock:
         """The valid block of everything appended so far, and the state after it. Appending may go on afterwards."""
         self._extend_tries()
-        state = self._state.world()
-        progress = self._progress
+        state = self._state.world_state()
+        totals = self._totals
         rules = self._state.environment.rules
         header = msgspec.structs.replace(
             self._header,
             state_root=state.root,
             transactions_root=self._tries[0].root,
             receipts_root=self._tries[1].root,
-            logs_bloom=progress.bloom.to_bytes(256, "big"),
-            gas_used=progress.gas_used,
+            logs_bloom=totals.bloom.to_bytes(256, "big"),
+            gas_used=totals.gas_used,
             withdrawals_root=state.storage_root(MESSAGE_PASSER) if rules.isthmus else EMPTY_ROOT,
-            blob_gas_used=progress.da_footprint,
+            blob_gas_used=totals.da_footprint,
         )
-        return Sealed(header, state, tuple(self._receipts), tuple(self._transactions))
+        return SealedBlock(header, state, tuple(self._receipts), tuple(self._transactions))
 
     def _extend_tries(self) -> None:
         transactions, receipts = self._tries
         self._tries = (
-            transactions.plus(self._transactions[transactions.count :]),
-            receipts.plus([receipt.consensus_rlp() for receipt in self._receipts[receipts.count :]]),
+            transactions.extended(self._transactions[transactions.count :]),
+            receipts.extended([receipt.consensus_rlp() for receipt in self._receipts[receipts.count :]]),
         )
 
-    def mark(self) -> Mark:
+    def checkpoint(self) -> BlockCheckpoint:
         """Remember this place; costs nothing."""
-        progress = copy(self._progress)
-        return Mark(self._state, self._state.snapshot(), len(self._transactions), progress, self._tries)
+        totals = copy(self._totals)
+        return BlockCheckpoint(self._state, self._state.snapshot(), len(self._transactions), totals, self._tries)
 
-    def rollback(self, mark: Mark) -> None:
+    def rollback(self, checkpoint: BlockCheckpoint) -> None:
         """Forget everything appended after `mark`; marks made after it are void."""
-        if mark._transactions > len(self._transactions):
+        if checkpoint._transaction_count > len(self._transactions):
             raise ValueError("the mark lies ahead of the block")
-        self._state = mark._state  # another one since parts of a forked chain came in
-        self._state.revert(mark._undo_length)
-        self._progress = copy(mark._progress)
-        if self._tries[0].count > mark._transactions:
+        self._state = checkpoint._state  # another one since parts of a forked chain came in
+        self._state.revert(checkpoint._undo_length)
+        self._totals = copy(checkpoint._totals)
+        if self._tries[0].count > checkpoint._transaction_count:
             # The tries hold more, and an index trie has no cheap truncation: those of then are taken up again.
-            self._tries = mark._tries
-        del self._transactions[mark._transactions :]
-        del self._receipts[mark._transactions :]
+            self._tries = checkpoint._tries
+        del self._transactions[checkpoint._transaction_count :]
+        del self._receipts[checkpoint._transaction_count :]
 
     def new_account_balances(self) -> dict[bytes, int]:
         """Balance in wei of every account written since the block began, as it is now."""
@@ -397,10 +415,12 @@ class OpenBlock:
         other = copy(self)
         other._state = self._state.fork()
         other._transactions, other._receipts = list(self._transactions), list(self._receipts)
-        other._progress = copy(self._progress)
+        other._totals = copy(self._totals)
         return other
 
-    def gone_on(self, sealed: Sealed, transactions: Sequence[Transaction], touched: Iterable[bytes]) -> "OpenBlock":
+    def resume_from(
+        self, sealed: SealedBlock, transactions: Sequence[Transaction], touched: Iterable[bytes]
+    ) -> "OpenBlock":
         """This block, just opened, standing where another has sealed it: nothing is executed.
 
         `transactions` are the ones in `sealed`, without a post-exec transaction; `touched` is every account that they
@@ -411,7 +431,7 @@ class OpenBlock:
         other._state = self._state.fork(lambda _: sealed.state, touched)
         other._transactions, other._receipts = list(sealed.transactions[:count]), list(sealed.receipts[:count])
         paid = [tx for tx in transactions if not tx.is_deposit]
-        other._progress = _Progress(
+        other._totals = _RunningTotals(
             gas_used=sealed.header.gas_used,
             gas_refunded=sum(receipt.gas_refund or 0 for receipt in other._receipts),
             bloom=int.from_bytes(sealed.header.logs_bloom, "big"),
@@ -421,9 +441,9 @@ class OpenBlock:
         return other
 
 
-def make_receipt(
+def build_receipt(
     tx: Transaction,
-    outcome: Outcome,
+    outcome: TransactionOutcome,
     *,
     cumulative_gas_used: int,
     bloom: bytes,

@@ -7,11 +7,11 @@ from flashblocks.execution.errors import InvalidBlock
 from flashblocks.execution.primitives.header import DEPOSIT_TYPE, EMPTY_REQUESTS_HASH, EMPTY_ROOT, Block, Header
 from flashblocks.execution.primitives.post_exec import POST_EXEC_TYPE
 from flashblocks.execution.primitives.receipt import Receipt
-from flashblocks.execution.state.ordered import ordered_root
+from flashblocks.execution.state.ordered_trie import ordered_root
 from flashblocks.wire.engine import Envelope, ExecutionPayload
 
 
-def block_of(spec: ChainSpec, envelope: Envelope, transactions_root: bytes | None = None) -> Block:
+def block_from_envelope(spec: ChainSpec, envelope: Envelope, transactions_root: bytes | None = None) -> Block:
     """The block that a payload describes; raises InvalidBlock when it does not hash to the payload's blockHash.
 
     `transactions_root` is that of its transactions, where it is known.
@@ -54,7 +54,7 @@ def block_value(header: Header, receipts: Iterable[Receipt]) -> int:
     )
 
 
-def envelope_of(block: Block, receipts: Iterable[Receipt] = ()) -> Envelope:
+def envelope_from_block(block: Block, receipts: Iterable[Receipt] = ()) -> Envelope:
     """The payload of a block, with its parent beacon block root and, where the receipts are given, its value."""
     header = block.header
     payload = ExecutionPayload(

@@ -3,7 +3,7 @@
 Only behaviour that the protocol and its clients rely on is there, without the upgrade proxies of the originals.
 """
 
-from flashblocks.execution.evm.assembler import answer_text, assemble, dispatch, selector
+from flashblocks.execution.evm.assembler import assemble, dispatch, return_string, selector
 from flashblocks.execution.primitives.keccak import keccak256
 
 DEPOSITOR = bytes.fromhex("deaddeaddeaddeaddeaddeaddeaddeaddead0001")
@@ -33,8 +33,8 @@ _L1_BLOCK_CONSTANTS = {
     "DEPOSITOR_ACCOUNT()": ("depositor", f"0x{DEPOSITOR.hex()} push0 mstore 32 push0 return"),
     "isCustomGasToken()": ("custom_gas_token", "32 push0 return"),
     "gasPayingToken()": ("gas_token", f"0x{'ee' * 20} push0 mstore 18 32 mstore 64 push0 return"),
-    "gasPayingTokenName()": ("gas_token_name", answer_text("Ether")),
-    "gasPayingTokenSymbol()": ("gas_token_symbol", answer_text("ETH")),
+    "gasPayingTokenName()": ("gas_token_name", return_string("Ether")),
+    "gasPayingTokenSymbol()": ("gas_token_symbol", return_string("ETH")),
 }
 
 # The attributes' calldata is packed after the selector: basefeeScalar u32, blobBaseFeeScalar u32, sequenceNumber u64,
@@ -52,7 +52,7 @@ def l1_block_code() -> bytes:
         **{signature: label for signature, (label, _) in _L1_BLOCK_CONSTANTS.items()},
     }
     source = [dispatch(functions), "push0 push0 revert"]
-    source += [f"{label}: {answer}" for label, answer in _L1_BLOCK_CONSTANTS.values()]
+    source += [f"{label}: {body}" for label, body in _L1_BLOCK_CONSTANTS.values()]
     for index, (slot, shift, width) in enumerate(L1_BLOCK_GETTERS.values()):
         mask = "" if width == 256 else f"0x{'ff' * (width // 8)} and"
         source.append(f"get{index}: {slot} sload {shift} shr {mask} push0 mstore 32 push0 return")
@@ -79,8 +79,8 @@ def l1_block_code() -> bytes:
 def require_depositor(label: str) -> str:
     """Source that goes on only where the protocol itself calls; `label` makes its own one unique."""
     allowed = f"{label}_allowed"
-    refuse = f"0x{NOT_DEPOSITOR.hex()} 224 shl push0 mstore 4 push0 revert"
-    return f"caller 0x{DEPOSITOR.hex()} eq @{allowed} jumpi {refuse} {allowed}:"
+    revert = f"0x{NOT_DEPOSITOR.hex()} 224 shl push0 mstore 4 push0 revert"
+    return f"caller 0x{DEPOSITOR.hex()} eq @{allowed} jumpi {revert} {allowed}:"
 
 
 MESSAGE_PASSED_TOPIC = keccak256(b"MessagePassed(uint256,address,address,uint256,uint256,bytes,bytes32)")

@@ -4,7 +4,7 @@ Multicall3 and Create2Deployer are assembly of our own after the interfaces of t
 not ours to write: Foundry compares its code's hash before it uses it.
 """
 
-from flashblocks.execution.evm.assembler import assemble, dispatch, refuse_text
+from flashblocks.execution.evm.assembler import assemble, dispatch, revert_with_reason
 
 DEPLOYMENT_PROXY = bytes.fromhex("4e59b44847b379578588920ca78fbf26c0b4956c")
 SAFE_SINGLETON_FACTORY = bytes.fromhex("914d7fec6aac8cd542e72bca78b30650d45643d7")
@@ -53,13 +53,13 @@ _MULTICALL_GETTERS = {
 # where those of the results do in the answer, END where the next result goes. A call is (address, [may fail, [value,]]
 # bytes): BYTES is where in it the place of its bytes stands. MAY_FAIL is for those that do not say it themselves.
 _CALLS, _COUNT, _INDEX, _OFFSETS, _END, _BYTES, _MAY_FAIL, _ONLY_BYTES, _SPENT, _CALL = range(0, 320, 32)
-_ANSWER = 320
+_OUTPUT_OFFSET = 320
 
 
 def multicall_code() -> bytes:
     """Multicall3: many calls in one, each answered with whether it succeeded and what it returned."""
     getters = {signature: f"get{index}" for index, signature in enumerate(_MULTICALL_GETTERS)}
-    answers = [
+    getter_bodies = [
         f"get{index}: callvalue @refuse jumpi {value} push0 mstore 32 push0 return"
         for index, value in enumerate(_MULTICALL_GETTERS.values())
     ]
@@ -67,24 +67,24 @@ def multicall_code() -> bytes:
         f"""
         {dispatch(_MULTICALL_BATCHES | getters)}
         refuse: push0 push0 revert
-        {" ".join(answers)}
+        {" ".join(getter_bodies)}
 
         aggregate:                          ; -> (block number, bytes[])
             1 {_ONLY_BYTES} mstore
-            number {_ANSWER} mstore 64 {_ANSWER + 32} mstore {_ANSWER + 64} 4 32 @begin jump
+            number {_OUTPUT_OFFSET} mstore 64 {_OUTPUT_OFFSET + 32} mstore {_OUTPUT_OFFSET + 64} 4 32 @begin jump
         try_aggregate:                      ; -> (bool, bytes)[]
             4 calldataload iszero {_MAY_FAIL} mstore
-            32 {_ANSWER} mstore {_ANSWER + 32} 36 32 @begin jump
+            32 {_OUTPUT_OFFSET} mstore {_OUTPUT_OFFSET + 32} 36 32 @begin jump
         try_block_and_aggregate:            ; -> (block number, block hash, (bool, bytes)[])
             4 calldataload iszero {_MAY_FAIL} mstore 36 @with_block jump
         block_and_aggregate:
             4
         with_block:                         ; the hash of the block that runs is not known yet: zero
-            number {_ANSWER} mstore 96 {_ANSWER + 64} mstore {_ANSWER + 96} swap1 32 @begin jump
+            number {_OUTPUT_OFFSET} mstore 96 {_OUTPUT_OFFSET + 64} mstore {_OUTPUT_OFFSET + 96} swap1 32 @begin jump
         aggregate3:                         ; -> (bool, bytes)[]
-            32 {_ANSWER} mstore {_ANSWER + 32} 4 64 @begin jump
+            32 {_OUTPUT_OFFSET} mstore {_OUTPUT_OFFSET + 32} 4 64 @begin jump
         aggregate3_value:
-            32 {_ANSWER} mstore {_ANSWER + 32} 4 96
+            32 {_OUTPUT_OFFSET} mstore {_OUTPUT_OFFSET + 32} 4 96
 
         begin:                              ; (where the results go, where the calls' place stands, BYTES)
             {_BYTES} mstore
@@ -113,7 +113,7 @@ def multicall_code() -> bytes:
         asked_once:
             {_MAY_FAIL} mload @succeeded jumpi
         failed:
-            {refuse_text("Multicall3: call failed")}
+            {revert_with_reason("Multicall3: call failed")}
         succeeded:                          ; (whether it did)
             {_END} mload mstore {_ONLY_BYTES} mload @bytes jumpi
             64 {_END} mload 32 add mstore {_END} mload 64 add {_END} mstore
@@ -127,9 +127,9 @@ def multicall_code() -> bytes:
         done:
             {_BYTES} mload 96 eq iszero @all_spent jumpi
             {_SPENT} mload callvalue eq @all_spent jumpi
-            {refuse_text("Multicall3: value mismatch")}
+            {revert_with_reason("Multicall3: value mismatch")}
         all_spent:
-            {_ANSWER} {_END} mload sub {_ANSWER} return
+            {_OUTPUT_OFFSET} {_END} mload sub {_OUTPUT_OFFSET} return
         """
     )
 
@@ -154,8 +154,8 @@ def create2_deployer_code() -> bytes:
             dup1 0xffffffff lt @refuse jumpi
             dup1 swap2 32 add push0 calldatacopy
             36 calldataload swap1 push0 4 calldataload create2 iszero @failed jumpi stop
-        empty: {refuse_text("Create2: bytecode length is zero")}
-        failed: {refuse_text("Create2: Failed on deploy")}
+        empty: {revert_with_reason("Create2: bytecode length is zero")}
+        failed: {revert_with_reason("Create2: Failed on deploy")}
 
         own:
             address @compute jump

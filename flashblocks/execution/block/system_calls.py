@@ -22,28 +22,28 @@ _BEACON_ROOTS_CODE_HASH = keccak256(BEACON_ROOTS_CODE)
 _HISTORY_CODE_HASH = keccak256(HISTORY_CODE)
 
 
-def begin_block(state: BlockState, parent_hash: bytes, parent_beacon_root: bytes) -> None:
+def run_system_calls(state: BlockState, parent_hash: bytes, parent_beacon_root: bytes) -> None:
     """Run the system calls of a block: both contracts are told, where they exist."""
     timestamp, number = state.timestamp, state.block_number
     code_hash = state.get_code_hash(BEACON_ROOTS_ADDRESS)
     if code_hash == _BEACON_ROOTS_CODE_HASH:
-        place = timestamp % BEACON_ROOTS_RING
+        slot = timestamp % BEACON_ROOTS_RING
         root = int.from_bytes(parent_beacon_root, "big")
-        state.overwrite_storage(BEACON_ROOTS_ADDRESS, place, timestamp)
-        state.overwrite_storage(BEACON_ROOTS_ADDRESS, place + BEACON_ROOTS_RING, root)
+        state.overwrite_storage(BEACON_ROOTS_ADDRESS, slot, timestamp)
+        state.overwrite_storage(BEACON_ROOTS_ADDRESS, slot + BEACON_ROOTS_RING, root)
     else:
-        _call(state, BEACON_ROOTS_ADDRESS, parent_beacon_root)
+        _call_system_contract(state, BEACON_ROOTS_ADDRESS, parent_beacon_root)
     if state.environment.rules.isthmus:
         code_hash = state.get_code_hash(HISTORY_ADDRESS)
         if code_hash == _HISTORY_CODE_HASH:
-            place = (number - 1) % HISTORY_RING
-            state.overwrite_storage(HISTORY_ADDRESS, place, int.from_bytes(parent_hash, "big"))
+            slot = (number - 1) % HISTORY_RING
+            state.overwrite_storage(HISTORY_ADDRESS, slot, int.from_bytes(parent_hash, "big"))
         else:
-            _call(state, HISTORY_ADDRESS, parent_hash)
+            _call_system_contract(state, HISTORY_ADDRESS, parent_hash)
     state.end_transaction()
 
 
-def _call(state: BlockState, address: bytes, data: bytes) -> None:
+def _call_system_contract(state: BlockState, address: bytes, data: bytes) -> None:
     """The general form, for a chain whose contract is not the canonical one; no contract, no call."""
     code = state.code_of(address)
     if not code.raw:

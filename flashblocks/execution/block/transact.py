@@ -16,9 +16,9 @@ from flashblocks.execution.block.fees import (
     operator_fee,
 )
 from flashblocks.execution.chain_spec import Rules
-from flashblocks.execution.errors import CannotRun, InvalidTransaction
-from flashblocks.execution.evm import running
-from flashblocks.execution.evm.message import Call, Ran
+from flashblocks.execution.errors import CallCannotStart, InvalidTransaction
+from flashblocks.execution.evm import backend
+from flashblocks.execution.evm.message import EvmCall, EvmResult
 from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.execution.primitives.receipt import Log
 from flashblocks.execution.primitives.rlp import encode, minimal_bytes
@@ -34,7 +34,7 @@ UINT256_END = 1 << 256
 ZERO_ADDRESS = bytes(20)
 
 
-class Outcome(msgspec.Struct, gc=False):
+class TransactionOutcome(msgspec.Struct, gc=False):
     """What a transaction did. Gas and wei."""
 
     success: bool
@@ -59,8 +59,8 @@ def apply_transaction(
     gas_available: int,
     *,
     gas_refund: int = 0,
-    contracts_send: bool = False,
-) -> Outcome:
+    allow_contract_sender: bool = False,
+) -> TransactionOutcome:
     """Apply `tx`; raises InvalidTransaction, possibly with the state half written: the caller reverts to before it.
 
     `warm` are the addresses warm from the start, `gas_available` is what the block has left, `gas_refund` what the
@@ -74,9 +74,9 @@ def apply_transaction(
         state.begin_transaction(warm)
         return _apply_deposit(state, tx)
     sender = tx.sender
-    _validate(state, tx, sender, gas_available, contracts_send)
+    _validate(state, tx, sender, gas_available, allow_contract_sender)
     state.begin_transaction(warm)
-    return _apply_paid(state, tx, sender, l1, gas_refund)
+    return _apply_signed(state, tx, sender, l1, gas_refund)
 
 
 def check_fee_cap(sender: bytes, max_fee_per_gas: int, base_fee: int) -> None:
@@ -88,7 +88,9 @@ def check_fee_cap(sender: bytes, max_fee_per_gas: int, base_fee: int) -> None:
         )
 
 
-def _validate(state: BlockState, tx: Transaction, sender: bytes, gas_available: int, contracts_send: bool) -> None:
+def _validate(
+    state: BlockState, tx: Transaction, sender: bytes, gas_available: int, allow_contract_sender: bool
+) -> None:
     """All checks of a paid transaction but the balance (op-geth: preCheck, IntrinsicGas, FloorDataGas)."""
     environment = state.environment
     rules = environment.rules
@@ -104,7 +106,9 @@ def _validate(state: BlockState, tx: Transaction, sender: bytes, gas_available: 
     if tx.nonce + 1 >= UINT64_END:
         raise InvalidTransaction(f"nonce has max value: address 0x{sender.hex()}, nonce: {tx.nonce}")
     check_gas_cap(tx, rules)
-    if code is not NO_CODE and not contracts_send and not (rules.isthmus and code.delegate is not None):  # EIP-3607
+    if (
+        code is not NO_CODE and not allow_contract_sender and not (rules.isthmus and code.delegate is not None)
+    ):  # EIP-3607
         raise InvalidTransaction(f"sender not an eoa: address 0x{sender.hex()}, codehash: 0x{code.hash.hex()}")
     if tx.max_fee_per_gas < tx.max_priority_fee_per_gas:
         raise InvalidTransaction(
@@ -131,7 +135,9 @@ def check_gas_cap(tx: Transaction, rules: Rules) -> None:
         raise InvalidTransaction(f"transaction gas limit too high (cap: {cap}, tx: {tx.gas_limit})")
 
 
-def _apply_paid(state: BlockState, tx: Transaction, sender: bytes, l1: L1Parameters, gas_refund: int) -> Outcome:
+def _apply_signed(
+    state: BlockState, tx: Transaction, sender: bytes, l1: L1Parameters, gas_refund: int
+) -> TransactionOutcome:
     environment = state.environment
     rules = environment.rules
     data_fee = 0
@@ -139,10 +145,10 @@ def _apply_paid(state: BlockState, tx: Transaction, sender: bytes, l1: L1Paramet
         data_fee = l1_fee(tx.fee_size, l1) if rules.fjord else ecotone_l1_fee(tx.raw, l1)
     operator_limit = operator_fee(tx.gas_limit, l1, rules)
     nonce, balance, code = state.record(sender) or EMPTY_RECORD
-    most = tx.gas_limit * tx.max_fee_per_gas + tx.value + data_fee + operator_limit
-    if balance < most or most >= UINT256_END:
+    max_cost = tx.gas_limit * tx.max_fee_per_gas + tx.value + data_fee + operator_limit
+    if balance < max_cost or max_cost >= UINT256_END:
         raise InvalidTransaction(
-            f"insufficient funds for gas * price + value: address 0x{sender.hex()} have {balance} want {most}"
+            f"insufficient funds for gas * price + value: address 0x{sender.hex()} have {balance} want {max_cost}"
         )
     base_fee = environment.base_fee
     price = tx.effective_gas_price(base_fee)
@@ -150,28 +156,28 @@ def _apply_paid(state: BlockState, tx: Transaction, sender: bytes, l1: L1Paramet
     refund = 0
     if tx.authorization_list:
         for authorization in tx.authorization_list:
-            refund += _authorize(state, authorization)
+            refund += _apply_authorization(state, authorization)
     result = _execute(state, tx, sender, nonce, price)
     gas_used = _charged_gas(tx, result, refund, rules.isthmus) - gas_refund
     if gas_used < 0:
         raise InvalidTransaction(f"gas refund {gas_refund} is more than the {gas_used + gas_refund} used")
     operator = operator_fee(gas_used, l1, rules)
-    back = (tx.gas_limit - gas_used) * price + operator_limit - operator
-    if back:
-        state.delta_balance(sender, back)
+    reimbursement = (tx.gas_limit - gas_used) * price + operator_limit - operator
+    if reimbursement:
+        state.delta_balance(sender, reimbursement)
     state.credit(environment.fee_recipient, gas_used * (price - base_fee))
     state.credit(BASE_FEE_VAULT, gas_used * base_fee)
     state.credit(L1_FEE_VAULT, data_fee)
     if rules.isthmus:
         state.credit(OPERATOR_FEE_VAULT, operator)
-    _sweep(state, result)
-    outcome = _outcome(result, _created(tx, nonce), gas_used, price, data_fee)
+    _delete_dead_accounts(state, result)
+    outcome = _build_outcome(result, _created_address(tx, nonce), gas_used, price, data_fee)
     outcome.gas_refund = gas_refund
     outcome.max_gas_used = _unrefunded_gas(tx, result, rules.isthmus)
     return outcome
 
 
-def _apply_deposit(state: BlockState, tx: Transaction) -> Outcome:
+def _apply_deposit(state: BlockState, tx: Transaction) -> TransactionOutcome:
     """A deposit: its mint is never taken back, it pays nothing, and it is included even when it cannot run."""
     sender = tx.sender
     if tx.mint:
@@ -181,46 +187,50 @@ def _apply_deposit(state: BlockState, tx: Transaction) -> Outcome:
     checkpoint = state.snapshot()
     try:
         if tx.gas_limit < tx.intrinsic_gas or (isthmus and tx.gas_limit < tx.floor_gas):
-            raise CannotRun("deposit below its intrinsic gas")
+            raise CallCannotStart("deposit below its intrinsic gas")
         if tx.to is None and len(tx.data) > INITCODE_SIZE_LIMIT_BYTES:
-            raise CannotRun("deposit with too much initcode")
+            raise CallCannotStart("deposit with too much initcode")
         state.increment_nonce(sender)
         result = _execute(state, tx, sender, nonce, 0)
-    except CannotRun as error:
+    except CallCannotStart as error:
         state.revert(checkpoint)
         state.increment_nonce(sender)
-        return Outcome(False, tx.gas_limit, (), b"", str(error), _created(tx, nonce), 0, 0, nonce)
+        return TransactionOutcome(False, tx.gas_limit, (), b"", str(error), _created_address(tx, nonce), 0, 0, nonce)
     gas_used = _charged_gas(tx, result, 0, isthmus)
-    _sweep(state, result)
-    return _outcome(result, _created(tx, nonce), gas_used, 0, 0, nonce)
+    _delete_dead_accounts(state, result)
+    return _build_outcome(result, _created_address(tx, nonce), gas_used, 0, 0, nonce)
 
 
-def call_unpaid(state: BlockState, warm: frozenset[bytes], tx: Transaction, gas_price: int) -> Outcome:
+def apply_without_fees(
+    state: BlockState, warm: frozenset[bytes], tx: Transaction, gas_price: int
+) -> TransactionOutcome:
     """Run `tx` without fees, nonce check or signature (eth_call); raises InvalidTransaction when it cannot start."""
     sender = tx.sender
     isthmus = state.environment.rules.isthmus
-    least = max(tx.intrinsic_gas, tx.floor_gas) if isthmus else tx.intrinsic_gas
-    if tx.gas_limit < least:
-        raise InvalidTransaction(f"intrinsic gas too low: have {tx.gas_limit}, want {least}")
+    min_gas = max(tx.intrinsic_gas, tx.floor_gas) if isthmus else tx.intrinsic_gas
+    if tx.gas_limit < min_gas:
+        raise InvalidTransaction(f"intrinsic gas too low: have {tx.gas_limit}, want {min_gas}")
     if tx.to is None and len(tx.data) > INITCODE_SIZE_LIMIT_BYTES:
         raise InvalidTransaction(f"max initcode size exceeded: code size {len(tx.data)}")
     state.begin_transaction(warm)
     nonce = state.get_nonce(sender)
     state.increment_nonce(sender)
-    refund = sum(_authorize(state, authorization) for authorization in tx.authorization_list)
+    refund = sum(_apply_authorization(state, authorization) for authorization in tx.authorization_list)
     result = _execute(state, tx, sender, nonce, gas_price)
-    outcome = _outcome(result, _created(tx, nonce), _charged_gas(tx, result, refund, isthmus), gas_price, 0)
+    outcome = _build_outcome(
+        result, _created_address(tx, nonce), _charged_gas(tx, result, refund, isthmus), gas_price, 0
+    )
     outcome.max_gas_used = _unrefunded_gas(tx, result, isthmus)
     return outcome
 
 
-def _created(tx: Transaction, nonce: int) -> bytes | None:
+def _created_address(tx: Transaction, nonce: int) -> bytes | None:
     if tx.to is not None:
         return None
     return keccak256(encode([tx.sender, minimal_bytes(nonce)]))[12:]
 
 
-def _execute(state: BlockState, tx: Transaction, sender: bytes, nonce: int, price: int) -> Ran:
+def _execute(state: BlockState, tx: Transaction, sender: bytes, nonce: int, price: int) -> EvmResult:
     """Run the call or creation of a transaction whose gas is bought and whose nonce is used."""
     warm = state.warm
     warm.add(sender)
@@ -238,23 +248,23 @@ def _execute(state: BlockState, tx: Transaction, sender: bytes, nonce: int, pric
         code_at = code.delegate
         warm.add(code_at)
         code = state.code_of(code_at)
-    if code is NO_CODE and state.frames is None and (code_at != to or to not in PRECOMPILE_ADDRESSES):
+    if code is NO_CODE and state.frame_classes is None and (code_at != to or to not in PRECOMPILE_ADDRESSES):
         _transfer(state, sender, to, tx.value)
-        return Ran(gas)
-    return running.run(state, Call(gas, price, sender, to, tx.value, tx.data, code_at))
+        return EvmResult(gas)
+    return backend.run(state, EvmCall(gas, price, sender, to, tx.value, tx.data, code_at))
 
 
 # Precompiles lie at 0x01 to 0x11 and 0x100; a call to any other address without code is a plain transfer.
 PRECOMPILE_ADDRESSES = frozenset(number.to_bytes(20, "big") for number in (*range(1, 0x12), 0x100))
-_SINCE_ISTHMUS = frozenset(number.to_bytes(20, "big") for number in range(0x0B, 0x12))
-_SINCE_FJORD = frozenset([(0x100).to_bytes(20, "big")])
+_ISTHMUS_PRECOMPILES = frozenset(number.to_bytes(20, "big") for number in range(0x0B, 0x12))
+_FJORD_PRECOMPILES = frozenset([(0x100).to_bytes(20, "big")])
 
 
 def precompile_addresses(rules: Rules) -> frozenset[bytes]:
     """The precompiles of a fork, which are warm from the start of every transaction (EIP-2929)."""
     if rules.isthmus:
         return PRECOMPILE_ADDRESSES
-    return PRECOMPILE_ADDRESSES - _SINCE_ISTHMUS - (frozenset() if rules.fjord else _SINCE_FJORD)
+    return PRECOMPILE_ADDRESSES - _ISTHMUS_PRECOMPILES - (frozenset() if rules.fjord else _FJORD_PRECOMPILES)
 
 
 def _transfer(state: BlockState, sender: bytes, to: bytes, value: int) -> None:
@@ -263,21 +273,21 @@ def _transfer(state: BlockState, sender: bytes, to: bytes, value: int) -> None:
         return
     available = state.get_balance(sender)
     if available < value:  # only a deposit gets here: a paid transaction's balance was checked
-        raise CannotRun(f"{available} < {value}")
+        raise CallCannotStart(f"{available} < {value}")
     state.delta_balance(sender, -value)
     state.delta_balance(to, value)
 
 
-def _create(state: BlockState, tx: Transaction, nonce: int, price: int, gas: int) -> Ran:
-    address = _created(tx, nonce)
+def _create(state: BlockState, tx: Transaction, nonce: int, price: int, gas: int) -> EvmResult:
+    address = _created_address(tx, nonce)
     assert address is not None
     state.warm.add(address)
     if state.has_code_or_nonce(address):  # EIP-684: all gas is used, nothing is created
-        return Ran(0, error="contract address collision")
-    return running.run(state, Call(gas, price, tx.sender, address, tx.value, tx.data, address, is_create=True))
+        return EvmResult(0, error="contract address collision")
+    return backend.run(state, EvmCall(gas, price, tx.sender, address, tx.value, tx.data, address, is_create=True))
 
 
-def _authorize(state: BlockState, authorization: Authorization) -> int:
+def _apply_authorization(state: BlockState, authorization: Authorization) -> int:
     """EIP-7702: install one delegation, or skip it where anything is wrong; gives the refund in gas."""
     if authorization.chain_id not in (0, state.environment.chain_id) or authorization.nonce >= UINT64_END - 1:
         return 0
@@ -291,12 +301,12 @@ def _authorize(state: BlockState, authorization: Authorization) -> int:
     if (code is not NO_CODE and code.delegate is None) or nonce != authorization.nonce:
         return 0
     cleared = authorization.address == ZERO_ADDRESS
-    delegation = NO_CODE if cleared else Code.of(DELEGATION_PREFIX + authorization.address)
+    delegation = NO_CODE if cleared else Code.from_bytes(DELEGATION_PREFIX + authorization.address)
     state.write(authority, (nonce + 1, balance, delegation))
     return AUTHORIZATION_REFUND_GAS if record is not None else 0
 
 
-def _charged_gas(tx: Transaction, result: Ran, refund: int, isthmus: bool) -> int:
+def _charged_gas(tx: Transaction, result: EvmResult, refund: int, isthmus: bool) -> int:
     """Gas used after refunds (EIP-3529), never below the floor of EIP-7623."""
     used = tx.gas_limit - result.gas_left
     if refund or result.refund:
@@ -304,21 +314,28 @@ def _charged_gas(tx: Transaction, result: Ran, refund: int, isthmus: bool) -> in
     return tx.floor_gas if isthmus and used < tx.floor_gas else used
 
 
-def _unrefunded_gas(tx: Transaction, result: Ran, isthmus: bool) -> int:
+def _unrefunded_gas(tx: Transaction, result: EvmResult, isthmus: bool) -> int:
     """Gas used before refunds, never below the floor either."""
     used = tx.gas_limit - result.gas_left
     return tx.floor_gas if isthmus and used < tx.floor_gas else used
 
 
-def _sweep(state: BlockState, ran: Ran) -> None:
+def _delete_dead_accounts(state: BlockState, result: EvmResult) -> None:
     """Remove self-destructed accounts (EIP-6780) and touched empty ones (EIP-161)."""
-    for address in ran.destroyed and set(ran.destroyed):
+    for address in result.destroyed and set(result.destroyed):
         state.delete_account(address)
     state.delete_empty()
 
 
-def _outcome(
-    ran: Ran, contract: bytes | None, gas_used: int, price: int, data_fee: int, deposit_nonce: int | None = None
-) -> Outcome:
-    success = ran.error is None
-    return Outcome(success, gas_used, ran.logs, ran.output, ran.error, contract, price, data_fee, deposit_nonce)
+def _build_outcome(
+    result: EvmResult,
+    contract: bytes | None,
+    gas_used: int,
+    price: int,
+    data_fee: int,
+    deposit_nonce: int | None = None,
+) -> TransactionOutcome:
+    success = result.error is None
+    return TransactionOutcome(
+        success, gas_used, result.logs, result.output, result.error, contract, price, data_fee, deposit_nonce
+    )

@@ -3,10 +3,10 @@
 Scripts that write balances by slot rely on that: balances are the mapping at slot 0, allowances the one at slot 1.
 """
 
-from flashblocks.execution.evm.assembler import answer_text, assemble, dispatch
+from flashblocks.execution.evm.assembler import assemble, dispatch, return_string
 from flashblocks.execution.primitives.keccak import keccak256
 
-TRANSFER, APPROVAL, DEPOSIT, WITHDRAWAL = (
+TRANSFER_TOPIC, APPROVAL_TOPIC, DEPOSIT_TOPIC, WITHDRAWAL_TOPIC = (
     "0x" + keccak256(event.encode()).hex()
     for event in (
         "Transfer(address,address,uint256)",
@@ -30,8 +30,8 @@ _FUNCTIONS = {
     "withdraw(uint256)": "withdraw",
 }
 
-_PURE = "callvalue @refuse jumpi"  # of a function that takes no ether
-_FIRST, _SECOND = (f"{at} calldataload 96 shl 96 shr" for at in (4, 36))  # addresses
+_NONPAYABLE = "callvalue @refuse jumpi"  # of a function that takes no ether
+_ADDRESS_ARG_1, _ADDRESS_ARG_2 = (f"{at} calldataload 96 shl 96 shr" for at in (4, 36))  # addresses
 
 
 def weth_code() -> bytes:
@@ -42,14 +42,14 @@ def weth_code() -> bytes:
         callvalue @deposited caller @balance_slot jump
         deposited:                          ; (amount, slot)
             dup1 sload dup3 add swap1 sstore
-            push0 mstore caller {DEPOSIT} 32 push0 log2 stop
+            push0 mstore caller {DEPOSIT_TOPIC} 32 push0 log2 stop
 
-        name: {_PURE} {answer_text("Wrapped Ether")}
-        symbol: {_PURE} {answer_text("WETH")}
-        decimals: {_PURE} 18 @answer jump
-        total_supply: {_PURE} selfbalance @answer jump
-        balance_of: {_PURE} @read {_FIRST} @balance_slot jump
-        allowance: {_PURE} @read {_FIRST} {_SECOND} @allowance_slot jump
+        name: {_NONPAYABLE} {return_string("Wrapped Ether")}
+        symbol: {_NONPAYABLE} {return_string("WETH")}
+        decimals: {_NONPAYABLE} 18 @answer jump
+        total_supply: {_NONPAYABLE} selfbalance @answer jump
+        balance_of: {_NONPAYABLE} @read {_ADDRESS_ARG_1} @balance_slot jump
+        allowance: {_NONPAYABLE} @read {_ADDRESS_ARG_1} {_ADDRESS_ARG_2} @allowance_slot jump
         read: sload
         answer: push0 mstore 32 push0 return
         refuse: push0 push0 revert
@@ -61,16 +61,16 @@ def weth_code() -> bytes:
             64 push0 keccak256 swap1 jump
 
         approve:
-            {_PURE} 36 calldataload @approved caller {_FIRST} @allowance_slot jump
+            {_NONPAYABLE} 36 calldataload @approved caller {_ADDRESS_ARG_1} @allowance_slot jump
         approved:                           ; (amount, slot)
             dup2 swap1 sstore
-            push0 mstore {_FIRST} caller {APPROVAL} 32 push0 log3
+            push0 mstore {_ADDRESS_ARG_1} caller {APPROVAL_TOPIC} 32 push0 log3
             1 @answer jump
 
         transfer:
-            {_PURE} 36 calldataload {_FIRST} caller @move jump
+            {_NONPAYABLE} 36 calldataload {_ADDRESS_ARG_1} caller @move jump
         transfer_from:
-            {_PURE} 68 calldataload {_SECOND} {_FIRST}      ; (amount, to, from)
+            {_NONPAYABLE} 68 calldataload {_ADDRESS_ARG_2} {_ADDRESS_ARG_1}      ; (amount, to, from)
             dup1 caller eq @move jumpi
             @allowed dup2 caller @allowance_slot jump
         allowed:                            ; (amount, to, from, slot)
@@ -88,16 +88,16 @@ def weth_code() -> bytes:
             @given dup3 @balance_slot jump
         given:
             dup1 sload dup5 add swap1 sstore
-            dup3 push0 mstore {TRANSFER} 32 push0 log3
+            dup3 push0 mstore {TRANSFER_TOPIC} 32 push0 log3
             1 @answer jump
 
         withdraw:
-            {_PURE} 4 calldataload @withdrawn caller @balance_slot jump
+            {_NONPAYABLE} 4 calldataload @withdrawn caller @balance_slot jump
         withdrawn:                          ; (amount, slot)
             dup1 sload dup1 dup4 gt @refuse jumpi
             dup3 swap1 sub swap1 sstore
             push0 push0 push0 push0 dup5 caller
             dup2 iszero {WITHDRAWAL_GAS} mul call iszero @refuse jumpi
-            push0 mstore caller {WITHDRAWAL} 32 push0 log2 stop
+            push0 mstore caller {WITHDRAWAL_TOPIC} 32 push0 log2 stop
         """
     )

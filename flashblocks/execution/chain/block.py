@@ -12,34 +12,34 @@ from flashblocks.execution.errors import ExecutionError
 from flashblocks.execution.primitives.header import Block, Header
 from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.execution.primitives.receipt import Receipt, pack_receipt, unpack_receipt
-from flashblocks.execution.primitives.transaction import Transaction, claim_sender, decode_transaction
+from flashblocks.execution.primitives.transaction import Transaction, decode_transaction, set_trusted_sender
 from flashblocks.execution.state.world import WorldState
 from flashblocks.wire.base_time import part_ms_of
 
 HASH_BYTES, ADDRESS_BYTES = 32, 20
 
 
-class Body(NamedTuple):
+class EncodedBody(NamedTuple):
     """Transactions and receipts as bytes, for a disk or a wire."""
 
     transactions: tuple[bytes, ...]
     receipts: tuple[bytes, ...]  # `pack_receipt`
 
 
-class Listing(NamedTuple):
+class BlockSummary(NamedTuple):
     """What is told of a block beside its header where its transactions are only named."""
 
     joined_hashes: bytes
     size_bytes: int
-    part_ms: int | None  # of its second, where it is one of several
+    subsecond_ms: int | None  # of its second, where it is one of several
 
     @staticmethod
-    def of(header: Header, transactions: Sequence[Transaction]) -> "Listing":
+    def from_transactions(header: Header, transactions: Sequence[Transaction]) -> "BlockSummary":
         """That of a block whose transactions are decoded."""
-        return _listing(Block(header, tuple([tx.raw for tx in transactions])), [tx.hash for tx in transactions])
+        return _summarize(Block(header, tuple([tx.raw for tx in transactions])), [tx.hash for tx in transactions])
 
 
-class _Decoded(NamedTuple):
+class _DecodedBody(NamedTuple):
     transactions: tuple[Transaction, ...]
     receipts: tuple[Receipt, ...]
 
@@ -50,7 +50,7 @@ class ChainBlock:
     What is read back from the store may raise StoreCorrupt. One thread may read while another one calls `shed`.
     """
 
-    __slots__ = ("_decoded", "_emitters", "_listing", "_read", "_senders", "count", "header", "state")
+    __slots__ = ("_decoded", "_emitters", "_listing", "_read", "_senders", "header", "state", "transaction_count")
 
     def __init__(
         self,
@@ -59,24 +59,24 @@ class ChainBlock:
         receipts: tuple[Receipt, ...],
         state: WorldState | None,
     ) -> None:
-        self.header, self.state, self.count = header, state, len(transactions)
-        self._decoded: _Decoded | None = _Decoded(transactions, receipts)
-        self._read: Callable[[bytes], Body]  # by the block's hash, where it is not decoded
+        self.header, self.state, self.transaction_count = header, state, len(transactions)
+        self._decoded: _DecodedBody | None = _DecodedBody(transactions, receipts)
+        self._read: Callable[[bytes], EncodedBody]  # by the block's hash, where it is not decoded
         self._senders = b""  # joined, where known: to recover them takes longer than all the rest
-        self._listing: Listing | None = None
+        self._listing: BlockSummary | None = None
         self._emitters: Collection[bytes] | None = None
 
     @staticmethod
-    def packed(
+    def from_encoded(
         header: Header,
-        body: Body,
+        body: EncodedBody,
         state: WorldState | None,
         senders: Sequence[bytes] = (),
         emitters: Collection[bytes] | None = None,
     ) -> "ChainBlock":
         """One of which nothing is decoded yet; who knows its `senders` or `emitters` tells them."""
         block = ChainBlock(header, (), (), state)
-        block.count, block._decoded, block._read = len(body.transactions), None, lambda _: body
+        block.transaction_count, block._decoded, block._read = len(body.transactions), None, lambda _: body
         block._senders, block._emitters = b"".join(senders), emitters
         return block
 
@@ -101,21 +101,21 @@ class ChainBlock:
         return (self._decoded or self._decode()).receipts
 
     @property
-    def listing(self) -> Listing:
+    def listing(self) -> BlockSummary:
         """It stays in memory."""
         if self._listing is None:
             if (decoded := self._decoded) is not None:
-                self._listing = Listing.of(self.header, decoded.transactions)
+                self._listing = BlockSummary.from_transactions(self.header, decoded.transactions)
             else:
                 block = self.block()
-                self._listing = _listing(block, map(keccak256, block.transactions))
+                self._listing = _summarize(block, map(keccak256, block.transactions))
         return self._listing
 
-    def hashes(self) -> list[bytes]:
+    def transaction_hashes(self) -> list[bytes]:
         """Of its transactions."""
-        return _pieces(self.listing.joined_hashes, HASH_BYTES)
+        return _split_fixed(self.listing.joined_hashes, HASH_BYTES)
 
-    def emitters(self) -> Collection[bytes]:
+    def log_addresses(self) -> Collection[bytes]:
         """The contracts of which it has logs."""
         if self._emitters is None:
             self._emitters = tuple({log.address for receipt in self.receipts for log in receipt.logs})
@@ -127,24 +127,24 @@ class ChainBlock:
         raws = tuple([tx.raw for tx in decoded.transactions]) if decoded else self.body().transactions
         return Block(self.header, raws)
 
-    def body(self) -> Body:
+    def body(self) -> EncodedBody:
         """Transactions and receipts as bytes."""
         decoded = self._decoded
         if decoded is None:
             return self._read(self.hash)
-        return Body(tuple([tx.raw for tx in decoded.transactions]), tuple(map(pack_receipt, decoded.receipts)))
+        return EncodedBody(tuple([tx.raw for tx in decoded.transactions]), tuple(map(pack_receipt, decoded.receipts)))
 
-    def shed(self, read: Callable[[bytes], Body]) -> None:
+    def evict_body(self, read: Callable[[bytes], EncodedBody]) -> None:
         """Let go of transactions and receipts, which `read` finds by the block's hash."""
         decoded = self._decoded
         if decoded is not None:
-            self.emitters()
+            self.log_addresses()
             if not self._senders and not any([tx.sender_unknown for tx in decoded.transactions]):
                 self._senders = b"".join([tx.sender for tx in decoded.transactions])
         self._read = read
         self._decoded = None
 
-    def _decode(self) -> _Decoded:
+    def _decode(self) -> _DecodedBody:
         body = self._read(self.hash)
         try:
             transactions = tuple(map(decode_transaction, body.transactions))
@@ -152,15 +152,15 @@ class ChainBlock:
             receipts = tuple([unpack_receipt(packed, tx.hash) for packed, tx in pairs])
         except (ExecutionError, ValueError) as error:
             raise StoreCorrupt(f"stored block {self.number} does not decode: {error}") from error
-        for tx, sender in zip(transactions, _pieces(self._senders, ADDRESS_BYTES), strict=False):
-            claim_sender(tx, sender)
-        decoded = self._decoded = _Decoded(transactions, receipts)
+        for tx, sender in zip(transactions, _split_fixed(self._senders, ADDRESS_BYTES), strict=False):
+            set_trusted_sender(tx, sender)
+        decoded = self._decoded = _DecodedBody(transactions, receipts)
         return decoded
 
 
-def _listing(block: Block, hashes: Iterable[bytes]) -> Listing:
-    return Listing(b"".join(hashes), len(block.rlp()), part_ms_of(block.transactions))
+def _summarize(block: Block, hashes: Iterable[bytes]) -> BlockSummary:
+    return BlockSummary(b"".join(hashes), len(block.rlp()), part_ms_of(block.transactions))
 
 
-def _pieces(joined: bytes, size: int) -> list[bytes]:
+def _split_fixed(joined: bytes, size: int) -> list[bytes]:
     return [joined[at : at + size] for at in range(0, len(joined), size)]

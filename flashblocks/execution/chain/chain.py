@@ -11,8 +11,8 @@ from typing import Protocol
 import msgspec
 
 from flashblocks.execution.block.import_block import execute_block
-from flashblocks.execution.chain.block import Body, ChainBlock
-from flashblocks.execution.chain.index import CanonicalHashes
+from flashblocks.execution.chain.block import ChainBlock, EncodedBody
+from flashblocks.execution.chain.block_index import CanonicalHashes
 from flashblocks.execution.chain_spec import ChainSpec
 from flashblocks.execution.errors import ExecutionError, InvalidBlock, InvalidTransaction
 from flashblocks.execution.primitives.header import ZERO_HASH, Block, Header
@@ -22,36 +22,36 @@ from flashblocks.execution.state.world import WorldState
 
 BLOCKS_IN_MEMORY_MAX = 300  # per branch, counted from the head; more than the 256 that BLOCKHASH sees
 STATES_IN_MEMORY_MAX = 128  # per branch, counted from the head: how deep a reorg or an eth_call can reach
-INVALID_REMEMBERED_MAX = 64
+INVALID_BLOCKS_CACHED_MAX = 64
 TRANSACTIONS_IN_MEMORY_MAX = 50_000  # as many as the fullest blocks have until the archive knows them
-NUMBERS_REMEMBERED_MAX = 8
-WHOLE_TRANSACTIONS_MAX = 1_024
+BLOCK_NUMBERS_CACHED_MAX = 8
+DECODED_TRANSACTIONS_MAX = 1_024
 """The head and the blocks below it are whole in memory up to so many; older ones are read back when asked for."""
 
 
-class Archive(Protocol):
+class ChainStorage(Protocol):
     """Where blocks go when they are inserted, and come from when memory no longer has them."""
 
-    def keep(self, block: ChainBlock, parent_state: WorldState) -> None:
+    def store_block(self, block: ChainBlock, parent_state: WorldState) -> None:
         """Make the block durable; raises StoreError, and then the block is not part of the chain."""
 
-    def keep_forkchoice(self, head: bytes, safe: bytes, finalized: bytes) -> None:
+    def store_forkchoice(self, head: bytes, safe: bytes, finalized: bytes) -> None:
         """Make the chosen head durable; raises StoreError."""
 
-    def find(self, block_hash: bytes) -> ChainBlock | None:
+    def load_block(self, block_hash: bytes) -> ChainBlock | None:
         """A block without its state."""
 
-    def body(self, block_hash: bytes) -> Body:
+    def load_body(self, block_hash: bytes) -> EncodedBody:
         """Of a block that was kept; raises StoreError."""
 
     def find_transaction(self, tx_hash: bytes) -> int | None:
         """The height at which an older transaction may be."""
 
-    def with_logs(self, chain: "Chain", emitters: Collection[bytes], first: int, last: int) -> Iterator[int]:
+    def heights_with_logs(self, chain: "Chain", emitters: Collection[bytes], first: int, last: int) -> Iterator[int]:
         """The heights from `first` to `last` at which there may be logs of these contracts, of any if none is named."""
 
 
-class Imported(msgspec.Struct, frozen=True):
+class ImportResult(msgspec.Struct, frozen=True):
     """What became of a block: the status and latestValidHash of the Engine API."""
 
     status: str  # VALID | INVALID | SYNCING
@@ -73,19 +73,19 @@ class UnknownBlock(ExecutionError):
 class Chain:
     """The chain of one client, from a trusted first block on (genesis, or where it was opened)."""
 
-    def __init__(self, spec: ChainSpec, first: ChainBlock, archive: Archive | None = None) -> None:
+    def __init__(self, spec: ChainSpec, first: ChainBlock, storage: ChainStorage | None = None) -> None:
         self.spec = spec
-        self.archive = archive
+        self.storage = storage
         self.first = first
         self.head = first
-        self.whole_transactions_max = WHOLE_TRANSACTIONS_MAX
+        self.decoded_transactions_max = DECODED_TRANSACTIONS_MAX
         self.safe_hash = ZERO_HASH
         self.finalized_hash = ZERO_HASH
         self._blocks: dict[bytes, ChainBlock] = {first.hash: first}
         self._by_number: dict[int, list[bytes]] = {first.number: [first.hash]}
         self._canonical = CanonicalHashes(first.number, first.hash)
         self._transactions = OrderedDict[bytes, bytes]()  # transaction hash → hash of its canonical block, oldest first
-        self._invalid: dict[bytes, Imported] = {}
+        self._invalid: dict[bytes, ImportResult] = {}
         self._numbers: dict[bytes, int] = {}  # of old blocks that are asked for again and again: the finalized one
 
     # Lookups
@@ -96,8 +96,8 @@ class Chain:
     def block(self, block_hash: bytes) -> ChainBlock | None:
         """The block of this hash on whatever branch, or None."""
         known = self._blocks.get(block_hash)
-        if known is None and self.archive is not None:
-            return self.archive.find(block_hash)
+        if known is None and self.storage is not None:
+            return self.storage.load_block(block_hash)
         return known
 
     def number_of(self, block_hash: bytes) -> int | None:
@@ -109,7 +109,7 @@ class Chain:
             block = self.block(block_hash)
             if block is None:
                 return None
-            if len(self._numbers) >= NUMBERS_REMEMBERED_MAX:
+            if len(self._numbers) >= BLOCK_NUMBERS_CACHED_MAX:
                 del self._numbers[next(iter(self._numbers))]
             self._numbers[block_hash] = block.number
         return self._numbers[block_hash]
@@ -140,8 +140,8 @@ class Chain:
     def find_transaction(self, tx_hash: bytes) -> tuple[ChainBlock, int] | None:
         """The canonical block that holds the transaction, and its place in it."""
         block_hash = self._transactions.get(tx_hash)
-        if block_hash is None and self.archive is not None:
-            number = self.archive.find_transaction(tx_hash)
+        if block_hash is None and self.storage is not None:
+            number = self.storage.find_transaction(tx_hash)
             block_hash = None if number is None else self._canonical.get(number)
         block = None if block_hash is None else self.block(block_hash)
         if block is None:
@@ -151,10 +151,10 @@ class Chain:
                 return block, position
         return None
 
-    def with_logs(self, emitters: Collection[bytes], first: int, last: int) -> Iterator[int]:
+    def heights_with_logs(self, emitters: Collection[bytes], first: int, last: int) -> Iterator[int]:
         """The heights from `first` to `last` at which there may be logs of these contracts, of any if none is named."""
         everywhere = iter(range(first, last + 1))
-        return everywhere if self.archive is None else self.archive.with_logs(self, emitters, first, last)
+        return everywhere if self.storage is None else self.storage.heights_with_logs(self, emitters, first, last)
 
     def ancestor_hashes(self, block_hash: bytes) -> Callable[[int], bytes | None]:
         """The function behind BLOCKHASH for a child of this block: number → hash along its own branch.
@@ -177,13 +177,13 @@ class Chain:
 
     # Blocks
 
-    def import_block(self, block: Block, decoded: tuple[Transaction, ...] | None = None) -> Imported:
+    def import_block(self, block: Block, decoded: tuple[Transaction, ...] | None = None) -> ImportResult:
         """Check and execute a block on its parent, wherever that is; does not move the head. Raises StoreError.
 
         `decoded` may hold the block's transactions already decoded, their senders recovered.
         """
         header = block.header
-        known = self.judged(header)
+        known = self.known_status(header)
         if known is not None:
             return known
         parent = self._blocks[header.parent_hash]
@@ -198,28 +198,26 @@ class Chain:
         except (InvalidBlock, InvalidTransaction) as error:
             return self.reject(header, str(error))
         self.insert(header, decoded, receipts, state)
-        return Imported("VALID", header.hash)
+        return ImportResult("VALID", header.hash)
 
-    def judged(self, header: Header) -> Imported | None:
+    def known_status(self, header: Header) -> ImportResult | None:
         """What is known about a block before executing it: VALID, INVALID, or SYNCING for a parent without state.
 
         None: the parent is there and the block must be executed.
         """
         if header.hash in self:
-            return Imported("VALID", header.hash)
+            return ImportResult("VALID", header.hash)
         bad = self._invalid.get(header.hash)
         if bad is not None:
             return bad
         bad_parent = self._invalid.get(header.parent_hash)
         if bad_parent is not None:
-            return self._remember_invalid(
-                header.hash, bad_parent.latest_valid_hash, "links to previously rejected block"
-            )
-        return Imported("SYNCING") if self.state(header.parent_hash) is None else None
+            return self._cache_invalid(header.hash, bad_parent.latest_valid_hash, "links to previously rejected block")
+        return ImportResult("SYNCING") if self.state(header.parent_hash) is None else None
 
-    def reject(self, header: Header, error: str) -> Imported:
+    def reject(self, header: Header, error: str) -> ImportResult:
         """Remember that this block is bad; its parent is the latest valid one."""
-        return self._remember_invalid(header.hash, header.parent_hash, error)
+        return self._cache_invalid(header.hash, header.parent_hash, error)
 
     def insert(
         self, header: Header, transactions: Iterable[Transaction], receipts: Iterable[Receipt], state: WorldState
@@ -236,37 +234,37 @@ class Chain:
         parent_state = self.state(header.parent_hash)
         if parent_state is None:
             raise UnknownBlock(f"no state of the parent block 0x{header.parent_hash.hex()}")
-        if self.archive is not None:
-            self.archive.keep(block, parent_state)
-        self._place(block)
+        if self.storage is not None:
+            self.storage.store_block(block, parent_state)
+        self._add_to_memory(block)
         return block
 
-    def loaded(self, block_hash: bytes) -> ChainBlock | None:
+    def block_in_memory(self, block_hash: bytes) -> ChainBlock | None:
         """The block if it is in memory; never asks the archive."""
         return self._blocks.get(block_hash)
 
     def restore(self, block: ChainBlock) -> None:
         """Put back a block that the archive already holds, when the chain is opened."""
-        self._place(block)
+        self._add_to_memory(block)
 
-    def revive(self, block: ChainBlock, state: WorldState) -> None:
+    def restore_state(self, block: ChainBlock, state: WorldState) -> None:
         """An old block can be built on again."""
         known = self._blocks.get(block.hash)
         if known is None:
-            self._place(block)
+            self._add_to_memory(block)
         (known or block).state = state
 
-    def _place(self, block: ChainBlock) -> None:
+    def _add_to_memory(self, block: ChainBlock) -> None:
         self._blocks[block.hash] = block
         self._by_number.setdefault(block.number, []).append(block.hash)
 
-    def _remember_invalid(self, block_hash: bytes, latest_valid: bytes | None, error: str) -> Imported:
-        if len(self._invalid) >= INVALID_REMEMBERED_MAX:
+    def _cache_invalid(self, block_hash: bytes, latest_valid: bytes | None, error: str) -> ImportResult:
+        if len(self._invalid) >= INVALID_BLOCKS_CACHED_MAX:
             del self._invalid[next(iter(self._invalid))]
-        verdict = self._invalid[block_hash] = Imported("INVALID", latest_valid, error)
-        return verdict
+        result = self._invalid[block_hash] = ImportResult("INVALID", latest_valid, error)
+        return result
 
-    def invalid(self, block_hash: bytes) -> Imported | None:
+    def cached_rejection(self, block_hash: bytes) -> ImportResult | None:
         """The verdict on a block that was refused lately."""
         return self._invalid.get(block_hash)
 
@@ -277,15 +275,15 @@ class Chain:
         block = self._blocks.get(head)
         if block is None or block.state is None:
             raise UnknownBlock(f"unknown head block 0x{head.hex()}, or one too old to build on")
-        change = self._way_to(block)
+        change = self._head_change_to(block)
         if change.removed or change.added or (safe, finalized) != (self.safe_hash, self.finalized_hash):
-            if self.archive is not None:
-                self.archive.keep_forkchoice(head, safe, finalized)
-            self._apply(change, block)
+            if self.storage is not None:
+                self.storage.store_forkchoice(head, safe, finalized)
+            self._apply_head_change(change, block)
             self.safe_hash, self.finalized_hash = safe, finalized
         return change
 
-    def _way_to(self, new: ChainBlock) -> HeadChange:
+    def _head_change_to(self, new: ChainBlock) -> HeadChange:
         added: list[ChainBlock] = []
         step: ChainBlock | None = new
         while step is not None and not self.is_canonical(step):
@@ -300,41 +298,41 @@ class Chain:
                 removed.append(gone)
         return HeadChange(tuple(removed), tuple(reversed(added)))
 
-    def _apply(self, change: HeadChange, head: ChainBlock) -> None:
+    def _apply_head_change(self, change: HeadChange, head: ChainBlock) -> None:
         if change.removed:
-            self._canonical.cut_to(change.removed[-1].number - 1)
+            self._canonical.truncate_to(change.removed[-1].number - 1)
         for block in change.removed:
-            for tx_hash in block.hashes():
+            for tx_hash in block.transaction_hashes():
                 self._transactions.pop(tx_hash, None)
         for block in change.added:
             self._canonical.append(block.number, block.hash)
-            self._index(block)
+            self._index_transactions(block)
         self.head = head
-        self._forget_old()
-        self._shed_old()
+        self._prune_old_blocks()
+        self._evict_old_bodies()
 
-    def resume(self, head: ChainBlock, safe: bytes, finalized: bytes) -> None:
+    def restore_forkchoice(self, head: ChainBlock, safe: bytes, finalized: bytes) -> None:
         """Stand where the archive says the chain stood, when it is opened. Raises UnknownBlock."""
-        self._apply(self._way_to(head), head)
+        self._apply_head_change(self._head_change_to(head), head)
         self.safe_hash, self.finalized_hash = safe, finalized
 
-    def adopt_canonical(self, ancestors: Iterable[tuple[int, bytes]]) -> None:
+    def prepend_canonical_hashes(self, ancestors: Iterable[tuple[int, bytes]]) -> None:
         """Take over canonical hashes (number, hash) below the first block, newest first, when the chain is opened."""
         self._canonical.prepend(ancestors)
 
-    def _index(self, block: ChainBlock) -> None:
+    def _index_transactions(self, block: ChainBlock) -> None:
         index, block_hash = self._transactions, block.hash
-        for tx_hash in block.hashes():
+        for tx_hash in block.transaction_hashes():
             index[tx_hash] = block_hash
         while len(index) > TRANSACTIONS_IN_MEMORY_MAX:
             index.popitem(last=False)  # of a plain dict the first key is behind all that were deleted before
 
-    def _forget_old(self) -> None:
+    def _prune_old_blocks(self) -> None:
         """Drop blocks and states that are too far behind the head to be built on.
 
         Full blocks take much room: then only those stay of which there are states, if the others can be read back.
         """
-        is_full = self.archive is not None and len(self._transactions) >= TRANSACTIONS_IN_MEMORY_MAX
+        is_full = self.storage is not None and len(self._transactions) >= TRANSACTIONS_IN_MEMORY_MAX
         blocks_max = STATES_IN_MEMORY_MAX if is_full else BLOCKS_IN_MEMORY_MAX
         for number in [n for n in self._by_number if n < self.head.number - STATES_IN_MEMORY_MAX]:
             if number < self.head.number - blocks_max:
@@ -344,13 +342,13 @@ class Chain:
             for block_hash in self._by_number[number]:
                 self._blocks[block_hash].state = None
 
-    def _shed_old(self) -> None:
+    def _evict_old_bodies(self) -> None:
         """Have older blocks let go of what the archive has, also those that were read back since the last time."""
-        room = self.whole_transactions_max
-        if self.archive is None or len(self._transactions) < min(room, TRANSACTIONS_IN_MEMORY_MAX):
+        capacity = self.decoded_transactions_max
+        if self.storage is None or len(self._transactions) < min(capacity, TRANSACTIONS_IN_MEMORY_MAX):
             return
-        read = self.archive.body
+        read = self.storage.load_body
         for block in reversed(self._blocks.values()):
-            room -= block.count
-            if room < 0 and block is not self.head:
-                block.shed(read)
+            capacity -= block.transaction_count
+            if capacity < 0 and block is not self.head:
+                block.evict_body(read)

@@ -26,7 +26,7 @@ _KIND_END = 2
 _NAME = re.compile(r"snapshot-(\d{12})\.bin")
 
 
-class SnapshotMark(msgspec.Struct, frozen=True, array_like=True):
+class SnapshotMetadata(msgspec.Struct, frozen=True, array_like=True):
     """The last record of a snapshot: the block after which the state is as told."""
 
     number: int
@@ -37,17 +37,17 @@ class SnapshotMark(msgspec.Struct, frozen=True, array_like=True):
 class Snapshot(NamedTuple):
     """A loaded snapshot."""
 
-    mark: SnapshotMark
+    metadata: SnapshotMetadata
     state: WorldState
 
 
 class SnapshotWriter:
     """Writes one state; call `step` until it returns True. A failure raises StoreError and leaves nothing."""
 
-    def __init__(self, directory: Path, mark: SnapshotMark, state: WorldState) -> None:
-        self.mark = mark
+    def __init__(self, directory: Path, metadata: SnapshotMetadata, state: WorldState) -> None:
+        self.metadata = metadata
         self._directory = directory
-        self._temporary = directory / f"snapshot-{mark.number:012d}.tmp"
+        self._temporary = directory / f"snapshot-{metadata.number:012d}.tmp"
         self._slices = _slices(state)
         try:
             self._file = self._temporary.open("wb")
@@ -62,17 +62,17 @@ class SnapshotWriter:
             if piece is not None:
                 self._file.write(frame_record(_KIND_SLICE, msgspec.msgpack.encode(piece)))
                 return False
-            self._file.write(frame_record(_KIND_END, msgspec.msgpack.encode(self.mark)))
+            self._file.write(frame_record(_KIND_END, msgspec.msgpack.encode(self.metadata)))
             self._file.flush()
             os.fdatasync(self._file.fileno())
             self._file.close()
-            self._temporary.rename(self._directory / f"snapshot-{self.mark.number:012d}.bin")
+            self._temporary.rename(self._directory / f"snapshot-{self.metadata.number:012d}.bin")
         except OSError as error:
-            self.abandon()
+            self.abort()
             raise StoreError(f"{self._temporary}: {error.strerror}") from error
         return True
 
-    def abandon(self) -> None:
+    def abort(self) -> None:
         """Give up and remove the temporary file."""
         try:
             self._file.close()
@@ -96,7 +96,7 @@ def snapshots_on_disk(directory: Path) -> list[tuple[int, Path]]:
     return sorted((int(name[1]), path) for name, path in names if name is not None)
 
 
-def remove_temporary(directory: Path) -> None:
+def remove_temporary_files(directory: Path) -> None:
     """Remove what a killed process left half written."""
     for path in directory.glob("snapshot-*.tmp"):
         path.unlink(missing_ok=True)
@@ -120,10 +120,10 @@ def _slices(state: WorldState) -> Iterator[tuple[list[AccountDiff], dict[bytes, 
             slots[bytes.fromhex(slot)] = slot_value(value).to_bytes(32, "big").lstrip(b"\0")
             leaves += 1
             if leaves >= SLICE_LEAVES_MAX:
-                accounts.append(_account(key, account.nonce, account.balance, account.code.hash, slots))
+                accounts.append(_account_diff(key, account.nonce, account.balance, account.code.hash, slots))
                 yield accounts, codes
                 accounts, codes, slots, leaves = [], {}, {}, 0
-        accounts.append(_account(key, account.nonce, account.balance, account.code.hash, slots))
+        accounts.append(_account_diff(key, account.nonce, account.balance, account.code.hash, slots))
         leaves += 1
         if leaves >= SLICE_LEAVES_MAX:
             yield accounts, codes
@@ -132,7 +132,7 @@ def _slices(state: WorldState) -> Iterator[tuple[list[AccountDiff], dict[bytes, 
         yield accounts, codes
 
 
-def _account(key: bytes, nonce: int, balance: int, code_hash: bytes, slots: dict[bytes, bytes]) -> AccountDiff:
+def _account_diff(key: bytes, nonce: int, balance: int, code_hash: bytes, slots: dict[bytes, bytes]) -> AccountDiff:
     return AccountDiff(key, True, nonce, balance.to_bytes(32, "big").lstrip(b"\0"), code_hash, slots)
 
 
@@ -153,15 +153,15 @@ def load_snapshot(path: Path) -> Snapshot:
             kind, payload, offset = found
             if kind == _KIND_END:
                 break
-            _collect(payload, accounts, codes)
+            _merge_slice(payload, accounts, codes)
     finally:
         os.close(file)
-    mark = msgspec.msgpack.decode(payload, type=SnapshotMark)
-    whole = StateDiff(EMPTY_ROOT, mark.state_root, tuple(accounts.values()), codes)
-    return Snapshot(mark, WorldState().apply_diff(whole))
+    metadata = msgspec.msgpack.decode(payload, type=SnapshotMetadata)
+    whole = StateDiff(EMPTY_ROOT, metadata.state_root, tuple(accounts.values()), codes)
+    return Snapshot(metadata, WorldState().apply_diff(whole))
 
 
-def _collect(payload: bytes, accounts: dict[bytes, AccountDiff], codes: dict[bytes, bytes]) -> None:
+def _merge_slice(payload: bytes, accounts: dict[bytes, AccountDiff], codes: dict[bytes, bytes]) -> None:
     pieces, more_codes = msgspec.msgpack.decode(payload, type=tuple[list[AccountDiff], dict[bytes, bytes]])
     codes.update(more_codes)
     for piece in pieces:

@@ -20,7 +20,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from flashblocks.execution.chain.index import HashPlaces
+from flashblocks.execution.chain.block_index import BlockPositionIndex
 from flashblocks.execution.state.world import StateDiff
 
 SEGMENT_MAGIC = b"FBCHAIN2"
@@ -30,20 +30,20 @@ COMPRESSION_LEVEL = 1  # receipts and diffs shrink to a third; higher levels cos
 
 KIND_BLOCK = 1
 KIND_FORKCHOICE = 2
-KIND_LIKE = 3  # a block, compressed by what it has in common with an earlier one
+KIND_DELTA_BLOCK = 3  # a block, compressed by what it has in common with an earlier one
 KIND_HEAD = 4  # a forkchoice without content: the block written last is the head, the rest is as it was
 
-FORKCHOICE_BLOCKS_MAX = 16
+FULL_FORKCHOICE_EVERY_BLOCKS = 16
 """After so many blocks a forkchoice is written whole: who reads on from a snapshot, which lies deeper, finds one."""
 
-LIKE_BLOCKS_MAX = 64
+DELTA_RUN_BLOCKS_MAX = 64
 """So many in a row hang on one that stands for itself. Blocks without users' transactions shrink to a third by it."""
-LIKE_STEPS_MAX = 8  # to be taken from one to the other before a block is read
-LIKE_SIZE_BYTES_MAX = 32 << 10  # as far as zlib looks back
+DELTA_DEPTH_MAX = 8  # to be taken from one to the other before a block is read
+DELTA_BASE_BYTES_MAX = 32 << 10  # as far as zlib looks back
 
 _FRAME = struct.Struct(">IIB")  # payload length in bytes, CRC-32 over kind and payload, kind
 _BLOCK_KEY = struct.Struct(">Q32s32s")  # number, hash, parent hash: lets old segments be indexed without decoding
-_PLACE = struct.Struct(">Q")
+_POSITION = struct.Struct(">Q")
 _OFFSET_BITS = 40
 
 
@@ -85,7 +85,7 @@ class StoredForkchoice(msgspec.Struct, frozen=True, array_like=True):
 Record = StoredBlock | StoredForkchoice
 
 
-class Link(NamedTuple):
+class ParentLink(NamedTuple):
     """A stored block's place in the chain."""
 
     number: int
@@ -100,15 +100,17 @@ class ChainStore:
         self.directory = directory
         self.dropped_bytes = 0  # torn or damaged bytes cut off at the end of the log when it was opened
         self._segment_size_bytes_max = segment_size_bytes_max
-        self._places = HashPlaces(lambda place: self._key_of(place)[1])
+        self._positions = BlockPositionIndex(lambda position: self._key_at(position)[1])
         self._files: list[int] = []
         self._end = 0
-        self._likes: list[tuple[int, bytes]] = []  # place and content of the last blocks, from one that stands alone
-        self._contents: dict[int, bytes] = {}  # by place, of blocks read lately
+        self._delta_bases: list[
+            tuple[int, bytes]
+        ] = []  # place and content of the last blocks, from one that stands alone
+        self._content_cache: dict[int, bytes] = {}  # by place, of blocks read lately
         self._last_block = b""  # the hash of the one written last
         self._forkchoice: StoredForkchoice | None = None  # the last one that was written whole
-        self._blocks_since = 0
-        self._key_read: tuple[int, tuple[int, bytes, bytes]] = -1, (0, b"", b"")
+        self._blocks_since_forkchoice = 0
+        self._last_key_read: tuple[int, tuple[int, bytes, bytes]] = -1, (0, b"", b"")
         directory.mkdir(parents=True, exist_ok=True)
         self._lock = _lock(directory / "LOCK")
         try:
@@ -127,92 +129,92 @@ class ChainStore:
             self._lock = None
 
     def __contains__(self, block_hash: bytes) -> bool:
-        return block_hash in self._places
+        return block_hash in self._positions
 
     def __len__(self) -> int:
         """The number of distinct blocks in the log."""
-        return len(self._places)
+        return len(self._positions)
 
     def append_block(self, block: StoredBlock) -> None:
         """Write one block; a block that is already there is left alone. Raises StoreFull or StoreError."""
-        if block.hash in self._places:
+        if block.hash in self._positions:
             return
-        key, content = _BLOCK_KEY.pack(block.number, block.hash, block.parent_hash), _content_of(block)
-        like = self._like_next()
-        if like is None:
-            place = self._append(KIND_BLOCK, key + zlib.compress(content, COMPRESSION_LEVEL))
-            self._likes = []
+        key, content = _BLOCK_KEY.pack(block.number, block.hash, block.parent_hash), _encode_content(block)
+        base = self._next_delta_base()
+        if base is None:
+            position = self._append(KIND_BLOCK, key + zlib.compress(content, COMPRESSION_LEVEL))
+            self._delta_bases = []
         else:
-            packed = zlib.compressobj(COMPRESSION_LEVEL, zdict=like[1])
-            payload = key + _PLACE.pack(like[0]) + packed.compress(content) + packed.flush()
-            place = self._append(KIND_LIKE, payload)
-        self._places.add(block.hash, place)
+            packed = zlib.compressobj(COMPRESSION_LEVEL, zdict=base[1])
+            payload = key + _POSITION.pack(base[0]) + packed.compress(content) + packed.flush()
+            position = self._append(KIND_DELTA_BLOCK, payload)
+        self._positions.add(block.hash, position)
         self._last_block = block.hash
-        self._blocks_since += 1
-        if len(content) <= LIKE_SIZE_BYTES_MAX:
-            self._likes.append((place, content))
+        self._blocks_since_forkchoice += 1
+        if len(content) <= DELTA_BASE_BYTES_MAX:
+            self._delta_bases.append((position, content))
 
-    def _like_next(self) -> tuple[int, bytes] | None:
+    def _next_delta_base(self) -> tuple[int, bytes] | None:
         """Place and content of the block that the next one refers to: the last one, or the first after a few steps."""
-        likes = self._likes
-        if not likes or len(likes) >= LIKE_BLOCKS_MAX:
+        bases = self._delta_bases
+        if not bases or len(bases) >= DELTA_RUN_BLOCKS_MAX:
             return None
-        return likes[-1 if len(likes) % LIKE_STEPS_MAX else 0]
+        return bases[-1 if len(bases) % DELTA_DEPTH_MAX else 0]
 
     def append_forkchoice(self, forkchoice: StoredForkchoice) -> None:
         """Write where the chain stands now. Raises StoreFull or StoreError."""
         last = self._forkchoice
         if (
             last is not None
-            and self._blocks_since < FORKCHOICE_BLOCKS_MAX
+            and self._blocks_since_forkchoice < FULL_FORKCHOICE_EVERY_BLOCKS
             and forkchoice == _with_head(last, self._last_block)
         ):
             self._append(KIND_HEAD, b"")
             return
         self._append(KIND_FORKCHOICE, msgspec.msgpack.encode(forkchoice))
-        self._forkchoice, self._blocks_since = forkchoice, 0
+        self._forkchoice, self._blocks_since_forkchoice = forkchoice, 0
 
     def read_block(self, block_hash: bytes) -> StoredBlock | None:
         """The block, or None when it was never written. Raises StoreCorrupt when its bytes have changed since."""
-        place = self._places.get(block_hash)
-        if place is None:
+        position = self._positions.get(block_hash)
+        if position is None:
             return None
-        record, _ = self._read(place)
+        record, _ = self._read(position)
         if not isinstance(record, StoredBlock) or record.hash != block_hash:
             raise StoreCorrupt(f"{self.directory}: another record where block {block_hash.hex()} was")
         return record
 
-    def link_of(self, block_hash: bytes) -> Link | None:
+    def parent_link(self, block_hash: bytes) -> ParentLink | None:
         """The height and the parent of a stored block, without reading the block."""
-        place = self._places.get(block_hash)
-        if place is None:
+        position = self._positions.get(block_hash)
+        if position is None:
             return None
-        number, _, parent_hash = self._key_of(place)
-        return Link(number, parent_hash)
+        number, _, parent_hash = self._key_at(position)
+        return ParentLink(number, parent_hash)
 
-    def _key_of(self, place: int) -> tuple[int, bytes, bytes]:
+    def _key_at(self, position: int) -> tuple[int, bytes, bytes]:
         """Number, hash and parent hash of the block whose record lies at `place`."""
-        latest, found = self._key_read  # who looks for a hash is told its place by it
-        if latest != place:
-            segment, offset = place >> _OFFSET_BITS, place & ((1 << _OFFSET_BITS) - 1)
+        latest, found = self._last_key_read  # who looks for a hash is told its place by it
+        if latest != position:
+            segment, offset = position >> _OFFSET_BITS, position & ((1 << _OFFSET_BITS) - 1)
             found = _BLOCK_KEY.unpack(os.pread(self._files[segment], _BLOCK_KEY.size, offset + _FRAME.size))
-            self._key_read = place, found
+            self._last_key_read = position, found
         return found
 
-    def place_of(self, block_hash: bytes) -> int | None:
+    def position_of(self, block_hash: bytes) -> int | None:
         """Where the block lies in the log, for `records_from`."""
-        return self._places.get(block_hash)
+        return self._positions.get(block_hash)
 
     def size_before(self, block_hash: bytes) -> int | None:
         """How many bytes of log, about, lie before a block's record."""
-        place = self._places.get(block_hash)
-        if place is None:
+        position = self._positions.get(block_hash)
+        if position is None:
             return None
-        return (place >> _OFFSET_BITS) * self._segment_size_bytes_max + (place & ((1 << _OFFSET_BITS) - 1))
+        return (position >> _OFFSET_BITS) * self._segment_size_bytes_max + (position & ((1 << _OFFSET_BITS) - 1))
 
-    def records_from(self, place: int = 0) -> Iterator[Record]:
+    def records_from(self, position: int = 0) -> Iterator[Record]:
         """Every record from `place` (0: the beginning) to the end, in the order of writing. Raises StoreCorrupt."""
-        segment, offset = place >> _OFFSET_BITS, place & ((1 << _OFFSET_BITS) - 1)
+        segment, offset = position >> _OFFSET_BITS, position & ((1 << _OFFSET_BITS) - 1)
         offset = max(offset, len(SEGMENT_MAGIC))
         last_block, forkchoice = b"", StoredForkchoice(b"", bytes(32), bytes(32))
         while segment < len(self._files):
@@ -233,40 +235,40 @@ class ChainStore:
 
     def _open_segments(self) -> None:
         paths = sorted(self.directory.glob("blocks-*.log"))
-        for position, path in enumerate(paths):
-            if path.name != _segment_name(position):
-                raise StoreCorrupt(f"{self.directory}: segment {_segment_name(position)} is missing")
+        for number, path in enumerate(paths):
+            if path.name != _segment_name(number):
+                raise StoreCorrupt(f"{self.directory}: segment {_segment_name(number)} is missing")
             self._files.append(os.open(path, os.O_RDWR | os.O_CLOEXEC))
-            last = position == len(paths) - 1
-            self._end = self._index_segment(position, last)
+            last = number == len(paths) - 1
+            self._end = self._index_segment(number, last)
         if not paths:
-            self._begin_segment()
+            self._start_segment()
 
-    def _index_segment(self, segment: int, last: bool) -> int:
+    def _index_segment(self, segment: int, is_last: bool) -> int:
         """Learn where each block lies; the last segment is checked byte by byte and cut at the first bad record."""
         file = self._files[segment]
         size = os.fstat(file).st_size
         if os.pread(file, len(SEGMENT_MAGIC), 0) != SEGMENT_MAGIC:
-            if not last or size > len(SEGMENT_MAGIC):
+            if not is_last or size > len(SEGMENT_MAGIC):
                 raise StoreCorrupt(f"{self.directory / _segment_name(segment)}: not a chain log")
             _write_at(file, SEGMENT_MAGIC, 0)  # the process died between creating the file and writing its first bytes
             return len(SEGMENT_MAGIC)
-        data, offset = _read_whole(file, size), len(SEGMENT_MAGIC)
+        data, offset = _read_all(file, size), len(SEGMENT_MAGIC)
         while offset < size:
-            key = _block_at(data, offset, checked=last)
+            key = _scan_record(data, offset, checked=is_last)
             if key is None:
-                if not last:
+                if not is_last:
                     raise StoreCorrupt(f"{self.directory / _segment_name(segment)}: damaged at byte {offset}")
                 self.dropped_bytes = size - offset
                 os.ftruncate(file, offset)
                 break
-            following, block = key
-            if block is not None and block not in self._places:
-                self._places.add(block, segment << _OFFSET_BITS | offset)
-            offset = following
+            next_offset, block = key
+            if block is not None and block not in self._positions:
+                self._positions.add(block, segment << _OFFSET_BITS | offset)
+            offset = next_offset
         return offset
 
-    def _begin_segment(self) -> None:
+    def _start_segment(self) -> None:
         path = self.directory / _segment_name(len(self._files))
         try:
             file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o644)
@@ -287,7 +289,7 @@ class ChainStore:
         if not self._files:
             raise StoreError(f"{self.directory}: the store is closed")
         if self._end >= self._segment_size_bytes_max:
-            self._begin_segment()
+            self._start_segment()
         file, offset = self._files[-1], self._end
         try:
             self._end = _write_at(file, frame_record(kind, payload), offset)
@@ -299,39 +301,41 @@ class ChainStore:
             raise _store_error(self.directory, error) from error
         return (len(self._files) - 1) << _OFFSET_BITS | offset
 
-    def _read(self, place: int) -> tuple[Record | None, int]:
+    def _read(self, position: int) -> tuple[Record | None, int]:
         """The record at `place`, None for a KIND_HEAD, and the offset behind it."""
-        segment, offset = place >> _OFFSET_BITS, place & ((1 << _OFFSET_BITS) - 1)
+        segment, offset = position >> _OFFSET_BITS, position & ((1 << _OFFSET_BITS) - 1)
         file = self._files[segment]
         found = read_frame(file, offset, os.fstat(file).st_size)
         if found is None:
             raise StoreCorrupt(f"{self.directory / _segment_name(segment)}: damaged at byte {offset}")
-        kind, payload, following = found
+        kind, payload, next_offset = found
         if kind in (KIND_FORKCHOICE, KIND_HEAD):
-            return None if kind == KIND_HEAD else _forkchoice_of(payload), following
-        return _block_of(payload, self._content_at(place, kind, payload)), following
+            return None if kind == KIND_HEAD else _decode_forkchoice(payload), next_offset
+        return _decode_block(payload, self._content_at(position, kind, payload)), next_offset
 
-    def _content_at(self, place: int, kind: int, payload: bytes) -> bytes:
+    def _content_at(self, position: int, kind: int, payload: bytes) -> bytes:
         """What a block's record holds besides its key."""
-        known = self._contents.get(place)
+        known = self._content_cache.get(position)
         if known is None:
-            known = _unpacked(payload, self._referred(place, payload) if kind == KIND_LIKE else None)
-            if len(self._contents) >= LIKE_STEPS_MAX:
-                self._contents.pop(next(iter(self._contents)), None)
-            self._contents[place] = known
+            known = _decompress(
+                payload, self._delta_base_content(position, payload) if kind == KIND_DELTA_BLOCK else None
+            )
+            if len(self._content_cache) >= DELTA_DEPTH_MAX:
+                self._content_cache.pop(next(iter(self._content_cache)), None)
+            self._content_cache[position] = known
         return known
 
-    def _referred(self, place: int, payload: bytes) -> bytes:
+    def _delta_base_content(self, position: int, payload: bytes) -> bytes:
         """The content of the earlier block that this one refers to."""
         try:
-            (earlier,) = _PLACE.unpack_from(payload, _BLOCK_KEY.size)
+            (earlier,) = _POSITION.unpack_from(payload, _BLOCK_KEY.size)
         except struct.error as error:
             raise StoreCorrupt(f"{self.directory}: a record is too short: {error}") from error
-        if earlier >= place:
+        if earlier >= position:
             raise StoreCorrupt(f"{self.directory}: a block refers to a later one")
         segment, offset = earlier >> _OFFSET_BITS, earlier & ((1 << _OFFSET_BITS) - 1)
         found = read_frame(self._files[segment], offset, os.fstat(self._files[segment]).st_size)
-        if found is None or found[0] not in (KIND_BLOCK, KIND_LIKE):
+        if found is None or found[0] not in (KIND_BLOCK, KIND_DELTA_BLOCK):
             raise StoreCorrupt(f"{self.directory}: a block refers to what is none, or damaged")
         return self._content_at(earlier, found[0], found[1])
 
@@ -347,16 +351,16 @@ def read_frame(file: int, offset: int, size: int) -> tuple[int, bytes, int] | No
     if len(head) < _FRAME.size:
         return None
     length, checksum, kind = _FRAME.unpack(head)
-    following = offset + _FRAME.size + length
-    if length > RECORD_SIZE_BYTES_MAX or following > size:
+    next_offset = offset + _FRAME.size + length
+    if length > RECORD_SIZE_BYTES_MAX or next_offset > size:
         return None
     payload = os.pread(file, length, offset + _FRAME.size)
     if len(payload) < length or zlib.crc32(payload, kind) != checksum:
         return None
-    return kind, payload, following
+    return kind, payload, next_offset
 
 
-def _read_whole(file: int, size: int) -> bytes:
+def _read_all(file: int, size: int) -> bytes:
     parts, offset = [], 0
     while offset < size and (part := os.pread(file, size - offset, offset)):
         parts.append(part)
@@ -364,23 +368,23 @@ def _read_whole(file: int, size: int) -> bytes:
     return b"".join(parts)
 
 
-def _block_at(data: bytes, offset: int, *, checked: bool) -> tuple[int, bytes | None] | None:
+def _scan_record(data: bytes, offset: int, *, checked: bool) -> tuple[int, bytes | None] | None:
     """The offset behind the record and, for a block, its hash; None when it is torn or, if `checked`, damaged."""
     begin = offset + _FRAME.size
     if begin > len(data):
         return None
     length, checksum, kind = _FRAME.unpack_from(data, offset)
-    following: int = begin + length
-    if length > RECORD_SIZE_BYTES_MAX or following > len(data):
+    next_offset: int = begin + length
+    if length > RECORD_SIZE_BYTES_MAX or next_offset > len(data):
         return None
-    if checked and zlib.crc32(memoryview(data)[begin:following], kind) != checksum:
+    if checked and zlib.crc32(memoryview(data)[begin:next_offset], kind) != checksum:
         return None
-    if kind not in (KIND_BLOCK, KIND_LIKE):
-        return following, None
-    return (following, data[begin + 8 : begin + 40]) if length >= _BLOCK_KEY.size else None
+    if kind not in (KIND_BLOCK, KIND_DELTA_BLOCK):
+        return next_offset, None
+    return (next_offset, data[begin + 8 : begin + 40]) if length >= _BLOCK_KEY.size else None
 
 
-def _content_of(block: StoredBlock) -> bytes:
+def _encode_content(block: StoredBlock) -> bytes:
     return msgspec.msgpack.encode((block.block, block.receipts, block.diff))
 
 
@@ -388,23 +392,23 @@ def _with_head(forkchoice: StoredForkchoice, head: bytes) -> StoredForkchoice:
     return msgspec.structs.replace(forkchoice, head=head)
 
 
-def _forkchoice_of(payload: bytes) -> StoredForkchoice:
+def _decode_forkchoice(payload: bytes) -> StoredForkchoice:
     try:
         return msgspec.msgpack.decode(payload, type=StoredForkchoice)
     except msgspec.DecodeError as error:
         raise StoreCorrupt(f"chain log: a whole record does not decode: {error}") from error
 
 
-def _unpacked(payload: bytes, like: bytes | None) -> bytes:
-    begin = _BLOCK_KEY.size + (0 if like is None else _PLACE.size)
-    unpacked = zlib.decompressobj() if like is None else zlib.decompressobj(zdict=like)
+def _decompress(payload: bytes, base: bytes | None) -> bytes:
+    begin = _BLOCK_KEY.size + (0 if base is None else _POSITION.size)
+    unpacked = zlib.decompressobj() if base is None else zlib.decompressobj(zdict=base)
     try:
         return unpacked.decompress(memoryview(payload)[begin:]) + unpacked.flush()
     except zlib.error as error:
         raise StoreCorrupt(f"chain log: a whole record does not decompress: {error}") from error
 
 
-def _block_of(payload: bytes, content: bytes) -> StoredBlock:
+def _decode_block(payload: bytes, content: bytes) -> StoredBlock:
     try:
         number, block_hash, parent_hash = _BLOCK_KEY.unpack_from(payload)
         block, receipts, diff = msgspec.msgpack.decode(content, type=tuple[bytes, tuple[bytes, ...], StateDiff])
@@ -431,8 +435,8 @@ def _store_error(path: Path, error: OSError) -> StoreError:
     return StoreError(f"{path}: {error.strerror}")
 
 
-def _segment_name(position: int) -> str:
-    return f"blocks-{position:08d}.log"
+def _segment_name(number: int) -> str:
+    return f"blocks-{number:08d}.log"
 
 
 def _lock(path: Path) -> int | None:

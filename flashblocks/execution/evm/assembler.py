@@ -5,9 +5,9 @@ from collections.abc import Mapping
 from flashblocks.execution.primitives.keccak import keccak256
 
 LABEL_BYTES = 2
-ERROR = bytes.fromhex("08c379a0")  # Error(string), what Solidity's require reverts with
+ERROR_SELECTOR = bytes.fromhex("08c379a0")  # Error(string), what Solidity's require reverts with
 
-_FAMILIES = {
+_MNEMONICS_BY_FIRST_OPCODE = {
     0x00: "stop add mul sub div sdiv mod smod addmod mulmod exp signextend",
     0x10: "lt gt slt sgt eq iszero and or xor not byte shl shr sar clz",
     0x20: "keccak256",
@@ -19,20 +19,24 @@ _FAMILIES = {
     0xFA: "staticcall",
     0xFD: "revert invalid selfdestruct",
 }
-OPCODES = {name: first + offset for first, names in _FAMILIES.items() for offset, name in enumerate(names.split())}
+OPCODES = {
+    name: first + offset
+    for first, names in _MNEMONICS_BY_FIRST_OPCODE.items()
+    for offset, name in enumerate(names.split())
+}
 OPCODES.update({f"dup{n}": 0x7F + n for n in range(1, 17)})
 OPCODES.update({f"swap{n}": 0x8F + n for n in range(1, 17)})
 OPCODES.update({f"log{n}": 0xA0 + n for n in range(5)})
 
 
-_SHOWN = {opcode: name.upper() for name, opcode in OPCODES.items()}
-_SHOWN |= {0x5F + size: f"PUSH{size}" for size in range(33)}
-_SHOWN[OPCODES["prevrandao"]] = "DIFFICULTY"  # geth still calls it so
+_GETH_OPCODE_NAMES = {opcode: name.upper() for name, opcode in OPCODES.items()}
+_GETH_OPCODE_NAMES |= {0x5F + size: f"PUSH{size}" for size in range(33)}
+_GETH_OPCODE_NAMES[OPCODES["prevrandao"]] = "DIFFICULTY"  # geth still calls it so
 
 
 def opcode_name(opcode: int) -> str:
     """As geth names it."""
-    return _SHOWN.get(opcode) or f"opcode {opcode:#x} not defined"
+    return _GETH_OPCODE_NAMES.get(opcode) or f"opcode {opcode:#x} not defined"
 
 
 def selector(signature: str) -> bytes:
@@ -49,24 +53,24 @@ def dispatch(functions: Mapping[str, str]) -> str:
     return "\n".join(["push0 calldataload 224 shr", *tests])
 
 
-def answer_text(text: str) -> str:
+def return_string(text: str) -> str:
     """Source that returns a string."""
-    return _end("return", _abi_text(text))
+    return _exit_with_data("return", _abi_encode_string(text))
 
 
-def refuse_text(text: str) -> str:
+def revert_with_reason(text: str) -> str:
     """Source that reverts as `require(false, text)` does in Solidity."""
-    return _end("revert", ERROR + _abi_text(text))
+    return _exit_with_data("revert", ERROR_SELECTOR + _abi_encode_string(text))
 
 
-def _abi_text(text: str) -> bytes:
+def _abi_encode_string(text: str) -> bytes:
     encoded = text.encode()
     return (32).to_bytes(32, "big") + len(encoded).to_bytes(32, "big") + encoded + bytes(-len(encoded) % 32)
 
 
-def _end(verb: str, data: bytes) -> str:
+def _exit_with_data(mnemonic: str, data: bytes) -> str:
     words = [(at, data[at : at + 32].ljust(32, b"\0")) for at in range(0, len(data), 32)]
-    return " ".join([*(f"0x{word.hex()} {at} mstore" for at, word in words), f"{len(data)} push0 {verb}"])
+    return " ".join([*(f"0x{word.hex()} {at} mstore" for at, word in words), f"{len(data)} push0 {mnemonic}"])
 
 
 def assemble(source: str) -> bytes:

@@ -59,14 +59,14 @@ def _padded(data: bytes) -> bytes:
     return b"".join([bytes(16) + data[at : at + 48] for at in range(0, len(data), 48)])
 
 
-def _g1(data: bytes, in_subgroup: bool) -> G1Point:
+def _decode_g1(data: bytes, in_subgroup: bool) -> G1Point:
     point = G1Point.from_xy_bytes_unchecked_be(_unpadded(data))
     if in_subgroup and not point.is_in_subgroup():
         raise ValueError("point is not in the subgroup")
     return point
 
 
-def _g2(data: bytes, in_subgroup: bool) -> G2Point:
+def _decode_g2(data: bytes, in_subgroup: bool) -> G2Point:
     point = G2Point.from_xy_bytes_unchecked_be(_unpadded(data))
     if in_subgroup and not point.is_in_subgroup():
         raise ValueError("point is not in the subgroup")
@@ -75,19 +75,19 @@ def _g2(data: bytes, in_subgroup: bool) -> G2Point:
 
 def g1_add(data: bytes) -> bytes:
     """The sum of two points (256 bytes); they need not be in the subgroup."""
-    return _padded((_g1(data[:G1_BYTES], False) + _g1(data[G1_BYTES:], False)).to_xy_bytes_be())
+    return _padded((_decode_g1(data[:G1_BYTES], False) + _decode_g1(data[G1_BYTES:], False)).to_xy_bytes_be())
 
 
 def g2_add(data: bytes) -> bytes:
     """The sum of two points (512 bytes); they need not be in the subgroup."""
-    return _padded((_g2(data[:G2_BYTES], False) + _g2(data[G2_BYTES:], False)).to_xy_bytes_be())
+    return _padded((_decode_g2(data[:G2_BYTES], False) + _decode_g2(data[G2_BYTES:], False)).to_xy_bytes_be())
 
 
 def g1_msm(data: bytes) -> bytes:
     """The sum of scalar multiples; `data` is (point, scalar) pairs of 160 bytes."""
     points, scalars = [], []
     for at in range(0, len(data), G1_PAIR_BYTES):
-        points.append(_g1(data[at : at + G1_BYTES], True))
+        points.append(_decode_g1(data[at : at + G1_BYTES], True))
         scalars.append(Scalar.from_be_bytes_mod_order(data[at + G1_BYTES : at + G1_PAIR_BYTES]))
     return _padded(G1Point.multiexp_unchecked(points, scalars).to_xy_bytes_be())
 
@@ -96,7 +96,7 @@ def g2_msm(data: bytes) -> bytes:
     """The sum of scalar multiples; `data` is (point, scalar) pairs of 288 bytes."""
     points, scalars = [], []
     for at in range(0, len(data), G2_PAIR_BYTES):
-        points.append(_g2(data[at : at + G2_BYTES], True))
+        points.append(_decode_g2(data[at : at + G2_BYTES], True))
         scalars.append(Scalar.from_be_bytes_mod_order(data[at + G2_BYTES : at + G2_PAIR_BYTES]))
     return _padded(G2Point.multiexp_unchecked(points, scalars).to_xy_bytes_be())
 
@@ -105,8 +105,8 @@ def pairing_is_one(data: bytes) -> bool:
     """Whether the product of the pairings of all (G1, G2) in `data` (384 bytes each) is one."""
     left, right = [], []
     for at in range(0, len(data), PAIRING_BYTES):
-        left.append(_g1(data[at : at + G1_BYTES], True))
-        right.append(_g2(data[at + G1_BYTES : at + PAIRING_BYTES], True))
+        left.append(_decode_g1(data[at : at + G1_BYTES], True))
+        right.append(_decode_g2(data[at + G1_BYTES : at + PAIRING_BYTES], True))
     return GT.pairing_check(left, right)
 
 
@@ -121,11 +121,11 @@ def map_to_g2(data: bytes) -> bytes:
 
 
 @cache
-def _setup() -> G2Point:
+def _kzg_setup_point() -> G2Point:
     return G2Point.from_compressed_bytes(KZG_SETUP_G2)
 
 
-def kzg_proof_holds(commitment: bytes, z: bytes, y: bytes, proof: bytes) -> bool:
+def verify_kzg_proof(commitment: bytes, z: bytes, y: bytes, proof: bytes) -> bool:
     """Whether the polynomial behind `commitment` is `y` at `z` (EIP-4844, verify_kzg_proof).
 
     Points are compressed (48 bytes), numbers are 32 bytes, big endian; what is not canonical raises ValueError.
@@ -134,5 +134,5 @@ def kzg_proof_holds(commitment: bytes, z: bytes, y: bytes, proof: bytes) -> bool
         raise ValueError("number is not a field element")
     at, value = Scalar.from_be_bytes(z), Scalar.from_be_bytes(y)
     difference = G1Point.from_compressed_bytes(commitment) - G1Point() * value
-    shifted = _setup() - G2Point() * at
+    shifted = _kzg_setup_point() - G2Point() * at
     return GT.pairing_check([difference, -G1Point.from_compressed_bytes(proof)], [G2Point(), shifted])

@@ -34,7 +34,7 @@ class _Scalar(ctypes.Structure):
     _fields_ = (("words", ctypes.c_uint64 * 4),)
 
 
-def _load() -> Any:
+def _load_libmcl() -> Any:
     from mclbn256 import mclbn256
 
     # The module keeps the library's file as two byte strings; they are of no use once it is loaded.
@@ -57,7 +57,7 @@ def _load() -> Any:
     return library
 
 
-_FIELD_WORDS = 32  # bytes of a field element inside a point
+_FIELD_STRIDE_BYTES = 32  # bytes of a field element inside a point
 _FIELD_SIZE = 32
 _FIELD_END = FIELD.to_bytes(32, "big")  # big-endian numbers of one length compare as bytes
 _ZERO = bytes(32)
@@ -65,25 +65,25 @@ _ONE = (1).to_bytes(32, "big")
 
 
 _address = ctypes.addressof
-_mcl = _load()
+_mcl = _load_libmcl()
 
 
-def _set_field(place: int, value: bytes) -> None:
+def _set_field(pointer: int, value: bytes) -> None:
     """Write a big-endian field element to the address `place`, in libmcl's own form."""
-    if _mcl.mclBnFp_setBigEndianMod(place, value, _FIELD_SIZE):
+    if _mcl.mclBnFp_setBigEndianMod(pointer, value, _FIELD_SIZE):
         raise ValueError("coordinate is not a field element")
 
 
-def _g1(data: bytes) -> _G1:
+def _decode_g1(data: bytes) -> _G1:
     x, y = data[:32], data[32:64]
     if x >= _FIELD_END or y >= _FIELD_END:
         raise ValueError("coordinate is not a field element")
     point = _G1()  # zeros are the point at infinity
     if x != _ZERO or y != _ZERO:
-        place = _address(point)
-        _set_field(place, x)
-        _set_field(place + _FIELD_WORDS, y)
-        _set_field(place + 2 * _FIELD_WORDS, _ONE)
+        pointer = _address(point)
+        _set_field(pointer, x)
+        _set_field(pointer + _FIELD_STRIDE_BYTES, y)
+        _set_field(pointer + 2 * _FIELD_STRIDE_BYTES, _ONE)
         # libmcl's own check also multiplies by the order, which every point of this curve has.
         number = int.from_bytes(x, "big")
         if (pow(int.from_bytes(y, "big"), 2, FIELD) - number * number * number - 3) % FIELD:
@@ -91,28 +91,28 @@ def _g1(data: bytes) -> _G1:
     return point
 
 
-def _g2(data: bytes) -> _G2:
+def _decode_g2(data: bytes) -> _G2:
     parts = [data[at : at + 32] for at in (32, 0, 96, 64)]  # the precompile has the imaginary part first
     if max(parts) >= _FIELD_END:
         raise ValueError("coordinate is not a field element")
     point = _G2()
     if any(part != _ZERO for part in parts):
-        place = _address(point)
+        pointer = _address(point)
         for index, part in enumerate((*parts, _ONE)):
-            _set_field(place + index * _FIELD_WORDS, part)
-        if not _mcl.mclBnG2_isValid(place):  # on the curve and of the right order (verifyOrderG2)
+            _set_field(pointer + index * _FIELD_STRIDE_BYTES, part)
+        if not _mcl.mclBnG2_isValid(pointer):  # on the curve and of the right order (verifyOrderG2)
             raise ValueError("point is not in the subgroup")
     return point
 
 
-def _bytes(point: _G1) -> bytes:
-    place = _address(point)
-    if _mcl.mclBnG1_isZero(place):
+def _encode_g1(point: _G1) -> bytes:
+    pointer = _address(point)
+    if _mcl.mclBnG1_isZero(pointer):
         return bytes(G1_BYTES)
-    _mcl.mclBnG1_normalize(place, place)
+    _mcl.mclBnG1_normalize(pointer, pointer)
     text = ctypes.create_string_buffer(32)
     parts = []
-    for at in (place, place + _FIELD_WORDS):
+    for at in (pointer, pointer + _FIELD_STRIDE_BYTES):
         size = _mcl.mclBnFp_getLittleEndian(ctypes.addressof(text), _FIELD_SIZE, at)
         parts.append(text.raw[:size][::-1].rjust(32, b"\0"))
     return b"".join(parts)
@@ -120,20 +120,20 @@ def _bytes(point: _G1) -> bytes:
 
 def add(data: bytes) -> bytes:
     """The sum of the two points in 128 bytes."""
-    a, b = _g1(data[:64]), _g1(data[64:])
-    place = _address(a)
-    _mcl.mclBnG1_add(place, place, _address(b))
-    return _bytes(a)
+    a, b = _decode_g1(data[:64]), _decode_g1(data[64:])
+    pointer = _address(a)
+    _mcl.mclBnG1_add(pointer, pointer, _address(b))
+    return _encode_g1(a)
 
 
 def multiply(data: bytes) -> bytes:
     """The point in the first 64 of 96 bytes, times the scalar in the rest."""
-    point = _g1(data[:64])
+    point = _decode_g1(data[:64])
     scalar = _Scalar()
     _mcl.mclBnFr_setBigEndianMod(_address(scalar), data[64:96], _FIELD_SIZE)
-    place = _address(point)
-    _mcl.mclBnG1_mul(place, place, _address(scalar))
-    return _bytes(point)
+    pointer = _address(point)
+    _mcl.mclBnG1_mul(pointer, pointer, _address(scalar))
+    return _encode_g1(point)
 
 
 def pairing_is_one(data: bytes) -> bool:
@@ -144,10 +144,10 @@ def pairing_is_one(data: bytes) -> bool:
     left, right = (_G1 * count)(), (_G2 * count)()
     for index in range(count):
         at = index * PAIR_BYTES
-        left[index] = _g1(data[at : at + G1_BYTES])
-        right[index] = _g2(data[at + G1_BYTES : at + PAIR_BYTES])
+        left[index] = _decode_g1(data[at : at + G1_BYTES])
+        right[index] = _decode_g2(data[at + G1_BYTES : at + PAIR_BYTES])
     product = _Gt()
-    place = _address(product)
-    _mcl.mclBn_millerLoopVec(place, _address(left), _address(right), count)
-    _mcl.mclBn_finalExp(place, place)
-    return bool(_mcl.mclBnGT_isOne(place))
+    pointer = _address(product)
+    _mcl.mclBn_millerLoopVec(pointer, _address(left), _address(right), count)
+    _mcl.mclBn_finalExp(pointer, pointer)
+    return bool(_mcl.mclBnGT_isOne(pointer))

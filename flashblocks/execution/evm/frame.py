@@ -26,11 +26,11 @@ from eth.vm.memory import Memory
 from eth.vm.opcode import as_opcode
 
 from flashblocks.execution.chain_spec import ALL_RULES, Rules
-from flashblocks.execution.errors import CannotRun, OutOfTime, error_text
-from flashblocks.execution.evm import precompiles, stepping
-from flashblocks.execution.evm.light import AnalysedCodeStream, LightGasMeter, LightStack
-from flashblocks.execution.evm.message import TRANSFER_ADDRESS, TRANSFER_TOPIC, Call, Ran
-from flashblocks.execution.evm.prices import grow
+from flashblocks.execution.errors import CallCannotStart, OutOfTime, geth_error_text
+from flashblocks.execution.evm import interpreter, precompiles
+from flashblocks.execution.evm.frame_components import AnalysedCodeStream, LightGasMeter, LightStack
+from flashblocks.execution.evm.gas_costs import expand_memory
+from flashblocks.execution.evm.message import TRANSFER_ADDRESS, TRANSFER_TOPIC, EvmCall, EvmResult
 from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.execution.primitives.receipt import Log
 from flashblocks.execution.state.block_state import BlockState
@@ -161,7 +161,7 @@ class Frame(PragueComputation):  # type: ignore[misc]
         """LOG0 to LOG4."""
         self._log_entries.append((account, topics, data))
 
-    def show_transfer(self, sender: bytes, to: bytes, value: int) -> None:
+    def log_transfer(self, sender: bytes, to: bytes, value: int) -> None:
         """A movement of wei as if it were a token's, where the state shows them."""
         topics = TRANSFER_TOPIC, int.from_bytes(sender, "big"), int.from_bytes(to, "big")
         self._log_entries.append((TRANSFER_ADDRESS, topics, value.to_bytes(32, "big")))
@@ -199,7 +199,7 @@ class Frame(PragueComputation):  # type: ignore[misc]
         """Called by py-evm's CREATE and CREATE2; the CALL family goes through `call`."""
         sender = self.msg.storage_address
         depth = self.msg.depth + 1
-        return Message(gas, to, sender, value, data, Code.of(code), depth=depth, create_address=create_address)
+        return Message(gas, to, sender, value, data, Code.from_bytes(code), depth=depth, create_address=create_address)
 
     @classmethod
     def apply_message(
@@ -218,8 +218,8 @@ class Frame(PragueComputation):  # type: ignore[misc]
         else:
             state.touch_account(message.storage_address)
         frame = cls(state, message, context)
-        if state.shows_transfers and value and message.should_transfer_value:
-            frame.show_transfer(message.sender, message.storage_address, value)
+        if state.logs_transfers and value and message.should_transfer_value:
+            frame.log_transfer(message.sender, message.storage_address, value)
         if parent_computation is not None:
             frame.contracts_created = parent_computation.contracts_created
         if message.is_create:
@@ -230,7 +230,7 @@ class Frame(PragueComputation):  # type: ignore[misc]
                 if not message.is_delegation:  # EIP-7702: a delegation to a precompile runs nothing
                     frame.check_deadline()
                     if state.deadline is not None:
-                        frame.consume_gas = frame.consume_gas_in_time
+                        frame.consume_gas = frame.consume_gas_within_deadline
                     precompile(frame)
             elif message.code is not NO_CODE:
                 frame.check_deadline()
@@ -274,14 +274,14 @@ class Frame(PragueComputation):  # type: ignore[misc]
         if state.deadline is not None and state.clock is not None and state.clock() >= state.deadline:
             raise OutOfTime("execution deadline passed")
 
-    def consume_gas_in_time(self, amount: int, reason: str = "") -> None:
+    def consume_gas_within_deadline(self, amount: int, reason: str = "") -> None:
         """What a precompile charges before it works: only where the work will be done before the caller's deadline."""
         self._gas_meter.consume_gas(amount, reason)
-        precompiles.check_time(self.state, self.msg.code_address, amount)
+        precompiles.check_deadline(self.state, self.msg.code_address, amount)
 
     def run(self) -> None:
         """Run the code."""
-        stepping.run(self)
+        interpreter.run(self)
 
 
 def call(
@@ -304,9 +304,9 @@ def call(
         raise WriteProtection("CALL with value in a static context")
     memory = frame._memory._bytes
     if input_size and input_at + input_size > len(memory):
-        gas = grow(gas, memory, input_at + input_size)
+        gas = expand_memory(gas, memory, input_at + input_size)
     if output_size and output_at + output_size > len(memory):
-        gas = grow(gas, memory, output_at + output_size)
+        gas = expand_memory(gas, memory, output_at + output_size)
 
     address = (target & ((1 << 160) - 1)).to_bytes(20, "big")
     gas = charge_account_access(gas, state, address)
@@ -321,30 +321,30 @@ def call(
             gas -= GAS_NEW_ACCOUNT
         if gas < 0:
             raise OutOfGas("call value")
-    given = min(requested, gas - (gas >> 6))  # EIP-150
-    gas -= given
+    child_gas = min(requested, gas - (gas >> 6))  # EIP-150
+    gas -= child_gas
     if moves_value:
-        given += GAS_CALL_STIPEND
-    own = message.storage_address
-    if message.depth >= CALL_DEPTH_LIMIT or (moves_value and state.get_balance(own) < value):
+        child_gas += GAS_CALL_STIPEND
+    contract = message.storage_address
+    if message.depth >= CALL_DEPTH_LIMIT or (moves_value and state.get_balance(contract) < value):
         frame.return_data = b""
-        return 0, gas + given
+        return 0, gas + child_gas
     if code is NO_CODE and (delegate is not None or address not in frame._precompiles):
         # Nothing runs there, so there is no frame: the value moves, and all gas comes back.
         if kind == CALL and value:  # not to itself: that has code
-            state.set_balance(own, state.get_balance(own) - value)
+            state.set_balance(contract, state.get_balance(contract) - value)
             state.delta_balance(address, value)
-            if state.shows_transfers:
-                frame.show_transfer(own, address, value)
+            if state.logs_transfers:
+                frame.log_transfer(contract, address, value)
         elif kind in (CALL, STATICCALL):
             state.touch_account(address)
         frame.return_data = b""
-        return 1, gas + given
+        return 1, gas + child_gas
     data = bytes(memory[input_at : input_at + input_size]) if input_size else b""
     child_message = Message(
-        given,
-        address if kind in (CALL, STATICCALL) else own,
-        message.sender if kind == DELEGATECALL else own,
+        child_gas,
+        address if kind in (CALL, STATICCALL) else contract,
+        message.sender if kind == DELEGATECALL else contract,
         message.value if kind == DELEGATECALL else value,
         data,
         code,
@@ -398,13 +398,13 @@ class CallOpcode:
 
 def _selfdestruct(frame: Frame) -> None:
     """EIP-6780's; the balance that it moves is shown where transfers are."""
-    own = frame.msg.storage_address
-    balance = frame.state.get_balance(own) if frame.state.shows_transfers else 0
+    contract = frame.msg.storage_address
+    balance = frame.state.get_balance(contract) if frame.state.logs_transfers else 0
     try:
         selfdestruct_eip6780(frame)
     except Halt:
         if balance:
-            frame.show_transfer(own, frame.beneficiaries[-1], balance)
+            frame.log_transfer(contract, frame.beneficiaries[-1], balance)
         raise
 
 
@@ -415,7 +415,7 @@ def _clz(frame: Frame) -> None:
     frame.stack_push_int(256 - frame.stack_pop1_int().bit_length())
 
 
-def _opcodes() -> dict[int, Any]:
+def _build_opcode_table() -> dict[int, Any]:
     """Cancun's table is Prague's too: Prague changed only the CALL family, which is ours. Osaka added CLZ."""
     table = dict(CANCUN_OPCODES)
     table[CLZ] = as_opcode(_clz, "CLZ", GAS_CLZ)
@@ -426,41 +426,43 @@ def _opcodes() -> dict[int, Any]:
     return table
 
 
-def _frame_class(rules: Rules) -> type[Frame]:
-    members = {"rules": rules, "opcodes": _opcodes(), "_precompiles": precompiles.table(rules)}
+def _build_frame_class(rules: Rules) -> type[Frame]:
+    members = {"rules": rules, "opcodes": _build_opcode_table(), "_precompiles": precompiles.table(rules)}
     return type(f"{rules.name.capitalize()}Frame", (Frame,), members)
 
 
-FRAME_CLASSES = {rules.name: _frame_class(rules) for rules in ALL_RULES}
+FRAME_CLASSES = {rules.name: _build_frame_class(rules) for rules in ALL_RULES}
 
 
 def frame_class(state: BlockState) -> type[Frame]:
     """The frame class in which code runs on `state`."""
-    return (state.frames or FRAME_CLASSES)[state.environment.rules.name]  # type: ignore[no-any-return]
+    return (state.frame_classes or FRAME_CLASSES)[state.environment.rules.name]  # type: ignore[no-any-return]
 
 
-def interpret(state: BlockState, call: Call) -> Ran:
+def interpret(state: BlockState, call: EvmCall) -> EvmResult:
     """Run a call in frames. Raises OutOfTime, CannotRun, and what reading the state raises."""
     try:
-        frame = _first_frame(state, call)
-    except InsufficientFunds as refused:
-        raise CannotRun(str(refused)) from None
+        frame = _run_top_frame(state, call)
+    except InsufficientFunds as failure:
+        raise CallCannotStart(str(failure)) from None
     gas_left, error = frame._gas_meter.gas_remaining, frame._error
     if error is not None:
-        return Ran(gas_left, error=error_text(error), output=frame._output)
+        return EvmResult(gas_left, error=geth_error_text(error), output=frame._output)
     logs = [
         Log(address, tuple([topic.to_bytes(32, "big") for topic in topics]), data)
         for address, topics, data in frame._log_entries
     ]
-    return Ran(gas_left, frame.refund, None, frame._output, tuple(logs), tuple(frame.accounts_to_delete))
+    return EvmResult(gas_left, frame.refund, None, frame._output, tuple(logs), tuple(frame.accounts_to_delete))
 
 
-def _first_frame(state: BlockState, call: Call) -> Frame:
+def _run_top_frame(state: BlockState, call: EvmCall) -> Frame:
     frames, context = frame_class(state), TransactionContext(call.gas_price, call.sender)
     gas, to, sender, value = call.gas, call.to, call.sender, call.value
     if call.is_create:
-        initcode = Message(gas, b"", sender, value, b"", Code.of(call.data), create_address=to)
+        initcode = Message(gas, b"", sender, value, b"", Code.from_bytes(call.data), create_address=to)
         return frames.apply_create_message(state, initcode, context)
-    code, is_delegation = state.code_of(call.code_at), call.code_at != to
-    message = Message(gas, to, sender, value, call.data, code, code_address=call.code_at, is_delegation=is_delegation)
+    code, is_delegation = state.code_of(call.code_address), call.code_address != to
+    message = Message(
+        gas, to, sender, value, call.data, code, code_address=call.code_address, is_delegation=is_delegation
+    )
     return frames.apply_message(state, message, context)

@@ -10,7 +10,7 @@ TRANSFER_ADDRESS = b"\xee" * 20
 TRANSFER_TOPIC = int.from_bytes(keccak256(b"Transfer(address,address,uint256)"), "big")
 
 
-class Call(msgspec.Struct, gc=False):
+class EvmCall(msgspec.Struct, gc=False):
     """The call or creation of a transaction whose gas is bought and whose nonce is used. Gas and wei.
 
     `to` is the contract, also one that is to be created; then `data` is its initcode. `code_at` is `to`, or the account
@@ -23,11 +23,11 @@ class Call(msgspec.Struct, gc=False):
     to: bytes
     value: int
     data: bytes
-    code_at: bytes
+    code_address: bytes
     is_create: bool = False
 
 
-class Ran(msgspec.Struct, gc=False):
+class EvmResult(msgspec.Struct, gc=False):
     """What became of it; the state has what it wrote. `error` is geth's text, None for success."""
 
     gas_left: int

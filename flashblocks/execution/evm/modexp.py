@@ -3,7 +3,7 @@
 py-evm's answers 0 for an empty base even where the exponent is 0, where the value is 1 mod m; this one does not.
 """
 
-from flashblocks.execution.evm.big_power import power
+from flashblocks.execution.evm.modular_power import mod_pow
 
 Bytes = bytes | memoryview
 
@@ -51,5 +51,5 @@ def modexp(data: Bytes) -> bytes:
         numbers.append(int.from_bytes(piece, "big") << 8 * (size - len(piece)))
         start += size
     base, exponent, modulus = numbers
-    result = power(base, exponent, modulus) if modulus else 0
+    result = mod_pow(base, exponent, modulus) if modulus else 0
     return result.to_bytes(modulus_size, "big")

@@ -10,14 +10,14 @@ from typing import Any
 
 from flashblocks.execution.chain_spec import Rules
 from flashblocks.execution.errors import InvalidTransaction, OutOfTime
-from flashblocks.execution.evm.big_power import openssl
 from flashblocks.execution.evm.modexp import OSAKA_LENGTH_BYTES_MAX, modexp, modexp_gas, modexp_lengths
+from flashblocks.execution.evm.modular_power import load_libcrypto
 from flashblocks.execution.evm.p256 import p256_verify
-from flashblocks.execution.primitives.signature import CURVE_ORDER, recover_any
+from flashblocks.execution.primitives.signature import CURVE_ORDER, recover_allowing_high_s
 from flashblocks.execution.state.block_state import BlockState
 
 Precompile = Callable[[Any], Any]
-Table = Mapping[bytes, Precompile]
+PrecompileTable = Mapping[bytes, Precompile]
 
 ECRECOVER = 0x01
 RIPEMD160 = 0x03
@@ -59,7 +59,7 @@ LAGOON_LIMITS_BYTES = {BLS_G1_MSM: 130_720, BLS_G2_MSM: 130_752, BLS_PAIRING: 13
 # speed that is a third below what was measured for the slowest input found.
 LONG_CALL_GAS = 200_000
 GAS_PER_S = {BLAKE2F: 50e6, BN254_PAIRING: 70e6, BLS_G1_MSM: 60e6, BLS_G2_MSM: 50e6, BLS_PAIRING: 50e6}
-GAS_PER_S_OF_OTHERS = 100e6  # hashes and copies, at most what memory allows
+GAS_PER_S_DEFAULT = 100e6  # hashes and copies, at most what memory allows
 # MODEXP by fork: before Osaka and since, when the same work costs more.
 MODEXP_GAS_PER_S = {False: 15e6, True: 130e6}
 MODEXP_GAS_PER_S_WITHOUT_OPENSSL = {False: 1.5e6, True: 20e6}
@@ -73,11 +73,11 @@ def address(number: int) -> bytes:
     return number.to_bytes(20, "big")
 
 
-class Failed(Exception):
+class PrecompileError(Exception):
     """The call fails and takes all its gas."""
 
 
-class NoGas(Failed):
+class PrecompileOutOfGas(PrecompileError):
     """It cannot be paid, or its input is longer than the fork allows."""
 
 
@@ -88,23 +88,23 @@ def table(rules: Rules, native: bool = True) -> dict[bytes, Precompile]:
 
     known = PRAGUE_PRECOMPILES if rules.isthmus else CANCUN_PRECOMPILES
     found = {int.from_bytes(where, "big"): run for where, run in known.items()}
-    found |= {BLAKE2F: run_blake2f, **_corrected(rules), **(_native(rules) if native else {})}
-    return {address(number): _in_frames(run) for number, run in _within_limits(found, rules).items()}
+    found |= {BLAKE2F: run_blake2f, **_py_evm_replacements(rules), **(_native_precompiles(rules) if native else {})}
+    return {address(number): _adapt_to_py_evm(run) for number, run in _with_input_limits(found, rules).items()}
 
 
-def _in_frames(run: Precompile) -> Precompile:
+def _adapt_to_py_evm(run: Precompile) -> Precompile:
     from eth.exceptions import OutOfGas, VMError
 
     def precompile(computation: Any) -> None:
         try:
             run(computation)
-        except Failed as failed:
-            raise (OutOfGas if isinstance(failed, NoGas) else VMError)(str(failed)) from failed
+        except PrecompileError as failed:
+            raise (OutOfGas if isinstance(failed, PrecompileOutOfGas) else VMError)(str(failed)) from failed
 
     return precompile
 
 
-def _corrected(rules: Rules) -> dict[int, Precompile]:
+def _py_evm_replacements(rules: Rules) -> dict[int, Precompile]:
     """Where py-evm has none, or is wrong, or may fail."""
     found: dict[int, Precompile] = {MODEXP: run_modexp_osaka if rules.osaka else run_modexp, RIPEMD160: run_ripemd160}
     if rules.fjord:
@@ -112,7 +112,7 @@ def _corrected(rules: Rules) -> dict[int, Precompile]:
     return found
 
 
-def _within_limits(found: dict[int, Precompile], rules: Rules) -> dict[int, Precompile]:
+def _with_input_limits(found: dict[int, Precompile], rules: Rules) -> dict[int, Precompile]:
     limits = dict(GRANITE_LIMITS_BYTES) if rules.granite else {}
     if rules.isthmus:
         limits.update(ISTHMUS_LIMITS_BYTES)
@@ -122,18 +122,18 @@ def _within_limits(found: dict[int, Precompile], rules: Rules) -> dict[int, Prec
         limits.update(KARST_LIMITS_BYTES)
     if rules.lagoon:
         limits.update(LAGOON_LIMITS_BYTES)
-    return found | {number: limited(found[number], limit) for number, limit in limits.items()}
+    return found | {number: with_input_limit(found[number], limit) for number, limit in limits.items()}
 
 
 @cache
-def speeds(osaka: bool) -> dict[bytes, float]:
+def gas_throughput(osaka: bool) -> dict[bytes, float]:
     """Gas per second by address, for precompiles that one call can keep busy for long."""
     found = {address(number): gas_per_s for number, gas_per_s in GAS_PER_S.items()}
-    found[address(MODEXP)] = (MODEXP_GAS_PER_S if openssl() else MODEXP_GAS_PER_S_WITHOUT_OPENSSL)[osaka]
+    found[address(MODEXP)] = (MODEXP_GAS_PER_S if load_libcrypto() else MODEXP_GAS_PER_S_WITHOUT_OPENSSL)[osaka]
     return found
 
 
-class Alone:
+class PrecompileCall:
     """As much of a frame as a precompile needs: called by who has no frames of py-evm's."""
 
     def __init__(self, state: BlockState, number: int, gas: int, data: memoryview) -> None:
@@ -141,7 +141,7 @@ class Alone:
         self.output = b""
 
     @property
-    def msg(self) -> "Alone":
+    def msg(self) -> "PrecompileCall":
         """What py-evm asks for its input. No attribute: that would be a circle, which only the collector frees."""
         return self
 
@@ -153,9 +153,9 @@ class Alone:
     def consume_gas(self, amount: int, reason: str = "") -> None:
         """Charge gas before the work, which is begun only when there is time for it."""
         if amount > self.gas_left:
-            raise NoGas(reason)
+            raise PrecompileOutOfGas(reason)
         self.gas_left -= amount
-        check_time(self.state, address(self.number), amount)
+        check_deadline(self.state, address(self.number), amount)
 
     @property
     def _output(self) -> bytes:
@@ -167,15 +167,15 @@ class Alone:
 
 
 @cache
-def _alone(rules: Rules) -> dict[int, Precompile]:
+def _host_precompiles(rules: Rules) -> dict[int, Precompile]:
     """What the engine has not itself."""
-    slow = {number: _py_evms(number) for number in (BN254_MULTIPLY, BN254_PAIRING, POINT_EVALUATION)}
+    slow = {number: _lazy_py_evm_precompile(number) for number in (BN254_MULTIPLY, BN254_PAIRING, POINT_EVALUATION)}
     if rules.isthmus:
-        slow |= {number: _py_evms(number) for number in range(BLS_G1_ADD, BLS_MAP_G2 + 1)}
-    return _within_limits({**slow, **_corrected(rules), **_native(rules)}, rules)
+        slow |= {number: _lazy_py_evm_precompile(number) for number in range(BLS_G1_ADD, BLS_MAP_G2 + 1)}
+    return _with_input_limits({**slow, **_py_evm_replacements(rules), **_native_precompiles(rules)}, rules)
 
 
-def _py_evms(number: int) -> Precompile:
+def _lazy_py_evm_precompile(number: int) -> Precompile:
     """py-evm's own, imported when it is first called."""
 
     def precompile(computation: Any) -> None:
@@ -185,31 +185,31 @@ def _py_evms(number: int) -> Precompile:
         try:
             PRAGUE_PRECOMPILES[address(number)](computation)
         except VMError as error:
-            raise (NoGas if isinstance(error, OutOfGas) else Failed)(str(error)) from error
+            raise (PrecompileOutOfGas if isinstance(error, OutOfGas) else PrecompileError)(str(error)) from error
 
     return precompile
 
 
-def run_alone(state: BlockState, number: int, gas: int, data: memoryview) -> Alone | None:
+def run_without_frame(state: BlockState, number: int, gas: int, data: memoryview) -> PrecompileCall | None:
     """Run a precompile of the state's rules on lent memory; None where it fails and takes all gas. Raises OutOfTime."""
-    call = Alone(state, number, gas, data)
+    call = PrecompileCall(state, number, gas, data)
     try:
-        _alone(state.environment.rules)[number](call)
-    except Failed:
+        _host_precompiles(state.environment.rules)[number](call)
+    except PrecompileError:
         return None
     return call
 
 
-def check_time(state: BlockState, precompile: bytes, gas: int) -> None:
+def check_deadline(state: BlockState, precompile: bytes, gas: int) -> None:
     """Raise OutOfTime where a long call would not be done before the caller's deadline: nothing can stop it."""
     if gas <= LONG_CALL_GAS or state.deadline is None or state.clock is None:
         return
-    speed = speeds(state.environment.rules.osaka).get(precompile, GAS_PER_S_OF_OTHERS)
+    speed = gas_throughput(state.environment.rules.osaka).get(precompile, GAS_PER_S_DEFAULT)
     if state.clock() + gas / speed >= state.deadline:
         raise OutOfTime("no time for a long precompile call")
 
 
-def _native(rules: Rules) -> dict[int, Precompile]:
+def _native_precompiles(rules: Rules) -> dict[int, Precompile]:
     """What the installed wheels can do faster; else py-evm's own stays."""
     found: dict[int, Precompile] = {ECRECOVER: run_ecrecover, **_bn254()}
     try:
@@ -224,19 +224,19 @@ def _native(rules: Rules) -> dict[int, Precompile]:
 
 def _point_evaluation(curve: Any) -> Precompile:
     """py-evm's loads the whole trusted setup in every call, a second for 50,000 gas; this one needs a point of it."""
-    answer = FIELD_ELEMENTS_PER_BLOB.to_bytes(32, "big") + curve.ORDER.to_bytes(32, "big")
+    output = FIELD_ELEMENTS_PER_BLOB.to_bytes(32, "big") + curve.ORDER.to_bytes(32, "big")
 
     def point_evaluation(computation: Any) -> None:
         computation.consume_gas(POINT_EVALUATION_GAS, "point evaluation")
         data = computation.msg.data
         if len(data) != POINT_EVALUATION_BYTES:
-            raise Failed("invalid input length")
+            raise PrecompileError("invalid input length")
         versioned, z, y, commitment, proof = data[:32], data[32:64], data[64:96], data[96:144], data[144:]
         if versioned != b"\1" + hashlib.sha256(commitment).digest()[1:]:
-            raise Failed("mismatched versioned hash")
-        if not checked(lambda _: curve.kzg_proof_holds(commitment, z, y, proof), data):
-            raise Failed("error verifying kzg proof")
-        computation._output = answer
+            raise PrecompileError("mismatched versioned hash")
+        if not run_curve_operation(lambda _: curve.kzg_proof_holds(commitment, z, y, proof), data):
+            raise PrecompileError("error verifying kzg proof")
+        computation._output = output
 
     return point_evaluation
 
@@ -257,7 +257,7 @@ def warm_up() -> None:
 
 
 def _bn254() -> dict[int, Precompile]:
-    pure = {number: _py_evms(number) for number in (BN254_ADD, BN254_MULTIPLY, BN254_PAIRING)}
+    pure = {number: _lazy_py_evm_precompile(number) for number in (BN254_ADD, BN254_MULTIPLY, BN254_PAIRING)}
 
     def add(computation: Any) -> None:
         curve = bn254_library()
@@ -265,7 +265,7 @@ def _bn254() -> dict[int, Precompile]:
             pure[BN254_ADD](computation)
             return
         computation.consume_gas(BN254_ADD_GAS, "ecAdd")
-        computation._output = checked(curve.add, first_bytes(computation, 128))
+        computation._output = run_curve_operation(curve.add, padded_input(computation, 128))
 
     def multiply(computation: Any) -> None:
         curve = bn254_library()
@@ -273,7 +273,7 @@ def _bn254() -> dict[int, Precompile]:
             pure[BN254_MULTIPLY](computation)
             return
         computation.consume_gas(BN254_MULTIPLY_GAS, "ecMul")
-        computation._output = checked(curve.multiply, first_bytes(computation, 96))
+        computation._output = run_curve_operation(curve.multiply, padded_input(computation, 96))
 
     def pairing(computation: Any) -> None:
         curve = bn254_library()
@@ -284,8 +284,8 @@ def _bn254() -> dict[int, Precompile]:
         pairs, rest = divmod(len(data), curve.PAIR_BYTES)
         computation.consume_gas(BN254_PAIRING_GAS + BN254_PAIRING_PAIR_GAS * pairs, "ecPairing")
         if rest:
-            raise Failed("ecPairing: input is not whole pairs")
-        computation._output = TRUE_WORD if checked(curve.pairing_is_one, bytes(data)) else FALSE_WORD
+            raise PrecompileError("ecPairing: input is not whole pairs")
+        computation._output = TRUE_WORD if run_curve_operation(curve.pairing_is_one, bytes(data)) else FALSE_WORD
 
     return {BN254_ADD: add, BN254_MULTIPLY: multiply, BN254_PAIRING: pairing}
 
@@ -294,9 +294,9 @@ def _bls12(curve: Any) -> dict[int, Precompile]:
     def fixed(run: Callable[[bytes], bytes], size: int, gas: int) -> Precompile:
         def precompile(computation: Any) -> None:
             if len(computation.msg.data) != size:
-                raise Failed(f"input must be {size} bytes")
+                raise PrecompileError(f"input must be {size} bytes")
             computation.consume_gas(gas, "BLS12-381")
-            computation._output = checked(run, computation.msg.data_as_bytes)
+            computation._output = run_curve_operation(run, computation.msg.data_as_bytes)
 
         return precompile
 
@@ -304,19 +304,21 @@ def _bls12(curve: Any) -> dict[int, Precompile]:
         def precompile(computation: Any) -> None:
             pairs, rest = divmod(len(computation.msg.data), size)
             if rest or not pairs:
-                raise Failed("input is not whole pairs")
+                raise PrecompileError("input is not whole pairs")
             discount = discounts[min(pairs, len(discounts)) - 1]
             computation.consume_gas(pairs * gas * discount // 1_000, "BLS12-381 MSM")
-            computation._output = checked(run, computation.msg.data_as_bytes)
+            computation._output = run_curve_operation(run, computation.msg.data_as_bytes)
 
         return precompile
 
     def pairing(computation: Any) -> None:
         pairs, rest = divmod(len(computation.msg.data), curve.PAIRING_BYTES)
         if rest or not pairs:
-            raise Failed("input is not whole pairs")
+            raise PrecompileError("input is not whole pairs")
         computation.consume_gas(BLS_PAIRING_GAS + BLS_PAIRING_PAIR_GAS * pairs, "BLS12-381 pairing")
-        computation._output = TRUE_WORD if checked(curve.pairing_is_one, computation.msg.data_as_bytes) else FALSE_WORD
+        computation._output = (
+            TRUE_WORD if run_curve_operation(curve.pairing_is_one, computation.msg.data_as_bytes) else FALSE_WORD
+        )
 
     return {
         BLS_G1_ADD: fixed(curve.g1_add, 2 * curve.G1_BYTES, BLS_G1_ADD_GAS),
@@ -329,15 +331,15 @@ def _bls12(curve: Any) -> dict[int, Precompile]:
     }
 
 
-def checked(run: Callable[[bytes], Any], data: bytes) -> Any:
+def run_curve_operation(run: Callable[[bytes], Any], data: bytes) -> Any:
     """Run curve arithmetic; input that is not a point fails the call."""
     try:
         return run(data)
     except ValueError as error:
-        raise Failed(str(error)) from error
+        raise PrecompileError(str(error)) from error
 
 
-def first_bytes(computation: Any, size: int) -> bytes:
+def padded_input(computation: Any, size: int) -> bytes:
     """The beginning of the input, zeros where it ends before."""
     return bytes(computation.msg.data[:size]).ljust(size, b"\0")
 
@@ -345,16 +347,16 @@ def first_bytes(computation: Any, size: int) -> bytes:
 def run_blake2f(computation: Any) -> None:
     """BLAKE2F (EIP-152): py-evm's, which finds its wheel itself, but copies the input before it looks at its size."""
     if len(computation.msg.data) != BLAKE2F_BYTES:
-        raise Failed("blake2f: input must be 213 bytes")
-    _py_evms(BLAKE2F)(computation)
+        raise PrecompileError("blake2f: input must be 213 bytes")
+    _lazy_py_evm_precompile(BLAKE2F)(computation)
 
 
-def limited(run: Precompile, limit_bytes: int) -> Precompile:
+def with_input_limit(run: Precompile, limit_bytes: int) -> Precompile:
     """The same precompile, failing for an input above `limit_bytes`."""
 
     def run_limited(computation: Any) -> Any:
         if len(computation.msg.data) > limit_bytes:
-            raise NoGas(f"precompile input above {limit_bytes} bytes")
+            raise PrecompileOutOfGas(f"precompile input above {limit_bytes} bytes")
         return run(computation)
 
     return run_limited
@@ -363,12 +365,12 @@ def limited(run: Precompile, limit_bytes: int) -> Precompile:
 def run_ecrecover(computation: Any) -> None:
     """ECRECOVER: the signer's address as a word, nothing where the signature is none."""
     computation.consume_gas(ECRECOVER_GAS, "ecRecover")
-    data = first_bytes(computation, 128)
+    data = padded_input(computation, 128)
     v, r, s = (int.from_bytes(data[at : at + 32], "big") for at in (32, 64, 96))
     if v not in (27, 28) or not 0 < r < CURVE_ORDER or not 0 < s < CURVE_ORDER:
         return
     try:
-        signer = recover_any(data[:32], r, s, v - 27)
+        signer = recover_allowing_high_s(data[:32], r, s, v - 27)
     except InvalidTransaction:
         return
     computation._output = bytes(12) + signer
@@ -385,7 +387,7 @@ def run_modexp_osaka(computation: Any) -> None:
     """MODEXP since Osaka (EIP-7823, 7883): too long an input fails, whatever else is in it."""
     data = computation.msg.data
     if max(modexp_lengths(data)) > OSAKA_LENGTH_BYTES_MAX:
-        raise NoGas(f"modexp: a length above {OSAKA_LENGTH_BYTES_MAX} bytes")
+        raise PrecompileOutOfGas(f"modexp: a length above {OSAKA_LENGTH_BYTES_MAX} bytes")
     computation.consume_gas(modexp_gas(data, osaka=True), "modexp")
     computation._output = modexp(data)
 

@@ -14,9 +14,9 @@ import wasmtime
 from wasmtime import WasmtimeError
 from wasmtime import _ffi as ffi
 
-from flashblocks.execution.errors import Trapped
+from flashblocks.execution.errors import WasmTrap
 
-__all__ = ["VERSION", "Instance", "Module", "Trapped", "WasmtimeError"]
+__all__ = ["VERSION", "Instance", "Module", "WasmTrap", "WasmtimeError"]
 
 VERSION = version("wasmtime")
 MEMORY_END_BYTES = 1 << 32
@@ -75,7 +75,9 @@ class Instance:
         self._store = wasmtime.Store(module.engine)
         self._context = ctypes.cast(self._store._context(), ctypes.c_void_p)
         self._callbacks: list[Any] = []
-        functions = [self._import(wanted.type, imports[wanted.name or ""]) for wanted in module.module.imports]
+        functions = [
+            self._create_import(declared.type, imports[declared.name or ""]) for declared in module.module.imports
+        ]
         try:
             self._exports = wasmtime.Instance(self._store, module.module, functions).exports(self._store)
         except WasmtimeError as error:
@@ -86,15 +88,17 @@ class Instance:
         # All that it may ever grow to: it does not move, and nobody reads where nothing is yet.
         self.memory = memoryview((ctypes.c_ubyte * MEMORY_END_BYTES).from_address(base)).cast("B")
 
-    def _import(self, kind: Any, run: Callable[[], None]) -> wasmtime.Func:
+    def _create_import(self, kind: Any, run: Callable[[], None]) -> wasmtime.Func:
         def called() -> int:
             run()
             return 0
 
-        callback, made = _Import(called), ffi.wasmtime_func_t()
+        callback, function = _Import(called), ffi.wasmtime_func_t()
         self._callbacks.append(callback)
-        _new_function(self._context, ctypes.cast(kind.ptr(), ctypes.c_void_p), callback, None, None, ctypes.byref(made))
-        return wasmtime.Func._from_raw(made)
+        _new_function(
+            self._context, ctypes.cast(kind.ptr(), ctypes.c_void_p), callback, None, None, ctypes.byref(function)
+        )
+        return wasmtime.Func._from_raw(function)
 
     def function(self, name: str) -> Callable[..., int]:
         """An export that takes two whole numbers at most and gives one; raises Trapped."""
@@ -102,7 +106,7 @@ class Instance:
         assert isinstance(export, wasmtime.Func)
         raw = (ctypes.c_uint64 * (2 * ARGUMENTS_MAX))()  # 16 bytes for a value
         trap, count = ctypes.c_void_p(), ctypes.c_size_t(ARGUMENTS_MAX)
-        context, place, values, trapped = (
+        context, function, values, trapped = (
             self._context,
             ctypes.byref(export._func),
             ctypes.byref(raw),
@@ -111,13 +115,13 @@ class Instance:
 
         def run(first: int = 0, second: int = 0) -> int:
             raw[0], raw[2] = first, second
-            error = _call(context, place, values, count, trapped)
+            error = _call(context, function, values, count, trapped)
             if error:
-                raise Trapped(name)
+                raise WasmTrap(name)
             if trap:
                 raised = ctypes.cast(trap, ctypes.POINTER(ffi.wasm_trap_t))
                 trap.value = None
-                raise Trapped(wasmtime.Trap._from_ptr(raised).message.splitlines()[-1])
+                raise WasmTrap(wasmtime.Trap._from_ptr(raised).message.splitlines()[-1])
             return raw[0]
 
         return run

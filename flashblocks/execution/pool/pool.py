@@ -13,23 +13,23 @@ import msgspec
 
 from flashblocks.execution.chain_spec import ChainSpec
 from flashblocks.execution.errors import InvalidTransaction
-from flashblocks.execution.pool.best import BestTransactions, Pooled, Queue, effective_tip
-from flashblocks.execution.pool.rules import (
-    GIVEN_UP_TEXT,
+from flashblocks.execution.pool.best_transactions import BestTransactions, PooledTransaction, SenderQueue, effective_tip
+from flashblocks.execution.pool.validation import (
+    DROPPED_PREFIX,
     TRANSACTION_SIZE_BYTES_MAX,
     PoolHead,
-    check_alone,
-    check_sender,
-    check_size,
+    validate_sender,
+    validate_size,
+    validate_stateless,
 )
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.execution.state.world import WorldState
 
-EXPIRY_EVERY_HEADS = 64
-GIVEN_UP_REMEMBERED_MAX = 4_096
-OVERRUNS_REMEMBERED_MAX = 1_024
-TRIES_DOUBLE_MAX = 6
-LONG_GAS_MIN = 4_000_000
+SWEEP_INTERVAL_HEADS = 64
+DROP_REASONS_MAX = 4_096
+OVERRUNS_TRACKED_MAX = 1_024
+BACKOFF_DOUBLINGS_MAX = 6
+LONG_RUNNING_GAS_MIN = 4_000_000
 """What may use this much may need longer than a flashblock has; what may not is hardly ever stopped but by bad luck."""
 
 
@@ -63,23 +63,25 @@ class TransactionPool:
         self.revision = 0
         self.pending_state: Callable[[], WorldState | None] = lambda: None
         """The state after the flashblocks on top of the head, where somebody follows them."""
-        self.unwanted: set[bytes] = set()
+        self.operator_dropped: set[bytes] = set()
         """What was dropped for the operator since the head moved: a block that grows leaves it out again."""
-        self.on_given_up: Callable[[bytes, str], None] = lambda tx_hash, refusal: None
+        self.on_dropped: Callable[[bytes, str], None] = lambda tx_hash, reason: None
         """Hears of what can never be included, and what whoever sends it again is answered."""
-        self._given_up: dict[bytes, str] = {}  # the answer, by hash
-        self._begun: dict[bytes, tuple[int, int]] = {}  # how often it had its time, and after how many heads again
+        self._drop_reasons: dict[bytes, str] = {}  # the answer, by hash
+        self._long_run_backoff: dict[
+            bytes, tuple[int, int]
+        ] = {}  # how often it had its time, and after how many heads again
         self._overruns: dict[bytes, bool] = {}  # stopped for lack of time, and whether it is known to need more
         self._spec = spec
-        self._by_hash: dict[bytes, Pooled] = {}
-        self._queues: dict[bytes, Queue] = {}
+        self._by_hash: dict[bytes, PooledTransaction] = {}
+        self._queues: dict[bytes, SenderQueue] = {}
         self._costs: dict[bytes, int] = {}  # by sender, as the next
         self._sizes: dict[bytes, int] = {}
         self._authorities: Counter[bytes] = Counter()  # how many transactions here set an account's code
         self._size_bytes = 0
-        self._order = 0
+        self._next_arrival_index = 0
         self._heads_seen = 0
-        self._cheapest: list[tuple[int, int, int, bytes]] | None = None  # made when first full; see `_note_tail`
+        self._eviction_heap: list[tuple[int, int, int, bytes]] | None = None  # made when first full; see `_note_tail`
 
     def __len__(self) -> int:
         return len(self._by_hash)
@@ -122,15 +124,15 @@ class TransactionPool:
         Recovers the sender if nobody has: do that elsewhere first where time matters.
         """
         limits = self.limits
-        self.refuse_known(tx.hash)
-        check_size(tx.raw, limits.transaction_size_bytes_max)
-        check_alone(tx, self._spec.chain_id, self.head, limits.tip_wei_min)
+        self.reject_known(tx.hash)
+        validate_size(tx.raw, limits.transaction_size_bytes_max)
+        validate_stateless(tx, self._spec.chain_id, self.head, limits.tip_wei_min)
         sender = tx.sender
         queue = self._queues.get(sender, {})
         replaced = queue.get(tx.nonce)
         queued_cost = self._costs.get(sender, 0) - (replaced.cost if replaced else 0)
         pending = self.pending_state()
-        cost = check_sender(tx, self.head, pending, queued_cost)
+        cost = validate_sender(tx, self.head, pending, queued_cost)
         if replaced is not None and not self._outbids(tx, replaced.tx):
             raise InvalidTransaction("replacement transaction underpriced")
         size_bytes = self._sizes.get(sender, 0) + len(tx.raw) - (len(replaced.tx.raw) if replaced else 0)
@@ -138,16 +140,18 @@ class TransactionPool:
             text = f"{size_bytes} bytes of one sender in the pool, limit {limits.size_bytes_per_sender_max}"
             raise InvalidTransaction(f"account limit exceeded: {text}")
         if replaced is None:
-            self._check_room_of_sender(tx, queue, pending or self.head.state)
+            self._check_sender_limits(tx, queue, pending or self.head.state)
         authorities = authorities_of(tx)
-        if authorities and any(self._waiting(authority, pending or self.head.state) > 1 for authority in authorities):
+        if authorities and any(
+            self._count_in_flight(authority, pending or self.head.state) > 1 for authority in authorities
+        ):
             raise InvalidTransaction("authority already reserved")
-        self._make_room(tx, replaced)
+        self._evict_for(tx, replaced)
         if replaced is not None:
             self._remove(replaced)
-        self._place(Pooled(tx, cost, now, self._order, authorities))
-        self._order += 1
-        self.unwanted.discard(tx.hash)
+        self._insert(PooledTransaction(tx, cost, now, self._next_arrival_index, authorities))
+        self._next_arrival_index += 1
+        self.operator_dropped.discard(tx.hash)
 
     def best(self, base_fee: int, nonce_of: Callable[[bytes], int]) -> BestTransactions:
         """What pays most first, at `base_fee` (wei), each sender's by nonce from `nonce_of(sender)` on.
@@ -163,20 +167,20 @@ class TransactionPool:
         `senders` are those whose nonces the new blocks have raised; others go stale rarely (a call took their money,
         a reorg), the builder passes over them, and a sweep over all finds them now and then.
         """
-        dropped = self._drop_forbidden(head) if head.rules != self.head.rules else []
+        dropped = self._drop_invalid_after_fork(head) if head.rules != self.head.rules else []
         self.head = head
         self._heads_seen += 1
-        self._cheapest = None
-        self.unwanted.clear()
+        self._eviction_heap = None
+        self.operator_dropped.clear()
         self.revision += 1
-        sweep = self._heads_seen % EXPIRY_EVERY_HEADS == 0
+        sweep = self._heads_seen % SWEEP_INTERVAL_HEADS == 0
         for sender in list(self._queues) if sweep else set(senders):
             dropped += self._drop_stale(sender, now, expire=sweep)
         return dropped
 
     def reinject(self, transactions: Iterable[Transaction], now: float) -> list[Transaction]:
         """Take back what a reorg removed from the chain; returns those that were taken."""
-        taken = []
+        accepted = []
         for tx in transactions:
             if not tx.is_signed:
                 continue
@@ -184,8 +188,8 @@ class TransactionPool:
                 self.add(tx, now)
             except InvalidTransaction:
                 continue  # the new branch holds it, or made it impossible
-            taken.append(tx)
-        return taken
+            accepted.append(tx)
+        return accepted
 
     def remove(self, tx_hash: bytes) -> Transaction | None:
         """Drop one transaction, whatever it pays; None when it was not there."""
@@ -195,65 +199,65 @@ class TransactionPool:
         self._remove(pooled)
         return pooled.tx
 
-    def drop(self, hashes: Iterable[bytes]) -> list[Transaction]:
+    def drop_by_operator(self, hashes: Iterable[bytes]) -> list[Transaction]:
         """Drop these because the operator wants them gone; returns those that were there."""
         dropped = [tx for tx_hash in hashes if (tx := self.remove(tx_hash)) is not None]
-        self.unwanted.update(tx.hash for tx in dropped)
+        self.operator_dropped.update(tx.hash for tx in dropped)
         return dropped
 
-    def give_up(self, tx_hash: bytes, reason: str) -> None:
+    def drop_permanently(self, tx_hash: bytes, reason: str) -> None:
         """Drop what turned out to be impossible to include; whoever sends it again is told why, and nothing is run."""
         if self.remove(tx_hash) is not None:
-            self._given_up[tx_hash] = GIVEN_UP_TEXT + reason
-            if len(self._given_up) > GIVEN_UP_REMEMBERED_MAX:
-                del self._given_up[next(iter(self._given_up))]
-            self.on_given_up(tx_hash, GIVEN_UP_TEXT + reason)
+            self._drop_reasons[tx_hash] = DROPPED_PREFIX + reason
+            if len(self._drop_reasons) > DROP_REASONS_MAX:
+                del self._drop_reasons[next(iter(self._drop_reasons))]
+            self.on_dropped(tx_hash, DROPPED_PREFIX + reason)
 
     @property
-    def given_up(self) -> Mapping[bytes, str]:
+    def drop_reasons(self) -> Mapping[bytes, str]:
         """What was given up, and the answer to whoever sends it again."""
-        return self._given_up
+        return self._drop_reasons
 
-    def overran(self, tx: Transaction) -> None:
+    def record_overrun(self, tx: Transaction) -> None:
         """It was stopped because a flashblock was due. That says nothing about whether it can be included.
 
         One that may use little gas was unlucky, and is tried again like all others; one that may use much, or was
         stopped before, is not begun again before it can have all the time it needs.
         """
-        self._overruns[tx.hash] = tx.gas_limit >= LONG_GAS_MIN or tx.hash in self._overruns
-        if len(self._overruns) > OVERRUNS_REMEMBERED_MAX:
+        self._overruns[tx.hash] = tx.gas_limit >= LONG_RUNNING_GAS_MIN or tx.hash in self._overruns
+        if len(self._overruns) > OVERRUNS_TRACKED_MAX:
             del self._overruns[next(iter(self._overruns))]
 
-    def needs_time(self, tx_hash: bytes) -> bool:
+    def is_long_running(self, tx_hash: bytes) -> bool:
         """Whether it was found to take longer than a flashblock has."""
         return self._overruns.get(tx_hash, False)
 
-    def begins(self, tx_hash: bytes) -> None:
+    def record_long_run(self, tx_hash: bytes) -> None:
         """It has all the time it needs now. Where that is in vain, as the leader dies, say, others have theirs first.
 
         Each time it waits for twice as many blocks.
         """
-        tries = self._begun.pop(tx_hash, (0, 0))[0] + 1
-        self._begun[tx_hash] = tries, self._heads_seen + (1 << min(tries, TRIES_DOUBLE_MAX))
-        if len(self._begun) > OVERRUNS_REMEMBERED_MAX:
-            del self._begun[next(iter(self._begun))]
+        tries = self._long_run_backoff.pop(tx_hash, (0, 0))[0] + 1
+        self._long_run_backoff[tx_hash] = tries, self._heads_seen + (1 << min(tries, BACKOFF_DOUBLINGS_MAX))
+        if len(self._long_run_backoff) > OVERRUNS_TRACKED_MAX:
+            del self._long_run_backoff[next(iter(self._long_run_backoff))]
 
-    def may_begin(self, tx_hash: bytes) -> bool:
+    def may_start_long_run(self, tx_hash: bytes) -> bool:
         """Whether it is its turn to have all the time it needs."""
-        return self._heads_seen >= self._begun.get(tx_hash, (0, 0))[1]
+        return self._heads_seen >= self._long_run_backoff.get(tx_hash, (0, 0))[1]
 
-    def needing_time(self) -> list[bytes]:
+    def long_running_hashes(self) -> list[bytes]:
         """All that were found to; bundles, which are not here, among them."""
         return [tx_hash for tx_hash, long in self._overruns.items() if long]
 
-    def refuse_known(self, tx_hash: bytes) -> None:
+    def reject_known(self, tx_hash: bytes) -> None:
         """Refuse what needs no decoding: a transaction that is here, or was given up; raises InvalidTransaction."""
         if tx_hash in self._by_hash:
             raise InvalidTransaction("already known")
-        if (reason := self._given_up.get(tx_hash)) is not None:
+        if (reason := self._drop_reasons.get(tx_hash)) is not None:
             raise InvalidTransaction(reason)
 
-    def check(self) -> None:
+    def check_invariants(self) -> None:
         """Assert what must hold after every step (for tests and simulators)."""
         queued = {pooled.tx.hash: pooled for queue in self._queues.values() for pooled in queue.values()}
         assert queued == self._by_hash
@@ -266,7 +270,7 @@ class TransactionPool:
             assert self._sizes[sender] == sum(len(pooled.tx.raw) for pooled in queue.values())
             assert self._sizes[sender] <= self.limits.size_bytes_per_sender_max
         assert self._costs.keys() == self._sizes.keys() == self._queues.keys()
-        assert not self.unwanted & self._by_hash.keys()
+        assert not self.operator_dropped & self._by_hash.keys()
         assert self._authorities == Counter(each for pooled in queued.values() for each in pooled.authorities)
         assert len(queued) <= self.limits.transactions_max
         assert self._size_bytes <= self.limits.size_bytes_max
@@ -281,23 +285,23 @@ class TransactionPool:
             and tx.max_priority_fee_per_gas >= old.max_priority_fee_per_gas * factor // 100
         )
 
-    def _waiting(self, sender: bytes, state: WorldState) -> int:
+    def _count_in_flight(self, sender: bytes, state: WorldState) -> int:
         """How many of a sender's transactions `state` does not have yet."""
         nonce = state.nonce(sender)
         return sum(each >= nonce for each in self._queues.get(sender, ()))
 
-    def _check_room_of_sender(self, tx: Transaction, queue: Queue, state: WorldState) -> None:
+    def _check_sender_limits(self, tx: Transaction, queue: SenderQueue, state: WorldState) -> None:
         account = state.account(tx.sender)
         if (account is not None and account.code.delegate is not None) or tx.sender in self._authorities:
             # A delegated account's balance can be swept by anyone's call, so only one transaction may count on it.
-            if self._waiting(tx.sender, state):
+            if self._count_in_flight(tx.sender, state):
                 raise InvalidTransaction("in-flight transaction limit reached for delegated accounts")
             if tx.nonce != (account.nonce if account else 0):
                 raise InvalidTransaction("gapped-nonce tx from delegated accounts")
         if len(queue) >= self.limits.transactions_per_sender_max:
             raise InvalidTransaction(f"account limit exceeded: {len(queue)} transactions of one sender in the pool")
 
-    def _place(self, pooled: Pooled) -> None:
+    def _insert(self, pooled: PooledTransaction) -> None:
         tx = pooled.tx
         sender = tx.sender
         self._by_hash[tx.hash] = pooled
@@ -308,9 +312,9 @@ class TransactionPool:
         if pooled.authorities:
             self._authorities.update(pooled.authorities)
         self.revision += 1
-        self._note_tail(sender)
+        self._push_eviction_candidate(sender)
 
-    def _remove(self, pooled: Pooled) -> None:
+    def _remove(self, pooled: PooledTransaction) -> None:
         tx = pooled.tx
         sender = tx.sender
         queue = self._queues[sender]
@@ -322,22 +326,22 @@ class TransactionPool:
         if pooled.authorities:
             self._authorities -= Counter(pooled.authorities)
         self._overruns.pop(tx.hash, None)
-        self._begun.pop(tx.hash, None)
+        self._long_run_backoff.pop(tx.hash, None)
         self.revision += 1
         if not queue:
             del self._queues[sender]
             del self._costs[sender], self._sizes[sender]
         else:
-            self._note_tail(sender)
+            self._push_eviction_candidate(sender)
 
-    def _drop_forbidden(self, head: PoolHead) -> list[Transaction]:
+    def _drop_invalid_after_fork(self, head: PoolHead) -> list[Transaction]:
         """A fork began: give up, with the reason, what its rules allow no more: too much gas, or too little, say."""
         dropped = []
         for tx in list(self.transactions()):
             try:
-                check_alone(tx, self._spec.chain_id, head, self.limits.tip_wei_min)
+                validate_stateless(tx, self._spec.chain_id, head, self.limits.tip_wei_min)
             except InvalidTransaction as error:
-                self.give_up(tx.hash, str(error))
+                self.drop_permanently(tx.hash, str(error))
                 dropped.append(tx)
         return dropped
 
@@ -360,71 +364,71 @@ class TransactionPool:
             stale += [
                 pooled
                 for each, pooled in queue.items()
-                if each >= reachable and pooled.arrived < latest and pooled.tx.hash not in gone
+                if each >= reachable and pooled.arrived_at_s < latest and pooled.tx.hash not in gone
             ]
         for pooled in stale:
             self._remove(pooled)
         return [pooled.tx for pooled in stale]
 
-    def _make_room(self, tx: Transaction, replaced: Pooled | None) -> None:
+    def _evict_for(self, tx: Transaction, replaced: PooledTransaction | None) -> None:
         """Evict what pays least until `tx` fits; raises InvalidTransaction, with nothing evicted, if `tx` is that."""
         limits = self.limits
         count = len(self._by_hash) + (0 if replaced else 1) - limits.transactions_max
         size = self._size_bytes + len(tx.raw) - (len(replaced.tx.raw) if replaced else 0) - limits.size_bytes_max
         if count <= 0 and size <= 0:
             return
-        worth = self._worth_of_newcomer(tx)
-        victims: list[Pooled] = []
+        priority = self._priority_of_incoming(tx)
+        victims: list[PooledTransaction] = []
         while count > 0 or size > 0:
             victim = self._pop_cheapest()
-            if victim is not None and (victim.worth >= worth or victim.pooled.tx.sender == tx.sender):
-                self._note_tail(victim.pooled.tx.sender)
+            if victim is not None and (victim.priority >= priority or victim.pooled.tx.sender == tx.sender):
+                self._push_eviction_candidate(victim.pooled.tx.sender)
                 victim = None
             if victim is None:
                 for pooled in victims:
-                    self._place(pooled)
+                    self._insert(pooled)
                 raise InvalidTransaction("transaction underpriced")
             victims.append(victim.pooled)
             self._remove(victim.pooled)
             count -= 1
             size -= len(victim.pooled.tx.raw)
 
-    def _worth_of_newcomer(self, tx: Transaction) -> tuple[int, int]:
+    def _priority_of_incoming(self, tx: Transaction) -> tuple[int, int]:
         nonce = self.head.state.nonce(tx.sender)
         reachable = self.next_nonce(tx.sender, nonce)
         queue = self._queues.get(tx.sender, {})
         tips = [effective_tip(queue[each].tx, self.head.base_fee) for each in range(nonce, min(reachable, tx.nonce))]
         return int(tx.nonce <= reachable), min([effective_tip(tx, self.head.base_fee), *tips])
 
-    def _note_tail(self, sender: bytes) -> None:
+    def _push_eviction_candidate(self, sender: bytes) -> None:
         """Offer a sender's last transaction for eviction: the last, so that no eviction opens a nonce gap.
 
         It is worth what can be earned on the way to it: nothing behind a gap, else the least tip of the queue.
         """
-        if self._cheapest is None:
+        if self._eviction_heap is None:
             return
         queue = self._queues[sender]
         last, first = max(queue), min(queue)
         reachable = last - first + 1 == len(queue) and first <= self.head.state.nonce(sender)
         tip = min(effective_tip(pooled.tx, self.head.base_fee) for pooled in queue.values())
-        heappush(self._cheapest, (int(reachable), tip, -queue[last].order, queue[last].tx.hash))
+        heappush(self._eviction_heap, (int(reachable), tip, -queue[last].arrival_index, queue[last].tx.hash))
 
-    def _pop_cheapest(self) -> "_Victim | None":
-        if self._cheapest is None:
-            self._cheapest = []
+    def _pop_cheapest(self) -> "_EvictionCandidate | None":
+        if self._eviction_heap is None:
+            self._eviction_heap = []
             for sender in self._queues:
-                self._note_tail(sender)
-        while self._cheapest:
-            reachable, tip, _, tx_hash = heappop(self._cheapest)
+                self._push_eviction_candidate(sender)
+        while self._eviction_heap:
+            reachable, tip, _, tx_hash = heappop(self._eviction_heap)
             pooled = self._by_hash.get(tx_hash)
             if pooled is not None and max(self._queues[pooled.tx.sender]) == pooled.tx.nonce:
-                return _Victim((reachable, tip), pooled)
+                return _EvictionCandidate((reachable, tip), pooled)
         return None
 
 
-class _Victim(NamedTuple):
-    worth: tuple[int, int]  # whether it is executable, and the tip on the way to it
-    pooled: Pooled
+class _EvictionCandidate(NamedTuple):
+    priority: tuple[int, int]  # whether it is executable, and the tip on the way to it
+    pooled: PooledTransaction
 
 
 def authorities_of(tx: Transaction) -> tuple[bytes, ...]:

@@ -14,25 +14,25 @@ INPUT_MARGIN_BYTES = 13
 MAX_MATCH_BYTES = 262
 LITERAL_RUN_BYTES = 32
 LANE_BYTES = 8  # a hash before it is cut has 56 bits
-COMPARED_BYTES = 64
+COMPARE_CHUNK_BYTES = 64
 
 
-faster: Callable[[bytes], int] | None = None
+native_fastlz_size: Callable[[bytes], int] | None = None
 """The same as machine code, where the EVM's engine is loaded."""
 
 
 def fastlz_size(data: bytes) -> int:
     """Length in bytes of FlzCompressLen(data) (op-geth core/types/rollup_cost.go; LZ77 with an 8192-entry table)."""
-    return search(data) if faster is None else faster(data)
+    return python_fastlz_size(data) if native_fastlz_size is None else native_fastlz_size(data)
 
 
-def search(data: bytes) -> int:
+def python_fastlz_size(data: bytes) -> int:
     """The same in Python."""
     limit = len(data) - INPUT_MARGIN_BYTES
     size = anchor = 0
     at = 2
     if at >= limit - 1:
-        return _literals(len(data))
+        return _literals_size(len(data))
     triples, buckets = _triples_and_buckets(data)
     table = [0] * (HASH_MASK + 1)
     while True:
@@ -44,11 +44,11 @@ def search(data: bytes) -> int:
             if triples[earlier] == triples[at] and at - earlier <= WINDOW_BYTES:
                 break
         else:
-            return size + _literals(len(data) - anchor)
+            return size + _literals_size(len(data) - anchor)
         if at > anchor:
-            size += _literals(at - anchor)
+            size += _literals_size(at - anchor)
         length = _match_length(data, earlier + 3, at + 3, limit + 9)
-        size += _match(length)
+        size += _match_size(length)
         at += length
         table[buckets[at]] = at
         table[buckets[at + 1]] = at + 1
@@ -72,11 +72,11 @@ def _match_length(data: bytes, earlier: int, at: int, end: int) -> int:
     """Equal bytes from both positions on; the first mismatch ends the count but is counted."""
     length, longest = 0, end - at
     while (
-        length + COMPARED_BYTES <= longest
-        and data[earlier + length : earlier + length + COMPARED_BYTES]
-        == data[at + length : at + length + COMPARED_BYTES]
+        length + COMPARE_CHUNK_BYTES <= longest
+        and data[earlier + length : earlier + length + COMPARE_CHUNK_BYTES]
+        == data[at + length : at + length + COMPARE_CHUNK_BYTES]
     ):
-        length += COMPARED_BYTES
+        length += COMPARE_CHUNK_BYTES
     while length < longest:
         length += 1
         if data[earlier + length - 1] != data[at + length - 1]:
@@ -84,11 +84,11 @@ def _match_length(data: bytes, earlier: int, at: int, end: int) -> int:
     return length
 
 
-def _literals(count: int) -> int:
+def _literals_size(count: int) -> int:
     runs, rest = divmod(count, LITERAL_RUN_BYTES)
     return runs * (LITERAL_RUN_BYTES + 1) + (rest + 1 if rest else 0)
 
 
-def _match(length: int) -> int:
+def _match_size(length: int) -> int:
     runs, rest = divmod(length - 1, MAX_MATCH_BYTES)
     return runs * 3 + (3 if rest >= 6 else 2)

@@ -78,7 +78,7 @@ class Header(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     @staticmethod
     def from_rlp(encoded: bytes) -> "Header":
         """Read `rlp()`; raises InvalidBlock for anything that is not a header of a supported fork."""
-        return _header(_list(encoded))
+        return _decode_header(_decode_list(encoded))
 
 
 class Block(msgspec.Struct, frozen=True):
@@ -101,22 +101,22 @@ class Block(msgspec.Struct, frozen=True):
     @staticmethod
     def from_rlp(encoded: bytes) -> "Block":
         """Read `rlp()`; raises InvalidBlock. The transactions are not decoded here."""
-        parts = _list(encoded)
+        parts = _decode_list(encoded)
         if len(parts) != 4 or parts[2] != [] or parts[3] != []:
             raise InvalidBlock("block must be [header, transactions, no uncles, no withdrawals]")
         if not isinstance(parts[0], list) or not isinstance(parts[1], list):
             raise InvalidBlock("block header and transactions must be lists")
-        return Block(_header(parts[0]), tuple(_transaction(item) for item in parts[1]))
+        return Block(_decode_header(parts[0]), tuple(_raw_transaction(item) for item in parts[1]))
 
 
-def _list(encoded: bytes) -> list[rlp.RlpItem]:
+def _decode_list(encoded: bytes) -> list[rlp.RlpItem]:
     try:
         return rlp.decode_list(encoded)
     except InvalidEncoding as error:
         raise InvalidBlock(str(error)) from error
 
 
-def _transaction(item: rlp.RlpItem) -> bytes:
+def _raw_transaction(item: rlp.RlpItem) -> bytes:
     if isinstance(item, list):
         return rlp.encode(item)
     if not item:
@@ -124,38 +124,38 @@ def _transaction(item: rlp.RlpItem) -> bytes:
     return item
 
 
-def _header(fields: list[rlp.RlpItem]) -> Header:
+def _decode_header(fields: list[rlp.RlpItem]) -> Header:
     if len(fields) not in (20, 21):
         raise InvalidBlock(f"a header has 20 or 21 fields, not {len(fields)}")
     values = [item for item in fields if isinstance(item, bytes)]
     if len(values) != len(fields):
         raise InvalidBlock("header fields are byte strings")
     return Header(
-        parent_hash=_fixed(values[0], 32),
-        uncles_hash=_fixed(values[1], 32),
-        fee_recipient=_fixed(values[2], 20),
-        state_root=_fixed(values[3], 32),
-        transactions_root=_fixed(values[4], 32),
-        receipts_root=_fixed(values[5], 32),
-        logs_bloom=_fixed(values[6], 256),
+        parent_hash=_fixed_bytes(values[0], 32),
+        uncles_hash=_fixed_bytes(values[1], 32),
+        fee_recipient=_fixed_bytes(values[2], 20),
+        state_root=_fixed_bytes(values[3], 32),
+        transactions_root=_fixed_bytes(values[4], 32),
+        receipts_root=_fixed_bytes(values[5], 32),
+        logs_bloom=_fixed_bytes(values[6], 256),
         difficulty=_uint(values[7]),
         number=_uint(values[8]),
         gas_limit=_uint(values[9]),
         gas_used=_uint(values[10]),
         timestamp=_uint(values[11]),
         extra_data=values[12],
-        prev_randao=_fixed(values[13], 32),
-        nonce=_fixed(values[14], 8),
+        prev_randao=_fixed_bytes(values[13], 32),
+        nonce=_fixed_bytes(values[14], 8),
         base_fee_per_gas=_uint(values[15], 32),
-        withdrawals_root=_fixed(values[16], 32),
+        withdrawals_root=_fixed_bytes(values[16], 32),
         blob_gas_used=_uint(values[17]),
         excess_blob_gas=_uint(values[18]),
-        parent_beacon_root=_fixed(values[19], 32),
-        requests_hash=_fixed(values[20], 32) if len(values) == 21 else None,
+        parent_beacon_root=_fixed_bytes(values[19], 32),
+        requests_hash=_fixed_bytes(values[20], 32) if len(values) == 21 else None,
     )
 
 
-def _fixed(value: bytes, size: int) -> bytes:
+def _fixed_bytes(value: bytes, size: int) -> bytes:
     if len(value) != size:
         raise InvalidBlock(f"header field of {len(value)} bytes where {size} belong")
     return value

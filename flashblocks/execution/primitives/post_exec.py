@@ -33,7 +33,7 @@ def decode_post_exec(raw: bytes) -> PostExec:
         version, number, entries = decode_list(raw[1:])
         if not isinstance(entries, list):
             raise InvalidEncoding("no list of refunds")
-        pairs = [_pair(entry) for entry in entries]
+        pairs = [_decode_refund(entry) for entry in entries]
         found = PostExec(_uint(number), dict(pairs))
         if _uint(version) != POST_EXEC_VERSION:
             raise InvalidTransaction("post-exec transaction: unknown version")
@@ -45,14 +45,14 @@ def decode_post_exec(raw: bytes) -> PostExec:
     return found
 
 
-def refunds_of(transactions: Sequence[bytes]) -> Mapping[int, int]:
+def block_refunds(transactions: Sequence[bytes]) -> Mapping[int, int]:
     """The refunds of a whole block, by index; raises InvalidTransaction."""
     if not transactions or transactions[-1][:1] != bytes((POST_EXEC_TYPE,)):
         return {}
     return decode_post_exec(transactions[-1]).refunds
 
 
-def _pair(entry: RlpItem) -> tuple[int, int]:
+def _decode_refund(entry: RlpItem) -> tuple[int, int]:
     if not isinstance(entry, list) or len(entry) != 2:
         raise InvalidEncoding("a refund is an index and its gas")
     return _uint(entry[0]), _uint(entry[1])

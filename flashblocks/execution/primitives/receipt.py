@@ -10,7 +10,7 @@ from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.execution.primitives.rlp import encode_bytes, encode_uint, wrap_list
 
 DEPOSIT_RECEIPT_VERSION = 1  # Canyon
-BLOOM_ENTRIES_REMEMBERED_MAX = 1_024  # contracts and the signatures of their events come again and again
+BLOOM_CACHE_ENTRIES = 1_024  # contracts and the signatures of their events come again and again
 
 
 class Log(msgspec.Struct, frozen=True, gc=False):
@@ -70,14 +70,14 @@ def bloom_bits(logs: tuple[Log, ...]) -> int:
     """The 2048-bit bloom filter of `logs` as an integer (yellow paper §4.3.1)."""
     bits = 0
     for log in logs:
-        bits |= _bits_of(log.address)
+        bits |= _entry_bloom_bits(log.address)
         for topic in log.topics:
-            bits |= _bits_of(topic)
+            bits |= _entry_bloom_bits(topic)
     return bits
 
 
-@lru_cache(BLOOM_ENTRIES_REMEMBERED_MAX)
-def _bits_of(entry: bytes) -> int:
+@lru_cache(BLOOM_CACHE_ENTRIES)
+def _entry_bloom_bits(entry: bytes) -> int:
     h = keccak256(entry)
     return 1 << ((h[0] << 8 | h[1]) & 2047) | 1 << ((h[2] << 8 | h[3]) & 2047) | 1 << ((h[4] << 8 | h[5]) & 2047)
 
@@ -97,7 +97,7 @@ def unpack_receipt(packed: bytes, tx_hash: bytes) -> Receipt:
     return msgspec.structs.replace(receipt, bloom=bloom, tx_hash=tx_hash)
 
 
-def emitters_of(packed: Iterable[bytes]) -> set[bytes]:
+def log_addresses(packed: Iterable[bytes]) -> set[bytes]:
     """The contracts that have logs in these packed receipts; raises ValueError where one is none."""
     return {log.address for receipt in map(_unpack, packed) for log in receipt.logs}
 

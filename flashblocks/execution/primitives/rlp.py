@@ -5,15 +5,15 @@ from flashblocks.execution.errors import InvalidEncoding
 RlpItem = bytes | list["RlpItem"]
 
 NESTING_LIMIT_LEVELS = 8  # the deepest thing we read is a block: block > transactions > access list > entry > keys
-TABLED_BYTES_END = 600  # a full branch of a trie has 529
+PREFIX_TABLE_SIZE = 600  # a full branch of a trie has 529
 
 
 def encode_bytes(value: bytes) -> bytes:
     """The encoding of a byte string."""
     size = len(value)
-    if size >= TABLED_BYTES_END:
-        return _head(128, size) + value
-    return value if size == 1 and value[0] < 128 else _STRING_HEADS[size] + value
+    if size >= PREFIX_TABLE_SIZE:
+        return _length_prefix(128, size) + value
+    return value if size == 1 and value[0] < 128 else _STRING_PREFIXES[size] + value
 
 
 def encode_uint(value: int) -> bytes:
@@ -26,7 +26,7 @@ def encode_uint(value: int) -> bytes:
 def wrap_list(payload: bytes) -> bytes:
     """The encoding of a list whose items are already encoded and joined in `payload`."""
     size = len(payload)
-    return (_LIST_HEADS[size] if size < TABLED_BYTES_END else _head(192, size)) + payload
+    return (_LIST_PREFIXES[size] if size < PREFIX_TABLE_SIZE else _length_prefix(192, size)) + payload
 
 
 def encode(item: RlpItem) -> bytes:
@@ -41,19 +41,19 @@ def minimal_bytes(value: int) -> bytes:
     return value.to_bytes((value.bit_length() + 7) >> 3, "big")
 
 
-def _head(kind: int, size: int) -> bytes:
+def _length_prefix(kind: int, size: int) -> bytes:
     """What stands before so many bytes of a string (`kind` 128) or a list (192)."""
     length = minimal_bytes(size)
     return bytes((kind + size,)) if size < 56 else bytes((kind + 55 + len(length),)) + length
 
 
-_STRING_HEADS = tuple(_head(128, size) for size in range(TABLED_BYTES_END))
-_LIST_HEADS = tuple(_head(192, size) for size in range(TABLED_BYTES_END))
+_STRING_PREFIXES = tuple(_length_prefix(128, size) for size in range(PREFIX_TABLE_SIZE))
+_LIST_PREFIXES = tuple(_length_prefix(192, size) for size in range(PREFIX_TABLE_SIZE))
 
 
 def decode(encoded: bytes) -> RlpItem:
     """The item that `encoded` is, wholly; raises InvalidEncoding for anything that is not canonical."""
-    item, end = _item_at(encoded, 0, len(encoded), 0)
+    item, end = _decode_item_at(encoded, 0, len(encoded), 0)
     if end != len(encoded):
         raise InvalidEncoding("rlp: trailing bytes")
     return item
@@ -67,20 +67,20 @@ def decode_list(encoded: bytes) -> list[RlpItem]:
     return item
 
 
-def _item_at(data: bytes, at: int, limit: int, depth: int) -> tuple[RlpItem, int]:
+def _decode_item_at(data: bytes, at: int, limit: int, depth: int) -> tuple[RlpItem, int]:
     if at >= limit:
         raise InvalidEncoding("rlp: input too short")
     head = data[at]
     if head < 128:
         return data[at : at + 1], at + 1
     if head < 192:
-        start, end = _extent(data, at, limit, head - 128)
+        start, end = _payload_range(data, at, limit, head - 128)
         if head == 129 and data[start] < 128:
             raise InvalidEncoding("rlp: non-canonical single byte")
         return data[start:end], end
     if depth >= NESTING_LIMIT_LEVELS:
         raise InvalidEncoding("rlp: nested too deeply")
-    start, end = _extent(data, at, limit, head - 192)
+    start, end = _payload_range(data, at, limit, head - 192)
     items: list[RlpItem] = []
     while start < end:
         head = data[start]
@@ -94,12 +94,12 @@ def _item_at(data: bytes, at: int, limit: int, depth: int) -> tuple[RlpItem, int
             items.append([])
             start += 1
         else:
-            item, start = _item_at(data, start, end, depth + 1)
+            item, start = _decode_item_at(data, start, end, depth + 1)
             items.append(item)
     return items, end
 
 
-def _extent(data: bytes, at: int, limit: int, size: int) -> tuple[int, int]:
+def _payload_range(data: bytes, at: int, limit: int, size: int) -> tuple[int, int]:
     """Where the payload of the item at `at` lies; `size` is its head byte without the type bits."""
     start = at + 1
     if size > 55:
@@ -113,14 +113,14 @@ def _extent(data: bytes, at: int, limit: int, size: int) -> tuple[int, int]:
     return start, start + size
 
 
-_FULL_BRANCH_HEADS = b"\xa0" * 16 + b"\x80"
-_FULL_BRANCH_PLACES = range(3, 3 + 17 * 33, 33)
+_FULL_BRANCH_PREFIXES = b"\xa0" * 16 + b"\x80"
+_FULL_BRANCH_OFFSETS = range(3, 3 + 17 * 33, 33)
 
 
 def split_list(encoded: bytes) -> list[bytes]:
     """The items of a trusted list (a trie node), still encoded."""
-    if encoded[3::33] == _FULL_BRANCH_HEADS:  # most nodes that are read: sixteen hashes and no value
-        return [encoded[at : at + 33] for at in _FULL_BRANCH_PLACES]
+    if encoded[3::33] == _FULL_BRANCH_PREFIXES:  # most nodes that are read: sixteen hashes and no value
+        return [encoded[at : at + 33] for at in _FULL_BRANCH_OFFSETS]
     head = encoded[0]
     at = 1 if head < 248 else 1 + head - 247
     items = []

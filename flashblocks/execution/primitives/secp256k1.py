@@ -9,14 +9,14 @@ import sys
 import warnings
 from functools import lru_cache
 
-KEYS_KEPT_MAX = 256
+KEY_CACHE_ENTRIES = 256
 
 if sys.version_info < (3, 13):
     from coincurve import GLOBAL_CONTEXT, PrivateKey
     from coincurve._libsecp256k1 import ffi, lib
 
     _context = GLOBAL_CONTEXT.ctx
-    _key = lru_cache(KEYS_KEPT_MAX)(PrivateKey)  # making one takes as long as signing with it
+    _key = lru_cache(KEY_CACHE_ENTRIES)(PrivateKey)  # making one takes as long as signing with it
 
     def sign(digest: bytes, private_key: bytes) -> bytes:
         """A signature whose s is in the lower half (RFC 6979: the same each time)."""

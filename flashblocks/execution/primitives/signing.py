@@ -66,7 +66,7 @@ def sign_transaction(
     else:
         fields = [chain, count, tip, fee, *tail, entries]
     if kind == SET_CODE_TYPE:
-        fields.append([_authorization(entry) for entry in authorization_list])
+        fields.append([_authorization_fields(entry) for entry in authorization_list])
     signed = b"".join(map(encode, fields))
     r, s, parity = _signature(keccak256(bytes((kind,)) + wrap_list(signed)), private_key)
     return bytes((kind,)) + wrap_list(signed + encode_uint(parity) + encode_uint(r) + encode_uint(s))
@@ -76,6 +76,6 @@ def _signature(digest: bytes, private_key: bytes | None) -> tuple[int, int, int]
     return (0, 0, 0) if private_key is None else sign_digest(digest, private_key)
 
 
-def _authorization(entry: Authorization) -> RlpItem:
+def _authorization_fields(entry: Authorization) -> RlpItem:
     numbers = minimal_bytes(entry.y_parity), minimal_bytes(entry.r), minimal_bytes(entry.s)
     return [minimal_bytes(entry.chain_id), entry.address, minimal_bytes(entry.nonce), *numbers]

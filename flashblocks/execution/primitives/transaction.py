@@ -45,7 +45,7 @@ GAS_INITCODE_WORD = 2  # EIP-3860
 UINT64_END = 1 << 64
 # Compressed data is at most 33/32 of its length, and only from 171 compressed bytes on the L1 fee exceeds its minimum.
 MINIMUM_FEE_UP_TO_BYTES = 164
-COMPRESSED_SOON_BYTES_MAX = 4_096
+EAGER_COMPRESSION_BYTES_MAX = 4_096
 AUTHORIZATION_MAGIC = b"\x05"
 
 
@@ -123,7 +123,7 @@ class Transaction(msgspec.Struct, eq=False, gc=False):
     def fee_size_max(self) -> int:
         """`fee_size`, or for a large transaction more than it can be: to compress that takes milliseconds."""
         size = len(self.raw)
-        return self.fee_size if size <= COMPRESSED_SOON_BYTES_MAX else size + size // 32 + 1
+        return self.fee_size if size <= EAGER_COMPRESSION_BYTES_MAX else size + size // 32 + 1
 
     @property
     def fee_size(self) -> int:
@@ -149,7 +149,7 @@ def recover_sender(transaction: Transaction) -> bytes:
     return transaction._sender
 
 
-def claim_sender(transaction: Transaction, sender: bytes) -> None:
+def set_trusted_sender(transaction: Transaction, sender: bytes) -> None:
     """Take the word of somebody trusted for who signed; nothing is recovered then."""
     if transaction._sender is None:
         transaction._sender = sender
@@ -163,43 +163,45 @@ def decode_transaction(raw: bytes) -> Transaction:
     kind = raw[0]
     try:
         if kind >= 0xC0:
-            transaction = _legacy(raw, decode_list(raw))
+            transaction = _decode_legacy(raw, decode_list(raw))
         elif kind == DYNAMIC_FEE_TYPE:
-            transaction = _usual(raw) or _dynamic_fee(raw, decode_list(raw[1:]))
+            transaction = _decode_fast_path(raw) or _decode_dynamic_fee(raw, decode_list(raw[1:]))
         elif kind == DEPOSIT_TYPE:
-            transaction = _deposit(raw, decode_list(raw[1:]))
+            transaction = _decode_deposit(raw, decode_list(raw[1:]))
         elif kind == SET_CODE_TYPE:
-            transaction = _set_code(raw, decode_list(raw[1:]))
+            transaction = _decode_set_code(raw, decode_list(raw[1:]))
         elif kind == ACCESS_LIST_TYPE:
-            transaction = _access_list(raw, decode_list(raw[1:]))
+            transaction = _decode_access_list_tx(raw, decode_list(raw[1:]))
         elif kind == POST_EXEC_TYPE:
-            transaction = _post_exec(raw)
+            transaction = _decode_post_exec_tx(raw)
         else:
             raise InvalidTransaction("transaction type not supported")
     except InvalidEncoding as error:
         raise InvalidTransaction(str(error)) from error
     transaction.hash = keccak256(raw)
-    transaction.intrinsic_gas, transaction.floor_gas = gas_bounds(
+    transaction.intrinsic_gas, transaction.floor_gas = intrinsic_and_floor_gas(
         transaction.data, transaction.to is None, transaction.access_list, len(transaction.authorization_list)
     )
     return transaction
 
 
-def _number(size_max: int) -> bytes:
+def _uint_pattern(size_max: int) -> bytes:
     """The pattern of a canonical integer of so many bytes at most."""
     longer = b"".join(rb"|%c[^\0].{%d}" % (128 + size, size - 1) for size in range(2, size_max + 1))
     return rb"([\x01-\x80]|\x81[\x80-\xff]%s)" % longer
 
 
-_USUAL_START = re.compile(rb"\x02(?:\xf8.|\xf9..)%s\x94(.{20})%s" % (_number(8) * 5, _number(32)), re.DOTALL)
-_USUAL_END = re.compile(rb"\xc0([\x80\x01])\xa0([^\0].{31})\xa0([^\0].{31})", re.DOTALL)
-_USUAL_END_BYTES = 68
+_FAST_PATH_START = re.compile(
+    rb"\x02(?:\xf8.|\xf9..)%s\x94(.{20})%s" % (_uint_pattern(8) * 5, _uint_pattern(32)), re.DOTALL
+)
+_FAST_PATH_END = re.compile(rb"\xc0([\x80\x01])\xa0([^\0].{31})\xa0([^\0].{31})", re.DOTALL)
+_FAST_PATH_END_BYTES = 68
 
 
-def _usual(raw: bytes) -> Transaction | None:
+def _decode_fast_path(raw: bytes) -> Transaction | None:
     """What most wallets send, read at one go: EIP-1559, a call, no access list. None for all else, good or bad."""
-    end_at = len(raw) - _USUAL_END_BYTES
-    start, end = _USUAL_START.match(raw), _USUAL_END.match(raw, end_at)
+    end_at = len(raw) - _FAST_PATH_END_BYTES
+    start, end = _FAST_PATH_START.match(raw), _FAST_PATH_END.match(raw, end_at)
     if start is None or end is None or start.end() >= end_at:
         return None
     payload, encoded_data = raw[start.start(1) :], raw[start.end() : end_at]
@@ -216,16 +218,16 @@ def _usual(raw: bytes) -> Transaction | None:
     tx.gas_limit = number(gas[1:]) or gas[0] & 127
     tx.to, tx.value, tx.data = to, number(value[1:]) or value[0] & 127, data
     parity, r, s = end.groups()
-    tx._signature = b"\x02" + wrap_list(payload[: 1 - _USUAL_END_BYTES]), number(r), number(s), parity[0] & 127
+    tx._signature = b"\x02" + wrap_list(payload[: 1 - _FAST_PATH_END_BYTES]), number(r), number(s), parity[0] & 127
     return tx
 
 
-def _legacy(raw: bytes, fields: list[RlpItem]) -> Transaction:
-    _expect(fields, 9)
+def _decode_legacy(raw: bytes, fields: list[RlpItem]) -> Transaction:
+    _expect_field_count(fields, 9)
     tx = Transaction(raw, LEGACY_TYPE)
     tx.nonce, tx.gas_limit = _uint64(fields[0]), _uint64(fields[2])
     tx.max_fee_per_gas = tx.max_priority_fee_per_gas = _uint(fields[1])
-    tx.to, tx.value, tx.data = _to(fields[3]), _uint(fields[4]), _bytes(fields[5])
+    tx.to, tx.value, tx.data = _recipient(fields[3]), _uint(fields[4]), _bytes(fields[5])
     v, r, s = _uint(fields[6]), _uint(fields[7]), _uint(fields[8])
     if v >= 35:  # EIP-155
         tx.chain_id = (v - 35) >> 1
@@ -239,9 +241,9 @@ def _legacy(raw: bytes, fields: list[RlpItem]) -> Transaction:
     return tx
 
 
-def _typed(raw: bytes, kind: int, fields: list[RlpItem], signed: int) -> Transaction:
+def _decode_typed(raw: bytes, kind: int, fields: list[RlpItem], signed: int) -> Transaction:
     """What every signed typed transaction has: chain id first, y parity, r and s after the `signed` first fields."""
-    _expect(fields, signed + 3)
+    _expect_field_count(fields, signed + 3)
     tx = Transaction(raw, kind)
     tx.chain_id, tx.nonce = _uint(fields[0]), _uint64(fields[1])
     signature = fields[signed:]
@@ -252,37 +254,49 @@ def _typed(raw: bytes, kind: int, fields: list[RlpItem], signed: int) -> Transac
     return tx
 
 
-def _access_list(raw: bytes, fields: list[RlpItem]) -> Transaction:
-    tx = _typed(raw, ACCESS_LIST_TYPE, fields, 8)
+def _decode_access_list_tx(raw: bytes, fields: list[RlpItem]) -> Transaction:
+    tx = _decode_typed(raw, ACCESS_LIST_TYPE, fields, 8)
     tx.max_fee_per_gas = tx.max_priority_fee_per_gas = _uint(fields[2])
-    tx.gas_limit, tx.to, tx.value, tx.data = _uint64(fields[3]), _to(fields[4]), _uint(fields[5]), _bytes(fields[6])
+    tx.gas_limit, tx.to, tx.value, tx.data = (
+        _uint64(fields[3]),
+        _recipient(fields[4]),
+        _uint(fields[5]),
+        _bytes(fields[6]),
+    )
     tx.access_list = _read_access_list(fields[7])
     return tx
 
 
-def _dynamic_fee(raw: bytes, fields: list[RlpItem], kind: int = DYNAMIC_FEE_TYPE, signed: int = 9) -> Transaction:
-    tx = _typed(raw, kind, fields, signed)
+def _decode_dynamic_fee(
+    raw: bytes, fields: list[RlpItem], kind: int = DYNAMIC_FEE_TYPE, signed: int = 9
+) -> Transaction:
+    tx = _decode_typed(raw, kind, fields, signed)
     tx.max_priority_fee_per_gas, tx.max_fee_per_gas = _uint(fields[2]), _uint(fields[3])
-    tx.gas_limit, tx.to, tx.value, tx.data = _uint64(fields[4]), _to(fields[5]), _uint(fields[6]), _bytes(fields[7])
+    tx.gas_limit, tx.to, tx.value, tx.data = (
+        _uint64(fields[4]),
+        _recipient(fields[5]),
+        _uint(fields[6]),
+        _bytes(fields[7]),
+    )
     tx.access_list = _read_access_list(fields[8])
     return tx
 
 
-def _set_code(raw: bytes, fields: list[RlpItem]) -> Transaction:
-    tx = _dynamic_fee(raw, fields, SET_CODE_TYPE, 10)
+def _decode_set_code(raw: bytes, fields: list[RlpItem]) -> Transaction:
+    tx = _decode_dynamic_fee(raw, fields, SET_CODE_TYPE, 10)
     if tx.to is None:
         raise InvalidTransaction("EIP-7702 transaction cannot be used to create contract")
-    tx.authorization_list = tuple(_authorization(item) for item in _items(fields[9]))
+    tx.authorization_list = tuple(_read_authorization(item) for item in _items(fields[9]))
     if not tx.authorization_list:
         raise InvalidTransaction("EIP-7702 transaction with empty auth list")
     return tx
 
 
-def _deposit(raw: bytes, fields: list[RlpItem]) -> Transaction:
-    _expect(fields, 8)
+def _decode_deposit(raw: bytes, fields: list[RlpItem]) -> Transaction:
+    _expect_field_count(fields, 8)
     tx = Transaction(raw, DEPOSIT_TYPE, is_deposit=True)
-    tx.source_hash = _sized(fields[0], 32)
-    tx._sender, tx.to = _sized(fields[1], 20), _to(fields[2])
+    tx.source_hash = _fixed_bytes(fields[0], 32)
+    tx._sender, tx.to = _fixed_bytes(fields[1], 20), _recipient(fields[2])
     tx.mint, tx.value, tx.gas_limit = _uint(fields[3]), _uint(fields[4]), _uint64(fields[5])
     system = _uint(fields[6])
     if system > 1:
@@ -291,7 +305,7 @@ def _deposit(raw: bytes, fields: list[RlpItem]) -> Transaction:
     return tx
 
 
-def _post_exec(raw: bytes) -> Transaction:
+def _decode_post_exec_tx(raw: bytes) -> Transaction:
     decode_post_exec(raw)
     tx = Transaction(raw, POST_EXEC_TYPE)
     tx._sender, tx.to, tx.data = bytes(20), bytes(20), raw[1:]
@@ -315,7 +329,9 @@ def encode_deposit(
     return bytes((DEPOSIT_TYPE,)) + encode([*fields, minimal_bytes(gas_limit), flag, data])
 
 
-def gas_bounds(data: bytes, creates: bool, access_list: AccessList, authorizations: int) -> tuple[int, int]:
+def intrinsic_and_floor_gas(
+    data: bytes, creates: bool, access_list: AccessList, authorizations: int
+) -> tuple[int, int]:
     """Gas paid before anything runs (EIP-2028, 2930, 3860, 7702), and the least that is paid at all (7623)."""
     zeros = data.count(0)
     nonzeros = len(data) - zeros
@@ -341,11 +357,11 @@ def unsigned_transaction(
     tx = Transaction(b"", DYNAMIC_FEE_TYPE, EMPTY_HASH)
     tx.gas_limit, tx.to, tx.value, tx.data = gas_limit, to, value, data
     tx.access_list, tx.authorization_list, tx._sender = access_list, authorizations, sender
-    tx.intrinsic_gas, tx.floor_gas = gas_bounds(data, to is None, access_list, len(authorizations))
+    tx.intrinsic_gas, tx.floor_gas = intrinsic_and_floor_gas(data, to is None, access_list, len(authorizations))
     return tx
 
 
-def _expect(fields: list[RlpItem], count: int) -> None:
+def _expect_field_count(fields: list[RlpItem], count: int) -> None:
     if len(fields) != count:
         raise InvalidEncoding(f"rlp: expected {count} fields, found {len(fields)}")
 
@@ -362,15 +378,15 @@ def _items(item: RlpItem) -> list[RlpItem]:
     return item
 
 
-def _sized(item: RlpItem, size: int) -> bytes:
+def _fixed_bytes(item: RlpItem, size: int) -> bytes:
     value = _bytes(item)
     if len(value) != size:
         raise InvalidEncoding(f"rlp: expected {size} bytes, found {len(value)}")
     return value
 
 
-def _to(item: RlpItem) -> bytes | None:
-    return None if item == b"" else _sized(item, 20)
+def _recipient(item: RlpItem) -> bytes | None:
+    return None if item == b"" else _fixed_bytes(item, 20)
 
 
 def _uint(item: RlpItem, size: int = 32) -> int:
@@ -393,18 +409,18 @@ def _read_access_list(item: RlpItem) -> AccessList:
     entries = []
     for entry in _items(item):
         pair = _items(entry)
-        _expect(pair, 2)
-        keys = tuple(int.from_bytes(_sized(key, 32), "big") for key in _items(pair[1]))
-        entries.append((_sized(pair[0], 20), keys))
+        _expect_field_count(pair, 2)
+        keys = tuple(int.from_bytes(_fixed_bytes(key, 32), "big") for key in _items(pair[1]))
+        entries.append((_fixed_bytes(pair[0], 20), keys))
     return tuple(entries)
 
 
-def _authorization(item: RlpItem) -> Authorization:
+def _read_authorization(item: RlpItem) -> Authorization:
     fields = _items(item)
-    _expect(fields, 6)
+    _expect_field_count(fields, 6)
     return Authorization(
         _uint(fields[0]),
-        _sized(fields[1], 20),
+        _fixed_bytes(fields[1], 20),
         _uint64(fields[2]),
         _uint(fields[3], 1),
         _uint(fields[4]),

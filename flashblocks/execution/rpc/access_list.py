@@ -26,29 +26,29 @@ class CreatedAccessList(msgspec.Struct, frozen=True):
     error: str | None
 
 
-class _Warm(set[Any]):
+class _RecordingWarmSet(set[Any]):
     """A warm set that remembers in order what was ever added, also by frames that were undone."""
 
     def __init__(self, initial: frozenset[bytes]) -> None:
         super().__init__(initial)
         self.touched: dict[Any, None] = {}
 
-    def add(self, place: Any) -> None:
-        super().add(place)
-        self.touched[place] = None
+    def add(self, entry: Any) -> None:
+        super().add(entry)
+        self.touched[entry] = None
 
-    def __setitem__(self, place: Any, _: None) -> None:
+    def __setitem__(self, entry: Any, _: None) -> None:
         """How the journal undoes a write to what is not a plain set."""
-        self.discard(place)
+        self.discard(entry)
 
 
-class _Recorder(BlockState):
+class _AccessRecordingState(BlockState):
     """A block state that keeps such a set."""
 
     def begin_transaction(self, warm: frozenset[bytes]) -> None:
         super().begin_transaction(warm)
-        self.warm = self.recorded = _Warm(warm)
-        self.is_interpreted = True  # whose instructions tell this set what they touch
+        self.warm = self.recorded = _RecordingWarmSet(warm)
+        self.force_interpreter = True  # whose instructions tell this set what they touch
 
 
 def create_access_list(
@@ -70,14 +70,16 @@ def create_access_list(
     As in geth, sender, callee and precompiles are named only with slots, as they are warm anyway. Raises what `call`
     raises.
     """
-    made = to if to is not None else _creation_address(sender, state)
-    left_out = precompile_addresses(spec.rules(header.timestamp)) | {sender, made}
+    recipient = to if to is not None else _creation_address(sender, state)
+    excluded = precompile_addresses(spec.rules(header.timestamp)) | {sender, recipient}
     for _ in range(ROUNDS_MAX):
-        recorders: list[_Recorder] = []
+        recorders: list[_AccessRecordingState] = []
 
-        def journal(base: WorldState, environment: Environment, made: list[_Recorder] = recorders) -> BlockState:
-            made.append(_Recorder(base, environment))
-            return made[0]
+        def journal(
+            base: WorldState, environment: Environment, created: list[_AccessRecordingState] = recorders
+        ) -> BlockState:
+            created.append(_AccessRecordingState(base, environment))
+            return created[0]
 
         result = call(
             spec,
@@ -93,21 +95,21 @@ def create_access_list(
             journal=journal,
             **message,
         )
-        found = _list_of(recorders[0].recorded.touched, left_out)
+        found = _to_access_list(recorders[0].recorded.touched, excluded)
         if found == access_list:
             break
         access_list = found
     return CreatedAccessList(access_list, result.gas_used, result.error)
 
 
-def _list_of(touched: dict[Any, None], left_out: frozenset[bytes]) -> AccessList:
+def _to_access_list(touched: dict[Any, None], excluded: frozenset[bytes]) -> AccessList:
     """Addresses in the order of their bytes, each with its slots in order."""
     slots: dict[bytes, list[int]] = {}
-    for place in touched:
-        if isinstance(place, tuple):
-            slots.setdefault(place[0], []).append(place[1])
-        elif place not in left_out:
-            slots.setdefault(place, [])
+    for entry in touched:
+        if isinstance(entry, tuple):
+            slots.setdefault(entry[0], []).append(entry[1])
+        elif entry not in excluded:
+            slots.setdefault(entry, [])
     return tuple((address, tuple(sorted(slots[address]))) for address in sorted(slots))
 
 

@@ -20,7 +20,7 @@ AUTHORIZATIONS_MAX = 256  # each recovers a signature
 TAGS = ("latest", "pending", "safe", "finalized", "earliest")
 
 
-class BlockName(msgspec.Struct, frozen=True):
+class BlockId(msgspec.Struct, frozen=True):
     """How a caller names a block: exactly one of the fields is set."""
 
     tag: str | None = None
@@ -28,102 +28,102 @@ class BlockName(msgspec.Struct, frozen=True):
     hash: bytes | None = None
 
 
-LATEST = BlockName("latest")
-PENDING = BlockName("pending")
+LATEST = BlockId("latest")
+PENDING = BlockId("pending")
 
 
-def block_name(value: Any, default: BlockName = LATEST) -> BlockName:
+def parse_block_id(value: Any, default: BlockId = LATEST) -> BlockId:
     """Read a tag, a number, a hash, or EIP-1898's object; None is `default`. Raises WireError."""
     if value is None:
         return default
     if isinstance(value, dict):
         if value.get("blockHash") is not None:
-            return BlockName(hash=to_bytes(value["blockHash"], 32, "blockHash"))
-        return block_name(value.get("blockNumber"), default)
+            return BlockId(hash=to_bytes(value["blockHash"], 32, "blockHash"))
+        return parse_block_id(value.get("blockNumber"), default)
     if isinstance(value, str) and value in TAGS:
-        return BlockName(value)
+        return BlockId(value)
     if isinstance(value, str) and len(value) == 66:
-        return BlockName(hash=to_bytes(value, 32, "block hash"))
-    return BlockName(number=to_int(value, "block number"))
+        return BlockId(hash=to_bytes(value, 32, "block hash"))
+    return BlockId(number=to_int(value, "block number"))
 
 
-def address(value: Any, name: str = "address") -> bytes:
+def parse_address(value: Any, name: str = "address") -> bytes:
     """Read 20 bytes; raises WireError."""
     return to_bytes(value, 20, name)
 
 
-def slot(value: Any) -> int:
+def parse_slot(value: Any) -> int:
     """Read a storage position: up to 32 bytes of hex, short forms included. Raises WireError."""
     if not isinstance(value, str) or not value.startswith("0x") or len(value) > 66:
         raise WireError("storage slot: expected up to 32 bytes of hex")
     return to_int(value, "storage slot") if len(value) > 2 else 0
 
 
-def slots(value: Any) -> list[int]:
+def parse_slots(value: Any) -> list[int]:
     """Read an array of storage positions; raises WireError."""
     if not isinstance(value, list):
         raise WireError("storage keys: expected an array")
-    return [slot(key) for key in value]
+    return [parse_slot(key) for key in value]
 
 
-def proof_keys(value: Any) -> list[tuple[str, int]]:
+def parse_proof_keys(value: Any) -> list[tuple[str, int]]:
     """Read eth_getProof's storage keys: each as it is spelled in the answer, and its position. Raises WireError."""
     value = [] if value is None else value
-    positions = slots(value)
+    positions = parse_slots(value)
     if len(positions) > STORAGE_KEYS_MAX:
         raise WireError(f"too many storage keys: have {len(positions)}, at most {STORAGE_KEYS_MAX}")
     # geth answers a full word as it came, and anything shorter as a number.
     return [(key.lower() if len(key) == 66 else hex(at), at) for key, at in zip(value, positions, strict=True)]
 
 
-def call_arguments(value: Any) -> dict[str, Any]:
+def parse_call_arguments(value: Any) -> dict[str, Any]:
     """The keyword arguments of `calls.call` in a call object (`from`, `to`, `data` or `input`, …). Raises WireError."""
     if not isinstance(value, dict):
         raise WireError("call: expected an object")
-    read: dict[str, Any] = {}
+    arguments: dict[str, Any] = {}
     if value.get("from") is not None:
-        read["sender"] = address(value["from"], "from")
+        arguments["sender"] = parse_address(value["from"], "from")
     if value.get("to") is not None:
-        read["to"] = address(value["to"], "to")
+        arguments["to"] = parse_address(value["to"], "to")
     given = [value[name] for name in ("input", "data") if value.get(name) is not None]
     if len(given) == 2 and given[0] != given[1]:
         raise WireError(
             'both "data" and "input" are set and not equal. Please use "input" to pass transaction call data'
         )
     if given:
-        read["data"] = to_bytes(given[0], None, "input")
+        arguments["data"] = to_bytes(given[0], None, "input")
     if value.get("value") is not None:
-        read["value"] = to_int(value["value"], "value")
+        arguments["value"] = to_int(value["value"], "value")
     if value.get("gas") is not None:
-        read["gas"] = to_int(value["gas"], "gas")
-    read |= _fees(value)
+        arguments["gas"] = to_int(value["gas"], "gas")
+    arguments |= _parse_fees(value)
     if value.get("accessList") is not None:
-        read["access_list"] = _access_list(value["accessList"])
+        arguments["access_list"] = _parse_access_list(value["accessList"])
     if value.get("authorizationList") is not None:
-        read["authorization_list"] = _authorizations(value["authorizationList"])
-    return read
+        arguments["authorization_list"] = _parse_authorizations(value["authorizationList"])
+    return arguments
 
 
-def _fees(value: dict[str, Any]) -> dict[str, int]:
+def _parse_fees(value: dict[str, Any]) -> dict[str, int]:
     """`gas_price` is the most that is paid; `tip` what of it the fee recipient gets at most, where that is not all.
 
     A transaction as it is shown has both kinds of fees, with the same maximum; viem hands it back so.
     """
-    price, most, tip = (value.get(name) for name in ("gasPrice", "maxFeePerGas", "maxPriorityFeePerGas"))
-    price = None if price == most else price
+    price, max_fee, tip = (value.get(name) for name in ("gasPrice", "maxFeePerGas", "maxPriorityFeePerGas"))
+    price = None if price == max_fee else price
     if price is not None:
-        if most is not None or tip is not None:
+        if max_fee is not None or tip is not None:
             raise WireError("both gasPrice and (maxFeePerGas or maxPriorityFeePerGas) specified")
         return {"gas_price": to_int(price, "gasPrice")}
-    if most is None and tip is None:
+    if max_fee is None and tip is None:
         return {}
     return {
-        "gas_price": 0 if most is None else to_int(most, "maxFeePerGas"),
+        "gas_price": 0 if max_fee is None else to_int(max_fee, "maxFeePerGas"),
         "tip": 0 if tip is None else to_int(tip, "maxPriorityFeePerGas"),
     }
 
 
-def _authorizations(value: Any) -> tuple[Authorization, ...]:
+def _parse_authorizations(value: Any) -> tuple[Authorization, ...]:
     if not isinstance(value, list) or not all(isinstance(entry, dict) for entry in value):
         raise WireError("authorizationList: expected an array of objects")
     if len(value) > AUTHORIZATIONS_MAX:
@@ -131,7 +131,7 @@ def _authorizations(value: Any) -> tuple[Authorization, ...]:
     return tuple(
         Authorization(
             to_int(entry.get("chainId"), "chainId"),
-            address(entry.get("address"), "authorization address"),
+            parse_address(entry.get("address"), "authorization address"),
             to_int(entry.get("nonce"), "authorization nonce"),
             to_int(entry.get("v") if entry.get("yParity") is None else entry["yParity"], "yParity"),
             to_int(entry.get("r"), "r"),
@@ -141,28 +141,28 @@ def _authorizations(value: Any) -> tuple[Authorization, ...]:
     )
 
 
-def _access_list(value: Any) -> AccessList:
+def _parse_access_list(value: Any) -> AccessList:
     if not isinstance(value, list):
         raise WireError("accessList: expected an array")
     entries = []
     for entry in value:
         if not isinstance(entry, dict) or not isinstance(entry.get("storageKeys") or [], list):
             raise WireError("accessList: expected objects with address and storageKeys")
-        keys = tuple(slot(key) for key in entry.get("storageKeys") or [])
-        entries.append((address(entry.get("address"), "accessList address"), keys))
+        keys = tuple(parse_slot(key) for key in entry.get("storageKeys") or [])
+        entries.append((parse_address(entry.get("address"), "accessList address"), keys))
     return tuple(entries)
 
 
-def overrides(value: Any) -> dict[bytes, AccountOverride] | None:
+def parse_state_overrides(value: Any) -> dict[bytes, AccountOverride] | None:
     """The state override set of eth_call, by address. Raises WireError."""
     if value is None:
         return None
     if not isinstance(value, dict):
         raise WireError("state overrides: expected an object")
-    return {address(key, "override address"): _override(entry) for key, entry in value.items()}
+    return {parse_address(key, "override address"): _parse_account_override(entry) for key, entry in value.items()}
 
 
-def _override(entry: Any) -> AccountOverride:
+def _parse_account_override(entry: Any) -> AccountOverride:
     if entry is None:
         return AccountOverride()
     if not isinstance(entry, dict):
@@ -177,18 +177,18 @@ def _override(entry: Any) -> AccountOverride:
         balance=None if entry.get("balance") is None else to_int(entry["balance"], "balance"),
         nonce=None if entry.get("nonce") is None else to_int(entry["nonce"], "nonce"),
         code=None if entry.get("code") is None else to_bytes(entry["code"], None, "code"),
-        move_precompile_to=None if moved is None else address(moved, "movePrecompileToAddress"),
-        state=_slots(entry.get("state")),
-        state_diff=_slots(entry.get("stateDiff")),
+        move_precompile_to=None if moved is None else parse_address(moved, "movePrecompileToAddress"),
+        state=_parse_storage_override(entry.get("state")),
+        state_diff=_parse_storage_override(entry.get("stateDiff")),
     )
 
 
-def _slots(value: Any) -> dict[int, int] | None:
+def _parse_storage_override(value: Any) -> dict[int, int] | None:
     if value is None:
         return None
     if not isinstance(value, dict):
         raise WireError("state override: expected slots by position")
-    return {slot(key): slot(word) for key, word in value.items()}
+    return {parse_slot(key): parse_slot(word) for key, word in value.items()}
 
 
 class BlockOverride(msgspec.Struct, frozen=True):
@@ -203,7 +203,7 @@ _BLOCK_FIELDS: dict[str, tuple[tuple[str, ...], Callable[[Any], Any]]] = {
     "number": (("number", "blockNumber"), to_int),
     "timestamp": (("time", "timestamp"), to_int),
     "gas_limit": (("gasLimit",), to_int),
-    "fee_recipient": (("feeRecipient", "coinbase"), address),
+    "fee_recipient": (("feeRecipient", "coinbase"), parse_address),
     "prev_randao": (("prevRandao", "random"), lambda value: to_bytes(value, 32, "prevRandao")),
     "base_fee_per_gas": (("baseFeePerGas", "baseFee"), to_int),
     "blob_base_fee": (("blobBaseFee",), to_int),
@@ -211,7 +211,7 @@ _BLOCK_FIELDS: dict[str, tuple[tuple[str, ...], Callable[[Any], Any]]] = {
 }
 
 
-def block_override(value: Any) -> BlockOverride:
+def parse_block_override(value: Any) -> BlockOverride:
     """The block overrides of eth_call, eth_simulateV1 and their like; raises WireError.
 
     A difficulty is read, as geth reads it, and has no effect: no block has one since proof of stake.
@@ -223,11 +223,11 @@ def block_override(value: Any) -> BlockOverride:
     given = {name: each for name, each in value.items() if each is not None}
     fields = {}
     for field, (names, read) in _BLOCK_FIELDS.items():
-        said = [given.pop(name) for name in names if name in given]
-        if len(said) > 1:
+        values = [given.pop(name) for name in names if name in given]
+        if len(values) > 1:
             raise WireError(f"block overrides: {names[0]} and {names[1]} are the same")
-        if said:
-            fields[field] = read(said[0])
+        if values:
+            fields[field] = read(values[0])
     if given:
         raise WireError(f"block overrides: {next(iter(given))} is not supported")
     fields.pop("difficulty", None)
@@ -237,8 +237,8 @@ def block_override(value: Any) -> BlockOverride:
 class LogFilter(msgspec.Struct, frozen=True):
     """A filter of eth_getLogs or eth_subscribe("logs"): empty addresses match all, None in topics matches any."""
 
-    from_block: BlockName = LATEST
-    to_block: BlockName = LATEST
+    from_block: BlockId = LATEST
+    to_block: BlockId = LATEST
     block_hash: bytes | None = None
     addresses: frozenset[bytes] = frozenset()
     topics: tuple[frozenset[bytes] | None, ...] = ()
@@ -281,7 +281,7 @@ def _in_bloom(bits: int, entry: bytes) -> bool:
     return bits & wanted == wanted
 
 
-def log_filter(value: Any) -> LogFilter:
+def parse_log_filter(value: Any) -> LogFilter:
     """Read a filter object; raises WireError."""
     if value is None:
         return LogFilter()
@@ -290,34 +290,34 @@ def log_filter(value: Any) -> LogFilter:
     block_hash = value.get("blockHash")
     if block_hash is not None and (value.get("fromBlock") is not None or value.get("toBlock") is not None):
         raise WireError("cannot specify both BlockHash and FromBlock/ToBlock, choose one or the other")
-    first = block_name(value.get("fromBlock"))
+    first = parse_block_id(value.get("fromBlock"))
     return LogFilter(
         first,
-        block_name(value.get("toBlock"), PENDING if first == PENDING else LATEST),
+        parse_block_id(value.get("toBlock"), PENDING if first == PENDING else LATEST),
         None if block_hash is None else to_bytes(block_hash, 32, "blockHash"),
-        _addresses(value.get("address")),
-        _topics(value.get("topics")),
+        _parse_addresses(value.get("address")),
+        _parse_topics(value.get("topics")),
     )
 
 
-def _addresses(value: Any) -> frozenset[bytes]:
+def _parse_addresses(value: Any) -> frozenset[bytes]:
     if value is None:
         return frozenset()
     listed: Sequence[Any] = value if isinstance(value, list) else [value]
     if len(listed) > ADDRESSES_PER_FILTER_MAX:
         raise WireError(f"filter: at most {ADDRESSES_PER_FILTER_MAX} addresses")
-    return frozenset(address(each) for each in listed)
+    return frozenset(parse_address(each) for each in listed)
 
 
-def _topics(value: Any) -> tuple[frozenset[bytes] | None, ...]:
+def _parse_topics(value: Any) -> tuple[frozenset[bytes] | None, ...]:
     if value is None:
         return ()
     if not isinstance(value, list) or len(value) > TOPIC_POSITIONS:
         raise WireError("filter: exceed max topics")
-    return tuple(_topic_position(position) for position in value)
+    return tuple(_parse_topic_position(position) for position in value)
 
 
-def _topic_position(position: Any) -> frozenset[bytes] | None:
+def _parse_topic_position(position: Any) -> frozenset[bytes] | None:
     if position is None:
         return None
     listed: Sequence[Any] = position if isinstance(position, list) else [position]

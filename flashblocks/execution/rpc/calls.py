@@ -5,7 +5,7 @@ from typing import Any
 
 import msgspec
 
-from flashblocks.execution.block.transact import call_unpaid, check_fee_cap, precompile_addresses
+from flashblocks.execution.block.transact import apply_without_fees, check_fee_cap, precompile_addresses
 from flashblocks.execution.chain_spec import ChainSpec
 from flashblocks.execution.errors import CallReverted, InvalidTransaction
 from flashblocks.execution.primitives.header import Header
@@ -14,7 +14,7 @@ from flashblocks.execution.primitives.transaction import (
     AccessList,
     Authorization,
     Transaction,
-    gas_bounds,
+    intrinsic_and_floor_gas,
     unsigned_transaction,
 )
 from flashblocks.execution.state.block_state import BlockHashes, BlockState, Environment
@@ -79,7 +79,7 @@ def call(
     price is 0. Raises InvalidTransaction when the message cannot start at all, and
     OutOfTime when it still runs at `deadline` (in the time of `clock`). `journal` makes what the message runs on.
     """
-    environment = Environment.of(spec, header, block_hashes)
+    environment = Environment.from_header(spec, header, block_hashes)
     price = effective_price(sender, gas_price, tip, environment.base_fee)
     if price == 0:
         environment = msgspec.structs.replace(environment, base_fee=0)
@@ -106,7 +106,7 @@ def call(
         authorizations=tuple(authorization_list),
     )
     warm = precompile_addresses(environment.rules) | {header.fee_recipient}
-    outcome = call_unpaid(working, warm, tx, price)
+    outcome = apply_without_fees(working, warm, tx, price)
     return CallResult(
         outcome.output if outcome.success else b"",
         outcome.gas_used,
@@ -116,20 +116,20 @@ def call(
     )
 
 
-def effective_price(sender: bytes, most: int, tip: int | None, base_fee: int) -> int:
+def effective_price(sender: bytes, max_fee: int, tip: int | None, base_fee: int) -> int:
     """What is paid per gas, in wei; raises InvalidTransaction for fees that no transaction may have, in geth's words.
 
     `tip` None is a legacy price: all of it. Without any fee nothing is checked, and nothing paid.
     """
-    if not most and not tip:
+    if not max_fee and not tip:
         return 0
-    if tip is not None and tip > most:
+    if tip is not None and tip > max_fee:
         raise InvalidTransaction(
             f"max priority fee per gas higher than max fee per gas: address 0x{sender.hex()}, "
-            f"maxPriorityFeePerGas: {tip}, maxFeePerGas: {most}"
+            f"maxPriorityFeePerGas: {tip}, maxFeePerGas: {max_fee}"
         )
-    check_fee_cap(sender, most, base_fee)
-    return most if tip is None else min(most, base_fee + tip)
+    check_fee_cap(sender, max_fee, base_fee)
+    return max_fee if tip is None else min(max_fee, base_fee + tip)
 
 
 def as_transaction(arguments: Mapping[str, Any], gas: int) -> Transaction:
@@ -172,14 +172,14 @@ def estimate_gas(
     """
     highest = min(header.gas_limit, GAS_CAP_DEFAULT) if gas is None else min(gas, header.gas_limit)
     highest = min(highest, spec.rules(header.timestamp).transaction_gas_max or highest)
-    intrinsic, floor = gas_bounds(data, to is None, access_list, len(authorization_list))
-    least = max(intrinsic, floor if spec.is_isthmus(header.timestamp) else 0)
+    intrinsic, floor = intrinsic_and_floor_gas(data, to is None, access_list, len(authorization_list))
+    min_gas = max(intrinsic, floor if spec.is_isthmus(header.timestamp) else 0)
     if effective_price(sender, gas_price, tip, header.base_fee_per_gas):
         have = _balance(state, sender, overrides)
-        if have < least * gas_price + value:
+        if have < min_gas * gas_price + value:
             raise InvalidTransaction(
                 f"insufficient funds for gas * price + value: address 0x{sender.hex()} "
-                f"have {have} want {least * gas_price + value}"
+                f"have {have} want {min_gas * gas_price + value}"
             )
         highest = min(highest, (have - value) // gas_price)
 
@@ -209,7 +209,7 @@ def estimate_gas(
         if first.error == "out of gas":
             raise CallReverted(f"gas required exceeds allowance ({highest})")
         raise CallReverted(first.error, first.revert_data)
-    lowest = max(least, first.gas_used) - 1
+    lowest = max(min_gas, first.gas_used) - 1
     # Most calls need just what they use, or little more: a sixty-fourth held back by EIP-150, a stipend.
     if lowest + 1 < highest and attempt(lowest + 1).error is None:
         return lowest + 1
@@ -232,7 +232,7 @@ def estimate_gas(
 
 def apply_overrides(state: BlockState, overrides: Overrides) -> None:
     """Write `overrides` over the state (the argument of the same name of eth_call); raises InvalidTransaction."""
-    _exchange_precompiles(state, overrides)
+    _override_precompiles(state, overrides)
     for address, override in overrides.items():
         nonce, balance, code = state.record(address) or EMPTY_RECORD
         state.write(
@@ -240,7 +240,7 @@ def apply_overrides(state: BlockState, overrides: Overrides) -> None:
             (
                 nonce if override.nonce is None else override.nonce,
                 balance if override.balance is None else override.balance,
-                code if override.code is None else Code.of(override.code),
+                code if override.code is None else Code.from_bytes(override.code),
             ),
         )
         if override.state is not None:
@@ -249,10 +249,10 @@ def apply_overrides(state: BlockState, overrides: Overrides) -> None:
             state.set_storage(address, slot, value)
 
 
-def _exchange_precompiles(state: BlockState, overrides: Overrides) -> None:
+def _override_precompiles(state: BlockState, overrides: Overrides) -> None:
     """What is overridden is no precompile any more, but it may be moved: as in geth."""
-    usual = precompile_addresses(state.environment.rules)
-    if not any(address in usual or override.move_precompile_to for address, override in overrides.items()):
+    standard = precompile_addresses(state.environment.rules)
+    if not any(address in standard or override.move_precompile_to for address, override in overrides.items()):
         return
     from flashblocks.execution.evm.frame import frame_class  # imports py-evm, which not every reader of calls needs
 
@@ -262,12 +262,12 @@ def _exchange_precompiles(state: BlockState, overrides: Overrides) -> None:
         to = override.move_precompile_to
         if to is None:
             continue
-        if address not in usual:
+        if address not in standard:
             raise InvalidTransaction(f"account 0x{address.hex()} is not a precompile")
         if to in overrides:
             raise InvalidTransaction(f"account 0x{to.hex()} is already overridden")
         table[to] = frames._precompiles[address]
-    state.frames = {state.environment.rules.name: type(frames.__name__, (frames,), {"_precompiles": table})}
+    state.frame_classes = {state.environment.rules.name: type(frames.__name__, (frames,), {"_precompiles": table})}
 
 
 def _balance(state: WorldState, address: bytes, overrides: Overrides | None) -> int:

@@ -37,18 +37,18 @@ def chain_config(spec: ChainSpec, genesis: Header, timestamp: int) -> dict[str, 
     }
 
 
-def _config_at(spec: ChainSpec, genesis: Header, times: set[int], begins: int) -> dict[str, Any]:
-    rules = spec.rules(begins)
+def _config_at(spec: ChainSpec, genesis: Header, times: set[int], activation: int) -> dict[str, Any]:
+    rules = spec.rules(activation)
     names = {number: name for number, name in enumerate(PRECOMPILE_NAMES, start=1)} | {P256_VERIFY: "P256VERIFY"}
     precompiles = {names[int.from_bytes(address, "big")]: data(address) for address in precompile_addresses(rules)}
     contracts = {"BEACON_ROOTS_ADDRESS": data(BEACON_ROOTS_ADDRESS)}
     if rules.isthmus:
         contracts["HISTORY_STORAGE_ADDRESS"] = data(HISTORY_ADDRESS)
     fork_id = zlib.crc32(genesis.hash)
-    for time in sorted(time for time in times if genesis.timestamp < time <= begins):
+    for time in sorted(time for time in times if genesis.timestamp < time <= activation):
         fork_id = zlib.crc32(time.to_bytes(8, "big"), fork_id)
     return {
-        "activationTime": 0 if begins <= genesis.timestamp else begins,
+        "activationTime": 0 if activation <= genesis.timestamp else activation,
         "blobSchedule": {"baseFeeUpdateFraction": 0, "max": 0, "target": 0},
         "chainId": quantity(spec.chain_id),
         "forkId": data(fork_id.to_bytes(4, "big")),

@@ -5,7 +5,7 @@ from typing import Any
 
 from flashblocks.execution.block.fees import next_base_fee
 from flashblocks.execution.chain_spec import ChainSpec
-from flashblocks.execution.rpc.shapes import ShownBlock
+from flashblocks.execution.rpc.serialization import RpcBlock
 from flashblocks.wire.hexadecimal import WireError, quantity
 
 FEE_HISTORY_BLOCKS_MAX = 1_024
@@ -20,19 +20,19 @@ def read_percentiles(value: Any) -> list[float]:
         return []
     if not isinstance(value, list) or len(value) > PERCENTILES_MAX:
         raise WireError(f"reward percentiles: expected an array of at most {PERCENTILES_MAX}")
-    read: list[float] = []
+    percentiles: list[float] = []
     for each in value:
         if isinstance(each, bool) or not isinstance(each, int | float) or not 0 <= each <= 100:
             raise WireError(f"invalid reward percentile: {each}")
-        if read and each < read[-1]:
-            raise WireError(f"invalid reward percentile: {each} after {read[-1]}")
-        read.append(each)
-    return read
+        if percentiles and each < percentiles[-1]:
+            raise WireError(f"invalid reward percentile: {each} after {percentiles[-1]}")
+        percentiles.append(each)
+    return percentiles
 
 
-def fee_history(spec: ChainSpec, blocks: Sequence[ShownBlock], percentiles: Sequence[float]) -> dict[str, Any]:
+def fee_history(spec: ChainSpec, blocks: Sequence[RpcBlock], percentiles: Sequence[float]) -> dict[str, Any]:
     """The answer for consecutive `blocks`, oldest first, at least one; the last base fee is the next block's."""
-    answer: dict[str, Any] = {
+    response: dict[str, Any] = {
         "oldestBlock": quantity(blocks[0].number),
         "baseFeePerGas": [
             *(quantity(block.header.base_fee_per_gas) for block in blocks),
@@ -43,11 +43,11 @@ def fee_history(spec: ChainSpec, blocks: Sequence[ShownBlock], percentiles: Sequ
         "blobGasUsedRatio": [block.header.blob_gas_used / block.header.gas_limit for block in blocks],
     }
     if percentiles:
-        answer["reward"] = [[quantity(tip) for tip in _rewards(block, percentiles)] for block in blocks]
-    return answer
+        response["reward"] = [[quantity(tip) for tip in _rewards(block, percentiles)] for block in blocks]
+    return response
 
 
-def _rewards(block: ShownBlock, percentiles: Sequence[float]) -> list[int]:
+def _rewards(block: RpcBlock, percentiles: Sequence[float]) -> list[int]:
     """The tip at each percentile of the block's gas, cheapest first (deposits pay none and are left out)."""
     base_fee = block.header.base_fee_per_gas
     paid = sorted(
@@ -68,7 +68,7 @@ def _rewards(block: ShownBlock, percentiles: Sequence[float]) -> list[int]:
     return rewards
 
 
-def suggested_tip(block: ShownBlock) -> int:
+def suggested_tip(block: RpcBlock) -> int:
     """The tip in wei that a transaction should offer after this block, as op-geth suggests it.
 
     The minimum, while there is room for another transaction as large as the block's largest: the one builder takes

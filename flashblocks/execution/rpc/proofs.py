@@ -24,10 +24,10 @@ def account_proof(state: WorldState, address: bytes, keys: list[tuple[str, int]]
         "storageHash": data(trie.root_hash(storage)),
         "storageProof": [
             {
-                "key": spelled,
-                "value": quantity(state.slot_of(account, position) if account else 0),
+                "key": key,
+                "value": quantity(state.read_slot(account, position) if account else 0),
                 "proof": [data(node) for node in trie.proof(storage, hashed_slot(position), state.load)],
             }
-            for spelled, position in keys
+            for key, position in keys
         ],
     }

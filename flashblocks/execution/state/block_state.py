@@ -36,7 +36,7 @@ class Environment(msgspec.Struct, frozen=True):
     block_hash: Callable[[int], bytes | None]
 
     @staticmethod
-    def of(spec: ChainSpec, header: Header, block_hashes: BlockHashes | None) -> "Environment":
+    def from_header(spec: ChainSpec, header: Header, block_hashes: BlockHashes | None) -> "Environment":
         """The environment of the block that `header` describes."""
         return Environment(
             spec.chain_id,
@@ -79,12 +79,14 @@ class BlockState(Journal):
         self.blob_base_fee = BLOB_BASE_FEE
         self.deadline: float | None = None
         self.clock: Callable[[], float] | None = None
-        self.is_interpreted = False  # by py-evm's instructions, whatever else there is
-        self.shows_transfers = False  # as logs of an address that nobody has (eth_simulateV1)
-        self.frames: Mapping[str, Any] | None = None  # by fork: the classes that run code, where others than usual
+        self.force_interpreter = False  # by py-evm's instructions, whatever else there is
+        self.logs_transfers = False  # as logs of an address that nobody has (eth_simulateV1)
+        self.frame_classes: Mapping[str, Any] | None = (
+            None  # by fork: the classes that run code, where others than usual
+        )
         self.tracer: Any = None  # whom such frames tell what they do
-        self.ran: bytes | None = None  # what the engine answered to the last call
-        self.known: bytes | None = None  # what an engine elsewhere has answered to the next one
+        self.last_revm_result: bytes | None = None  # what the engine answered to the last call
+        self.precomputed_result: bytes | None = None  # what an engine elsewhere has answered to the next one
 
     def get_ancestor_hash(self, number: int) -> bytes:
         """BLOCKHASH: empty for what is out of reach (py-evm pushes it as zero)."""
@@ -92,8 +94,8 @@ class BlockState(Journal):
         oldest = max(0, self.block_number - BLOCK_HASH_WINDOW_BLOCKS)
         if found is None and self.base.is_forked and oldest <= number < self.block_number:
             # A block of before the fork: the chain itself remembers its hash (EIP-2935).
-            kept = self.get_storage(HISTORY_ADDRESS, number % HISTORY_RING)
-            return kept.to_bytes(32, "big") if kept else b""
+            stored = self.get_storage(HISTORY_ADDRESS, number % HISTORY_RING)
+            return stored.to_bytes(32, "big") if stored else b""
         return found or b""
 
     def fork(
@@ -103,6 +105,6 @@ class BlockState(Journal):
 
         It counts the accounts `touched` as written, too.
         """
-        other = BlockState(change(self.world()), self.environment)
+        other = BlockState(change(self.world_state()), self.environment)
         other._touched_before = frozenset(self.touched_addresses().union(touched))
         return other

@@ -29,7 +29,7 @@ class Code:
         self._jump_destinations: bytes | None = None
 
     @staticmethod
-    def of(raw: bytes) -> "Code":
+    def from_bytes(raw: bytes) -> "Code":
         """The one object for this byte string."""
         if not raw:
             return NO_CODE

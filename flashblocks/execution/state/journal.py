@@ -13,9 +13,9 @@ from flashblocks.execution.state import trie
 from flashblocks.execution.state.code import NO_CODE, Code
 from flashblocks.execution.state.world import Account, WorldState
 
-Record = tuple[int, int, Code]  # nonce, balance in wei, code
+AccountRecord = tuple[int, int, Code]  # nonce, balance in wei, code
 
-EMPTY_RECORD: Record = (0, 0, NO_CODE)
+EMPTY_RECORD: AccountRecord = (0, 0, NO_CODE)
 _UNREAD: Any = object()
 
 # A transaction that writes one slot in a loop leaves an undo entry per write; from this length on, only the oldest
@@ -28,7 +28,7 @@ class Journal:
 
     def __init__(self, base: WorldState) -> None:
         self.base = base
-        self.accounts: dict[bytes, Record | None] = {}
+        self.accounts: dict[bytes, AccountRecord | None] = {}
         self.storage: dict[bytes, dict[int, int]] = {}
         self.transient: dict[tuple[bytes, int], bytes] = {}
         self.warm: set[Any] = set()  # addresses and (address, slot): EIP-2929
@@ -37,8 +37,8 @@ class Journal:
         self.original: dict[tuple[bytes, int], int] = {}  # storage as it was before this transaction: EIP-2200
         self._base_accounts: dict[bytes, Account | None] = {}
         self._transaction_start = 0
-        self._has_passing = False  # whether the undo list may have entries of `warm` or `transient`
-        self._has_emptied = False  # whether an empty account may have been written
+        self._has_transaction_scoped_undo = False  # whether the undo list may have entries of `warm` or `transient`
+        self._may_have_empty_accounts = False  # whether an empty account may have been written
         self._touched_before: frozenset[bytes] = frozenset()  # by the blocks that this one was forked from
         self._touched: set[bytes] = set()
         self._touched_upto = 0  # how much of the undo list `_touched` covers
@@ -63,9 +63,9 @@ class Journal:
         start = self._transaction_start
         undo = self.undo
         compact = len(undo) - start > COMPACT_ABOVE_ENTRIES
-        if compact or self._has_passing:
-            self._has_passing = False
-            lasting = []
+        if compact or self._has_transaction_scoped_undo:
+            self._has_transaction_scoped_undo = False
+            retained = []
             seen = set()
             warm, transient = self.warm, self.transient
             for entry in undo[start:]:
@@ -73,12 +73,12 @@ class Journal:
                 if container is warm or container is transient:
                     continue
                 if compact:
-                    place = (container if type(container) is bytes else b"", entry[1])
-                    if place in seen:
+                    slot_key = (container if type(container) is bytes else b"", entry[1])
+                    if slot_key in seen:
                         continue
-                    seen.add(place)
-                lasting.append(entry)
-            undo[start:] = lasting
+                    seen.add(slot_key)
+                retained.append(entry)
+            undo[start:] = retained
         self._transaction_start = len(undo)
 
     def written_accounts(self) -> set[bytes]:
@@ -88,7 +88,7 @@ class Journal:
 
     def delete_empty(self) -> None:
         """Remove the accounts that the current transaction has written and left empty (EIP-161)."""
-        if self._has_emptied:
+        if self._may_have_empty_accounts:
             for address in self.written_accounts():
                 if self.accounts[address] == EMPTY_RECORD:
                     self.delete_account(address)
@@ -107,7 +107,7 @@ class Journal:
             container, key, old = undo.pop()
             if type(container) is bytes:
                 self.storage[container][key] = old
-                self._mark_slot(container, key)
+                self._mark_slot_dirty(container, key)
             elif type(container) is set:
                 container.discard(key)
             else:
@@ -127,7 +127,7 @@ class Journal:
 
     # Accounts
 
-    def record(self, address: bytes) -> Record | None:
+    def record(self, address: bytes) -> AccountRecord | None:
         """Nonce, balance and code, or None where there is no account."""
         found = self.accounts.get(address, _UNREAD)
         if found is _UNREAD:
@@ -141,11 +141,11 @@ class Journal:
             found = self._base_accounts[address] = self.base.account(address)
         return found  # type: ignore
 
-    def write(self, address: bytes, record: Record | None) -> None:
+    def write(self, address: bytes, record: AccountRecord | None) -> None:
         """Replace an account's record."""
         accounts = self.accounts
         if record == EMPTY_RECORD:
-            self._has_emptied = True
+            self._may_have_empty_accounts = True
         self.undo.append((accounts, address, accounts.get(address) or self.record(address)))
         accounts[address] = record
         self._dirty_accounts.add(address)
@@ -167,7 +167,7 @@ class Journal:
         nonce, balance, code = old or EMPTY_RECORD
         balance += delta
         if not balance:
-            self._has_emptied = True
+            self._may_have_empty_accounts = True
         self.undo.append((accounts, address, old))
         accounts[address] = nonce, balance, code
         self._dirty_accounts.add(address)
@@ -210,7 +210,7 @@ class Journal:
     def set_code(self, address: bytes, code: bytes) -> None:
         """Install code."""
         nonce, balance, _ = self.record(address) or EMPTY_RECORD
-        self.write(address, (nonce, balance, Code.of(code)))
+        self.write(address, (nonce, balance, Code.from_bytes(code)))
 
     def account_exists(self, address: bytes) -> bool:
         """Whether there is a record at all (an empty one counts)."""
@@ -256,19 +256,19 @@ class Journal:
         value = slots.get(slot)
         if value is None:
             account = self._base_account(address)
-            value = slots[slot] = 0 if account is None else self.base.slot_of(account, slot)
+            value = slots[slot] = 0 if account is None else self.base.read_slot(account, slot)
         return value
 
     def set_storage(self, address: bytes, slot: int, value: int) -> None:
         """Write a storage word."""
         current = self.get_storage(address, slot)
-        place = (address, slot)
-        if place not in self.original:
-            self.original[place] = current
+        slot_key = (address, slot)
+        if slot_key not in self.original:
+            self.original[slot_key] = current
         slots = self.storage[address]
         self.undo.append((address, slot, current))
         slots[slot] = value
-        self._mark_slot(address, slot)
+        self._mark_slot_dirty(address, slot)
 
     def overwrite_storage(self, address: bytes, slot: int, value: int) -> None:
         """Write a storage word whatever was there, which nobody can ask for any more: see `NeedsState`."""
@@ -287,7 +287,7 @@ class Journal:
             slots[slot] = value
             dirty.add(slot)
 
-    def is_bare(self, address: bytes) -> bool:
+    def has_empty_storage(self, address: bytes) -> bool:
         """Whether none of the account's slots holds anything, as far as can be said without reading them."""
         account = self._base_account(address)
         if account is not None and account.storage is not None:
@@ -295,7 +295,7 @@ class Journal:
         slots = self.storage.get(address)
         return not slots or not any(slots.values())
 
-    def _mark_slot(self, address: bytes, slot: int) -> None:
+    def _mark_slot_dirty(self, address: bytes, slot: int) -> None:
         dirty = self._dirty_slots.get(address)
         if dirty is None:
             self._dirty_slots[address] = {slot}
@@ -327,10 +327,10 @@ class Journal:
 
     def set_transient_storage(self, address: bytes, slot: int, value: bytes) -> None:
         """EIP-1153."""
-        place = (address, slot)
-        self.undo.append((self.transient, place, self.transient.get(place, b"")))
-        self._has_passing = True
-        self.transient[place] = value
+        slot_key = (address, slot)
+        self.undo.append((self.transient, slot_key, self.transient.get(slot_key, b"")))
+        self._has_transaction_scoped_undo = True
+        self.transient[slot_key] = value
 
     # Warm sets (EIP-2929)
 
@@ -343,7 +343,7 @@ class Journal:
         if address not in self.warm:
             self.warm.add(address)
             self.undo.append((self.warm, address, None))
-            self._has_passing = True
+            self._has_transaction_scoped_undo = True
 
     def is_storage_warm(self, address: bytes, slot: int) -> bool:
         """Whether the slot was used before in this transaction."""
@@ -351,15 +351,15 @@ class Journal:
 
     def mark_storage_warm(self, address: bytes, slot: int) -> None:
         """From now on the slot is warm."""
-        place = (address, slot)
-        if place not in self.warm:
-            self.warm.add(place)
-            self.undo.append((self.warm, place, None))
-            self._has_passing = True
+        slot_key = (address, slot)
+        if slot_key not in self.warm:
+            self.warm.add(slot_key)
+            self.undo.append((self.warm, slot_key, None))
+            self._has_transaction_scoped_undo = True
 
     # The state after what has been written so far
 
-    def world(self) -> WorldState:
+    def world_state(self) -> WorldState:
         """The state of the prefix so far. Only what changed since the last call is hashed again."""
         if not self._dirty_accounts and not self._dirty_slots:
             return self._sealed

@@ -17,7 +17,7 @@ from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.execution.primitives.rlp import encode_bytes, encode_uint, split_list, string_payload, wrap_list
 
 NO_CHILD = b"\x80"
-HASH_REFERENCE_HEAD = 0xA0
+HASH_REFERENCE_PREFIX = 0xA0
 INLINE_NODE_LIMIT_BYTES = 32
 
 _DIGITS = "0123456789abcdef"
@@ -32,7 +32,7 @@ class Encodable(Protocol):
 
 
 Value = bytes | int | Encodable
-Load = Callable[[bytes], bytes]
+NodeLoader = Callable[[bytes], bytes]
 Change = tuple[str, Value | None]
 
 
@@ -109,7 +109,7 @@ def root_hash(root: Node | None) -> bytes:
     if root is None:
         return EMPTY_ROOT
     ref = root if isinstance(root, bytes) else root.ref
-    return ref[1:] if len(ref) == 33 and ref[0] == HASH_REFERENCE_HEAD else keccak256(ref)
+    return ref[1:] if len(ref) == 33 and ref[0] == HASH_REFERENCE_PREFIX else keccak256(ref)
 
 
 def root_reference(hashed: bytes) -> Node | None:
@@ -117,7 +117,7 @@ def root_reference(hashed: bytes) -> Node | None:
     return None if hashed == EMPTY_ROOT else b"\xa0" + hashed
 
 
-def get(root: Node | None, key: str, load: Load = no_load) -> Value | None:
+def get(root: Node | None, key: str, load: NodeLoader = no_load) -> Value | None:
     """The value at `key`; a value that came through `load` is still RLP (bytes)."""
     node = root
     depth = 0
@@ -138,7 +138,7 @@ def get(root: Node | None, key: str, load: Load = no_load) -> Value | None:
     return None
 
 
-def proof(root: Node | None, key: str, load: Load = no_load) -> list[bytes]:
+def proof(root: Node | None, key: str, load: NodeLoader = no_load) -> list[bytes]:
     """The encoded nodes from the root towards `key`, as far as the trie goes: they prove its value, or its absence.
 
     Nodes shorter than a hash lie inside their parents and are not listed, but for the root (eth_getProof, EIP-1186).
@@ -148,7 +148,7 @@ def proof(root: Node | None, key: str, load: Load = no_load) -> list[bytes]:
     while below is not None:
         node = cast(Leaf | Extension | Branch, _resolve(below, key[:depth], load) if type(below) is bytes else below)
         if depth == 0 or len(node.ref) > INLINE_NODE_LIMIT_BYTES:
-            found.append(_encoded(node, depth))
+            found.append(_encode_node(node, depth))
         if isinstance(node, Branch):
             below = node.children[_DIGIT_VALUE[key[depth]]]
             depth += 1
@@ -160,7 +160,7 @@ def proof(root: Node | None, key: str, load: Load = no_load) -> list[bytes]:
     return found
 
 
-def _encoded(node: Leaf | Extension | Branch, depth: int) -> bytes:
+def _encode_node(node: Leaf | Extension | Branch, depth: int) -> bytes:
     """The RLP of a node that stands at `depth`."""
     if isinstance(node, Leaf):
         value = node.value
@@ -175,19 +175,19 @@ def _reference_of(node: Node) -> bytes:
     return node if isinstance(node, bytes) else node.ref
 
 
-def update(root: Node | None, changes: Mapping[str, Value | None], load: Load = no_load) -> Node | None:
+def update(root: Node | None, changes: Mapping[str, Value | None], load: NodeLoader = no_load) -> Node | None:
     """The root after writing `changes`; None deletes a key, and so does the integer zero (an empty storage slot)."""
     if not changes:
         return root
     return _updated(root, 0, [(key, None if value == 0 else value) for key, value in changes.items()], load)
 
 
-def items(root: Node | None, load: Load = no_load) -> Iterator[tuple[str, Value]]:
+def items(root: Node | None, load: NodeLoader = no_load) -> Iterator[tuple[str, Value]]:
     """Every (key, value) in the order of the keys."""
     yield from _items(root, "", load)
 
 
-def _items(node: Node | None, prefix: str, load: Load) -> Iterator[tuple[str, Value]]:
+def _items(node: Node | None, prefix: str, load: NodeLoader) -> Iterator[tuple[str, Value]]:
     if isinstance(node, bytes):
         node = _resolve(node, prefix, load)
     if isinstance(node, Leaf):
@@ -203,7 +203,7 @@ def _items(node: Node | None, prefix: str, load: Load) -> Iterator[tuple[str, Va
 Differences = dict[str, tuple[Value | None, Value | None]]  # key → (old, new)
 
 
-def difference(old: Node | None, new: Node | None, load: Load = no_load) -> Differences:
+def difference(old: Node | None, new: Node | None, load: NodeLoader = no_load) -> Differences:
     """Keys whose value differs, with (old, new); parts that the two tries share are not visited."""
     found: Differences = {}
     _compare(old, new, "", load, found)
@@ -211,7 +211,11 @@ def difference(old: Node | None, new: Node | None, load: Load = no_load) -> Diff
 
 
 def _compare(
-    old: Node | None, new: Node | None, prefix: str, load: Load, found: dict[str, tuple[Value | None, Value | None]]
+    old: Node | None,
+    new: Node | None,
+    prefix: str,
+    load: NodeLoader,
+    found: dict[str, tuple[Value | None, Value | None]],
 ) -> None:
     if old is new or _same_reference(old, new):
         return
@@ -244,9 +248,9 @@ def _same_reference(old: Node | None, new: Node | None) -> bool:
     return a == b and len(a) == 33  # a short inline node may stand at another depth with another meaning
 
 
-def _resolve(reference: bytes, prefix: str, load: Load) -> Node:
+def _resolve(reference: bytes, prefix: str, load: NodeLoader) -> Node:
     """Read the node behind a reference; a short node is inside the reference itself."""
-    hashed = len(reference) == 33 and reference[0] == HASH_REFERENCE_HEAD
+    hashed = len(reference) == 33 and reference[0] == HASH_REFERENCE_PREFIX
     parts = split_list(load(reference[1:]) if hashed else reference)
     if len(parts) == 17:
         branch = Branch.__new__(Branch)
@@ -285,12 +289,12 @@ def _build(entries: list[tuple[str, Value]], depth: int) -> Node:
     return branch if fork == depth else Extension(low[depth:fork], branch)
 
 
-def _build_live(changes: list[Change], depth: int) -> Node | None:
+def _build_without_deletions(changes: list[Change], depth: int) -> Node | None:
     live = [(key, value) for key, value in changes if value is not None]
     return _build(live, depth) if live else None
 
 
-def _updated(node: Node | None, depth: int, changes: list[Change], load: Load) -> Node | None:
+def _updated(node: Node | None, depth: int, changes: list[Change], load: NodeLoader) -> Node | None:
     if type(node) is bytes:
         node = _resolve(node, changes[0][0][:depth], load)
     if type(node) is Branch:
@@ -299,10 +303,10 @@ def _updated(node: Node | None, depth: int, changes: list[Change], load: Load) -
         return _update_leaf(node, depth, changes)
     if type(node) is Extension:
         return _update_extension(node, depth, changes, load)
-    return _build_live(changes, depth)
+    return _build_without_deletions(changes, depth)
 
 
-def _update_branch(node: Branch, depth: int, changes: list[Change], load: Load) -> Node | None:
+def _update_branch(node: Branch, depth: int, changes: list[Change], load: NodeLoader) -> Node | None:
     children = node.children.copy()
     if len(changes) == 1:
         groups = {changes[0][0][depth]: changes}
@@ -346,10 +350,10 @@ def _update_leaf(node: Leaf, depth: int, changes: list[Change]) -> Node | None:
         if not live:
             return node
         live.append((key, node.value))
-    return _build_live(live, depth)
+    return _build_without_deletions(live, depth)
 
 
-def _update_extension(node: Extension, depth: int, changes: list[Change], load: Load) -> Node | None:
+def _update_extension(node: Extension, depth: int, changes: list[Change], load: NodeLoader) -> Node | None:
     path = node.path
     end = depth + len(path)
     inside = [change for change in changes if change[0].startswith(path, depth)]
@@ -361,7 +365,7 @@ def _update_extension(node: Extension, depth: int, changes: list[Change], load: 
             return node
         return None if child is None else _prepend(path, child, prefix, depth, load)
     if child is None:
-        return _build_live(outside, depth)
+        return _build_without_deletions(outside, depth)
     # The extension splits where the first of the outside keys leaves it.
     fork = min(_common_digits(change[0][depth:end], path) for change in outside)
     rest = path[fork + 1 :]
@@ -383,7 +387,7 @@ def _update_extension(node: Extension, depth: int, changes: list[Change], load: 
     return branch if fork == 0 else Extension(path[:fork], branch)
 
 
-def _prepend(path: str, child: Node, prefix: str, depth: int, load: Load) -> Node:
+def _prepend(path: str, child: Node, prefix: str, depth: int, load: NodeLoader) -> Node:
     """The node at `depth` from which `path` leads to `child`; leaves and extensions swallow the path."""
     if isinstance(child, bytes):
         child = _resolve(child, prefix + path, load)

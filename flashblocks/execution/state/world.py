@@ -9,13 +9,13 @@ from typing import NamedTuple, Protocol
 
 import msgspec
 
-from flashblocks.execution.errors import ExecutionError, MissingState, NeedsState
+from flashblocks.execution.errors import ExecutionError, MissingState, StateNotFetched
 from flashblocks.execution.primitives.header import EMPTY_ROOT
 from flashblocks.execution.primitives.keccak import hashed_address, hashed_slot, keccak256
 from flashblocks.execution.primitives.rlp import encode_uint, split_list, string_payload, wrap_list
 from flashblocks.execution.state import trie
 from flashblocks.execution.state.code import NO_CODE, Code
-from flashblocks.execution.state.parts import FORK_KEY, FORK_KEY_BYTES, PART_KEY, write_slots
+from flashblocks.execution.state.fork_markers import FORK_KEY, FORK_KEY_BYTES, PARTIAL_STORAGE_KEY, write_slots
 
 
 class Account(NamedTuple):
@@ -38,11 +38,11 @@ class Account(NamedTuple):
         )
 
 
-NOBODY = Account(0, 0, NO_CODE, None)
+ABSENT_ACCOUNT = Account(0, 0, NO_CODE, None)
 """On a forked chain: an account that is known not to exist."""
 
 
-class Behind(Protocol):
+class ForkStateSource(Protocol):
     """What is known of a forked chain beyond what its blocks have brought in. For looking, never for making blocks."""
 
     def account(self, address: bytes) -> Account | None:
@@ -87,22 +87,22 @@ class StateDiff(msgspec.Struct, frozen=True, array_like=True):
 class WorldState:
     """All accounts at one moment. Never changes; build the next one with a block or with `apply_diff`."""
 
-    __slots__ = ("_behind", "_codes", "_load", "is_forked", "node")
+    __slots__ = ("_codes", "_fork_source", "_load", "is_forked", "node")
 
     def __init__(
         self,
         node: trie.Node | None = None,
-        load: trie.Load = trie.no_load,
+        load: trie.NodeLoader = trie.no_load,
         codes: Callable[[bytes], bytes] | None = None,
         *,
         is_forked: bool = False,
-        behind: Behind | None = None,
+        fork_source: ForkStateSource | None = None,
     ) -> None:
         self.node = node
         self._load = load
         self._codes = codes
         self.is_forked = is_forked  # what is not here may be there: see `state.parts`
-        self._behind = behind
+        self._fork_source = fork_source
 
     @staticmethod
     def from_witness(root: bytes, nodes: Mapping[bytes, bytes]) -> "WorldState":
@@ -130,15 +130,15 @@ class WorldState:
         return trie.root_hash(self.node)
 
     @property
-    def load(self) -> trie.Load:
+    def load(self) -> trie.NodeLoader:
         """How nodes that are not in memory are read."""
         return self._load
 
-    def seeing(self, behind: Behind) -> "WorldState":
+    def with_fork_source(self, fork_source: ForkStateSource) -> "WorldState":
         """The same state of a forked chain, with what is known beyond it."""
-        return WorldState(self.node, self._load, self._codes, is_forked=self.is_forked, behind=behind)
+        return WorldState(self.node, self._load, self._codes, is_forked=self.is_forked, fork_source=fork_source)
 
-    def part(self, address: bytes) -> Account | None:
+    def stored_account(self, address: bytes) -> Account | None:
         """What a forked chain has of an account: NOBODY where it is known not to exist, None where it was not read."""
         return self._account_at(hashed_address(address))
 
@@ -148,14 +148,14 @@ class WorldState:
 
     def account(self, address: bytes) -> Account | None:
         """The account, or None where there is none. Raises NeedsState where a forked chain does not have it yet."""
-        found = self.part(address)
+        found = self.stored_account(address)
         if not self.is_forked:
             return found
         if found is not None:
-            return None if found == NOBODY else found
-        if self._behind is None:
-            raise NeedsState(address)
-        return self._behind.account(address)
+            return None if found == ABSENT_ACCOUNT else found
+        if self._fork_source is None:
+            raise StateNotFetched(address)
+        return self._fork_source.account(address)
 
     def _account_at(self, key: str) -> Account | None:
         value = trie.get(self.node, key, self._load)
@@ -196,19 +196,23 @@ class WorldState:
     def storage(self, address: bytes, slot: int) -> int:
         """A storage word as an integer."""
         account = self.account(address)
-        return self.slot_of(account, slot) if account else 0
+        return self.read_slot(account, slot) if account else 0
 
-    def slot_of(self, account: Account, slot: int) -> int:
+    def read_slot(self, account: Account, slot: int) -> int:
         """A storage word of an account that was already read. Raises NeedsState as `account` does."""
         storage = account.storage
         if storage is None:
             return 0
         value = trie.get(storage, hashed_slot(slot), self._load)
-        if value is None and self.is_forked and (owner := slot_value(trie.get(storage, PART_KEY, self._load))):
+        if (
+            value is None
+            and self.is_forked
+            and (owner := slot_value(trie.get(storage, PARTIAL_STORAGE_KEY, self._load)))
+        ):
             address = owner.to_bytes(20, "big")
-            if self._behind is None:
-                raise NeedsState(address, slot)
-            return self._behind.slot(address, slot)
+            if self._fork_source is None:
+                raise StateNotFetched(address, slot)
+            return self._fork_source.slot(address, slot)
         return slot_value(value)
 
     def write_slots(self, storage: trie.Node | None, values: dict[str, int]) -> trie.Node | None:
@@ -224,9 +228,9 @@ class WorldState:
         """The state after writing whole accounts, by hashed address (64 hexadecimal digits)."""
         is_forked = self.is_forked or FORK_KEY in changes
         if is_forked:  # what was there is known to be gone
-            changes = {key: NOBODY if account is None else account for key, account in changes.items()}
+            changes = {key: ABSENT_ACCOUNT if account is None else account for key, account in changes.items()}
         node = trie.update(self.node, changes, self._load)
-        return WorldState(node, self._load, self._codes, is_forked=is_forked, behind=self._behind)
+        return WorldState(node, self._load, self._codes, is_forked=is_forked, fork_source=self._fork_source)
 
     def diff(self, parent: "WorldState") -> StateDiff:
         """What leads from `parent` to this state. Costs time in proportion to the change, not to the state.
@@ -264,7 +268,7 @@ class WorldState:
         elif change.code_hash == NO_CODE.hash:
             code = NO_CODE
         elif change.code_hash in codes:
-            code = Code.of(codes[change.code_hash])
+            code = Code.from_bytes(codes[change.code_hash])
         else:
             raise ExecutionError(f"state diff lacks the code {change.code_hash.hex()}")
         slots = {key.hex(): int.from_bytes(value, "big") for key, value in change.storage.items()}
@@ -282,7 +286,7 @@ def slot_value(value: trie.Value | None) -> int:
     return int.from_bytes(string_payload(value), "big")
 
 
-def _account_diff(key: str, old: Account | None, new: Account | None, load: trie.Load) -> AccountDiff:
+def _account_diff(key: str, old: Account | None, new: Account | None, load: trie.NodeLoader) -> AccountDiff:
     if new is None:
         return AccountDiff(bytes.fromhex(key), False)
     changed = trie.difference(old.storage if old else None, new.storage, load)

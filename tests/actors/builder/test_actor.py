@@ -15,12 +15,12 @@ from flashblocks.actors.links.engine_client import EngineClient, EngineRefused
 from flashblocks.actors.links.frame_client import FrameClient
 from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused
 from flashblocks.execution.accounts import TEST_ACCOUNTS
-from flashblocks.execution.block.claims import flashblock_from
+from flashblocks.execution.block.claimed_results import build_flashblock
 from flashblocks.execution.block.genesis import load_genesis
 from flashblocks.execution.block.open_block import OpenBlock
 from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.chain.chain import Chain
-from flashblocks.execution.chain.follow import PayloadFollower
+from flashblocks.execution.chain.follower import PayloadFollower
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.wire.assembly import assemble
 from flashblocks.wire.engine import ForkchoiceState, PayloadAttributes
@@ -129,7 +129,7 @@ class Driver:
             before = block.transaction_count
             for raw in piece:
                 block.append(raw)
-            made = flashblock_from(identifier, index, block.seal(), block.new_account_balances(), before)
+            made = build_flashblock(identifier, index, block.seal(), block.new_account_balances(), before)
             frames.append(frame_of(made, encode_body(made), self.head.hash, epoch=3))
         return frames
 
@@ -311,7 +311,7 @@ async def test_a_chain_that_goes_past_the_block_being_built_ends_the_job_and_not
         source, adopted = driver.builder.source, list[bool]()
         adopt = source._adopt
         monkeypatch.setattr(source, "_adopt", lambda made: adopted.append(adopt(made)) or adopted[-1])
-        driver.builder.client.live.follower.forget_below(100)  # as when blocks derived from L1 are chosen
+        driver.builder.client.live.follower.prune_below(100)  # as when blocks derived from L1 are chosen
         streamed = len(source.published)
         await until(lambda: adopted, "another one is made")
         assert (adopted, len(source.published)) == ([False], streamed)

@@ -18,7 +18,7 @@ from flashblocks.wire.engine import Envelope, ExecutionPayload, ForkchoiceState,
 from flashblocks.wire.flashblock import Flashblock, encode_body
 from flashblocks.wire.frames import CommittedFrame, encode_frame, frame_of
 from flashblocks.wire.hexadecimal import data, to_bytes
-from tests.execution.forge import Forge
+from tests.execution.block_factory import BlockFactory
 
 SECRET = b"\x5a" * 32
 
@@ -26,7 +26,7 @@ SECRET = b"\x5a" * 32
 class Driver:
     """Speaks to one client: Engine API with the JWT, flashblock frames, plain RPC."""
 
-    def __init__(self, forge: Forge, engine_url: str, rpc_url: str) -> None:
+    def __init__(self, forge: BlockFactory, engine_url: str, rpc_url: str) -> None:
         self.forge = forge
         self.engine = RpcClient(engine_url, jwt_secret=SECRET)
         self.rpc = RpcClient(rpc_url)
@@ -94,7 +94,7 @@ class Driver:
             assert answer["status"] == "VALID", answer
 
 
-def write_files(directory: Path, forge: Forge) -> dict[str, str]:
+def write_files(directory: Path, forge: BlockFactory) -> dict[str, str]:
     """Genesis and secret on disk, as settings."""
     genesis, secret = directory / "genesis.json", directory / "jwt.hex"
     genesis.write_text(json.dumps(forge.genesis))
@@ -104,7 +104,7 @@ def write_files(directory: Path, forge: Forge) -> dict[str, str]:
 
 @asynccontextmanager
 async def running(
-    directory: Path, forge: Forge, *, data_dir: str = "", peers: Sequence[str] = ()
+    directory: Path, forge: BlockFactory, *, data_dir: str = "", peers: Sequence[str] = ()
 ) -> AsyncIterator[tuple[FallbackEl, Driver]]:
     """A fallback EL in this process, on free ports."""
     settings = Settings(

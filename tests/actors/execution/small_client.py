@@ -14,7 +14,7 @@ from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.pool.pool import TransactionPool
-from flashblocks.execution.pool.rules import PoolHead, decode_for_pool
+from flashblocks.execution.pool.validation import PoolHead, decode_for_pool
 from flashblocks.execution.primitives.transaction import Transaction, recover_sender
 from flashblocks.wire import transactions as handover
 from flashblocks.wire.hexadecimal import data, quantity, to_bytes
@@ -43,12 +43,12 @@ class SmallClient:
 
     def __init__(self, port: int = 0, *, linked: bool = True, secret: bytes | None = None) -> None:
         self.spec, self.genesis, self.state = load_genesis(default_genesis())
-        self.pool = TransactionPool(self.spec, PoolHead.of(self.spec, self.genesis.header, self.state))
+        self.pool = TransactionPool(self.spec, PoolHead.from_header(self.spec, self.genesis.header, self.state))
         self.recovered = 0
         intake = PoolIntake(self.pool, self.recover, lambda tx_hash: None, believes=secret is not None)
         self.blocks: list[list[str]] = [[]]
-        self.handover = HandoverPort(intake.take, secret, gone=lambda: self.pool.given_up)
-        self.pool.on_given_up = self.handover.tell_gone
+        self.handover = HandoverPort(intake.take, secret, gone=lambda: self.pool.drop_reasons)
+        self.pool.on_dropped = self.handover.tell_gone
         self.server = RpcServer(
             "127.0.0.1",
             port,
@@ -71,7 +71,7 @@ class SmallClient:
 
     async def drop(self, tx_hash: str) -> bool:
         """A client of ours has it as admin_dropTransaction."""
-        return bool(self.pool.drop((to_bytes(tx_hash),)))
+        return bool(self.pool.drop_by_operator((to_bytes(tx_hash),)))
 
     async def chain_id(self) -> str:
         return quantity(self.spec.chain_id)

@@ -13,9 +13,9 @@ from flashblocks.actors.execution.view import ChainView
 from flashblocks.actors.links.limits import CallLimits
 from flashblocks.actors.rpc_node.calls import RpcSimulation
 from flashblocks.wire.jsonrpc import RpcError
-from tests.execution.forge import Forge
+from tests.execution.block_factory import BlockFactory
 
-FORGE = Forge()
+FORGE = BlockFactory()
 PLACE, OTHER = "0x" + "77" * 20, "0x" + "78" * 20
 LOOP = "0x5b5f56"
 CALLS_IN_A_LOOP = "0x5b5f5f5f5f5f73" + "78" * 20 + "5af1505f56"
@@ -85,13 +85,13 @@ IN_LITTLE_MEMORY = """
 import asyncio, resource, sys
 sys.path.insert(0, ".")
 CODES = "0x641fffffffe06000f3", "0x637fffffe06000f3"  # RETURN of 128 GiB, and of 2
-from flashblocks.execution.evm import running
+from flashblocks.execution.evm import backend
 from flashblocks.wire.jsonrpc import RpcError
 from tests.actors.execution.test_calls import Port
 
 async def main():
     port = Port()
-    running.load_interpreter()  # which takes over where there is no room for the engine
+    backend.load_interpreter()  # which takes over where there is no room for the engine
     resource.setrlimit(resource.RLIMIT_AS, (2**30, 2**30))
     for method, code in ((method, code) for method in ("eth_call", "eth_simulateV1") for code in CODES):
         try:

@@ -10,20 +10,20 @@ from flashblocks.actors.links.rpc_client import RpcRefused
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.block.open_block import OpenBlock
-from flashblocks.execution.block.payloads import envelope_of
+from flashblocks.execution.block.payloads import envelope_from_block
 from flashblocks.execution.primitives.post_exec import encode_post_exec
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.wire.engine import PayloadAttributes
 from flashblocks.wire.hexadecimal import data, to_bytes
 from tests.actors.execution.execution_driver import Driver, running
-from tests.execution.forge import Forge
+from tests.execution.block_factory import BlockFactory
 
 START_S = 1_735_689_600
 ISTHMUS_S, JOVIAN_S, KARST_S = START_S + 4, START_S + 8, START_S + 14
 MIN_BASE_FEE_WEI = 3_000_000
 
 
-class YoungForge(Forge):
+class YoungForge(BlockFactory):
     """A chain whose forks lie ahead."""
 
     def __init__(self) -> None:
@@ -110,7 +110,7 @@ async def test_karst_has_a_payload_call_of_its_own_and_drops_what_waits_above_it
 
 
 async def test_the_value_of_a_block_is_its_priority_fees(tmp_path: Path) -> None:
-    forge = Forge()
+    forge = BlockFactory()
     async with running(tmp_path, forge) as (_, driver):
         await driver.send(forge.transfer(0, 0, tip=3_000_000), forge.transfer(1, 0, tip=5_000_000))
         head, attributes = await driver.next_attributes()
@@ -137,13 +137,13 @@ async def test_attributes_must_be_those_of_the_block_s_fork(tmp_path: Path) -> N
 
 
 async def test_a_lagoon_block_with_refunds_is_taken_answered_traced_and_kept(tmp_path: Path) -> None:
-    forge = Forge(default_genesis(jovian_time=0, karst_time=0, lagoon_time=0))
+    forge = BlockFactory(default_genesis(jovian_time=0, karst_time=0, lagoon_time=0))
     attributes = msgspec.structs.replace(forge.attributes(forge.block.header), min_base_fee=0)
     working = OpenBlock.start(forge.spec, forge.block.header, forge.state, attributes)
     working.expect_refunds({1: 1_000})
     for raw in (*attributes.transactions, forge.transfer(0, 0), encode_post_exec(1, {1: 1_000})):
         working.append(raw)
-    envelope = envelope_of(working.seal().block)
+    envelope = envelope_from_block(working.seal().block)
     async with running(tmp_path, forge, data_dir=str(tmp_path / "data")) as (_, driver):
         assert (await driver.insert(envelope))["status"] == "VALID"
         await driver.choose(envelope.payload.block_hash)

@@ -21,9 +21,9 @@ from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.execution.primitives.transaction import LEGACY_TYPE, SET_CODE_TYPE, decode_transaction
 from flashblocks.wire.hexadecimal import data, to_bytes
 from tests.actors.execution.execution_driver import Driver, running
-from tests.execution.forge import Forge
+from tests.execution.block_factory import BlockFactory
 
-FORGE = Forge()
+FORGE = BlockFactory()
 ALICE, BOB = TEST_ACCOUNTS[0], TEST_ACCOUNTS[1]
 TRANSFER_TOPIC = "0xddf252ad1be2c89b69c2b068fc378daa952ba7f163c4a11628f55a4df523b3ef"
 

@@ -23,12 +23,12 @@ from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.wire.engine import PayloadAttributes
 from tests.actors.execution.execution_driver import Driver, running
 from tests.execution import vyper_contracts as contracts
+from tests.execution.block_factory import BlockFactory
 from tests.execution.eels_chain import EelsChain
-from tests.execution.forge import Forge
-from tests.execution.stock import StockBlock
-from tests.execution.test_stock import nodes_of
+from tests.execution.stock_py_evm import StockBlock
+from tests.execution.test_stock_py_evm import trie_nodes
 
-FORGE = Forge()
+FORGE = BlockFactory()
 ALICE, BOB = 0, 1
 SUPPLY = 10**24
 NEVER = 2**64
@@ -232,7 +232,7 @@ def same_on_the_oracles(chain: Chain) -> None:
             gas_limit=header.gas_limit,
             eip1559_params=denominator.to_bytes(4, "big") + elasticity.to_bytes(4, "big"),
         )
-        stock = StockBlock(chain.spec, parent.header, nodes_of(parent.state), attributes)
+        stock = StockBlock(chain.spec, parent.header, trie_nodes(parent.state), attributes)
         for tx in block.transactions:
             stock.append(tx.raw)
         assert stock.seal().hash == block.hash

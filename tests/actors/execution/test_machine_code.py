@@ -9,7 +9,7 @@ pytest.importorskip("wasmtime")
 
 from flashblocks.actors.execution import machine_code
 from flashblocks.actors.execution.machine_code import cache_directory, load_engine
-from flashblocks.execution.evm import running
+from flashblocks.execution.evm import backend
 from flashblocks.execution.evm.wasm import Module
 
 
@@ -24,15 +24,15 @@ def compiled(monkeypatch: pytest.MonkeyPatch) -> list[int]:
         return compile_it(raw)
 
     monkeypatch.setattr(Module, "compile", staticmethod(counted))
-    monkeypatch.setattr(running, "_free", [])
+    monkeypatch.setattr(backend, "_idle_instances", [])
     return times
 
 
 def load_anew(directory: Path) -> None:
-    running._chosen.clear()
+    backend._selected_module.clear()
     load_engine(directory)
-    assert running.is_chosen()
-    running.warm_up()
+    assert backend.is_selected()
+    backend.warm_up()
 
 
 def test_it_is_compiled_once(tmp_path: Path, compiled: list[int]) -> None:

@@ -9,16 +9,16 @@ import structlog
 from flashblocks.actors.execution import opening as chain_opening
 from flashblocks.actors.execution.opening import open_chain
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
-from flashblocks.execution.chain.recovery import ChainKeeper
+from flashblocks.execution.chain.persistence import ChainPersistence
 from flashblocks.execution.chain.store import ChainStore, StoreError, StoreLocked
-from tests.execution.forge import Forge
+from tests.execution.block_factory import BlockFactory
 
-FORGE = Forge()
+FORGE = BlockFactory()
 LOG = structlog.get_logger()
 
 
 def test_a_damaged_store_is_put_aside_and_the_chain_begins_anew(tmp_path: Path) -> None:
-    keeper = ChainKeeper(ChainStore(tmp_path / "chain", segment_size_bytes_max=2_000))
+    keeper = ChainPersistence(ChainStore(tmp_path / "chain", segment_size_bytes_max=2_000))
     chain = keeper.open(FORGE.spec, FORGE.block, FORGE.state)
     for block in FORGE.blocks(6):
         assert chain.import_block(block).status == "VALID"

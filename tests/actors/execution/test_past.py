@@ -17,14 +17,14 @@ from flashblocks.actors.execution.view import ChainView
 from flashblocks.actors.links.limits import CallLimits
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.chain import chain as chain_module
-from flashblocks.execution.chain.past import PastStates
-from flashblocks.execution.chain.recovery import ChainKeeper
+from flashblocks.execution.chain.historical_states import HistoricalStates
+from flashblocks.execution.chain.persistence import ChainPersistence
 from flashblocks.execution.chain.store import ChainStore
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import RpcError
-from tests.execution.forge import Forge
+from tests.execution.block_factory import BlockFactory
 
-FORGE = Forge()
+FORGE = BlockFactory()
 BOB = data(TEST_ACCOUNTS[9].address)  # gets a wei in every block
 FIRST = FORGE.state.balance(TEST_ACCOUNTS[9].address)
 
@@ -33,13 +33,17 @@ class Node:
     """Twenty blocks, of which two have their states in memory."""
 
     def __init__(self, directory: Path, *, archive: bool) -> None:
-        self.keeper = ChainKeeper(ChainStore(directory), archive=archive)
+        self.keeper = ChainPersistence(ChainStore(directory), archive=archive)
         self.chain = self.keeper.open(FORGE.spec, FORGE.block, FORGE.state)
         for block in FORGE.blocks(20):
             assert self.chain.import_block(block).status == "VALID"
             self.chain.set_head(block.hash)
         self.beside, limits = Beside(), CallLimits()
-        past = None if self.keeper.past is None else PastReader(self.chain, self.keeper.past, self.beside)
+        past = (
+            None
+            if self.keeper.historical_states is None
+            else PastReader(self.chain, self.keeper.historical_states, self.beside)
+        )
         view = ChainView(self.chain, past=past)
         unused: Any = None
         calls = RpcCalls(view, self.beside, limits)
@@ -72,13 +76,13 @@ async def test_an_old_block_answers_like_a_new_one(node: Node) -> None:
 
 
 async def test_who_asks_for_the_same_state_waits_for_it(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    made, steps = [], PastStates.steps
+    made, steps = [], HistoricalStates.rebuild_steps
 
-    def counted(self: PastStates, chain: Any, block: Any) -> Any:
+    def counted(self: HistoricalStates, chain: Any, block: Any) -> Any:
         made.append(block.number)
         return steps(self, chain, block)
 
-    monkeypatch.setattr(PastStates, "steps", counted)
+    monkeypatch.setattr(HistoricalStates, "rebuild_steps", counted)
     asked = [node.methods["eth_getBalance"](BOB, hex(number)) for number in [7] * 20 + [8]]
     assert {int(answer, 16) - FIRST for answer in await asyncio.gather(*asked)} == {7, 8}
     assert sorted(made) == [7, 8]

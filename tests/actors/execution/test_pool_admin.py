@@ -18,10 +18,10 @@ from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.wire.hexadecimal import data, to_bytes
 from tests.actors.execution.execution_driver import SECRET, running
 from tests.actors.execution.small_client import SmallClient
-from tests.execution.forge import Forge
+from tests.execution.block_factory import BlockFactory
 from tests.waiting import until
 
-FORGE = Forge()
+FORGE = BlockFactory()
 LOG = structlog.get_logger()
 ALICE = data(TEST_ACCOUNTS[0].address)
 

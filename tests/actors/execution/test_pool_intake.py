@@ -9,7 +9,7 @@ from flashblocks.actors.links.caller import CALLER
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.pool.pool import TransactionPool
-from flashblocks.execution.pool.rules import PoolHead
+from flashblocks.execution.pool.validation import PoolHead
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction, recover_sender
 from flashblocks.wire.hexadecimal import to_bytes
 from flashblocks.wire.transactions import Handed, Outcome
@@ -23,7 +23,7 @@ class Pool:
     """A pool behind an intake, and what became of everything."""
 
     def __init__(self, *, believes: bool = False) -> None:
-        self.pool = TransactionPool(SPEC, PoolHead.of(SPEC, GENESIS.header, STATE))
+        self.pool = TransactionPool(SPEC, PoolHead.from_header(SPEC, GENESIS.header, STATE))
         self.recovered = 0
         self.submitted: list[tuple[bytes, bool]] = []
         self._intake = PoolIntake(self.pool, self._recover, self._on_submitted, believes=believes)
@@ -63,7 +63,7 @@ async def test_many_strangers_are_recovered_together_and_the_bad_one_answers_for
     assert "invalid transaction v, r, s values" in outcomes[2].message
     assert len(pool.pool) == len(good)
     assert pool.recovered == len(good) + 1
-    pool.pool.check()
+    pool.pool.check_invariants()
 
 
 async def test_what_is_there_already_says_so_and_is_not_recovered_again() -> None:

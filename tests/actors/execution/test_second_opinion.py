@@ -11,9 +11,9 @@ pytest.importorskip("wasmtime")
 
 from flashblocks.actors.execution import second_opinion
 from flashblocks.actors.execution.second_opinion import SecondOpinion
-from flashblocks.execution.chain.second_opinion import Difference
-from flashblocks.execution.evm import running
-from tests.execution.forge import Forge
+from flashblocks.execution.chain.cross_check import EngineMismatch
+from flashblocks.execution.evm import backend
+from tests.execution.block_factory import BlockFactory
 
 
 class Log:
@@ -45,7 +45,7 @@ def log() -> Log:
 def opinion(registry: CollectorRegistry, log: Log, monkeypatch: pytest.MonkeyPatch) -> SecondOpinion:
     monkeypatch.setattr(second_opinion, "EVERY_S_MIN", 0.0)
     monkeypatch.setattr("os.getloadavg", lambda: (0.1, 9.0, 9.0))
-    forge = Forge()
+    forge = BlockFactory()
     chain = forge.chain()
     (block,) = forge.blocks(1)
     chain.import_block(block)
@@ -81,8 +81,8 @@ def test_a_busy_machine_is_left_to_others(
 def test_a_difference_is_an_error_that_names_the_transaction(
     opinion: SecondOpinion, registry: CollectorRegistry, log: Log, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    found = Difference(b"\x07" * 32, 1, "receipt.gas_used", "21000", "21001")
-    monkeypatch.setattr(second_opinion, "second_opinion", lambda *_, **__: found)
+    found = EngineMismatch(b"\x07" * 32, 1, "receipt.gas_used", "21000", "21001")
+    monkeypatch.setattr(second_opinion, "cross_check_block", lambda *_, **__: found)
     finish(opinion)
     assert count(registry, "different") == 1
     ((event, fields),) = log.errors
@@ -91,7 +91,7 @@ def test_a_difference_is_an_error_that_names_the_transaction(
 
 
 def test_a_fault_of_the_engine_is_told(opinion: SecondOpinion, registry: CollectorRegistry, log: Log) -> None:
-    running.faults.append("index out of bounds")
+    backend.revm_faults.append("index out of bounds")
     opinion.step()
     assert count(registry, "fault") == 1
     assert log.errors == [("the EVM's engine failed, the interpreter took over", {"error": "index out of bounds"})]

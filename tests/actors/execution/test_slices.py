@@ -6,7 +6,7 @@ import threading
 import pytest
 
 from flashblocks.actors.execution.slices import NICENESS, in_slices
-from flashblocks.execution.pool.pool import LONG_GAS_MIN
+from flashblocks.execution.pool.pool import LONG_RUNNING_GAS_MIN
 
 
 def priority():
@@ -17,7 +17,7 @@ def priority():
 async def test_only_long_work_is_done_in_a_thread_and_there_behind_others(behind_others):
     def steps():
         seen = []
-        for gas in (None, 21_000, LONG_GAS_MIN, None):
+        for gas in (None, 21_000, LONG_RUNNING_GAS_MIN, None):
             yield gas
             seen.append((threading.get_ident(), priority()))
         return seen

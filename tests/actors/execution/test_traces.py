@@ -17,12 +17,12 @@ from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.chain.chain import Chain
 from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.execution.primitives.signing import sign_transaction
-from flashblocks.execution.rpc.shapes import receipt_json
+from flashblocks.execution.rpc.serialization import receipt_json
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import RpcError
-from tests.execution.forge import Forge
+from tests.execution.block_factory import BlockFactory
 
-FORGE = Forge()
+FORGE = BlockFactory()
 ALICE, BOB = TEST_ACCOUNTS[0], TEST_ACCOUNTS[1]
 CALLS, CHANGES = {"tracer": "callTracer"}, {"tracer": "prestateTracer", "tracerConfig": {"diffMode": True}}
 

@@ -13,9 +13,9 @@ from flashblocks.actors.fallback_el import payloads as plain_payloads
 from flashblocks.actors.fallback_el.payloads import BUILDS_MAX
 from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused
 from flashblocks.execution.accounts import TEST_ACCOUNTS
-from flashblocks.execution.block.payloads import block_of, envelope_of
+from flashblocks.execution.block.payloads import block_from_envelope, envelope_from_block
 from flashblocks.execution.chain import chain as chain_module
-from flashblocks.execution.chain.found import Found
+from flashblocks.execution.chain.execution_result import ExecutionResult
 from flashblocks.execution.errors import InvalidBlock
 from flashblocks.execution.primitives.signing import address_of, sign_transaction
 from flashblocks.execution.primitives.transaction import decode_transaction
@@ -29,11 +29,11 @@ from flashblocks.wire.frames import PAYLOAD_PATH, decode_frame
 from flashblocks.wire.hexadecimal import data, to_bytes
 from flashblocks.wire.payload_id import payload_id
 from tests.actors.execution.execution_driver import running
-from tests.execution.forge import Forge
+from tests.execution.block_factory import BlockFactory
 from tests.waiting import until
 
 replace = msgspec.structs.replace
-FORGE = Forge()
+FORGE = BlockFactory()
 GENESIS_HASH = FORGE.block.hash
 
 
@@ -150,8 +150,10 @@ async def test_nothing_is_filled_twice_while_flashblocks_come_in(
         await driver.apply_all(made, GENESIS_HASH)
         await driver.send(FORGE.transfer(1, 0))
         build = component.client.source._builds[made[0].payload_id]
-        find = component.client.live.follower.open
-        monkeypatch.setattr(component.client.live.follower, "open", lambda name: looks.append(name) or find(name))
+        find = component.client.live.follower.followed_block
+        monkeypatch.setattr(
+            component.client.live.follower, "followed_block", lambda name: looks.append(name) or find(name)
+        )
         await until(lambda: len(looks) > 3, "the build looks whether it should fill")
         assert build.block.transaction_count == 1
         envelope = await driver.payload(begun["payloadId"])
@@ -225,11 +227,11 @@ async def test_payload_statuses(tmp_path: Path) -> None:
         assert (await driver.head())["hash"] == data(good.block_hash)
 
 
-def forged(forge: Forge, envelope: Envelope, **fields: Any) -> Envelope:
+def forged(forge: BlockFactory, envelope: Envelope, **fields: Any) -> Envelope:
     """A payload with other fields and the hash that fits them."""
     payload = replace(envelope.payload, **fields)
     try:
-        block_of(forge.spec, Envelope(envelope.parent_beacon_block_root, payload))
+        block_from_envelope(forge.spec, Envelope(envelope.parent_beacon_block_root, payload))
     except InvalidBlock as error:
         named = str(error).rsplit("0x", 1)[1]
         payload = replace(payload, block_hash=bytes.fromhex(named))
@@ -245,8 +247,8 @@ async def test_a_finalized_block_that_is_long_past_is_read_from_disk_once(
     async with running(tmp_path, FORGE, data_dir=str(tmp_path / "data")) as (component, driver):
         hashes = [(await driver.make_block()).payload.block_hash for _ in range(8)]
         keeper, read = component.client.live.keeper, []
-        find = keeper.find
-        monkeypatch.setattr(keeper, "find", lambda block_hash: read.append(block_hash) or find(block_hash))
+        find = keeper.load_block
+        monkeypatch.setattr(keeper, "load_block", lambda block_hash: read.append(block_hash) or find(block_hash))
         for _ in range(3):
             answer = await driver.choose(hashes[7], safe=hashes[1])
             assert answer["payloadStatus"]["status"] == "VALID"
@@ -262,7 +264,7 @@ async def test_a_reorganisation_by_forkchoice_gives_transactions_back(tmp_path: 
         ours = await driver.make_block()
         assert len(ours.payload.transactions) == 2
         other = FORGE.seal(FORGE.block.header, FORGE.state, randao=99)
-        assert (await driver.insert(envelope_of(other.block)))["status"] == "VALID"
+        assert (await driver.insert(envelope_from_block(other.block)))["status"] == "VALID"
         assert (await driver.choose(other.header.hash))["payloadStatus"]["status"] == "VALID"
         assert await driver.rpc.call("eth_getTransactionReceipt", tx_hash) is None
         assert (await driver.rpc.call("eth_getTransactionByHash", tx_hash))["blockHash"] is None
@@ -300,14 +302,14 @@ async def test_what_another_client_found_is_told_believed_and_put_right(tmp_path
     async with running(tmp_path, FORGE) as (component, driver):
         assert "found" not in await driver.apply(made[0], GENESIS_HASH), "nobody else needs it yet"
         found = [(await driver.apply(each, GENESIS_HASH, epoch=3))["found"] for each in made]
-        assert Found.from_bytes(found[1]).senders == (TEST_ACCOUNTS[0].address,)
+        assert ExecutionResult.from_bytes(found[1]).senders == (TEST_ACCOUNTS[0].address,)
     with capture_logs() as logs:
         async with running(tmp_path, FORGE) as (component, driver):
-            false = Found((TEST_ACCOUNTS[5].address,)).to_bytes()
+            false = ExecutionResult((TEST_ACCOUNTS[5].address,)).to_bytes()
             for flashblock, told in zip(made, (found[0], found[1], false), strict=True):
                 judged = await driver.apply(flashblock, GENESIS_HASH, epoch=3, found=told)
                 assert (judged["status"], judged["block_hash"]) == ("VALID", flashblock.diff.block_hash)
-            followed = component.client.live.follower.open(made[0].payload_id)
+            followed = component.client.live.follower.followed_block(made[0].payload_id)
             assert [tx.sender for tx in followed.transactions()[1:]] == [each.address for each in TEST_ACCOUNTS[:2]]
     assert [log["event"] for log in logs if log["log_level"] == "warning"] == ["what was found elsewhere is not so"]
 

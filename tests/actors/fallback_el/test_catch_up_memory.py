@@ -18,7 +18,7 @@ from flashblocks.actors.op_node.settings import Settings
 from flashblocks.execution.block.genesis import load_genesis
 from flashblocks.execution.block.genesis_files import read_genesis
 from flashblocks.execution.block.open_block import OpenBlock
-from flashblocks.execution.block.payloads import envelope_of
+from flashblocks.execution.block.payloads import envelope_from_block
 from flashblocks.execution.primitives.transaction import decode_transaction
 from flashblocks.op_node.attributes import next_attributes
 from flashblocks.op_node.origin import select_origin
@@ -45,7 +45,7 @@ def write_empty_blocks(directory):
             block.append(deposit)
         sealed = block.seal()
         chain.set_head(chain.insert(sealed.header, deposits, sealed.receipts, sealed.state).hash)
-        tip = reference_of_payload(envelope_of(sealed.block).payload)
+        tip = reference_of_payload(envelope_from_block(sealed.block).payload)
     while persistence.maintain(chain):
         pass
     persistence.close()

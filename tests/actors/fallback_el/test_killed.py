@@ -18,10 +18,10 @@ from flashblocks.actors.links.rpc_client import RpcUnknown
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.wire.hexadecimal import data
 from tests.actors.execution.execution_driver import Driver, write_files
-from tests.execution.forge import Forge
+from tests.execution.block_factory import BlockFactory
 from tests.ports import free_ports
 
-FORGE = Forge()
+FORGE = BlockFactory()
 GENESIS_HASH = FORGE.block.hash
 
 

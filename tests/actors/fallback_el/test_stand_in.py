@@ -10,7 +10,7 @@ from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import load_genesis
 from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.chain.chain import Chain
-from flashblocks.execution.chain.follow import PayloadFollower
+from flashblocks.execution.chain.follower import PayloadFollower
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.execution.primitives.transaction import decode_transaction
 from flashblocks.wire.assembly import assemble, attributes_of
@@ -19,10 +19,10 @@ from flashblocks.wire.frames import PAYLOAD_PATH, STAND_IN_PATH, FlashblockFrame
 from flashblocks.wire.hexadecimal import to_bytes
 from flashblocks.wire.payload_id import payload_id
 from tests.actors.execution.execution_driver import Driver, running
-from tests.execution.forge import Forge
+from tests.execution.block_factory import BlockFactory
 from tests.waiting import until
 
-FORGE = Forge()
+FORGE = BlockFactory()
 SPIN = "5b6120005f20505f56"  # 8 KiB hashed again and again: what takes the engine longest without a precompile
 
 
@@ -101,7 +101,7 @@ async def test_what_cannot_be_made_is_refused_and_changes_nothing(tmp_path: Path
         with pytest.raises(RpcRefused) as caught:
             await driver.engine.post_binary(STAND_IN_PATH, body)
         assert caught.value.code == 404
-        followed = component.client.live.follower.open(identifier)
+        followed = component.client.live.follower.followed_block(identifier)
         assert followed is not None
         assert followed.last_index == 0
 
@@ -130,7 +130,7 @@ async def test_what_takes_longer_than_a_flashblock_is_tried_once_and_then_given_
         head, attributes = await driver.next_attributes()
         identifier = to_bytes((await driver.choose(head, attributes))["payloadId"])
         made = [await make(driver, identifier, index) for index in range(5)]
-        assert pool.needs_time(tx_hash), "it was stopped, and not begun again in this block"
+        assert pool.is_long_running(tx_hash), "it was stopped, and not begun again in this block"
         assert [raw for one in made[1:] for raw in one.diff.transactions] == [FORGE.transfer(1, 0)]
         envelope = assemble(made)
         assert (await driver.insert(envelope))["status"] == "VALID"

@@ -14,23 +14,23 @@ from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.fees import next_base_fee
 from flashblocks.execution.block.genesis import load_genesis
 from flashblocks.execution.block.open_block import OpenBlock
-from flashblocks.execution.errors import InvalidTransaction, NeedsState
+from flashblocks.execution.errors import InvalidTransaction, StateNotFetched
 from flashblocks.execution.primitives.transaction import decode_transaction
 from flashblocks.execution.replay import load_fixture
 from flashblocks.execution.state.code import NO_CODE
-from flashblocks.execution.state.parts import FORK_KEY
+from flashblocks.execution.state.fork_markers import FORK_KEY
 from flashblocks.execution.state.world import Account, WorldState
 from flashblocks.fork.known import Looking
 from flashblocks.fork.questions import Key
-from tests.execution.conftest import vectors  # noqa: F401
+from tests.execution.conftest import block_vectors  # noqa: F401
 from tests.fork.live import LiveChain, hash_of
 
 NOW = 1_766_500_000
 
 
 @pytest.fixture
-def recorded(vectors: list[Path]):  # noqa: F811
-    return load_fixture(vectors[0])
+def recorded(block_vectors: list[Path]):  # noqa: F811
+    return load_fixture(block_vectors[0])
 
 
 def options(chain: LiveChain, directory: Path, **more) -> ForkOptions:
@@ -62,7 +62,7 @@ async def test_blocks_of_before_isthmus_are_known_by_their_hash(recorded, tmp_pa
         made = [await fork(options(live, tmp_path, offline=offline), NOW) for offline in (False, True)]
         _, genesis, state = load_genesis(made[0].genesis)
         assert made[1].genesis == made[0].genesis
-        block = OpenBlock.on_header(recorded.spec, genesis.header, genesis.header, state)
+        block = OpenBlock.from_header(recorded.spec, genesis.header, genesis.header, state)
         block.state.block_number = genesis.header.number + 1
         newest = live.header.number
         found = [block.state.get_ancestor_hash(number) for number in (newest, newest - 1, newest - 2, newest - 254)]
@@ -99,7 +99,7 @@ async def test_several_ask_once(recorded, tmp_path: Path):
         file = (await fork(options(live, tmp_path), NOW)).file
         one, other = ForkReader(file), ForkReader(file)
         somebody = bytes(range(20))
-        with pytest.raises(NeedsState):
+        with pytest.raises(StateNotFetched):
             one.known.account(somebody)
         asked = live.requests
         await asyncio.gather(*(one.read([Key(somebody), Key(somebody, 7)]) for _ in range(5)))
@@ -134,8 +134,8 @@ async def test_recorded_transactions_on_state_that_was_read(recorded, tmp_path: 
         mine = WorldState().with_accounts({FORK_KEY: Account(1, 0, NO_CODE, None)})
         for _ in range(200):
             looking = Looking(reader.known)
-            block = OpenBlock.start(recorded.spec, recorded.parent, mine.seeing(looking), recorded.attributes)
-            block.is_trial = True
+            block = OpenBlock.start(recorded.spec, recorded.parent, mine.with_fork_source(looking), recorded.attributes)
+            block.is_dry_run = True
             found = []
             for tx in transactions:
                 with contextlib.suppress(InvalidTransaction):

@@ -49,7 +49,9 @@ class Generous(LiveChain):
 @asynccontextmanager
 async def reading(directory: Path, kind: type[LiveChain] = Generous) -> AsyncIterator[tuple[LiveChain, ForkReader]]:
     slots = {hashed_slot(slot): slot * 7 for slot in SLOTS}
-    chain = Chain.new({STORE: Account(1, 5, Code.of(b"\x00"), update(None, slots))}, jovian_time=0, karst_time=0)
+    chain = Chain.new(
+        {STORE: Account(1, 5, Code.from_bytes(b"\x00"), update(None, slots))}, jovian_time=0, karst_time=0
+    )
     async with kind(chain.spec.chain_id, chain.head, chain.state, None) as live:
         head = chain.head
         file = ForkFile(chain_id=1, number=head.number, hash=head.hash, directory=str(directory), urls=(live.url,))

@@ -112,7 +112,7 @@ async def test_where_the_chain_does_not_keep_up_who_waits_already_may_not_add_mo
 ) -> None:
     await wallet.call("eth_sendRawTransaction", raw())
     for ago_s in (3.0, 1.5, 0.0):
-        ingress._overload.passed(time.monotonic() - ago_s, [5.0], 1_000)
+        ingress._overload.record_completed(time.monotonic() - ago_s, [5.0], 1_000)
     nonce = 1
     with pytest.raises(RpcRefused, match="the chain is busy") as refused:
         while nonce < 200:
@@ -335,7 +335,7 @@ async def test_what_one_pool_can_never_include_everybody_gives_up_and_whoever_as
     await until(lambda: links[0].connected, "an rpc-node is there")
     tx_hash = to_bytes(await wallet.call("eth_sendRawTransaction", raw()))
     await until(lambda: all(tx_hash in client.pool for client in clients), "every pool has it")
-    clients[1].pool.give_up(tx_hash, "its result has 900000 bytes")
+    clients[1].pool.drop_permanently(tx_hash, "its result has 900000 bytes")
     await until(lambda: tx_hash not in clients[0].pool, "the other pool drops it")
     await until(lambda: told[0], "the rpc-node hears of it")
     links[1].start()

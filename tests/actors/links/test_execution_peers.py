@@ -11,7 +11,7 @@ from flashblocks.actors.links.execution_peers import ExecutionPeers, PayloadBack
 from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused, RpcUnknown
 from flashblocks.actors.links.rpc_server import RpcServer
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
-from flashblocks.execution.block.payloads import block_of, envelope_of
+from flashblocks.execution.block.payloads import block_from_envelope, envelope_from_block
 from flashblocks.execution.chain_spec import ChainSpec
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import RpcError
@@ -105,10 +105,12 @@ async def fetched(answer: Any) -> Any:
 async def test_a_raw_block_becomes_the_payload_it_was() -> None:
     block = genesis_block()
     envelope = await fetched(data(block.rlp()))
-    assert envelope == envelope_of(block)
+    assert envelope == envelope_from_block(block)
     assert envelope.payload.block_hash == block.hash
     assert (
-        block_of(ChainSpec.from_genesis(default_genesis(chain_id=901, timestamp=1_700_000_000)), envelope).hash
+        block_from_envelope(
+            ChainSpec.from_genesis(default_genesis(chain_id=901, timestamp=1_700_000_000)), envelope
+        ).hash
         == block.hash
     )
 

@@ -21,15 +21,15 @@ from flashblocks.actors.links.fanout import Query
 from flashblocks.actors.links.frame_server import FrameServer
 from flashblocks.actors.rpc_node.actor import RpcNode
 from flashblocks.actors.rpc_node.actor import Settings as RpcNodeSettings
-from flashblocks.execution.block.open_block import OpenBlock, Sealed
-from flashblocks.execution.chain.follow import flashblock_from
+from flashblocks.execution.block.open_block import OpenBlock, SealedBlock
+from flashblocks.execution.chain.follower import build_flashblock
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.primitives.header import Header
 from flashblocks.execution.state.world import WorldState
 from flashblocks.wire.flashblock import encode_body
 from flashblocks.wire.frames import FlashblockFrame, frame_of
 from flashblocks.wire.payload_id import payload_id
-from tests.execution.forge import Forge
+from tests.execution.block_factory import BlockFactory
 from tests.waiting import until
 
 LOG = structlog.get_logger()
@@ -38,8 +38,8 @@ LOG = structlog.get_logger()
 class OneSequencer:
     """Builds one block after the other out of the EL's pool and shows it flashblock by flashblock."""
 
-    def __init__(self, directory: Path, *, genesis_time: int | None = None, forge: Forge | None = None) -> None:
-        self.forge = forge or Forge()
+    def __init__(self, directory: Path, *, genesis_time: int | None = None, forge: BlockFactory | None = None) -> None:
+        self.forge = forge or BlockFactory()
         genesis = self.forge.genesis
         if genesis_time is not None:
             genesis = genesis | {"timestamp": hex(genesis_time)}
@@ -56,7 +56,7 @@ class OneSequencer:
         self._working: OpenBlock | None = None
         self._index = -1
         self._payload_id = b""
-        self.sealed_blocks: list[Sealed] = []
+        self.sealed_blocks: list[SealedBlock] = []
         self._running: asyncio.Task[None] | None = None
 
     @property
@@ -109,7 +109,7 @@ class OneSequencer:
             self._take_from_pool(working)
         self._index += 1
         sealed = working.seal()
-        made = flashblock_from(self._payload_id, self._index, sealed, working.new_account_balances(), before)
+        made = build_flashblock(self._payload_id, self._index, sealed, working.new_account_balances(), before)
         frame = frame_of(made, encode_body(made), working.parent_hash, epoch=self.epoch)
         self.frames.append(frame)
         del self.frames[:-200]
@@ -125,7 +125,7 @@ class OneSequencer:
             except InvalidTransaction:
                 best.invalidate()
 
-    async def seal(self) -> Sealed:
+    async def seal(self) -> SealedBlock:
         """The open block is the chain's next one; the EL has it."""
         assert self._working is not None
         sealed = self._working.seal()
@@ -133,7 +133,7 @@ class OneSequencer:
         await self.seal_instead(sealed)
         return sealed
 
-    async def seal_instead(self, sealed: Sealed) -> None:
+    async def seal_instead(self, sealed: SealedBlock) -> None:
         """This block is the chain's next one, whatever was shown."""
         self._working = None
         imported = await self.el.client.live.import_block(sealed.block)

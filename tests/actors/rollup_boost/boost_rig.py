@@ -140,7 +140,7 @@ class ScriptedSource:
         self.whole = False
 
     def start(self, payload_id: bytes, parent: Header, attributes: PayloadAttributes) -> None:
-        found = self.live.follower.parent_of(parent.hash)
+        found = self.live.follower.header_and_state(parent.hash)
         assert found is not None
         block = OpenBlock.start(self.live.spec, *found, attributes)
         made: list[BuiltFlashblock] = [build_base_flashblock(block, payload_id, attributes.transactions)]

@@ -143,7 +143,9 @@ async def test_a_new_leader_resumes_another_s_open_block_behind_what_is_committe
         for frame in inherited:
             second.ledger.commit(frame)
         for client in (second.el.client, second.builder.client):
-            await until(lambda client=client: client.live.follower.open(payload_id), "the new leader's clients follow")
+            await until(
+                lambda client=client: client.live.follower.followed_block(payload_id), "the new leader's clients follow"
+            )
         second.ledger.epoch = 2
         second.ledger.lead(True)
         second.timestamp = first.timestamp
@@ -301,7 +303,7 @@ async def test_an_execution_client_that_cannot_store_a_block_is_ill(
         def full(block_hash: bytes) -> bool:
             raise StoreFull("no space left on the disk")
 
-        monkeypatch.setattr(rig.el.client.live.follower, "settle", full)
+        monkeypatch.setattr(rig.el.client.live.follower, "insert_into_chain", full)
         with pytest.raises(EngineRefused, match="no space left"):
             await rig.insert(envelope)
         assert rig.boost.core.health.status == 503

@@ -13,7 +13,7 @@ from aiohttp import web
 from websockets.asyncio.server import ServerConnection, serve
 from websockets.typing import Subprotocol
 
-from flashblocks.execution.chain.follow import PayloadFollower
+from flashblocks.execution.chain.follower import PayloadFollower
 from flashblocks.rollup_boost.answering import BUILDER_PATIENCE_S
 from flashblocks.wire.assembly import assemble
 from flashblocks.wire.engine import Envelope

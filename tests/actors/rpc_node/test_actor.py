@@ -17,8 +17,8 @@ from flashblocks.actors.rpc_node.actor import RpcNode
 from flashblocks.actors.rpc_node.metrics import COUNTERS
 from flashblocks.actors.rpc_node.sender import INSTEAD_OF_INGRESS_MAX
 from flashblocks.execution.accounts import TEST_ACCOUNTS
-from flashblocks.execution.evm import running
-from flashblocks.execution.pool.pool import LONG_GAS_MIN
+from flashblocks.execution.evm import backend
+from flashblocks.execution.pool.pool import LONG_RUNNING_GAS_MIN
 from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.wire.dialects import as_subblock
 from flashblocks.wire.flashblock import decode_body
@@ -57,13 +57,13 @@ async def test_before_any_flashblock_pending_is_latest(wallet: RpcClient, sequen
 async def test_what_took_a_judge_long_is_taken_over(
     node: RpcNode, wallet: RpcClient, sequencer: OneSequencer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    taken, take = [], running.take
-    monkeypatch.setattr(running, "take", lambda *args, **how: taken.append(args) or take(*args, **how))
+    taken, take = [], backend.apply_result
+    monkeypatch.setattr(backend, "apply_result", lambda *args, **how: taken.append(args) or take(*args, **how))
     judge, frame = sequencer.el.client.live, sequencer.begin()
     await judge.apply(decode_body(frame.body), committed=False)
     await shown(node, 1, 0)
     sequencer.withheld.add((1, 1))
-    frame = sequencer.flashblock(sequencer.forge.long_one(0, 0, gas=LONG_GAS_MIN))
+    frame = sequencer.flashblock(sequencer.forge.long_transaction(0, 0, gas=LONG_RUNNING_GAS_MIN))
     await judge.apply(decode_body(frame.body), committed=False)
     sequencer.proxy.publish(frame)
     await shown(node, 1, 1)

@@ -14,7 +14,7 @@ from flashblocks.actors.links.rpc_server import RpcServer
 from flashblocks.actors.links.transaction_link import HandoverPort
 from flashblocks.actors.rpc_node.sender import SYNC_NOT_READY
 from flashblocks.execution.accounts import TEST_ACCOUNTS
-from flashblocks.execution.pool import overload
+from flashblocks.execution.pool import load_shedding
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED
 from flashblocks.wire.keccak import keccak256
@@ -91,8 +91,8 @@ async def test_an_ingress_that_comes_back_gets_what_only_the_pools_have(sequence
 async def test_where_more_comes_than_is_taken_in_time_the_rest_is_refused(
     sequencer: OneSequencer, ingress: Giver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for bound in ("GOAL_S", "WAIT_S_MAX", "LASTING_S"):  # whatever is on its way is late
-        monkeypatch.setattr(overload, bound, 0.0)
+    for bound in ("TARGET_WAIT_S", "BACKLOG_S_MAX", "SHED_AFTER_S"):  # whatever is on its way is late
+        monkeypatch.setattr(load_shedding, bound, 0.0)
     async with node_behind(sequencer, ingress_urls=[ingress.server.url]) as node:
         wallet = RpcClient(node.server.url, timeout_s=30)
         await until(lambda: all(link.connected for link in node._sender._links.values()), "the link is there")
@@ -108,5 +108,5 @@ async def test_where_more_comes_than_is_taken_in_time_the_rest_is_refused(
         while not refused:
             first = next(nonces)
             await asyncio.gather(*(send(nonce) for nonce in range(first, first + 20)))
-        assert {(error.code, error.message) for error in refused} == {(LIMIT_EXCEEDED, overload.BUSY)}
+        assert {(error.code, error.message) for error in refused} == {(LIMIT_EXCEEDED, load_shedding.BUSY_MESSAGE)}
         await wallet.close()

@@ -8,7 +8,7 @@ import orjson
 from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused
 from flashblocks.execution.block.genesis import default_genesis
 from tests.actors.op_node.one_sequencer import OneSequencer, node_behind
-from tests.execution.forge import Forge
+from tests.execution.block_factory import BlockFactory
 from tests.waiting import until
 
 RECORDED = orjson.loads(Path(__file__).with_name("recorded.json").read_bytes())
@@ -43,7 +43,7 @@ def outcome(call: dict[str, Any]) -> list[Any]:
 
 
 async def test_the_same_answers(tmp_path: Path) -> None:
-    sequencer = OneSequencer(tmp_path, forge=Forge(genesis()))
+    sequencer = OneSequencer(tmp_path, forge=BlockFactory(genesis()))
     await sequencer.start()
     async with node_behind(sequencer, stale_after_ms=60_000) as node:
         for _ in range(HEAD):

@@ -14,13 +14,13 @@ from flashblocks.execution.errors import InvalidAttributes, InvalidBlock, Invali
 from flashblocks.execution.primitives.header import Header
 from flashblocks.execution.primitives.transaction import MINIMUM_FEE_UP_TO_BYTES, decode_transaction
 
-STRANGER = b"\x77" * 20
+RECIPIENT = b"\x77" * 20
 SPEC = ChainSpec(chain_id=901)
 JOVIAN_SPEC = ChainSpec(chain_id=901, jovian_time=0)
 L1 = L1Parameters(10**9, 3, 5_227, 1_014_213, 2_000_000, 77, 400)
 
 
-def parent(**fields: Any) -> Header:
+def parent_header(**fields: Any) -> Header:
     values: dict[str, Any] = {
         "parent_hash": bytes(32),
         "fee_recipient": bytes(20),
@@ -47,14 +47,14 @@ def parent(**fields: Any) -> Header:
     ],
 )
 def test_base_fee_update(gas_used: int, base_fee: int, expected: int) -> None:
-    assert fees.next_base_fee(SPEC, parent(gas_used=gas_used, base_fee_per_gas=base_fee)) == expected
+    assert fees.next_base_fee(SPEC, parent_header(gas_used=gas_used, base_fee_per_gas=base_fee)) == expected
 
 
-def test_jovian_base_fee_counts_data_and_has_a_minimum() -> None:
+def test_jovian_base_fee_counts_da_footprint_and_has_a_minimum() -> None:
     extra = b"\1" + (250).to_bytes(4, "big") + (6).to_bytes(4, "big")
-    header = parent(extra_data=extra + bytes(8), gas_used=1, blob_gas_used=20_000_000)
+    header = parent_header(extra_data=extra + bytes(8), gas_used=1, blob_gas_used=20_000_000)
     assert fees.next_base_fee(JOVIAN_SPEC, header) == 1_004_000
-    header = parent(extra_data=extra + (10**9).to_bytes(8, "big"))
+    header = parent_header(extra_data=extra + (10**9).to_bytes(8, "big"))
     assert fees.next_base_fee(JOVIAN_SPEC, header) == 10**9
 
 
@@ -69,12 +69,12 @@ def test_jovian_base_fee_counts_data_and_has_a_minimum() -> None:
         (JOVIAN_SPEC, b"\0" + b"\1" * 16),
     ],
 )
-def test_bad_extra_data_is_refused(spec: ChainSpec, extra: bytes) -> None:
+def test_rejects_malformed_extra_data(spec: ChainSpec, extra: bytes) -> None:
     with pytest.raises(InvalidBlock, match="extra data"):
-        fees.decode_extra_data(spec, parent(extra_data=extra))
+        fees.decode_extra_data(spec, parent_header(extra_data=extra))
 
 
-def test_extra_data_of_attributes() -> None:
+def test_encodes_extra_data_from_attributes() -> None:
     constants = (250).to_bytes(4, "big") + (6).to_bytes(4, "big")
     own = (8).to_bytes(4, "big") + (2).to_bytes(4, "big")
     assert fees.encode_extra_data(SPEC, 1, bytes(8), None) == b"\0" + constants
@@ -105,26 +105,26 @@ def test_fee_formulas() -> None:
 
 
 def test_short_transactions_need_no_compression(chain: Any) -> None:
-    chance = random.Random(3)
+    rng = random.Random(3)
     for size in range(0, 120, 3):
-        tx = decode_transaction(chain.send(1, STRANGER, data=chance.randbytes(size), gas_limit=60_000))
+        tx = decode_transaction(chain.send(1, RECIPIENT, data=rng.randbytes(size), gas_limit=60_000))
         assert fees.estimated_l1_size(tx.fee_size) == fees.estimated_l1_size(tx.fastlz_size)
     assert fees.estimated_l1_size(170) == fees.L1_SIZE_MINIMUM < fees.estimated_l1_size(171)
     assert MINIMUM_FEE_UP_TO_BYTES + (MINIMUM_FEE_UP_TO_BYTES + 31) // 32 == 170
 
 
-def test_jovian_blocks_carry_their_footprint_and_refuse_too_much(new_chain: Any) -> None:
+def test_jovian_block_records_and_limits_da_footprint(new_chain: Any) -> None:
     chain = new_chain(jovian_time=0, min_base_fee=1_000)
     chain.l1 = {"da_footprint_gas_scalar": 65_535, "operator_fee_scalar": 1}
     block = chain.open(gas_limit=60_000_000, min_base_fee=7)
     assert block.base_fee >= 1_000
-    receipt = block.append(chain.send(1, STRANGER, value=1))
+    receipt = block.append(chain.send(1, RECIPIENT, value=1))
     assert receipt.blob_gas_used == 100 * 65_535 == block.da_footprint
     assert receipt.da_footprint_gas_scalar == 65_535
     for _ in range(8):
-        block.append(chain.send(1, STRANGER, value=1))
+        block.append(chain.send(1, RECIPIENT, value=1))
     with pytest.raises(InvalidTransaction, match="DA footprint"):
-        block.append(chain.send(1, STRANGER, value=1))
+        block.append(chain.send(1, RECIPIENT, value=1))
     sealed = block.seal()
     assert sealed.header.blob_gas_used == 9 * 6_553_500
     assert sealed.header.extra_data[9:] == (7).to_bytes(8, "big")
@@ -143,7 +143,7 @@ def test_jovian_activates_by_time(new_chain: Any) -> None:
     for number in range(4):
         block = chain.open()
         if number != 1:  # a fork's first block holds deposits only
-            costs.append(block.append(chain.send(1, STRANGER, value=1)))
+            costs.append(block.append(chain.send(1, RECIPIENT, value=1)))
         sealed = block.seal()
         execute_block(chain.spec, chain.head, chain.state, sealed.block)
         chain.advance(sealed)
@@ -154,4 +154,4 @@ def test_jovian_activates_by_time(new_chain: Any) -> None:
 def test_a_zero_footprint_scalar_means_the_default(new_chain: Any) -> None:
     chain = new_chain(jovian_time=0)
     chain.l1 = {"da_footprint_gas_scalar": 0}
-    assert chain.open().append(chain.send(1, STRANGER, value=1)).blob_gas_used == 40_000
+    assert chain.open().append(chain.send(1, RECIPIENT, value=1)).blob_gas_used == 40_000

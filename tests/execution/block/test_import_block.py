@@ -9,7 +9,7 @@ from flashblocks.execution.block.import_block import execute_block
 from flashblocks.execution.errors import InvalidBlock
 from flashblocks.execution.primitives.header import Block
 
-CHANGES = {
+WRONG_HEADER_VALUES = {
     "parent_hash": b"\1" * 32,
     "uncles_hash": b"\1" * 32,
     "fee_recipient": b"\1" * 20,
@@ -34,20 +34,20 @@ CHANGES = {
 }
 
 
-@pytest.mark.parametrize("field", list(CHANGES))
-def test_every_field_is_checked(chain: Any, wallets: list[bytes], field: str) -> None:
+@pytest.mark.parametrize("field", list(WRONG_HEADER_VALUES))
+def test_rejects_block_with_any_header_field_changed(chain: Any, wallets: list[bytes], field: str) -> None:
     block = chain.open()
     block.append(chain.send(1, wallets[2], value=5))
     good = block.seal().block
     execute_block(chain.spec, chain.head, chain.state, good)
     if field == "prev_randao":
         return
-    bad = Block(msgspec.structs.replace(good.header, **{field: CHANGES[field]}), good.transactions)
+    bad = Block(msgspec.structs.replace(good.header, **{field: WRONG_HEADER_VALUES[field]}), good.transactions)
     with pytest.raises(InvalidBlock):
         execute_block(chain.spec, chain.head, chain.state, bad)
 
 
-def test_transactions_must_be_the_blocks_own(chain: Any, wallets: list[bytes]) -> None:
+def test_rejects_transactions_that_do_not_match_header(chain: Any, wallets: list[bytes]) -> None:
     block = chain.open()
     block.append(chain.send(1, wallets[2], value=5))
     good = block.seal().block
@@ -56,7 +56,7 @@ def test_transactions_must_be_the_blocks_own(chain: Any, wallets: list[bytes]) -
             execute_block(chain.spec, chain.head, chain.state, Block(good.header, transactions))
 
 
-def test_blocks_survive_their_encoding(chain: Any, wallets: list[bytes]) -> None:
+def test_block_rlp_round_trip(chain: Any, wallets: list[bytes]) -> None:
     block = chain.open()
     for kind in (0, 1, 2):
         block.append(chain.send(1, wallets[2], value=5, kind=kind))

@@ -21,7 +21,7 @@ from flashblocks.execution.evm.assembler import assemble
 from flashblocks.execution.primitives.transaction import decode_transaction
 from flashblocks.execution.state.block_state import HISTORY_ADDRESS
 
-STRANGER = b"\x77" * 20
+RECIPIENT = b"\x77" * 20
 # Initcode that deploys a contract which adds one to slot 0, logs it with one topic, and returns it.
 COUNTER = assemble("push0 sload 1 add dup1 push0 sstore dup1 push0 mstore 0xabcd 32 push0 log1 32 push0 return")
 COUNTER_INITCODE = assemble(f"{len(COUNTER)} dup1 11 push0 codecopy push0 return stop stop stop")[:11] + COUNTER
@@ -29,11 +29,11 @@ COUNTER_INITCODE = assemble(f"{len(COUNTER)} dup1 11 push0 codecopy push0 return
 
 def mixed_transactions(chain: Any, wallets: list[bytes], count: int, seed: int) -> list[bytes]:
     """Transfers, creations, calls, reverts, out of gas, access lists, data-heavy calls, deposits of every fate."""
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     raws = []
     for index in range(count):
-        sender = chance.randrange(1, 9)
-        kind = chance.randrange(9)
+        sender = rng.randrange(1, 9)
+        kind = rng.randrange(9)
         if kind == 0:
             raws.append(chain.send(sender, None, data=COUNTER_INITCODE, gas_limit=200_000))
         elif kind == 1:
@@ -45,15 +45,15 @@ def mixed_transactions(chain: Any, wallets: list[bytes], count: int, seed: int) 
             data = bytes.fromhex("5cf24969")  # basefee()
             raws.append(chain.send(sender, L1_BLOCK, data=data, access_list=entries, gas_limit=60_000))
         elif kind == 4:
-            raws.append(chain.send(sender, STRANGER, data=chance.randbytes(300), gas_limit=60_000))
+            raws.append(chain.send(sender, RECIPIENT, data=rng.randbytes(300), gas_limit=60_000))
         elif kind == 5:
-            fields = {"mint": chance.randrange(10**18), "value": chance.randrange(2 * 10**18)}
-            raws.append(chain.deposit(chance.randbytes(20), STRANGER, index, gas=50_000, **fields))
+            fields = {"mint": rng.randrange(10**18), "value": rng.randrange(2 * 10**18)}
+            raws.append(chain.deposit(rng.randbytes(20), RECIPIENT, index, gas=50_000, **fields))
         elif kind == 6:
             raws.append(chain.deposit(wallets[9], None, index, gas=200_000, data=COUNTER_INITCODE))
         else:
-            to = chance.choice([*wallets, chance.randbytes(20)])
-            raws.append(chain.send(sender, to, value=chance.randrange(10**15), kind=chance.choice([0, 1, 2])))
+            to = rng.choice([*wallets, rng.randbytes(20)])
+            raws.append(chain.send(sender, to, value=rng.randrange(10**15), kind=rng.choice([0, 1, 2])))
     return raws
 
 
@@ -64,7 +64,7 @@ def test_an_empty_block_imports(chain: Any) -> None:
     assert receipts == ()
 
 
-def test_the_protocol_writes_beacon_root_and_parent_hash(chain: Any) -> None:
+def test_system_calls_store_beacon_root_and_parent_hash(chain: Any) -> None:
     state = OpenBlock.start(chain.spec, chain.head, chain.state, chain.attributes()).seal().state
     time = chain.head.timestamp + 2
     assert state.storage(BEACON_ROOTS_ADDRESS, time % 8191) == time
@@ -72,7 +72,7 @@ def test_the_protocol_writes_beacon_root_and_parent_hash(chain: Any) -> None:
     assert state.storage(HISTORY_ADDRESS, 0) == int.from_bytes(chain.head.hash, "big")
 
 
-def test_attributes_deposit_is_what_fees_are_read_from(chain: Any) -> None:
+def test_l1_fee_parameters_come_from_attributes_deposit(chain: Any) -> None:
     block = chain.open()
     assert block.receipts[0].status == 1
     assert block.receipts[0].deposit_nonce == 0
@@ -85,7 +85,7 @@ def test_attributes_deposit_is_what_fees_are_read_from(chain: Any) -> None:
 def test_every_wei_of_a_transfer_is_accounted_for(chain: Any, wallets: list[bytes]) -> None:
     block = chain.open()
     before = block.seal().state
-    raw = chain.send(1, STRANGER, value=12_345)
+    raw = chain.send(1, RECIPIENT, value=12_345)
     receipt = block.append(raw)
     after = block.seal().state
     tip, base_fee = 10**6, block.base_fee
@@ -97,7 +97,7 @@ def test_every_wei_of_a_transfer_is_accounted_for(chain: Any, wallets: list[byte
     def gained(address: bytes) -> int:
         return int(after.balance(address) - before.balance(address))
 
-    assert gained(STRANGER) == 12_345
+    assert gained(RECIPIENT) == 12_345
     assert gained(SEQUENCER_FEE_VAULT) == 21_000 * tip
     assert gained(BASE_FEE_VAULT) == 21_000 * base_fee
     assert gained(L1_FEE_VAULT) == receipt.l1_fee
@@ -105,9 +105,9 @@ def test_every_wei_of_a_transfer_is_accounted_for(chain: Any, wallets: list[byte
     assert gained(wallets[1]) == -(12_345 + 21_000 * (base_fee + tip) + receipt.l1_fee + operator)
 
 
-def test_the_unused_operator_fee_comes_back(chain: Any, wallets: list[bytes]) -> None:
+def test_unused_operator_fee_is_refunded(chain: Any, wallets: list[bytes]) -> None:
     block = chain.open()
-    block.append(chain.send(1, STRANGER, value=1, gas_limit=1_000_000))
+    block.append(chain.send(1, RECIPIENT, value=1, gas_limit=1_000_000))
     assert block.state.get_balance(OPERATOR_FEE_VAULT) == 21_000 * 2 + 77
 
 
@@ -121,13 +121,13 @@ def test_the_unused_operator_fee_comes_back(chain: Any, wallets: list[bytes]) ->
         ({"data": b"\1" * 300}, 1, 21_000 + 40 * 300, 0),
     ],
 )
-def test_fates_of_a_deposit(chain: Any, fields: dict[str, Any], status: int, gas: int, balance: int) -> None:
+def test_deposit_outcomes(chain: Any, fields: dict[str, Any], status: int, gas: int, balance: int) -> None:
     block = chain.open()
     sender = b"\x55" * 20
-    receipt = block.append(chain.deposit(sender, STRANGER, **fields))
+    receipt = block.append(chain.deposit(sender, RECIPIENT, **fields))
     assert (receipt.status, receipt.gas_used, receipt.deposit_nonce) == (status, gas, 0)
     assert block.state.get_nonce(sender) == 1
-    assert block.state.get_balance(STRANGER) == balance
+    assert block.state.get_balance(RECIPIENT) == balance
     assert block.state.get_balance(sender) == fields.get("mint", 0) - balance
     sealed = block.seal()
     execute_block(chain.spec, chain.head, chain.state, sealed.block)
@@ -143,7 +143,7 @@ def test_a_reverting_deposit_keeps_its_mint(chain: Any) -> None:
 
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("jovian_time", [None, 0])
-def test_ten_pieces_equal_one_go_and_the_importer_agrees(
+def test_incremental_seals_match_single_seal_and_import(
     new_chain: Any, wallets: list[bytes], seed: int, jovian_time: int | None
 ) -> None:
     chain = new_chain(jovian_time=jovian_time)
@@ -153,9 +153,9 @@ def test_ten_pieces_equal_one_go_and_the_importer_agrees(
     for first in range(0, 60, 6):
         for raw in raws[first : first + 6]:
             pieces.append(raw)
-            refused = chain.send(0, STRANGER, nonce=99)
+            invalid = chain.send(0, RECIPIENT, nonce=99)
             with pytest.raises(InvalidTransaction):
-                pieces.append(refused)
+                pieces.append(invalid)
         seals.append(pieces.seal())
     for count, seal in zip(range(6, 61, 6), seals, strict=True):
         prefix = chain.open()
@@ -177,7 +177,7 @@ def test_rollback_restores_everything(chain: Any, wallets: list[bytes], sealed_b
         block.append(raw)
     first = block.seal()
     balances = block.new_account_balances()
-    mark = block.mark()
+    mark = block.checkpoint()
     for raw in raws[10:20]:
         block.append(raw)
         if sealed_between:
@@ -195,7 +195,7 @@ def test_rollback_restores_everything(chain: Any, wallets: list[bytes], sealed_b
         chain.open().rollback(mark)
 
 
-def test_forks_go_their_own_way(chain: Any, wallets: list[bytes]) -> None:
+def test_forked_blocks_are_independent(chain: Any, wallets: list[bytes]) -> None:
     raws = mixed_transactions(chain, wallets, 30, 12)
     block = chain.open()
     for raw in raws[:15]:
@@ -222,29 +222,29 @@ def test_new_account_balances_cover_every_change(chain: Any, wallets: list[bytes
     balances = block.new_account_balances()
     state = block.seal().state
     assert all(state.balance(address) == balance for address, balance in balances.items())
-    everybody = [*wallets, STRANGER, L1_FEE_VAULT]
-    assert {each for each in everybody if state.account(each) != chain.state.account(each)} <= set(balances)
+    addresses = [*wallets, RECIPIENT, L1_FEE_VAULT]
+    assert {each for each in addresses if state.account(each) != chain.state.account(each)} <= set(balances)
 
 
 def test_a_failed_append_changes_nothing(chain: Any) -> None:
     block = chain.open()
     header = block.seal().header
     bad = [
-        chain.send(1, STRANGER, nonce=1),
-        chain.send(1, STRANGER, nonce=0, gas_limit=20_999),
-        chain.send(1, STRANGER, nonce=0, value=10**30),
-        chain.send(1, STRANGER, nonce=0, chain_id=1),
+        chain.send(1, RECIPIENT, nonce=1),
+        chain.send(1, RECIPIENT, nonce=0, gas_limit=20_999),
+        chain.send(1, RECIPIENT, nonce=0, value=10**30),
+        chain.send(1, RECIPIENT, nonce=0, chain_id=1),
     ]
     for raw in bad:
         with pytest.raises(InvalidTransaction):
             block.append(raw)
         assert block.seal().header == header
         assert block.transaction_count == 1
-    block.append(decode_transaction(chain.send(1, STRANGER, nonce=0)))
+    block.append(decode_transaction(chain.send(1, RECIPIENT, nonce=0)))
     execute_block(chain.spec, chain.head, chain.state, block.seal().block)
 
 
-def test_blocks_in_a_row(chain: Any, wallets: list[bytes]) -> None:
+def test_consecutive_blocks_import(chain: Any, wallets: list[bytes]) -> None:
     importer = chain.state
     for seed in range(4):
         block = chain.open()
@@ -257,7 +257,7 @@ def test_blocks_in_a_row(chain: Any, wallets: list[bytes]) -> None:
     assert importer.storage(HISTORY_ADDRESS, 3) == int.from_bytes(chain.head.parent_hash, "big")
 
 
-def test_a_deadline_stops_a_running_transaction_and_leaves_the_block(chain: Any) -> None:
+def test_deadline_aborts_transaction_and_leaves_block_unchanged(chain: Any) -> None:
     from flashblocks.execution.errors import OutOfTime
 
     ticks = iter(range(10**9))
@@ -271,7 +271,7 @@ def test_a_deadline_stops_a_running_transaction_and_leaves_the_block(chain: Any)
 
 
 @pytest.mark.parametrize(("bits", "fits"), [(100, True), (400_000, False)])
-def test_a_precompile_that_nothing_can_stop_is_not_begun_without_time_for_it(chain: Any, bits: int, fits: bool) -> None:
+def test_long_precompile_does_not_start_without_enough_time(chain: Any, bits: int, fits: bool) -> None:
     block = chain.open()
     before = block.seal().header
     size = bits // 8 + 1

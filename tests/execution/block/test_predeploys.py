@@ -18,14 +18,14 @@ def word(value: int | bytes) -> bytes:
     return value.to_bytes(32, "big") if isinstance(value, int) else value.rjust(32, b"\0")
 
 
-def read(chain: Any, state: Any, signature: str) -> int:
+def read_l1_block(chain: Any, state: Any, signature: str) -> int:
     result = call(chain.spec, chain.head, state, to=L1_BLOCK, data=selector(signature))
     assert result.error is None
     return int.from_bytes(result.output, "big")
 
 
 @pytest.mark.parametrize("jovian_time", [None, 0])
-def test_l1_block_answers_what_the_attributes_said(new_chain: Any, jovian_time: int | None) -> None:
+def test_l1_block_getters_return_deposited_attributes(new_chain: Any, jovian_time: int | None) -> None:
     chain = new_chain(jovian_time=jovian_time)
     chain.l1 = {"operator_fee_scalar": 0xA1A2A3A4, "operator_fee_constant": 0xB1B2B3B4B5B6B7B8, "sequence_number": 5}
     chain.l1["da_footprint_gas_scalar"] = 0xC1C2
@@ -46,12 +46,12 @@ def test_l1_block_answers_what_the_attributes_said(new_chain: Any, jovian_time: 
         "operatorFeeScalar()": 0xA1A2A3A4,
         "daFootprintGasScalar()": 0xC1C2 if jovian_time is not None else 0,
     }
-    assert {signature: read(chain, state, signature) for signature in L1_BLOCK_GETTERS} == expected
-    assert read(chain, state, "DEPOSITOR_ACCOUNT()") == 0xDEADDEADDEADDEADDEADDEADDEADDEADDEAD0001
+    assert {signature: read_l1_block(chain, state, signature) for signature in L1_BLOCK_GETTERS} == expected
+    assert read_l1_block(chain, state, "DEPOSITOR_ACCOUNT()") == 0xDEADDEADDEADDEADDEADDEADDEADDEADDEAD0001
     assert call(chain.spec, chain.head, state, to=L1_BLOCK, data=b"\1\2\3\4").error == "execution reverted"
 
 
-def test_ether_pays_for_gas(chain: Any) -> None:
+def test_gas_paying_token_is_ether(chain: Any) -> None:
     expected = {
         "isCustomGasToken()": encode(["bool"], [False]),
         "gasPayingToken()": encode(["address", "uint8"], [b"\xee" * 20, 18]),
@@ -76,13 +76,13 @@ def test_withdrawn_ether_can_be_burnt(chain: Any) -> None:
     assert version.output == word(1)
 
 
-def test_selectors_are_the_published_ones() -> None:
+def test_selectors_match_specification() -> None:
     assert selector("setL1BlockValuesEcotone()").hex() == "440a5e20"
     assert selector("setL1BlockValuesIsthmus()").hex() == "098999be"
     assert selector("setL1BlockValuesJovian()").hex() == "3db6be2b"
 
 
-def test_only_the_depositor_writes(chain: Any) -> None:
+def test_only_depositor_can_set_l1_block_values(chain: Any) -> None:
     data = selector("setL1BlockValuesIsthmus()") + bytes(172)
     result = call(chain.spec, chain.head, chain.state, to=L1_BLOCK, data=data)
     assert result.revert_data == bytes.fromhex("3cc50b45")
@@ -133,7 +133,7 @@ def test_truncated_withdrawal_data_reverts(chain: Any) -> None:
     assert chain.open().append(chain.send(1, MESSAGE_PASSER, data=data, gas_limit=200_000)).status == 0
 
 
-def test_assembler_refuses_what_it_does_not_know() -> None:
+def test_assembler_rejects_invalid_source() -> None:
     with pytest.raises(ValueError, match="unknown label"):
         assemble("@nowhere jump")
     with pytest.raises(ValueError, match="invalid literal"):

@@ -5,12 +5,12 @@ from typing import Any
 from eth_abi import encode
 
 from flashblocks.execution.block.fees import WETH
-from flashblocks.execution.block.weth import DEPOSIT, TRANSFER, WITHDRAWAL
+from flashblocks.execution.block.weth import DEPOSIT_TOPIC, TRANSFER_TOPIC, WITHDRAWAL_TOPIC
 from flashblocks.execution.evm.assembler import selector
 from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.execution.rpc.calls import call
 
-ENDLESS = 2**256 - 1
+UNLIMITED_ALLOWANCE = 2**256 - 1
 
 
 def call_data(signature: str, *values: Any) -> bytes:
@@ -18,7 +18,7 @@ def call_data(signature: str, *values: Any) -> bytes:
     return selector(signature) + encode(types, values)
 
 
-class Token:
+class WethClient:
     """One open block with WETH in it; calls by account number."""
 
     def __init__(self, chain: Any) -> None:
@@ -37,30 +37,30 @@ class Token:
         return [int.from_bytes(self.read("balanceOf(address)", account), "big") for account in accounts]
 
 
-def test_names(chain: Any) -> None:
-    token = Token(chain)
+def test_name_symbol_and_decimals(chain: Any) -> None:
+    token = WethClient(chain)
     assert token.read("name()") == encode(["string"], ["Wrapped Ether"])
     assert token.read("symbol()") == encode(["string"], ["WETH"])
     assert token.read("decimals()") == encode(["uint8"], [18])
 
 
-def test_in_moved_and_out(chain: Any, wallets: list[bytes]) -> None:
-    token, alice, bob = Token(chain), wallets[1], wallets[2]
+def test_deposit_transfer_and_withdraw(chain: Any, wallets: list[bytes]) -> None:
+    token, alice, bob = WethClient(chain), wallets[1], wallets[2]
     (log,) = token.send(1, "deposit()", value=50).logs
-    assert (log.topics, log.data) == ((_word(DEPOSIT), alice.rjust(32, b"\0")), encode(["uint256"], [50]))
+    assert (log.topics, log.data) == ((_word(DEPOSIT_TOPIC), alice.rjust(32, b"\0")), encode(["uint256"], [50]))
     token.send(1, "", value=20)
     token.send(1, "somethingUnknown(uint256)", 7, value=30)
     assert token.balances(alice, bob) == [100, 0]
     assert int.from_bytes(token.read("totalSupply()"), "big") == 100
     (log,) = token.send(1, "transfer(address,uint256)", bob, 40).logs
-    assert log.topics == (_word(TRANSFER), alice.rjust(32, b"\0"), bob.rjust(32, b"\0"))
+    assert log.topics == (_word(TRANSFER_TOPIC), alice.rjust(32, b"\0"), bob.rjust(32, b"\0"))
     assert log.data == encode(["uint256"], [40])
     assert token.balances(alice, bob) == [60, 40]
     assert token.send(1, "transfer(address,uint256)", bob, 61).status == 0
     assert token.send(1, "transfer(address,uint256)", alice, 60).status == 1
     before = token.block.seal().state.balance(WETH)
     (log,) = token.send(2, "withdraw(uint256)", 15).logs
-    assert (log.topics, log.data) == ((_word(WITHDRAWAL), bob.rjust(32, b"\0")), encode(["uint256"], [15]))
+    assert (log.topics, log.data) == ((_word(WITHDRAWAL_TOPIC), bob.rjust(32, b"\0")), encode(["uint256"], [15]))
     assert before - token.block.seal().state.balance(WETH) == 15
     assert token.send(2, "withdraw(uint256)", 26).status == 0
     assert token.send(2, "transfer(address,uint256)", alice, 0, value=1).status == 0, "a transfer takes no ether"
@@ -68,27 +68,27 @@ def test_in_moved_and_out(chain: Any, wallets: list[bytes]) -> None:
 
 
 def test_allowances(chain: Any, wallets: list[bytes]) -> None:
-    token, alice, bob, carol = Token(chain), *wallets[1:4]
+    token, alice, bob, carol = WethClient(chain), *wallets[1:4]
     token.send(1, "deposit()", value=100)
 
     def allowed() -> int:
         return int.from_bytes(token.read("allowance(address,address)", alice, bob), "big")
 
-    take = "transferFrom(address,address,uint256)"
-    assert token.send(2, take, alice, carol, 1).status == 0
+    transfer_from = "transferFrom(address,address,uint256)"
+    assert token.send(2, transfer_from, alice, carol, 1).status == 0
     (log,) = token.send(1, "approve(address,uint256)", bob, 30).logs
     assert log.topics[1:] == (alice.rjust(32, b"\0"), bob.rjust(32, b"\0"))
-    assert (token.send(2, take, alice, carol, 20).status, allowed()) == (1, 10)
-    assert (token.send(2, take, alice, carol, 11).status, allowed()) == (0, 10)
-    token.send(1, "approve(address,uint256)", bob, ENDLESS)
-    assert (token.send(2, take, alice, carol, 11).status, allowed()) == (1, ENDLESS)
-    assert token.send(2, take, alice, carol, 70).status == 0, "more than there is"
-    assert token.send(1, take, alice, carol, 1).status == 1, "one's own needs no allowance"
+    assert (token.send(2, transfer_from, alice, carol, 20).status, allowed()) == (1, 10)
+    assert (token.send(2, transfer_from, alice, carol, 11).status, allowed()) == (0, 10)
+    token.send(1, "approve(address,uint256)", bob, UNLIMITED_ALLOWANCE)
+    assert (token.send(2, transfer_from, alice, carol, 11).status, allowed()) == (1, UNLIMITED_ALLOWANCE)
+    assert token.send(2, transfer_from, alice, carol, 70).status == 0, "more than there is"
+    assert token.send(1, transfer_from, alice, carol, 1).status == 1, "one's own needs no allowance"
     assert token.balances(alice, carol) == [68, 32]
 
 
-def test_storage_lies_as_solidity_lays_it_out(chain: Any, wallets: list[bytes]) -> None:
-    token, alice, bob = Token(chain), wallets[1], wallets[2]
+def test_storage_layout_matches_solidity(chain: Any, wallets: list[bytes]) -> None:
+    token, alice, bob = WethClient(chain), wallets[1], wallets[2]
     token.send(1, "deposit()", value=9)
     token.send(1, "approve(address,uint256)", bob, 4)
     state = token.block.seal().state

@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from flashblocks.execution.chain.store import (
-    FORKCHOICE_BLOCKS_MAX,
+    FULL_FORKCHOICE_EVERY_BLOCKS,
     ChainStore,
     StoreCorrupt,
     StoredBlock,
@@ -25,33 +25,35 @@ NO_CHANGE = StateDiff(WorldState().root, WorldState().root, (), {})
 
 
 def block(number: int, fork: int = 0, size_bytes: int = 100) -> StoredBlock:
-    return StoredBlock(number, name(number, fork), name(number - 1, 0), bytes(size_bytes), (b"\x01",), NO_CHANGE)
+    return StoredBlock(
+        number, block_hash(number, fork), block_hash(number - 1, 0), bytes(size_bytes), (b"\x01",), NO_CHANGE
+    )
 
 
-def name(number: int, fork: int = 0) -> bytes:
+def block_hash(number: int, fork: int = 0) -> bytes:
     return bytes((fork,)) + number.to_bytes(31, "big", signed=True)
 
 
-def head(number: int) -> StoredForkchoice:
-    return StoredForkchoice(name(number), name(0), name(0))
+def forkchoice_at(number: int) -> StoredForkchoice:
+    return StoredForkchoice(block_hash(number), block_hash(0), block_hash(0))
 
 
-def test_what_was_written_is_there_after_reopening(tmp_path: Path) -> None:
+def test_records_survive_reopening(tmp_path: Path) -> None:
     store = ChainStore(tmp_path)
     for number in range(5):
         store.append_block(block(number))
-    store.append_forkchoice(head(4))
+    store.append_forkchoice(forkchoice_at(4))
     store.close()
 
     again = ChainStore(tmp_path)
     assert len(again) == 5
-    assert again.read_block(name(3)) == block(3)
-    assert again.link_of(name(3)) == (3, name(2)) and again.link_of(name(9)) is None
-    assert name(9) not in again and again.read_block(name(9)) is None
-    assert list(again.records_from()) == [*(block(number) for number in range(5)), head(4)]
-    place = again.place_of(name(3))
-    assert place is not None
-    assert list(again.records_from(place)) == [block(3), block(4), head(4)]
+    assert again.read_block(block_hash(3)) == block(3)
+    assert again.parent_link(block_hash(3)) == (3, block_hash(2)) and again.parent_link(block_hash(9)) is None
+    assert block_hash(9) not in again and again.read_block(block_hash(9)) is None
+    assert list(again.records_from()) == [*(block(number) for number in range(5)), forkchoice_at(4)]
+    position = again.position_of(block_hash(3))
+    assert position is not None
+    assert list(again.records_from(position)) == [block(3), block(4), forkchoice_at(4)]
     assert again.dropped_bytes == 0
     again.close()
 
@@ -82,7 +84,7 @@ def test_a_record_torn_at_any_byte_is_dropped_and_the_rest_kept(tmp_path: Path) 
         again.close()
 
 
-def test_a_flipped_bit_is_never_believed(tmp_path: Path) -> None:
+def test_detects_flipped_bit(tmp_path: Path) -> None:
     store = ChainStore(tmp_path)
     store.append_block(block(1))
     log = tmp_path / "blocks-00000000.log"
@@ -99,18 +101,18 @@ def test_a_flipped_bit_is_never_believed(tmp_path: Path) -> None:
         again.close()
 
 
-def test_damage_while_open_is_named(tmp_path: Path) -> None:
+def test_corruption_while_open_raises_store_corrupt(tmp_path: Path) -> None:
     store = ChainStore(tmp_path)
     store.append_block(block(1))
     with (tmp_path / "blocks-00000000.log").open("r+b") as file:
         file.seek(-3, os.SEEK_END)
         file.write(b"\xff\xff\xff")
     with pytest.raises(StoreCorrupt, match="damaged at byte"):
-        store.read_block(name(1))
+        store.read_block(block_hash(1))
     store.close()
 
 
-def test_segments_follow_each_other(tmp_path: Path) -> None:
+def test_records_span_segments(tmp_path: Path) -> None:
     store = ChainStore(tmp_path, segment_size_bytes_max=500)
     written = [block(number) for number in range(20)]
     for each in written:
@@ -119,14 +121,14 @@ def test_segments_follow_each_other(tmp_path: Path) -> None:
     assert len(list(tmp_path.glob("blocks-*.log"))) > 3
     again = ChainStore(tmp_path, segment_size_bytes_max=500)
     assert list(again.records_from()) == written
-    place = again.place_of(name(10))
-    assert place is not None
-    assert list(again.records_from(place)) == written[10:]
-    assert again.read_block(name(7)) == block(7)
+    position = again.position_of(block_hash(10))
+    assert position is not None
+    assert list(again.records_from(position)) == written[10:]
+    assert again.read_block(block_hash(7)) == block(7)
     again.close()
 
 
-def test_a_missing_or_foreign_segment_is_refused(tmp_path: Path) -> None:
+def test_rejects_missing_or_foreign_segment(tmp_path: Path) -> None:
     store = ChainStore(tmp_path, segment_size_bytes_max=200)
     for number in range(6):
         store.append_block(block(number))
@@ -142,7 +144,7 @@ def test_a_missing_or_foreign_segment_is_refused(tmp_path: Path) -> None:
         ChainStore(tmp_path)
 
 
-def test_a_store_has_one_owner(tmp_path: Path) -> None:
+def test_directory_is_locked_while_open(tmp_path: Path) -> None:
     store = ChainStore(tmp_path)
     with pytest.raises(StoreLocked, match="another process"):
         ChainStore(tmp_path)
@@ -150,7 +152,7 @@ def test_a_store_has_one_owner(tmp_path: Path) -> None:
     ChainStore(tmp_path).close()
 
 
-def test_a_full_disk_refuses_the_block_and_keeps_the_chain(tmp_path: Path) -> None:
+def test_full_disk_rejects_the_block_and_keeps_the_chain_intact(tmp_path: Path) -> None:
     """The limit on the size of a file stands for the disk: the kernel cuts the write in the same way."""
     script = f"""
 import resource, signal, sys
@@ -182,7 +184,7 @@ except StoreError as error:
     again.close()
 
 
-def test_no_space_is_its_own_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_enospc_raises_store_full(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     store = ChainStore(tmp_path)
     store.append_block(block(1))
 
@@ -193,14 +195,14 @@ def test_no_space_is_its_own_error(tmp_path: Path, monkeypatch: pytest.MonkeyPat
         patched.setattr(os, "pwrite", full)
         with pytest.raises(StoreFull, match="no space left"):
             store.append_block(block(2))
-    assert name(2) not in store
+    assert block_hash(2) not in store
     store.append_block(block(2))  # space was made: it goes on
     assert list(store.records_from()) == [block(1), block(2)]
     store.close()
 
 
 @pytest.mark.parametrize("after_blocks", [1, 37])
-def test_a_killed_writer_loses_nothing_it_had_written(tmp_path: Path, after_blocks: int) -> None:
+def test_killed_writer_loses_no_completed_write(tmp_path: Path, after_blocks: int) -> None:
     script = f"""
 import sys
 sys.path[:0] = {sys.path!r}
@@ -215,17 +217,17 @@ for number in range(1_000_000):
 """
     with subprocess.Popen([sys.executable, "-c", script], stdout=subprocess.PIPE, text=True) as writer:
         assert writer.stdout is not None
-        told = [writer.stdout.readline() for _ in range(after_blocks)]
+        reported = [writer.stdout.readline() for _ in range(after_blocks)]
         writer.send_signal(signal.SIGKILL)
-        told += writer.stdout.readlines()
-    last_told = int([line for line in told if line.endswith("\n")][-1])
+        reported += writer.stdout.readlines()
+    last_reported = int([line for line in reported if line.endswith("\n")][-1])
     store = ChainStore(tmp_path, segment_size_bytes_max=5000)
     numbers = [record.number for record in store.records_from() if isinstance(record, StoredBlock)]
-    assert numbers == list(range(len(numbers))) and len(numbers) > last_told
+    assert numbers == list(range(len(numbers))) and len(numbers) > last_reported
     store.close()
 
 
-def test_blocks_that_are_alike_take_little_room_and_are_read_in_any_order(tmp_path: Path) -> None:
+def test_similar_blocks_compress_well_and_allow_random_access(tmp_path: Path) -> None:
     common = os.urandom(2_000)
 
     def alike(number: int) -> StoredBlock:
@@ -241,44 +243,44 @@ def test_blocks_that_are_alike_take_little_room_and_are_read_in_any_order(tmp_pa
     assert sum(path.stat().st_size for path in tmp_path.glob("*.log")) < 200 * 300
     again = ChainStore(tmp_path)
     for number in (199, 3, 130, 64, 0):
-        assert again.read_block(name(number)) == alike(number)
+        assert again.read_block(block_hash(number)) == alike(number)
     assert list(again.records_from()) == [alike(number) for number in range(200)]
     again.close()
 
 
-def test_each_forkchoice_is_read_as_it_was_written_and_most_take_no_room(tmp_path: Path) -> None:
+def test_forkchoices_round_trip_across_restarts(tmp_path: Path) -> None:
     """The head moves on, back and to a branch; safe and finalized blocks move now and then; the process restarts."""
-    draw = random.Random(3)
-    store, written, safe, places = ChainStore(tmp_path, segment_size_bytes_max=9_000), [], name(0), {}
+    rng = random.Random(3)
+    store, written, safe, positions = ChainStore(tmp_path, segment_size_bytes_max=9_000), [], block_hash(0), {}
     for number in range(400):
         written.append(block(number))
         store.append_block(block(number))
-        places[number] = len(written) - 1
-        if draw.random() < 0.1:
-            safe = name(number)
-        chosen = number if draw.random() < 0.9 else max(0, number - draw.randrange(4))
-        written.append(StoredForkchoice(name(chosen), safe, name(0)))
+        positions[number] = len(written) - 1
+        if rng.random() < 0.1:
+            safe = block_hash(number)
+        chosen = number if rng.random() < 0.9 else max(0, number - rng.randrange(4))
+        written.append(StoredForkchoice(block_hash(chosen), safe, block_hash(0)))
         store.append_forkchoice(written[-1])
-        if draw.random() < 0.02:
+        if rng.random() < 0.02:
             store.close()
             store = ChainStore(tmp_path, segment_size_bytes_max=9_000)
     assert list(store.records_from()) == written
-    for number in range(0, 400 - FORKCHOICE_BLOCKS_MAX, 13):
-        place = store.place_of(name(number))
-        assert place is not None
-        read = list(store.records_from(place))
-        assert len(read) == len(written) - places[number] and read[-1] == written[-1]
+    for number in range(0, 400 - FULL_FORKCHOICE_EVERY_BLOCKS, 13):
+        position = store.position_of(block_hash(number))
+        assert position is not None
+        read = list(store.records_from(position))
+        assert len(read) == len(written) - positions[number] and read[-1] == written[-1]
     store.close()
 
 
-def test_a_head_that_moves_on_takes_little_room(tmp_path: Path) -> None:
+def test_advancing_the_head_takes_few_bytes(tmp_path: Path) -> None:
     sizes = []
     for choose in (False, True):
         store = ChainStore(tmp_path / str(choose))
         for number in range(160):
             store.append_block(block(number))
             if choose:
-                store.append_forkchoice(head(number))
+                store.append_forkchoice(forkchoice_at(number))
         store.close()
         sizes.append((tmp_path / str(choose) / "blocks-00000000.log").stat().st_size)
     assert sizes[1] - sizes[0] < 160 * 20

@@ -8,10 +8,10 @@ from flashblocks.execution.block.open_block import OpenBlock
 from flashblocks.execution.evm.assembler import assemble
 from flashblocks.execution.state.code import Code
 from flashblocks.execution.state.world import Account
-from tests.execution.stock import StockBlock
-from tests.execution.test_stock import nodes_of
+from tests.execution.stock_py_evm import StockBlock
+from tests.execution.test_stock_py_evm import trie_nodes
 
-CALLER, READER, DEEPER = (bytes([0x91 + n]) * 20 for n in range(3))
+CALLER, READER, INNER_CALLEE = (bytes([0x91 + n]) * 20 for n in range(3))
 
 # Reads words at, across and beyond the end of its input, copies pieces of it, and passes it on.
 READER_CODE = assemble(
@@ -22,11 +22,11 @@ READER_CODE = assemble(
     70 calldatasize 40 swap1 sub 20000 calldatacopy    ; its end and zeros
     calldatasize 96 add 64 keccak256 32 mstore
     20096 push0 log0
-    push0 push0 calldatasize 64 0x{DEEPER.hex()} gas delegatecall pop
+    push0 push0 calldatasize 64 0x{INNER_CALLEE.hex()} gas delegatecall pop
     calldatasize push0 mstore 32 push0 return
     """
 )
-DEEPER_CODE = assemble(
+INNER_CALLEE_CODE = assemble(
     "calldatasize 33 swap1 sub calldataload push0 mstore caller 32 mstore 64 push0 log0 push0 push0 revert"
 )
 
@@ -46,12 +46,12 @@ def caller_code(size: int) -> bytes:
 
 @pytest.mark.usefixtures("each_engine")
 @pytest.mark.parametrize("size", [4_096, 19_999])
-def test_long_inputs_read_the_same(new_chain: Any, size: int) -> None:
-    codes = {CALLER: caller_code(size), READER: READER_CODE, DEEPER: DEEPER_CODE}
-    chain = new_chain({address: Account(1, 0, Code.of(code), None) for address, code in codes.items()})
+def test_long_calldata_matches_stock_py_evm(new_chain: Any, size: int) -> None:
+    codes = {CALLER: caller_code(size), READER: READER_CODE, INNER_CALLEE: INNER_CALLEE_CODE}
+    chain = new_chain({address: Account(1, 0, Code.from_bytes(code), None) for address, code in codes.items()})
     attributes = chain.attributes()
     ours = OpenBlock.start(chain.spec, chain.head, chain.state, attributes)
-    stock = StockBlock(chain.spec, chain.head, nodes_of(chain.state), attributes)
+    stock = StockBlock(chain.spec, chain.head, trie_nodes(chain.state), attributes)
     for raw in (chain.l1_deposit(), chain.send(1, CALLER, gas_limit=100_000_000)):
         receipt = ours.append(raw)
         assert receipt.status == 1

@@ -25,7 +25,7 @@ def test_clz(new_chain: Any) -> None:
     # The lookup costs more than the data's floor (EIP-7623), which would hide the price.
     code = assemble("9 sload pop push0 calldataload") + b"\x1e" + assemble("push0 mstore 32 push0 return")
     plain = assemble("9 sload pop push0 calldataload push0 mstore 32 push0 return")
-    account, other = Account(1, 0, Code.of(code), None), Account(1, 0, Code.of(plain), None)
+    account, other = Account(1, 0, Code.from_bytes(code), None), Account(1, 0, Code.from_bytes(plain), None)
     before, since = (
         new_chain({TARGET: account, b"\x62" * 20: other}, jovian_time=0, **more) for more in ({}, {"karst_time": 0})
     )
@@ -40,7 +40,7 @@ def test_clz(new_chain: Any) -> None:
             assert found.gas_used - without.gas_used == 5
 
 
-def numbers(base: bytes, exponent: bytes, modulus: bytes) -> bytes:
+def modexp_input(base: bytes, exponent: bytes, modulus: bytes) -> bytes:
     return word(len(base)) + word(len(exponent)) + word(len(modulus)) + base + exponent + modulus
 
 
@@ -52,12 +52,12 @@ ONES, TWO, FIVE = b"\xff" * 32, b"\2", b"\5"
     [
         (b"", 500, b""),
         (bytes(96), 500, b""),
-        (numbers(TWO, b"\3", FIVE), 500, b"\3"),
-        (numbers(ONES, ONES, b"\xff" * 31 + b"\xfe"), 4_080, word(1)),
-        (numbers(TWO, b"\x80" + bytes(32), FIVE), 4_336, b"\1"),  # the first 32 bytes of the exponent count
-        (numbers(TWO, bytes(32) + b"\1", FIVE), 500, b"\2"),
-        (numbers(TWO, bytes(1_024), FIVE), 253_952, b"\1"),
-        (numbers(b"\3" * 1_024, TWO, b"\xff" * 1_024), 32_768, None),
+        (modexp_input(TWO, b"\3", FIVE), 500, b"\3"),
+        (modexp_input(ONES, ONES, b"\xff" * 31 + b"\xfe"), 4_080, word(1)),
+        (modexp_input(TWO, b"\x80" + bytes(32), FIVE), 4_336, b"\1"),  # the first 32 bytes of the exponent count
+        (modexp_input(TWO, bytes(32) + b"\1", FIVE), 500, b"\2"),
+        (modexp_input(TWO, bytes(1_024), FIVE), 253_952, b"\1"),
+        (modexp_input(b"\3" * 1_024, TWO, b"\xff" * 1_024), 32_768, None),
     ],
     ids=[f"M{number}" for number in ("1", "1b", "2", "3", "4", "5", "6", "7")],
 )
@@ -72,7 +72,7 @@ def test_modexp(data: bytes, gas: int, output: bytes | None) -> None:
 
 
 @pytest.mark.parametrize("place", range(3))
-def test_modexp_refuses_a_length_above_1024_whatever_the_others_are(place: int) -> None:
+def test_modexp_rejects_any_length_above_1024(place: int) -> None:
     lengths = [0, 0, 0]
     lengths[place] = 1_025
     with pytest.raises(OutOfGas):
@@ -90,8 +90,8 @@ def test_modexp_refuses_a_length_above_1024_whatever_the_others_are(place: int) 
         (1_024, (5_461, 5_461, 87_381), (32_768, 32_768, 524_288)),
     ],
 )
-def test_modexp_s_prices_are_those_of_eip_7883(size: int, old: tuple[int, ...], new: tuple[int, ...]) -> None:
-    inputs = [numbers(b"\7" * size, exponent, b"\x0b" * size) for exponent in (b"\2", b"\3", b"\1\0\1")]
+def test_modexp_gas_matches_eip_7883(size: int, old: tuple[int, ...], new: tuple[int, ...]) -> None:
+    inputs = [modexp_input(b"\7" * size, exponent, b"\x0b" * size) for exponent in (b"\2", b"\3", b"\1\0\1")]
     assert tuple(modexp_gas(data) for data in inputs) == old
     assert tuple(modexp_gas(data, osaka=True) for data in inputs) == new
 
@@ -123,7 +123,7 @@ def test_p256(data: str, output: bytes) -> None:
     assert run(TABLE, precompiles.P256_VERIFY, bytes.fromhex(data)) == (output, 6_900)
 
 
-def test_the_smaller_pairing_is_karst_s_and_not_osaka_s() -> None:
+def test_pairing_input_limit_applies_to_karst_but_not_osaka() -> None:
     pairing, data = precompiles.address(precompiles.BN254_PAIRING), bytes(57_600 + 192)
     with pytest.raises(OutOfGas, match="above 57600"):
         TABLE[pairing](Computation(data))

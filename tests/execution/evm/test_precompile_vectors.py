@@ -19,7 +19,7 @@ from tests.execution.evm.test_precompiles import (
     KZG_Y,
     Computation,
     bls_g1,
-    bls_g1_outside,
+    bls_g1_outside_subgroup,
     bls_g2,
     bn_g1,
     bn_g2,
@@ -48,7 +48,7 @@ BLAKE2_VECTORS = [
 ]  # fmt: skip
 
 # RIP-7212's first test case: hash, r, s, x, y.
-P256_GOOD = bytes.fromhex(
+P256_VALID_INPUT = bytes.fromhex(
     "4cee90eb86eaa050036147a12d49004b6b9c72bd725d39d4785011fe190f0b4d"
     "a73bd4903f0ce3b639bbbf6e8e80d16931ff4bcf5993d58468e8fb19086e8cac"
     "36dbcd03009df8c59286b162af3bd7fcc0450c9aa81be5d10d312af6c66b1d60"
@@ -57,7 +57,7 @@ P256_GOOD = bytes.fromhex(
 )
 
 
-class Bounded(Computation):
+class GasLimitedComputation(Computation):
     """One that has GAS and no more."""
 
     def consume_gas(self, amount: int, reason: str) -> None:
@@ -68,7 +68,7 @@ class Bounded(Computation):
 
 def run_ours(number: int, data: bytes) -> tuple[bytes, int] | None:
     """Output and gas, or None where it fails."""
-    computation = Bounded(data)
+    computation = GasLimitedComputation(data)
     try:
         NATIVE[precompiles.address(number)](computation)
     except VMError:
@@ -76,41 +76,41 @@ def run_ours(number: int, data: bytes) -> tuple[bytes, int] | None:
     return computation.output, computation.gas
 
 
-def good_inputs(chance: random.Random) -> dict[int, list[bytes]]:
+def valid_inputs(rng: random.Random) -> dict[int, list[bytes]]:
     """Input that each precompile accepts."""
-    a, b = chance.randrange(1, BN_ORDER), chance.randrange(1, BLS_ORDER)
+    a, b = rng.randrange(1, BN_ORDER), rng.randrange(1, BLS_ORDER)
     g1, g2, bn1, bn2 = bls_g1(b), bls_g2(b + 1), bn_g1(a), bn_g2(a + 1)
-    modexp = word(3) + word(2) + word(33) + chance.randbytes(38)
+    modexp = word(3) + word(2) + word(33) + rng.randbytes(38)
     return {
-        0x01: [chance.randbytes(32) + word(27) + word(a) + word(a + 1)],
-        0x02: [b"", chance.randbytes(77)],
-        0x03: [b"", chance.randbytes(77)],
-        0x04: [b"", chance.randbytes(77)],
-        0x05: [modexp, word(1) + word(40) + word(32) + chance.randbytes(73)],
+        0x01: [rng.randbytes(32) + word(27) + word(a) + word(a + 1)],
+        0x02: [b"", rng.randbytes(77)],
+        0x03: [b"", rng.randbytes(77)],
+        0x04: [b"", rng.randbytes(77)],
+        0x05: [modexp, word(1) + word(40) + word(32) + rng.randbytes(73)],
         0x06: [bn1 + bn_g1(3), bn1 + bytes(64), bn1],
-        0x07: [bn1 + chance.randbytes(32), bn1 + word(BN_ORDER)],
+        0x07: [bn1 + rng.randbytes(32), bn1 + word(BN_ORDER)],
         0x08: [bn1 + bn2, bn1 + bn2 + bn_g1(BN_ORDER - a) + bn2],
         0x09: [bytes.fromhex("0000000c" + BLAKE2_STATE + BLAKE2_REST + "01")],
         0x0A: [kzg_input(bytes.fromhex(COMMITMENT), word(5), bytes.fromhex(KZG_Y), bytes.fromhex(KZG_PROOF))],
-        0x0B: [g1 + bls_g1(7), g1 + bytes(128), bls_g1_outside() + g1],
-        0x0C: [g1 + chance.randbytes(32), g1 + word(3) + bls_g1(9) + word(BLS_ORDER + 5)],
+        0x0B: [g1 + bls_g1(7), g1 + bytes(128), bls_g1_outside_subgroup() + g1],
+        0x0C: [g1 + rng.randbytes(32), g1 + word(3) + bls_g1(9) + word(BLS_ORDER + 5)],
         0x0D: [g2 + bls_g2(7), g2 + bytes(256)],
-        0x0E: [g2 + chance.randbytes(32)],
+        0x0E: [g2 + rng.randbytes(32)],
         0x0F: [g1 + g2, g1 + bls_g2(2) + bls_g1(BLS_ORDER - b) + bls_g2(2)],
-        0x10: [bytes(16) + b"\1" + chance.randbytes(47)],
-        0x11: [bytes(16) + b"\1" + chance.randbytes(47) + bytes(16) + b"\2" + chance.randbytes(47)],
+        0x10: [bytes(16) + b"\1" + rng.randbytes(47)],
+        0x11: [bytes(16) + b"\1" + rng.randbytes(47) + bytes(16) + b"\2" + rng.randbytes(47)],
     }
 
 
-def mutated(chance: random.Random, data: bytes) -> bytes:
+def mutated(rng: random.Random, data: bytes) -> bytes:
     """The same with a little damage."""
-    kind = chance.randrange(4)
+    kind = rng.randrange(4)
     if kind == 0 or not data:
-        return data + chance.randbytes(chance.choice([1, 32]))
+        return data + rng.randbytes(rng.choice([1, 32]))
     if kind == 1:
-        return data[: chance.randrange(len(data))]
-    at = chance.randrange(len(data))
-    return data[:at] + bytes((data[at] ^ 1 << chance.randrange(8),)) + data[at + 1 :]
+        return data[: rng.randrange(len(data))]
+    at = rng.randrange(len(data))
+    return data[:at] + bytes((data[at] ^ 1 << rng.randrange(8),)) + data[at + 1 :]
 
 
 # A pairing takes a second in Python; point evaluation costs a second to set up.
@@ -123,19 +123,19 @@ def test_blake2f_vectors_of_eip_152(rounds: str, flag: str, output: str) -> None
     assert run(NATIVE, 0x09, data) == (bytes.fromhex(output), int(rounds, 16))
 
 
-def test_blake2f_refusals_of_eip_152() -> None:
+def test_blake2f_rejects_invalid_vectors_of_eip_152() -> None:
     good = bytes.fromhex("0000000c" + BLAKE2_STATE + BLAKE2_REST + "01")
     for bad in (b"", good[1:], b"\0" + good, good[:-1] + b"\2"):
         assert run(NATIVE, 0x09, bad) is None
 
 
 def test_p256_vectors() -> None:
-    assert run(NATIVE, precompiles.P256_VERIFY, P256_GOOD) == (word(1), 3_450)
-    assert run(NATIVE, precompiles.P256_VERIFY, b"\x3c" + P256_GOOD[1:]) == (b"", 3_450)
+    assert run(NATIVE, precompiles.P256_VERIFY, P256_VALID_INPUT) == (word(1), 3_450)
+    assert run(NATIVE, precompiles.P256_VERIFY, b"\x3c" + P256_VALID_INPUT[1:]) == (b"", 3_450)
 
 
-BLOCKED = ("mclbn256", "py_arkworks_bls12381", "blake2b")
-IN_A_PROCESS = """
+BLOCKED_MODULES = ("mclbn256", "py_arkworks_bls12381", "blake2b")
+SUBPROCESS_SCRIPT = """
 import json, sys
 for name in json.loads(sys.argv[1]):
     sys.modules[name] = None
@@ -150,29 +150,29 @@ for number, data in json.load(sys.stdin):
 """
 
 
-def test_without_any_native_wheel_everything_is_the_same() -> None:
-    chance = random.Random(11)
+def test_results_are_identical_without_native_wheels() -> None:
+    rng = random.Random(11)
     cases = []
-    for number, inputs in good_inputs(chance).items():
+    for number, inputs in valid_inputs(rng).items():
         if number not in SLOW_IN_PYTHON:
-            cases += [(number, data.hex()) for data in (*inputs, mutated(chance, inputs[0]))]
+            cases += [(number, data.hex()) for data in (*inputs, mutated(rng, inputs[0]))]
     cases.append((0x08, b"".join((bn_g1(2), bn_g2(3))).hex()))
     done = subprocess.run(
-        [sys.executable, "-W", "ignore", "-c", IN_A_PROCESS, json.dumps(BLOCKED)],
+        [sys.executable, "-W", "ignore", "-c", SUBPROCESS_SCRIPT, json.dumps(BLOCKED_MODULES)],
         input=json.dumps(cases), capture_output=True, text=True, check=True, timeout=150,
     )  # fmt: skip
     found = [json.loads(line) for line in done.stdout.splitlines()]
-    for (number, text), theirs in zip(cases, found, strict=True):
-        ours = run_ours(number, bytes.fromhex(text))
-        assert theirs == (None if ours is None else [ours[0].hex(), ours[1]]), number
+    for (number, text), pure_python in zip(cases, found, strict=True):
+        native = run_ours(number, bytes.fromhex(text))
+        assert pure_python == (None if native is None else [native[0].hex(), native[1]]), number
 
 
 def test_gas_is_charged_before_the_work() -> None:
-    class Poor(Computation):
+    class OutOfGasComputation(Computation):
         def consume_gas(self, amount: int, reason: str) -> None:
             raise VMError(f"cannot pay {amount} for {reason}")
 
     costly = bytes.fromhex("ffffffff" + BLAKE2_STATE + BLAKE2_REST + "01")  # four thousand million rounds
-    for number, inputs in {**good_inputs(random.Random(3)), 0x09: [costly]}.items():
+    for number, inputs in {**valid_inputs(random.Random(3)), 0x09: [costly]}.items():
         with pytest.raises(VMError, match="cannot pay"):
-            NATIVE[precompiles.address(number)](Poor(inputs[0]))
+            NATIVE[precompiles.address(number)](OutOfGasComputation(inputs[0]))

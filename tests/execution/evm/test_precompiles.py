@@ -55,7 +55,7 @@ def run(table: Any, number: int, data: bytes) -> tuple[bytes, int] | None:
     return computation.output, computation.gas
 
 
-def same(number: int, data: bytes) -> tuple[bytes, int] | None:
+def run_native_and_pure(number: int, data: bytes) -> tuple[bytes, int] | None:
     result = run(NATIVE, number, data)
     assert result == run(PURE, number, data), (number, data.hex())
     return result
@@ -84,42 +84,45 @@ def bn_g2(k: int) -> bytes:
 
 
 def test_bn254_addition_and_multiplication() -> None:
-    chance = random.Random(4)
-    scalars = [0, 1, 2, BN_ORDER - 1, chance.randrange(BN_ORDER)]
+    rng = random.Random(4)
+    scalars = [0, 1, 2, BN_ORDER - 1, rng.randrange(BN_ORDER)]
     for a in scalars:
         for b in scalars:
-            assert same(precompiles.BN254_ADD, bn_g1(a) + bn_g1(b)) is not None
-        for factor in (0, 1, BN_ORDER, 2**256 - 1, chance.randrange(BN_ORDER)):
-            assert same(precompiles.BN254_MULTIPLY, bn_g1(a) + word(factor)) is not None
+            assert run_native_and_pure(precompiles.BN254_ADD, bn_g1(a) + bn_g1(b)) is not None
+        for factor in (0, 1, BN_ORDER, 2**256 - 1, rng.randrange(BN_ORDER)):
+            assert run_native_and_pure(precompiles.BN254_MULTIPLY, bn_g1(a) + word(factor)) is not None
     for data in (b"", bn_g1(3)[:40], bn_g1(3) + b"\1", bn_g1(5) * 3):
-        same(precompiles.BN254_ADD, data)
-        same(precompiles.BN254_MULTIPLY, data)
+        run_native_and_pure(precompiles.BN254_ADD, data)
+        run_native_and_pure(precompiles.BN254_MULTIPLY, data)
     for bad in (word(1) + word(1), word(BN_FIELD) + word(2), word(1) + word(BN_FIELD + 2), word(1) + word(BN_FIELD)):
-        assert same(precompiles.BN254_ADD, bad) is None
-        assert same(precompiles.BN254_MULTIPLY, bad + word(1)) is None
+        assert run_native_and_pure(precompiles.BN254_ADD, bad) is None
+        assert run_native_and_pure(precompiles.BN254_MULTIPLY, bad + word(1)) is None
 
 
 @pytest.mark.long
 def test_bn254_pairing() -> None:
-    chance = random.Random(5)
-    a, b = chance.randrange(1, BN_ORDER), chance.randrange(1, BN_ORDER)
+    rng = random.Random(5)
+    a, b = rng.randrange(1, BN_ORDER), rng.randrange(1, BN_ORDER)
     balanced = bn_g1(a) + bn_g2(b) + bn_g1(BN_ORDER - a * b % BN_ORDER) + bn_g2(1)
-    assert same(precompiles.BN254_PAIRING, balanced) == (word(1), 45_000 + 2 * 34_000)
-    assert same(precompiles.BN254_PAIRING, bn_g1(a) + bn_g2(b)) == (word(0), 79_000)
-    assert same(precompiles.BN254_PAIRING, b"") == (word(1), 45_000)
-    assert same(precompiles.BN254_PAIRING, bytes(64) + bn_g2(b) + bn_g1(a) + bytes(128)) == (word(1), 113_000)
+    assert run_native_and_pure(precompiles.BN254_PAIRING, balanced) == (word(1), 45_000 + 2 * 34_000)
+    assert run_native_and_pure(precompiles.BN254_PAIRING, bn_g1(a) + bn_g2(b)) == (word(0), 79_000)
+    assert run_native_and_pure(precompiles.BN254_PAIRING, b"") == (word(1), 45_000)
+    assert run_native_and_pure(precompiles.BN254_PAIRING, bytes(64) + bn_g2(b) + bn_g1(a) + bytes(128)) == (
+        word(1),
+        113_000,
+    )
     for bad in (bytes(191), bn_g1(1) + word(1) + word(2) + word(3) + word(4), bn_g1(1) + word(BN_FIELD) * 4):
-        assert same(precompiles.BN254_PAIRING, bad) is None
+        assert run_native_and_pure(precompiles.BN254_PAIRING, bad) is None
 
 
-def test_without_its_wheel_bn254_is_py_evms(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_bn254_falls_back_to_py_evm_without_wheel(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(precompiles, "bn254_library", lambda: None)
-    assert same(precompiles.BN254_ADD, bn_g1(2) + bn_g1(3)) == (bn_g1(5), 150)
-    assert same(precompiles.BN254_MULTIPLY, bn_g1(2) + word(3)) == (bn_g1(6), 6_000)
-    assert same(precompiles.BN254_PAIRING, b"") == (word(1), 45_000)
+    assert run_native_and_pure(precompiles.BN254_ADD, bn_g1(2) + bn_g1(3)) == (bn_g1(5), 150)
+    assert run_native_and_pure(precompiles.BN254_MULTIPLY, bn_g1(2) + word(3)) == (bn_g1(6), 6_000)
+    assert run_native_and_pure(precompiles.BN254_PAIRING, b"") == (word(1), 45_000)
 
 
-def test_bn254_point_outside_the_subgroup_is_refused() -> None:
+def test_bn254_rejects_point_outside_subgroup() -> None:
     from py_ecc.fields import optimized_bn128_FQ2 as Fq2
     from py_ecc.optimized_bn128 import b2
 
@@ -134,7 +137,7 @@ def test_bn254_point_outside_the_subgroup_is_refused() -> None:
             break
         x += 1
     point = b"".join(word(c) for c in (candidate.coeffs[1], candidate.coeffs[0], y.coeffs[1], y.coeffs[0]))
-    assert same(precompiles.BN254_PAIRING, bn_g1(1) + point) is None
+    assert run_native_and_pure(precompiles.BN254_PAIRING, bn_g1(1) + point) is None
 
 
 def bls_g1(k: int) -> bytes:
@@ -154,7 +157,7 @@ def bls_g2(k: int) -> bytes:
     return b"".join(int(c).to_bytes(64, "big") for c in (*x.coeffs, *y.coeffs))
 
 
-def bls_g1_outside() -> bytes:
+def bls_g1_outside_subgroup() -> bytes:
     """A point of the curve that is not in the subgroup."""
     p = 0x1A0111EA397FE69A4B1BA7B6434BACD764774B84F38512BF6730D2A0F6B0F6241EABFFFEB153FFFFB9FEFFFFFFFFAAAB
     x = 4
@@ -169,26 +172,30 @@ def bls_g1_outside() -> bytes:
 def test_bls12_381_agrees_with_pure_python() -> None:
     a, b = 12345, BLS_ORDER - 7
     for x, y in ((0, 0), (a, 0), (a, a), (a, BLS_ORDER - a), (a, b)):
-        assert same(precompiles.BLS_G1_ADD, bls_g1(x) + bls_g1(y)) is not None
-        assert same(precompiles.BLS_G2_ADD, bls_g2(x) + bls_g2(y)) is not None
-    outside = bls_g1_outside()
-    assert same(precompiles.BLS_G1_ADD, outside + bls_g1(1)) is not None
-    assert same(precompiles.BLS_G1_MSM, outside + word(1)) is None
-    assert same(precompiles.BLS_PAIRING, outside + bls_g2(1)) is None
+        assert run_native_and_pure(precompiles.BLS_G1_ADD, bls_g1(x) + bls_g1(y)) is not None
+        assert run_native_and_pure(precompiles.BLS_G2_ADD, bls_g2(x) + bls_g2(y)) is not None
+    outside = bls_g1_outside_subgroup()
+    assert run_native_and_pure(precompiles.BLS_G1_ADD, outside + bls_g1(1)) is not None
+    assert run_native_and_pure(precompiles.BLS_G1_MSM, outside + word(1)) is None
+    assert run_native_and_pure(precompiles.BLS_PAIRING, outside + bls_g2(1)) is None
     pairs1 = bls_g1(a) + word(5) + bls_g1(b) + word(2**256 - 1) + bls_g1(0) + word(3)
-    assert same(precompiles.BLS_G1_MSM, pairs1) is not None
-    assert same(precompiles.BLS_G2_MSM, bls_g2(a) + word(0) + bls_g2(b) + word(BLS_ORDER + 1)) is not None
+    assert run_native_and_pure(precompiles.BLS_G1_MSM, pairs1) is not None
+    assert (
+        run_native_and_pure(precompiles.BLS_G2_MSM, bls_g2(a) + word(0) + bls_g2(b) + word(BLS_ORDER + 1)) is not None
+    )
     balanced = bls_g1(a) + bls_g2(1) + bls_g1(BLS_ORDER - a) + bls_g2(1)
-    assert same(precompiles.BLS_PAIRING, balanced) == (word(1), 37_700 + 2 * 32_600)
-    assert same(precompiles.BLS_PAIRING, bls_g1(a) + bls_g2(2)) == (word(0), 37_700 + 32_600)
-    assert same(precompiles.BLS_PAIRING, bls_g1(0) + bls_g2(2)) == (word(1), 37_700 + 32_600)
+    assert run_native_and_pure(precompiles.BLS_PAIRING, balanced) == (word(1), 37_700 + 2 * 32_600)
+    assert run_native_and_pure(precompiles.BLS_PAIRING, bls_g1(a) + bls_g2(2)) == (word(0), 37_700 + 32_600)
+    assert run_native_and_pure(precompiles.BLS_PAIRING, bls_g1(0) + bls_g2(2)) == (word(1), 37_700 + 32_600)
     for value in (0, 1, 2**380):
-        assert same(precompiles.BLS_MAP_G1, value.to_bytes(64, "big")) is not None
-        assert same(precompiles.BLS_MAP_G2, value.to_bytes(64, "big") + (7).to_bytes(64, "big")) is not None
+        assert run_native_and_pure(precompiles.BLS_MAP_G1, value.to_bytes(64, "big")) is not None
+        assert (
+            run_native_and_pure(precompiles.BLS_MAP_G2, value.to_bytes(64, "big") + (7).to_bytes(64, "big")) is not None
+        )
 
 
 @pytest.mark.parametrize("number", range(precompiles.BLS_G1_ADD, precompiles.BLS_MAP_G2 + 1))
-def test_bls12_381_refuses_what_is_no_point(number: int) -> None:
+def test_bls12_381_rejects_invalid_points(number: int) -> None:
     for data in (
         b"",
         b"\xff" * 64,
@@ -200,7 +207,7 @@ def test_bls12_381_refuses_what_is_no_point(number: int) -> None:
         b"\1" * 512,
         bytes(7),
     ):
-        same(number, data)
+        run_native_and_pure(number, data)
 
 
 COMMITMENT = "a3c9330a06642467615c00ef352b887068536b670fd7bdae362414d378cf1b3a88fe3eb4264a88612814aecf8fd6acfc"
@@ -222,10 +229,13 @@ def test_point_evaluation_agrees_with_ckzg(monkeypatch: pytest.MonkeyPatch) -> N
     commitment, y, proof = bytes.fromhex(COMMITMENT), bytes.fromhex(KZG_Y), bytes.fromhex(KZG_PROOF)
     z = word(5)
     infinity = b"\xc0" + bytes(47)
-    answer = word(4096) + word(BLS_ORDER)
-    assert same(precompiles.POINT_EVALUATION, kzg_input(commitment, z, y, proof)) == (answer, 50_000)
-    assert same(precompiles.POINT_EVALUATION, kzg_input(infinity, z, word(0), infinity)) == (answer, 50_000)
-    outside = bls_g1_outside()
+    expected = word(4096) + word(BLS_ORDER)
+    assert run_native_and_pure(precompiles.POINT_EVALUATION, kzg_input(commitment, z, y, proof)) == (expected, 50_000)
+    assert run_native_and_pure(precompiles.POINT_EVALUATION, kzg_input(infinity, z, word(0), infinity)) == (
+        expected,
+        50_000,
+    )
+    outside = bls_g1_outside_subgroup()
     compressed = bytes([outside[16] | 0x80]) + outside[17:64]
     for bad in (
         kzg_input(commitment, z, word(1), proof),
@@ -239,7 +249,7 @@ def test_point_evaluation_agrees_with_ckzg(monkeypatch: pytest.MonkeyPatch) -> N
         kzg_input(commitment, z, y, proof)[:-1],
         b"\2" + kzg_input(commitment, z, y, proof)[1:],
     ):
-        assert same(precompiles.POINT_EVALUATION, bad) is None
+        assert run_native_and_pure(precompiles.POINT_EVALUATION, bad) is None
 
 
 def test_ecrecover_agrees_with_py_evm() -> None:
@@ -249,14 +259,16 @@ def test_ecrecover_agrees_with_py_evm() -> None:
     key, digest = b"\x13" * 32, b"\x14" * 32
     r, s, parity = sign_digest(digest, key)
     good = digest + word(27 + parity) + word(r) + word(s)
-    assert same(precompiles.ECRECOVER, good) == (bytes(12) + address_of(key), 3_000)
+    assert run_native_and_pure(precompiles.ECRECOVER, good) == (bytes(12) + address_of(key), 3_000)
     high = digest + word(28 - parity) + word(r) + word(CURVE_ORDER - s)
-    assert same(precompiles.ECRECOVER, high) == (bytes(12) + address_of(key), 3_000)
-    assert same(precompiles.ECRECOVER, good + b"junk") == same(precompiles.ECRECOVER, good)
+    assert run_native_and_pure(precompiles.ECRECOVER, high) == (bytes(12) + address_of(key), 3_000)
+    assert run_native_and_pure(precompiles.ECRECOVER, good + b"junk") == run_native_and_pure(
+        precompiles.ECRECOVER, good
+    )
     for bad in (b"", good[:96], digest + word(29) + good[64:], digest + word(27) + word(0) + word(s)):
-        assert same(precompiles.ECRECOVER, bad) == (b"", 3_000)
+        assert run_native_and_pure(precompiles.ECRECOVER, bad) == (b"", 3_000)
     for bad_r in (5, CURVE_ORDER, 2**256 - 1):
-        same(precompiles.ECRECOVER, digest + word(27) + word(bad_r) + word(s))
+        run_native_and_pure(precompiles.ECRECOVER, digest + word(27) + word(bad_r) + word(s))
 
 
 def test_ripemd160_with_and_without_openssl(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -328,7 +340,7 @@ def test_input_limits(rules: Any, number: int, limit: int) -> None:
         assert "above" not in str(error)
 
 
-def test_forks_have_their_precompiles() -> None:
+def test_precompile_set_per_fork() -> None:
     assert set(precompiles.table(JOVIAN)) == set(precompiles.table(ISTHMUS))
     assert set(precompiles.table(ISTHMUS)) - set(precompiles.table(HOLOCENE)) == {
         precompiles.address(number) for number in range(0x0B, 0x12)

@@ -14,11 +14,11 @@ from tests.execution.eels import EelsFork, import_eels
 from tests.execution.evm.test_precompile_vectors import (
     GAS,
     NATIVE,
-    P256_GOOD,
+    P256_VALID_INPUT,
     SLOW_IN_PYTHON,
-    good_inputs,
     mutated,
     run_ours,
+    valid_inputs,
 )
 from tests.execution.evm.test_precompiles import run, word
 
@@ -54,10 +54,10 @@ def run_eels(number: int, data: bytes) -> tuple[bytes, int] | None:
     return bytes(evm.output), GAS - int(evm.gas_left)
 
 
-def compare(number: int, seed: int, damaged: int) -> None:
-    chance = random.Random(seed)
-    for data in good_inputs(chance)[number]:
-        for each in (data, *[mutated(chance, data) for _ in range(damaged)]):
+def compare(number: int, seed: int, mutations: int) -> None:
+    rng = random.Random(seed)
+    for data in valid_inputs(rng)[number]:
+        for each in (data, *[mutated(rng, data) for _ in range(mutations)]):
             assert run_ours(number, each) == run_eels(number, each), (number, each.hex())
 
 
@@ -76,28 +76,32 @@ def test_eels_agrees_long(number: int) -> None:
 
 
 def test_p256_agrees_with_eels() -> None:
-    chance = random.Random(7)
-    for data in (P256_GOOD, b"\x3c" + P256_GOOD[1:], *[mutated(chance, P256_GOOD) for _ in range(20)]):
+    rng = random.Random(7)
+    for data in (
+        P256_VALID_INPUT,
+        b"\x3c" + P256_VALID_INPUT[1:],
+        *[mutated(rng, P256_VALID_INPUT) for _ in range(20)],
+    ):
         evm: Any = EelsEvm(data)
         eels_p256(evm)
         assert run(NATIVE, precompiles.P256_VERIFY, data) == (bytes(evm.output), 3_450)
 
 
-def random_modexp(chance: random.Random) -> bytes:
+def random_modexp(rng: random.Random) -> bytes:
     """Lengths about the places where Osaka's price changes, numbers with leading zeros, input that ends too early."""
     edges = (0, 1, 8, 31, 32, 33, 40, 64, 100, 256, 1_023, 1_024, 1_025)
-    sizes = [chance.choice(edges) if chance.random() < 0.7 else chance.randrange(70) for _ in range(3)]
-    numbers = b"".join(bytes(zeros := chance.randrange(size + 1)) + chance.randbytes(size - zeros) for size in sizes)
+    sizes = [rng.choice(edges) if rng.random() < 0.7 else rng.randrange(70) for _ in range(3)]
+    numbers = b"".join(bytes(zeros := rng.randrange(size + 1)) + rng.randbytes(size - zeros) for size in sizes)
     data = b"".join(word(size) for size in sizes) + numbers
-    return data[: chance.randrange(len(data) + 1)] if chance.random() < 0.2 else data
+    return data[: rng.randrange(len(data) + 1)] if rng.random() < 0.2 else data
 
 
 def compare_osaka(seed: int) -> None:
     """MODEXP and P256VERIFY since Osaka."""
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     for number, data in (
-        (precompiles.MODEXP, random_modexp(chance)),
-        (precompiles.P256_VERIFY, mutated(chance, P256_GOOD)),
+        (precompiles.MODEXP, random_modexp(rng)),
+        (precompiles.P256_VERIFY, mutated(rng, P256_VALID_INPUT)),
     ):
         evm: Any = EelsEvm(data)
         evm.gas_left = Uint(10**10)

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from flashblocks.execution.errors import Trapped
+from flashblocks.execution.errors import WasmTrap
 
 wasmtime = pytest.importorskip("wasmtime")
 
@@ -31,7 +31,7 @@ def module() -> Module:
     return Module.compile(bytes(wasmtime.wat2wasm(SOURCE)))
 
 
-def asking(module: Module) -> tuple[Instance, list[int]]:
+def create_instance(module: Module) -> tuple[Instance, list[int]]:
     seen: list[int] = []
 
     def answer() -> None:
@@ -42,16 +42,16 @@ def asking(module: Module) -> tuple[Instance, list[int]]:
     return instance, seen
 
 
-def test_a_call_passes_whole_numbers_and_the_host_shares_the_memory(module: Module) -> None:
-    instance, seen = asking(module)
+def test_call_passes_integers_and_host_shares_memory(module: Module) -> None:
+    instance, seen = create_instance(module)
     ask = instance.function("ask")
     for number in (0, 7, (1 << 64) - 2):
         assert ask(8, number) == number + 1
     assert seen == [0, 7, (1 << 64) - 2]
 
 
-def test_the_memory_stays_where_it_is_when_it_grows(module: Module) -> None:
-    instance, _ = asking(module)
+def test_memory_does_not_move_when_it_grows(module: Module) -> None:
+    instance, _ = create_instance(module)
     instance.memory[0] = 5
     assert instance.function("grow")() == 1
     end = 101 << 16
@@ -59,21 +59,21 @@ def test_the_memory_stays_where_it_is_when_it_grows(module: Module) -> None:
     assert (instance.memory[0], instance.memory[end - 1]) == (5, 9)
 
 
-def test_products_of_128_bits_are_one_instruction(module: Module) -> None:
-    instance, _ = asking(module)
+def test_wide_arithmetic_is_enabled(module: Module) -> None:
+    instance, _ = create_instance(module)
     assert instance.function("wide")(3) == 3 << 32
 
 
-def test_a_trap_is_told(module: Module) -> None:
-    instance, _ = asking(module)
-    with pytest.raises(Trapped, match="unreachable"):
+def test_trap_raises_with_its_message(module: Module) -> None:
+    instance, _ = create_instance(module)
+    with pytest.raises(WasmTrap, match="unreachable"):
         instance.function("fail")()
 
 
-def test_machine_code_is_taken_over(module: Module, tmp_path: Path) -> None:
+def test_serialized_machine_code_loads(module: Module, tmp_path: Path) -> None:
     code, file = module.machine_code(), tmp_path / "code"
     file.write_bytes(code)
-    assert asking(Module.load(str(file)))[0].function("ask")(8, 1) == 2
+    assert create_instance(Module.load(str(file)))[0].function("ask")(8, 1) == 2
     for number, other in enumerate((b"something else", code[: len(code) // 2])):
         file = tmp_path / str(number)
         file.write_bytes(other)

@@ -26,5 +26,5 @@ def test_never_much_larger_than_the_data(data: bytes) -> None:
 
 
 @given(st.binary(min_size=20, max_size=60))
-def test_repetition_is_cheap(data: bytes) -> None:
+def test_repeated_data_compresses(data: bytes) -> None:
     assert fastlz_size(data * 8) <= fastlz_size(data) + 8 * 13

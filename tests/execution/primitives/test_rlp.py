@@ -64,19 +64,19 @@ def test_sizes(size: int) -> None:
         "b838" + "00" * 55,
     ],
 )
-def test_refused(encoded: str) -> None:
+def test_rejects_non_canonical_encodings(encoded: str) -> None:
     with pytest.raises(InvalidEncoding):
         rlp.decode(bytes.fromhex(encoded))
 
 
-def test_deep_nesting_is_refused_before_the_stack_is() -> None:
+def test_rejects_deep_nesting_before_stack_overflow() -> None:
     with pytest.raises(InvalidEncoding, match="deeply"):
         rlp.decode(oracle.encode([[[[[[[[[[]]]]]]]]]]))
     with pytest.raises(InvalidEncoding):
         rlp.decode(b"\xc1" * 100_000)
 
 
-def test_a_full_branch_is_split_as_any_list() -> None:
+def test_full_branch_fast_path_matches_general_split() -> None:
     hashes = [bytes((number,)) * 32 for number in range(16)]
     for last in (b"", b"x", b"value"):
         items = [*hashes, last]

@@ -7,7 +7,12 @@ from hypothesis import strategies as st
 
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.primitives.keccak import keccak256
-from flashblocks.execution.primitives.signature import CURVE_ORDER, HALF_CURVE_ORDER, recover_address, recover_any
+from flashblocks.execution.primitives.signature import (
+    CURVE_ORDER,
+    HALF_CURVE_ORDER,
+    recover_address,
+    recover_allowing_high_s,
+)
 from flashblocks.execution.primitives.signing import address_of, sign_digest
 
 KEYS = st.integers(1, CURVE_ORDER - 1).map(lambda number: number.to_bytes(32, "big"))
@@ -24,7 +29,7 @@ def test_native_and_pure_python_agree(key: bytes, digest: bytes) -> None:
 
 @settings(max_examples=60, deadline=None)
 @given(DIGESTS, st.integers(1, 2**256 - 1), st.integers(1, CURVE_ORDER - 1), st.integers(0, 1))
-def test_of_what_nobody_signed_too(digest: bytes, r: int, s: int, parity: int) -> None:
+def test_recovery_from_arbitrary_values_matches_pure_python(digest: bytes, r: int, s: int, parity: int) -> None:
     """A precompile may be asked about any numbers, with s in either half; every second r is no point."""
     try:
         expected = keccak256(ecdsa_raw_recover(digest, (parity, r, s)))[12:] if r < CURVE_ORDER else None
@@ -32,15 +37,15 @@ def test_of_what_nobody_signed_too(digest: bytes, r: int, s: int, parity: int) -
         expected = None
     if expected is None:
         with pytest.raises(InvalidTransaction):
-            recover_any(digest, r, s, parity)
+            recover_allowing_high_s(digest, r, s, parity)
     else:
-        assert recover_any(digest, r, s, parity) == expected
+        assert recover_allowing_high_s(digest, r, s, parity) == expected
 
 
-def test_a_transactions_s_is_in_the_lower_half() -> None:
+def test_transaction_signature_requires_low_s() -> None:
     digest = b"\x77" * 32
     r, s, parity = sign_digest(digest, b"\1" * 32)
     assert s <= HALF_CURVE_ORDER
-    assert recover_any(digest, r, CURVE_ORDER - s, 1 - parity) == recover_address(digest, r, s, parity)
+    assert recover_allowing_high_s(digest, r, CURVE_ORDER - s, 1 - parity) == recover_address(digest, r, s, parity)
     with pytest.raises(InvalidTransaction):
         recover_address(digest, r, CURVE_ORDER - s, 1 - parity)

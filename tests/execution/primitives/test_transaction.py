@@ -22,11 +22,11 @@ ACCESS = [{"address": "0x" + "32" * 20, "storageKeys": [SLOT]}]
 DYNAMIC = {"maxFeePerGas": 10, "maxPriorityFeePerGas": 2}
 
 
-def foreign(fields: dict[str, Any]) -> bytes:
+def sign_with_eth_account(fields: dict[str, Any]) -> bytes:
     return bytes(Wallet.sign_transaction({**COMMON, **fields}, KEY).raw_transaction)
 
 
-def foreign_authorization() -> Any:
+def eth_account_authorization() -> Any:
     return Wallet.sign_authorization({"chainId": 901, "address": "0x" + "33" * 20, "nonce": 3}, KEY)
 
 
@@ -39,10 +39,10 @@ def foreign_authorization() -> Any:
         ({**DYNAMIC, "type": 4}, 4),
     ],
 )
-def test_transactions_of_eth_account(fields: dict[str, Any], kind: int) -> None:
+def test_decodes_transactions_signed_by_eth_account(fields: dict[str, Any], kind: int) -> None:
     if kind == 4:
-        fields = {**fields, "authorizationList": [foreign_authorization()]}
-    raw = foreign(fields)
+        fields = {**fields, "authorizationList": [eth_account_authorization()]}
+    raw = sign_with_eth_account(fields)
     tx = decode_transaction(raw)
     assert (tx.type, tx.nonce, tx.gas_limit, tx.to, tx.value, tx.data) == (kind, 7, 90_000, TO, 5, b"\1\2")
     assert tx.chain_id == 901
@@ -59,7 +59,7 @@ def test_transactions_of_eth_account(fields: dict[str, Any], kind: int) -> None:
 
 
 @pytest.mark.parametrize("kind", [0, 1, 2])
-def test_our_own_signing_is_what_eth_account_recovers(kind: int) -> None:
+def test_eth_account_recovers_sender_of_signed_transaction(kind: int) -> None:
     raw = sign_transaction(KEY, chain_id=901, nonce=1, to=TO, value=1, kind=kind)
     assert Wallet.recover_transaction(raw).lower() == "0x" + address_of(KEY).hex()
 
@@ -100,20 +100,20 @@ def test_deposits_round_trip() -> None:
         (b"\x7e" + encode([b"\1" * 32, b"\2" * 20, b"", b"", b"", b"", b"\2", b""]), "boolean"),
     ],
 )
-def test_refused(raw: bytes, text: str) -> None:
+def test_rejects_malformed_transactions(raw: bytes, text: str) -> None:
     with pytest.raises(InvalidTransaction, match=text):
         decode_transaction(raw)
 
 
-GOOD = [
+VALID_TRANSACTIONS = [
     sign_transaction(KEY, chain_id=901, nonce=0, to=TO, kind=kind, access_list=((TO, (1,)),) if kind else ())
     for kind in (0, 1, 2)
 ]
 
 
 @settings(max_examples=300)
-@given(st.sampled_from(GOOD), st.integers(0, 200), st.integers(0, 255), st.booleans())
-def test_a_changed_byte_is_another_transaction_or_none(raw: bytes, at: int, value: int, cut: bool) -> None:
+@given(st.sampled_from(VALID_TRANSACTIONS), st.integers(0, 200), st.integers(0, 255), st.booleans())
+def test_mutated_transaction_is_invalid_or_has_another_sender(raw: bytes, at: int, value: int, cut: bool) -> None:
     at %= len(raw)
     changed = raw[:at] if cut else raw[:at] + bytes([value]) + raw[at + 1 :]
     try:
@@ -126,7 +126,7 @@ def test_a_changed_byte_is_another_transaction_or_none(raw: bytes, at: int, valu
 
 
 @given(st.binary(max_size=200))
-def test_random_bytes_raise_only_our_error(data: bytes) -> None:
+def test_random_bytes_raise_only_invalid_transaction(data: bytes) -> None:
     for prefix in (b"", b"\x01", b"\x02", b"\x04", b"\x7e"):
         for body in (data, encode_bytes(data), encode([data, [data, [data]]])):
             try:

@@ -17,52 +17,52 @@ OUTER_CODE = assemble(
 )
 
 
-def chain_of(new_chain: Any, code: bytes) -> Any:
+def chain_with_code(new_chain: Any, code: bytes) -> Any:
     return new_chain(
         {
-            OUTER: Account(1, 0, Code.of(code), None),
-            INNER: Account(1, 0, Code.of(INNER_CODE), None),
-            READER: Account(0, 5, Code.of(b""), None),
+            OUTER: Account(1, 0, Code.from_bytes(code), None),
+            INNER: Account(1, 0, Code.from_bytes(INNER_CODE), None),
+            READER: Account(0, 5, Code.from_bytes(b""), None),
         }
     )
 
 
-def test_everything_touched_is_listed_also_by_frames_that_reverted(new_chain: Any) -> None:
-    chain = chain_of(new_chain, OUTER_CODE)
-    made = create_access_list(chain.spec, chain.head, chain.state, sender=SENDER, to=OUTER)
+def test_lists_all_accesses_including_reverted_frames(new_chain: Any) -> None:
+    chain = chain_with_code(new_chain, OUTER_CODE)
+    result = create_access_list(chain.spec, chain.head, chain.state, sender=SENDER, to=OUTER)
     # The callee is warm anyway and is named for its slots alone; the precompile is not named at all.
-    assert made.access_list == ((OUTER, (1,)), (INNER, (5, 6)), (READER, ()))
-    assert made.error is None
-    again = call(chain.spec, chain.head, chain.state, sender=SENDER, to=OUTER, access_list=made.access_list)
-    assert again.gas_used == made.gas_used
+    assert result.access_list == ((OUTER, (1,)), (INNER, (5, 6)), (READER, ()))
+    assert result.error is None
+    again = call(chain.spec, chain.head, chain.state, sender=SENDER, to=OUTER, access_list=result.access_list)
+    assert again.gas_used == result.gas_used
 
 
-def test_a_failing_message_says_why_and_is_listed_all_the_same(new_chain: Any) -> None:
-    chain = chain_of(new_chain, OUTER_CODE)
-    made = create_access_list(chain.spec, chain.head, chain.state, sender=SENDER, to=INNER)
-    assert made.access_list == ((INNER, (5, 6)),)
-    assert made.error == "execution reverted"
+def test_failing_call_returns_error_and_access_list(new_chain: Any) -> None:
+    chain = chain_with_code(new_chain, OUTER_CODE)
+    result = create_access_list(chain.spec, chain.head, chain.state, sender=SENDER, to=INNER)
+    assert result.access_list == ((INNER, (5, 6)),)
+    assert result.error == "execution reverted"
 
 
-def test_what_depends_on_the_list_itself_is_found_in_further_rounds(new_chain: Any) -> None:
+def test_iterates_until_access_list_is_stable(new_chain: Any) -> None:
     # Slot 9 is read only when slot 1 is warm: without a list reading it costs 2,100.
     code = assemble("gas 1 sload pop gas swap1 sub 1000 lt @end jumpi 9 sload pop end: stop")
-    chain = chain_of(new_chain, code)
-    made = create_access_list(chain.spec, chain.head, chain.state, sender=SENDER, to=OUTER)
-    assert made.access_list == ((OUTER, (1, 9)),)
+    chain = chain_with_code(new_chain, code)
+    result = create_access_list(chain.spec, chain.head, chain.state, sender=SENDER, to=OUTER)
+    assert result.access_list == ((OUTER, (1, 9)),)
 
 
-def test_a_list_that_is_given_is_kept(new_chain: Any) -> None:
-    chain = chain_of(new_chain, assemble("stop"))
+def test_keeps_supplied_access_list(new_chain: Any) -> None:
+    chain = chain_with_code(new_chain, assemble("stop"))
     given = ((READER, (3,)),)
-    made = create_access_list(chain.spec, chain.head, chain.state, sender=SENDER, to=OUTER, access_list=given)
-    assert made.access_list == given
+    result = create_access_list(chain.spec, chain.head, chain.state, sender=SENDER, to=OUTER, access_list=given)
+    assert result.access_list == given
 
 
-def test_a_creation(new_chain: Any) -> None:
-    chain = chain_of(new_chain, OUTER_CODE)
+def test_lists_accesses_of_contract_creation(new_chain: Any) -> None:
+    chain = chain_with_code(new_chain, OUTER_CODE)
     initcode = assemble(f"7 4 sstore 0x{INNER.hex()} extcodesize pop push0 push0 return")
-    made = create_access_list(chain.spec, chain.head, chain.state, sender=SENDER, data=initcode)
-    places = dict(made.access_list)
+    result = create_access_list(chain.spec, chain.head, chain.state, sender=SENDER, data=initcode)
+    places = dict(result.access_list)
     assert places.pop(INNER) == ()
     assert list(places.values()) == [(4,)]  # the slots of the contract being created

@@ -15,12 +15,12 @@ from flashblocks.execution.state.world import Account
 TARGET = b"\x61" * 20
 
 
-def with_code(new_chain: Any, source: str) -> Any:
-    return new_chain({TARGET: Account(1, 5, Code.of(assemble(source)), None)})
+def chain_with_code(new_chain: Any, source: str) -> Any:
+    return new_chain({TARGET: Account(1, 5, Code.from_bytes(assemble(source)), None)})
 
 
 def test_output_logs_and_gas(new_chain: Any) -> None:
-    chain = with_code(new_chain, "7 push0 mstore 9 32 push0 log1 32 push0 return")
+    chain = chain_with_code(new_chain, "7 push0 mstore 9 32 push0 log1 32 push0 return")
     result = call(chain.spec, chain.head, chain.state, to=TARGET)
     assert result.output == (7).to_bytes(32, "big")
     assert result.error is None
@@ -28,8 +28,8 @@ def test_output_logs_and_gas(new_chain: Any) -> None:
     assert 21_000 < result.gas_used < 25_000
 
 
-def test_a_revert_gives_its_data(new_chain: Any) -> None:
-    chain = with_code(new_chain, "7 push0 mstore 32 push0 revert")
+def test_revert_returns_its_data(new_chain: Any) -> None:
+    chain = chain_with_code(new_chain, "7 push0 mstore 32 push0 revert")
     result = call(chain.spec, chain.head, chain.state, to=TARGET)
     assert (result.error, result.output) == ("execution reverted", b"")
     assert result.revert_data == (7).to_bytes(32, "big")
@@ -38,8 +38,8 @@ def test_a_revert_gives_its_data(new_chain: Any) -> None:
     assert caught.value.revert_data == (7).to_bytes(32, "big")
 
 
-def test_overrides_reach_everything_and_last_only_for_the_call(new_chain: Any, wallets: list[bytes]) -> None:
-    chain = with_code(new_chain, "3 sload push0 mstore 32 push0 return")
+def test_state_overrides_apply_only_to_the_call(new_chain: Any, wallets: list[bytes]) -> None:
+    chain = chain_with_code(new_chain, "3 sload push0 mstore 32 push0 return")
     poor = b"\x99" * 20
     overrides = {
         TARGET: AccountOverride(state={3: 44}),
@@ -68,8 +68,8 @@ def test_creation_returns_the_deployed_code(chain: Any, wallets: list[bytes]) ->
         "gas 60000 lt @fine jumpi push0 push0 revert fine: stop",  # needs more gas than it uses
     ],
 )
-def test_an_estimate_suffices_and_is_not_lavish(new_chain: Any, source: str) -> None:
-    chain = with_code(new_chain, source)
+def test_estimate_is_sufficient_and_tight(new_chain: Any, source: str) -> None:
+    chain = chain_with_code(new_chain, source)
     estimate = estimate_gas(chain.spec, chain.head, chain.state, to=TARGET)
     assert call(chain.spec, chain.head, chain.state, to=TARGET, gas=estimate).error is None
     smaller = int(estimate * 0.95)
@@ -79,15 +79,15 @@ def test_an_estimate_suffices_and_is_not_lavish(new_chain: Any, source: str) -> 
         assert "intrinsic gas too low" in str(error)
 
 
-def test_a_price_below_the_base_fee_is_refused_as_a_transaction_would_be(chain: Any, wallets: list[bytes]) -> None:
+def test_rejects_gas_price_below_base_fee(chain: Any, wallets: list[bytes]) -> None:
     for method in (call, estimate_gas):
         with pytest.raises(InvalidTransaction, match="max fee per gas less than block base fee"):
             method(chain.spec, chain.head, chain.state, sender=wallets[1], to=TARGET, gas_price=1)
 
 
-def test_the_price_of_a_call_is_the_base_fee_and_the_tip(new_chain: Any, wallets: list[bytes]) -> None:
+def test_gas_price_is_base_fee_plus_tip(new_chain: Any, wallets: list[bytes]) -> None:
     """GASPRICE - BASEFEE, as geth and reth answer it; without any fee both read as 0."""
-    chain = with_code(new_chain, "basefee gasprice sub push0 mstore 32 push0 return")
+    chain = chain_with_code(new_chain, "basefee gasprice sub push0 mstore 32 push0 return")
     fee = chain.head.base_fee_per_gas
 
     def paid(**fees: int) -> int:
@@ -105,14 +105,14 @@ def test_the_price_of_a_call_is_the_base_fee_and_the_tip(new_chain: Any, wallets
             run(chain.spec, chain.head, chain.state, sender=wallets[1], to=TARGET, gas_price=0, tip=1)
 
 
-def test_a_call_may_pretend_a_blob_base_fee(new_chain: Any) -> None:
-    chain = with_code(new_chain, "blobbasefee push0 mstore 32 push0 return")
-    for pretended, read in ((None, 1), (7, 7)):
-        result = call(chain.spec, chain.head, chain.state, to=TARGET, blob_base_fee=pretended)
+def test_overrides_blob_base_fee(new_chain: Any) -> None:
+    chain = chain_with_code(new_chain, "blobbasefee push0 mstore 32 push0 return")
+    for override, read in ((None, 1), (7, 7)):
+        result = call(chain.spec, chain.head, chain.state, to=TARGET, blob_base_fee=override)
         assert int.from_bytes(result.output, "big") == read
 
 
-def test_an_estimate_for_who_has_no_money_says_so(chain: Any) -> None:
+def test_estimate_reports_insufficient_funds(chain: Any) -> None:
     poor, to = b"\x71" * 20, b"\x62" * 20
     with pytest.raises(InvalidTransaction, match=rf"insufficient funds .* have 0 want {21_000 * 10**9}$"):
         estimate_gas(chain.spec, chain.head, chain.state, sender=poor, to=to, gas_price=10**9)
@@ -128,15 +128,15 @@ def test_estimates_of_transfers_are_exact(chain: Any, wallets: list[bytes]) -> N
         estimate_gas(chain.spec, chain.head, chain.state, sender=to, to=to, value=1)
 
 
-def test_an_endless_loop_is_told_as_allowance(new_chain: Any) -> None:
-    chain = with_code(new_chain, "x: @x jump")
+def test_endless_loop_estimate_exceeds_allowance(new_chain: Any) -> None:
+    chain = chain_with_code(new_chain, "x: @x jump")
     with pytest.raises(CallReverted, match="gas required exceeds allowance"):
         estimate_gas(chain.spec, chain.head, chain.state, to=TARGET, gas=200_000)
     assert call(chain.spec, chain.head, chain.state, to=TARGET, gas=200_000).error == "out of gas"
 
 
 def test_a_call_stops_at_its_deadline(new_chain: Any) -> None:
-    chain = with_code(new_chain, "x: @x jump")
+    chain = chain_with_code(new_chain, "x: @x jump")
     for run in (call, estimate_gas):
         ticks = iter(range(10**9))
         with pytest.raises(OutOfTime):
@@ -144,12 +144,14 @@ def test_a_call_stops_at_its_deadline(new_chain: Any) -> None:
         assert next(ticks) < 30
 
 
-def test_a_long_precompile_lets_others_have_their_turn(new_chain: Any) -> None:
+def test_long_precompile_respects_deadline(new_chain: Any) -> None:
     """A round of BLAKE2F costs one gas, and a call may have millions."""
-    chain = with_code(new_chain, "calldatasize push0 push0 calldatacopy 64 push0 calldatasize push0 9 gas staticcall")
-    looks = count()
+    chain = chain_with_code(
+        new_chain, "calldatasize push0 push0 calldatacopy 64 push0 calldatasize push0 9 gas staticcall"
+    )
+    clock_reads = count()
     run = partial(
-        call, chain.spec, chain.head, chain.state, to=TARGET, deadline=200.0, clock=lambda: float(next(looks))
+        call, chain.spec, chain.head, chain.state, to=TARGET, deadline=200.0, clock=lambda: float(next(clock_reads))
     )
     assert run(data=(12).to_bytes(4, "big") + bytes(209), gas=30_000_000).error is None
     with pytest.raises(OutOfTime):

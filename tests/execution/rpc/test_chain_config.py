@@ -14,7 +14,7 @@ def config_at(timestamp: int) -> tuple[Any, bytes]:
     return chain_config(spec, block.header, timestamp), block.hash
 
 
-def test_what_holds_and_what_is_planned() -> None:
+def test_reports_current_next_and_last_fork() -> None:
     found, genesis_hash = config_at(START)
     assert [found[name]["activationTime"] for name in ("current", "next", "last")] == [0, JOVIAN, KARST]
     assert found["current"]["forkId"] == f"0x{zlib.crc32(genesis_hash):08x}"
@@ -26,7 +26,7 @@ def test_what_holds_and_what_is_planned() -> None:
     assert after == {"current": found["last"], "last": None, "next": None}
 
 
-def test_the_shape_is_the_proposal_s() -> None:
+def test_response_format_matches_eip_7910() -> None:
     config = config_at(KARST)[0]["current"]
     members = ["activationTime", "blobSchedule", "chainId", "forkId", "precompiles", "systemContracts"]
     assert list(config) == members

@@ -11,44 +11,44 @@ from flashblocks.execution.rpc.fee_history import TIP_WEI_DEFAULT, fee_history, 
 from flashblocks.wire.hexadecimal import WireError
 
 
-def blocks_of(forge: Any, tips: list[list[int]]) -> list[ChainBlock]:
-    header, state, made = forge.block.header, forge.state, []
+def blocks_with_tips(forge: Any, tips: list[list[int]]) -> list[ChainBlock]:
+    header, state, built = forge.block.header, forge.state, []
     nonces = [0] * 10
-    for wanted in tips:
+    for block_tips in tips:
         raws = []
-        for account, tip in enumerate(wanted):
+        for account, tip in enumerate(block_tips):
             raws.append(forge.transfer(account, nonces[account], tip=tip))
             nonces[account] += 1
         sealed = forge.seal(header, state, raws)
         transactions = tuple(decode_transaction(raw) for raw in sealed.transactions)
-        made.append(ChainBlock(sealed.header, transactions, sealed.receipts, sealed.state))
+        built.append(ChainBlock(sealed.header, transactions, sealed.receipts, sealed.state))
         header, state = sealed.header, sealed.state
-    return made
+    return built
 
 
-def test_history(forge: Any) -> None:
-    blocks = blocks_of(forge, [[5, 1, 3, 2, 4], []])
-    answer = fee_history(forge.spec, blocks, [0, 20, 50, 100])
-    assert answer["oldestBlock"] == "0x1"
-    assert answer["reward"] == [["0x1", "0x1", "0x3", "0x5"], ["0x0"] * 4]
-    assert len(answer["baseFeePerGas"]) == 3
-    fees = [int(fee, 16) for fee in answer["baseFeePerGas"]]
+def test_history(block_factory: Any) -> None:
+    blocks = blocks_with_tips(block_factory, [[5, 1, 3, 2, 4], []])
+    response = fee_history(block_factory.spec, blocks, [0, 20, 50, 100])
+    assert response["oldestBlock"] == "0x1"
+    assert response["reward"] == [["0x1", "0x1", "0x3", "0x5"], ["0x0"] * 4]
+    assert len(response["baseFeePerGas"]) == 3
+    fees = [int(fee, 16) for fee in response["baseFeePerGas"]]
     assert fees[:2] == [block.header.base_fee_per_gas for block in blocks] and fees[2] < fees[1]
-    assert answer["gasUsedRatio"] == [block.header.gas_used / block.header.gas_limit for block in blocks]
-    assert "reward" not in fee_history(forge.spec, blocks, [])
+    assert response["gasUsedRatio"] == [block.header.gas_used / block.header.gas_limit for block in blocks]
+    assert "reward" not in fee_history(block_factory.spec, blocks, [])
 
 
-def test_gas_weighs_the_percentiles(forge: Any) -> None:
-    (block,) = blocks_of(forge, [[1, 9]])
+def test_percentiles_are_weighted_by_gas(block_factory: Any) -> None:
+    (block,) = blocks_with_tips(block_factory, [[1, 9]])
     heavy = msgspec.structs.replace(block.receipts[2], gas_used=210_000)
     weighted = ChainBlock(block.header, block.transactions, (*block.receipts[:2], heavy), None)
-    assert fee_history(forge.spec, [weighted], [9, 10])["reward"] == [["0x1", "0x9"]]
+    assert fee_history(block_factory.spec, [weighted], [9, 10])["reward"] == [["0x1", "0x9"]]
 
 
-def test_the_suggested_tip_rises_only_where_no_further_transaction_fits(forge: Any) -> None:
+def test_suggested_tip_rises_only_when_block_is_full(block_factory: Any) -> None:
     """op-geth's rule: where all pay 1, 1.1 is suggested, and of 1, 10 and 100 a tenth more than 10."""
     unit = 10**8
-    one, other = blocks_of(forge, [[unit, unit], [10 * unit, unit, 100 * unit]])
+    one, other = blocks_with_tips(block_factory, [[unit, unit], [10 * unit, unit, 100 * unit]])
     assert suggested_tip(one) == suggested_tip(other) == TIP_WEI_DEFAULT == 1_000_000, "there is plenty of room"
     largest = max(receipt.gas_used for receipt in one.receipts)
 
@@ -63,7 +63,7 @@ def test_the_suggested_tip_rises_only_where_no_further_transaction_fits(forge: A
 
 
 @pytest.mark.parametrize("value", [5, [101], [-1], [50, 10], ["1"], [True], [1] * 101])
-def test_what_are_no_percentiles(value: Any) -> None:
+def test_rejects_invalid_percentiles(value: Any) -> None:
     with pytest.raises(WireError):
         read_percentiles(value)
 

@@ -27,11 +27,11 @@ def panic(code: int) -> bytes:
         (bytes.fromhex("08c379a0") + b"\xff" * 64, None),
     ],
 )
-def test_reasons(data: bytes, reason: str | None) -> None:
+def test_decodes_revert_reasons(data: bytes, reason: str | None) -> None:
     assert revert_reason(data) == reason
 
 
-def test_errors() -> None:
+def test_maps_failures_to_rpc_errors() -> None:
     reverted = revert_error("execution reverted", error_string(b"no"))
     assert (reverted.code, str(reverted), reverted.data) == (
         3,

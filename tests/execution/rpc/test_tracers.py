@@ -6,19 +6,19 @@ from typing import Any
 import orjson
 import pytest
 
-from flashblocks.execution.evm import running
+from flashblocks.execution.evm import backend
 from flashblocks.execution.evm.assembler import assemble
-from flashblocks.execution.rpc.arguments import overrides
-from flashblocks.execution.rpc.tracers.again import trace_call
+from flashblocks.execution.rpc.arguments import parse_state_overrides
 from flashblocks.execution.rpc.tracers.call_tree import CallTracer
 from flashblocks.execution.rpc.tracers.flat_calls import FlatCallTracer
-from flashblocks.execution.rpc.tracers.options import trace_options
-from flashblocks.execution.rpc.tracers.room import Room, TraceTooLarge
+from flashblocks.execution.rpc.tracers.options import parse_trace_options
+from flashblocks.execution.rpc.tracers.reexecution import trace_call
+from flashblocks.execution.rpc.tracers.size_budget import TraceSizeBudget, TraceTooLarge
 from flashblocks.wire.hexadecimal import WireError, to_bytes
-from tests.execution.forge import Forge
+from tests.execution.block_factory import BlockFactory
 
-FORGE = Forge()
-CALLER, PLACE, OTHER = (f"0x{number:040x}" for number in (0xCC, 0xAA, 0xBB))
+BLOCK_FACTORY = BlockFactory()
+CALLER, CONTRACT, OTHER = (f"0x{number:040x}" for number in (0xCC, 0xAA, 0xBB))
 WORD = {number: f"0x{number:064x}" for number in (0, 5, 42)}
 CODE = "0x60055f55602a5f5fa15f5f5f5f5f60bb61fffff150602a5f5260205ff3"  # stores, logs, calls OTHER, returns 42
 REVERTS = "0x60015ffd"
@@ -28,27 +28,29 @@ CODE_HASHES = {
 }
 
 
-def traced(config: Any = None, *, code: str = CODE, other: str = REVERTS, gas: int = 100_000, room: int = 10**6) -> Any:
-    accounts = overrides({PLACE: {"code": code}, OTHER: {"code": other}, CALLER: {"balance": "0x64"}})
-    told = trace_call(
-        FORGE.spec,
-        FORGE.block.header,
-        FORGE.state,
-        config if callable(config) else trace_options(config).make,
-        Room(room),
+def run_trace(
+    config: Any = None, *, code: str = CODE, other: str = REVERTS, gas: int = 100_000, budget: int = 10**6
+) -> Any:
+    accounts = parse_state_overrides({CONTRACT: {"code": code}, OTHER: {"code": other}, CALLER: {"balance": "0x64"}})
+    trace = trace_call(
+        BLOCK_FACTORY.spec,
+        BLOCK_FACTORY.block.header,
+        BLOCK_FACTORY.state,
+        config if callable(config) else parse_trace_options(config).create_tracer,
+        TraceSizeBudget(budget),
         gas=gas,
         sender=to_bytes(CALLER),
-        to=to_bytes(PLACE),
+        to=to_bytes(CONTRACT),
         value=1,
         overrides=accounts,
     )
-    return json.loads(orjson.dumps(told))
+    return json.loads(orjson.dumps(trace))
 
 
-def test_every_instruction() -> None:
-    told = traced()
-    steps = told.pop("structLogs")
-    assert told == {"gas": 46504, "failed": False, "returnValue": WORD[42]}
+def test_struct_logger_matches_geth() -> None:
+    trace = run_trace()
+    steps = trace.pop("structLogs")
+    assert trace == {"gas": 46504, "failed": False, "returnValue": WORD[42]}
     assert len(steps) == 25
     assert steps[2] == {
         "pc": 3,
@@ -65,19 +67,19 @@ def test_every_instruction() -> None:
     assert steps[-1] == {"pc": 28, "op": "RETURN", "gas": 53496, "gasCost": 0, "depth": 1, "stack": ["0x20", "0x0"]}
 
 
-def test_what_is_shown_of_an_instruction() -> None:
+def test_struct_logger_options() -> None:
     config = {"disableStack": True, "disableStorage": True, "enableMemory": True, "enableReturnData": True, "limit": 24}
-    steps = traced(config)["structLogs"]
+    steps = run_trace(config)["structLogs"]
     assert len(steps) == 24
     assert not any("stack" in step or "storage" in step for step in steps)
     assert steps[-1]["memory"] == [WORD[42]]
     assert steps[18]["returnData"] == "0x00"
 
 
-def test_the_tree_of_calls() -> None:
+def test_call_tracer_matches_geth() -> None:
     inner = {
         "type": "CALL",
-        "from": PLACE,
+        "from": CONTRACT,
         "to": OTHER,
         "value": "0x0",
         "gas": "0xcdce",
@@ -86,19 +88,19 @@ def test_the_tree_of_calls() -> None:
         "output": "0x00",
         "error": "execution reverted",
     }
-    outer = {"type": "CALL", "from": CALLER, "to": PLACE, "value": "0x1", "gas": "0x186a0", "gasUsed": "0xb5a8"}
+    outer = {"type": "CALL", "from": CALLER, "to": CONTRACT, "value": "0x1", "gas": "0x186a0", "gasUsed": "0xb5a8"}
     outer |= {"input": "0x", "output": WORD[42]}
-    log = {"address": PLACE, "topics": [WORD[42]], "data": "0x", "index": "0x0", "position": "0x0"}
-    with_log = traced({"tracer": "callTracer", "tracerConfig": {"withLog": True}})
+    log = {"address": CONTRACT, "topics": [WORD[42]], "data": "0x", "index": "0x0", "position": "0x0"}
+    with_log = run_trace({"tracer": "callTracer", "tracerConfig": {"withLog": True}})
     assert with_log == {**outer, "calls": [inner], "logs": [log]}
-    assert traced({"tracer": "callTracer", "tracerConfig": {"onlyTopCall": True}}) == outer
+    assert run_trace({"tracer": "callTracer", "tracerConfig": {"onlyTopCall": True}}) == outer
 
 
-def test_the_list_of_calls() -> None:
+def test_flat_call_tracer_matches_geth() -> None:
     """As geth's flatCallTracer has it, with Parity's words for errors."""
-    action = {"callType": "call", "from": CALLER, "to": PLACE, "gas": "0x186a0", "input": "0x", "value": "0x1"}
-    below = {"callType": "call", "from": PLACE, "to": OTHER, "gas": "0xcdce", "input": "0x", "value": "0x0"}
-    assert traced(lambda room, _: FlatCallTracer(room)) == [
+    action = {"callType": "call", "from": CALLER, "to": CONTRACT, "gas": "0x186a0", "input": "0x", "value": "0x1"}
+    below = {"callType": "call", "from": CONTRACT, "to": OTHER, "gas": "0xcdce", "input": "0x", "value": "0x0"}
+    assert run_trace(lambda budget, _: FlatCallTracer(budget)) == [
         {"type": "call", "action": action, "subtraces": 1, "traceAddress": []}
         | {"result": {"gasUsed": "0xb5a8", "output": WORD[42]}},
         {"type": "call", "action": below, "subtraces": 0, "traceAddress": [0]}
@@ -106,13 +108,13 @@ def test_the_list_of_calls() -> None:
     ]
 
 
-def test_a_thousand_calls_deep() -> None:
+def test_call_tracer_handles_maximum_call_depth() -> None:
     recursive = "0x" + assemble("push0 push0 push0 push0 push0 address gas call").hex()
-    told, depth = traced({"tracer": "callTracer"}, code=recursive, gas=2**40), 1
-    while "calls" in told:
-        (told,) = told["calls"]
+    trace, depth = run_trace({"tracer": "callTracer"}, code=recursive, gas=2**40), 1
+    while "calls" in trace:
+        (trace,) = trace["calls"]
         depth += 1
-    assert (depth, told["error"]) == (1026, "max call depth exceeded")
+    assert (depth, trace["error"]) == (1026, "max call depth exceeded")
 
 
 @pytest.mark.parametrize(
@@ -137,40 +139,42 @@ def test_a_thousand_calls_deep() -> None:
         ("invalid", 30_000, {"gasCost": 0}, "invalid opcode: INVALID"),
     ],
 )
-def test_the_instruction_that_failed(source: str, gas: int, step: dict[str, Any], error: str | None) -> None:
+def test_failing_instruction_cost_and_error_match_geth(
+    source: str, gas: int, step: dict[str, Any], error: str | None
+) -> None:
     """As op-geth has it: what it would have cost, and why it did not happen."""
     code = "0x" + assemble(source).hex()
-    last = traced(code=code, gas=gas)["structLogs"][-1]
+    last = run_trace(code=code, gas=gas)["structLogs"][-1]
     assert {name: last[name] for name in ("gasCost", "error") if name in last} == step
-    assert traced({"tracer": "callTracer"}, code=code, gas=gas)["error"] == (error or step["error"])
+    assert run_trace({"tracer": "callTracer"}, code=code, gas=gas)["error"] == (error or step["error"])
 
 
 def account(code: str, **more: Any) -> dict[str, Any]:
     return {"balance": "0x0", "code": code, "codeHash": CODE_HASHES[code], **more}
 
 
-def test_the_state_before() -> None:
-    told = traced({"tracer": "prestateTracer"})
-    assert {place: told[place] for place in (PLACE, OTHER, CALLER)} == {
-        PLACE: account(CODE, storage={WORD[0]: WORD[0]}),
+def test_prestate_tracer_matches_geth() -> None:
+    trace = run_trace({"tracer": "prestateTracer"})
+    assert {address: trace[address] for address in (CONTRACT, OTHER, CALLER)} == {
+        CONTRACT: account(CODE, storage={WORD[0]: WORD[0]}),
         OTHER: account(REVERTS),
         CALLER: {"balance": "0x64"},
     }
-    assert traced({"tracer": "prestateTracer", "tracerConfig": {"diffMode": True}}) == {
-        "pre": {PLACE: account(CODE), CALLER: {"balance": "0x64"}},
+    assert run_trace({"tracer": "prestateTracer", "tracerConfig": {"diffMode": True}}) == {
+        "pre": {CONTRACT: account(CODE), CALLER: {"balance": "0x64"}},
         "post": {
-            PLACE: {"balance": "0x1", "storage": {WORD[0]: WORD[5]}},
+            CONTRACT: {"balance": "0x1", "storage": {WORD[0]: WORD[5]}},
             CALLER: {"balance": "0x63", "nonce": 1},
         },
     }
 
 
-def test_what_costs_little_gas_cannot_fill_the_memory() -> None:
+def test_trace_size_budget_limits_memory() -> None:
     """A megabyte of input in every call: gas would pay for gigabytes of traces."""
     code = assemble("again: push0 push0 0x100000 push0 push0 0xbb gas call pop @again jump")
     for config in ({"tracer": "callTracer"}, {"enableMemory": True}):
         with pytest.raises(TraceTooLarge, match="trace too large: more than 10000000 bytes"):
-            traced(config, code="0x" + code.hex(), other="0x", gas=50_000_000, room=10**7)
+            run_trace(config, code="0x" + code.hex(), other="0x", gas=50_000_000, budget=10**7)
 
 
 @pytest.mark.parametrize(
@@ -187,13 +191,13 @@ def test_what_costs_little_gas_cannot_fill_the_memory() -> None:
         "callTracer",
     ],
 )
-def test_wishes_that_cannot_be_met(config: Any) -> None:
+def test_rejects_invalid_trace_options(config: Any) -> None:
     with pytest.raises(WireError):
-        trace_options(config)
+        parse_trace_options(config)
 
 
-def test_go_s_durations() -> None:
-    assert [trace_options({"timeout": given}).timeout_s for given in ("300ms", "1m30s", "2h")] == [0.3, 90, 7200]
+def test_parses_go_duration_timeouts() -> None:
+    assert [parse_trace_options({"timeout": given}).timeout_s for given in ("300ms", "1m30s", "2h")] == [0.3, 90, 7200]
 
 
 CALLS = {
@@ -212,22 +216,20 @@ DELEGATING = "0xef0100" + CALLER[2:]
 
 @pytest.mark.parametrize("other", [LOGGING, REVERTS, DELEGATING], ids=["logging", "reverting", "delegating"])
 @pytest.mark.parametrize("source", CALLS.values(), ids=CALLS)
-def test_revm_tells_the_calls_that_the_interpreter_sees(
-    source: str, other: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_revm_call_trace_matches_interpreter(source: str, other: str, monkeypatch: pytest.MonkeyPatch) -> None:
     pytest.importorskip("wasmtime")
     config = {"tracer": "callTracer", "tracerConfig": {"withLog": True}}
     code = "0x" + assemble(source).hex()
     with monkeypatch.context() as patch:
-        patch.setattr(running, "_interpret", None)
-        told = traced(config, code=code, other=other, gas=500_000)
-    assert told["calls"]
-    monkeypatch.setattr(CallTracer, "hears_calls_only", False)
-    assert traced(config, code=code, other=other, gas=500_000) == told
+        patch.setattr(backend, "_interpret", None)
+        trace = run_trace(config, code=code, other=other, gas=500_000)
+    assert trace["calls"]
+    monkeypatch.setattr(CallTracer, "traces_calls_only", False)
+    assert run_trace(config, code=code, other=other, gas=500_000) == trace
 
 
 @pytest.mark.parametrize("source", ["0xbb selfdestruct", "push0 push0 push0 push0 push0 0xbb 5 call", "1 jump"])
-def test_what_needs_a_closer_look_is_interpreted(source: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    told = traced({"tracer": "callTracer"}, code="0x" + assemble(source).hex())
-    monkeypatch.setattr(CallTracer, "hears_calls_only", False)
-    assert traced({"tracer": "callTracer"}, code="0x" + assemble(source).hex()) == told
+def test_call_tracer_falls_back_to_interpreter(source: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    trace = run_trace({"tracer": "callTracer"}, code="0x" + assemble(source).hex())
+    monkeypatch.setattr(CallTracer, "traces_calls_only", False)
+    assert run_trace({"tracer": "callTracer"}, code="0x" + assemble(source).hex()) == trace

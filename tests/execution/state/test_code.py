@@ -8,7 +8,7 @@ from flashblocks.execution.state.code import Code
 INTERESTING = st.sampled_from([0x5B, 0x5B, 0x5F, 0x60, 0x61, 0x62, 0x7F, 0x00, 0x80, 0xFE])
 
 
-def destinations_of(raw: bytes) -> set[int]:
+def reference_jump_destinations(raw: bytes) -> set[int]:
     """The yellow paper's definition (9.4.3), step by step."""
     found, at = set(), 0
     while at < len(raw):
@@ -21,18 +21,18 @@ def destinations_of(raw: bytes) -> set[int]:
 @given(st.lists(INTERESTING | st.integers(0, 255), min_size=1, max_size=120))
 def test_jump_destinations(code: list[int]) -> None:
     raw = bytes(code)
-    valid = Code.of(raw).jump_destinations
+    valid = Code.from_bytes(raw).jump_destinations
     assert len(valid) == len(raw)
-    assert {at for at, is_one in enumerate(valid) if is_one} == destinations_of(raw)
+    assert {at for at, is_one in enumerate(valid) if is_one} == reference_jump_destinations(raw)
 
 
-def test_a_push_cut_off_by_the_end() -> None:
+def test_push_truncated_by_end_of_code() -> None:
     for size in range(1, 33):
         for given_bytes in range(size):
             raw = b"\x5b" + bytes((0x5F + size,)) + b"\x5b" * given_bytes
-            assert Code.of(raw).jump_destinations == b"\1" + bytes(1 + given_bytes)
+            assert Code.from_bytes(raw).jump_destinations == b"\1" + bytes(1 + given_bytes)
 
 
-def test_the_worst_contract_costs_no_more_than_its_code() -> None:
+def test_jump_table_is_no_larger_than_code() -> None:
     raw = b"\x5b" * 24_576
-    assert Code.of(raw).jump_destinations == b"\1" * 24_576
+    assert Code.from_bytes(raw).jump_destinations == b"\1" * 24_576

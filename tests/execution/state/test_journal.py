@@ -23,11 +23,11 @@ ENVIRONMENT = Environment(901, 1, 1, bytes(20), 1, 1, bytes(32), ISTHMUS, lambda
 Model = dict[bytes, tuple[int, int, bytes, dict[int, int]]]
 
 
-def world_of(model: Model) -> WorldState:
+def state_from_model(model: Model) -> WorldState:
     accounts = {}
     for address, (nonce, balance, code, storage) in model.items():
         slots = update(None, {hashed_slot(slot): value for slot, value in storage.items() if value})
-        accounts[hashed_address(address)] = Account(nonce, balance, Code.of(code) if code else NO_CODE, slots)
+        accounts[hashed_address(address)] = Account(nonce, balance, Code.from_bytes(code) if code else NO_CODE, slots)
     return WorldState().with_accounts(accounts)
 
 
@@ -38,7 +38,7 @@ class JournalMachine(RuleBasedStateMachine):
     @initialize(storage=st.dictionaries(SLOTS, st.integers(1, 4)))
     def start(self, storage: dict[int, int]) -> None:
         self.model = {bytes([1]) * 20: (1, 5, b"\x60", dict(storage)), bytes([2]) * 20: (0, 7, b"", {})}
-        self.journal = BlockState(world_of(self.model), ENVIRONMENT)
+        self.journal = BlockState(state_from_model(self.model), ENVIRONMENT)
         self.journal.begin_transaction(frozenset())
         self.inner: list[tuple[int, Model]] = []
         self.marks: list[tuple[int, Model]] = []
@@ -107,7 +107,7 @@ class JournalMachine(RuleBasedStateMachine):
     @rule()
     def seal(self) -> None:
         self.next_transaction()
-        assert self.journal.world().root == world_of(self.model).root
+        assert self.journal.world_state().root == state_from_model(self.model).root
 
     @rule()
     def fork(self) -> None:
@@ -144,9 +144,9 @@ JournalMachine.TestCase.settings = settings(max_examples=60, stateful_step_count
 TestJournal = JournalMachine.TestCase
 
 
-def test_long_transactions_are_compacted_and_still_taken_back() -> None:
+def test_compacted_undo_log_still_reverts() -> None:
     model: Model = {bytes([1]) * 20: (1, 5, b"\x60", {0: 3})}
-    journal = BlockState(world_of(model), ENVIRONMENT)
+    journal = BlockState(state_from_model(model), ENVIRONMENT)
     journal.begin_transaction(frozenset())
     mark = journal.snapshot()
     for n in range(10_000):
@@ -154,6 +154,6 @@ def test_long_transactions_are_compacted_and_still_taken_back() -> None:
         journal.mark_storage_warm(bytes([1]) * 20, n)
     journal.begin_transaction(frozenset())
     assert len(journal.undo) == 3
-    journal.world()
+    journal.world_state()
     journal.revert(mark)
-    assert journal.world().root == world_of(model).root
+    assert journal.world_state().root == state_from_model(model).root

@@ -27,7 +27,7 @@ def next_state(chain: Any, seed: int) -> WorldState:
     return state
 
 
-def test_a_chain_of_differences_rebuilds_every_state(chain: Any) -> None:
+def test_sequence_of_diffs_rebuilds_every_state(chain: Any) -> None:
     states = [chain.state]
     for seed in range(5):
         states.append(next_state(chain, seed))
@@ -44,7 +44,7 @@ def test_a_chain_of_differences_rebuilds_every_state(chain: Any) -> None:
     assert back.root == states[0].root
 
 
-def test_a_difference_that_does_not_fit_is_refused(chain: Any) -> None:
+def test_rejects_inconsistent_diff(chain: Any) -> None:
     first = chain.state
     second = next_state(chain, 1)
     diff = second.diff(first)
@@ -63,15 +63,15 @@ def test_reading_a_state(chain: Any, wallets: list[bytes]) -> None:
     state = chain.state
     assert state.balance(wallets[0]) == 10_000 * 10**18
     assert (state.nonce(wallets[0]), state.code(wallets[0])) == (0, b"")
-    nobody = b"\xee" * 20
-    assert (state.balance(nobody), state.nonce(nobody), state.code(nobody), state.storage(nobody, 1)) == (0, 0, b"", 0)
-    assert state.storage_root(nobody) == WorldState().root
+    absent = b"\xee" * 20
+    assert (state.balance(absent), state.nonce(absent), state.code(absent), state.storage(absent, 1)) == (0, 0, b"", 0)
+    assert state.storage_root(absent) == WorldState().root
 
 
-def test_equal_code_is_one_object_and_is_freed_with_its_last_user() -> None:
+def test_code_is_interned_and_freed_with_last_reference() -> None:
     raw = bytes(range(200)) * 3
-    code = Code.of(raw)
-    assert Code.of(bytes(raw)) is code
+    code = Code.from_bytes(raw)
+    assert Code.from_bytes(bytes(raw)) is code
     assert Code.deferred(code.hash, lambda _: raw) is code
     state = WorldState().with_accounts({hashed_address(CONTRACT): Account(1, 0, code, None)})
     gone = weakref.ref(code)
@@ -82,7 +82,7 @@ def test_equal_code_is_one_object_and_is_freed_with_its_last_user() -> None:
     gc.collect()
     assert gone() is None
     assert state.account(CONTRACT) is None
-    assert Code.of(b"") is NO_CODE
+    assert Code.from_bytes(b"") is NO_CODE
 
 
 def test_dropped_states_are_freed(chain: Any) -> None:

@@ -5,12 +5,12 @@ from typing import Any
 import orjson
 from eth.exceptions import VMError
 
-from flashblocks.execution.errors import error_text
+from flashblocks.execution.errors import geth_error_text
 from flashblocks.execution.evm import opcodes as op
-from flashblocks.execution.evm.traced import Tracer
+from flashblocks.execution.evm.traced_frame import Tracer
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.execution.rpc.reverts import revert_reason
-from flashblocks.execution.rpc.tracers.room import Room
+from flashblocks.execution.rpc.tracers.size_budget import TraceSizeBudget
 from flashblocks.execution.state.block_state import BlockState
 from flashblocks.wire.hexadecimal import data, quantity
 
@@ -30,47 +30,49 @@ _KINDS = {
 class CallTracer(Tracer):
     """`first_log_index` is how many logs the block had before the transaction."""
 
-    hears_calls_only = True
+    traces_calls_only = True
 
     def __init__(
-        self, room: Room, *, only_top_call: bool = False, with_log: bool = False, first_log_index: int = 0
+        self, budget: TraceSizeBudget, *, only_top_call: bool = False, with_log: bool = False, first_log_index: int = 0
     ) -> None:
-        self._room, self._only_top_call, self._with_log = room, only_top_call, with_log
+        self._budget, self._only_top_call, self._with_log = budget, only_top_call, with_log
         self._log_index = first_log_index
-        self._open: list[dict[str, Any]] = []
+        self._call_stack: list[dict[str, Any]] = []
         self._logs_before: list[int] = []
         self._depth = 0
-        self._top: dict[str, Any] = {}
+        self._top_call: dict[str, Any] = {}
 
-    def begin(self, state: BlockState, tx: Transaction) -> None:
+    def on_tx_start(self, state: BlockState, tx: Transaction) -> None:
         """What is told of a transaction whose execution makes no call at all: a transfer."""
         self._tx = tx
         kind, to = (op.CREATE, b"") if tx.to is None else (op.CALL, tx.to)
-        self._top = self._call(kind, tx.sender, to, tx.data, tx.gas_limit, tx.value)
+        self._top_call = self._new_call(kind, tx.sender, to, tx.data, tx.gas_limit, tx.value)
 
-    def enter(self, kind: int, sender: bytes, to: bytes, data: bytes, gas: int, value: int | None) -> None:
+    def on_enter(self, kind: int, sender: bytes, to: bytes, data: bytes, gas: int, value: int | None) -> None:
         """Open a branch."""
         self._depth += 1
         if self._depth == 1:
-            self._top = self._call(kind, sender, to, data, self._tx.gas_limit, value)
-            self._open.append(self._top)
+            self._top_call = self._new_call(kind, sender, to, data, self._tx.gas_limit, value)
+            self._call_stack.append(self._top_call)
         elif not self._only_top_call:
-            self._open.append(self._call(kind, sender, to, data, gas, value))
+            self._call_stack.append(self._new_call(kind, sender, to, data, gas, value))
         self._logs_before.append(self._log_index)
 
-    def _call(self, kind: int, sender: bytes, to: bytes, given: bytes, gas: int, value: int | None) -> dict[str, Any]:
-        self._room.take(CALL_SIZE_BYTES + 2 * len(given))
+    def _new_call(
+        self, kind: int, sender: bytes, to: bytes, calldata: bytes, gas: int, value: int | None
+    ) -> dict[str, Any]:
+        self._budget.consume(CALL_SIZE_BYTES + 2 * len(calldata))
         call = {
             "type": _KINDS[kind],
             "from": data(sender),
             "gas": quantity(gas),
             "gasUsed": "0x0",
             "to": data(to),
-            "input": data(given),
+            "input": data(calldata),
         }
         return call if value is None else {**call, "value": quantity(value)}
 
-    def leave(self, gas_used: int, output: bytes, error: VMError | None) -> None:
+    def on_exit(self, gas_used: int, output: bytes, error: VMError | None) -> None:
         """Close it: what failed has no logs, nor has anything below it."""
         self._depth -= 1
         before = self._logs_before.pop()
@@ -78,33 +80,33 @@ class CallTracer(Tracer):
             self._log_index = before
         if self._depth and self._only_top_call:
             return
-        call = self._open.pop()
+        call = self._call_stack.pop()
         call["gasUsed"] = quantity(gas_used)
-        self._end(call, output, error)
-        if self._open:
-            self._open[-1].setdefault("calls", []).append(call)
+        self._record_outcome(call, output, error)
+        if self._call_stack:
+            self._call_stack[-1].setdefault("calls", []).append(call)
 
-    def _end(self, call: dict[str, Any], output: bytes, error: VMError | None) -> None:
+    def _record_outcome(self, call: dict[str, Any], output: bytes, error: VMError | None) -> None:
         if output:
-            self._room.take(2 * len(output))
+            self._budget.consume(2 * len(output))
             call["output"] = data(output)
         if error is None:
             return
-        call["error"] = error_text(error)
+        call["error"] = geth_error_text(error)
         if call["type"] in ("CREATE", "CREATE2"):
             del call["to"]
         reason = revert_reason(output)
         if reason is not None:
             call["revertReason"] = reason
-        _without_logs(call)
+        _clear_logs(call)
 
-    def log(self, address: bytes, topics: tuple[int, ...], data_: bytes) -> None:
+    def on_log(self, address: bytes, topics: tuple[int, ...], data_: bytes) -> None:
         """Write it down where it was written, with how many calls went before it there."""
         index, self._log_index = self._log_index, self._log_index + 1
         if not self._with_log or (self._only_top_call and self._depth > 1):
             return
-        self._room.take(CALL_SIZE_BYTES + 2 * len(data_))
-        call = self._open[-1]
+        self._budget.consume(CALL_SIZE_BYTES + 2 * len(data_))
+        call = self._call_stack[-1]
         call.setdefault("logs", []).append(
             {
                 "address": data(address),
@@ -115,41 +117,43 @@ class CallTracer(Tracer):
             }
         )
 
-    def end(self, gas_used: int, success: bool) -> None:
+    def on_tx_end(self, gas_used: int, success: bool) -> None:
         """The whole transaction's gas is the outermost call's."""
-        self._top["gasUsed"] = quantity(gas_used)
-        if not success and "error" not in self._top:  # it ended before anything ran
-            self._top["error"] = "failed deposit transaction" if self._tx.is_deposit else "contract address collision"
+        self._top_call["gasUsed"] = quantity(gas_used)
+        if not success and "error" not in self._top_call:  # it ended before anything ran
+            self._top_call["error"] = (
+                "failed deposit transaction" if self._tx.is_deposit else "contract address collision"
+            )
 
     def result(self) -> orjson.Fragment:
         """The outermost call."""
-        return orjson.Fragment(_encoded(self._top))
+        return orjson.Fragment(_encode_call_tree(self._top_call))
 
 
-def _encoded(top: dict[str, Any]) -> bytes:
+def _encode_call_tree(top: dict[str, Any]) -> bytes:
     """The tree as JSON; it may be a thousand calls deep, which is more than encoders take."""
     written: list[bytes] = []
-    waiting: list[dict[str, Any] | bytes] = [top]
-    while waiting:
-        one = waiting.pop()
-        if isinstance(one, bytes):
-            written.append(one)
+    stack: list[dict[str, Any] | bytes] = [top]
+    while stack:
+        node = stack.pop()
+        if isinstance(node, bytes):
+            written.append(node)
             continue
-        below = one.pop("calls", ())
-        call = orjson.dumps(one)
-        if below:
+        children = node.pop("calls", ())
+        call = orjson.dumps(node)
+        if children:
             call = call[:-1] + b',"calls":['
-            waiting.append(b"]}")
-            for position in range(len(below) - 1, -1, -1):
-                waiting += [below[position], b","] if position else [below[position]]
+            stack.append(b"]}")
+            for position in range(len(children) - 1, -1, -1):
+                stack += [children[position], b","] if position else [children[position]]
         written.append(call)
     return b"".join(written)
 
 
-def _without_logs(call: dict[str, Any]) -> None:
+def _clear_logs(call: dict[str, Any]) -> None:
     """Take the logs away from a failed call and all below it that were not taken away before."""
-    waiting = [call]
-    while waiting:
-        one = waiting.pop()
-        one.pop("logs", None)
-        waiting += [below for below in one.get("calls", ()) if "error" not in below]
+    stack = [call]
+    while stack:
+        node = stack.pop()
+        node.pop("logs", None)
+        stack += [child for child in node.get("calls", ()) if "error" not in child]

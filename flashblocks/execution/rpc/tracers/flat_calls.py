@@ -4,7 +4,7 @@ from typing import Any
 
 from flashblocks.execution.rpc.tracers.call_tree import CallTracer
 
-WAY_SIZE_BYTES = 8  # of each of its steps, in memory
+TRACE_ADDRESS_ITEM_BYTES = 8  # of each of its steps, in memory
 
 _PRECOMPILES = {*range(1, 0x12), 0x100}
 _ERRORS = {"execution reverted": "Reverted", "out of gas": "Out of gas"}
@@ -16,17 +16,17 @@ class FlatCallTracer(CallTracer):
     def result(self) -> list[dict[str, Any]]:  # type: ignore[override]
         """Parents before their children."""
         flat = []
-        waiting: list[tuple[dict[str, Any], list[int]]] = [(self._top, [])]
-        while waiting:
-            call, way = waiting.pop()
-            self._room.take(WAY_SIZE_BYTES * len(way))
-            below = [each for each in call.get("calls", ()) if int(each.get("to", "0x0"), 16) not in _PRECOMPILES]
-            flat.append({**_flat(call), "subtraces": len(below), "traceAddress": way})
-            waiting += reversed([(each, [*way, position]) for position, each in enumerate(below)])
+        stack: list[tuple[dict[str, Any], list[int]]] = [(self._top_call, [])]
+        while stack:
+            call, trace_address = stack.pop()
+            self._budget.consume(TRACE_ADDRESS_ITEM_BYTES * len(trace_address))
+            children = [each for each in call.get("calls", ()) if int(each.get("to", "0x0"), 16) not in _PRECOMPILES]
+            flat.append({**_to_parity_trace(call), "subtraces": len(children), "traceAddress": trace_address})
+            stack += reversed([(each, [*trace_address, position]) for position, each in enumerate(children)])
         return flat
 
 
-def _flat(call: dict[str, Any]) -> dict[str, Any]:
+def _to_parity_trace(call: dict[str, Any]) -> dict[str, Any]:
     kind, value = call["type"], call.get("value", "0x0")
     if kind == "SELFDESTRUCT":
         action = {"address": call["from"], "balance": value, "refundAddress": call["to"]}
@@ -35,13 +35,13 @@ def _flat(call: dict[str, Any]) -> dict[str, Any]:
     output = call.get("output", "0x")
     if kind.startswith("CREATE"):
         action |= {"init": call["input"], "creationMethod": kind.lower()}
-        told = {"type": "create", "action": action}
+        trace = {"type": "create", "action": action}
         result = {"address": call.get("to"), "code": output, "gasUsed": call["gasUsed"]}
     else:
         action |= {"to": call["to"], "input": call["input"], "callType": kind.lower()}
-        told = {"type": "call", "action": action}
+        trace = {"type": "call", "action": action}
         result = {"gasUsed": call["gasUsed"], "output": output}
     error = call.get("error")
     if error is None:
-        return {**told, "result": result}
-    return {**told, "error": _ERRORS.get(error, error), "result": result if told["type"] == "call" else None}
+        return {**trace, "result": result}
+    return {**trace, "error": _ERRORS.get(error, error), "result": result if trace["type"] == "call" else None}

@@ -8,107 +8,112 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from flashblocks.execution.rpc.tracers.room import Room
+from flashblocks.execution.rpc.tracers.size_budget import TraceSizeBudget
 from flashblocks.wire.duration import to_seconds
 from flashblocks.wire.hexadecimal import WireError, shown, to_int, to_object
 
 if TYPE_CHECKING:
-    from flashblocks.execution.evm.traced import Tracer
+    from flashblocks.execution.evm.traced_frame import Tracer
 
-MakeTracer = Callable[[Room, int], "Tracer"]
+TracerFactory = Callable[[TraceSizeBudget, int], "Tracer"]
 """A new tracer for one transaction, before which its block has so many logs."""
 
 
 class TraceOptions(msgspec.Struct, frozen=True):
     """`timeout_s` is None where the caller names none."""
 
-    make: MakeTracer
+    create_tracer: TracerFactory
     timeout_s: float | None
 
 
-def trace_options(value: Any) -> TraceOptions:
+def parse_trace_options(value: Any) -> TraceOptions:
     """Read the configuration object, or its absence; raises WireError."""
     config: Mapping[str, Any] = {} if value is None else to_object(value, "trace config")
     name = config.get("tracer") or ""
     given = config.get("tracerConfig")
     tracer_config: Mapping[str, Any] = {} if given is None else to_object(given, "tracerConfig")
-    makers = {"": _instructions, "callTracer": _calls, "prestateTracer": _prestate, "noopTracer": _noop}
-    if not isinstance(name, str) or name not in makers:
+    factories = {
+        "": _struct_logger_factory,
+        "callTracer": _call_tracer_factory,
+        "prestateTracer": _prestate_tracer_factory,
+        "noopTracer": _noop_tracer_factory,
+    }
+    if not isinstance(name, str) or name not in factories:
         raise WireError(
             f"tracer {shown(name)} is not here: callTracer, prestateTracer, noopTracer, or none for every step"
         )
-    return TraceOptions(makers[name](tracer_config if name else config), _duration(config.get("timeout")))
+    return TraceOptions(factories[name](tracer_config if name else config), _parse_timeout(config.get("timeout")))
 
 
-def _instructions(config: Mapping[str, Any]) -> MakeTracer:
+def _struct_logger_factory(config: Mapping[str, Any]) -> TracerFactory:
     flags = {
-        "memory": _flag(config, "enableMemory"),
-        "stack": not _flag(config, "disableStack"),
-        "storage": not _flag(config, "disableStorage"),
-        "return_data": _flag(config, "enableReturnData"),
+        "memory": _parse_flag(config, "enableMemory"),
+        "stack": not _parse_flag(config, "disableStack"),
+        "storage": not _parse_flag(config, "disableStorage"),
+        "return_data": _parse_flag(config, "enableReturnData"),
     }
-    limit = _number(config.get("limit"))
+    limit = _parse_limit(config.get("limit"))
 
-    def make(room: Room, _: int) -> "Tracer":
-        from flashblocks.execution.rpc.tracers.instructions import InstructionTracer, Shown
+    def create(budget: TraceSizeBudget, _: int) -> "Tracer":
+        from flashblocks.execution.rpc.tracers.struct_logger import StructLogger, StructLoggerConfig
 
-        return InstructionTracer(Shown(**flags, limit=limit), room)
+        return StructLogger(StructLoggerConfig(**flags, limit=limit), budget)
 
-    return make
+    return create
 
 
-def _calls(config: Mapping[str, Any]) -> MakeTracer:
-    top, logs = _flag(config, "onlyTopCall"), _flag(config, "withLog")
+def _call_tracer_factory(config: Mapping[str, Any]) -> TracerFactory:
+    top, logs = _parse_flag(config, "onlyTopCall"), _parse_flag(config, "withLog")
 
-    def make(room: Room, index: int) -> "Tracer":
+    def create(budget: TraceSizeBudget, index: int) -> "Tracer":
         from flashblocks.execution.rpc.tracers.call_tree import CallTracer
 
-        return CallTracer(room, only_top_call=top, with_log=logs, first_log_index=index)
+        return CallTracer(budget, only_top_call=top, with_log=logs, first_log_index=index)
 
-    return make
+    return create
 
 
-def _prestate(config: Mapping[str, Any]) -> MakeTracer:
+def _prestate_tracer_factory(config: Mapping[str, Any]) -> TracerFactory:
     flags = {
-        "diff": _flag(config, "diffMode"),
-        "code": not _flag(config, "disableCode"),
-        "storage": not _flag(config, "disableStorage"),
-        "empty": _flag(config, "includeEmpty"),
+        "diff": _parse_flag(config, "diffMode"),
+        "code": not _parse_flag(config, "disableCode"),
+        "storage": not _parse_flag(config, "disableStorage"),
+        "empty": _parse_flag(config, "includeEmpty"),
     }
     if flags["diff"] and flags["empty"]:
         raise WireError("cannot use diffMode with includeEmpty")
 
-    def make(room: Room, _: int) -> "Tracer":
-        from flashblocks.execution.rpc.tracers.prestate import Prestate, PrestateTracer
+    def create(budget: TraceSizeBudget, _: int) -> "Tracer":
+        from flashblocks.execution.rpc.tracers.prestate import PrestateConfig, PrestateTracer
 
-        return PrestateTracer(Prestate(**flags), room)
+        return PrestateTracer(PrestateConfig(**flags), budget)
 
-    return make
+    return create
 
 
-def _noop(_: Mapping[str, Any]) -> MakeTracer:
-    def make(room: Room, index: int) -> "Tracer":
-        from flashblocks.execution.evm.traced import Tracer
+def _noop_tracer_factory(_: Mapping[str, Any]) -> TracerFactory:
+    def create(budget: TraceSizeBudget, index: int) -> "Tracer":
+        from flashblocks.execution.evm.traced_frame import Tracer
 
         return Tracer()
 
-    return make
+    return create
 
 
-def _flag(config: Mapping[str, Any], name: str) -> bool:
+def _parse_flag(config: Mapping[str, Any], name: str) -> bool:
     value = config.get(name)
     if not isinstance(value, bool | None):
         raise WireError(f"{name}: expected true or false")
     return bool(value)
 
 
-def _number(value: Any) -> int:
+def _parse_limit(value: Any) -> int:
     if value is None:
         return 0
     return value if isinstance(value, int) and not isinstance(value, bool) else to_int(value, "limit")
 
 
-def _duration(value: Any) -> float | None:
+def _parse_timeout(value: Any) -> float | None:
     """Seconds from Go's notation."""
     try:
         return None if value is None else to_seconds(value if isinstance(value, str) else shown(value))

@@ -1,0 +1,133 @@
+"""Two indexes over all blocks of a chain that cost tens of bytes per block where dictionaries cost hundreds.
+
+A week of two-second blocks is 302,400 of them, and an execution client keeps them all on disk. What it must have in
+memory to find them are the canonical hash of each height (32 bytes) and the place of each hash in the log (24 to 48).
+"""
+
+from array import array
+from collections.abc import Callable, Iterable
+
+HASH_BYTES = 32
+KEY_BYTES = 8
+INITIAL_CAPACITY = 1 << 10  # slots; a power of two
+LOAD_FACTOR_NUMERATOR, LOAD_FACTOR_DENOMINATOR = 2, 3  # grow when more than this part of the slots is taken
+REHASH_BATCH_SLOTS = 64  # slots; all at once would stop a client, and every other one at the same block, for a second
+
+
+Table = tuple["array[int]", "array[int]"]
+
+
+class BlockPositionIndex:
+    """Hash → place in the log, by open addressing on the first eight bytes of the hash.
+
+    Only these bytes are kept: `hash_at(place)` tells the whole hash, so that hashes with one beginning are told apart.
+    """
+
+    def __init__(self, hash_at: Callable[[int], bytes]) -> None:
+        self._hash_at = hash_at
+        # Keys, and places plus one (0 is an empty slot), then the smaller ones that they take over from, if any:
+        # exchanged together, as other threads look things up here.
+        self._tables: tuple[Table, ...] = (_empty_table(INITIAL_CAPACITY),)
+        self._count = self._rehashed = 0
+
+    def __len__(self) -> int:
+        return self._count
+
+    def get(self, block_hash: bytes) -> int | None:
+        """The place of a hash, or None."""
+        key = int.from_bytes(block_hash[:KEY_BYTES], "big")
+        for keys, positions in self._tables:
+            mask = len(keys) - 1
+            slot = key & mask
+            while position := positions[slot]:
+                if keys[slot] == key and self._hash_at(position - 1) == block_hash:
+                    return position - 1
+                slot = (slot + 1) & mask
+        return None
+
+    def __contains__(self, block_hash: bytes) -> bool:
+        return self.get(block_hash) is not None
+
+    def add(self, block_hash: bytes, position: int) -> None:
+        """Add a hash that is not there yet; its record must already be readable."""
+        newest = self._tables[0]
+        if (self._count + 1) * LOAD_FACTOR_DENOMINATOR > len(newest[0]) * LOAD_FACTOR_NUMERATOR:
+            newest = _empty_table(2 * len(newest[0]))
+            self._tables, self._rehashed = (newest, self._tables[0]), 0
+        _put(newest, int.from_bytes(block_hash[:KEY_BYTES], "big"), position + 1)
+        self._count += 1
+        if len(self._tables) > 1:
+            self._rehash_batch(newest, self._tables[1])
+
+    def _rehash_batch(self, larger: Table, smaller: Table) -> None:
+        begin = self._rehashed
+        self._rehashed += REHASH_BATCH_SLOTS
+        for key, position in zip(smaller[0][begin : self._rehashed], smaller[1][begin : self._rehashed], strict=True):
+            if position:
+                _put(larger, key, position)
+        if self._rehashed >= len(smaller[0]):
+            self._tables = (larger,)
+
+    @property
+    def size_bytes(self) -> int:
+        """What the tables take."""
+        return sum(2 * KEY_BYTES * len(keys) for keys, _ in self._tables)
+
+
+def _empty_table(slots: int) -> Table:
+    return array("Q", (0,)) * slots, array("Q", (0,)) * slots
+
+
+def _put(table: Table, key: int, position: int) -> None:
+    keys, positions = table
+    mask = len(keys) - 1
+    slot = key & mask
+    while positions[slot]:
+        slot = (slot + 1) & mask
+    keys[slot] = key
+    positions[slot] = position  # last: whoever looks meanwhile takes the slot for empty until then
+
+
+class CanonicalHashes:
+    """Height → hash of one unbroken chain: it grows and shrinks at its end, and once, at opening, at its beginning."""
+
+    def __init__(self, number: int, block_hash: bytes) -> None:
+        self._first = number
+        self._hashes = bytearray(block_hash)
+
+    @property
+    def first(self) -> int:
+        """The lowest number."""
+        return self._first
+
+    @property
+    def last(self) -> int:
+        """The highest number."""
+        return self._first + len(self._hashes) // HASH_BYTES - 1
+
+    def get(self, number: int) -> bytes | None:
+        """The hash at this height, or None outside the chain."""
+        if not self._first <= number <= self.last:
+            return None
+        at = (number - self._first) * HASH_BYTES
+        return bytes(self._hashes[at : at + HASH_BYTES])
+
+    def append(self, number: int, block_hash: bytes) -> None:
+        """The next height."""
+        assert number == self.last + 1 and len(block_hash) == HASH_BYTES
+        self._hashes += block_hash
+
+    def truncate_to(self, number: int) -> None:
+        """Forget everything above this height."""
+        assert self._first <= number <= self.last
+        del self._hashes[(number - self._first + 1) * HASH_BYTES :]
+
+    def prepend(self, ancestors: Iterable[tuple[int, bytes]]) -> None:
+        """Add what lies before the first height, newest first, without a gap."""
+        backwards = bytearray()
+        for number, block_hash in ancestors:
+            assert number == self._first - 1
+            self._first = number
+            backwards += block_hash[::-1]
+        backwards.reverse()  # of hashes written backwards each one is forwards again
+        self._hashes = backwards + self._hashes

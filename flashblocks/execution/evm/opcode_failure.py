@@ -1,0 +1,171 @@
+"""What geth says of an instruction that failed: why, and what it costs as far as geth had counted by then.
+
+Geth counts before it acts: the words on the stack, a constant price, the size of the memory, then the rest. Our frames
+know only that gas ran out, and where; this is asked once for a frame that fails, when somebody looks on.
+"""
+
+from typing import Any, NamedTuple
+
+from eth.exceptions import VMError
+
+from flashblocks.execution.evm import gas_costs
+from flashblocks.execution.evm import opcodes as op
+from flashblocks.execution.evm.assembler import opcode_name
+
+UINT64_END = 1 << 64
+MEMORY_END_BYTES = 0x1FFFFFFFE0  # where geth's arithmetic ends
+GAS_COLD_ACCOUNT_SURCHARGE = gas_costs.GAS_COLD_ACCOUNT - gas_costs.GAS_WARM
+INITCODE_SIZE_LIMIT_BYTES = 49_152  # EIP-3860
+OUT_OF_GAS = "out of gas"
+WRITE_PROTECTION_ERROR, REENTRANCY_SENTRY_ERROR = (
+    "out of gas: write protection",
+    "out of gas: not enough gas for reentrancy sentry",
+)
+
+# What geth calls an instruction's constant price, where it differs from py-evm's.
+_CONSTANT_GAS = {
+    **dict.fromkeys(
+        (op.BALANCE, op.EXTCODESIZE, op.EXTCODEHASH, op.EXTCODECOPY, *op.CALL_ARGUMENTS), gas_costs.GAS_WARM
+    ),
+    **dict.fromkeys((op.EXP, *range(op.LOG0, op.LOG4 + 1)), 0),
+}
+_STACK_INPUTS = {
+    **dict.fromkeys((*range(op.ADD, op.ADDMOD), op.EXP, op.SIGNEXTEND, *range(op.LT, op.CLZ), op.KECCAK256), 2),
+    **dict.fromkeys((op.MSTORE, op.MSTORE8, op.SSTORE, op.TSTORE, op.RETURN, op.REVERT, op.JUMPI), 2),
+    **dict.fromkeys((op.ISZERO, op.NOT, op.CLZ, op.BLOBHASH, op.CALLDATALOAD, op.BLOCKHASH, op.MLOAD), 1),
+    **dict.fromkeys((op.TLOAD, op.POP, op.JUMP, op.SLOAD, op.BALANCE, op.EXTCODESIZE, op.EXTCODEHASH), 1),
+    **dict.fromkeys((op.ADDMOD, op.MULMOD, op.CALLDATACOPY, op.CODECOPY, op.RETURNDATACOPY, op.MCOPY, op.CREATE), 3),
+    **{op.SELFDESTRUCT: 1, op.EXTCODECOPY: 4, op.CREATE2: 4},
+    **op.CALL_ARGUMENTS,
+    **{op.DUP1 + number: number + 1 for number in range(16)},
+    **{op.SWAP1 + number: number + 2 for number in range(16)},
+    **{op.LOG0 + number: number + 2 for number in range(5)},
+}
+# Where on the stack, from its top, an instruction's places in memory are: (offset, size).
+_MEMORY_RANGE_ARGUMENTS = {
+    **dict.fromkeys((op.KECCAK256, op.RETURN, op.REVERT, *range(op.LOG0, op.LOG4 + 1)), ((0, 1),)),
+    **dict.fromkeys((op.CALLDATACOPY, op.CODECOPY, op.RETURNDATACOPY), ((0, 2),)),
+    **dict.fromkeys((op.CREATE, op.CREATE2), ((1, 2),)),
+    **dict.fromkeys((op.CALL, op.CALLCODE), ((3, 4), (5, 6))),
+    **dict.fromkeys((op.DELEGATECALL, op.STATICCALL), ((2, 3), (4, 5))),
+    op.MCOPY: ((0, 2), (1, 2)),
+    op.EXTCODECOPY: ((1, 3),),
+}
+_FIXED_MEMORY_ACCESS_BYTES = {op.MLOAD: 32, op.MSTORE: 32, op.MSTORE8: 1}
+# Gas for each 32 bytes: (where their number is on the stack, price).
+_PER_WORD_GAS = {
+    op.KECCAK256: (1, 6),
+    **dict.fromkeys((op.CALLDATACOPY, op.CODECOPY, op.RETURNDATACOPY, op.MCOPY), (2, 3)),
+    op.EXTCODECOPY: (3, 3),
+    op.CREATE: (2, 2),
+    op.CREATE2: (2, 8),
+}
+
+
+class PreStepState(NamedTuple):
+    """What there was before the instruction; `words` are the uppermost of the stack, its top last."""
+
+    gas: int
+    stack_height: int
+    stack_words: list[int]
+    memory_bytes: int
+    undo_length: int
+
+
+class OpcodeFailure(NamedTuple):
+    """`began` is False when the instruction did nothing at all: then geth shows the error at its step."""
+
+    cost: int
+    text: str
+    started: bool = False
+
+
+def explain_failure(frame: Any, opcode: int, before: PreStepState, error: VMError) -> OpcodeFailure | None:
+    """Geth's view of a failure; None where cost and error are as the frame has them."""
+    kind, required = type(error).__name__, _STACK_INPUTS.get(opcode, 0)
+    definition = frame.opcodes.get(opcode)
+    constant = _CONSTANT_GAS.get(opcode, definition.gas_cost if definition else 0)
+    if kind == "InsufficientStack":
+        return OpcodeFailure(constant, f"stack underflow ({before.stack_height} <=> {required})")
+    if kind == "FullStack":
+        return OpcodeFailure(constant, "stack limit reached 1024 (1023)")
+    if kind == "InvalidInstruction":
+        return OpcodeFailure(0, f"invalid opcode: {opcode_name(opcode)}", started=True)
+    if kind not in ("OutOfGas", "WriteProtection", "OutOfBoundsRead"):
+        return None
+    if before.gas < constant:
+        return OpcodeFailure(constant, OUT_OF_GAS)
+    end = _memory_end(opcode, before.stack_words)
+    if end >= UINT64_END - 31:
+        return OpcodeFailure(constant, "gas uint64 overflow")
+    protected = kind == "WriteProtection"
+    if protected and opcode in (op.SSTORE, op.CALL, op.SELFDESTRUCT):
+        return OpcodeFailure(constant, WRITE_PROTECTION_ERROR)
+    if end > MEMORY_END_BYTES:
+        return OpcodeFailure(constant, f"{OUT_OF_GAS}: gas uint64 overflow")
+    if opcode in op.CALL_ARGUMENTS:
+        return OpcodeFailure(constant, f"{OUT_OF_GAS}: {OUT_OF_GAS}")
+    if opcode in (op.CREATE, op.CREATE2) and before.stack_words[-3] > INITCODE_SIZE_LIMIT_BYTES and kind == "OutOfGas":
+        limit = f"code size {before.stack_words[-3]} limit {INITCODE_SIZE_LIMIT_BYTES}"
+        return OpcodeFailure(constant, f"{OUT_OF_GAS}: max initcode size exceeded: {limit}")
+    if opcode == op.SSTORE and before.gas <= gas_costs.GAS_SSTORE_SENTRY:
+        return OpcodeFailure(0, REENTRANCY_SENTRY_ERROR)
+    cost = constant + _memory_gas(before.memory_bytes, end) + _dynamic_gas(frame, opcode, before)
+    if kind == "OutOfGas":
+        return OpcodeFailure(cost, OUT_OF_GAS)
+    return OpcodeFailure(cost, "write protection" if protected else "return data out of bounds", started=True)
+
+
+def _memory_end(opcode: int, words: list[int]) -> int:
+    if opcode in _FIXED_MEMORY_ACCESS_BYTES:
+        return words[-1] + _FIXED_MEMORY_ACCESS_BYTES[opcode]
+    spans = [(words[-1 - at], words[-1 - size]) for at, size in _MEMORY_RANGE_ARGUMENTS.get(opcode, ())]
+    return max((at + size for at, size in spans if size), default=0)
+
+
+def _memory_gas(size: int, end: int) -> int:
+    old_words, new_words = (size + 31) // 32, (end + 31) // 32
+    return (
+        3 * (new_words - old_words) + new_words * new_words // 512 - old_words * old_words // 512
+        if new_words > old_words
+        else 0
+    )
+
+
+def _dynamic_gas(frame: Any, opcode: int, before: PreStepState) -> int:
+    """What is neither constant nor for memory."""
+    words, state, contract = before.stack_words, frame.state, frame.msg.storage_address
+    if opcode in _PER_WORD_GAS:
+        at, price = _PER_WORD_GAS[opcode]
+        by_size = price * ((words[-1 - at] + 31) // 32)
+        return by_size + (_cold_surcharge(frame, before, _address(words[-1])) if opcode == op.EXTCODECOPY else 0)
+    if opcode == op.EXP:
+        return 10 + gas_costs.GAS_EXP_BYTE * ((words[-2].bit_length() + 7) // 8)
+    if op.LOG0 <= opcode <= op.LOG4:
+        return 375 * (opcode - op.LOG0 + 1) + gas_costs.GAS_LOG_BYTE * words[-2]
+    if opcode in (op.BALANCE, op.EXTCODESIZE, op.EXTCODEHASH):
+        return _cold_surcharge(frame, before, _address(words[-1]))
+    if opcode == op.SLOAD:
+        return gas_costs.GAS_COLD_SLOT if _was_cold(state, before, (contract, words[-1])) else gas_costs.GAS_WARM
+    if opcode == op.SSTORE:
+        state.revert(before.undo_length)  # the frame fails in any case: it may try again with more gas
+        return UINT64_END - gas_costs.sstore(frame, state, contract, UINT64_END, words[-1], words[-2])
+    if opcode == op.SELFDESTRUCT:
+        beneficiary = _address(words[-1])
+        new = 25_000 if state.account_is_empty(beneficiary) and state.get_balance(contract) else 0
+        return new + (gas_costs.GAS_COLD_ACCOUNT if _was_cold(state, before, beneficiary) else 0)
+    return 0
+
+
+def _cold_surcharge(frame: Any, before: PreStepState, account: bytes) -> int:
+    return GAS_COLD_ACCOUNT_SURCHARGE if _was_cold(frame.state, before, account) else 0
+
+
+def _was_cold(state: Any, before: PreStepState, warm_key: Any) -> bool:
+    if warm_key not in state.warm:
+        return True
+    return any(container is state.warm and key == warm_key for container, key, _ in state.undo[before.undo_length :])
+
+
+def _address(word: int) -> bytes:
+    return word.to_bytes(32, "big")[12:]

@@ -1,0 +1,267 @@
+"""The code of a transaction on revm: our state goes in as a message and as answers, what was written comes back.
+
+The crate in `engine/` says what the bytes mean. A machine serves one transaction at a time and is then free for the
+next one; whoever finds none free makes another.
+"""
+
+from collections.abc import Callable
+from functools import cache
+from struct import Struct
+from typing import TYPE_CHECKING
+
+from flashblocks.execution.chain_spec import Rules
+from flashblocks.execution.errors import OutOfTime, WasmTrap
+from flashblocks.execution.evm.message import EvmCall, EvmResult
+from flashblocks.execution.evm.precompiles import run_without_frame
+from flashblocks.execution.evm.revm_call_trace import replay_call_trace
+from flashblocks.execution.evm.revm_result import SIZE_BYTES, apply_result, memory_pages
+from flashblocks.execution.evm.wasm import Instance, Module
+from flashblocks.execution.state.block_state import BlockState
+from flashblocks.execution.state.code import NO_CODE, Code
+
+if TYPE_CHECKING:
+    from flashblocks.execution.evm.traced_frame import Tracer
+
+CANCUN, PRAGUE, OSAKA = range(3)
+LAST_PRECOMPILE_BEFORE_ISTHMUS, LAST_PRECOMPILE_SINCE_ISTHMUS, P256_VERIFY = (
+    0x0A,
+    0x11,
+    0x100,
+)  # precompiles: the last of Ethereum's, and OP's
+# An instance never gives memory back: one that a hostile transaction blew up is not used again. 64 KiB each.
+MEMORY_PAGES_MAX = 1_024
+MESSAGE_BUFFER_BYTES = 16_384  # nearly all are shorter; for longer ones there is made room once
+
+ACCOUNT_EXISTS, STORAGE_EMPTY, CREATE_COLLIDES = 1, 2, 4
+STATUS_ABORT = 1
+FLAG_TRACE_CALLS = 2
+
+_BLOCK = Struct("<BHQQQQQQ20s32s")
+_CALL = Struct("<BQ16s32s20s20s20sB")
+_PREFETCHED_ACCOUNT = Struct("<20sBQ32s32s")
+_ACCOUNT = Struct("<BBQ32s32s")
+_PRECOMPILE_REQUEST, _PRECOMPILE_RESPONSE = Struct("<HQII"), Struct("<BBQI")
+_SIZE = Struct("<I")
+_SLOT = Struct("x20s32s")
+
+
+class RevmInstance:
+    """An instance of the engine, and what it is told while it runs."""
+
+    def __init__(self, module: Module) -> None:
+        callbacks = (
+            self._account,
+            self._slot,
+            self._code,
+            self._block_hash,
+            self._precompile,
+            self._clock,
+            self._fetch,
+        )
+        self._instance = instance = Instance(
+            module, {callback.__name__[1:]: self._guarded(callback) for callback in callbacks}
+        )
+        self._engine = instance.function("create")()
+        self._reserve_message, self._run, self._fastlz_size = (
+            instance.function(name) for name in ("room", "run", "fastlz_size")
+        )
+        self._memory = instance.memory
+        self._exchange_buffer = instance.function("desk")(self._engine) & 0xFFFFFFFF
+        self._state: BlockState
+        self._codes: dict[bytes, Code] = {}
+        self._pending_bytes = b""
+        self._host_error: BaseException | None = None
+        self._pages = self._message_at = self._message_bytes_max = 0
+
+    @property
+    def exceeds_memory_limit(self) -> bool:
+        """Whether a transaction has used so much memory that the machine should go."""
+        return self._pages > MEMORY_PAGES_MAX
+
+    def run(self, state: BlockState, call: EvmCall) -> EvmResult:
+        """Run a call on `state` and write there what it wrote.
+
+        Raises what reading the state raises, and OutOfTime; then nothing was written.
+        """
+        state.last_revm_result = result = self._execute(state, call, 0)
+        return apply_result(state, result)
+
+    def run_traced(self, state: BlockState, call: EvmCall, tracer: "Tracer") -> EvmResult | None:
+        """The same, telling `tracer` of the calls. None, and nothing written, where there is more to be told."""
+        result = self._execute(state, call, FLAG_TRACE_CALLS)
+        at = SIZE_BYTES + _SIZE.unpack_from(result)[0]
+        if at == SIZE_BYTES:
+            return None
+        replay_call_trace(result[SIZE_BYTES:at], tracer)
+        return apply_result(state, result, at)
+
+    def _execute(self, state: BlockState, call: EvmCall, flags: int) -> bytes:
+        self._state = state
+        size = self._write(_encode_message(state, call, self._account_info, flags))
+        try:
+            location = self._run(self._engine, size)
+        except WasmTrap as error:
+            location = self._instance.function("last_words")()
+            raise WasmTrap(f"{error}: {self._read(location).decode(errors='replace')}") from None
+        finally:
+            del self._state
+            self._codes.clear()
+        if self._host_error is not None:
+            host_error, self._host_error = self._host_error, None
+            raise host_error
+        result = self._read(location)
+        self._pages = memory_pages(result)
+        return result
+
+    def fastlz_size(self, data: bytes) -> int:
+        """As `primitives.fastlz.fastlz_size`."""
+        return self._fastlz_size(self._engine, self._write(data)) & 0xFFFFFFFF
+
+    def _read(self, location: int) -> bytes:
+        at, size = location >> 32, location & 0xFFFFFFFF
+        return self._memory[at : at + size].tobytes()
+
+    def _write(self, message: bytes) -> int:
+        size = len(message)
+        if size > self._message_bytes_max:
+            self._message_bytes_max = max(size, MESSAGE_BUFFER_BYTES)
+            self._message_at = self._reserve_message(self._engine, self._message_bytes_max) & 0xFFFFFFFF
+        self._memory[self._message_at : self._message_at + size] = message
+        return size
+
+    def _account_info(self, address: bytes) -> tuple[int, int, bytes, bytes]:
+        """Flags, nonce, balance and code hash as the engine wants them."""
+        state = self._state
+        record = state.record(address)
+        if record is None:
+            return STORAGE_EMPTY, 0, _ZERO_WORD, _ZERO_WORD
+        nonce, balance, code = record
+        self._codes[code.hash] = code
+        flags = ACCOUNT_EXISTS | STORAGE_EMPTY if state.has_empty_storage(address) else ACCOUNT_EXISTS
+        if not nonce and code is NO_CODE and state.has_code_or_nonce(address):
+            flags |= CREATE_COLLIDES
+        return flags, nonce, balance.to_bytes(32, "big"), code.hash
+
+    # What the engine asks while it runs: the question lies on the desk, the answer is laid over it
+
+    def _guarded(self, callback: Callable[[], None]) -> Callable[[], None]:
+        """An exception ends the transaction and is raised again when the engine has returned."""
+
+        def guarded() -> None:
+            try:
+                callback()
+            except BaseException as error:
+                self._host_error = error
+                self._memory[self._exchange_buffer] = STATUS_ABORT
+
+        return guarded
+
+    def _account(self) -> None:
+        buffer = self._exchange_buffer
+        info = self._account_info(bytes(self._memory[buffer + 1 : buffer + 21]))
+        _ACCOUNT.pack_into(self._memory, buffer, 0, *info)
+
+    def _slot(self) -> None:
+        buffer, memory = self._exchange_buffer, self._memory
+        address, slot = _SLOT.unpack_from(memory, buffer)
+        memory[buffer : buffer + 33] = self._state.get_storage(address, int.from_bytes(slot)).to_bytes(33)
+
+    def _code(self) -> None:
+        code_hash = bytes(self._memory[self._exchange_buffer + 1 : self._exchange_buffer + 33])
+        self._pending_bytes = raw = self._codes[code_hash].raw
+        self._memory[self._exchange_buffer : self._exchange_buffer + 5] = (len(raw) << 8).to_bytes(5, "little")
+
+    def _block_hash(self) -> None:
+        buffer = self._exchange_buffer
+        number = int.from_bytes(self._memory[buffer + 1 : buffer + 9], "little")
+        found = self._state.get_ancestor_hash(number) or _ZERO_WORD
+        self._memory[buffer : buffer + 33] = b"\0" + found
+
+    def _precompile(self) -> None:
+        number, gas, at, size = _PRECOMPILE_REQUEST.unpack_from(self._memory, self._exchange_buffer + 1)
+        self._check_deadline()  # one instruction for the engine, but perhaps milliseconds
+        found = run_without_frame(self._state, number, gas, self._memory[at : at + size])
+        if found is None:
+            self._memory[self._exchange_buffer : self._exchange_buffer + 2] = b"\0\0"
+            return
+        self._pending_bytes = found.output
+        _PRECOMPILE_RESPONSE.pack_into(self._memory, self._exchange_buffer, 0, 1, found.gas_left, len(found.output))
+
+    def _clock(self) -> None:
+        self._check_deadline()
+        self._memory[self._exchange_buffer] = 0
+
+    def _check_deadline(self) -> None:
+        state = self._state
+        if state.deadline is not None and state.clock is not None and state.clock() >= state.deadline:
+            raise OutOfTime("execution deadline passed")
+
+    def _fetch(self) -> None:
+        at = int.from_bytes(self._memory[self._exchange_buffer + 1 : self._exchange_buffer + 5], "little")
+        self._memory[at : at + len(self._pending_bytes)] = self._pending_bytes
+        self._memory[self._exchange_buffer] = 0
+
+
+_ZERO_WORD = bytes(32)
+
+AccountInfoLookup = Callable[[bytes], tuple[int, int, bytes, bytes]]
+
+
+def _encode_message(state: BlockState, call: EvmCall, account_info: AccountInfoLookup, flags: int) -> bytes:
+    environment = state.environment
+    fork, precompiles = _fork_parameters(environment.rules)
+    block = _BLOCK.pack(
+        fork,
+        precompiles,
+        environment.chain_id,
+        environment.number,
+        environment.timestamp,
+        environment.gas_limit,
+        environment.base_fee,
+        state.blob_base_fee,
+        environment.fee_recipient,
+        environment.prev_randao,
+    )
+    sender, to, code_at = call.sender, call.to, call.code_address
+    prefetched = {sender, to, code_at}
+    head = _CALL.pack(
+        call.is_create | flags,
+        call.gas,
+        call.gas_price.to_bytes(16, "little"),
+        call.value.to_bytes(32, "big"),
+        sender,
+        to,
+        code_at,
+        len(prefetched) + call.is_create,
+    )
+    accounts = [_PREFETCHED_ACCOUNT.pack(address, *account_info(address)) for address in prefetched]
+    if call.is_create:  # revm counts the nonce up itself
+        flags, nonce, balance, code_hash = account_info(sender)
+        accounts.append(_PREFETCHED_ACCOUNT.pack(sender, flags, nonce - 1, balance, code_hash))
+    return b"".join((block, head, *accounts, _encode_warm_set(state, prefetched), call.data))
+
+
+@cache
+def _fork_parameters(rules: Rules) -> tuple[int, int]:
+    """Which of Ethereum's forks the rules have, and which precompiles."""
+    precompiles = (LAST_PRECOMPILE_SINCE_ISTHMUS if rules.isthmus else LAST_PRECOMPILE_BEFORE_ISTHMUS) | (
+        P256_VERIFY if rules.fjord else 0
+    )
+    return (OSAKA if rules.osaka else PRAGUE if rules.isthmus else CANCUN), precompiles
+
+
+def _encode_warm_set(state: BlockState, prefetched: set[bytes]) -> bytes:
+    """Addresses with slots that are warm besides precompiles, fee recipient and those of the call itself."""
+    extra = state.warm - state.warm_from_start
+    if len(extra) <= len(prefetched) and extra <= prefetched:
+        return b"\0\0\0\0"
+    slots: dict[bytes, list[bytes]] = {}
+    for entry in extra:
+        if type(entry) is tuple:
+            slots.setdefault(entry[0], []).append(entry[1].to_bytes(32, "big"))
+        else:
+            slots.setdefault(entry, [])
+    found = [_SIZE.pack(len(slots))]
+    for address, keys in slots.items():
+        found += (address, _SIZE.pack(len(keys)), *keys)
+    return b"".join(found)

@@ -1,0 +1,102 @@
+"""What the engine answers to a call: the result, and what it wrote. `engine/src/message.rs` says what the bytes mean.
+
+The bytes stand for the call: whoever has them from elsewhere gets the same without running it.
+"""
+
+from struct import Struct
+
+from flashblocks.execution.evm.assembler import opcode_name
+from flashblocks.execution.evm.message import EvmResult
+from flashblocks.execution.primitives.receipt import Log
+from flashblocks.execution.state.block_state import BlockState
+from flashblocks.execution.state.code import Code
+
+DESTROYED, NEW_CODE = 1, 2
+SIZE_BYTES = 4
+
+_RESULT = Struct("<BBQqII")
+_WRITTEN_ACCOUNT = Struct("<20sBQ32s")
+_SIZE = Struct("<I")
+_SLOT = Struct("32s32s")
+_TOPICS = tuple(Struct("32s" * count) for count in range(5))
+_number = int.from_bytes
+
+# How the call ended, in geth's words.
+_UNKNOWN_OPCODE = 10
+_ERRORS = (
+    None,
+    "execution reverted",
+    "out of gas",
+    "write protection",
+    "invalid jump destination",
+    "stack underflow",
+    "stack limit reached 1024 (1023)",
+    "return data out of bounds",
+    "contract address collision",
+    "invalid code: must not begin with 0xef",
+)
+
+
+def _trace_size_bytes(result: bytes) -> int:
+    """Before the result stands what a tracer was told."""
+    return SIZE_BYTES + int(_SIZE.unpack_from(result)[0])
+
+
+def memory_pages(result: bytes) -> int:
+    """How much memory the engine had in the end, in pages of 64 KiB."""
+    return int(_RESULT.unpack_from(result, _trace_size_bytes(result))[4])
+
+
+def apply_result(
+    state: BlockState, result: bytes, at: int = SIZE_BYTES, *, ran_on_this_state: bool = True
+) -> EvmResult:
+    """Read the result and write what it says; where it is not `is_fresh`, the call ran on another copy of `state`."""
+    status, opcode, gas_left, refund, _, size = _RESULT.unpack_from(result, at)
+    at += _RESULT.size + size
+    output = result[at - size : at]
+    error = f"invalid opcode: {opcode_name(opcode)}" if status == _UNKNOWN_OPCODE else _ERRORS[status]
+    (count,) = _SIZE.unpack_from(result, at)
+    at += 4
+    logs = []
+    for _ in range(count):
+        topics = _TOPICS[result[at + 20]].unpack_from(result, at + 21)
+        data_at = at + 21 + 32 * len(topics)
+        end = data_at + 4 + _SIZE.unpack_from(result, data_at)[0]
+        logs.append(Log(result[at : at + 20], topics, result[data_at + 4 : end]))
+        at = end
+    destroyed = _apply_account_writes(state, result, at, ran_on_this_state)
+    return EvmResult(gas_left, refund, error, output, tuple(logs), destroyed)
+
+
+def _apply_account_writes(state: BlockState, result: bytes, at: int, ran_on_this_state: bool) -> tuple[bytes, ...]:
+    """Write the accounts that were written; gives those to destroy."""
+    (count,) = _SIZE.unpack_from(result, at)
+    at += 4
+    destroyed: tuple[bytes, ...] = ()
+    for _ in range(count):
+        address, flags, nonce, balance = _WRITTEN_ACCOUNT.unpack_from(result, at)
+        at += _WRITTEN_ACCOUNT.size
+        if flags & NEW_CODE:
+            end = at + 4 + _SIZE.unpack_from(result, at)[0]
+            code = Code.from_bytes(result[at + 4 : end])
+            at = end
+        else:
+            code = state.code_of(address)
+        (slots,) = _SIZE.unpack_from(result, at)
+        at += 4
+        if flags & DESTROYED:
+            destroyed += (address,)
+        state.write(address, (nonce, _number(balance), code))
+        if slots:
+            end = at + 64 * slots
+            words = _decode_slots(result[at:end])
+            if not ran_on_this_state:  # what can be taken back has been read
+                for slot, _ in words:
+                    state.get_storage(address, slot)
+            state.write_slots(address, words)
+            at = end
+    return destroyed
+
+
+def _decode_slots(data: bytes) -> list[tuple[int, int]]:
+    return [(_number(slot), _number(value)) for slot, value in _SLOT.iter_unpack(data)]

@@ -1,0 +1,217 @@
+"""Frames that are watched: one instruction at a time, each told to a tracer before and after it has run.
+
+Whoever wants to watch gives its state these classes (`BlockState.frames`); nobody else's frames know of it. The order
+and the moments are those of geth's hooks, so that what is made of them comes out as geth's.
+"""
+
+from typing import Any
+
+from eth.exceptions import ContractCreationCollision, FullStack, Halt, InsufficientFunds, StackDepthLimit, VMError
+
+from flashblocks.execution.errors import geth_error_text
+from flashblocks.execution.evm import frame as evm
+from flashblocks.execution.evm import opcodes as op
+from flashblocks.execution.evm.frame import FRAME_CLASSES, CallOpcode, Frame, Message, TransactionContext
+from flashblocks.execution.evm.interpreter import DEADLINE_CHECK_STEPS, STACK_LIMIT_WORDS, run_py_evm_opcode
+from flashblocks.execution.evm.opcode_failure import OpcodeFailure, PreStepState, explain_failure
+from flashblocks.execution.primitives.transaction import Transaction
+from flashblocks.execution.state.block_state import BlockState
+
+
+class Tracer:
+    """Whom a transaction is told to while it runs. This one listens to nothing; others take up what they need.
+
+    `kind` is the opcode of a call or creation; the transaction itself is a CALL or a CREATE.
+    """
+
+    traces_calls_only = False
+    """Not instructions: then revm may run the transaction."""
+
+    def on_tx_start(self, state: BlockState, tx: Transaction) -> None:
+        """The transaction is about to run on `state`."""
+
+    def on_enter(self, kind: int, sender: bytes, to: bytes, data: bytes, gas: int, value: int | None) -> None:
+        """A call begins, or what would be one if something ran there."""
+
+    def on_exit(self, gas_used: int, output: bytes, error: VMError | None) -> None:
+        """The call entered last ends."""
+
+    def on_step(self, frame: "TracedFrame", pc: int, opcode: int) -> None:
+        """An instruction is about to run."""
+
+    def on_step_end(self, frame: "TracedFrame", opcode: int, cost: int, failure: OpcodeFailure | None) -> None:
+        """It has run, its calls included, or failed. `cost` has the gas that it handed on, not what came back."""
+
+    def on_log(self, address: bytes, topics: tuple[int, ...], data: bytes) -> None:
+        """A contract has written a log."""
+
+    def on_tx_end(self, gas_used: int, success: bool) -> None:
+        """The transaction is done, its fees included."""
+
+    def result(self) -> Any:
+        """What the caller is told: JSON."""
+        return {}
+
+
+class TracedFrame(Frame):
+    """A frame that tells the tracer of its state what it does."""
+
+    tracer: Tracer
+    opcode = op.CALL
+    callee = b""
+    child_gas: tuple[int, int] | None = None
+    """Of the call that the present instruction made: the gas it got, and what it left."""
+    last_gas_charge = 0
+    """What py-evm's own instructions charged last."""
+
+    def __init__(self, state: BlockState, message: Message, context: TransactionContext) -> None:
+        super().__init__(state, message, context)
+        self.tracer = state.tracer
+
+    @classmethod
+    def apply_message(
+        cls, state: BlockState, message: Message, context: TransactionContext, parent_computation: Any = None
+    ) -> "Frame":
+        """As the frames that nobody watches; a creation is told where it is wholly done."""
+        if message.is_create:
+            return super().apply_message(state, message, context, parent_computation)
+        kind, sender, to = op.CALL, message.sender, message.to
+        if parent_computation is not None:
+            kind, sender, to = (
+                parent_computation.opcode,
+                parent_computation.msg.storage_address,
+                parent_computation.callee,
+            )
+        value = None if kind == op.STATICCALL else message.value
+        state.tracer.on_enter(kind, sender, to, bytes(message.data), message.gas, value)
+        return _trace_exit(parent_computation, super().apply_message(state, message, context, parent_computation))
+
+    @classmethod
+    def apply_create_message(
+        cls, state: BlockState, message: Message, context: TransactionContext, parent_computation: Any = None
+    ) -> "Frame":
+        """As the frames that nobody watches."""
+        kind = op.CREATE if parent_computation is None else parent_computation.opcode
+        if len(message.code.raw) <= evm.INITCODE_SIZE_LIMIT_BYTES:
+            state.tracer.on_enter(
+                kind, message.sender, message.storage_address, message.code.raw, message.gas, message.value
+            )
+        return _trace_exit(
+            parent_computation, super().apply_create_message(state, message, context, parent_computation)
+        )
+
+    @property
+    def stack_words(self) -> list[int]:
+        """The stack, its top last; while code runs here it holds integers only."""
+        return self._stack.values  # type: ignore[return-value]
+
+    def consume_gas(self, amount: int, reason: str = "") -> None:
+        """As every frame; what a creation would have got is seen nowhere else when it does not begin."""
+        self.last_gas_charge = amount
+        self._gas_meter.consume_gas(amount, reason)
+
+    def run(self) -> None:
+        """Run the code one instruction at a time."""
+        tracer, meter, raw, stack = self.tracer, self._gas_meter, self.msg.code.raw, self.stack_words
+        steps_until_check, size, stream = DEADLINE_CHECK_STEPS, len(raw), self.code
+        while True:
+            pc = stream.program_counter
+            opcode = raw[pc] if pc < size else op.STOP
+            self.opcode, self.child_gas = opcode, None
+            before = meter.gas_remaining
+            pre_step = PreStepState(before, len(stack), stack[-7:], len(self._memory._bytes), len(self.state.undo))
+            tracer.on_step(self, pc, opcode)
+            try:
+                self._step(opcode, pc + 1)
+            except Halt:
+                tracer.on_step_end(self, opcode, before - meter.gas_remaining, None)
+                return
+            except VMError as error:
+                failure = explain_failure(self, opcode, pre_step, error)
+                if failure is None:
+                    failure = OpcodeFailure(before - meter.gas_remaining, geth_error_text(error), started=True)
+                error.exact_text = failure.text
+                tracer.on_step_end(self, opcode, failure.cost, failure)
+                raise
+            cost = before - meter.gas_remaining
+            if self.child_gas is not None:
+                given, returned = self.child_gas
+                cost += returned - (given if opcode in (op.CREATE, op.CREATE2) else 0)
+            tracer.on_step_end(self, opcode, cost, None)
+            steps_until_check -= 1
+            if not steps_until_check:
+                steps_until_check = DEADLINE_CHECK_STEPS
+                self.check_deadline()
+
+    def _step(self, opcode: int, next_pc: int) -> None:
+        message, state, stack = self.msg, self.state, self.stack_words
+        self.code.program_counter = next_pc
+        if opcode == op.SELFDESTRUCT and stack:
+            beneficiary, balance = stack[-1].to_bytes(32, "big")[12:], state.get_balance(message.storage_address)
+            try:
+                run_py_evm_opcode(self, opcode, next_pc, stack)
+            except Halt:
+                self.tracer.on_enter(opcode, message.storage_address, beneficiary, b"", 0, balance)
+                self.tracer.on_exit(0, b"", None)
+                raise
+        arguments = stack[-3:]
+        run_py_evm_opcode(self, opcode, next_pc, stack)
+        if len(stack) > STACK_LIMIT_WORDS:
+            raise FullStack("stack limit reached")
+        if op.LOG0 <= opcode <= op.LOG4:
+            self.tracer.on_log(*self._log_entries[-1])
+        elif opcode in (op.CREATE, op.CREATE2) and self.child_gas is None:
+            self._trace_aborted_create(opcode, *arguments)
+
+    def _trace_aborted_create(self, opcode: int, size: int, at: int, value: int) -> None:
+        """Tell of a creation that ended before it began."""
+        gas, contract = self._gas_meter.gas_remaining, self.msg.storage_address
+        error: VMError
+        if self.state.get_balance(contract) < value:
+            given, left, error = gas - (gas >> 6), gas - (gas >> 6), InsufficientFunds("")
+        elif self.msg.depth >= evm.CALL_DEPTH_LIMIT:
+            given, left, error = gas - (gas >> 6), gas - (gas >> 6), StackDepthLimit("max call depth exceeded")
+        else:
+            given, left, error = self.last_gas_charge, 0, ContractCreationCollision("")
+        self.child_gas = given, left
+        self.tracer.on_enter(opcode, contract, b"", bytes(self._memory._bytes[at : at + size]), given, value)
+        self.tracer.on_exit(given - left, b"", error)
+
+
+def _trace_exit(parent: Any, child: Frame) -> Frame:
+    gas, left = child.msg.gas, child._gas_meter.gas_remaining
+    if parent is not None:
+        parent.child_gas = gas, left
+    child.state.tracer.on_exit(gas - left, child._output, child._error)
+    return child
+
+
+def _traced_call(
+    frame: TracedFrame, gas: int, kind: int, requested: int, target: int, value: int, *memory_ranges: int
+) -> tuple[int, int]:
+    """`evm.frame.call`, which makes no frame where nothing runs: that is told here."""
+    frame.callee = (target & ((1 << 160) - 1)).to_bytes(20, "big")
+    success, left = evm.call(frame, gas, kind, requested, target, value, *memory_ranges)
+    if frame.child_gas is None:
+        stipend = evm.GAS_CALL_STIPEND if value and kind in (op.CALL, op.CALLCODE) else 0
+        available = left - stipend
+        given = min(requested, available - (available >> 6)) + stipend
+        frame.child_gas = given, given
+        input_at, input_size = memory_ranges[:2]
+        data = bytes(frame._memory._bytes[input_at : input_at + input_size]) if input_size else b""
+        traced_value = None if kind == op.STATICCALL else frame.msg.value if kind == op.DELEGATECALL else value
+        error = None
+        if not success:
+            deep = frame.msg.depth >= evm.CALL_DEPTH_LIMIT
+            error = StackDepthLimit("max call depth exceeded") if deep else InsufficientFunds("")
+        frame.tracer.on_enter(kind, frame.msg.storage_address, frame.callee, data, given, traced_value)
+        frame.tracer.on_exit(0, b"", error)
+    return success, left
+
+
+def _build_traced_class(base: type[Frame]) -> type[Frame]:
+    opcodes = {**base.opcodes, **{kind: CallOpcode(kind, _traced_call) for kind in op.CALL_ARGUMENTS}}
+    return type(f"Traced{base.__name__}", (TracedFrame, base), {"opcodes": opcodes})
+
+
+TRACED_FRAMES = {name: _build_traced_class(usual) for name, usual in FRAME_CLASSES.items()}

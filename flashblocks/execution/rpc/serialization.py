@@ -1,0 +1,374 @@
+"""Blocks, transactions, receipts and logs as Ethereum JSON-RPC spells them, with the fields that op-geth adds.
+
+Hexadecimal appears here and nowhere before. An execution client and the Flashblocks-aware node answer through these.
+
+An open block has the number it will have and, as the deployed node does, a hash of zeros: its hash changes with every
+flashblock, and no client may take it for a block it can ask for later.
+"""
+
+from typing import Any, Protocol
+
+from flashblocks.execution.chain.block import HASH_BYTES, BlockSummary
+from flashblocks.execution.primitives.header import EMPTY_UNCLES_HASH, Block, Header
+from flashblocks.execution.primitives.post_exec import POST_EXEC_TYPE
+from flashblocks.execution.primitives.receipt import Log, Receipt
+from flashblocks.execution.primitives.rlp import decode_list
+from flashblocks.execution.primitives.transaction import (
+    LEGACY_TYPE,
+    SET_CODE_TYPE,
+    AccessList,
+    Authorization,
+    Transaction,
+)
+from flashblocks.execution.rpc.arguments import LogFilter
+from flashblocks.execution.state.world import WorldState
+from flashblocks.wire.base_time import part_ms_of
+from flashblocks.wire.hexadecimal import data, quantity
+
+Json = dict[str, Any]
+
+
+class RpcBlock(Protocol):
+    """A block as it is shown: sealed, or open with a `hash` of zeros. `state` is None once it is too old."""
+
+    @property
+    def hash(self) -> bytes:
+        """The block hash, zeros while it is open."""
+
+    @property
+    def number(self) -> int:
+        """The height."""
+
+    @property
+    def header(self) -> Header:
+        """The header; of an open block, that of its valid prefix."""
+
+    @property
+    def transactions(self) -> tuple[Transaction, ...]:
+        """In order."""
+
+    @property
+    def receipts(self) -> tuple[Receipt, ...]:
+        """One for each."""
+
+    @property
+    def transaction_count(self) -> int:
+        """How many transactions it has."""
+
+    @property
+    def listing(self) -> BlockSummary:
+        """What can be told without its transactions."""
+
+    @property
+    def state(self) -> WorldState | None:
+        """After the block."""
+
+
+def block_time_ms(block: RpcBlock) -> int | None:
+    """When the block was due, in milliseconds since 1970; None where whole seconds are all that there is."""
+    return _time_ms(block.header, part_ms_of([tx.raw for tx in block.transactions[:2]]))
+
+
+def _time_ms(header: Header, part_ms: int | None) -> int | None:
+    return None if part_ms is None else header.timestamp * 1000 + part_ms
+
+
+def _timestamp_fields(timestamp: int, time_ms: int | None) -> Json:
+    """The time of its block, in what is in one."""
+    timestamps: Json = {"blockTimestamp": quantity(timestamp)}
+    return timestamps if time_ms is None else timestamps | {"blockTimestampMs": quantity(time_ms)}
+
+
+def header_json(header: Header, block_hash: bytes | None = None, time_ms: int | None = None) -> Json:
+    """A header as eth_subscribe("newHeads") sends it; `block_hash` overrides the computed hash (pending: zero).
+
+    `time_ms`: the block's time in milliseconds, where it is one of several to its second.
+    """
+    obj: Json = {
+        "number": quantity(header.number),
+        "hash": data(header.hash if block_hash is None else block_hash),
+        "parentHash": data(header.parent_hash),
+        "nonce": data(header.nonce),
+        "mixHash": data(header.prev_randao),
+        "sha3Uncles": data(EMPTY_UNCLES_HASH),
+        "logsBloom": data(header.logs_bloom),
+        "transactionsRoot": data(header.transactions_root),
+        "stateRoot": data(header.state_root),
+        "receiptsRoot": data(header.receipts_root),
+        "miner": data(header.fee_recipient),
+        "difficulty": quantity(header.difficulty),
+        "extraData": data(header.extra_data),
+        "gasLimit": quantity(header.gas_limit),
+        "gasUsed": quantity(header.gas_used),
+        "timestamp": quantity(header.timestamp),
+        "baseFeePerGas": quantity(header.base_fee_per_gas),
+        "withdrawalsRoot": data(header.withdrawals_root),
+        "blobGasUsed": quantity(header.blob_gas_used),
+        "excessBlobGas": quantity(header.excess_blob_gas),
+        "parentBeaconBlockRoot": data(header.parent_beacon_root),
+    }
+    if header.requests_hash is not None:
+        obj["requestsHash"] = data(header.requests_hash)
+    if time_ms is not None:
+        obj["timestampMs"] = quantity(time_ms)
+    return obj
+
+
+def block_json(block: RpcBlock, *, full: bool) -> Json:
+    """A block with hashes of transactions or, when `full`, whole ones."""
+    hashes, size_bytes, part_ms = block.listing
+    listed: list[Any] = []
+    if full:
+        listed = [included_transaction_json(block, index) for index in range(len(block.transactions))]
+    elif hashes:
+        listed = ("0x" + hashes.hex(" ", HASH_BYTES).replace(" ", " 0x")).split()
+    return {
+        **header_json(block.header, block.hash, _time_ms(block.header, part_ms)),
+        "size": quantity(size_bytes),
+        "transactions": listed,
+        "uncles": [],
+        "withdrawals": [],
+    }
+
+
+def raw_block(block: RpcBlock) -> bytes:
+    """The block's RLP."""
+    return Block(block.header, tuple(tx.raw for tx in block.transactions)).rlp()
+
+
+def included_transaction_json(block: RpcBlock, index: int) -> Json:
+    """A transaction of a block; in an open one its block hash is zeros, as in its receipt."""
+    return transaction_json(
+        block.transactions[index],
+        block.receipts[index],
+        block_hash=block.hash,
+        number=block.number,
+        index=index,
+        base_fee=block.header.base_fee_per_gas,
+        timestamp=block.header.timestamp,
+        time_ms=block_time_ms(block),
+    )
+
+
+_POST_EXEC_FIELDS = {
+    "blockHash", "blockNumber", "blockTimestamp", "blockTimestampMs", "transactionIndex", "hash", "type", "from", "gas",
+    "value", "input",
+}  # fmt: skip
+
+
+def transaction_json(
+    tx: Transaction,
+    receipt: Receipt | None = None,
+    *,
+    block_hash: bytes | None = None,
+    number: int | None = None,
+    index: int | None = None,
+    base_fee: int | None = None,
+    timestamp: int | None = None,
+    time_ms: int | None = None,
+) -> Json:
+    """A transaction in a block, or (with nothing else given) one that waits in a pool."""
+    included = number is not None and base_fee is not None
+    price = tx.effective_gas_price(base_fee) if included and base_fee is not None else tx.max_fee_per_gas
+    obj: Json = {
+        "blockHash": None if block_hash is None else data(block_hash),
+        "blockNumber": None if number is None else quantity(number),
+        **({"blockTimestamp": None} if timestamp is None else _timestamp_fields(timestamp, time_ms)),
+        "transactionIndex": None if index is None else quantity(index),
+        "hash": data(tx.hash),
+        "type": quantity(tx.type),
+        "nonce": quantity(tx.nonce),
+        "from": data(tx.sender),
+        "to": None if tx.to is None else data(tx.to),
+        "value": quantity(tx.value),
+        "gas": quantity(tx.gas_limit),
+        "gasPrice": quantity(price),
+        "input": data(tx.data),
+    }
+    if tx.type == POST_EXEC_TYPE:  # it has nothing else, and what it has not is left out
+        return {name: value for name, value in obj.items() if name in _POST_EXEC_FIELDS}
+    if tx.is_deposit:
+        _add_deposit_fields(obj, tx, receipt)
+    else:
+        _add_signed_fields(obj, tx)
+    return obj
+
+
+def _add_deposit_fields(obj: Json, tx: Transaction, receipt: Receipt | None) -> None:
+    obj |= {"gasPrice": "0x0", "sourceHash": data(tx.source_hash)}
+    if tx.is_system:  # as op-geth: never since Regolith; op-alloy's parser wants it absent or a quantity
+        obj["isSystemTx"] = True
+    obj |= {"v": "0x0", "r": "0x0", "s": "0x0"}
+    if tx.mint:
+        obj["mint"] = quantity(tx.mint)
+    if receipt is not None and receipt.deposit_nonce is not None:
+        obj["nonce"] = quantity(receipt.deposit_nonce)
+        obj["depositReceiptVersion"] = quantity(receipt.deposit_receipt_version or 0)
+
+
+def _add_signed_fields(obj: Json, tx: Transaction) -> None:
+    fields = decode_list(tx.raw if tx.type == LEGACY_TYPE else tx.raw[1:])
+    v, r, s = (int.from_bytes(item, "big") for item in fields[-3:] if isinstance(item, bytes))
+    obj |= {"v": quantity(v), "r": quantity(r), "s": quantity(s)}
+    if tx.chain_id is not None:
+        obj["chainId"] = quantity(tx.chain_id)
+    if tx.type == LEGACY_TYPE:
+        return
+    obj["yParity"] = quantity(v)
+    obj["accessList"] = access_list_json(tx.access_list)
+    if tx.type > 1:
+        obj["maxFeePerGas"] = quantity(tx.max_fee_per_gas)
+        obj["maxPriorityFeePerGas"] = quantity(tx.max_priority_fee_per_gas)
+    if tx.type == SET_CODE_TYPE:
+        obj["authorizationList"] = [_authorization_json(entry) for entry in tx.authorization_list]
+
+
+def access_list_json(access_list: AccessList) -> list[Json]:
+    """An EIP-2930 access list."""
+    return [
+        {"address": data(address), "storageKeys": [data(slot.to_bytes(32, "big")) for slot in slots]}
+        for address, slots in access_list
+    ]
+
+
+def _authorization_json(entry: Authorization) -> Json:
+    return {
+        "chainId": quantity(entry.chain_id),
+        "address": data(entry.address),
+        "nonce": quantity(entry.nonce),
+        "yParity": quantity(entry.y_parity),
+        "r": quantity(entry.r),
+        "s": quantity(entry.s),
+    }
+
+
+# Fields of op-geth's receipts: our name, JSON name. Those that do not apply to a block's fork are left out.
+_L1_FIELDS = (
+    ("l1_gas_price", "l1GasPrice"),
+    ("l1_gas_used", "l1GasUsed"),
+    ("l1_fee", "l1Fee"),
+    ("l1_base_fee_scalar", "l1BaseFeeScalar"),
+    ("l1_blob_base_fee", "l1BlobBaseFee"),
+    ("l1_blob_base_fee_scalar", "l1BlobBaseFeeScalar"),
+    ("operator_fee_scalar", "operatorFeeScalar"),
+    ("operator_fee_constant", "operatorFeeConstant"),
+    ("da_footprint_gas_scalar", "daFootprintGasScalar"),
+    ("blob_gas_used", "blobGasUsed"),
+    ("gas_refund", "opGasRefund"),
+)
+
+
+def _receipt_json(
+    tx: Transaction,
+    receipt: Receipt,
+    *,
+    block_hash: bytes,
+    number: int,
+    index: int,
+    first_log_index: int,
+    timestamps: Json,
+) -> Json:
+    """One receipt; `first_log_index` counts the logs of the transactions before it in the block."""
+    obj: Json = {
+        "transactionHash": data(tx.hash),
+        "transactionIndex": quantity(index),
+        "blockHash": data(block_hash),
+        "blockNumber": quantity(number),
+        "from": data(tx.sender),
+        "to": None if tx.to is None else data(tx.to),
+        "type": quantity(tx.type),
+        "status": quantity(receipt.status),
+        "cumulativeGasUsed": quantity(receipt.cumulative_gas_used),
+        "gasUsed": quantity(receipt.gas_used),
+        "effectiveGasPrice": quantity(receipt.effective_gas_price),
+        "contractAddress": None if receipt.contract_address is None else data(receipt.contract_address),
+        "logsBloom": data(receipt.bloom),
+        "logs": [
+            _log_json(
+                log,
+                block_hash=block_hash,
+                number=number,
+                timestamps=timestamps,
+                tx_hash=tx.hash,
+                index=index,
+                log_index=first_log_index + position,
+            )
+            for position, log in enumerate(receipt.logs)
+        ],
+    }
+    if receipt.deposit_nonce is not None:
+        obj["depositNonce"] = quantity(receipt.deposit_nonce)
+        obj["depositReceiptVersion"] = quantity(receipt.deposit_receipt_version or 0)
+    for name, json_name in _L1_FIELDS:
+        value = getattr(receipt, name)
+        if value is not None:
+            obj[json_name] = quantity(value)
+    return obj
+
+
+def receipts_json(block: RpcBlock, first: int = 0, *, only: int | None = None) -> list[Json]:
+    """The receipts of a block from `first` on, or `only` that one; the log indices count through the whole block."""
+    receipts, logs_before = [], 0
+    timestamps = _timestamp_fields(block.header.timestamp, block_time_ms(block))
+    for index, (tx, receipt) in enumerate(zip(block.transactions, block.receipts, strict=True)):
+        if index >= first if only is None else index == only:
+            receipts.append(
+                _receipt_json(
+                    tx,
+                    receipt,
+                    block_hash=block.hash,
+                    number=block.number,
+                    index=index,
+                    first_log_index=logs_before,
+                    timestamps=timestamps,
+                )
+            )
+        logs_before += len(receipt.logs)
+    return receipts
+
+
+def receipt_json(block: RpcBlock, index: int) -> Json:
+    """One receipt of a block."""
+    return receipts_json(block, only=index)[0]
+
+
+def logs_json(block: RpcBlock, log_filter: LogFilter, first: int = 0, end: int | None = None) -> list[Json]:
+    """The wanted logs of a block, of its transactions at `first` and after, before `end`."""
+    if not log_filter.may_match(block.header.logs_bloom):
+        return []
+    found, log_index = [], 0
+    timestamps = _timestamp_fields(block.header.timestamp, block_time_ms(block))
+    for index, (tx, receipt) in enumerate(zip(block.transactions[:end], block.receipts, strict=False)):
+        for position, log in enumerate(receipt.logs if index >= first else ()):
+            if log_filter.matches(log):
+                found.append(
+                    _log_json(
+                        log,
+                        block_hash=block.hash,
+                        number=block.number,
+                        timestamps=timestamps,
+                        tx_hash=tx.hash,
+                        index=index,
+                        log_index=log_index + position,
+                    )
+                )
+        log_index += len(receipt.logs)
+    return found
+
+
+def _log_json(
+    log: Log, *, block_hash: bytes, number: int, timestamps: Json, tx_hash: bytes, index: int, log_index: int
+) -> Json:
+    """One event."""
+    return {
+        "address": data(log.address),
+        "topics": [data(topic) for topic in log.topics],
+        "data": data(log.data),
+        "blockHash": data(block_hash),
+        "blockNumber": quantity(number),
+        **timestamps,
+        "transactionHash": data(tx_hash),
+        "transactionIndex": quantity(index),
+        "logIndex": quantity(log_index),
+        "removed": False,
+    }

@@ -1,0 +1,91 @@
+"""Running transactions of a block again, and messages that are none, with a tracer looking on."""
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from flashblocks.execution.block.open_block import OpenBlock
+from flashblocks.execution.chain_spec import ChainSpec
+from flashblocks.execution.evm.traced_frame import TRACED_FRAMES, Tracer
+from flashblocks.execution.primitives.header import Header
+from flashblocks.execution.primitives.transaction import Transaction
+from flashblocks.execution.rpc.calls import as_transaction, call
+from flashblocks.execution.rpc.tracers.options import TracerFactory
+from flashblocks.execution.rpc.tracers.size_budget import TraceSizeBudget
+from flashblocks.execution.state.block_state import BlockHashes, BlockState, Environment
+from flashblocks.execution.state.world import WorldState
+
+
+def trace_block(
+    block: OpenBlock,
+    transactions: Sequence[Transaction],
+    create_tracer: TracerFactory,
+    budget: TraceSizeBudget,
+    *,
+    first: int = 0,
+    deadline: float,
+    clock: Callable[[], float],
+) -> list[Any]:
+    """What the tracers say of `transactions` from `first` on; those before it run as ever.
+
+    `block` is the one that holds them, as it was before the first. Raises OutOfTime, TraceTooLarge.
+    """
+    traces, logs = [], 0
+    for position, tx in enumerate(transactions):
+        tracer = create_tracer(budget, logs) if position >= first else None
+        if tracer is not None:
+            block.state.frame_classes, block.state.tracer = TRACED_FRAMES, tracer
+            tracer.on_tx_start(block.state, tx)
+        receipt = block.append(tx, deadline=deadline, clock=clock)
+        logs += len(receipt.logs)
+        if tracer is not None:
+            tracer.on_tx_end(receipt.gas_used, receipt.status == 1)
+            traces.append(tracer.result())
+    return traces
+
+
+def trace_call(
+    spec: ChainSpec,
+    header: Header,
+    state: WorldState,
+    create_tracer: TracerFactory,
+    budget: TraceSizeBudget,
+    *,
+    gas: int,
+    gas_price: int = 0,
+    overrides: Any = None,
+    block_hashes: BlockHashes | None = None,
+    deadline: float | None = None,
+    clock: Callable[[], float] | None = None,
+    **message: Any,
+) -> Any:
+    """What a tracer says of a message (arguments as for `calls.call`). Raises what that raises, and TraceTooLarge."""
+    tracer = create_tracer(budget, 0)
+    tx = as_transaction(message, gas)
+    result = call(
+        spec,
+        header,
+        state,
+        gas=gas,
+        gas_price=gas_price,
+        overrides=overrides,
+        block_hashes=block_hashes,
+        deadline=deadline,
+        clock=clock,
+        journal=lambda base, environment: _TracedState(base, environment, tracer, tx),
+        **message,
+    )
+    tracer.on_tx_end(result.gas_used, result.error is None)
+    return tracer.result()
+
+
+class _TracedState(BlockState):
+    """A state whose one message is told to a tracer, from the moment at which the caller's overrides are in it."""
+
+    def __init__(self, base: WorldState, environment: Environment, tracer: Tracer, tx: Transaction) -> None:
+        super().__init__(base, environment)
+        self.frame_classes, self.tracer, self._tx = TRACED_FRAMES, tracer, tx
+
+    def begin_transaction(self, warm: frozenset[bytes]) -> None:
+        """As every state."""
+        super().begin_transaction(warm)
+        self.tracer.on_tx_start(self, self._tx)

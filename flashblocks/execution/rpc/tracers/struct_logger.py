@@ -1,0 +1,122 @@
+"""The struct logger: every instruction with its gas and stack, as `debug_trace…` answers where no tracer is named."""
+
+from typing import Any
+
+import msgspec
+import orjson
+from eth.exceptions import VMError
+
+from flashblocks.execution.evm import opcodes as op
+from flashblocks.execution.evm.assembler import opcode_name
+from flashblocks.execution.evm.opcode_failure import OpcodeFailure
+from flashblocks.execution.evm.traced_frame import TracedFrame, Tracer
+from flashblocks.execution.rpc.tracers.size_budget import TraceSizeBudget
+from flashblocks.wire.hexadecimal import data
+
+
+class StructLoggerConfig(msgspec.Struct, frozen=True):
+    """What is written down of each instruction; `limit` bounds their number, 0 does not."""
+
+    memory: bool = False
+    stack: bool = True
+    storage: bool = True
+    return_data: bool = False
+    limit: int = 0
+
+
+class StructLogger(Tracer):
+    """Writes each instruction down as JSON at once, which takes a tenth of the memory that objects would."""
+
+    def __init__(self, config: StructLoggerConfig, budget: TraceSizeBudget) -> None:
+        self._config, self._budget = config, budget
+        self._encoded_steps: list[bytes] = []
+        self._open_steps: list[tuple[int, dict[str, Any]] | None] = []
+        self._storage: dict[bytes, dict[str, str]] = {}
+        self._frames: list[TracedFrame] = []
+        self._ancestor_refunds = self._depth = 0
+        self._output, self._gas_used, self._failed = b"", 0, False
+
+    def on_enter(self, *_: Any) -> None:
+        """Only the outermost call matters: its output is the transaction's."""
+        self._depth += 1
+
+    def on_exit(self, gas_used: int, output: bytes, error: VMError | None) -> None:
+        """As above."""
+        self._depth -= 1
+        self._output = output
+
+    def on_step(self, frame: TracedFrame, pc: int, opcode: int) -> None:
+        """Everything but the cost is known before the instruction runs."""
+        config = self._config
+        if config.limit and len(self._encoded_steps) >= config.limit:
+            self._open_steps.append(None)
+            return
+        entry: dict[str, Any] = {
+            "pc": pc,
+            "op": opcode_name(opcode),
+            "gas": frame._gas_meter.gas_remaining,
+            "gasCost": 0,
+            "depth": frame.msg.depth + 1,
+        }
+        self._set_refund(entry, frame)
+        stack = frame.stack_words
+        if config.stack:
+            entry["stack"] = [hex(word) for word in stack]
+        memory = frame._memory._bytes
+        if config.memory and memory:
+            self._budget.consume(len(memory))
+            entry["memory"] = [data(memory[at : at + 32]) for at in range(0, len(memory), 32)]
+        if config.return_data and frame.return_data:
+            entry["returnData"] = data(frame.return_data)
+        if config.storage and ((opcode == op.SLOAD and stack) or (opcode == op.SSTORE and len(stack) > 1)):
+            contract, slot = frame.msg.storage_address, stack[-1]
+            value = stack[-2] if opcode == op.SSTORE else frame.state.get_storage(contract, slot)
+            known = self._storage.setdefault(contract, {})
+            known[_word(slot)] = _word(value)
+            entry["storage"] = dict(known)
+        self._open_steps.append((len(self._encoded_steps), entry))
+        self._encoded_steps.append(b"")
+
+    def on_step_end(self, frame: TracedFrame, opcode: int, cost: int, failure: OpcodeFailure | None) -> None:
+        """Add the cost, and the error where the instruction could not even begin."""
+        running = self._open_steps.pop()
+        if running is None:
+            return
+        at, entry = running
+        entry["gasCost"] = cost
+        if opcode == op.SSTORE:  # its refund is counted with its price, before it runs
+            self._set_refund(entry, frame)
+        if failure is not None and not failure.started:
+            entry["error"] = failure.text
+        # A copy, as orjson cuts its answer off a buffer many times as large, and the rest of that is lost between them.
+        self._encoded_steps[at] = written = bytes(memoryview(orjson.dumps(entry)))
+        self._budget.consume(len(written) + 1)
+
+    def on_tx_end(self, gas_used: int, success: bool) -> None:
+        """What the transaction cost, and whether it failed."""
+        self._gas_used, self._failed = gas_used, not success
+
+    def result(self) -> dict[str, Any]:
+        """`{gas, failed, returnValue, structLogs}`."""
+        return {
+            "gas": self._gas_used,
+            "failed": self._failed,
+            "returnValue": data(self._output),
+            "structLogs": orjson.Fragment(b"[" + b",".join(self._encoded_steps) + b"]"),
+        }
+
+    def _set_refund(self, entry: dict[str, Any], frame: TracedFrame) -> None:
+        """The refund counter of the transaction, where it is not 0; a frame knows its own part."""
+        depth, frames = frame.msg.depth, self._frames
+        if len(frames) != depth + 1 or frames[-1] is not frame:
+            frames[depth:] = [frame]
+            self._ancestor_refunds = sum(ancestor._gas_meter.gas_refunded for ancestor in frames[:-1])
+        refunded = self._ancestor_refunds + frame._gas_meter.gas_refunded
+        if refunded:
+            entry["refund"] = refunded
+        else:
+            entry.pop("refund", None)
+
+
+def _word(value: int) -> str:
+    return f"0x{value:064x}"

@@ -1,0 +1,252 @@
+"""What a judge has found spares others its work, and cannot make a false flashblock true."""
+
+import msgspec
+import pytest
+
+from flashblocks.execution.accounts import TEST_ACCOUNTS
+from flashblocks.execution.block.open_block import OpenBlock
+from flashblocks.execution.chain.execution_result import (
+    SHARED_RUN_GAS_MIN,
+    SHARED_RUNS_BYTES_MAX,
+    ExecutionResult,
+    should_share_run,
+)
+from flashblocks.execution.chain.follower import PayloadFollower, run_to_completion
+from flashblocks.execution.errors import ExecutionError
+from flashblocks.execution.evm import backend
+from flashblocks.execution.primitives import transaction as transaction_module
+from flashblocks.execution.primitives.transaction import decode_transaction
+
+
+@pytest.fixture
+def stream(block_factory):
+    pieces = [
+        [block_factory.transfer(0, 0), block_factory.long_transaction(1, 0)],
+        [block_factory.transfer(1, 1), block_factory.long_transaction(1, 2)],
+    ]
+    return block_factory.flashblocks(block_factory.block.header, block_factory.state, pieces)
+
+
+@pytest.fixture
+def partial_results(block_factory, stream):
+    """As it comes over the wire."""
+    validator = PayloadFollower(block_factory.chain())
+    assert [validator.apply(each).status for each in stream] == ["VALID"] * 3
+    steps = validator.followed_block(stream[0].payload_id).steps
+    assert [list(step.runs) for step in steps] == [[], [1], [1]]
+    return [ExecutionResult.from_bytes(step.execution_result.to_bytes()) for step in steps]
+
+
+def follow_with_partial_results(forge, stream, partial_results):
+    """A follower that was told what a judge found, and the verdicts: all VALID, an error says what was not so."""
+    follower = PayloadFollower(forge.chain())
+    results = []
+    for flashblock, each in zip(stream, partial_results, strict=True):
+        decoded = [decode_transaction(raw) for raw in flashblock.diff.transactions]
+        each.assign_senders(decoded)
+        results.append(run_to_completion(follower.apply_steps(flashblock, decoded=decoded, shared_result=each)))
+    assert {result.status for result in results} == {"VALID"}
+    return follower, [result.error for result in results]
+
+
+def test_shared_result_skips_sender_recovery_and_long_runs(block_factory, stream, partial_results, monkeypatch):
+    reference = PayloadFollower(block_factory.chain())
+    assert [reference.apply(each).status for each in stream] == ["VALID"] * 3
+    monkeypatch.setattr(transaction_module, "recover_address", None)
+    ran, take = [], backend._acquire_instance
+    monkeypatch.setattr(backend, "_acquire_instance", lambda: ran.append(1) or take())
+    follower, errors = follow_with_partial_results(block_factory, stream, partial_results)
+    assert errors == [None] * 3
+    assert len(ran) <= 1, "the deposit of index 0 is short"
+    here, there = (each.followed_block(stream[0].payload_id) for each in (follower, reference))
+    for index in range(3):
+        assert here.sealed(index).receipts == there.sealed(index).receipts
+        assert here.sealed(index).state.root == there.sealed(index).state.root
+    monkeypatch.undo()
+    # What comes next stands on the same state, also when the last one is taken back.
+    for index in (1, 2):
+        continued = [each.followed_block(stream[0].payload_id).fork_open_block(index) for each in (follower, reference)]
+        for working in continued:
+            working.append(block_factory.transfer(2, 0))
+        assert continued[0].seal().header.hash == continued[1].seal().header.hash
+
+
+def test_shared_run_can_be_rolled_back(block_factory, stream, partial_results):
+    follower, _ = follow_with_partial_results(block_factory, stream[:1], partial_results[:1])
+    working = follower.followed_block(stream[0].payload_id).fork_open_block()
+    before, mark = working.seal().header.hash, working.checkpoint()
+    raws = stream[1].diff.transactions
+    working.append(raws[0])
+    working.append(raws[1], precomputed=partial_results[1].runs[1])
+    assert working.seal().header.hash == stream[1].diff.block_hash
+    working.rollback(mark)
+    assert working.seal().header.hash == before
+
+
+@pytest.mark.parametrize("lie", ["another sender", "another run", "a run cut short"])
+def test_block_hash_exposes_wrong_shared_result(block_factory, stream, partial_results, lie):
+    senders, runs = list(partial_results[1].senders), dict(partial_results[1].runs)
+    if lie == "another sender":
+        senders[0] = TEST_ACCOUNTS[2].address
+    elif lie == "another run":
+        runs[1] = runs[1].replace(b"\x07", b"\x08")
+    else:
+        runs[1] = runs[1][:-9]
+    assert (senders, runs) != (list(partial_results[1].senders), dict(partial_results[1].runs))
+    follower, errors = follow_with_partial_results(
+        block_factory, stream[:2], [partial_results[0], ExecutionResult(tuple(senders), runs)]
+    )
+    assert errors[0] is None and errors[1].startswith("found elsewhere: ")
+    (transfer, _) = follower.followed_block(stream[0].payload_id).steps[1].transactions
+    assert transfer.sender == TEST_ACCOUNTS[0].address, "all of it was executed here"
+
+
+def test_max_transaction_gas_is_that_of_the_heaviest_transaction(block_factory, stream):
+    follower = PayloadFollower(block_factory.chain())
+    heaviest = []
+    for flashblock in stream:
+        heaviest.append(follower.max_transaction_gas(flashblock))
+        follower.apply(flashblock)
+    assert heaviest[0] < 100_000 and all(1_000_000 < gas < 1_200_000 for gas in heaviest[1:])
+    without_receipts = msgspec.structs.replace(
+        stream[2], metadata=msgspec.structs.replace(stream[2].metadata, receipts={})
+    )
+    assert follower.max_transaction_gas(without_receipts) == stream[2].diff.gas_used - stream[1].diff.gas_used
+
+
+def test_shared_runs_are_bounded_in_size():
+    assert should_share_run(
+        SHARED_RUN_GAS_MIN, bytes(SHARED_RUNS_BYTES_MAX // 2), {0: bytes(SHARED_RUNS_BYTES_MAX // 2)}
+    )
+    assert not should_share_run(
+        SHARED_RUN_GAS_MIN, bytes(SHARED_RUNS_BYTES_MAX // 2 + 1), {0: bytes(SHARED_RUNS_BYTES_MAX // 2)}
+    )
+
+
+@pytest.mark.parametrize("raw", [b"", b"\xc1", ExecutionResult((b"short",)).to_bytes(), b"\x92\x90\x81\xa1a\xc4\x00"])
+def test_rejects_malformed_bytes(raw):
+    with pytest.raises(ExecutionError):
+        ExecutionResult.from_bytes(raw)
+
+
+@pytest.fixture
+def validator(block_factory, stream):
+    follower = PayloadFollower(block_factory.chain())
+    assert [follower.apply(each).status for each in stream] == ["VALID"] * 3
+    return follower
+
+
+@pytest.fixture
+def full_results(stream, validator):
+    """All that the judge knows of each, as it comes over the wire."""
+    return [
+        ExecutionResult.from_bytes(validator.full_execution_result(stream[0].payload_id, index).to_bytes())
+        for index in range(3)
+    ]
+
+
+def follow_with_full_results(forge, stream, full_results, materialize_at=()):
+    """A follower that was told everything; it is asked for the block so far at some indexes."""
+    follower, bad_results = PayloadFollower(forge.chain()), []
+    follower.on_bad_shared_result = lambda number, error: bad_results.append(error)
+    for flashblock, each in zip(stream, full_results, strict=True):
+        result = run_to_completion(follower.apply_steps(flashblock, committed=True, shared_result=each))
+        assert (result.status, result.block_hash, result.error) == ("VALID", flashblock.diff.block_hash, None)
+        if flashblock.index in materialize_at:
+            assert follower.followed_block(flashblock.payload_id).sealed().header.hash == flashblock.diff.block_hash
+    return follower, bad_results
+
+
+@pytest.mark.parametrize("ask_at", [(), (0,), (1,), (0, 1, 2)])
+def test_shared_outcome_skips_execution_and_allows_building_on(
+    block_factory, stream, validator, full_results, ask_at, monkeypatch
+):
+    with monkeypatch.context() as patched:
+        patched.setattr(OpenBlock, "append", None)
+        patched.setattr(transaction_module, "recover_address", None)
+        follower, bad_results = follow_with_full_results(block_factory, stream, full_results, ask_at)
+        here, there = (each.followed_block(stream[0].payload_id) for each in (follower, validator))
+        for index in (2, 0, 1):
+            assert here.sealed(index) == msgspec.structs.replace(there.sealed(index), state=here.sealed(index).state)
+            assert here.sealed(index).state.root == there.sealed(index).state.root
+    assert bad_results == []
+    for index in range(3):
+        continued = [each.fork_open_block(index) for each in (here, there)]
+        for working in continued:
+            working.append(block_factory.transfer(2, 0))
+        assert continued[0].seal().header.hash == continued[1].seal().header.hash
+        assert continued[0].new_account_balances() == continued[1].new_account_balances()
+        assert (continued[0].da_size, continued[0].gas_used) == (continued[1].da_size, continued[1].gas_used)
+
+
+def test_block_from_shared_outcomes_joins_the_chain(block_factory, stream, validator, full_results):
+    follower, bad_results = follow_with_full_results(block_factory, stream, full_results)
+    for each in (follower, validator):
+        assert each.insert_into_chain(stream[-1].diff.block_hash)
+    here, there = (each.chain.block_in_memory(stream[-1].diff.block_hash) for each in (follower, validator))
+    assert (here.header, here.receipts) == (there.header, there.receipts)
+    assert [tx.sender for tx in here.transactions] == [tx.sender for tx in there.transactions]
+    assert here.state.root == there.state.root and bad_results == []
+
+
+def test_wrong_outcome_triggers_full_reexecution(block_factory, stream, validator, full_results):
+    changes = full_results[1].outcome.changes
+    richer = [msgspec.structs.replace(each, balance=b"\x07" + each.balance) for each in changes.accounts]
+    corruption = msgspec.structs.replace(changes, accounts=tuple(richer))
+    full_results[1] = msgspec.structs.replace(
+        full_results[1], outcome=msgspec.structs.replace(full_results[1].outcome, changes=corruption)
+    )
+    follower, bad_results = follow_with_full_results(block_factory, stream, full_results)
+    assert follower.insert_into_chain(stream[-1].diff.block_hash)
+    assert len(bad_results) == 1 and "state diff leads to" in bad_results[0]
+    assert (
+        follower.chain.block_in_memory(stream[-1].diff.block_hash).receipts
+        == validator.followed_block(stream[0].payload_id).sealed().receipts
+    )
+
+
+def test_ignores_outcome_of_another_flashblock(block_factory, stream, full_results):
+    follower = PayloadFollower(block_factory.chain())
+    assert run_to_completion(follower.apply_steps(stream[0], shared_result=full_results[0])).status == "VALID"
+    result = run_to_completion(follower.apply_steps(stream[1], shared_result=full_results[2]))
+    assert result.status == "VALID" and follower.followed_block(stream[0].payload_id).steps[1].shared_result is None
+
+
+@pytest.mark.parametrize("believes", [True, False])
+def test_import_of_partly_followed_block_executes_only_the_rest(
+    block_factory, stream, validator, full_results, believes, monkeypatch
+):
+    follower = (
+        follow_with_full_results(block_factory, stream[:2], full_results[:2])[0]
+        if believes
+        else PayloadFollower(block_factory.chain())
+    )
+    if not believes:
+        assert [follower.apply(each).status for each in stream[:2]] == ["VALID"] * 2
+    block = validator.followed_block(stream[0].payload_id).sealed().block
+    known = follower.decoded_prefix(block)
+    assert [tx.raw for tx in known] == list(block.transactions[:-2]) and not any(tx.sender_unknown for tx in known)
+    executed, append = [], OpenBlock.append
+    monkeypatch.setattr(
+        OpenBlock, "append", lambda self, tx, **more: executed.append(tx.raw) or append(self, tx, **more)
+    )
+    assert follower.import_block(block).status == "VALID"
+    assert executed == list(block.transactions[-2:])
+
+
+def test_outcome_is_shared_for_empty_flashblock(block_factory, monkeypatch):
+    """Else whoever follows would have to write down what came before it, to execute nothing."""
+    stream = block_factory.flashblocks(
+        block_factory.block.header,
+        block_factory.state,
+        [[block_factory.transfer(0, 0)], [], [block_factory.transfer(1, 0)]],
+    )
+    validator = PayloadFollower(block_factory.chain())
+    assert [validator.apply(each).status for each in stream] == ["VALID"] * 4
+    full_results = [
+        ExecutionResult.from_bytes(validator.full_execution_result(stream[0].payload_id, index).to_bytes())
+        for index in range(4)
+    ]
+    monkeypatch.setattr(OpenBlock, "seal", None)
+    follower, bad_results = follow_with_full_results(block_factory, stream, full_results)
+    assert follower.insert_into_chain(stream[-1].diff.block_hash) and bad_results == []
