@@ -24,7 +24,7 @@ from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.wire.hexadecimal import data
 from tests.fork.exchange import BOB, Exchange, address_of, live_exchange
-from tests.fork.one_process import eventually
+from tests.fork.in_process_cluster import eventually
 from tests.ports import free_ports
 
 FLASHBLOCKS = Path(sys.executable).with_name("flashblocks")

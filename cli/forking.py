@@ -79,7 +79,7 @@ def fork_of(options: argparse.Namespace) -> Fork | None:
     from flashblocks.actors.fork.endpoints import NoAnswer, shown
     from flashblocks.actors.fork.pinning import ForkOptions, fork
     from flashblocks.actors.fork.store import default_directory
-    from flashblocks.fork.pinned import CannotFork
+    from flashblocks.fork.pinned_block import CannotFork
 
     urls = () if options.fork_offline else tuple(options.fork)
     known = there(options.data_dir)

@@ -17,8 +17,8 @@ from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.execution.state.fork_import import encode_import_deposit
 from flashblocks.execution.state.world import ForkStateSource, WorldState
-from flashblocks.fork.known import PLENTY, KnownParts, Looking
-from flashblocks.fork.questions import Key, likely
+from flashblocks.fork.requests import StateKey, with_likely_keys
+from flashblocks.fork.state_cache import OPTIMISTIC_SLOT_VALUE, AccessRecorder, ForkStateCache
 from flashblocks.wire.hexadecimal import data, quantity
 
 LOOKS_MAX: Final = 64
@@ -48,12 +48,12 @@ class ReadingAhead:
     ) -> None:
         self._reader, self._try_out, self._queue, self._done, self._log = reader, try_out, queue, done, log
         self._reading: dict[bytes, asyncio.Task[None]] = {}
-        self._wanted: dict[Key, None] = {}
+        self._wanted: dict[StateKey, None] = {}
         self._coming: set[bytes] = set()  # transactions whose needs come in with the next flashblock
         self._at_once = asyncio.Semaphore(8)
 
     @property
-    def known(self) -> KnownParts:
+    def known(self) -> ForkStateCache:
         """Everything that this process has read."""
         return self._reader.known
 
@@ -67,11 +67,11 @@ class ReadingAhead:
 
     async def know(self, transactions: Sequence[Transaction]) -> None:
         """Read the accounts that a pool looks at; raises InvalidTransaction where nobody answers."""
-        accounts = [Key(tx.sender) for tx in transactions]
+        accounts = [StateKey(tx.sender) for tx in transactions]
         for tx in transactions:
             for authorization in tx.authorization_list:
                 try:
-                    accounts.append(Key(authorization.authority()))
+                    accounts.append(StateKey(authorization.authority()))
                 except InvalidTransaction:
                     continue  # it sets nobody's code
         try:
@@ -132,16 +132,16 @@ class ReadingAhead:
 
     async def _touched(
         self, transactions: Sequence[Transaction], message: dict[str, Any] | None = None
-    ) -> dict[Key, None]:
+    ) -> dict[StateKey, None]:
         """Everything of the fork that they need, read; endpoints may have a word on `message`. Raises NoAnswer."""
         for look in range(LOOKS_MAX):
-            looking, bolder = Looking(self.known), Looking(self.known, PLENTY)
+            looking, bolder = AccessRecorder(self.known), AccessRecorder(self.known, OPTIMISTIC_SLOT_VALUE)
             await asyncio.to_thread(self._try_out(transactions), looking)
             if not looking.missing:
                 return looking.used
-            if looking.slots_found():
+            if looking.missing_slots():
                 await asyncio.to_thread(self._try_out(transactions), bolder)
-            keys = likely(looking.missing, bolder.slots_found())
+            keys = with_likely_keys(looking.missing, bolder.missing_slots())
             if look == 0 and message is not None and self._reader.recall(keys):
                 hinted, _ = await asyncio.gather(self._reader.hint(message), self._reader.read(keys))
                 await self._reader.read(hinted)

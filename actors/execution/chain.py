@@ -33,7 +33,7 @@ from flashblocks.execution.pool.validation import PoolHead, decode_for_pool
 from flashblocks.execution.primitives.header import Block
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction, recover_sender
 from flashblocks.execution.state.world import ForkStateSource, WorldState
-from flashblocks.fork.trial import touch
+from flashblocks.fork.dry_run import dry_run
 from flashblocks.tracing.building import BuildTrace
 from flashblocks.tracing.stages import Stages
 from flashblocks.wire.flashblock import Flashblock
@@ -133,7 +133,7 @@ class LiveChain:
         header, state = (head.header, head.state) if followed is None else followed.header_and_state()
         assert state is not None, "the head always has its state"
         return partial(
-            touch,
+            dry_run,
             self.spec,
             header,
             state,

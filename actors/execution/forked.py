@@ -15,12 +15,12 @@ from flashblocks.actors.fork.endpoints import NoAnswer
 from flashblocks.actors.fork.reader import ForkReader
 from flashblocks.actors.links.rpc_server import Method
 from flashblocks.execution.state.world import WorldState
-from flashblocks.fork.known import Looking
-from flashblocks.fork.questions import likely
+from flashblocks.fork.requests import with_likely_keys
+from flashblocks.fork.state_cache import AccessRecorder
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 
 LOOKS_MAX: Final = 64
-_LOOKING: ContextVar[Looking | None] = ContextVar("looking", default=None)
+_LOOKING: ContextVar[AccessRecorder | None] = ContextVar("looking", default=None)
 
 
 UNPROVEN: Final = """no proof: this part of the state is still the forked chain's; ask for its block {} to have it"""
@@ -64,7 +64,7 @@ class ForkedAnswers:
             if _LOOKING.get() is not None:  # asked by another one, which runs again
                 return await method(*arguments, **named)
             for _ in range(LOOKS_MAX):
-                looking, error, result = Looking(reader.known), None, None
+                looking, error, result = AccessRecorder(reader.known), None, None
                 token = _LOOKING.set(looking)
                 try:
                     result = await method(*arguments, **named)
@@ -79,7 +79,7 @@ class ForkedAnswers:
                         raise RpcError(SERVER_ERROR, UNPROVEN.format(reader.file.number))
                     return result
                 try:
-                    await reader.read(likely(looking.missing))
+                    await reader.read(with_likely_keys(looking.missing))
                 except NoAnswer as unread:
                     raise RpcError(SERVER_ERROR, str(unread)) from None
             raise RpcError(SERVER_ERROR, f"it touches more and more of the forked chain, after {LOOKS_MAX} looks too")

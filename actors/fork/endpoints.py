@@ -11,18 +11,18 @@ import aiohttp
 import orjson
 
 from flashblocks.fork.endpoint import (
-    LATE_TRIES_MAX,
-    TRIES_MAX,
+    ATTEMPTS_MAX,
+    LAGGING_ATTEMPTS_MAX,
     Endpoint,
-    Trouble,
-    choose,
-    error_of,
-    host_of,
-    trouble_of,
-    why_none,
-    without_keys,
+    FailureKind,
+    choose_endpoint,
+    classify_failure,
+    no_endpoint_message,
+    parse_rpc_error,
+    redact_secrets,
+    url_origin,
 )
-from flashblocks.fork.questions import Question
+from flashblocks.fork.requests import RpcRequest
 
 ANSWER_S_MAX: Final = 20.0
 REQUESTS_AT_ONCE_MAX: Final = 8
@@ -37,7 +37,7 @@ class NoAnswer(Exception):
 
 
 class _Failed(Exception):
-    def __init__(self, trouble: Trouble, text: str, wait_s: float = 0.0) -> None:
+    def __init__(self, trouble: FailureKind, text: str, wait_s: float = 0.0) -> None:
         super().__init__(text)
         self.trouble, self.wait_s = trouble, wait_s
 
@@ -50,7 +50,7 @@ class Endpoints:
         urls: Sequence[str],
         block: str,
         book: Callable[[int], float] = lambda calls: 0.0,
-        tries_max: int = TRIES_MAX,
+        tries_max: int = ATTEMPTS_MAX,
     ) -> None:
         self._tries_max = tries_max
         self.urls = list(urls)
@@ -67,7 +67,7 @@ class Endpoints:
             await self._session.close()
             self._session = None
 
-    async def ask(self, make: Callable[[Endpoint], Sequence[Question]]) -> tuple[Endpoint, list[Any]]:
+    async def ask(self, make: Callable[[Endpoint], Sequence[RpcRequest]]) -> tuple[Endpoint, list[Any]]:
         """The results of what `make` wants to know of an endpoint, and which one told. Raises NoAnswer.
 
         All results are of one endpoint, so that they belong together. For a method that it may lack it gives None then.
@@ -75,29 +75,32 @@ class Endpoints:
         late = 0
         text = ""
         tries = 0
-        while tries < self._tries_max and late < LATE_TRIES_MAX:
-            chosen = choose(self._endpoints, time.monotonic())
+        while tries < self._tries_max and late < LAGGING_ATTEMPTS_MAX:
+            chosen = choose_endpoint(self._endpoints, time.monotonic())
             if chosen is None:
-                raise NoAnswer(why_none(self._endpoints, self._block))
+                raise NoAnswer(no_endpoint_message(self._endpoints, self._block))
             endpoint, wait_s = chosen
             await asyncio.sleep(wait_s)
             try:
                 answers = await self._ask_one(endpoint, make(endpoint))
             except _Failed as failed:
-                text = f"{endpoint.shown}: {failed.trouble.value} ({without_keys(str(failed), self.urls)})"
-                endpoint.failed(failed.trouble, time.monotonic(), failed.wait_s)
-                if failed.trouble is Trouble.LATE:
+                text = f"{endpoint.display_name}: {failed.trouble.value} ({redact_secrets(str(failed), self.urls)})"
+                endpoint.record_failure(failed.trouble, time.monotonic(), failed.wait_s)
+                if failed.trouble is FailureKind.LAGGING:
                     late += 1
-                elif failed.trouble not in (Trouble.NO_BATCH, Trouble.NO_HASH) or endpoint.calls_per_batch == 1:
+                elif (
+                    failed.trouble not in (FailureKind.BATCH_TOO_LARGE, FailureKind.BLOCK_HASH_UNSUPPORTED)
+                    or endpoint.calls_per_batch == 1
+                ):
                     tries += 1
-                if failed.trouble is Trouble.REFUSED and len(self.urls) == 1:
+                if failed.trouble is FailureKind.REJECTED and len(self.urls) == 1:
                     break
                 continue
-            endpoint.answered()
+            endpoint.record_success()
             return endpoint, answers
         raise NoAnswer(f"no answer about {self._block}: {text}")
 
-    async def _ask_one(self, endpoint: Endpoint, questions: Sequence[Question]) -> list[Any]:
+    async def _ask_one(self, endpoint: Endpoint, questions: Sequence[RpcRequest]) -> list[Any]:
         size = endpoint.calls_per_batch
         parts = [questions[at : at + size] for at in range(0, len(questions), size)]
         tasks = [asyncio.ensure_future(self._request(endpoint, part)) for part in parts]
@@ -110,7 +113,7 @@ class Endpoints:
             raise
         return [answer for part in answers for answer in part]
 
-    async def _request(self, endpoint: Endpoint, questions: Sequence[Question]) -> list[Any]:
+    async def _request(self, endpoint: Endpoint, questions: Sequence[RpcRequest]) -> list[Any]:
         async with self._at_once:
             await asyncio.sleep(self._book(len(questions)))
             calls = [
@@ -121,9 +124,12 @@ class Endpoints:
         if endpoint.calls_per_batch == 1:
             answer = [answer]
         if not isinstance(answer, list) or len(answer) != len(calls):
-            _, text = error_of(answer if isinstance(answer, dict) else None) or (0, "")
-            trouble = trouble_of(text) if isinstance(answer, dict) and text else Trouble.NO_BATCH
-            raise _Failed(trouble if trouble is Trouble.BUSY else Trouble.NO_BATCH, text or "no list of answers")
+            _, text = parse_rpc_error(answer if isinstance(answer, dict) else None) or (0, "")
+            trouble = classify_failure(text) if isinstance(answer, dict) and text else FailureKind.BATCH_TOO_LARGE
+            raise _Failed(
+                trouble if trouble is FailureKind.RATE_LIMITED else FailureKind.BATCH_TOO_LARGE,
+                text or "no list of answers",
+            )
         by_number = {each.get("id"): each for each in answer if isinstance(each, dict)}
         return [_result(asked, by_number.get(number)) for number, asked in enumerate(questions)]
 
@@ -140,33 +146,35 @@ class Endpoints:
                 while not response.content.at_eof() and len(raw) < ANSWER_BYTES_MAX:
                     raw += await response.content.read(ANSWER_BYTES_MAX - len(raw))
         except (TimeoutError, aiohttp.ClientError, OSError, ValueError) as error:
-            raise _Failed(Trouble.DOWN, type(error).__name__) from None
+            raise _Failed(FailureKind.DOWN, type(error).__name__) from None
         try:
             answer = orjson.loads(raw)
         except orjson.JSONDecodeError:
             answer = None
         if response.status != 200 and not isinstance(answer, list):
-            _, text = error_of(answer) or (0, "")
+            _, text = parse_rpc_error(answer) or (0, "")
             wait = response.headers.get("Retry-After", "")
             wait_s = float(wait) if wait.isascii() and wait.isdigit() else 0.0
-            raise _Failed(trouble_of(text, status=response.status), f"HTTP {response.status} {text}".strip(), wait_s)
+            raise _Failed(
+                classify_failure(text, status=response.status), f"HTTP {response.status} {text}".strip(), wait_s
+            )
         if answer is None:
-            raise _Failed(Trouble.DOWN, "the answer is not JSON")
+            raise _Failed(FailureKind.DOWN, "the answer is not JSON")
         return answer
 
 
-def _result(asked: Question, answer: Any) -> Any:
-    error = error_of(answer)
+def _result(asked: RpcRequest, answer: Any) -> Any:
+    error = parse_rpc_error(answer)
     if error is None:
         return answer.get("result")
     code, text = error
-    trouble = trouble_of(text, code=code)
-    if asked.method in MAY_FAIL and trouble is not Trouble.BUSY:
+    trouble = classify_failure(text, code=code)
+    if asked.method in MAY_FAIL and trouble is not FailureKind.RATE_LIMITED:
         # Without the method nobody asks for it again. Else the transaction is why: its sender has no money there, say.
-        return None if trouble in (Trouble.NO_METHOD, Trouble.DENIED) else {}
+        return None if trouble in (FailureKind.METHOD_UNSUPPORTED, FailureKind.UNAUTHORIZED) else {}
     raise _Failed(trouble, f"{asked.method}: {text}")
 
 
 def shown(urls: Sequence[str]) -> list[str]:
     """The endpoints by host alone, for people and files."""
-    return [host_of(url) for url in urls]
+    return [url_origin(url) for url in urls]

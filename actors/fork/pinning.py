@@ -15,11 +15,11 @@ from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import load_genesis
 from flashblocks.execution.state.block_state import HISTORY_ADDRESS
 from flashblocks.execution.state.fork_import import FetchedState
-from flashblocks.fork.beginning import first_keys, first_transactions, fork_genesis, usable_accounts
-from flashblocks.fork.known import Looking
-from flashblocks.fork.pinned import CannotFork, PinnedBlock, read_block
-from flashblocks.fork.questions import Question
-from flashblocks.fork.trial import touch
+from flashblocks.fork.dry_run import dry_run
+from flashblocks.fork.genesis import fork_genesis, initial_keys, system_transactions, usable_accounts
+from flashblocks.fork.pinned_block import CannotFork, PinnedBlock, parse_pinned_block
+from flashblocks.fork.requests import RpcRequest
+from flashblocks.fork.state_cache import AccessRecorder
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_int
 
 LOOKS_MAX: Final = 32
@@ -74,7 +74,7 @@ async def fork(options: ForkOptions, now: int, fresh: Sequence[bytes] = ()) -> F
         usable = usable_accounts(parts)
         funded = usable if len(usable) == len(TEST_ACCOUNTS) else (*usable, *fresh)
         genesis = fork_genesis(
-            block, parts, now, chain_id=options.chain_id, funded=funded, whole_blocks=options.whole_blocks
+            block, parts, now, chain_id=options.chain_id, funded=funded, single_flashblock=options.whole_blocks
         )
         return Forked(genesis=genesis, file=file, block=block, usable=usable, requests=requests + reader.requests)
     finally:
@@ -83,16 +83,16 @@ async def fork(options: ForkOptions, now: int, fresh: Sequence[bytes] = ()) -> F
 
 async def _first_parts(reader: ForkReader, block: PinnedBlock, now: int, whole_blocks: bool) -> FetchedState:
     """Everything that a block touches before anybody sends anything."""
-    used = dict.fromkeys(first_keys(whole_blocks=whole_blocks))
+    used = dict.fromkeys(initial_keys(single_flashblock=whole_blocks))
     await reader.read(used)
     keeper = reader.known.account(HISTORY_ADDRESS)
     history = [] if keeper is not None and keeper.code.raw else await reader.read_ancestors()
     for _ in range(LOOKS_MAX):
         await reader.read(used)
         parts = reader.known.parts([*used, *history])
-        spec, first, state = load_genesis(fork_genesis(block, parts, now, whole_blocks=whole_blocks))
-        looking = Looking(reader.known)
-        touch(spec, first.header, state, first_transactions(block, whole_blocks=whole_blocks), looking)
+        spec, first, state = load_genesis(fork_genesis(block, parts, now, single_flashblock=whole_blocks))
+        looking = AccessRecorder(reader.known)
+        dry_run(spec, first.header, state, system_transactions(block, single_flashblock=whole_blocks), looking)
         used |= looking.used
         if not looking.missing:
             return reader.known.parts([*used, *history])
@@ -107,7 +107,7 @@ async def _pin(options: ForkOptions) -> tuple[PinnedBlock, int]:
         options.urls, f"block {wanted}" if wanted else "the newest block", tries_max=FIRST_TRIES_MAX * len(options.urls)
     )
     try:
-        asked = [Question("eth_chainId", []), Question(method, [name, True]), Question("eth_blockNumber", [])]
+        asked = [RpcRequest("eth_chainId", []), RpcRequest(method, [name, True]), RpcRequest("eth_blockNumber", [])]
         _, answers = await endpoints.ask(lambda _: asked)
     finally:
         await endpoints.close()
@@ -115,7 +115,7 @@ async def _pin(options: ForkOptions) -> tuple[PinnedBlock, int]:
     if not isinstance(block, dict):
         raise CannotFork(f"chain {to_int(chain_id, 'chain id')} has no block {wanted}: its newest is {to_int(newest)}")
     try:
-        return read_block(to_int(chain_id, "chain id"), block), endpoints.requests
+        return parse_pinned_block(to_int(chain_id, "chain id"), block), endpoints.requests
     except WireError as error:
         raise CannotFork(f"block {wanted or 'latest'}: {error}") from None
 

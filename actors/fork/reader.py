@@ -18,21 +18,21 @@ from flashblocks.actors.component.chain_files import FORK_FILE
 from flashblocks.actors.fork.endpoints import Endpoints, NoAnswer
 from flashblocks.actors.fork.store import PartsStore
 from flashblocks.fork.endpoint import Endpoint
-from flashblocks.fork.known import KnownParts
-from flashblocks.fork.questions import (
-    Key,
-    NoProof,
-    OtherBlock,
-    Pin,
-    Question,
-    ancestor_questions,
-    ancestors,
-    hint_question,
-    hinted,
-    questions,
-    read_ancestors,
-    read_answers,
+from flashblocks.fork.requests import (
+    BlockHashMismatch,
+    BlockRef,
+    ProofUnavailable,
+    RpcRequest,
+    StateKey,
+    access_hint_request,
+    ancestor_hash_keys,
+    ancestor_requests,
+    parse_access_hint,
+    parse_ancestor_responses,
+    parse_state_responses,
+    state_requests,
 )
+from flashblocks.fork.state_cache import ForkStateCache
 from flashblocks.wire.hexadecimal import WireError
 
 KEYS_PER_READ_MAX: Final = 5_000
@@ -50,9 +50,9 @@ class ForkFile(msgspec.Struct, frozen=True, kw_only=True):
     calls_per_s: float = 0.0
 
     @property
-    def pin(self) -> Pin:
+    def pin(self) -> BlockRef:
         """The block."""
-        return Pin(self.number, self.hash)
+        return BlockRef(self.number, self.hash)
 
 
 def read_fork_file(genesis_path: str) -> ForkFile | None:
@@ -73,10 +73,10 @@ class ForkReader:
     """Reads parts into `known`."""
 
     def __init__(self, file: ForkFile) -> None:
-        self.file, self.known = file, KnownParts()
+        self.file, self.known = file, ForkStateCache()
         self._store = PartsStore(Path(file.directory))
         self._endpoints = Endpoints(file.urls, f"block {file.number}", self._book)
-        self._reading: dict[Key, asyncio.Future[None]] = {}
+        self._reading: dict[StateKey, asyncio.Future[None]] = {}
 
     @property
     def requests(self) -> int:
@@ -88,14 +88,14 @@ class ForkReader:
         await self._endpoints.close()
         self._store.close()
 
-    def recall(self, keys: Iterable[Key]) -> list[Key]:
+    def recall(self, keys: Iterable[StateKey]) -> list[StateKey]:
         """Have those in `known` that are on disk; the others."""
         wanted = [key for key in dict.fromkeys(keys) if key not in self.known]
         if wanted:
             self.known.add(self._store.find(wanted))
         return [key for key in wanted if key not in self.known]
 
-    async def read(self, keys: Iterable[Key]) -> None:
+    async def read(self, keys: Iterable[StateKey]) -> None:
         """Have these in `known`; whoever asks for the same meanwhile waits for the same answer. Raises NoAnswer."""
         wanted = self.recall(keys)
         others = [self._reading[key] for key in wanted if key in self._reading]
@@ -115,15 +115,15 @@ class ForkReader:
             if any(key not in self.known for key in wanted):
                 await self.read(wanted)  # who read it failed: now it is our turn
 
-    async def read_ancestors(self) -> list[Key]:
+    async def read_ancestors(self) -> list[StateKey]:
         """Have the hashes of the blocks before the forked one, of a chain that does not keep them; raises NoAnswer."""
-        keys = ancestors(self.file.pin)
+        keys = ancestor_hash_keys(self.file.pin)
         if self.recall(keys) and self.file.urls:
-            endpoint, answers = await self._endpoints.ask(lambda _: ancestor_questions(self.file.pin))
+            endpoint, answers = await self._endpoints.ask(lambda _: ancestor_requests(self.file.pin))
             try:
-                parts = read_ancestors(answers)
+                parts = parse_ancestor_responses(answers)
             except WireError as error:
-                raise NoAnswer(f"{endpoint.shown}: {error}") from None
+                raise NoAnswer(f"{endpoint.display_name}: {error}") from None
             self._store.keep(parts)
             self.known.add(parts)
         return keys
@@ -132,18 +132,18 @@ class ForkReader:
         """What an endpoint answers about an older block; raises NoAnswer."""
         if not self.file.urls:
             raise NoAnswer(f"that block is older than the fork at {self.file.number}, which runs offline")
-        _, answers = await self._endpoints.ask(lambda _: [Question(method, parameters)])
+        _, answers = await self._endpoints.ask(lambda _: [RpcRequest(method, parameters)])
         return answers[0]
 
-    async def hint(self, transaction: dict[str, Any]) -> list[Key]:
+    async def hint(self, transaction: dict[str, Any]) -> list[StateKey]:
         """What an endpoint thinks that a transaction touches; nothing where none says."""
         if not self.file.urls:
             return []
 
-        def make(endpoint: Endpoint) -> Sequence[Question]:
+        def make(endpoint: Endpoint) -> Sequence[RpcRequest]:
             return [
-                hint_question(method, transaction, self.file.pin, by_hash=endpoint.by_hash)
-                for method in endpoint.hints[:1]
+                access_hint_request(method, transaction, self.file.pin, by_hash=endpoint.by_hash)
+                for method in endpoint.hint_methods[:1]
             ]
 
         while True:
@@ -152,10 +152,10 @@ class ForkReader:
             except NoAnswer:
                 return []
             if not answers or answers[0] is not None:
-                return hinted(answers[0]) if answers else []
-            endpoint.hints = endpoint.hints[1:]
+                return parse_access_hint(answers[0]) if answers else []
+            endpoint.hint_methods = endpoint.hint_methods[1:]
 
-    async def _fetch(self, keys: list[Key]) -> None:
+    async def _fetch(self, keys: list[StateKey]) -> None:
         if not self.file.urls:
             raise NoAnswer(
                 f"block {self.file.number} is forked offline, and this part of it was never read: start once without "
@@ -163,27 +163,27 @@ class ForkReader:
             )
         how: dict[str, bool] = {}
 
-        def make(endpoint: Endpoint) -> Sequence[Question]:
-            how.update(by_hash=endpoint.by_hash, proofs=endpoint.wants_proofs)
-            return questions(keys, self.file.pin, **how)
+        def make(endpoint: Endpoint) -> Sequence[RpcRequest]:
+            how.update(by_hash=endpoint.by_hash, proofs=endpoint.prefers_proofs)
+            return state_requests(keys, self.file.pin, **how)
 
         for _ in range(OTHER_BLOCK_TRIES):
             endpoint, answers = await self._endpoints.ask(make)
             try:
-                parts = read_answers(keys, self.file.pin, answers, **how)
-            except NoProof as error:
+                parts = parse_state_responses(keys, self.file.pin, answers, **how)
+            except ProofUnavailable as error:
                 text, endpoint.has_proofs = str(error), False
                 continue
-            except OtherBlock as error:
+            except BlockHashMismatch as error:
                 text = str(error)
                 await asyncio.sleep(0.2)
                 continue
             except WireError as error:
-                raise NoAnswer(f"{endpoint.shown}: {error}") from None
+                raise NoAnswer(f"{endpoint.display_name}: {error}") from None
             self._store.keep(parts)
             self.known.add(parts)
             return
-        raise NoAnswer(f"{endpoint.shown}: {text}")
+        raise NoAnswer(f"{endpoint.display_name}: {text}")
 
     def _book(self, calls: int) -> float:
         return self._store.wait_s(calls, self.file.calls_per_s, time.time()) if self.file.calls_per_s else 0.0

@@ -16,8 +16,8 @@ import msgspec
 import orjson
 
 from flashblocks.execution.state.fork_import import FetchedAccount, FetchedState
-from flashblocks.fork.pinned import PinnedBlock, read_block
-from flashblocks.fork.questions import Key
+from flashblocks.fork.pinned_block import PinnedBlock, parse_pinned_block
+from flashblocks.fork.requests import StateKey
 from flashblocks.wire.hexadecimal import WireError, data
 
 BLOCK_FILE: Final = "block.json"
@@ -52,7 +52,7 @@ def kept_blocks(root: Path) -> list[PinnedBlock]:
     for path in root.glob(f"*/0x*/{BLOCK_FILE}"):
         try:
             block = orjson.loads(path.read_bytes())
-            found.append((path.stat().st_mtime, read_block(int(block["chainId"], 16), block)))
+            found.append((path.stat().st_mtime, parse_pinned_block(int(block["chainId"], 16), block)))
         except (OSError, ValueError, KeyError, WireError):
             continue  # half a cache is none
     return [block for _, block in sorted(found, key=lambda one: one[0])]
@@ -78,7 +78,7 @@ class PartsStore:
         with closing(self._database.execute("SELECT COUNT(*) FROM parts")) as rows:
             return int(rows.fetchone()[0])
 
-    def find(self, keys: Iterable[Key]) -> FetchedState:
+    def find(self, keys: Iterable[StateKey]) -> FetchedState:
         """Those that are there."""
         accounts: dict[bytes, FetchedAccount] = {}
         slots: dict[bytes, dict[bytes, bytes]] = {}
@@ -111,5 +111,5 @@ class PartsStore:
         return float(begins_s - now)
 
 
-def _encoded(key: Key) -> bytes:
+def _encoded(key: StateKey) -> bytes:
     return key.address if key.slot is None else key.address + key.slot.to_bytes(32, "big")

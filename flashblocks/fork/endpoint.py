@@ -14,59 +14,64 @@ from urllib.parse import parse_qsl, urlsplit
 import msgspec
 
 CALLS_PER_BATCH_MAX: Final = 100
-WAIT_S_FIRST: Final = 0.1
-WAIT_S_MAX: Final = 10.0
-TRIES_MAX: Final = 9
+INITIAL_BACKOFF_S: Final = 0.1
+BACKOFF_S_MAX: Final = 10.0
+ATTEMPTS_MAX: Final = 9
 """Of one question at all endpoints together: about half a minute."""
-LATE_TRIES_MAX: Final = 12
-SECRET_DIGITS_MIN: Final = 6
+LAGGING_ATTEMPTS_MAX: Final = 12
+SECRET_LENGTH_MIN: Final = 6
 
 
-class Trouble(enum.Enum):
+class FailureKind(enum.Enum):
     """Why an endpoint gave no value."""
 
-    BUSY = "it asks to be asked less often"
+    RATE_LIMITED = "it asks to be asked less often"
     DOWN = "it does not answer"
-    LATE = "it does not know the block yet"
-    FORGOTTEN = "it has no state that old"
-    NO_BATCH = "it takes fewer calls at once"
-    NO_HASH = "it wants blocks by their number"
-    NO_METHOD = "it does not have the method"
-    DENIED = "it does not let us in: is the key in its URL right?"
-    REFUSED = "it refuses"
+    LAGGING = "it does not know the block yet"
+    STATE_PRUNED = "it has no state that old"
+    BATCH_TOO_LARGE = "it takes fewer calls at once"
+    BLOCK_HASH_UNSUPPORTED = "it wants blocks by their number"
+    METHOD_UNSUPPORTED = "it does not have the method"
+    UNAUTHORIZED = "it does not let us in: is the key in its URL right?"
+    REJECTED = "it refuses"
 
 
-_WORDS: Final = (
-    (Trouble.BUSY, r"rate.?limit|too many requests|limit exceeded|capacity|per second|throttl|exceeded.*(quota|units)"),
-    (Trouble.NO_BATCH, r"batch"),
+_MESSAGE_REGEXES: Final = (
+    (FailureKind.RATE_LIMITED, r"rate.?limit|too many requests|limit exceeded|capacity|per second|throttl|exceeded.*(quota|units)"),
+    (FailureKind.BATCH_TOO_LARGE, r"batch"),
     (
-        Trouble.FORGOTTEN,
+        FailureKind.STATE_PRUNED,
         r"missing trie node|state .*(not available|unavailable|histor|pruned)|pruned|archive|old data not available"
         r"|distance to target block|historical state|no state available|state histor|block is too old|world state",
     ),
-    (Trouble.NO_METHOD, r"method.*(not (found|available|supported|allowed|exist)|does not exist|disabled)|unsupported"),
-    (Trouble.LATE, r"header not found|unknown block|block not found|header for hash|not find block|resource not found"),
-    (Trouble.NO_HASH, r"unmarshal|invalid (argument|type|params|block)|expected|deserializ|did not match|hex string"),
-    (Trouble.DENIED, r"unauthori[sz]ed|forbidden|api.?key|authenticat|access denied|invalid project"),
+    (FailureKind.METHOD_UNSUPPORTED, r"method.*(not (found|available|supported|allowed|exist)|does not exist|disabled)|unsupported"),
+    (FailureKind.LAGGING, r"header not found|unknown block|block not found|header for hash|not find block|resource not found"),
+    (FailureKind.BLOCK_HASH_UNSUPPORTED, r"unmarshal|invalid (argument|type|params|block)|expected|deserializ|did not match|hex string"),
+    (FailureKind.UNAUTHORIZED, r"unauthori[sz]ed|forbidden|api.?key|authenticat|access denied|invalid project"),
 )  # fmt: skip
-_PATTERNS: Final = tuple((trouble, re.compile(words, re.IGNORECASE)) for trouble, words in _WORDS)
-_STATUS: Final = {401: Trouble.DENIED, 403: Trouble.DENIED, 413: Trouble.NO_BATCH, 429: Trouble.BUSY}
+_PATTERNS: Final = tuple((kind, re.compile(words, re.IGNORECASE)) for kind, words in _MESSAGE_REGEXES)
+_HTTP_STATUS_KINDS: Final = {
+    401: FailureKind.UNAUTHORIZED,
+    403: FailureKind.UNAUTHORIZED,
+    413: FailureKind.BATCH_TOO_LARGE,
+    429: FailureKind.RATE_LIMITED,
+}
 _METHOD_NOT_FOUND: Final = -32601
-_TOO_OFTEN: Final = -32005
+_LIMIT_EXCEEDED: Final = -32005
 
 
-def trouble_of(text: str, *, status: int = 200, code: int = 0) -> Trouble:
+def classify_failure(text: str, *, status: int = 200, code: int = 0) -> FailureKind:
     """What an HTTP status other than 200, or a JSON-RPC error, means."""
-    if status in _STATUS:
-        return _STATUS[status]
+    if status in _HTTP_STATUS_KINDS:
+        return _HTTP_STATUS_KINDS[status]
     if code == _METHOD_NOT_FOUND:
-        return Trouble.NO_METHOD
-    if code == _TOO_OFTEN:
-        return Trouble.BUSY
-    for trouble, pattern in _PATTERNS:
+        return FailureKind.METHOD_UNSUPPORTED
+    if code == _LIMIT_EXCEEDED:
+        return FailureKind.RATE_LIMITED
+    for kind, pattern in _PATTERNS:
         if pattern.search(text):
-            return trouble
-    return Trouble.DOWN if status >= 500 else Trouble.REFUSED
+            return kind
+    return FailureKind.DOWN if status >= 500 else FailureKind.REJECTED
 
 
 class Endpoint(msgspec.Struct):
@@ -75,69 +80,71 @@ class Endpoint(msgspec.Struct):
     url: str
     calls_per_batch: int = CALLS_PER_BATCH_MAX
     by_hash: bool = True
-    hints: tuple[str, ...] = ("eth_createAccessList", "debug_traceCall")
+    hint_methods: tuple[str, ...] = ("eth_createAccessList", "debug_traceCall")
     """Methods it may have that say what a transaction touches, the cheapest first."""
     has_proofs: bool = True
-    rest_until_s: float = 0.0
+    backoff_until_s: float = 0.0
     failures: int = 0
-    gone: Trouble | None = None
+    disabled_reason: FailureKind | None = None
     """Why it is not asked any more."""
 
     @property
-    def shown(self) -> str:
+    def display_name(self) -> str:
         """Its name without anything that may be a key."""
-        return host_of(self.url)
+        return url_origin(self.url)
 
     @property
-    def wants_proofs(self) -> bool:
+    def prefers_proofs(self) -> bool:
         """Whether proofs save round trips: where it takes one call at once."""
         return self.has_proofs and self.calls_per_batch == 1
 
-    def answered(self) -> None:
+    def record_success(self) -> None:
         """It gave values."""
         self.failures = 0
 
-    def failed(self, trouble: Trouble, now: float, wait_s: float = 0.0) -> None:
+    def record_failure(self, kind: FailureKind, now: float, wait_s: float = 0.0) -> None:
         """Learn from it; with `wait_s` where the endpoint said how long."""
         self.failures += 1
-        match trouble:
-            case Trouble.NO_BATCH if self.calls_per_batch > 1:
+        match kind:
+            case FailureKind.BATCH_TOO_LARGE if self.calls_per_batch > 1:
                 self.calls_per_batch //= 4 if self.calls_per_batch >= 8 else self.calls_per_batch
                 return
-            case Trouble.NO_HASH if self.by_hash:
+            case FailureKind.BLOCK_HASH_UNSUPPORTED if self.by_hash:
                 self.by_hash = False
                 return
-            case Trouble.FORGOTTEN | Trouble.DENIED:
-                self.gone = trouble
+            case FailureKind.STATE_PRUNED | FailureKind.UNAUTHORIZED:
+                self.disabled_reason = kind
                 return
-        pause = WAIT_S_FIRST * 2 ** min(self.failures - 1, 10)
-        self.rest_until_s = now + min(max(wait_s, pause), max(wait_s, WAIT_S_MAX))
+        pause = INITIAL_BACKOFF_S * 2 ** min(self.failures - 1, 10)
+        self.backoff_until_s = now + min(max(wait_s, pause), max(wait_s, BACKOFF_S_MAX))
 
 
-def choose(endpoints: list[Endpoint], now: float) -> tuple[Endpoint, float] | None:
+def choose_endpoint(endpoints: list[Endpoint], now: float) -> tuple[Endpoint, float] | None:
     """The endpoint to ask next, and how long to wait before (seconds); None when none is left.
 
     The first one named is asked as long as it answers.
     """
-    there = [endpoint for endpoint in endpoints if endpoint.gone is None]
-    if not there:
+    usable = [endpoint for endpoint in endpoints if endpoint.disabled_reason is None]
+    if not usable:
         return None
-    best = min(there, key=lambda endpoint: max(0.0, endpoint.rest_until_s - now))
-    return best, max(0.0, best.rest_until_s - now)
+    best = min(usable, key=lambda endpoint: max(0.0, endpoint.backoff_until_s - now))
+    return best, max(0.0, best.backoff_until_s - now)
 
 
-def why_none(endpoints: list[Endpoint], block: str) -> str:
+def no_endpoint_message(endpoints: list[Endpoint], block: str) -> str:
     """What to say when none is left, with the way out."""
-    told = "; ".join(f"{each.shown}: {each.gone.value}" for each in endpoints if each.gone is not None)
-    if any(each.gone is Trouble.FORGOTTEN for each in endpoints):
+    reasons = "; ".join(
+        f"{each.display_name}: {each.disabled_reason.value}" for each in endpoints if each.disabled_reason is not None
+    )
+    if any(each.disabled_reason is FailureKind.STATE_PRUNED for each in endpoints):
         return (
-            f"the state of {block} is gone ({told}). Full nodes keep that of the last minutes only: name an "
+            f"the state of {block} is gone ({reasons}). Full nodes keep that of the last minutes only: name an "
             "endpoint with an archive, or fork a newer block, and what was read stays on this disk"
         )
-    return f"nobody answers for {block} ({told})"
+    return f"nobody answers for {block} ({reasons})"
 
 
-def host_of(url: str) -> str:
+def url_origin(url: str) -> str:
     """`https://host:port` of a URL. What comes after it, or before an @, may be a key."""
     parts = urlsplit(url)
     host = parts.hostname or "?"
@@ -145,24 +152,24 @@ def host_of(url: str) -> str:
     return f"{parts.scheme}://{host}" + (f":{parts.port}" if parts.port else "")
 
 
-def without_keys(text: str, urls: list[str]) -> str:
+def redact_secrets(text: str, urls: list[str]) -> str:
     """A text of somebody else's, in which a URL, or a key out of one, may stand."""
     for url in urls:
-        text = text.replace(url, host_of(url))
+        text = text.replace(url, url_origin(url))
         parts = urlsplit(url)
         secrets = [*parts.path.split("/"), parts.query, parts.username or "", parts.password or ""]
         secrets += [value for _, value in parse_qsl(parts.query)]
         for secret in sorted(secrets, key=len, reverse=True):
-            if len(secret) >= SECRET_DIGITS_MIN:
+            if len(secret) >= SECRET_LENGTH_MIN:
                 text = text.replace(secret, "…")
     return text
 
 
-def error_of(answer: Any) -> tuple[int, str] | None:
+def parse_rpc_error(response: Any) -> tuple[int, str] | None:
     """Code and text of a JSON-RPC error; None for a result."""
-    if not isinstance(answer, dict):
+    if not isinstance(response, dict):
         return 0, "no JSON-RPC answer"
-    error = answer.get("error")
+    error = response.get("error")
     if error is None:
         return None
     if not isinstance(error, dict):

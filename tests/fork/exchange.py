@@ -12,7 +12,7 @@ from flashblocks.execution.primitives.transaction import decode_transaction
 from flashblocks.op_node.deposits import decode_l1_info
 from tests.execution import vyper_contracts as contracts
 from tests.execution.conftest import Chain
-from tests.fork.live import LiveChain
+from tests.fork.fake_endpoint import FakeEndpoint
 
 ALICE, BOB = 0, 1
 WETH = "0x4200000000000000000000000000000000000006"
@@ -24,7 +24,7 @@ GAS = 5_000_000
 class Exchange:
     """The contracts' addresses, and the chain."""
 
-    live: LiveChain
+    live: FakeEndpoint
     tokens: list[str]
     router: str
     pool: bytes
@@ -51,7 +51,7 @@ def address_of(account: int) -> str:
     return str(Web3.to_checksum_address(TEST_ACCOUNTS[account].address))
 
 
-def live_exchange(**moods: Any) -> Exchange:
+def live_exchange(**options: Any) -> Exchange:
     """Deployed and funded in blocks of its own; the head is the block to fork."""
     chain, emitters, blocks = Chain.new(jovian_time=0, karst_time=0), list[bytes](), list[SealedBlock]()
 
@@ -76,11 +76,18 @@ def live_exchange(**moods: Any) -> Exchange:
     (factory,) = create(contracts.deployment("factory", blueprint))
     (router,) = create(contracts.deployment("router", factory))
     block(
-        *(chain.send(who, bytes.fromhex(WETH[2:]), value=10**21, gas_limit=GAS) for who in (ALICE, BOB)),
-        *(call(who, "token", token, "approve", router, 2**256 - 1) for token in tokens for who in (ALICE, BOB)),
+        *(
+            chain.send(account_index, bytes.fromhex(WETH[2:]), value=10**21, gas_limit=GAS)
+            for account_index in (ALICE, BOB)
+        ),
+        *(
+            call(account_index, "token", token, "approve", router, 2**256 - 1)
+            for token in tokens
+            for account_index in (ALICE, BOB)
+        ),
     )
     block(call(ALICE, "router", router, "addLiquidity", *tokens, 10**20, 4 * 10**20, address_of(ALICE), NEVER))
-    live = LiveChain(chain.spec.chain_id, chain.head, chain.state, decode_l1_info(chain.l1_deposit()), **moods)
+    live = FakeEndpoint(chain.spec.chain_id, chain.head, chain.state, decode_l1_info(chain.l1_deposit()), **options)
     last = blocks[-1]
     live.block = ChainBlock(last.header, tuple(map(decode_transaction, last.transactions)), last.receipts, last.state)
     return Exchange(live, tokens, router, emitters[-1])  # the pool has the last word

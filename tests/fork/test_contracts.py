@@ -17,15 +17,15 @@ from flashblocks.op_node.deposits import decode_l1_info
 from flashblocks.wire.hexadecimal import data
 from tests.execution.conftest import Chain
 from tests.execution.test_forks import STORE_CODE
-from tests.fork.live import LiveChain
-from tests.fork.test_system import forked
+from tests.fork.fake_endpoint import FakeEndpoint
+from tests.fork.test_system import forked_cluster
 
 pytestmark = pytest.mark.cluster
 
-STORE, DIARY = b"\x7a" * 20, b"\x7b" * 20
+STORE, HASH_LOGGER = b"\x7a" * 20, b"\x7b" * 20
 DELEGATED, DELEGATING = 3, 5
 # Logs the hash of the block whose number it is given, as BLOCKHASH and as EIP-2935's contract say it.
-DIARY_CODE = assemble(
+HASH_LOGGER_CODE = assemble(
     "push0 calldataload dup1 32 mstore blockhash push0 mstore "
     f"32 64 32 32 0x{HISTORY_ADDRESS.hex()} gas staticcall pop 96 push0 log0 stop"
 )
@@ -35,13 +35,13 @@ def word(number: int) -> bytes:
     return number.to_bytes(32, "big")
 
 
-def live_contracts() -> tuple[Chain, LiveChain, list[bytes]]:
+def live_contracts() -> tuple[Chain, FakeEndpoint, list[bytes]]:
     """The chain, its endpoint, and the hashes of its blocks."""
     slots = {hashed_slot(slot): slot + 1 for slot in range(8)}
     chain = Chain.new(
         {
             STORE: Account(1, 0, Code.from_bytes(STORE_CODE), update(None, slots)),
-            DIARY: Account(1, 0, Code.from_bytes(DIARY_CODE), None),
+            HASH_LOGGER: Account(1, 0, Code.from_bytes(HASH_LOGGER_CODE), None),
         },
         jovian_time=0,
         karst_time=0,
@@ -55,47 +55,50 @@ def live_contracts() -> tuple[Chain, LiveChain, list[bytes]]:
             block.append(chain.send(4, STORE, kind=4, authorization_list=[authorization], gas_limit=200_000))
         chain.advance(block.seal())
         hashes.append(chain.head.hash)
-    live = LiveChain(chain.spec.chain_id, chain.head, chain.state, decode_l1_info(chain.l1_deposit()))
+    live = FakeEndpoint(chain.spec.chain_id, chain.head, chain.state, decode_l1_info(chain.l1_deposit()))
     return chain, live, hashes
 
 
-async def test_they_end_as_on_the_live_chain(tmp_path: Path):
+async def test_storage_and_delegation_results_match_the_live_chain(tmp_path: Path):
     chain, live, _ = live_contracts()
-    behind, fresh = TEST_ACCOUNTS[DELEGATED].address, TEST_ACCOUNTS[DELEGATING]
+    delegated, fresh = TEST_ACCOUNTS[DELEGATED].address, TEST_ACCOUNTS[DELEGATING]
     authorization = sign_authorization(fresh.private_key, chain.spec.chain_id, STORE, 0)
-    withdrawn = sign_authorization(fresh.private_key, chain.spec.chain_id, bytes(20), 1)
+    revocation = sign_authorization(fresh.private_key, chain.spec.chain_id, bytes(20), 1)
 
     def store(to: bytes, slot: int, **more: Any) -> bytes:
         return chain.send(4, to, data=word(slot), gas_limit=300_000, **more)
 
     raws = [
         *(store(STORE, slot) for slot in (0, 1, 20, 0, 1)),  # emptied, filled, and the other way round
-        *(store(behind, slot) for slot in (2, 2)),  # the account's own slots, by the contract's code
+        *(store(delegated, slot) for slot in (2, 2)),  # the account's own slots, by the contract's code
         store(fresh.address, 7, kind=4, authorization_list=[authorization]),
         store(fresh.address, 7),
-        store(fresh.address, 7, kind=4, authorization_list=[withdrawn]),
+        store(fresh.address, 7, kind=4, authorization_list=[revocation]),
     ]
-    there = chain.open()
-    expected = [there.append(raw) for raw in raws]
-    async with live, forked(live, tmp_path) as user:
+    reference = chain.open()
+    expected = [reference.append(raw) for raw in raws]
+    async with live, forked_cluster(live, tmp_path) as user:
         hashes = [await user.call("eth_sendRawTransaction", data(raw)) for raw in raws]
         for tx_hash, receipt in zip(hashes, expected, strict=True):
             found = await user.receipt(tx_hash)
             assert (int(found["status"], 16), int(found["gasUsed"], 16)) == (receipt.status, receipt.gas_used)
-        for address in (STORE, behind, fresh.address):
-            assert await user.call("eth_getCode", data(address), "latest") == data(there.state.get_code(address))
+        for address in (STORE, delegated, fresh.address):
+            assert await user.call("eth_getCode", data(address), "latest") == data(reference.state.get_code(address))
             for slot in (0, 1, 2, 3, 7, 20):
-                value = await user.number("eth_getStorageAt", data(address), hex(slot), "latest")
-                assert value == there.state.get_storage(address, slot)
+                value = await user.call_int("eth_getStorageAt", data(address), hex(slot), "latest")
+                assert value == reference.state.get_storage(address, slot)
 
 
-async def test_blocks_before_the_fork_are_known_by_their_hash(tmp_path: Path):
+async def test_blockhash_works_for_blocks_before_the_fork(tmp_path: Path):
     _, live, hashes = live_contracts()
-    async with live, forked(live, tmp_path) as user:
+    async with live, forked_cluster(live, tmp_path) as user:
         genesis = await user.call("eth_getBlockByNumber", "earliest", False)
         assert int(genesis["number"], 16) == len(hashes)
-        asked = enumerate([*hashes[1:], bytes.fromhex(genesis["hash"][2:])], 1)
-        sent = [(number, expected, await user.sent(1, data(DIARY), data(word(number)))) for number, expected in asked]
+        queries = enumerate([*hashes[1:], bytes.fromhex(genesis["hash"][2:])], 1)
+        sent = [
+            (number, expected, await user.submit(1, data(HASH_LOGGER), data(word(number))))
+            for number, expected in queries
+        ]
         for number, expected, tx_hash in sent:
             receipt = await user.receipt(tx_hash)
             assert receipt["logs"][0]["data"] == data(expected + word(number) + expected)

@@ -13,7 +13,7 @@ from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.wire.hexadecimal import data
 from tests.fork.exchange import BOB
-from tests.fork.one_process import eventually
+from tests.fork.in_process_cluster import eventually
 from tests.hosts.machine import Machine
 from tests.hosts.machines import Machines
 from tests.hosts.network import REPOSITORY

@@ -20,10 +20,10 @@ from flashblocks.execution.replay import load_fixture
 from flashblocks.execution.state.code import NO_CODE
 from flashblocks.execution.state.fork_markers import FORK_KEY
 from flashblocks.execution.state.world import Account, WorldState
-from flashblocks.fork.known import Looking
-from flashblocks.fork.questions import Key
+from flashblocks.fork.requests import StateKey
+from flashblocks.fork.state_cache import AccessRecorder
 from tests.execution.conftest import block_vectors  # noqa: F401
-from tests.fork.live import LiveChain, hash_of
+from tests.fork.fake_endpoint import FakeEndpoint, fake_block_hash
 
 NOW = 1_766_500_000
 
@@ -33,12 +33,12 @@ def recorded(block_vectors: list[Path]):  # noqa: F811
     return load_fixture(block_vectors[0])
 
 
-def options(chain: LiveChain, directory: Path, **more) -> ForkOptions:
+def options(chain: FakeEndpoint, directory: Path, **more) -> ForkOptions:
     return ForkOptions(urls=(chain.url,), directory=directory, **more)
 
 
 async def test_a_block_goes_on_today_with_its_rules_fees_and_l1(recorded, tmp_path: Path):
-    async with LiveChain.before(recorded) as live:
+    async with FakeEndpoint.from_fixture(recorded) as live:
         forked = await fork(options(live, tmp_path), NOW)
         spec, block, state = load_genesis(forked.genesis)
         assert spec.chain_id == 11_155_420
@@ -58,7 +58,7 @@ async def test_a_block_goes_on_today_with_its_rules_fees_and_l1(recorded, tmp_pa
 async def test_blocks_of_before_isthmus_are_known_by_their_hash(recorded, tmp_path: Path):
     """That chain does not keep them itself: they are asked for once, for BLOCKHASH."""
     assert recorded.parent.requests_hash is None
-    async with LiveChain.before(recorded) as live:
+    async with FakeEndpoint.from_fixture(recorded) as live:
         made = [await fork(options(live, tmp_path, offline=offline), NOW) for offline in (False, True)]
         _, genesis, state = load_genesis(made[0].genesis)
         assert made[1].genesis == made[0].genesis
@@ -66,44 +66,51 @@ async def test_blocks_of_before_isthmus_are_known_by_their_hash(recorded, tmp_pa
         block.state.block_number = genesis.header.number + 1
         newest = live.header.number
         found = [block.state.get_ancestor_hash(number) for number in (newest, newest - 1, newest - 2, newest - 254)]
-        assert found == [live.header.hash, live.header.parent_hash, hash_of(newest - 2), hash_of(newest - 254)]
+        assert found == [
+            live.header.hash,
+            live.header.parent_hash,
+            fake_block_hash(newest - 2),
+            fake_block_hash(newest - 254),
+        ]
 
 
 async def test_plain_endpoints_give_the_same(recorded, tmp_path: Path):
     """No batches, no blocks by hash: more requests, the same chain."""
-    async with LiveChain.before(recorded) as live:
+    async with FakeEndpoint.from_fixture(recorded) as live:
         usual = await fork(options(live, tmp_path / "a"), NOW)
-        live.batch_max, live.knows_hashes = 0, False
+        live.batch_max, live.supports_block_hash = 0, False
         plain = await fork(options(live, tmp_path / "b"), NOW)
         assert plain.genesis == usual.genesis
 
 
 async def test_an_endpoint_that_forgot_the_block_is_told_with_the_way_out(recorded, tmp_path: Path):
-    async with LiveChain.before(recorded) as live:
-        live.refuses = lambda method: (-32000, "missing trie node 12ab (path )") if method == "eth_getBalance" else None
+    async with FakeEndpoint.from_fixture(recorded) as live:
+        live.error_for = lambda method: (
+            (-32000, "missing trie node 12ab (path )") if method == "eth_getBalance" else None
+        )
         with pytest.raises(NoAnswer, match="archive") as said:
             await fork(options(live, tmp_path), NOW)
         assert "secret-key-1234" not in str(said.value)
 
 
 async def test_another_endpoint_takes_over(recorded, tmp_path: Path):
-    async with LiveChain.before(recorded) as broken, LiveChain.before(recorded) as live:
-        broken.refuses = lambda method: (-32000, "state is pruned") if method == "eth_getBalance" else None
+    async with FakeEndpoint.from_fixture(recorded) as broken, FakeEndpoint.from_fixture(recorded) as live:
+        broken.error_for = lambda method: (-32000, "state is pruned") if method == "eth_getBalance" else None
         wanted = ForkOptions(urls=(broken.url, live.url), directory=tmp_path)
         assert (await fork(wanted, NOW)).block.hash == live.header.hash
 
 
 async def test_several_ask_once(recorded, tmp_path: Path):
     """A second process finds on disk what the first one read; equal questions at one time are one."""
-    async with LiveChain.before(recorded) as live:
+    async with FakeEndpoint.from_fixture(recorded) as live:
         file = (await fork(options(live, tmp_path), NOW)).file
         one, other = ForkReader(file), ForkReader(file)
         somebody = bytes(range(20))
         with pytest.raises(StateNotFetched):
             one.known.account(somebody)
         asked = live.requests
-        await asyncio.gather(*(one.read([Key(somebody), Key(somebody, 7)]) for _ in range(5)))
-        await other.read([Key(somebody), Key(somebody, 7)])
+        await asyncio.gather(*(one.read([StateKey(somebody), StateKey(somebody, 7)]) for _ in range(5)))
+        await other.read([StateKey(somebody), StateKey(somebody, 7)])
         assert live.requests == asked + 1
         assert other.known.account(somebody) is None and other.known.slot(somebody, 7) == 0
         await one.close()
@@ -113,7 +120,7 @@ async def test_several_ask_once(recorded, tmp_path: Path):
 async def test_another_chain_id_and_accounts_that_strangers_have_put_code_on(recorded, tmp_path: Path):
     """Anvil's accounts pass on what they get on many live chains: new ones are funded in their place."""
     taken, fresh = TEST_ACCOUNTS[0].address, b"\x99" * 20
-    async with LiveChain.before(recorded) as live:
+    async with FakeEndpoint.from_fixture(recorded) as live:
         live.codes[taken] = b"\xef\x01\x00" + b"\x66" * 20
         forked = await fork(options(live, tmp_path, chain_id=7357), NOW, [fresh])
     spec, _, state = load_genesis(forked.genesis)
@@ -129,11 +136,11 @@ async def test_recorded_transactions_on_state_that_was_read(recorded, tmp_path: 
     real = OpenBlock.start(recorded.spec, recorded.parent, state, recorded.attributes)
     transactions = [decode_transaction(raw) for raw in recorded.attributes.transactions]
     receipts = [real.append(tx) for tx in transactions]
-    async with LiveChain.before(recorded) as live:
+    async with FakeEndpoint.from_fixture(recorded) as live:
         reader = ForkReader((await fork(options(live, tmp_path), NOW)).file)
         mine = WorldState().with_accounts({FORK_KEY: Account(1, 0, NO_CODE, None)})
         for _ in range(200):
-            looking = Looking(reader.known)
+            looking = AccessRecorder(reader.known)
             block = OpenBlock.start(recorded.spec, recorded.parent, mine.with_fork_source(looking), recorded.attributes)
             block.is_dry_run = True
             found = []
@@ -152,9 +159,9 @@ async def test_recorded_transactions_on_state_that_was_read(recorded, tmp_path: 
 
 
 async def test_a_busy_endpoint_is_asked_again_and_no_more_often_than_allowed(recorded, tmp_path: Path):
-    async with LiveChain.before(recorded) as live:
+    async with FakeEndpoint.from_fixture(recorded) as live:
         refusals = iter([True] * 3)
-        live.refuses = lambda method: (-32005, "rate limited") if next(refusals, False) else None
+        live.error_for = lambda method: (-32005, "rate limited") if next(refusals, False) else None
         forked = await fork(options(live, tmp_path, calls_per_s=10_000.0), NOW)
         assert forked.block.hash == live.header.hash
     store = PartsStore(tmp_path / "pace")

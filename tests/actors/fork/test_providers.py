@@ -10,13 +10,13 @@ from flashblocks.actors.execution.older import OlderBlocks
 from flashblocks.actors.fork.endpoints import NoAnswer
 from flashblocks.actors.fork.pinning import ForkOptions, fork
 from flashblocks.actors.fork.reader import ForkReader
-from flashblocks.fork.questions import Key
+from flashblocks.fork.requests import StateKey
 from flashblocks.wire.jsonrpc import RpcError
 from tests.actors.fork.mock_provider import HEAD, MockProvider, error, result
 
 ACCOUNT = "0x" + "77" * 20
 OLD_BLOCK = "0x10"
-UNREAD_ACCOUNT = Key(b"\x55" * 20)
+UNREAD_ACCOUNT = StateKey(b"\x55" * 20)
 
 
 def known_bug(reason):
@@ -164,7 +164,7 @@ async def test_forbidden_access_list_request_does_not_disable_the_endpoint(tmp_p
 
     provider = MockProvider(on_request)
     async with forked(provider, tmp_path) as reader:
-        await asyncio.gather(*(reader.read([Key(bytes([user, n]) * 10) for n in range(4)]) for user in (1, 2, 3)))
+        await asyncio.gather(*(reader.read([StateKey(bytes([user, n]) * 10) for n in range(4)]) for user in (1, 2, 3)))
         await reader.hint({"to": ACCOUNT})
         await assert_still_reads(provider, reader)
 

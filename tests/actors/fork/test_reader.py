@@ -13,17 +13,17 @@ from flashblocks.execution.primitives.keccak import hashed_slot
 from flashblocks.execution.state.code import Code
 from flashblocks.execution.state.trie import update
 from flashblocks.execution.state.world import Account
-from flashblocks.fork.questions import Key
+from flashblocks.fork.requests import StateKey
 from flashblocks.wire.hexadecimal import data, quantity
 from tests.execution.conftest import Chain
-from tests.fork.live import LiveChain
+from tests.fork.fake_endpoint import FakeEndpoint
 
 STORE, SLOTS = b"\x7a" * 20, range(1, 13)
-KEYS = [Key(STORE), *(Key(STORE, slot) for slot in SLOTS)]
+KEYS = [StateKey(STORE), *(StateKey(STORE, slot) for slot in SLOTS)]
 MESSAGE = {"from": data(TEST_ACCOUNTS[0].address), "to": data(STORE)}
 
 
-class Generous(LiveChain):
+class Generous(FakeEndpoint):
     """An endpoint with everything that saves round trips."""
 
     def eth_createAccessList(self, _: Any, __: Any) -> Any:
@@ -47,7 +47,9 @@ class Generous(LiveChain):
 
 
 @asynccontextmanager
-async def reading(directory: Path, kind: type[LiveChain] = Generous) -> AsyncIterator[tuple[LiveChain, ForkReader]]:
+async def reading(
+    directory: Path, kind: type[FakeEndpoint] = Generous
+) -> AsyncIterator[tuple[FakeEndpoint, ForkReader]]:
     slots = {hashed_slot(slot): slot * 7 for slot in SLOTS}
     chain = Chain.new(
         {STORE: Account(1, 5, Code.from_bytes(b"\x00"), update(None, slots))}, jovian_time=0, karst_time=0
@@ -65,7 +67,7 @@ async def reading(directory: Path, kind: type[LiveChain] = Generous) -> AsyncIte
 @pytest.mark.parametrize("lacking", [(), ("eth_createAccessList",)])
 async def test_whoever_can_says_what_a_transaction_touches(lacking: tuple[str, ...], tmp_path: Path) -> None:
     async with reading(tmp_path) as (live, reader):
-        live.refuses = lambda method: (-32601, "method not found") if method in lacking else None
+        live.error_for = lambda method: (-32601, "method not found") if method in lacking else None
         assert set(await reader.hint(MESSAGE)) == set(KEYS)
         asked = live.requests
         assert set(await reader.hint(MESSAGE)) == set(KEYS)
@@ -74,22 +76,24 @@ async def test_whoever_can_says_what_a_transaction_touches(lacking: tuple[str, .
 
 async def test_a_sender_without_money_there_is_no_reason_never_to_ask_again(tmp_path: Path) -> None:
     async with reading(tmp_path) as (live, reader):
-        live.refuses = lambda _: (-32000, "insufficient funds for gas * price + value")
+        live.error_for = lambda _: (-32000, "insufficient funds for gas * price + value")
         assert await reader.hint(MESSAGE) == []
-        live.refuses = lambda _: None
+        live.error_for = lambda _: None
         assert set(await reader.hint(MESSAGE)) == set(KEYS)
-        assert "debug_traceCall" not in live.asked
+        assert "debug_traceCall" not in live.called_methods
 
 
 async def test_nobody_has_to_say_it(tmp_path: Path) -> None:
-    async with reading(tmp_path, LiveChain) as (live, reader):
+    async with reading(tmp_path, FakeEndpoint) as (live, reader):
         assert await reader.hint(MESSAGE) == []
         assert await reader.hint(MESSAGE) == []
         assert live.requests == 2
 
 
-@pytest.mark.parametrize(("kind", "requests_max"), [(Generous, 7), (LiveChain, 22)])
-async def test_one_call_at_once_is_made_the_most_of(kind: type[LiveChain], requests_max: int, tmp_path: Path) -> None:
+@pytest.mark.parametrize(("kind", "requests_max"), [(Generous, 7), (FakeEndpoint, 22)])
+async def test_one_call_at_once_is_made_the_most_of(
+    kind: type[FakeEndpoint], requests_max: int, tmp_path: Path
+) -> None:
     async with reading(tmp_path, kind) as (live, reader):
         live.batch_max = 0
         await reader.read(KEYS)

@@ -24,7 +24,7 @@ from flashblocks.execution.state.fork_import import (
 )
 from flashblocks.execution.state.fork_markers import FORK_ADDRESS, FORK_KEY
 from flashblocks.execution.state.world import Account, StateDiff, WorldState
-from flashblocks.fork.beginning import PROTOCOL
+from flashblocks.fork.genesis import SYSTEM_CONTRACTS
 from tests.execution.test_stock_py_evm import trie_nodes
 
 CONTRACT, HOLDER, ABSENT = (bytes((n,)) * 20 for n in (1, 2, 3))
@@ -182,7 +182,7 @@ def test_forked_block_replays_from_witness(new_chain: Any):
         return OpenBlock.start(chain.spec, chain.head, state, chain.attributes())
 
     built = execute_with_lazy_import(chain.state, start, [chain.l1_deposit(), *calls])
-    before = with_fetched_state(empty_fork_state(), fetch_from(chain.state, *map(StateNotFetched, PROTOCOL)))
+    before = with_fetched_state(empty_fork_state(), fetch_from(chain.state, *map(StateNotFetched, SYSTEM_CONTRACTS)))
     witnessed = WorldState.from_witness(before.root, trie_nodes(before))
     blocks = [start(state) for state in (before, witnessed)]
     for block in blocks:

@@ -19,20 +19,20 @@ from flashblocks.op_node.deposits import L1_BLOCK_PREDEPLOY, L1Info
 from flashblocks.wire.hexadecimal import data, quantity
 
 
-class Pause:
+class EndpointPause:
     """The endpoint takes questions and does not answer, until it goes on."""
 
     def __init__(self) -> None:
-        self.over, self.waiting = asyncio.Event(), 0
+        self.resumed, self.waiting = asyncio.Event(), 0
 
-    async def has_waited(self) -> bool:
+    async def has_blocked_request(self) -> bool:
         return self.waiting > 0
 
-    def go_on(self) -> None:
-        self.over.set()
+    def resume(self) -> None:
+        self.resumed.set()
 
 
-class LiveChain:
+class FakeEndpoint:
     """One block, its state, and the moods of an endpoint. What a recording does not have is nothing there."""
 
     def __init__(
@@ -50,27 +50,27 @@ class LiveChain:
         """The whole block, where there is more than a header: other forks want to see it."""
         self.codes: dict[bytes, bytes] = {}
         """What strangers have put on accounts, by address."""
-        self.asked: list[str] = []
+        self.called_methods: list[str] = []
         self.requests = 0
         self.rounds: list[list[dict[str, Any]]] = []
         self.batch_max = 1_000
-        self.knows_hashes = True
-        self.refuses: Callable[[str], tuple[int, str] | None] = lambda method: None
+        self.supports_block_hash = True
+        self.error_for: Callable[[str], tuple[int, str] | None] = lambda method: None
         self.url = ""
         self._runner: web.AppRunner | None = None
-        self._pause: Pause | None = None
+        self._pause: EndpointPause | None = None
 
     @staticmethod
-    def before(fixture: BlockFixture, **more: Any) -> "LiveChain":
+    def from_fixture(fixture: BlockFixture, **more: Any) -> "FakeEndpoint":
         """The chain as it stood before a recorded block."""
         state = WorldState.from_witness(fixture.parent.state_root, fixture.witness)
-        return LiveChain(fixture.spec.chain_id, fixture.parent, state, l1_of(state), **more)
+        return FakeEndpoint(fixture.spec.chain_id, fixture.parent, state, read_l1_info(state), **more)
 
-    def pause(self) -> Pause:
-        self._pause = Pause()
+    def pause(self) -> EndpointPause:
+        self._pause = EndpointPause()
         return self._pause
 
-    async def __aenter__(self) -> "LiveChain":
+    async def __aenter__(self) -> "FakeEndpoint":
         app = web.Application(client_max_size=1 << 26)
         app.router.add_post("/{key:.*}", self._post)
         self._runner = web.AppRunner(app)
@@ -90,28 +90,28 @@ class LiveChain:
         calls = await request.json()
         self.rounds.append(calls if isinstance(calls, list) else [calls])
         await asyncio.sleep(self.delay_s)
-        if self._pause is not None and not self._pause.over.is_set():
+        if self._pause is not None and not self._pause.resumed.is_set():
             self._pause.waiting += 1
-            await self._pause.over.wait()
+            await self._pause.resumed.wait()
         if isinstance(calls, list):
             if len(calls) > self.batch_max:
                 return web.json_response({"jsonrpc": "2.0", "id": None, "error": {"code": -32600, "message": "no"}})
-            return web.json_response([self._answer(call) for call in calls])
-        return web.json_response(self._answer(calls))
+            return web.json_response([self._respond(call) for call in calls])
+        return web.json_response(self._respond(calls))
 
-    def _answer(self, call: dict[str, Any]) -> dict[str, Any]:
+    def _respond(self, call: dict[str, Any]) -> dict[str, Any]:
         method, params = call["method"], call.get("params", [])
-        self.asked.append(method)
-        answer = {"jsonrpc": "2.0", "id": call["id"]}
-        if (refusal := self.refuses(method)) is not None:
-            return answer | {"error": {"code": refusal[0], "message": refusal[1]}}
-        if params and isinstance(params[-1], dict) and not self.knows_hashes:
-            return answer | {"error": {"code": -32602, "message": "invalid argument: cannot unmarshal object"}}
+        self.called_methods.append(method)
+        response = {"jsonrpc": "2.0", "id": call["id"]}
+        if (rpc_error := self.error_for(method)) is not None:
+            return response | {"error": {"code": rpc_error[0], "message": rpc_error[1]}}
+        if params and isinstance(params[-1], dict) and not self.supports_block_hash:
+            return response | {"error": {"code": -32602, "message": "invalid argument: cannot unmarshal object"}}
         known = getattr(self, method, None)
         if known is None:
             text = f"the method {method} does not exist/is not available"
-            return answer | {"error": {"code": -32601, "message": text}}
-        return answer | {"result": known(*params)}
+            return response | {"error": {"code": -32601, "message": text}}
+        return response | {"result": known(*params)}
 
     def eth_chainId(self) -> str:
         return quantity(self.chain_id)
@@ -163,8 +163,8 @@ class LiveChain:
         """A block before the recorded one, of which nobody knows more than its hash."""
         if number >= self.header.number:
             return None
-        found = self.header.parent_hash if number + 1 == self.header.number else hash_of(number)
-        return {"number": quantity(number), "hash": data(found), "parentHash": data(hash_of(number - 1))}
+        found = self.header.parent_hash if number + 1 == self.header.number else fake_block_hash(number)
+        return {"number": quantity(number), "hash": data(found), "parentHash": data(fake_block_hash(number - 1))}
 
     def _account(self, address: str) -> tuple[int, int, bytes]:
         try:
@@ -174,12 +174,12 @@ class LiveChain:
             return 0, 0, b""
 
 
-def hash_of(number: int) -> bytes:
+def fake_block_hash(number: int) -> bytes:
     """What stands for the hash of a block that no recording has."""
     return keccak256(quantity(number).encode())
 
 
-def l1_of(state: WorldState) -> L1Info:
+def read_l1_info(state: WorldState) -> L1Info:
     """The L1 attributes that the last block brought, as the contract keeps them (Ecotone's layout)."""
     first, base_fee, l1_hash, scalars, batcher, blob_base_fee = (state.storage(L1_BLOCK, n) for n in (0, 1, 2, 3, 4, 7))
     return L1Info(

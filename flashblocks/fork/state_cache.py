@@ -9,20 +9,20 @@ from typing import Final
 from flashblocks.execution.errors import StateNotFetched
 from flashblocks.execution.state.fork_import import FetchedAccount, FetchedState
 from flashblocks.execution.state.world import Account
-from flashblocks.fork.questions import Key
+from flashblocks.fork.requests import StateKey
 
 ACCOUNTS_MAX: Final = 100_000
 SLOTS_MAX: Final = 1_000_000
 
 
-class KnownParts:
+class ForkStateCache:
     """Parts in memory; the oldest go first. Other threads may read meanwhile."""
 
     def __init__(self) -> None:
         self._accounts = OrderedDict[bytes, tuple[FetchedAccount, Account | None]]()
-        self._slots = OrderedDict[Key, bytes]()
+        self._slots = OrderedDict[StateKey, bytes]()
 
-    def __contains__(self, key: Key) -> bool:
+    def __contains__(self, key: StateKey) -> bool:
         return key.address in self._accounts if key.slot is None else key in self._slots
 
     def add(self, parts: FetchedState) -> None:
@@ -31,13 +31,13 @@ class KnownParts:
             self._accounts[address] = read, read.to_account(address)
         for address, values in parts.slots.items():
             for slot, value in values.items():
-                self._slots[Key(address, int.from_bytes(slot, "big"))] = value
+                self._slots[StateKey(address, int.from_bytes(slot, "big"))] = value
         while len(self._accounts) > ACCOUNTS_MAX:
             self._accounts.popitem(last=False)
         while len(self._slots) > SLOTS_MAX:
             self._slots.popitem(last=False)
 
-    def parts(self, keys: Iterable[Key]) -> FetchedState:
+    def parts(self, keys: Iterable[StateKey]) -> FetchedState:
         """These, as far as they are known."""
         accounts: dict[bytes, FetchedAccount] = {}
         slots: dict[bytes, dict[bytes, bytes]] = {}
@@ -58,46 +58,46 @@ class KnownParts:
 
     def slot(self, address: bytes, slot: int) -> int:
         """As `Behind` has it."""
-        found = self._slots.get(Key(address, slot))
+        found = self._slots.get(StateKey(address, slot))
         if found is None:
             raise StateNotFetched(address, slot)
         return int.from_bytes(found, "big")
 
 
-PLENTY: Final = 1 << 96
+OPTIMISTIC_SLOT_VALUE: Final = 1 << 96
 """A guess with which a balance, or an allowance, is enough: what comes after that check is found as well."""
 
 
-class Looking:
+class AccessRecorder:
     """`Behind` for an execution that only finds out what it touches.
 
     What is unknown is taken for nothing, or for a `guess`, and the execution goes on: it finds most of what it needs at
     once, not one thing each time. Its result counts only when nothing was `missing`.
     """
 
-    def __init__(self, known: KnownParts, guess: int = 0) -> None:
-        self._known, self._guess = known, guess
-        self.used: dict[Key, None] = {}
-        self.missing: dict[Key, None] = {}
+    def __init__(self, cache: ForkStateCache, guess: int = 0) -> None:
+        self._cache, self._guess = cache, guess
+        self.used: dict[StateKey, None] = {}
+        self.missing: dict[StateKey, None] = {}
 
     def account(self, address: bytes) -> Account | None:
         """The account, or nobody."""
-        self.used[Key(address)] = None
+        self.used[StateKey(address)] = None
         try:
-            return self._known.account(address)
+            return self._cache.account(address)
         except StateNotFetched:
-            self.missing[Key(address)] = None
+            self.missing[StateKey(address)] = None
             return None
 
     def slot(self, address: bytes, slot: int) -> int:
         """The word, or zero."""
-        self.used[Key(address, slot)] = None
+        self.used[StateKey(address, slot)] = None
         try:
-            return self._known.slot(address, slot)
+            return self._cache.slot(address, slot)
         except StateNotFetched:
-            self.missing[Key(address, slot)] = None
+            self.missing[StateKey(address, slot)] = None
             return self._guess
 
-    def slots_found(self) -> list[Key]:
+    def missing_slots(self) -> list[StateKey]:
         """Missing slots alone: a guess in the place of an address leads to accounts that nobody means."""
         return [key for key in self.missing if key.slot is not None]

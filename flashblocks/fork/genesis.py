@@ -31,31 +31,38 @@ from flashblocks.execution.primitives.transaction import Transaction, decode_tra
 from flashblocks.execution.state.block_state import HISTORY_ADDRESS
 from flashblocks.execution.state.fork_import import FetchedAccount, FetchedState
 from flashblocks.execution.state.fork_markers import FORK_ADDRESS
-from flashblocks.fork.pinned import CannotFork, PinnedBlock
-from flashblocks.fork.questions import IMPLEMENTATION_SLOT, Key, history_slot
+from flashblocks.fork.pinned_block import CannotFork, PinnedBlock
+from flashblocks.fork.requests import IMPLEMENTATION_SLOT, StateKey, history_slot
 from flashblocks.op_node.deposits import L1_INFO_DEPOSITOR, encode_l1_info
 from flashblocks.wire.base_time import GAS_LIMIT_DIVISOR, encode_base_time
 from flashblocks.wire.base_time import PREDEPLOY as BASE_TIME
 from flashblocks.wire.hexadecimal import data, quantity
 
-VAULTS: Final = (SEQUENCER_FEE_VAULT, BASE_FEE_VAULT, L1_FEE_VAULT, OPERATOR_FEE_VAULT)
-PROTOCOL: Final = (L1_BLOCK, MESSAGE_PASSER, GAS_PRICE_ORACLE, *VAULTS, BEACON_ROOTS_ADDRESS, HISTORY_ADDRESS)
+FEE_VAULTS: Final = (SEQUENCER_FEE_VAULT, BASE_FEE_VAULT, L1_FEE_VAULT, OPERATOR_FEE_VAULT)
+SYSTEM_CONTRACTS: Final = (
+    L1_BLOCK,
+    MESSAGE_PASSER,
+    GAS_PRICE_ORACLE,
+    *FEE_VAULTS,
+    BEACON_ROOTS_ADDRESS,
+    HISTORY_ADDRESS,
+)
 ADMIN_SLOT: Final = 0xB53127684A568B3173AE13B9F8A6016E243E63B6E8EE1178D6A717850B5D6103
 L1_BLOCK_SLOTS: Final = 10
 
 
-def first_keys(*, whole_blocks: bool = False) -> list[Key]:
+def initial_keys(*, single_flashblock: bool = False) -> list[StateKey]:
     """What every fork begins with, and what its first question is."""
     accounts = [
-        *PROTOCOL,
+        *SYSTEM_CONTRACTS,
         L1_INFO_DEPOSITOR,
         bytes(20),
         *PRECOMPILE_ADDRESSES,
         *(each.address for each in TEST_ACCOUNTS),
-        *((BASE_TIME, BASE_TIME_CODE) if whole_blocks else ()),
+        *((BASE_TIME, BASE_TIME_CODE) if single_flashblock else ()),
     ]
     slots = [*range(L1_BLOCK_SLOTS), IMPLEMENTATION_SLOT, ADMIN_SLOT]
-    return [*map(Key, sorted(accounts)), *(Key(L1_BLOCK, slot) for slot in slots)]
+    return [*map(StateKey, sorted(accounts)), *(StateKey(L1_BLOCK, slot) for slot in slots)]
 
 
 def usable_accounts(parts: FetchedState) -> tuple[bytes, ...]:
@@ -70,26 +77,30 @@ def fork_genesis(
     *,
     chain_id: int | None = None,
     funded: Sequence[bytes] = (),
-    whole_blocks: bool = False,
+    single_flashblock: bool = False,
 ) -> dict[str, Any]:
     """A genesis file for the chain that goes on from `block`, whose first block has the time `now` (seconds).
 
     `parts` are what was read; `funded` accounts have 10,000 ether, whatever they had. `whole_blocks`: one every 200 ms,
     with a tenth of the gas. Raises CannotFork where the block's rules have none.
     """
-    own = chain_id or block.chain_id
-    base = default_genesis(own, now, funded=(), jovian_time=0, karst_time=0, denim_time=0 if whole_blocks else None)
-    alloc = {data(FORK_ADDRESS): _fork_entry(block)} | dict(_entries(parts))
-    ours = {name: base["alloc"][name] for name in map(data, PROTOCOL if block.l1 is None else (HISTORY_ADDRESS,))}
-    alloc |= {name: entry for name, entry in ours.items() if not alloc.get(name, {}).get("code", "0x")[2:]}
+    new_chain_id = chain_id or block.chain_id
+    base = default_genesis(
+        new_chain_id, now, funded=(), jovian_time=0, karst_time=0, denim_time=0 if single_flashblock else None
+    )
+    alloc = {data(FORK_ADDRESS): _fork_marker_account(block)} | dict(_alloc_entries(parts))
+    default_contracts = {
+        name: base["alloc"][name] for name in map(data, SYSTEM_CONTRACTS if block.l1 is None else (HISTORY_ADDRESS,))
+    }
+    alloc |= {name: entry for name, entry in default_contracts.items() if not alloc.get(name, {}).get("code", "0x")[2:]}
     history = {**parts.slots.get(HISTORY_ADDRESS, {}), history_slot(block.number): block.hash}
     kept = alloc[data(HISTORY_ADDRESS)]
-    alloc[data(HISTORY_ADDRESS)] = {**kept, "storage": kept.get("storage", {}) | _storage(history)}
-    if whole_blocks and not block.whole_blocks:
+    alloc[data(HISTORY_ADDRESS)] = {**kept, "storage": kept.get("storage", {}) | _storage_json(history)}
+    if single_flashblock and not block.single_flashblock:
         alloc |= {name: base["alloc"][name] for name in map(data, (BASE_TIME, BASE_TIME_CODE))}
-    elif whole_blocks:  # the contract is there, and tells the milliseconds of the forked block
+    elif single_flashblock:  # the contract is there, and tells the milliseconds of the forked block
         contract = alloc[data(BASE_TIME)]
-        whole_second = _storage({MILLIS_PART_SLOT.to_bytes(32, "big"): b""})
+        whole_second = _storage_json({MILLIS_PART_SLOT.to_bytes(32, "big"): b""})
         alloc[data(BASE_TIME)] = {**contract, "storage": contract["storage"] | whole_second}
     for address in funded:
         alloc[data(address)] = {**alloc.get(data(address), {}), "balance": quantity(FUNDED_BALANCE_WEI)}
@@ -109,10 +120,10 @@ def fork_genesis(
     return genesis | ({"baseFeePerGas": quantity(block.base_fee)} if block.l1 is None else _op_fields(block, base))
 
 
-def first_transactions(block: PinnedBlock, *, whole_blocks: bool = False) -> list[Transaction]:
+def system_transactions(block: PinnedBlock, *, single_flashblock: bool = False) -> list[Transaction]:
     """What every block begins with, to be tried out on the first one."""
     first = [] if block.l1 is None else [encode_l1_info(block.l1)]
-    first += [encode_base_time(block.number + 2, 0)] if whole_blocks else []
+    first += [encode_base_time(block.number + 2, 0)] if single_flashblock else []
     return [decode_transaction(raw) for raw in first]
 
 
@@ -122,18 +133,18 @@ def _op_fields(block: PinnedBlock, base: dict[str, Any]) -> dict[str, Any]:
     assert l1 is not None
     denominator, elasticity = (int.from_bytes(block.extra_data[at : at + 4], "big") for at in (1, 5))
     gas_limit, base_fee = block.gas_limit, next_base_fee(_spec(block, denominator, elasticity), _header(block))
-    whole_blocks = "base" in base["config"]
-    if whole_blocks and "jovian" not in block.forks:
+    single_flashblock = "base" in base["config"]
+    if single_flashblock and "jovian" not in block.forks:
         raise CannotFork(f"block {block.number} is older than Jovian: there are no blocks every 200 ms on it")
-    if whole_blocks and not block.whole_blocks:
+    if single_flashblock and not block.single_flashblock:
         gas_limit, denominator = gas_limit // GAS_LIMIT_DIVISOR, denominator * GAS_LIMIT_DIVISOR
-    elif block.whole_blocks and not whole_blocks:
+    elif block.single_flashblock and not single_flashblock:
         gas_limit, denominator = gas_limit * GAS_LIMIT_DIVISOR, max(1, denominator // GAS_LIMIT_DIVISOR)
     times = {f"{fork}Time": 0 for fork in block.forks}
     dropped = ("isthmusTime", "pragueTime", "jovianTime", "osakaTime", "karstTime")
     config = {name: value for name, value in base["config"].items() if name not in dropped} | times
     config["pragueTime"] = config.get("isthmusTime")
-    config["skipsLostTime"] = whole_blocks or None
+    config["skipsLostTime"] = single_flashblock or None
     config["optimism"] = {
         "eip1559Denominator": denominator,
         "eip1559DenominatorCanyon": denominator,
@@ -189,7 +200,7 @@ def _header(block: PinnedBlock) -> Header:
     )
 
 
-def _fork_entry(block: PinnedBlock) -> dict[str, Any]:
+def _fork_marker_account(block: PinnedBlock) -> dict[str, Any]:
     """The account that marks the state as a fork's; whoever reads its slots learns of which block."""
     words = (int.from_bytes(block.hash, "big"), block.number, block.chain_id)
     return {
@@ -199,21 +210,21 @@ def _fork_entry(block: PinnedBlock) -> dict[str, Any]:
     }
 
 
-def _entries(parts: FetchedState) -> Iterable[tuple[str, dict[str, Any]]]:
+def _alloc_entries(parts: FetchedState) -> Iterable[tuple[str, dict[str, Any]]]:
     """Accounts as a genesis file has them; `part` says that slots may be missing."""
     for address, read in parts.accounts.items():
-        yield data(address), _entry(read, parts.slots.get(address, {}))
+        yield data(address), _alloc_entry(read, parts.slots.get(address, {}))
 
 
-def _entry(read: FetchedAccount, slots: dict[bytes, bytes]) -> dict[str, Any]:
+def _alloc_entry(read: FetchedAccount, slots: dict[bytes, bytes]) -> dict[str, Any]:
     entry: dict[str, Any] = {"balance": quantity(int.from_bytes(read.balance, "big")), "nonce": quantity(read.nonce)}
     if read.code:
         entry["code"] = data(read.code)
     if read.nonce or read.code:
         entry["part"] = True
-        entry["storage"] = _storage(slots)
+        entry["storage"] = _storage_json(slots)
     return entry
 
 
-def _storage(slots: dict[bytes, bytes]) -> dict[str, str]:
+def _storage_json(slots: dict[bytes, bytes]) -> dict[str, str]:
     return {data(slot): data(value.rjust(32, b"\0")) for slot, value in slots.items()}

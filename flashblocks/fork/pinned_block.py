@@ -9,7 +9,7 @@ import msgspec
 
 from flashblocks.execution.block.fees import HOLOCENE_EXTRA_DATA_BYTES, JOVIAN_EXTRA_DATA_BYTES
 from flashblocks.execution.chain_spec import FORK_TIMES, KNOWN_FORK_TIMES
-from flashblocks.fork.questions import Pin
+from flashblocks.fork.requests import BlockRef
 from flashblocks.op_node.deposits import L1_BLOCK_PREDEPLOY, L1Info
 from flashblocks.wire.base_time import PREDEPLOY as BASE_TIME
 from flashblocks.wire.base_time import SET_PART_SELECTOR
@@ -33,18 +33,18 @@ class PinnedBlock(msgspec.Struct, frozen=True, kw_only=True):
     forks: tuple[str, ...]
     l1: L1Info | None
     """None: a chain that is not an OP chain."""
-    whole_blocks: bool = False
+    single_flashblock: bool = False
     """It is one of several to its second, as Base's are since Denim."""
 
     @property
-    def pin(self) -> Pin:
+    def pin(self) -> BlockRef:
         """Its number and hash."""
-        return Pin(self.number, self.hash)
+        return BlockRef(self.number, self.hash)
 
     def to_json(self) -> dict[str, Any]:
         """For the disk: what `read_block` reads."""
         first = [] if self.l1 is None else [{"to": data(L1_BLOCK_PREDEPLOY), "input": data(self.l1.to_calldata())}]
-        first += [{"to": data(BASE_TIME), "input": data(SET_PART_SELECTOR)}] if self.whole_blocks else []
+        first += [{"to": data(BASE_TIME), "input": data(SET_PART_SELECTOR)}] if self.single_flashblock else []
         return {
             "chainId": quantity(self.chain_id),
             "number": quantity(self.number),
@@ -64,7 +64,7 @@ class CannotFork(ValueError):
     """A chain, or a block, that no chain of ours can go on from; the text says what can be forked."""
 
 
-def read_block(chain_id: int, block: Mapping[str, Any]) -> PinnedBlock:
+def parse_pinned_block(chain_id: int, block: Mapping[str, Any]) -> PinnedBlock:
     """Out of `eth_getBlockBy…(…, true)`. Raises WireError, CannotFork."""
     number, timestamp = (to_int(block.get(name), name) for name in ("number", "timestamp"))
     extra_data = to_bytes(block.get("extraData", "0x"), None, "extraData")
@@ -81,21 +81,21 @@ def read_block(chain_id: int, block: Mapping[str, Any]) -> PinnedBlock:
         base_fee=to_int(block.get("baseFeePerGas"), "baseFeePerGas"),
         extra_data=extra_data,
         blob_gas_used=to_int(block.get("blobGasUsed") or 0, "blobGasUsed"),
-        forks=_forks(chain_id, timestamp, block, extra_data)
+        forks=_active_forks(chain_id, timestamp, block, extra_data)
         if l1 is not None
         else ("isthmus", "jovian", "osaka", "karst"),
         l1=l1,
-        whole_blocks=l1 is not None and _tells_time(block),
+        single_flashblock=l1 is not None and _has_subsecond_time(block),
     )
 
 
-def _tells_time(block: Mapping[str, Any]) -> bool:
+def _has_subsecond_time(block: Mapping[str, Any]) -> bool:
     """Whether its second transaction says which part of the second it is."""
     second = [*block["transactions"], None, None][1]
     if not isinstance(second, dict) or second.get("to") is None:
         return False
-    told = to_bytes(second.get("input") or "0x", None, "input")
-    return to_bytes(second["to"], 20, "to") == BASE_TIME and told[:4] == SET_PART_SELECTOR
+    calldata = to_bytes(second.get("input") or "0x", None, "input")
+    return to_bytes(second["to"], 20, "to") == BASE_TIME and calldata[:4] == SET_PART_SELECTOR
 
 
 def _l1_attributes(block: Mapping[str, Any]) -> L1Info | None:
@@ -112,7 +112,7 @@ def _l1_attributes(block: Mapping[str, Any]) -> L1Info | None:
         raise CannotFork(f"the block's L1 attributes are of rules that are not known here ({error})") from None
 
 
-def _forks(chain_id: int, timestamp: int, block: Mapping[str, Any], extra_data: bytes) -> tuple[str, ...]:
+def _active_forks(chain_id: int, timestamp: int, block: Mapping[str, Any], extra_data: bytes) -> tuple[str, ...]:
     """The block shows Isthmus and Jovian itself. Later ones are known of some chains; others follow OP Mainnet."""
     found = []
     if block.get("requestsHash") is not None:

@@ -15,12 +15,12 @@ from flashblocks.execution.state.block_state import BlockHashes
 from flashblocks.execution.state.world import ForkStateSource, WorldState
 
 
-def touch(
+def dry_run(
     spec: ChainSpec,
     parent: Header,
     state: WorldState,
     transactions: Sequence[Transaction],
-    behind: ForkStateSource,
+    fork_source: ForkStateSource,
     *,
     block_hashes: BlockHashes | None = None,
     deadline: float | None = None,
@@ -38,7 +38,7 @@ def touch(
         gas_used=0,
         blob_gas_used=0,
     )
-    block = OpenBlock.from_header(spec, parent, header, state.with_fork_source(behind), block_hashes=block_hashes)
+    block = OpenBlock.from_header(spec, parent, header, state.with_fork_source(fork_source), block_hashes=block_hashes)
     block.is_dry_run = True
     for transaction in transactions:
         try:

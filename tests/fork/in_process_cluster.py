@@ -19,10 +19,10 @@ from flashblocks.actors.links.rpc_client import RpcClient
 from tests.ports import hold
 from tests.waiting import POLL_S, WAIT_S_MAX
 
-TRIES = 200
+PORT_ATTEMPTS = 200
 
 
-class System:
+class InProcessCluster:
     """What runs: components by name (`sequencer-0/builder`), and the RPC that wallets use."""
 
     def __init__(self, components: dict[str, Any], tasks: dict[str, asyncio.Task[None]], rpc_url: str) -> None:
@@ -36,15 +36,15 @@ class System:
         leading = [name for name in conductors if self.components[name].control.core.epoch is not None]
         return leading[0].partition("/")[0] if leading else None
 
-    async def end(self, group: str) -> None:
+    async def stop_group(self, group: str) -> None:
         """All of a group's components, at once."""
         for name in [name for name in self.components if name.startswith(group + "/")]:
-            await _ended(self._tasks.pop(name))
+            await _cancel_and_wait(self._tasks.pop(name))
             await self.components.pop(name).close()
 
 
 @asynccontextmanager
-async def one_process(data_dir: Path, now: int, **options: Any) -> AsyncIterator[System]:
+async def in_process_cluster(data_dir: Path, now: int, **options: Any) -> AsyncIterator[InProcessCluster]:
     """Run the chain of a data directory; the first group leads."""
     chosen = ClusterOptions(
         **{
@@ -67,16 +67,16 @@ async def one_process(data_dir: Path, now: int, **options: Any) -> AsyncIterator
             await component.start()
             stack.push_async_callback(component.close)
             task = tasks[plan.actor_name] = asyncio.create_task(component.run(), name=plan.actor_name)
-            stack.push_async_callback(_ended, task)
+            stack.push_async_callback(_cancel_and_wait, task)
         rpc = ports.rpc_nodes[0]
-        system = System(components, tasks, f"http://127.0.0.1:{rpc}")
+        system = InProcessCluster(components, tasks, f"http://127.0.0.1:{rpc}")
         stack.push_async_callback(system.rpc.close)
         yield system
 
 
 def _free_ports(shape: dict[str, int], stack: AsyncExitStack) -> ClusterPorts:
     """Nobody else's until the stack ends: below those that connections get, and above those of real clusters."""
-    for _ in range(TRIES):
+    for _ in range(PORT_ATTEMPTS):
         ports = cluster_ports(**shape, offset=random.randrange(11_000, 22_000))
         with suppress(OSError):
             for holder in hold(ports.every()):
@@ -85,15 +85,15 @@ def _free_ports(shape: dict[str, int], stack: AsyncExitStack) -> ClusterPorts:
     raise AssertionError("no free block of ports")
 
 
-async def eventually(ask: Callable[[], Awaitable[Any]], what: str = "an answer") -> Any:
+async def eventually(poll: Callable[[], Awaitable[Any]], what: str = "an answer") -> Any:
     """What `ask` answers as soon as that is something."""
     deadline = time.monotonic() + WAIT_S_MAX
-    while not (answer := await ask()):
+    while not (result := await poll()):
         assert time.monotonic() < deadline, f"nothing after {WAIT_S_MAX:.0f} s: {what}"
         await asyncio.sleep(POLL_S)
-    return answer
+    return result
 
 
-async def _ended(task: asyncio.Task[None]) -> None:
+async def _cancel_and_wait(task: asyncio.Task[None]) -> None:
     task.cancel()
     await asyncio.gather(task, return_exceptions=True)
