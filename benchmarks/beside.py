@@ -12,7 +12,7 @@ from flashblocks.actors.links.rpc_client import RpcRefused, RpcUnknown
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction
-from flashblocks.ingress.outbox import BATCH_TRANSACTIONS_MAX, PACE_S
+from flashblocks.ingress.outbox import BATCH_INTERVAL_S, BATCH_TRANSACTIONS_MAX
 
 WAITING_MAX = 20_000
 
@@ -101,7 +101,7 @@ async def _hand_over(url: str, secret: bytes, queue: deque[Transaction]) -> None
     target = PoolTarget(url, lambda up: None, secret)
     target.start()
     while True:
-        await asyncio.sleep(PACE_S)
+        await asyncio.sleep(BATCH_INTERVAL_S)
         batch = [queue.popleft() for _ in range(min(len(queue), BATCH_TRANSACTIONS_MAX))]
         if batch:
             try:

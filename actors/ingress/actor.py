@@ -36,12 +36,12 @@ from flashblocks.actors.links.transaction_link import HandoverPort
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.pool.load_shedding import LoadShedder
 from flashblocks.execution.primitives.transaction import Transaction
-from flashblocks.ingress import admission
-from flashblocks.ingress.decisions import Decision, Forgotten, LookUp, Send, Settled
+from flashblocks.ingress import validation
+from flashblocks.ingress.actions import Action, ForwardAction, LookUpReceiptAction, ReplyAction, ReportRemovalAction
 from flashblocks.ingress.outbox import (
     Outbox,
 )
-from flashblocks.ingress.refusals import Refusal
+from flashblocks.ingress.rejections import Rejection
 from flashblocks.tracing import names
 from flashblocks.tracing.sending import SendTrace
 from flashblocks.tracing.stages import component_stages
@@ -82,7 +82,7 @@ class Ingress:
         }
         admin = IngressAdmin(self._outbox, tuple(self._targets.values()), self._carry_out, self._rewrite)
         self._tasks = Tasks()
-        port = HandoverPort(self._take, secret, gone=self._outbox.gone)
+        port = HandoverPort(self._take, secret, gone=self._outbox.drop_reasons)
         self._giving_up = GivingUp(tuple(self._targets.values()), port.tell_gone, self._tasks, log)
         self._flush: asyncio.TimerHandle | None = None
         registry = CollectorRegistry()
@@ -162,7 +162,8 @@ class Ingress:
             "held": len(self._outbox),
             "rewound": chain.rewound,
             "targets": {
-                url: {"up": target.up, "waiting": self._outbox.waiting(url)} for url, target in self._targets.items()
+                url: {"up": target.up, "waiting": self._outbox.queue_length(url)}
+                for url, target in self._targets.items()
             },
         }
 
@@ -170,7 +171,7 @@ class Ingress:
 
     async def send_raw_transaction(self, raw: str) -> str:
         """eth_sendRawTransaction: the hash once a first pool has it; else a client's error text."""
-        transaction, told = to_bytes(raw), asyncio.Queue[Refusal | None]()
+        transaction, told = to_bytes(raw), asyncio.Queue[Rejection | None]()
         self._door.take(transaction, CALLER.get(), told.put_nowait)
         refusal = await told.get()
         if refusal is not None:
@@ -182,7 +183,7 @@ class Ingress:
     ) -> None:
         """What an rpc-node hands over on its link. Each is taken in, and answered, for itself."""
 
-        def tell(number: int, refusal: Refusal | None) -> None:
+        def tell(number: int, refusal: Rejection | None) -> None:
             answer((Outcome(number) if refusal is None else Outcome(number, refusal.code, refusal.message),))
 
         link = CALLER.get()
@@ -193,7 +194,7 @@ class Ingress:
     def _accept(self, arrived: float, transaction: Transaction) -> None:
         """What comes in one turn of the loop goes on in one batch."""
         self._note(arrived, transaction.raw)
-        self._carry_out(self._outbox.hold(time.monotonic(), transaction))
+        self._carry_out(self._outbox.enqueue(time.monotonic(), transaction))
 
     async def _chain_id(self) -> str:
         return quantity((await self._chain.learn_terms()).chain_id)
@@ -233,20 +234,20 @@ class Ingress:
     def shown(self, context: str, number: int, index: int, hashes: Sequence[bytes]) -> None:
         """A flashblock holds these."""
         at = time.monotonic()
-        waited_s = self._outbox.waited_s(at, hashes)
-        self._overload.record_completed(at, waited_s, self._outbox.waiting_for_a_block)
-        self._carry_out(self._outbox.included(number, hashes, waited_s))
+        waited_s = self._outbox.inclusion_delays_s(at, hashes)
+        self._overload.record_completed(at, waited_s, self._outbox.unincluded_count)
+        self._carry_out(self._outbox.on_included(number, hashes, waited_s))
         now = time.time()
         self._trace.seen(context, number, index, hashes, now, now)
 
     def sealed(self, number: int, hashes: Sequence[bytes]) -> None:
         """A sealed block holds these."""
-        self._carry_out(self._outbox.sealed(time.monotonic(), number, hashes))
+        self._carry_out(self._outbox.on_sealed(time.monotonic(), number, hashes))
         self._trace.seen("", number, None, hashes, time.time(), time.time())
 
     def rewound(self, number: int) -> None:
         """A majority withdrew whatever came after this block."""
-        self._carry_out(self._outbox.rewound(time.monotonic(), number, forget=self.settings.rewindable))
+        self._carry_out(self._outbox.on_rewind(time.monotonic(), number, clear=self.settings.rewindable))
         if self.settings.rewindable:
             self._rewrite()
 
@@ -258,15 +259,15 @@ class Ingress:
             return
         late_s = time.time() - time.monotonic()
         held = self._journal.load()
-        self._outbox.remember(self._journal.gone_before)
+        self._outbox.restore_drop_reasons(self._journal.gone_before)
         for arrived, raw in held:
             try:
-                transaction = admission.read(raw)
+                transaction = validation.decode_with_sender(raw)
             except InvalidTransaction as error:  # written by another version, then: nothing that was answered is lost
                 self._log.warning("journal: not a transaction", error=str(error))
                 continue
-            if self._outbox.room_for(transaction) is None:
-                self._carry_out(self._outbox.accept(arrived - late_s, transaction, settled=True))
+            if self._outbox.enqueue_rejection(transaction) is None:
+                self._carry_out(self._outbox.enqueue_and_flush(arrived - late_s, transaction, replied=True))
         if len(self._outbox):
             self._log.info("transactions restored", count=len(self._outbox))
 
@@ -288,8 +289,8 @@ class Ingress:
         late_s = time.time() - time.monotonic()
         try:
             if self._journal is not None:
-                held = ((arrived + late_s, transaction.raw) for arrived, transaction in self._outbox.held())
-                self._journal.rewrite(held, self._outbox.gone())
+                held = ((arrived + late_s, transaction.raw) for arrived, transaction in self._outbox.transactions())
+                self._journal.rewrite(held, self._outbox.drop_reasons())
         except OSError as error:
             self._log.error("journal: not rewritten", error=str(error))
             return False
@@ -299,17 +300,17 @@ class Ingress:
 
     def _on_link(self, url: str) -> Callable[[bool], None]:
         def change(up: bool) -> None:
-            fact = self._outbox.target_up if up else self._outbox.target_down
+            fact = self._outbox.on_target_up if up else self._outbox.on_target_down
             self._carry_out(fact(time.monotonic(), url))
 
         return change
 
     def _on_builds(self, url: str) -> Callable[[], None]:
-        return lambda: self._carry_out(self._outbox.builds(time.monotonic(), url))
+        return lambda: self._carry_out(self._outbox.on_target_building(time.monotonic(), url))
 
     def _on_gone(self, tx_hash: bytes, refusal: str) -> None:
         """A pool has found that it can never be included."""
-        self._carry_out(self._outbox.given_up(tx_hash, Refusal(SERVER_ERROR, refusal)))
+        self._carry_out(self._outbox.on_unincludable(tx_hash, Rejection(SERVER_ERROR, refusal)))
 
     async def _look_up(self, tx_hash: bytes) -> None:
         transaction = self._outbox.get(tx_hash)
@@ -317,19 +318,19 @@ class Ingress:
             return
         with contextlib.suppress(RpcUnknown, RpcRefused, WireError):  # it is sent again, and asked about again
             number = await self._chain.block_with(transaction)
-            self._carry_out(self._outbox.looked_up(tx_hash, number))
+            self._carry_out(self._outbox.on_receipt_lookup(tx_hash, number))
 
-    def _carry_out(self, decisions: list[Decision]) -> None:
+    def _carry_out(self, decisions: list[Action]) -> None:
         self._plan_flush()
         for decision in decisions:
             match decision:
-                case Send():
+                case ForwardAction():
                     self._tasks.begin(self._send(decision), "send")
-                case Settled(tx_hash, refusal):
+                case ReplyAction(tx_hash, refusal):
                     self._door.settled(tx_hash, refusal)
-                case LookUp(tx_hash):
+                case LookUpReceiptAction(tx_hash):
                     self._tasks.begin(self._look_up(tx_hash), "look up")
-                case Forgotten(tx_hash, reason, why):
+                case ReportRemovalAction(tx_hash, reason, why):
                     self._done_for(reason).inc()
                     if why:
                         self._log.info("transaction given up", tx=data(tx_hash), reason=reason, why=why)
@@ -341,7 +342,7 @@ class Ingress:
         """At the earliest moment: a target that is tried again later holds up no other."""
         loop = asyncio.get_running_loop()
         planned = math.inf if self._flush is None else self._flush.when()
-        due = None if planned <= loop.time() else self._outbox.next_flush()
+        due = None if planned <= loop.time() else self._outbox.next_flush_at()
         if due is not None and due < planned:
             if self._flush is not None:
                 self._flush.cancel()
@@ -351,26 +352,26 @@ class Ingress:
         self._flush = None
         self._carry_out(self._outbox.flush(time.monotonic()))
 
-    async def _send(self, send: Send) -> None:
+    async def _send(self, send: ForwardAction) -> None:
         """One batch to one target, in order."""
         held = (self._outbox.get(tx_hash) for tx_hash in send.hashes)
         transactions = [transaction for transaction in held if transaction is not None]
         if not transactions:
-            self._carry_out(self._outbox.answered(time.monotonic(), send.target, {}))
+            self._carry_out(self._outbox.on_response(time.monotonic(), send.target, {}))
             return
         try:
             outcomes = await self._targets[send.target].send(transactions)
         except (RpcUnknown, RpcRefused):
-            self._carry_out(self._outbox.unanswered(time.monotonic(), send.target))
+            self._carry_out(self._outbox.on_no_response(time.monotonic(), send.target))
             return
         self._sent.labels(self._public_names[send.target]).inc(len(transactions))
-        self._carry_out(self._outbox.answered(time.monotonic(), send.target, outcomes))
+        self._carry_out(self._outbox.on_response(time.monotonic(), send.target, outcomes))
 
     async def _tick(self) -> None:
         while True:
             await asyncio.sleep(TICK_S)
             for tx_hash in self._door.overdue(time.monotonic()):
-                self._carry_out(self._outbox.waited_enough(tx_hash))
+                self._carry_out(self._outbox.on_reply_timeout(tx_hash))
                 self._door.settled(tx_hash, None)
             self._carry_out(self._outbox.tick(time.monotonic()))
             if self._journal is not None and self._journal.wants_rewriting():

@@ -10,7 +10,7 @@ from flashblocks.actors.ingress.targets import PoolTarget
 from flashblocks.actors.links.operator_methods import DropMethods
 from flashblocks.actors.links.rpc_client import RpcRefused, RpcUnknown
 from flashblocks.execution.rpc.arguments import parse_address
-from flashblocks.ingress.decisions import Decision, Forgotten
+from flashblocks.ingress.actions import Action, ReportRemovalAction
 from flashblocks.ingress.outbox import Outbox
 from flashblocks.wire.hexadecimal import data, to_bytes
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
@@ -27,7 +27,7 @@ class IngressAdmin(DropMethods):
         self,
         outbox: Outbox,
         targets: Sequence[PoolTarget],
-        carry_out: Callable[[list[Decision]], None],
+        carry_out: Callable[[list[Action]], None],
         forget: Callable[[], bool],
     ) -> None:
         self._outbox, self._targets, self._carry_out, self._forget = outbox, targets, carry_out, forget
@@ -39,21 +39,21 @@ class IngressAdmin(DropMethods):
 
     async def drop_sender_transactions(self, account: str) -> list[str]:
         """All of one account's: the hashes of what was dropped anywhere, here by nonce, then those of pools alone."""
-        here = self._drop(self._outbox.queue(parse_address(account)))
+        here = self._drop(self._outbox.hashes_by_nonce(parse_address(account)))
         answers = await self._everywhere("admin_dropSenderTransactions", account)
         there = (tx_hash for answer in answers if isinstance(answer, list) for tx_hash in answer)
         return list(dict.fromkeys([*here, *there]))
 
     async def clear(self) -> int:
         """Everything: how many were dropped where most were."""
-        here = self._drop([transaction.hash for _, transaction in self._outbox.held()])
+        here = self._drop([transaction.hash for _, transaction in self._outbox.transactions()])
         answers = await self._everywhere("admin_clearTxpool")
         return max([len(here), *(answer for answer in answers if isinstance(answer, int))])
 
     def _drop(self, hashes: Iterable[bytes]) -> list[str]:
         decisions = self._outbox.drop(hashes)
         self._carry_out(decisions)
-        dropped = [data(decision.hash) for decision in decisions if isinstance(decision, Forgotten)]
+        dropped = [data(decision.hash) for decision in decisions if isinstance(decision, ReportRemovalAction)]
         if dropped and not self._forget():
             text = "dropped, but the journal cannot be written: an ingress that starts again would send it again"
             raise RpcError(SERVER_ERROR, text)

@@ -15,8 +15,8 @@ from flashblocks.actors.links.execution_peers import ExecutionPeers, expect_obje
 from flashblocks.actors.links.frame_client import FrameClient
 from flashblocks.actors.links.rpc_client import RpcRefused, RpcUnknown
 from flashblocks.execution.primitives.transaction import Transaction
-from flashblocks.ingress.accounts import Accounts
-from flashblocks.ingress.admission import AccountFacts, Terms
+from flashblocks.ingress.accounts import AccountCache
+from flashblocks.ingress.validation import AccountState, BlockParameters
 from flashblocks.wire.flashblock import Flashblock, decode_body
 from flashblocks.wire.flashblock_json import decode_json
 from flashblocks.wire.foreign import plain_json
@@ -57,11 +57,11 @@ class IngressChain:
         log: Any,
         own_secret: bytes | None = None,
     ) -> None:
-        self.terms: Terms | None = None
+        self.terms: BlockParameters | None = None
         self.sealed_number: int | None = None
         self.stream_number = -1
         self._watcher, self._log = watcher, log
-        self._accounts = Accounts()
+        self._accounts = AccountCache()
         self._peers = ExecutionPeers(execution_urls)
         self._streams = [
             FrameClient(url, self._on_frame, on_foreign=self._on_foreign, secret=own_secret) for url in stream_urls
@@ -69,7 +69,7 @@ class IngressChain:
         self._new_block = asyncio.Event()
         self.rewound = 0  # the epoch of the last rewind that is known here
         self._seen: dict[bytes, None] = {}
-        self._asking: dict[bytes, asyncio.Task[AccountFacts | None]] = {}
+        self._asking: dict[bytes, asyncio.Task[AccountState | None]] = {}
 
     async def start(self) -> None:
         """Begin to connect."""
@@ -95,11 +95,11 @@ class IngressChain:
 
     # Accounts and terms
 
-    def known_account(self, sender: bytes) -> AccountFacts | None:
+    def known_account(self, sender: bytes) -> AccountState | None:
         """What is known of the sender without asking."""
         return self._accounts.get(sender, time.monotonic())
 
-    async def account(self, sender: bytes) -> AccountFacts | None:
+    async def account(self, sender: bytes) -> AccountState | None:
         """What is known of the sender, asked once however many of its transactions come at the same time."""
         known = self.known_account(sender)
         if known is not None:
@@ -110,17 +110,17 @@ class IngressChain:
             asking.add_done_callback(lambda _: self._asking.pop(sender, None))
         return await asyncio.shield(asking)
 
-    async def _ask_account(self, sender: bytes) -> AccountFacts | None:
+    async def _ask_account(self, sender: bytes) -> AccountState | None:
         address = data(sender)
         try:
             nonce, balance = await self._peers.call_many(
                 [("eth_getTransactionCount", (address, "latest")), ("eth_getBalance", (address, "latest"))]
             )
-            facts = AccountFacts(to_int(nonce), to_int(balance))
+            facts = AccountState(to_int(nonce), to_int(balance))
         except (RpcUnknown, RpcRefused, WireError) as error:
             self._log.warning("account unknown, the pools will judge", address=address, error=str(error))
             return None
-        return self._accounts.learn(sender, facts, time.monotonic())
+        return self._accounts.update(sender, facts, time.monotonic())
 
     async def block_with(self, transaction: Transaction) -> int | None:
         """The sealed block that holds it, or None where another one has used its nonce.
@@ -139,7 +139,7 @@ class IngressChain:
             raise RpcUnknown("no sealed block has used the nonce")
         return None
 
-    async def learn_terms(self) -> Terms:
+    async def learn_terms(self) -> BlockParameters:
         """The next block's terms, asked for where they are not known; raises RpcError when nobody answers."""
         if self.terms is not None:
             return self.terms
@@ -157,7 +157,7 @@ class IngressChain:
         number = to_int(block.get("number"))
         # The stream's open block knows the fee better than a sealed one.
         if self.terms is None or number >= self.stream_number:
-            self.terms = Terms(chain_id, to_int(block.get("gasLimit")), to_int(block.get("baseFeePerGas")))
+            self.terms = BlockParameters(chain_id, to_int(block.get("gasLimit")), to_int(block.get("baseFeePerGas")))
 
     # The stream and the blocks
 
@@ -182,7 +182,7 @@ class IngressChain:
         self.stream_number = min(self.stream_number, rewind.number)
         if self.sealed_number is not None:
             self.sealed_number = min(self.sealed_number, rewind.number)
-        self._accounts = Accounts()
+        self._accounts = AccountCache()
         self._watcher.rewound(rewind.number)
 
     def _on_foreign(self, message: str | bytes) -> None:
@@ -195,13 +195,13 @@ class IngressChain:
             self.stream_number = number
             self._new_block.set()
         if base is not None and self.terms is not None and number == self.stream_number:
-            self.terms = Terms(self.terms.chain_id, base.gas_limit, base.base_fee_per_gas)
-        self._accounts.flashblock(number, flashblock.metadata.new_account_balances)
+            self.terms = BlockParameters(self.terms.chain_id, base.gas_limit, base.base_fee_per_gas)
+        self._accounts.on_flashblock(number, flashblock.metadata.new_account_balances)
         hashes = tuple(flashblock.metadata.receipts) or tuple(keccak256(raw) for raw in flashblock.diff.transactions)
         for tx_hash in hashes:
             transaction = self._watcher.held(tx_hash)
             if transaction is not None:
-                self._accounts.included(transaction.sender, transaction.nonce)
+                self._accounts.on_included(transaction.sender, transaction.nonce)
         self._watcher.shown(context, number, flashblock.index, hashes)
 
     async def _follow_blocks(self) -> None:

@@ -10,7 +10,7 @@ from typing import Any
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.ingress.targets import PoolTarget
 from flashblocks.actors.links.rpc_client import RpcRefused, RpcUnknown
-from flashblocks.ingress.decisions import Forgotten
+from flashblocks.ingress.actions import ReportRemovalAction
 from flashblocks.wire.hexadecimal import data
 
 RETRY_S = 1.0
@@ -31,9 +31,9 @@ class GivingUp:
         self._to_drop: dict[PoolTarget, deque[str]] = {target: deque(maxlen=TO_DROP_MAX) for target in targets}
         self._busy: set[PoolTarget] = set()
 
-    def gone(self, forgotten: Forgotten) -> None:
+    def gone(self, forgotten: ReportRemovalAction) -> None:
         """The outbox is done with it."""
-        self._tell(forgotten.hash, forgotten.why)
+        self._tell(forgotten.hash, forgotten.detail)
         if forgotten.reason in ("replaced", "dropped"):
             return  # the pools have heard of it
         for target, to_drop in self._to_drop.items():

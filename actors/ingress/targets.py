@@ -12,8 +12,8 @@ from flashblocks.actors.links.execution_peers import call_batch
 from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused, RpcUnknown
 from flashblocks.actors.links.transaction_link import HandoverClient
 from flashblocks.execution.primitives.transaction import Transaction
-from flashblocks.ingress.decisions import Answer
-from flashblocks.ingress.refusals import Refusal
+from flashblocks.ingress.actions import PoolResult
+from flashblocks.ingress.rejections import Rejection
 from flashblocks.tracing.context import transaction_root
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import SERVER_ERROR
@@ -62,7 +62,7 @@ class PoolTarget:
         await self._rpc.close()
         await self._admin.close()
 
-    async def send(self, transactions: Sequence[Transaction]) -> dict[bytes, Answer]:
+    async def send(self, transactions: Sequence[Transaction]) -> dict[bytes, PoolResult]:
         """Hand over in this order: the pool's answer per hash, without those it did not answer.
 
         Raises RpcUnknown or RpcRefused when it answered none.
@@ -91,7 +91,7 @@ class PoolTarget:
         self.answers = self.answers and up
         self._on_change(up)
 
-    async def _over_link(self, transactions: Sequence[Transaction]) -> dict[bytes, Answer]:
+    async def _over_link(self, transactions: Sequence[Transaction]) -> dict[bytes, PoolResult]:
         try:
             asked = self._link.hand_over([(tx.raw, tx.sender, "", True) for tx in transactions])
             outcomes = await self._deadlines.wait(asked, time.monotonic() + LINK_ANSWER_S_MAX)
@@ -99,11 +99,11 @@ class PoolTarget:
             await self._link.cut()
             raise RpcUnknown(f"{self.url}: no answer") from None
         return {
-            tx.hash: None if outcome.code == TAKEN else Refusal(outcome.code, outcome.message)
+            tx.hash: None if outcome.code == TAKEN else Rejection(outcome.code, outcome.message)
             for tx, outcome in zip(transactions, outcomes, strict=True)
         }
 
-    async def _over_rpc(self, transactions: Sequence[Transaction]) -> dict[bytes, Answer]:
+    async def _over_rpc(self, transactions: Sequence[Transaction]) -> dict[bytes, PoolResult]:
         # Says to the pool that these have a trace. A batch has many: each has its own, derived from its hash.
         headers = {"traceparent": transaction_root(transactions[0].hash).traceparent}
         calls = [("eth_sendRawTransaction", (data(tx.raw),)) for tx in transactions]
@@ -115,6 +115,6 @@ class PoolTarget:
         }
 
 
-def _refusal(error: dict[str, Any]) -> Refusal:
+def _refusal(error: dict[str, Any]) -> Rejection:
     code = error.get("code")
-    return Refusal(code if isinstance(code, int) else SERVER_ERROR, str(error.get("message", "refused")))
+    return Rejection(code if isinstance(code, int) else SERVER_ERROR, str(error.get("message", "refused")))

@@ -46,7 +46,7 @@ from flashblocks.actors.rpc_node.view import PreconfView
 from flashblocks.execution.block.genesis import load_genesis
 from flashblocks.execution.block.genesis_files import read_genesis
 from flashblocks.execution.chain.block import ChainBlock
-from flashblocks.ingress.limits import RateLimit
+from flashblocks.ingress.rate_limit import RateLimiter
 from flashblocks.rpc_node.events import Event
 from flashblocks.rpc_node.refusals import DEVELOPMENT, NOT_HERE
 from flashblocks.rpc_node.sent import SentTransactions
@@ -134,7 +134,7 @@ class RpcNode:
         )
         self._trusted_proxies = trusted_proxies(settings.trusted_proxy_addresses, log)
         self._beside = Beside(trusted_proxies=self._trusted_proxies)
-        self._per_ip = RateLimit(settings.per_ip_rate, settings.per_ip_burst)
+        self._per_ip = RateLimiter(settings.per_ip_rate, settings.per_ip_burst)
         follower = self.follower
         past = None if follower.past is None else PastReader(follower.chain, follower.past, self._beside)
         self._reader = open_reader(settings.genesis_path)
@@ -295,7 +295,7 @@ class RpcNode:
 
     def _admit(self, method: str) -> None:
         self.follower.metrics.called(method)
-        if not self._per_ip.take(CALLER.get().origin(self._trusted_proxies), time.monotonic()):
+        if not self._per_ip.try_acquire(CALLER.get().origin(self._trusted_proxies), time.monotonic()):
             raise RpcError(LIMIT_EXCEEDED, "rate limit exceeded")
 
     def _publish(self, event: Event) -> None:

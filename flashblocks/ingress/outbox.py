@@ -12,12 +12,20 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import islice, takewhile
 
 from flashblocks.execution.primitives.transaction import Transaction
-from flashblocks.ingress.admission import most_it_takes, outbids
-from flashblocks.ingress.audience import Audience
-from flashblocks.ingress.burdens import Burdens
-from flashblocks.ingress.decisions import Answer, Decision, Forgotten, LookUp, Reason, Send, Settled
-from flashblocks.ingress.entry import Entry
-from flashblocks.ingress.refusals import DROPPED, FULL, Refusal
+from flashblocks.ingress.actions import (
+    Action,
+    ForwardAction,
+    LookUpReceiptAction,
+    PoolResult,
+    RemovalReason,
+    ReplyAction,
+    ReportRemovalAction,
+)
+from flashblocks.ingress.outbox_entry import OutboxEntry
+from flashblocks.ingress.rejections import DROPPED_BY_OPERATOR, POOL_FULL, Rejection
+from flashblocks.ingress.routing import TargetRouter
+from flashblocks.ingress.sender_usage import UsageTracker
+from flashblocks.ingress.validation import can_replace, max_cost_wei
 
 TRANSACTIONS_MAX = 20_000
 PER_SENDER_MAX = 1_024
@@ -26,11 +34,13 @@ SIZE_BYTES_PER_SENDER_MAX = 2 << 20
 BATCH_TRANSACTIONS_MAX = 256
 BATCH_BYTES_MAX = 1 << 20  # large ones keep nobody's small ones waiting for long
 RESEND_AFTER_S = 4.0
-UNKNOWN_RETRY_S = 0.2
-PACE_S = 0.01  # between two batches to one target: nothing when it is quiet, fewer and larger requests under load
+NO_RESPONSE_RETRY_S = 0.2
+BATCH_INTERVAL_S = (
+    0.01  # between two batches to one target: nothing when it is quiet, fewer and larger requests under load
+)
 LIFETIME_S = 600.0
-GIVEN_UP_REMEMBERED_MAX = 4_096
-FORGET_AFTER_BLOCKS = 320
+DROPPED_REMEMBERED_MAX = 4_096
+PRUNE_AFTER_BLOCKS = 320
 """What a flashblock showed is forgotten this much later even if no sealed block was seen; a minute of 200 ms each."""
 
 
@@ -47,94 +57,94 @@ class Outbox:
         size_bytes_per_sender_max: int = SIZE_BYTES_PER_SENDER_MAX,
         resend_after_s: float = RESEND_AFTER_S,
         lifetime_s: float = LIFETIME_S,
-        pace_s: float = PACE_S,
+        batch_interval_s: float = BATCH_INTERVAL_S,
     ) -> None:
         self._transactions_max, self._per_sender_max = transactions_max, per_sender_max
         self._size_bytes_max, self._size_bytes_per_sender_max = size_bytes_max, size_bytes_per_sender_max
         self._size_bytes = 0
-        self._burdens = Burdens(size_bytes_max // transactions_max)
-        self._resend_after_s, self._lifetime_s, self._pace_s = resend_after_s, lifetime_s, pace_s
-        self._entries: OrderedDict[bytes, Entry] = OrderedDict()  # in order of arrival
+        self._usage = UsageTracker(size_bytes_max // transactions_max)
+        self._resend_after_s, self._lifetime_s, self._batch_interval_s = resend_after_s, lifetime_s, batch_interval_s
+        self._entries: OrderedDict[bytes, OutboxEntry] = OrderedDict()  # in order of arrival
         self._by_sender: dict[bytes, dict[int, bytes]] = {}
-        self._waiting: dict[str, OrderedDict[bytes, None]] = {target: OrderedDict() for target in targets}
-        self._on_the_way: dict[str, tuple[bytes, ...]] = {}
-        self._not_before: dict[str, float] = dict.fromkeys(self._waiting, float("-inf"))
-        self._audience = Audience()
+        self._target_queues: dict[str, OrderedDict[bytes, None]] = {target: OrderedDict() for target in targets}
+        self._in_flight: dict[str, tuple[bytes, ...]] = {}
+        self._not_before: dict[str, float] = dict.fromkeys(self._target_queues, float("-inf"))
+        self._router = TargetRouter()
         self._included: dict[int, set[bytes]] = {}
-        self._given_up: dict[bytes, Refusal] = {}
-        self._gone: dict[bytes, str] = {}
+        self._unincludable: dict[bytes, Rejection] = {}
+        self._drop_reasons: dict[bytes, str] = {}
 
     # Facts
 
-    def room_for(self, transaction: Transaction) -> Refusal | None:
+    def enqueue_rejection(self, transaction: Transaction) -> Rejection | None:
         """Why a checked transaction cannot be taken in now, in a pool's words, or None."""
         if transaction.hash in self._entries:
-            return Refusal(-32000, "already known")
-        if (refusal := self._given_up.get(transaction.hash)) is not None:
-            return refusal
+            return Rejection(-32000, "already known")
+        if (rejection := self._unincludable.get(transaction.hash)) is not None:
+            return rejection
         queue = self._by_sender.get(transaction.sender, {})
         replaced = queue.get(transaction.nonce)
-        size_bytes = self._burdens.of(transaction.sender).size_bytes + len(transaction.raw)
+        size_bytes = self._usage.get(transaction.sender).size_bytes + len(transaction.raw)
         if replaced is not None:
             old = self._entries[replaced]
-            if old.included_in is not None or not outbids(transaction, old.transaction):
-                return Refusal(-32000, "replacement transaction underpriced")
+            if old.included_in is not None or not can_replace(transaction, old.transaction):
+                return Rejection(-32000, "replacement transaction underpriced")
             size_bytes -= len(old.transaction.raw)
         elif len(queue) >= self._per_sender_max:
-            return Refusal(
+            return Rejection(
                 -32000, f"account limit exceeded: {len(queue)} transactions of one sender wait, at most this many"
             )
         if size_bytes > self._size_bytes_per_sender_max:
             text = f"{size_bytes} bytes of one sender wait, limit {self._size_bytes_per_sender_max}"
-            return Refusal(-32000, f"account limit exceeded: {text}")
-        if replaced is None and self._is_full_for(transaction) and not self._burdens.give_way_to(transaction):
-            return FULL
+            return Rejection(-32000, f"account limit exceeded: {text}")
+        if replaced is None and self._is_full_for(transaction) and not self._usage.should_evict_for(transaction):
+            return POOL_FULL
         return None
 
-    def accept(self, now: float, transaction: Transaction, *, settled: bool = False) -> list[Decision]:
+    def enqueue_and_flush(self, now: float, transaction: Transaction, *, replied: bool = False) -> list[Action]:
         """Take in what `room_for` found no refusal for; `settled`: its sender knows already that it is accepted."""
-        return self.hold(now, transaction, settled=settled) + self._sends(now)
+        return self.enqueue(now, transaction, replied=replied) + self._forward_due_batches(now)
 
-    def hold(self, now: float, transaction: Transaction, *, settled: bool = False) -> list[Decision]:
+    def enqueue(self, now: float, transaction: Transaction, *, replied: bool = False) -> list[Action]:
         """The same, but it is sent with the next `flush`."""
-        decisions: list[Decision] = []
+        actions: list[Action] = []
         queue = self._by_sender.setdefault(transaction.sender, {})
         replaced = queue.get(transaction.nonce)
-        old = None if replaced is None else self._take_out(replaced)
-        while self._is_full_for(transaction) and self._burdens.give_way_to(transaction):
-            decisions += self._crowd_out()
+        old = None if replaced is None else self._remove_entry(replaced)
+        while self._is_full_for(transaction) and self._usage.should_evict_for(transaction):
+            actions += self._evict_from_heaviest_sender()
         queue = self._by_sender.setdefault(transaction.sender, {})
-        entry = self._entries[transaction.hash] = Entry(transaction, now, settled)
+        entry = self._entries[transaction.hash] = OutboxEntry(transaction, now, replied)
         entry.replaces = None if old is None else old.transaction
-        self._gone.pop(transaction.hash, None)
+        self._drop_reasons.pop(transaction.hash, None)
         self._size_bytes += len(transaction.raw)
         queue[transaction.nonce] = transaction.hash
-        self._burdens.add(transaction)
-        for target in self._audience.first_of(self._waiting):
-            self._want(target, transaction.hash)
-        self._audience.note(now, transaction.hash)
-        return decisions
+        self._usage.add(transaction)
+        for target in self._router.immediate_targets(self._target_queues):
+            self._queue_for_target(target, transaction.hash)
+        self._router.defer_broadcast(now, transaction.hash)
+        return actions
 
-    def answered(self, now: float, target: str, answers: dict[bytes, Answer]) -> list[Decision]:
+    def on_response(self, now: float, target: str, results: dict[bytes, PoolResult]) -> list[Action]:
         """The target answered the batch on its way; what it did not mention goes again."""
-        sent = self._on_the_way.pop(target, ())
-        decisions: list[Decision] = []
+        sent = self._in_flight.pop(target, ())
+        actions: list[Action] = []
         for tx_hash in sent:
             entry = self._entries.get(tx_hash)
             if entry is None:
                 continue
-            if tx_hash not in answers:
-                self._want(target, tx_hash)
+            if tx_hash not in results:
+                self._queue_for_target(target, tx_hash)
                 continue
-            answer = answers[tx_hash]
-            if answer is not None and answer.means_given_up:
-                decisions += self.given_up(tx_hash, answer)
+            result = results[tx_hash]
+            if result is not None and result.is_unincludable:
+                actions += self.on_unincludable(tx_hash, result)
                 continue
-            entry.outcomes[target] = None if answer is None or answer.means_known else answer
-            decisions += self._settle(tx_hash, entry)
-        return decisions + self._sends(now)
+            entry.pool_results[target] = None if result is None or result.is_already_known else result
+            actions += self._evaluate_pool_results(tx_hash, entry)
+        return actions + self._forward_due_batches(now)
 
-    def given_up(self, tx_hash: bytes, refusal: Refusal) -> list[Decision]:
+    def on_unincludable(self, tx_hash: bytes, rejection: Rejection) -> list[Action]:
         """A pool executed it and can never include it. One's word is enough: the others would execute it in vain.
 
         Sent again, it gets the same answer.
@@ -142,133 +152,140 @@ class Outbox:
         entry = self._entries.get(tx_hash)
         if entry is None or entry.included_in is not None:
             return []
-        self._given_up[tx_hash] = refusal
-        if len(self._given_up) > GIVEN_UP_REMEMBERED_MAX:
-            del self._given_up[next(iter(self._given_up))]
-        return self._refuse(tx_hash, entry, refusal)
+        self._unincludable[tx_hash] = rejection
+        if len(self._unincludable) > DROPPED_REMEMBERED_MAX:
+            del self._unincludable[next(iter(self._unincludable))]
+        return self._reject(tx_hash, entry, rejection)
 
-    def looked_up(self, tx_hash: bytes, number: int | None) -> list[Decision]:
+    def on_receipt_lookup(self, tx_hash: bytes, number: int | None) -> list[Action]:
         """The answer to `LookUp`: the block that holds it, or None where another transaction has used its nonce."""
         entry = self._entries.get(tx_hash)
         if entry is None or entry.included_in is not None:
             return []
         if number is not None:
-            return self._forget(tx_hash, "included")
-        return self._forget(tx_hash, "refused", f"another transaction has used its nonce, {entry.transaction.nonce}")
+            return self._remove_and_report(tx_hash, "included")
+        return self._remove_and_report(
+            tx_hash, "refused", f"another transaction has used its nonce, {entry.transaction.nonce}"
+        )
 
-    def unanswered(self, now: float, target: str) -> list[Decision]:
+    def on_no_response(self, now: float, target: str) -> list[Action]:
         """No answer to the batch on its way – unknown, so all of it is sent again, a little later, in its place."""
-        sent = self._on_the_way.pop(target, ())
-        waiting = self._waiting[target]
+        sent = self._in_flight.pop(target, ())
+        waiting = self._target_queues[target]
         for tx_hash in reversed(sent):
-            if self._want(target, tx_hash):
+            if self._queue_for_target(target, tx_hash):
                 waiting.move_to_end(tx_hash, last=False)
-        self._not_before[target] = now + UNKNOWN_RETRY_S
-        return self._sends(now)
+        self._not_before[target] = now + NO_RESPONSE_RETRY_S
+        return self._forward_due_batches(now)
 
-    def target_up(self, now: float, target: str) -> list[Decision]:
+    def on_target_up(self, now: float, target: str) -> list[Action]:
         """A target has (re)started, its pool may be empty: everything not included goes to it again, at once."""
-        self._audience.links(target)
+        self._router.on_linked(target)
         self._not_before[target] = float("-inf")
-        return self._send_all(now, target)
+        return self._forward_all_to(now, target)
 
-    def target_down(self, now: float, target: str) -> list[Decision]:
+    def on_target_down(self, now: float, target: str) -> list[Action]:
         """A target is gone: what only it had goes to the others."""
-        self._audience.leaves(target)
-        return self._spread(now)
+        self._router.on_down(target)
+        return self._broadcast_overdue(now)
 
-    def builds(self, now: float, target: str) -> list[Decision]:
+    def on_target_building(self, now: float, target: str) -> list[Action]:
         """A target makes the next block: what it was not sent yet goes to it."""
-        return self._send_all(now, target) if self._audience.builds(now, target) else []
+        return self._forward_all_to(now, target) if self._router.on_building(now, target) else []
 
-    def included(self, number: int, hashes: Iterable[bytes], waited_s: Sequence[float] = ()) -> list[Decision]:
+    def on_included(self, number: int, hashes: Iterable[bytes], waited_s: Sequence[float] = ()) -> list[Action]:
         """The stream shows these transactions in block `number`: send them no more; older blocks' are forgotten.
 
         `waited_s` is what the method of that name says of them.
         """
-        self._audience.passed(waited_s)
+        self._router.record_inclusion_delays(waited_s)
         for tx_hash in hashes:
             entry = self._entries.get(tx_hash)
             if entry is None:
                 continue
             if entry.included_in is None:
-                self._burdens.remove(entry.transaction)
+                self._usage.remove(entry.transaction)
             else:
                 self._included[entry.included_in].discard(tx_hash)
             entry.included_in = number
             self._included.setdefault(number, set()).add(tx_hash)
-            for waiting in filter(None, self._waiting.values()):
+            for waiting in filter(None, self._target_queues.values()):
                 waiting.pop(tx_hash, None)
-        decisions: list[Decision] = []
-        for old in [n for n in self._included if n <= number - FORGET_AFTER_BLOCKS]:
+        actions: list[Action] = []
+        for old in [n for n in self._included if n <= number - PRUNE_AFTER_BLOCKS]:
             for tx_hash in sorted(self._included.pop(old)):
-                decisions += self._forget(tx_hash, "included")
-        return decisions
+                actions += self._remove_and_report(tx_hash, "included")
+        return actions
 
-    def sealed(self, now: float, number: int, hashes: Iterable[bytes]) -> list[Decision]:
+    def on_sealed(self, now: float, number: int, hashes: Iterable[bytes]) -> list[Action]:
         """Block `number` is sealed with these: done with them; what was shown and is not there goes out again."""
-        decisions: list[Decision] = []
-        shown = self._included.pop(number, set())
+        actions: list[Action] = []
+        preconfirmed = self._included.pop(number, set())
         for tx_hash in hashes:
-            shown.discard(tx_hash)
-            decisions += self._forget(tx_hash, "included")
-        for tx_hash in sorted(shown):
+            preconfirmed.discard(tx_hash)
+            actions += self._remove_and_report(tx_hash, "included")
+        for tx_hash in sorted(preconfirmed):
             self._entries[tx_hash].included_in = None
-            self._burdens.add(self._entries[tx_hash].transaction)
-            self._want_everywhere(tx_hash)
-        return decisions + self._sends(now)
+            self._usage.add(self._entries[tx_hash].transaction)
+            self._queue_for_all_targets(tx_hash)
+        return actions + self._forward_due_batches(now)
 
-    def rewound(self, now: float, number: int, *, forget: bool) -> list[Decision]:
+    def on_rewind(self, now: float, number: int, *, clear: bool) -> list[Action]:
         """A majority withdrew whatever came after this block: what was shown there goes out again.
 
         `forget` everything instead on a chain whose owner wants it as it was.
         """
-        if forget:
-            self._given_up.clear()
-            return [each for tx_hash in list(self._entries) for each in self._forget(tx_hash, "dropped")]
-        decisions: list[Decision] = []
-        for withdrawn in [each for each in self._included if each > number]:
-            decisions += self.sealed(now, withdrawn, ())
-        return decisions
+        if clear:
+            self._unincludable.clear()
+            return [each for tx_hash in list(self._entries) for each in self._remove_and_report(tx_hash, "dropped")]
+        actions: list[Action] = []
+        for rewound_number in [each for each in self._included if each > number]:
+            actions += self.on_sealed(now, rewound_number, ())
+        return actions
 
-    def waited_enough(self, tx_hash: bytes) -> list[Decision]:
+    def on_reply_timeout(self, tx_hash: bytes) -> list[Action]:
         """Not every target answered in time: the answers there are must do. Without any, the transaction is kept.
 
         It was checked here, and it goes out again until it is included or expires: that is what "accepted" means.
         """
         entry = self._entries.get(tx_hash)
-        if entry is None or entry.settled:
+        if entry is None or entry.replied:
             return []
-        refusals = [outcome for outcome in entry.outcomes.values() if outcome is not None]
-        return self._accepted(tx_hash, entry) if not refusals else self._refuse(tx_hash, entry, refusals[0])
+        rejections = [outcome for outcome in entry.pool_results.values() if outcome is not None]
+        return self._accept(tx_hash, entry) if not rejections else self._reject(tx_hash, entry, rejections[0])
 
-    def drop(self, hashes: Iterable[bytes]) -> list[Decision]:
+    def drop(self, hashes: Iterable[bytes]) -> list[Action]:
         """The operator wants these gone: they are sent no more. What a flashblock shows was promised, and stays."""
-        decisions: list[Decision] = []
+        actions: list[Action] = []
         for tx_hash in hashes:
             entry = self._entries.get(tx_hash)
             if entry is None or entry.included_in is not None:
                 continue
-            if not entry.settled:
-                decisions.append(Settled(tx_hash, DROPPED))
-            decisions += self._forget(tx_hash, "dropped", DROPPED.message)
-        return decisions
+            if not entry.replied:
+                actions.append(ReplyAction(tx_hash, DROPPED_BY_OPERATOR))
+            actions += self._remove_and_report(tx_hash, "dropped", DROPPED_BY_OPERATOR.message)
+        return actions
 
-    def tick(self, now: float) -> list[Decision]:
+    def tick(self, now: float) -> list[Action]:
         """Time passed: expire, send again what no block took, retry targets that did not answer."""
-        decisions: list[Decision] = []
+        actions: list[Action] = []
         old = now - min(self._resend_after_s, self._lifetime_s)
-        for tx_hash, entry in list(takewhile(lambda each: each[1].arrived <= old, self._entries.items())):
-            if entry.arrived <= now - self._lifetime_s:
-                decisions += self._forget(tx_hash, "expired", f"no block took it within {self._lifetime_s:.0f} s")
-            elif entry.included_in is None and entry.sent_at <= now - self._resend_after_s - self._audience.patience_s:
-                entry.sent_at = now
-                self._want_everywhere(tx_hash)
-        return decisions + self._spread(now)
+        for tx_hash, entry in list(takewhile(lambda each: each[1].arrived_at <= old, self._entries.items())):
+            if entry.arrived_at <= now - self._lifetime_s:
+                actions += self._remove_and_report(
+                    tx_hash, "expired", f"no block took it within {self._lifetime_s:.0f} s"
+                )
+            elif (
+                entry.included_in is None
+                and entry.forwarded_at <= now - self._resend_after_s - self._router.extra_delay_s
+            ):
+                entry.forwarded_at = now
+                self._queue_for_all_targets(tx_hash)
+        return actions + self._broadcast_overdue(now)
 
-    def flush(self, now: float) -> list[Decision]:
+    def flush(self, now: float) -> list[Action]:
         """Send what was held back for its pace; to be called when `next_flush` says."""
-        return self._sends(now)
+        return self._forward_due_batches(now)
 
     # What others read
 
@@ -280,26 +297,26 @@ class Outbox:
         entry = self._entries.get(tx_hash)
         return None if entry is None else entry.transaction
 
-    def gone(self) -> dict[bytes, str]:
+    def drop_reasons(self) -> dict[bytes, str]:
         """What was accepted and will not be included, and why, the newest last; what was sent again is not among it."""
-        return self._gone
+        return self._drop_reasons
 
-    def queue(self, sender: bytes) -> list[bytes]:
+    def hashes_by_nonce(self, sender: bytes) -> list[bytes]:
         """The hashes of one sender's transactions by nonce."""
         queue = self._by_sender.get(sender, {})
         return [queue[nonce] for nonce in sorted(queue)]
 
-    def held(self) -> Iterator[tuple[float, Transaction]]:
+    def transactions(self) -> Iterator[tuple[float, Transaction]]:
         """Everything on its way, with the time of its arrival, in that order."""
-        return ((entry.arrived, entry.transaction) for entry in self._entries.values())
+        return ((entry.arrived_at, entry.transaction) for entry in self._entries.values())
 
-    def waited_s(self, now: float, hashes: Iterable[bytes]) -> list[float]:
+    def inclusion_delays_s(self, now: float, hashes: Iterable[bytes]) -> list[float]:
         """How long ago those of them came that no flashblock has shown before."""
         found = (self._entries[tx_hash] for tx_hash in hashes if tx_hash in self._entries)
-        return [now - entry.arrived for entry in found if entry.included_in is None]
+        return [now - entry.arrived_at for entry in found if entry.included_in is None]
 
     @property
-    def waiting_for_a_block(self) -> int:
+    def unincluded_count(self) -> int:
         """How many no flashblock has shown."""
         return len(self._entries) - sum(map(len, self._included.values()))
 
@@ -307,8 +324,8 @@ class Outbox:
         """Wei the sender's waiting transactions may take, those in a flashblock and the one with `nonce` left out."""
         same_nonce = self._by_sender.get(sender, {}).get(nonce)
         replaced = None if same_nonce is None else self._entries[same_nonce]
-        left_out = 0 if replaced is None or replaced.included_in is not None else most_it_takes(replaced.transaction)
-        return self._burdens.of(sender).cost_wei - left_out
+        left_out = 0 if replaced is None or replaced.included_in is not None else max_cost_wei(replaced.transaction)
+        return self._usage.get(sender).cost_wei - left_out
 
     def next_nonce(self, sender: bytes, from_nonce: int) -> int:
         """The first nonce at or after `from_nonce` that no transaction on its way has."""
@@ -321,18 +338,18 @@ class Outbox:
         """Of this sender's transactions that are not sealed; None where there are none."""
         return max(self._by_sender.get(sender, ()), default=None)
 
-    def next_flush(self) -> float | None:
+    def next_flush_at(self) -> float | None:
         """When something that waits only for its pace may go; None when nothing does."""
         ready = [
             self._not_before[target]
-            for target, waiting in self._waiting.items()
-            if waiting and target not in self._on_the_way
+            for target, waiting in self._target_queues.items()
+            if waiting and target not in self._in_flight
         ]
         return min(ready, default=None)
 
-    def waiting(self, target: str) -> int:
+    def queue_length(self, target: str) -> int:
         """How many transactions wait for a target (a gauge)."""
-        return len(self._waiting[target]) + len(self._on_the_way.get(target, ()))
+        return len(self._target_queues[target]) + len(self._in_flight.get(target, ()))
 
     def check(self) -> None:
         """Invariants; an AssertionError is our bug."""
@@ -344,76 +361,80 @@ class Outbox:
             for nonce, tx_hash in queue.items():
                 transaction = self._entries[tx_hash].transaction
                 assert (transaction.sender, transaction.nonce) == (sender, nonce)
-            unshown = [self._entries[tx_hash] for tx_hash in queue.values()]
-            cost = sum(most_it_takes(entry.transaction) for entry in unshown if entry.included_in is None)
-            assert self._burdens.of(sender).cost_wei == cost
-            size_bytes = sum(len(entry.transaction.raw) for entry in unshown if entry.included_in is None)
-            assert self._burdens.of(sender).size_bytes == size_bytes
-        assert self._burdens.senders() <= self._by_sender.keys()
-        for waiting in self._waiting.values():
+            entries = [self._entries[tx_hash] for tx_hash in queue.values()]
+            cost = sum(max_cost_wei(entry.transaction) for entry in entries if entry.included_in is None)
+            assert self._usage.get(sender).cost_wei == cost
+            size_bytes = sum(len(entry.transaction.raw) for entry in entries if entry.included_in is None)
+            assert self._usage.get(sender).size_bytes == size_bytes
+        assert self._usage.senders() <= self._by_sender.keys()
+        for waiting in self._target_queues.values():
             assert all(self._entries[tx_hash].included_in is None for tx_hash in waiting)
         for number, hashes in self._included.items():
             assert all(self._entries[tx_hash].included_in == number for tx_hash in hashes)
-        for target in self._on_the_way:
-            assert not set(self._on_the_way[target]) & self._waiting[target].keys()
+        for target in self._in_flight:
+            assert not set(self._in_flight[target]) & self._target_queues[target].keys()
 
     # Smaller rules
 
-    def _want(self, target: str, tx_hash: bytes) -> bool:
+    def _queue_for_target(self, target: str, tx_hash: bytes) -> bool:
         """Queue a transaction for a target, unless it is on its way there, shown in a flashblock, or done with."""
         entry = self._entries.get(tx_hash)
-        if entry is None or entry.included_in is not None or tx_hash in self._on_the_way.get(target, ()):
+        if entry is None or entry.included_in is not None or tx_hash in self._in_flight.get(target, ()):
             return False
-        self._waiting[target][tx_hash] = None
+        self._target_queues[target][tx_hash] = None
         return True
 
-    def _send_all(self, now: float, target: str) -> list[Decision]:
-        self._waiting[target] = OrderedDict()
+    def _forward_all_to(self, now: float, target: str) -> list[Action]:
+        self._target_queues[target] = OrderedDict()
         for tx_hash in self._entries:
-            self._want(target, tx_hash)
-        return self._sends(now)
+            self._queue_for_target(target, tx_hash)
+        return self._forward_due_batches(now)
 
-    def _spread(self, now: float) -> list[Decision]:
-        for tx_hash in self._audience.overdue(now):
-            self._want_elsewhere(tx_hash)
-        return self._sends(now)
+    def _broadcast_overdue(self, now: float) -> list[Action]:
+        for tx_hash in self._router.pop_overdue(now):
+            self._queue_for_other_targets(tx_hash)
+        return self._forward_due_batches(now)
 
-    def _want_elsewhere(self, tx_hash: bytes) -> None:
+    def _queue_for_other_targets(self, tx_hash: bytes) -> None:
         entry = self._entries.get(tx_hash)
-        for target in () if entry is None or entry.included_in else self._waiting.keys() - entry.outcomes.keys():
-            self._want(target, tx_hash)
+        for target in (
+            () if entry is None or entry.included_in else self._target_queues.keys() - entry.pool_results.keys()
+        ):
+            self._queue_for_target(target, tx_hash)
 
-    def _want_everywhere(self, tx_hash: bytes) -> None:
-        for target in self._waiting:
-            self._want(target, tx_hash)
+    def _queue_for_all_targets(self, tx_hash: bytes) -> None:
+        for target in self._target_queues:
+            self._queue_for_target(target, tx_hash)
 
-    def _sends(self, now: float) -> list[Decision]:
-        decisions: list[Decision] = []
-        for target, waiting in self._waiting.items():
-            if not waiting or target in self._on_the_way or now < self._not_before[target]:
+    def _forward_due_batches(self, now: float) -> list[Action]:
+        actions: list[Action] = []
+        for target, waiting in self._target_queues.items():
+            if not waiting or target in self._in_flight or now < self._not_before[target]:
                 continue
-            batch = self._batch(waiting)
+            batch = self._next_batch(waiting)
             for tx_hash in batch:
                 del waiting[tx_hash]
-            self._on_the_way[target] = batch
-            self._not_before[target] = now + self._pace_s
-            decisions.append(Send(target, batch))
-        return decisions
+            self._in_flight[target] = batch
+            self._not_before[target] = now + self._batch_interval_s
+            actions.append(ForwardAction(target, batch))
+        return actions
 
     def _is_full_for(self, transaction: Transaction) -> bool:
         size_bytes = self._size_bytes + len(transaction.raw)
         return len(self._entries) >= self._transactions_max or size_bytes > self._size_bytes_max
 
-    def _crowd_out(self) -> list[Decision]:
+    def _evict_from_heaviest_sender(self) -> list[Action]:
         """The last one of whoever has most here is sent no more; the pools may have it all the same."""
-        sender = self._burdens.heaviest()
+        sender = self._usage.heaviest_sender()
         assert sender is not None
-        waiting = (each for each in reversed(self.queue(sender)) if self._entries[each].included_in is None)
+        waiting = (each for each in reversed(self.hashes_by_nonce(sender)) if self._entries[each].included_in is None)
         tx_hash = next(waiting)
-        full: list[Decision] = [] if self._entries[tx_hash].settled else [Settled(tx_hash, FULL)]
-        return full + self._forget(tx_hash, "crowded out", "others needed the room: its sender has most that waits")
+        full: list[Action] = [] if self._entries[tx_hash].replied else [ReplyAction(tx_hash, POOL_FULL)]
+        return full + self._remove_and_report(
+            tx_hash, "crowded out", "others needed the room: its sender has most that waits"
+        )
 
-    def _batch(self, waiting: Iterable[bytes]) -> tuple[bytes, ...]:
+    def _next_batch(self, waiting: Iterable[bytes]) -> tuple[bytes, ...]:
         """As many as go at once, at least one."""
         batch: list[bytes] = []
         size_bytes = 0
@@ -424,62 +445,62 @@ class Outbox:
             batch.append(tx_hash)
         return tuple(batch)
 
-    def _settle(self, tx_hash: bytes, entry: Entry) -> list[Decision]:
-        refusals = [outcome for outcome in entry.outcomes.values() if outcome is not None]
-        if len(refusals) < len(self._waiting):
-            if len(refusals) == len(entry.outcomes):
-                self._want_elsewhere(tx_hash)  # others may know better
-            return self._accepted(tx_hash, entry) if len(refusals) < len(entry.outcomes) else []
-        if not entry.settled:
-            return self._refuse(tx_hash, entry, refusals[0])
+    def _evaluate_pool_results(self, tx_hash: bytes, entry: OutboxEntry) -> list[Action]:
+        rejections = [outcome for outcome in entry.pool_results.values() if outcome is not None]
+        if len(rejections) < len(self._target_queues):
+            if len(rejections) == len(entry.pool_results):
+                self._queue_for_other_targets(tx_hash)  # others may know better
+            return self._accept(tx_hash, entry) if len(rejections) < len(entry.pool_results) else []
+        if not entry.replied:
+            return self._reject(tx_hash, entry, rejections[0])
         # Its sender was told that it is accepted: only what can never be otherwise ends that.
-        if any(refusal.means_used_nonce for refusal in refusals):
-            return [LookUp(tx_hash)]
-        if any(refusal.passes for refusal in refusals):
+        if any(rejection.is_nonce_used for rejection in rejections):
+            return [LookUpReceiptAction(tx_hash)]
+        if any(rejection.is_transient for rejection in rejections):
             return []
-        return self._refuse(tx_hash, entry, refusals[0])
+        return self._reject(tx_hash, entry, rejections[0])
 
-    def _accepted(self, tx_hash: bytes, entry: Entry) -> list[Decision]:
+    def _accept(self, tx_hash: bytes, entry: OutboxEntry) -> list[Action]:
         """A pool has it, or may have it: it is settled, and what it replaced is done with."""
-        if entry.settled:
+        if entry.replied:
             return []
-        entry.settled = True
+        entry.replied = True
         old, entry.replaces = entry.replaces, None
-        decisions: list[Decision] = [Settled(tx_hash, None)]
+        actions: list[Action] = [ReplyAction(tx_hash, None)]
         if old is not None:
-            why = f"replaced by 0x{tx_hash.hex()}"
-            self._remember_gone(old.hash, why)
-            decisions.append(Forgotten(old.hash, "replaced", why))
-        return decisions
+            detail = f"replaced by 0x{tx_hash.hex()}"
+            self._record_drop_reason(old.hash, detail)
+            actions.append(ReportRemovalAction(old.hash, "replaced", detail))
+        return actions
 
-    def _refuse(self, tx_hash: bytes, entry: Entry, refusal: Refusal) -> list[Decision]:
+    def _reject(self, tx_hash: bytes, entry: OutboxEntry, rejection: Rejection) -> list[Action]:
         """It will not be included. Where nobody was told otherwise yet, what it was to replace goes on."""
-        if entry.settled:
-            return self._forget(tx_hash, "refused", refusal.message)
+        if entry.replied:
+            return self._remove_and_report(tx_hash, "refused", rejection.message)
         old, entry.replaces = entry.replaces, None
-        decisions = [Settled(tx_hash, refusal), *self._forget(tx_hash, "refused")]
+        actions = [ReplyAction(tx_hash, rejection), *self._remove_and_report(tx_hash, "refused")]
         if old is not None:
-            decisions += self.accept(entry.arrived, old, settled=True)
-        return decisions
+            actions += self.enqueue_and_flush(entry.arrived_at, old, replied=True)
+        return actions
 
-    def _forget(self, tx_hash: bytes, reason: Reason, why: str = "") -> list[Decision]:
-        if self._take_out(tx_hash) is None:
+    def _remove_and_report(self, tx_hash: bytes, reason: RemovalReason, detail: str = "") -> list[Action]:
+        if self._remove_entry(tx_hash) is None:
             return []
-        if why:
-            self._remember_gone(tx_hash, why)
-        return [Forgotten(tx_hash, reason, why)]
+        if detail:
+            self._record_drop_reason(tx_hash, detail)
+        return [ReportRemovalAction(tx_hash, reason, detail)]
 
-    def remember(self, gone: Mapping[bytes, str]) -> None:
+    def restore_drop_reasons(self, drop_reasons: Mapping[bytes, str]) -> None:
         """What an ingress before this one had given up, with the reasons, the newest last."""
-        for tx_hash, why in gone.items():
-            self._remember_gone(tx_hash, why)
+        for tx_hash, detail in drop_reasons.items():
+            self._record_drop_reason(tx_hash, detail)
 
-    def _remember_gone(self, tx_hash: bytes, why: str) -> None:
-        self._gone[tx_hash] = why
-        if len(self._gone) > GIVEN_UP_REMEMBERED_MAX:
-            del self._gone[next(iter(self._gone))]
+    def _record_drop_reason(self, tx_hash: bytes, detail: str) -> None:
+        self._drop_reasons[tx_hash] = detail
+        if len(self._drop_reasons) > DROPPED_REMEMBERED_MAX:
+            del self._drop_reasons[next(iter(self._drop_reasons))]
 
-    def _take_out(self, tx_hash: bytes) -> Entry | None:
+    def _remove_entry(self, tx_hash: bytes) -> OutboxEntry | None:
         entry = self._entries.pop(tx_hash, None)
         if entry is None:
             return None
@@ -488,10 +509,10 @@ class Outbox:
         del self._by_sender[sender][nonce]
         if not self._by_sender[sender]:
             del self._by_sender[sender]
-        for waiting in filter(None, self._waiting.values()):
+        for waiting in filter(None, self._target_queues.values()):
             waiting.pop(tx_hash, None)
         if entry.included_in is None:
-            self._burdens.remove(entry.transaction)
+            self._usage.remove(entry.transaction)
         elif entry.included_in in self._included:
             self._included[entry.included_in].discard(tx_hash)
         return entry

@@ -100,7 +100,9 @@ async def test_who_makes_the_blocks_has_it_at_once(
     other, builder = clients
     builder.handover.tell_building()
     if linked:
-        await until(lambda: not ingress._outbox._audience.first_of([other.server.url]), "the ingress has heard it")
+        await until(
+            lambda: not ingress._outbox._router.immediate_targets([other.server.url]), "the ingress has heard it"
+        )
     tx_hash = to_bytes(await wallet.call("eth_sendRawTransaction", raw()))
     assert tx_hash in builder.pool or not linked
     assert tx_hash not in other.pool or not linked

@@ -22,7 +22,7 @@ TIP_WEI_MIN = 0
 REPLACEMENT_BUMP_PERCENT = 10
 
 
-class Terms(msgspec.Struct, frozen=True):
+class BlockParameters(msgspec.Struct, frozen=True):
     """What the next block asks of every transaction: chain id, gas limit, base fee (wei per gas)."""
 
     chain_id: int
@@ -30,14 +30,14 @@ class Terms(msgspec.Struct, frozen=True):
     base_fee: int
 
 
-class AccountFacts(msgspec.Struct, frozen=True):
+class AccountState(msgspec.Struct, frozen=True):
     """What is known of a sender: its next nonce and its balance (wei), the open block's flashblocks included."""
 
     nonce: int
     balance: int
 
 
-def read(raw: bytes, sender: bytes = b"") -> Transaction:
+def decode_with_sender(raw: bytes, sender: bytes = b"") -> Transaction:
     """Decode the bytes and recover the sender, unless somebody trusted tells it; raises InvalidTransaction."""
     transaction = decode_for_pool(raw)
     if sender:
@@ -46,17 +46,19 @@ def read(raw: bytes, sender: bytes = b"") -> Transaction:
     return transaction
 
 
-def check(transaction: Transaction, terms: Terms, account: AccountFacts | None, queued_cost: int = 0) -> None:
+def validate_transaction(
+    transaction: Transaction, parameters: BlockParameters, account: AccountState | None, queued_cost: int = 0
+) -> None:
     """Refuse what cannot be included; raises InvalidTransaction.
 
     `queued_cost` (wei) is what the sender's other waiting transactions may take, a replaced one left out.
     """
-    validate_stateless(transaction, terms.chain_id, _pool_head(terms), TIP_WEI_MIN)
+    validate_stateless(transaction, parameters.chain_id, _pool_head(parameters), TIP_WEI_MIN)
     sender = f"0x{transaction.sender.hex()}"
-    if transaction.max_fee_per_gas < terms.base_fee:
+    if transaction.max_fee_per_gas < parameters.base_fee:
         raise InvalidTransaction(
             f"max fee per gas less than block base fee: address {sender}, "
-            f"maxFeePerGas: {transaction.max_fee_per_gas}, baseFee: {terms.base_fee}"
+            f"maxFeePerGas: {transaction.max_fee_per_gas}, baseFee: {parameters.base_fee}"
         )
     if account is None:
         return
@@ -67,7 +69,7 @@ def check(transaction: Transaction, terms: Terms, account: AccountFacts | None, 
             f"nonce too high: address {sender}, tx: {transaction.nonce} state: {account.nonce}, "
             f"at most {NONCES_AHEAD_MAX} ahead"
         )
-    cost = most_it_takes(transaction)
+    cost = max_cost_wei(transaction)
     if account.balance < cost + queued_cost:
         queued = f"queued cost {queued_cost}, " if account.balance >= cost else ""
         overshot = cost + (queued_cost if queued else 0) - account.balance
@@ -77,12 +79,12 @@ def check(transaction: Transaction, terms: Terms, account: AccountFacts | None, 
         )
 
 
-def most_it_takes(transaction: Transaction) -> int:
+def max_cost_wei(transaction: Transaction) -> int:
     """Wei a transaction takes from its sender at most, but for L1 data and operator fees (the pools add those)."""
     return transaction.gas_limit * transaction.max_fee_per_gas + transaction.value
 
 
-def outbids(transaction: Transaction, old: Transaction) -> bool:
+def can_replace(transaction: Transaction, old: Transaction) -> bool:
     """Whether it may take the place of `old` (same sender and nonce): both fees higher by a tenth, as in every pool."""
     factor = 100 + REPLACEMENT_BUMP_PERCENT
     return (
@@ -94,15 +96,15 @@ def outbids(transaction: Transaction, old: Transaction) -> bool:
 
 
 @lru_cache(1)
-def _pool_head(terms: Terms) -> PoolHead:
+def _pool_head(parameters: BlockParameters) -> PoolHead:
     """The pool's stateless checks look at a head; ours has no state, and the gas limit of the open block."""
     header = Header(
         parent_hash=ZERO_HASH,
         fee_recipient=bytes(20),
         state_root=ZERO_HASH,
         number=0,
-        gas_limit=terms.gas_limit,
+        gas_limit=parameters.gas_limit,
         timestamp=0,
-        base_fee_per_gas=terms.base_fee,
+        base_fee_per_gas=parameters.base_fee,
     )
-    return PoolHead(header, WorldState(), ISTHMUS, terms.base_fee, NO_L1_PARAMETERS)
+    return PoolHead(header, WorldState(), ISTHMUS, parameters.base_fee, NO_L1_PARAMETERS)

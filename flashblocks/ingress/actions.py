@@ -4,40 +4,40 @@ from typing import Literal
 
 import msgspec
 
-from flashblocks.ingress.refusals import Refusal
+from flashblocks.ingress.rejections import Rejection
 
-Answer = Refusal | None  # None: accepted
+PoolResult = Rejection | None  # None: accepted
 
 
-class Send(msgspec.Struct, frozen=True):
+class ForwardAction(msgspec.Struct, frozen=True):
     """Send these transactions, in this order, to the target; answer with `Outbox.answered` or `Outbox.unanswered`."""
 
     target: str
     hashes: tuple[bytes, ...]
 
 
-class Settled(msgspec.Struct, frozen=True):
+class ReplyAction(msgspec.Struct, frozen=True):
     """The sender can be answered: accepted by a first target, or refused by all that answered (`refusal`)."""
 
     hash: bytes
-    refusal: Refusal | None
+    rejection: Rejection | None
 
 
-Reason = Literal["included", "expired", "refused", "replaced", "dropped", "crowded out"]
+RemovalReason = Literal["included", "expired", "refused", "replaced", "dropped", "crowded out"]
 
 
-class Forgotten(msgspec.Struct, frozen=True):
+class ReportRemovalAction(msgspec.Struct, frozen=True):
     """The outbox is done with a transaction; `why` says more of one that was accepted and will not be included."""
 
     hash: bytes
-    reason: Reason
-    why: str = ""
+    reason: RemovalReason
+    detail: str = ""
 
 
-class LookUp(msgspec.Struct, frozen=True):
+class LookUpReceiptAction(msgspec.Struct, frozen=True):
     """Its nonce is used: find out by which transaction, and answer with `Outbox.looked_up`."""
 
     hash: bytes
 
 
-Decision = Send | Settled | Forgotten | LookUp
+Action = ForwardAction | ReplyAction | ReportRemovalAction | LookUpReceiptAction

@@ -3,7 +3,7 @@
 from collections import OrderedDict
 
 
-class RateLimit:
+class RateLimiter:
     """At most `per_second` on average and `burst` at once for each key; 0 per second means no limit.
 
     The table keeps the `keys_max` keys used last; a key that falls out starts anew with a full bucket, so an attacker
@@ -14,19 +14,19 @@ class RateLimit:
         self.per_second, self.burst, self.keys_max = per_second, burst, keys_max
         self._buckets: OrderedDict[str | bytes, tuple[float, float]] = OrderedDict()
 
-    def take(self, key: str | bytes, now: float, amount: int = 1) -> bool:
+    def try_acquire(self, key: str | bytes, now: float, amount: int = 1) -> bool:
         """Take `amount` tokens of `key`; False, and nothing taken, when there are not enough."""
         if self.per_second <= 0:
             return True
         tokens, since = self._buckets.get(key) or (self.burst, now)
         if now > since:
             tokens = min(self.burst, tokens + (now - since) * self.per_second)
-        taken = tokens >= amount
-        self._buckets[key] = (tokens - amount if taken else tokens, now)
+        allowed = tokens >= amount
+        self._buckets[key] = (tokens - amount if allowed else tokens, now)
         self._buckets.move_to_end(key)
         if len(self._buckets) > self.keys_max:
             self._buckets.popitem(last=False)
-        return taken
+        return allowed
 
     def __len__(self) -> int:
         return len(self._buckets)

@@ -6,8 +6,8 @@ from flashblocks.execution.pool.load_shedding import BUSY_MESSAGE
 from flashblocks.execution.pool.validation import DROPPED_PREFIX
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED
 
-KNOWN_TEXTS = ("already known", "alreadyknown", "already imported", "known transaction")
-PASSING_TEXTS = (
+ALREADY_KNOWN_TEXTS = ("already known", "alreadyknown", "already imported", "known transaction")
+TRANSIENT_TEXTS = (
     "insufficient funds",
     "account limit exceeded",
     "authority already reserved",
@@ -23,34 +23,34 @@ PASSING_TEXTS = (
 NONCE_USED_TEXT = "nonce too low"
 
 
-class Refusal(msgspec.Struct, frozen=True):
+class Rejection(msgspec.Struct, frozen=True):
     """A target's error about a transaction."""
 
     code: int
     message: str
 
     @property
-    def means_known(self) -> bool:
+    def is_already_known(self) -> bool:
         """The pool has it already: as good as accepted."""
-        return any(text in self.message.lower() for text in KNOWN_TEXTS)
+        return any(text in self.message.lower() for text in ALREADY_KNOWN_TEXTS)
 
     @property
-    def means_given_up(self) -> bool:
+    def is_unincludable(self) -> bool:
         """A builder executed it and can never include it."""
         return self.message.startswith(DROPPED_PREFIX)
 
     @property
-    def means_used_nonce(self) -> bool:
+    def is_nonce_used(self) -> bool:
         """It is in a block, or another one with its nonce is."""
         return NONCE_USED_TEXT in self.message.lower()
 
     @property
-    def passes(self) -> bool:
+    def is_transient(self) -> bool:
         """The same transaction may be taken later."""
-        return any(text in self.message.lower() for text in PASSING_TEXTS)
+        return any(text in self.message.lower() for text in TRANSIENT_TEXTS)
 
 
-OVERLOADED = Refusal(LIMIT_EXCEEDED, BUSY_MESSAGE)
-FULL = Refusal(-32000, "txpool is full")
-DROPPED = Refusal(-32000, "dropped by the operator")
+OVERLOADED = Rejection(LIMIT_EXCEEDED, BUSY_MESSAGE)
+POOL_FULL = Rejection(-32000, "txpool is full")
+DROPPED_BY_OPERATOR = Rejection(-32000, "dropped by the operator")
 """By `admin_drop…`."""

@@ -7,10 +7,17 @@ from eth_account import Account
 
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.primitives.transaction import encode_deposit
-from flashblocks.ingress.admission import NONCES_AHEAD_MAX, AccountFacts, Terms, check, outbids, read
+from flashblocks.ingress.validation import (
+    NONCES_AHEAD_MAX,
+    AccountState,
+    BlockParameters,
+    can_replace,
+    decode_with_sender,
+    validate_transaction,
+)
 
-TERMS = Terms(chain_id=901, gas_limit=140_000_000, base_fee=1_000_000)
-RICH = AccountFacts(nonce=5, balance=10**20)
+BLOCK_PARAMETERS = BlockParameters(chain_id=901, gas_limit=140_000_000, base_fee=1_000_000)
+FUNDED_ACCOUNT = AccountState(nonce=5, balance=10**20)
 DEPOSIT = encode_deposit(
     source_hash=bytes(32), sender=bytes(20), to=bytes(20), mint=1, value=1, gas_limit=21_000, data=b""
 )
@@ -33,9 +40,9 @@ def raw(**changes: Any) -> bytes:
     return bytes(SENDER.sign_transaction(fields).raw_transaction)
 
 
-def refusal(encoded: bytes, account: AccountFacts | None = RICH, queued_cost: int = 0) -> str:
+def rejection_message(encoded: bytes, account: AccountState | None = FUNDED_ACCOUNT, queued_cost: int = 0) -> str:
     with pytest.raises(InvalidTransaction) as caught:
-        check(read(encoded), TERMS, account, queued_cost)
+        validate_transaction(decode_with_sender(encoded), BLOCK_PARAMETERS, account, queued_cost)
     return str(caught.value)
 
 
@@ -50,9 +57,9 @@ def refusal(encoded: bytes, account: AccountFacts | None = RICH, queued_cost: in
     ],
     ids=["1559", "far nonce", "2930", "legacy", "creation"],
 )
-def test_let_in(changes: dict[str, Any]) -> None:
-    transaction = read(raw(**changes))
-    check(transaction, TERMS, RICH)
+def test_accepts_valid_transactions(changes: dict[str, Any]) -> None:
+    transaction = decode_with_sender(raw(**changes))
+    validate_transaction(transaction, BLOCK_PARAMETERS, FUNDED_ACCOUNT)
     assert transaction.sender == bytes.fromhex(SENDER.address[2:])
 
 
@@ -76,29 +83,29 @@ def test_let_in(changes: dict[str, Any]) -> None:
         (raw(value=10**21), "insufficient funds for gas * price + value: balance 100000000000000000000, tx cost"),
     ],
 )
-def test_refused(encoded: bytes, text: str) -> None:
-    assert text in refusal(encoded)
+def test_rejects_invalid_transactions_with_geth_messages(encoded: bytes, text: str) -> None:
+    assert text in rejection_message(encoded)
 
 
-def test_a_flipped_signature_has_another_sender_or_none() -> None:
+def test_corrupt_signature_recovers_another_sender_or_fails() -> None:
     encoded = bytearray(raw())
     encoded[-40] ^= 0xFF
     try:
-        assert read(bytes(encoded)).sender != bytes.fromhex(SENDER.address[2:])
-    except InvalidTransaction as refused:
-        assert "sig" in str(refused) or "sender" in str(refused)
+        assert decode_with_sender(bytes(encoded)).sender != bytes.fromhex(SENDER.address[2:])
+    except InvalidTransaction as rejected:
+        assert "sig" in str(rejected) or "sender" in str(rejected)
 
 
-def test_the_cost_of_what_already_waits_counts() -> None:
-    assert "queued cost 100000000000000000000" in refusal(raw(), queued_cost=10**20)
+def test_balance_check_includes_queued_cost() -> None:
+    assert "queued cost 100000000000000000000" in rejection_message(raw(), queued_cost=10**20)
 
 
-def test_nothing_known_of_the_account_is_left_to_the_pools() -> None:
-    check(read(raw(nonce=0, value=10**30)), TERMS, None)
+def test_skips_account_checks_for_unknown_sender() -> None:
+    validate_transaction(decode_with_sender(raw(nonce=0, value=10**30)), BLOCK_PARAMETERS, None)
 
 
-def test_a_replacement_needs_a_tenth_more_of_both_fees() -> None:
-    old = read(raw(maxFeePerGas=10**9, maxPriorityFeePerGas=10))
-    assert outbids(read(raw(maxFeePerGas=11 * 10**8, maxPriorityFeePerGas=11)), old)
-    assert not outbids(read(raw(maxFeePerGas=11 * 10**8, maxPriorityFeePerGas=10)), old)
-    assert not outbids(read(raw(maxFeePerGas=11 * 10**8 - 1, maxPriorityFeePerGas=20)), old)
+def test_replacement_needs_ten_percent_higher_fees() -> None:
+    old = decode_with_sender(raw(maxFeePerGas=10**9, maxPriorityFeePerGas=10))
+    assert can_replace(decode_with_sender(raw(maxFeePerGas=11 * 10**8, maxPriorityFeePerGas=11)), old)
+    assert not can_replace(decode_with_sender(raw(maxFeePerGas=11 * 10**8, maxPriorityFeePerGas=10)), old)
+    assert not can_replace(decode_with_sender(raw(maxFeePerGas=11 * 10**8 - 1, maxPriorityFeePerGas=20)), old)
