@@ -17,7 +17,7 @@ from flashblocks.execution.rpc.arguments import parse_proof_keys
 from flashblocks.execution.rpc.arguments import parse_slot as read_slot
 from flashblocks.execution.rpc.proofs import account_proof
 from flashblocks.execution.rpc.serialization import block_json, included_transaction_json, receipts_json
-from flashblocks.l1.chain import L1Block, L1Chain, L1Refused
+from flashblocks.l1.chain import L1Block, L1Chain, L1TransactionRejected
 from flashblocks.l1.headers import BALANCE_WEI, BASE_FEE_WEI, BLOCK_TIME_S, CHAIN_ID, GAS_LIMIT, SEED
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
@@ -125,7 +125,7 @@ class L1:
         if isinstance(named, dict):
             named = named.get("blockHash", named.get("blockNumber"))
         if isinstance(named, str) and not named.startswith("0x"):
-            return chain.labelled(named)
+            return chain.by_tag(named)
         if isinstance(named, str) and len(named) == 66:
             return chain.by_hash(to_bytes(named, 32, "block hash"))
         number = to_int(named, "block number")
@@ -146,11 +146,11 @@ class L1:
         return None if block is None else receipts_json(block)
 
     async def _receipt(self, named: Any) -> Any:
-        found = self.chain.place(to_bytes(named, 32, "transaction hash"))
+        found = self.chain.locate_transaction(to_bytes(named, 32, "transaction hash"))
         return None if found is None else receipts_json(found[0], only=found[1])[0]
 
     async def _transaction(self, named: Any) -> Any:
-        found = self.chain.place(to_bytes(named, 32, "transaction hash"))
+        found = self.chain.locate_transaction(to_bytes(named, 32, "transaction hash"))
         return None if found is None else included_transaction_json(*found)
 
     async def _transaction_count(self, address: Any, tag: Any = "latest") -> str:
@@ -172,7 +172,7 @@ class L1:
     async def _send(self, raw: Any) -> str:
         try:
             return data(self.chain.submit(to_bytes(raw, None, "transaction")))
-        except L1Refused as error:
+        except L1TransactionRejected as error:
             raise RpcError(SERVER_ERROR, str(error)) from None
 
     async def _status(self) -> dict[str, Any]:

@@ -19,7 +19,7 @@ from flashblocks.execution.primitives.receipt import Log, Receipt, bloom_bits
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction, recover_sender
 from flashblocks.execution.state.ordered_trie import ordered_root
 from flashblocks.execution.state.world import WorldState
-from flashblocks.l1.contracts import DEPOSITS_GAS_MAX, deposit_log, gas_bought, genesis_state
+from flashblocks.l1.contracts import DEPOSITS_GAS_MAX, deposit_gas_limit, deposit_log, genesis_state
 from flashblocks.l1.headers import (
     BALANCE_WEI,
     BLOCK_TIME_S,
@@ -30,15 +30,15 @@ from flashblocks.l1.headers import (
     GAS_PER_BYTE,
     SEED,
     base_fee,
-    header,
+    build_header,
 )
 
-WAITING_MAX: Final = 1_024
+PENDING_MAX: Final = 1_024
 TRANSACTION_BYTES_MAX: Final = 128 * 1024
 FINALIZED_AFTER_BLOCKS: Final = 2
 
 
-class L1Refused(ValueError):
+class L1TransactionRejected(ValueError):
     """The transaction has no place here; the text is geth's where geth has one."""
 
 
@@ -79,15 +79,15 @@ class L1Chain:
         genesis_time: int,
         block_time_s: int = BLOCK_TIME_S,
         seed: str = SEED,
-        kept: Mapping[int, Sequence[bytes]] | None = None,
+        stored: Mapping[int, Sequence[bytes]] | None = None,
     ) -> None:
         self.state, self._seed = genesis_state(), seed.encode()
-        self._block_time_s, self._kept = block_time_s, dict(kept or {})
-        self.blocks = [self._block(bytes(32), 0, genesis_time, ())]
-        self.waiting: list[Transaction] = []
+        self._block_time_s, self._stored = block_time_s, dict(stored or {})
+        self.blocks = [self._build_block(bytes(32), 0, genesis_time, ())]
+        self.pending: list[Transaction] = []
         self.nonces: dict[bytes, int] = {}
         self._numbers = {self.blocks[0].hash: 0}
-        self._places: dict[bytes, tuple[int, int]] = {}
+        self._tx_locations: dict[bytes, tuple[int, int]] = {}
 
     @property
     def head(self) -> L1Block:
@@ -96,55 +96,55 @@ class L1Chain:
 
     def advance(self, now: float) -> list[L1Block]:
         """Make every block whose time has come at `now` (Unix seconds); gives those that have transactions."""
-        made = []
+        new_blocks = []
         while (timestamp := self.head.header.timestamp + self._block_time_s) <= now:
             number = self.head.number + 1
-            again = tuple(read_transaction(raw) for raw in self._kept.pop(number, ()))
-            fresh = () if again else self._next_ones()
-            del self.waiting[: len(fresh)]
-            block = self._block(self.head.hash, number, timestamp, again or fresh)
+            restored = tuple(read_transaction(raw) for raw in self._stored.pop(number, ()))
+            fresh = () if restored else self._select_pending()
+            del self.pending[: len(fresh)]
+            block = self._build_block(self.head.hash, number, timestamp, restored or fresh)
             self.blocks.append(block)
             self._numbers[block.hash] = number
             for index, transaction in enumerate(block.transactions):
-                self._places[transaction.hash] = number, index
+                self._tx_locations[transaction.hash] = number, index
                 self.nonces[transaction.sender] = transaction.nonce + 1
             if fresh:
-                made.append(block)
-        return made
+                new_blocks.append(block)
+        return new_blocks
 
-    def _next_ones(self) -> tuple[Transaction, ...]:
+    def _select_pending(self) -> tuple[Transaction, ...]:
         """As many as a block has gas for: whoever asks for it has to get it in one answer."""
-        gas = accumulate(one.gas_limit for one in self.waiting)
-        return tuple(one for one, used in zip(self.waiting, gas, strict=True) if used <= GAS_LIMIT)
+        gas = accumulate(one.gas_limit for one in self.pending)
+        return tuple(one for one, used in zip(self.pending, gas, strict=True) if used <= GAS_LIMIT)
 
     def submit(self, raw: bytes) -> bytes:
         """Take a signed transaction for the next block: its hash. Raises L1Refused."""
         if len(raw) > TRANSACTION_BYTES_MAX:
-            raise L1Refused("oversized data")
-        if len(self.waiting) >= WAITING_MAX:
-            raise L1Refused("txpool is full")
+            raise L1TransactionRejected("oversized data")
+        if len(self.pending) >= PENDING_MAX:
+            raise L1TransactionRejected("txpool is full")
         transaction = read_transaction(raw)
         least = max(transaction.intrinsic_gas, transaction.floor_gas)
         if transaction.gas_limit < least:
-            raise L1Refused(f"intrinsic gas too low: have {transaction.gas_limit}, want {least}")
+            raise L1TransactionRejected(f"intrinsic gas too low: have {transaction.gas_limit}, want {least}")
         if transaction.gas_limit > GAS_LIMIT:
-            raise L1Refused("exceeds block gas limit")
+            raise L1TransactionRejected("exceeds block gas limit")
         if transaction.value > BALANCE_WEI:
-            raise L1Refused("insufficient funds for gas * price + value")
+            raise L1TransactionRejected("insufficient funds for gas * price + value")
         if transaction.chain_id not in (None, CHAIN_ID):
-            raise L1Refused(f"invalid chain id for signer: have {transaction.chain_id} want {CHAIN_ID}")
-        if any(transaction.hash == known.hash for known in self.waiting):
-            raise L1Refused("already known")
+            raise L1TransactionRejected(f"invalid chain id for signer: have {transaction.chain_id} want {CHAIN_ID}")
+        if any(transaction.hash == known.hash for known in self.pending):
+            raise L1TransactionRejected("already known")
         expected = self.nonce(transaction.sender, pending=True)
         if transaction.nonce != expected:
             low = "too low" if transaction.nonce < expected else "too high"
-            raise L1Refused(f"nonce {low}: next nonce {expected}, tx nonce {transaction.nonce}")
-        self.waiting.append(transaction)
+            raise L1TransactionRejected(f"nonce {low}: next nonce {expected}, tx nonce {transaction.nonce}")
+        self.pending.append(transaction)
         return transaction.hash
 
     def nonce(self, address: bytes, *, pending: bool) -> int:
         """How many transactions of that account there are, with those that wait or without."""
-        waiting = sum(one.sender == address for one in self.waiting) if pending else 0
+        waiting = sum(one.sender == address for one in self.pending) if pending else 0
         return self.nonces.get(address, 0) + waiting
 
     def by_hash(self, block_hash: bytes) -> L1Block | None:
@@ -152,12 +152,12 @@ class L1Chain:
         number = self._numbers.get(block_hash)
         return None if number is None else self.blocks[number]
 
-    def place(self, transaction_hash: bytes) -> tuple[L1Block, int] | None:
+    def locate_transaction(self, transaction_hash: bytes) -> tuple[L1Block, int] | None:
         """The block that holds that transaction, and its index there."""
-        found = self._places.get(transaction_hash)
+        found = self._tx_locations.get(transaction_hash)
         return None if found is None else (self.blocks[found[0]], found[1])
 
-    def labelled(self, tag: str) -> L1Block | None:
+    def by_tag(self, tag: str) -> L1Block | None:
         """latest, safe, finalized, earliest or pending; None for anything else."""
         behind = {
             "latest": 0,
@@ -168,16 +168,18 @@ class L1Chain:
         }
         return None if tag not in behind else self.blocks[max(0, self.head.number - behind[tag])]
 
-    def _block(self, parent: bytes, number: int, timestamp: int, transactions: tuple[Transaction, ...]) -> L1Block:
+    def _build_block(
+        self, parent: bytes, number: int, timestamp: int, transactions: tuple[Transaction, ...]
+    ) -> L1Block:
         receipts: list[Receipt] = []
         deposits_gas_left = DEPOSITS_GAS_MAX
         for transaction in transactions:
             log = deposit_log(transaction, deposits_gas_left) if transaction.to == DEPOSIT_CONTRACT else None
-            deposits_gas_left -= 0 if log is None else gas_bought(log)
+            deposits_gas_left -= 0 if log is None else deposit_gas_limit(log)
             gas_before = receipts[-1].cumulative_gas_used if receipts else 0
             receipts.append(_receipt(transaction, log, gas_before, base_fee(parent)))
         bloom = bloom_bits(tuple(log for receipt in receipts for log in receipt.logs))
-        made = header(
+        block_header = build_header(
             parent,
             number,
             timestamp,
@@ -187,7 +189,7 @@ class L1Chain:
             logs_bloom=bloom.to_bytes(256, "big"),
             gas_used=receipts[-1].cumulative_gas_used if receipts else 0,
         )
-        return L1Block(made, transactions, tuple(receipts), self.state)
+        return L1Block(block_header, transactions, tuple(receipts), self.state)
 
 
 def read_transaction(raw: bytes) -> Transaction:
@@ -196,7 +198,7 @@ def read_transaction(raw: bytes) -> Transaction:
         transaction = decode_transaction(raw)
         recover_sender(transaction)
     except ExecutionError as error:
-        raise L1Refused(str(error)) from error
+        raise L1TransactionRejected(str(error)) from error
     return transaction
 
 

@@ -14,7 +14,7 @@ from flashblocks.l1.headers import DEPOSIT_CONTRACT, GAS_FIXED, GAS_PER_BYTE, SY
 
 UNSAFE_BLOCK_SIGNER_SLOT: Final = "0x65a7ed542fb37fe237fdfbdd70b31598523fe5b32879e307bae27a0bd9581c08"
 UNSAFE_BLOCK_SIGNER: Final = TEST_ACCOUNTS[1].address
-DEPOSITED: Final = keccak256(b"TransactionDeposited(address,address,uint256,bytes)")
+DEPOSIT_EVENT_TOPIC: Final = keccak256(b"TransactionDeposited(address,address,uint256,bytes)")
 DEPOSIT_SELECTOR: Final = keccak256(b"depositTransaction(address,uint256,uint64,bool,bytes)")[:4]
 RECEIVE_GAS: Final = 100_000
 """What a plain transfer to the portal buys on L2."""
@@ -28,7 +28,7 @@ def deposit_log(transaction: Transaction, gas_left: int = DEPOSITS_GAS_MAX) -> L
     """The event of a transaction to the portal, with its value as the mint; None for one that reverts."""
     sender, minted = transaction.sender, transaction.value
     if not transaction.data and gas_left >= RECEIVE_GAS:
-        return deposited(sender, sender, minted, minted, RECEIVE_GAS, b"")
+        return encode_deposit_log(sender, sender, minted, minted, RECEIVE_GAS, b"")
     words, selector = transaction.data[4:], transaction.data[:4]
     if selector != DEPOSIT_SELECTOR or len(words) < 6 * WORD:
         return None
@@ -37,24 +37,24 @@ def deposit_log(transaction: Transaction, gas_left: int = DEPOSITS_GAS_MAX) -> L
         return None
     length = int.from_bytes(words[offset : offset + WORD], "big")
     data = words[offset + WORD : offset + WORD + length]
-    is_taken = GAS_FIXED + GAS_PER_BYTE * length <= gas <= gas_left and length <= DEPOSIT_BYTES_MAX
-    if len(data) != length or not is_taken or (creates and to):
+    is_accepted = GAS_FIXED + GAS_PER_BYTE * length <= gas <= gas_left and length <= DEPOSIT_BYTES_MAX
+    if len(data) != length or not is_accepted or (creates and to):
         return None
-    return deposited(sender, None if creates else to.to_bytes(20, "big"), minted, value, gas, data)
+    return encode_deposit_log(sender, None if creates else to.to_bytes(20, "big"), minted, value, gas, data)
 
 
-def deposited(sender: bytes, to: bytes | None, mint: int, value: int, gas: int, data: bytes) -> Log:
+def encode_deposit_log(sender: bytes, to: bytes | None, mint: int, value: int, gas: int, data: bytes) -> Log:
     """TransactionDeposited(from, to, version 0, opaqueData) (OP specs, protocol/deposits)."""
     opaque = (
         mint.to_bytes(WORD, "big") + value.to_bytes(WORD, "big") + gas.to_bytes(8, "big") + bytes((to is None,)) + data
     )
     padded = opaque.ljust(-(-len(opaque) // WORD) * WORD, b"\0")
     encoded = WORD.to_bytes(WORD, "big") + len(opaque).to_bytes(WORD, "big") + padded
-    topics = (DEPOSITED, sender.rjust(WORD, b"\0"), (to or bytes(20)).rjust(WORD, b"\0"), bytes(WORD))
+    topics = (DEPOSIT_EVENT_TOPIC, sender.rjust(WORD, b"\0"), (to or bytes(20)).rjust(WORD, b"\0"), bytes(WORD))
     return Log(DEPOSIT_CONTRACT, topics, encoded)
 
 
-def gas_bought(log: Log) -> int:
+def deposit_gas_limit(log: Log) -> int:
     """What a deposit may use on L2."""
     return int.from_bytes(log.data[4 * WORD : 4 * WORD + 8], "big")
 

@@ -47,7 +47,7 @@ def beacon_root(parent_hash: bytes) -> bytes:
     return keccak256(b"beacon root" + parent_hash)
 
 
-def header(parent_hash: bytes, number: int, timestamp: int, seed: bytes = b"", **content: Any) -> Header:
+def build_header(parent_hash: bytes, number: int, timestamp: int, seed: bytes = b"", **content: Any) -> Header:
     """The header of a block; `content` is what its transactions make of it. The `seed` is the genesis block's name."""
     return Header(
         parent_hash=parent_hash,

@@ -12,7 +12,7 @@ from typing import Any, Final
 import msgspec
 
 from flashblocks.l1.headers import BLOCK_TIME_S as L1_BLOCK_TIME_S
-from flashblocks.l1.headers import base_fee, beacon_root, header, mix_hash
+from flashblocks.l1.headers import base_fee, beacon_root, build_header, mix_hash
 from flashblocks.op_node.deposits import (
     BYTES_PER_BLOCK_MAX,
     GAS_PER_BLOCK_MAX,
@@ -170,5 +170,5 @@ class SimulatedL1:
     def _hash(self, number: int) -> bytes:
         while number - self._first >= len(self._hashes):
             height, parent_hash = self._first + len(self._hashes), self._hashes[-1] if self._hashes else bytes(32)
-            self._hashes.append(header(parent_hash, height, self._timestamp(height), self._seed).hash)
+            self._hashes.append(build_header(parent_hash, height, self._timestamp(height), self._seed).hash)
         return self._hashes[number - self._first]

@@ -6,7 +6,7 @@ import pytest
 
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.primitives.signing import sign_transaction
-from flashblocks.l1.chain import L1Chain, L1Refused
+from flashblocks.l1.chain import L1Chain, L1TransactionRejected
 from flashblocks.l1.contracts import DEPOSIT_SELECTOR, genesis_state
 from flashblocks.l1.headers import CHAIN_ID, DEPOSIT_CONTRACT, SEED, STATE_ROOT
 from flashblocks.op_node.l1 import SimulatedL1
@@ -24,7 +24,7 @@ def words(*numbers: int) -> bytes:
     return b"".join(number.to_bytes(32, "big") for number in numbers)
 
 
-def test_an_op_node_of_ours_computes_the_same_headers_as_an_l1_without_transactions() -> None:
+def test_op_node_computes_same_headers_as_empty_l1() -> None:
     chain, computed = L1Chain(GENESIS_TIME_S), SimulatedL1(SEED.encode(), GENESIS_TIME_S)
     chain.advance(GENESIS_TIME_S + 40)
     assert [block.hash for block in chain.blocks] == [computed.block(number).hash for number in range(4)]
@@ -42,7 +42,7 @@ def test_a_chain_is_the_same_after_a_restart() -> None:
     chain.advance(GENESIS_TIME_S + 13)
     chain.submit(transaction(value=5))
     (block,) = chain.advance(GENESIS_TIME_S + 30)
-    again = L1Chain(GENESIS_TIME_S, kept={block.number: [each.raw for each in block.transactions]})
+    again = L1Chain(GENESIS_TIME_S, stored={block.number: [each.raw for each in block.transactions]})
     again.advance(GENESIS_TIME_S + 30)
     assert again.head.hash == chain.head.hash != L1Chain(GENESIS_TIME_S).head.hash
     assert again.nonce(SENDER.address, pending=False) == 1
@@ -68,7 +68,7 @@ def test_the_portal_logs_a_deposit_or_reverts(data: bytes, value: int, deposited
     assert (receipt.status, len(receipt.logs)) == (int(deposited), int(deposited))
 
 
-def test_the_portal_sells_no_more_gas_than_an_l2_block_can_hold() -> None:
+def test_portal_limits_deposit_gas_to_l2_block_capacity() -> None:
     chain = L1Chain(GENESIS_TIME_S)
     for nonce in range(3):
         chain.submit(transaction(nonce, data=DEPOSIT_SELECTOR + words(1, 0, 9_000_000, 0, 160, 0)))
@@ -76,7 +76,7 @@ def test_the_portal_sells_no_more_gas_than_an_l2_block_can_hold() -> None:
     assert [receipt.status for receipt in block.receipts] == [1, 1, 0]
 
 
-def test_a_block_holds_what_it_has_gas_for() -> None:
+def test_block_is_limited_by_gas() -> None:
     """Otherwise an op-node could not ask for it: no answer is as large as a thousand large transactions."""
     chain = L1Chain(GENESIS_TIME_S)
     for nonce in range(30):
@@ -96,6 +96,6 @@ def test_a_block_holds_what_it_has_gas_for() -> None:
         (lambda: b"\x02\xc0", "."),
     ],
 )
-def test_what_has_no_place_is_refused(wrong: Callable[[], bytes], text: str) -> None:
-    with pytest.raises(L1Refused, match=text):
+def test_rejects_invalid_transaction(wrong: Callable[[], bytes], text: str) -> None:
+    with pytest.raises(L1TransactionRejected, match=text):
         L1Chain(GENESIS_TIME_S).submit(wrong())
