@@ -17,7 +17,7 @@ PARALLEL := -n $(shell expr 3 \* $$(nproc)) --dist worksteal
 CLUSTERS := -n 2 --dist loadgroup
 
 # The rooms of the rules: what they promise must hold on every Python.
-RULES := $(addprefix tests/,wire execution ledger conductor op_node rollup_boost builder ingress rpc_node websocket_proxy)
+RULES := $(addprefix tests/,wire execution replicated_state conductor op_node rollup_boost builder ingress rpc_node websocket_proxy)
 
 # The crate, beside the module that is made of it.
 ENGINE := flashblocks/execution/evm/engine

@@ -27,7 +27,7 @@ CORE_PACKAGES: Final = (
     "flashblocks.websocket_proxy.",
 )
 """Whose objects change from step to step."""
-ALLOWED_PACKAGES: Final = (*CORE_PACKAGES, "flashblocks.ledger.", "flashblocks.wire.")
+ALLOWED_PACKAGES: Final = (*CORE_PACKAGES, "flashblocks.replicated_state.", "flashblocks.wire.")
 """Whose types a file may name."""
 REQUEST_FIELDS: Final = ("asked", "request")
 """The fields of facts that are answers."""

@@ -10,12 +10,12 @@ import random
 import time
 from typing import Any, Final, Protocol
 
-from flashblocks.ledger.commands import Event
 from flashblocks.raft.journal import Journal
 from flashblocks.raft.membership import Membership
 from flashblocks.raft.replication import Message, PreVotes, as_good_as, election_rank
 from flashblocks.raft.settings import RaftSettings
 from flashblocks.raft.transport import Peer, Transport
+from flashblocks.replicated_state.commands import StateChange
 
 FOLLOWER: Final = 0
 CANDIDATE: Final = 1
@@ -42,7 +42,7 @@ def prevote_retry_s(rounds: int) -> tuple[float, float]:
 class Listener(Protocol):
     """Whom the consensus tells what happened; called on the Raft thread."""
 
-    def on_event_applied(self, event: Event, replayed: bool) -> None:
+    def on_event_applied(self, event: StateChange, replayed: bool) -> None:
         """The ledger applied something."""
 
     def on_role_changed(self, leading: bool, term: int) -> None:

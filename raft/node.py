@@ -18,20 +18,6 @@ from typing import Any, Final
 
 import msgspec
 
-from flashblocks.ledger.commands import (
-    ENTRY_SIZE_BYTES_MAX,
-    Answer,
-    Command,
-    Event,
-    Outcome,
-    Reason,
-    Refused,
-    Unknown,
-    decode_command,
-    encode_command,
-)
-from flashblocks.ledger.ledger import Ledger
-from flashblocks.ledger.view import LedgerView
 from flashblocks.raft.elections import LEADER
 from flashblocks.raft.journal import Journal, StorageError, is_disk_full
 from flashblocks.raft.membership import ChangeRefused, MemberChange
@@ -46,6 +32,20 @@ from flashblocks.raft.syncobj import (
     SUCCESS,
     Consensus,
 )
+from flashblocks.replicated_state.commands import (
+    ENTRY_SIZE_BYTES_MAX,
+    Command,
+    CommandResult,
+    ProposalOutcome,
+    Rejected,
+    RejectionReason,
+    StateChange,
+    UnknownOutcome,
+    decode_command,
+    encode_command,
+)
+from flashblocks.replicated_state.state import ReplicatedState
+from flashblocks.replicated_state.state_machine import StateMachine
 
 TRANSFER_RETRY_S: Final = 0.002
 """How often a transfer looks whether its target is level, and whether leadership has moved."""
@@ -73,7 +73,7 @@ class Member(msgspec.Struct, frozen=True):
     lag_entries: int | None
 
 
-EventCallback = Callable[[Event, bool], None]
+EventCallback = Callable[[StateChange, bool], None]
 """(event, replayed): `replayed` is True for what the majority had committed before it reached this process:
 journal replay at start, catching up after an absence, a snapshot. False for what is committed live."""
 
@@ -92,14 +92,14 @@ class RaftNode:
         self._event_callbacks: list[EventCallback] = []
         self._leadership_callbacks: list[LeadershipCallback] = []
         self._fault_callbacks: list[FaultCallback] = []
-        self._genesis = Ledger(settings.genesis_number, settings.genesis_hash).view
+        self._genesis = StateMachine(settings.genesis_number, settings.genesis_hash).state
         self._loop: asyncio.AbstractEventLoop | None = None
         self._consensus: Consensus | None = None
         self._journal: Journal | None = None
         self._thread: threading.Thread | None = None
         self._stop = threading.Event()
         self._requests: deque[Callable[[Consensus], None]] = deque()
-        self._outstanding: set[asyncio.Future[Outcome]] = set()
+        self._outstanding: set[asyncio.Future[ProposalOutcome]] = set()
         self._transferring = False
         self._reluctant = False
         self._fault: str | None = None
@@ -144,7 +144,7 @@ class RaftNode:
             return
         self._stop.set()  # seen within a tick; waking the thread now could write into a pipe that it just closed
         await asyncio.to_thread(thread.join)
-        self._settle_outstanding(Unknown("closed"))
+        self._settle_outstanding(UnknownOutcome("closed"))
 
     def stand_back(self, reluctant: bool) -> None:
         """Say whether other members had better lead: this one then stands for election later than they do."""
@@ -152,44 +152,44 @@ class RaftNode:
         if self._consensus is not None:
             self._consensus.reluctant = reluctant
 
-    async def propose(self, command: Command, timeout_s: float) -> Outcome:
+    async def propose(self, command: Command, timeout_s: float) -> ProposalOutcome:
         """Have the command committed and applied; its answer, decided by the ledger on a majority.
 
         On a node that does not lead the answer is Refused(not_leader): a command is never forwarded.
         """
         consensus = self._consensus
         if consensus is None or self._loop is None or not self.is_leader:
-            return Refused(Reason.NOT_LEADER, f"leader is {self.leader()}")
+            return Rejected(RejectionReason.NOT_LEADER, f"leader is {self.leader()}")
         if self._transferring:
-            return Refused(Reason.TRANSFERRING, "leadership is being handed over")
+            return Rejected(RejectionReason.TRANSFERRING, "leadership is being handed over")
         encoded = encode_command(command)
         if len(encoded) > ENTRY_SIZE_BYTES_MAX:
-            return Refused(Reason.TOO_LARGE, f"{len(encoded)} bytes, at most {ENTRY_SIZE_BYTES_MAX}")
-        future: asyncio.Future[Outcome] = self._loop.create_future()
+            return Rejected(RejectionReason.TOO_LARGE, f"{len(encoded)} bytes, at most {ENTRY_SIZE_BYTES_MAX}")
+        future: asyncio.Future[ProposalOutcome] = self._loop.create_future()
         self._outstanding.add(future)
         consensus.submit(encoded, partial(self._on_answer, future))
         try:
             async with asyncio.timeout(timeout_s):
                 return await future
         except TimeoutError:
-            return Unknown("timeout")
+            return UnknownOutcome("timeout")
         finally:
             self._outstanding.discard(future)
 
     @property
-    def ledger(self) -> LedgerView:
+    def ledger(self) -> ReplicatedState:
         """The ledger as applied on this node so far, frozen. Callbacks may lag behind it, never run ahead of it."""
-        return self._consensus.ledger.view if self._consensus is not None else self._genesis
+        return self._consensus.ledger.state if self._consensus is not None else self._genesis
 
-    async def whole_log(self) -> tuple[LedgerView, list[Command]]:
+    async def whole_log(self) -> tuple[ReplicatedState, list[Command]]:
         """The ledger, and what this node's log has after it: a majority may have committed that too, or may never."""
         loop, consensus = self._loop, self._consensus
         if loop is None or consensus is None or not self._running:
             return self.ledger, []
-        told: asyncio.Future[tuple[LedgerView, list[Command]]] = loop.create_future()
+        told: asyncio.Future[tuple[ReplicatedState, list[Command]]] = loop.create_future()
 
         def tell(consensus: Consensus) -> None:
-            self._post(_settle, told, (consensus.ledger.view, self._unapplied(consensus)))
+            self._post(_settle, told, (consensus.ledger.state, self._unapplied(consensus)))
 
         self._requests.append(tell)
         consensus.wake()
@@ -255,7 +255,9 @@ class RaftNode:
         """Call back once if the node stops taking part by itself, on the event loop."""
         self._fault_callbacks.append(callback)
 
-    async def transfer_leadership(self, target: str | None, timeout_s: float) -> Transferred | Refused | Unknown:
+    async def transfer_leadership(
+        self, target: str | None, timeout_s: float
+    ) -> Transferred | Rejected | UnknownOutcome:
         """Hand leadership to `target` (None: the most caught-up connected member) and wait until it is elsewhere.
 
         New proposals are refused (transferring) meanwhile, so that the target can catch up; outstanding
@@ -263,18 +265,18 @@ class RaftNode:
         Unknown("timeout"): look at `leader()`.
         """
         if not self.is_leader:
-            return Refused(Reason.NOT_LEADER, f"leader is {self.leader()}")
+            return Rejected(RejectionReason.NOT_LEADER, f"leader is {self.leader()}")
         if target is not None and (target == self.node_id or target not in self._addresses()):
-            return Refused(Reason.UNKNOWN_TARGET, f"{target!r} is not another member")
+            return Rejected(RejectionReason.UNKNOWN_TARGET, f"{target!r} is not another member")
         if self._transferring:
-            return Refused(Reason.TRANSFERRING, "leadership is already being handed over")
+            return Rejected(RejectionReason.TRANSFERRING, "leadership is already being handed over")
         self._transferring = True
         try:
             return await self._transfer(target, timeout_s)
         finally:
             self._transferring = False
 
-    async def _transfer(self, target: str | None, timeout_s: float) -> Transferred | Refused | Unknown:
+    async def _transfer(self, target: str | None, timeout_s: float) -> Transferred | Rejected | UnknownOutcome:
         asked_at: float | None = None
         try:
             async with asyncio.timeout(timeout_s):
@@ -289,9 +291,10 @@ class RaftNode:
                     await asyncio.sleep(TRANSFER_RETRY_S)
         except TimeoutError:
             if asked_at is not None or not self.is_leader:
-                return Unknown("timeout")
-            return Refused(
-                Reason.NOT_CAUGHT_UP, f"{target or 'no other member'} is not connected or not level with this leader"
+                return UnknownOutcome("timeout")
+            return Rejected(
+                RejectionReason.NOT_CAUGHT_UP,
+                f"{target or 'no other member'} is not connected or not level with this leader",
             )
         return Transferred(leader, self.term)
 
@@ -304,7 +307,7 @@ class RaftNode:
         assert self._loop is not None and self._consensus is not None
         loop, asked = self._loop, self._loop.create_future()
 
-        def answer(_: Answer | None, reason: int) -> None:
+        def answer(_: CommandResult | None, reason: int) -> None:
             loop.call_soon_threadsafe(_settle, asked, reason == SUCCESS)
 
         self._requests.append(lambda consensus: consensus.hand_over(target, answer))
@@ -323,24 +326,24 @@ class RaftNode:
         """1 for the members of the settings; grows with every change in this node's log."""
         return self._consensus.membership.version if self._consensus is not None else 1
 
-    async def change_member(self, change: MemberChange, timeout_s: float) -> Refused | Unknown | None:
+    async def change_member(self, change: MemberChange, timeout_s: float) -> Rejected | UnknownOutcome | None:
         """Add a member (which may start before or after) or remove one; None once a majority has agreed.
 
         Only the leader can, and not while an earlier change is on its way: Refused(not_leader, membership).
         A removed member is not told: it goes on as a follower that nobody listens to, and should be stopped.
         """
         if not self.is_leader or self._loop is None or self._consensus is None:
-            return Refused(Reason.NOT_LEADER, f"leader is {self.leader()}")
-        agreed: asyncio.Future[Refused | Unknown | None] = self._loop.create_future()
+            return Rejected(RejectionReason.NOT_LEADER, f"leader is {self.leader()}")
+        agreed: asyncio.Future[Rejected | UnknownOutcome | None] = self._loop.create_future()
 
-        def answered(_: Answer | None, reason: int) -> None:
+        def answered(_: CommandResult | None, reason: int) -> None:
             self._post(_settle, agreed, None if reason == SUCCESS else _outcome(None, reason))
 
         def propose(consensus: Consensus) -> None:
             try:
                 consensus.propose_change(change, answered)
             except ChangeRefused as error:
-                self._post(_settle, agreed, Refused(Reason.MEMBERSHIP, str(error)))
+                self._post(_settle, agreed, Rejected(RejectionReason.MEMBERSHIP, str(error)))
 
         self._requests.append(propose)
         self._consensus.wake()
@@ -348,7 +351,7 @@ class RaftNode:
             async with asyncio.timeout(timeout_s):
                 return await agreed
         except TimeoutError:
-            return Unknown("timeout")
+            return UnknownOutcome("timeout")
 
     def _member(self, name: str, address: str) -> Member:
         consensus = self._consensus
@@ -375,8 +378,8 @@ class RaftNode:
             "epoch": view.epoch,
             "owner": view.owner,
             "head_number": view.head_number,
-            "open_number": view.open.number if view.open is not None else None,
-            "open_last_index": view.open.last_index if view.open is not None else None,
+            "open_number": view.open_block.number if view.open_block is not None else None,
+            "open_last_index": view.open_block.last_index if view.open_block is not None else None,
             "proposals_outstanding": len(self._outstanding),
         }
         if consensus is not None and self._running:
@@ -407,7 +410,7 @@ class RaftNode:
             if fault is not None:
                 self._post(self._on_fault, fault)
 
-    def on_event_applied(self, event: Event, replayed: bool) -> None:
+    def on_event_applied(self, event: StateChange, replayed: bool) -> None:
         """Raft thread: the ledger applied something."""
         self._post(self._tell_event, event, replayed)
 
@@ -415,7 +418,7 @@ class RaftNode:
         """Raft thread: leadership of this node changed."""
         self._post(self._tell_role, leading, term)
 
-    def _on_answer(self, future: asyncio.Future[Outcome], answer: Answer | None, reason: int) -> None:
+    def _on_answer(self, future: asyncio.Future[ProposalOutcome], answer: CommandResult | None, reason: int) -> None:
         self._post(_settle, future, _outcome(answer, reason))
 
     def _post(self, function: Callable[..., None], *arguments: Any) -> None:
@@ -434,24 +437,24 @@ class RaftNode:
 
     # Back on the event loop.
 
-    def _tell_event(self, event: Event, replayed: bool) -> None:
+    def _tell_event(self, event: StateChange, replayed: bool) -> None:
         for callback in self._event_callbacks:
             callback(event, replayed)
 
     def _tell_role(self, leading: bool, term: int) -> None:
         if not leading:
-            self._settle_outstanding(Unknown("leadership_lost"))
+            self._settle_outstanding(UnknownOutcome("leadership_lost"))
         for callback in self._leadership_callbacks:
             callback(leading, term)
 
     def _on_fault(self, fault: str) -> None:
-        self._settle_outstanding(Unknown("closed"))
+        self._settle_outstanding(UnknownOutcome("closed"))
         for tell_leadership in self._leadership_callbacks:
             tell_leadership(False, self.term)
         for tell_fault in self._fault_callbacks:
             tell_fault(fault)
 
-    def _settle_outstanding(self, outcome: Outcome) -> None:
+    def _settle_outstanding(self, outcome: ProposalOutcome) -> None:
         for future in list(self._outstanding):
             _settle(future, outcome)
 
@@ -461,12 +464,12 @@ def _settle(future: asyncio.Future[Any], outcome: Any) -> None:
         future.set_result(outcome)
 
 
-def _outcome(answer: Answer | None, reason: int) -> Outcome:
+def _outcome(answer: CommandResult | None, reason: int) -> ProposalOutcome:
     """The library's callback as one of the three outcomes."""
     if reason == SUCCESS and answer is not None:
         return answer
     if reason == QUEUE_FULL:
-        return Refused(Reason.QUEUE_FULL, "too many proposals wait")
+        return Rejected(RejectionReason.QUEUE_FULL, "too many proposals wait")
     if reason in (NOT_LEADER, MISSING_LEADER):
-        return Refused(Reason.NOT_LEADER, "leadership ended before the command entered the log")
-    return Unknown(UNKNOWN_REASONS.get(reason, "leader_changed"))
+        return Rejected(RejectionReason.NOT_LEADER, "leadership ended before the command entered the log")
+    return UnknownOutcome(UNKNOWN_REASONS.get(reason, "leader_changed"))

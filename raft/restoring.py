@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
-from flashblocks.ledger.ledger import Ledger, SnapshotError
 from flashblocks.raft.elections import Listener
 from flashblocks.raft.journal import Journal, JournalDamaged
 from flashblocks.raft.membership import Membership, Overlay
 from flashblocks.raft.replication import term_at
 from flashblocks.raft.settings import RaftSettings
 from flashblocks.raft.snapshots import Snapshot, SnapshotHeader, SnapshotStore, keep_from
+from flashblocks.replicated_state.state_machine import SnapshotError, StateMachine
 
 
 class Restoring:
     """Mixed into the consensus: log, ledger and members as a snapshot has them. Runs on the Raft thread."""
 
-    ledger: Ledger
+    ledger: StateMachine
     membership: Membership
     _settings: RaftSettings
     _journal: Journal

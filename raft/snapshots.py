@@ -17,9 +17,9 @@ from typing import Any, BinaryIO, Final
 
 import msgspec
 
-from flashblocks.ledger.view import LedgerView, snapshot_parts
 from flashblocks.raft.journal import Journal, JournalDamaged, LogEntry, sync_directory
 from flashblocks.raft.membership import Overlay
+from flashblocks.replicated_state.state import ReplicatedState, snapshot_parts
 
 MAGIC: Final = b"FBRSNAP\x01"
 CHUNK_BYTES: Final = 256 * 1024
@@ -67,7 +67,7 @@ class SnapshotStore:
     def __init__(
         self,
         path: Path,
-        view: Callable[[], LedgerView],
+        view: Callable[[], ReplicatedState],
         keep_from: Callable[[], int],
         overlay: Callable[[int], Overlay],
         backlog_bytes: Callable[[str], int],
@@ -132,7 +132,7 @@ class SnapshotStore:
         self._stop_sending_all()
         return outcome, self._covered
 
-    def _write(self, header: SnapshotHeader, view: LedgerView) -> None:
+    def _write(self, header: SnapshotHeader, view: ReplicatedState) -> None:
         temporary = self._path.with_suffix(".new")
         try:
             with temporary.open("wb") as file:
@@ -225,7 +225,7 @@ def keep_from(log: Journal, applied_index: int, entries_max: int, bytes_max: int
     return log[0][1] + position
 
 
-def _parts(header: SnapshotHeader, view: LedgerView) -> Any:
+def _parts(header: SnapshotHeader, view: ReplicatedState) -> Any:
     encoded = msgspec.msgpack.encode(header)
     yield MAGIC + len(encoded).to_bytes(_LENGTH_BYTES, "big") + encoded
     yield from snapshot_parts(view)

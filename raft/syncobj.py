@@ -35,7 +35,6 @@ from pysyncobj.monotonic import monotonic
 from pysyncobj.node import Node
 from pysyncobj.version import VERSION
 
-from flashblocks.ledger.ledger import Answer, Ledger, decode_command
 from flashblocks.raft.elections import (
     CANDIDATE,
     FOLLOWER,
@@ -62,6 +61,7 @@ from flashblocks.raft.settings import RaftSettings, library_options
 from flashblocks.raft.snapshots import SnapshotStore
 from flashblocks.raft.transport import Peer, Transport, Watched
 from flashblocks.raft.waker import Waker
+from flashblocks.replicated_state.state_machine import CommandResult, StateMachine, decode_command
 
 ROLES: Final = {FOLLOWER: "follower", CANDIDATE: "candidate", LEADER: "leader"}
 
@@ -111,7 +111,7 @@ _PRIVATE: Final = (
     "setState",
 )
 
-Callback = Callable[[Answer | None, int], None]
+Callback = Callable[[CommandResult | None, int], None]
 """(answer, reason): reason is one of the library's FAIL_REASON codes, SUCCESS with an answer."""
 
 
@@ -163,7 +163,7 @@ class Consensus(Rejoining, Elections, Restoring, SyncObj):  # type: ignore[misc]
         self._journal = journal
         self._listener = listener
         self._begin_rejoining()
-        self.ledger = Ledger(settings.genesis_number, settings.genesis_hash)
+        self.ledger = StateMachine(settings.genesis_number, settings.genesis_hash)
         self._ticked_at = self._deadline = monotonic()
         self.leader_lost_at: float | None = None
         self._heard_leader_at = -1e9
@@ -187,7 +187,7 @@ class Consensus(Rejoining, Elections, Restoring, SyncObj):  # type: ignore[misc]
                 raise UnsupportedLibrary(f"PySyncObj {VERSION} has no {name}")
         self._snapshots = SnapshotStore(
             snapshot_path,
-            view=lambda: self.ledger.view,
+            view=lambda: self.ledger.state,
             keep_from=self._keep_from,
             overlay=self.membership.overlay,
             backlog_bytes=self.transport.backlog_bytes,
@@ -287,7 +287,7 @@ class Consensus(Rejoining, Elections, Restoring, SyncObj):  # type: ignore[misc]
             raise ChangeRefused("another change is on its way: try again")
         self._changing = True
 
-        def answered(answer: Answer | None, reason: int) -> None:
+        def answered(answer: CommandResult | None, reason: int) -> None:
             self._changing = False
             callback(answer, reason)
 
@@ -336,7 +336,7 @@ class Consensus(Rejoining, Elections, Restoring, SyncObj):  # type: ignore[misc]
 
     # What the library calls, replaced.
 
-    def _SyncObj__doApplyCommand(self, entry: bytes) -> Answer | None:
+    def _SyncObj__doApplyCommand(self, entry: bytes) -> CommandResult | None:
         if entry[:1] != REGULAR:
             return None
         answer, events = self.ledger.apply(decode_command(entry[1:]))

@@ -204,7 +204,7 @@ class Conductor:
     def status(self) -> dict[str, Any]:
         """Role, health, epoch and position."""
         view, core, control = self.ledgers.view, self.control.core, self.control.core.control
-        open_block = view.open
+        open_block = view.open_block
         return {
             "component": "conductor",
             "name": self.settings.name,

@@ -14,9 +14,9 @@ from flashblocks.conductor.proposals import (
     seal_command,
     seal_with_payload_command,
 )
-from flashblocks.ledger.alone import AloneLedger, appends, seal
-from flashblocks.ledger.commands import Accepted, Command
 from flashblocks.raft.node import RaftNode
+from flashblocks.replicated_state.commands import Accepted, Command
+from flashblocks.replicated_state.standalone import StandaloneStateMachine, append_commands_for, seal_command_for
 from flashblocks.wire.engine import Envelope
 
 ADOPTED_BLOCKS_MAX = 4096
@@ -26,26 +26,26 @@ older ones whole, but for the first one, whose beginning is committed already.""
 
 
 async def readmission(
-    alone: AloneLedger, first: int, epoch: int, node: str, fetch: Callable[[int], Awaitable[Envelope | None]]
+    alone: StandaloneStateMachine, first: int, epoch: int, node: str, fetch: Callable[[int], Awaitable[Envelope | None]]
 ) -> AsyncIterator[tuple[int, Command | None]]:
     """What a majority has to commit to have the chain of a ledger that went on alone, from block `first` on.
 
     Block number and command, in order; None where a block is kept nowhere. `fetch` has the blocks of the execution
     client, for those that the ledger's window has lost.
     """
-    last = alone.view.head_number
+    last = alone.state.head_number
     for number in range(first, last + 1):
-        block = alone.block(number)
-        in_full = number == alone.began_at + 1 or number > last - READMITTED_WITH_FLASHBLOCKS_MAX
+        block = alone.sealed_block(number)
+        in_full = number == alone.base_number + 1 or number > last - READMITTED_WITH_FLASHBLOCKS_MAX
         if block is not None and not block.fallback and in_full:
-            for command in appends(block, epoch, node):
+            for command in append_commands_for(block, epoch, node):
                 yield number, command
-            yield number, seal(block, epoch, node)
+            yield number, seal_command_for(block, epoch, node)
             continue
         envelope = await fetch(number) if block is None else envelope_of(block)
         yield number, None if envelope is None else seal_with_payload_command(envelope, epoch, node)
-    if alone.view.open is not None:
-        for command in appends(alone.view.open, epoch, node):
+    if alone.state.open_block is not None:
+        for command in append_commands_for(alone.state.open_block, epoch, node):
             yield command.number, command
 
 

@@ -65,8 +65,8 @@ from flashblocks.conductor.events import (
     TransferResultEvent,
 )
 from flashblocks.conductor.health import HealthLimits
-from flashblocks.ledger.commands import Accepted, Claimed, Event, Rewound
 from flashblocks.raft.node import Transferred
+from flashblocks.replicated_state.commands import Accepted, ChainRewound, EpochClaimed, StateChange
 from flashblocks.wire.frames import FlashblockFrame, Frame, HealthFrame
 
 
@@ -216,13 +216,13 @@ class ControlLoop:
 
     # Raft
 
-    def on_event(self, event: Event, replayed: bool) -> None:
+    def on_event(self, event: StateChange, replayed: bool) -> None:
         """The ledger that counts applied something."""
-        if isinstance(event, Rewound) and not replayed:
+        if isinstance(event, ChainRewound) and not replayed:
             told = {"above": event.number, "by": event.node, "epoch": event.epoch, "reason": event.reason}
             self._log.error("REWIND: a majority withdraws what came after a block", **told)
         decisions = self.tell(StateChangedEvent(event, replayed))
-        if isinstance(event, Claimed) and event.epoch == self.core.epoch:
+        if isinstance(event, EpochClaimed) and event.epoch == self.core.epoch:
             republished = sum(isinstance(decision, PublishAction) for decision in decisions)
             trace_id = self._trace.failover.trace_id(event.epoch)
             self._log.info("epoch claimed", epoch=event.epoch, republished=republished, trace_id=trace_id)
@@ -309,7 +309,7 @@ class ControlLoop:
         self._log.error("the op-node's safe chain is not what a majority sealed", block=asked.number)
         ledger = self._ledgers.view
         for number in range(asked.number - 1, -1, -1):
-            ours = ledger.head_at(number)
+            ours = ledger.hash_at(number)
             theirs = None if ours is None else await self.adoption.hash_at(number)
             if ours is None or theirs is None:
                 break
@@ -323,8 +323,10 @@ class ControlLoop:
         if alone is None or not self._ledgers.in_force:
             self.tell(await self.adoption.adopt(asked))
             return
-        self._log.error("OVERRIDE: going on from the op-node's head", block=asked.number, ledger=alone.view.head_number)
-        alone.begin_at(asked.number, asked.block_hash)
+        self._log.error(
+            "OVERRIDE: going on from the op-node's head", block=asked.number, ledger=alone.state.head_number
+        )
+        alone.reset_to_block(asked.number, asked.block_hash)
         self.tell(AdoptBlocksResultEvent(asked, ok=True))
 
     # rollup-boost

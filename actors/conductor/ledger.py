@@ -6,10 +6,10 @@ import asyncio
 
 from flashblocks.conductor.candidates import Voter
 from flashblocks.conductor.events import RaftStatus
-from flashblocks.ledger.alone import AloneLedger
-from flashblocks.ledger.commands import Claim, Command, Event, Outcome, Rewind
-from flashblocks.ledger.view import LedgerView
 from flashblocks.raft.node import EventCallback, RaftNode
+from flashblocks.replicated_state.commands import Claim, Command, ProposalOutcome, Rewind, StateChange
+from flashblocks.replicated_state.standalone import StandaloneStateMachine
+from flashblocks.replicated_state.state import ReplicatedState
 
 
 class Ledgers:
@@ -17,7 +17,7 @@ class Ledgers:
 
     def __init__(self, raft: RaftNode) -> None:
         self.raft = raft
-        self.alone: AloneLedger | None = None
+        self.alone: StandaloneStateMachine | None = None
         """What was made without a majority and is not yet taken in by one; kept when the override ends before that."""
         self.in_force = False
         """This node leads by the operator's word, and `alone` counts."""
@@ -31,15 +31,15 @@ class Ledgers:
         """Call back for every event of the ledger that counts."""
         self._hears.append(callback)
 
-    def tell(self, event: Event, replayed: bool = False) -> None:
+    def tell(self, event: StateChange, replayed: bool = False) -> None:
         """Something happened in the ledger that counts."""
         for callback in self._hears:
             callback(event, replayed)
 
     @property
-    def view(self) -> LedgerView:
+    def view(self) -> ReplicatedState:
         """The ledger that counts here."""
-        return self.alone.view if self.alone is not None and self.in_force else self.raft.ledger
+        return self.alone.state if self.alone is not None and self.in_force else self.raft.ledger
 
     def standing(self) -> RaftStatus:
         """Where this node stands now."""
@@ -69,7 +69,7 @@ class Ledgers:
             if member.id != self.raft.node_id
         )
 
-    async def propose(self, command: Command, timeout_s: float) -> Outcome:
+    async def propose(self, command: Command, timeout_s: float) -> ProposalOutcome:
         """Have a command committed; alone, it is as soon as the ledger's rules accept it. Claims and rewinds are for
         a majority."""
         if self.alone is None or not self.in_force or isinstance(command, Claim | Rewind):

@@ -58,7 +58,7 @@ class ConductorMetrics(Collector):
             (
                 "flashblocks_ledger_rewinds",
                 "How often a majority took the chain back",
-                lambda: raft.ledger.rewinds_ever,
+                lambda: raft.ledger.rewind_count,
             ),
             ("flashblocks_ledger_epoch", "Newest epoch in this node's ledger", lambda: raft.ledger.epoch),
         ):

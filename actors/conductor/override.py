@@ -19,8 +19,8 @@ from flashblocks.actors.conductor.control import ControlLoop
 from flashblocks.actors.conductor.ledger import Ledgers
 from flashblocks.conductor.events import OverrideEndedEvent, OverrideStartedEvent
 from flashblocks.conductor.proposals import COMMIT_S_MAX, is_permanent_rejection
-from flashblocks.ledger.alone import AloneLedger
-from flashblocks.ledger.commands import Accepted, Claimed, Event
+from flashblocks.replicated_state.commands import Accepted, EpochClaimed, StateChange
+from flashblocks.replicated_state.standalone import StandaloneStateMachine
 
 REMINDER_S: Final = 10.0
 """How often the log says that no majority stands behind what is published."""
@@ -59,7 +59,7 @@ class Override:
         if self._ledgers.alone is None:
             async with asyncio.timeout(BEGIN_WAIT_S_MAX):
                 view, log = await self._raft.whole_log()
-            self._ledgers.alone = AloneLedger(view, log, self._node)
+            self._ledgers.alone = StandaloneStateMachine(view, log, self._node)
         self._announce()
 
     async def _majority(self) -> bool:
@@ -77,11 +77,11 @@ class Override:
         """Lead alone: everybody in this group hears what it would hear of a claim."""
         assert self._ledgers.alone is not None
         self._ledgers.in_force = True
-        view = self._ledgers.alone.view
-        index = None if view.open is None else view.open.last_index
+        view = self._ledgers.alone.state
+        index = None if view.open_block is None else view.open_block.last_index
         self._log.error("OVERRIDE IN FORCE", epoch=view.epoch, sealed=view.head_number, open_index=index)
         self._control.tell(OverrideStartedEvent())
-        self._ledgers.tell(Claimed(self._ledgers.alone.epoch, self._node))
+        self._ledgers.tell(EpochClaimed(self._ledgers.alone.epoch, self._node))
 
     async def _end(self) -> None:
         """Stop; what was made alone is kept until a majority takes it in, or contradicts it."""
@@ -91,7 +91,7 @@ class Override:
             self._control.tell(OverrideEndedEvent(sequencer_stopped=True))
         self.wanted = False
         alone = self._ledgers.alone
-        self._log.error("OVERRIDE ENDED", kept_to=None if alone is None else alone.view.head_number)
+        self._log.error("OVERRIDE ENDED", kept_to=None if alone is None else alone.state.head_number)
 
     async def keep_reminding(self) -> None:
         """Say from time to time that the override is still in force."""
@@ -103,34 +103,34 @@ class Override:
 
     # Raft's word
 
-    def _on_event(self, event: Event, replayed: bool) -> None:
+    def _on_event(self, event: StateChange, replayed: bool) -> None:
         if self._ledgers.alone is None:
             self._ledgers.tell(event, replayed)
-        elif isinstance(event, Claimed) and event.node == self._node:
+        elif isinstance(event, EpochClaimed) and event.node == self._node:
             if event.epoch > self._ledgers.alone.epoch and not replayed:
                 self._control.tasks.begin(self._return(event, self._ledgers.alone), "end the override")
         elif event.node == self._node and self.returning:
             pass  # what is taken in here was published long ago
-        elif not self._ledgers.alone.agrees(event):
+        elif not self._ledgers.alone.is_consistent_with(event):
             self._contradicted(event, self._ledgers.alone)
             self._ledgers.tell(event, replayed)
 
-    def _contradicted(self, event: Event, alone: AloneLedger) -> None:
+    def _contradicted(self, event: StateChange, alone: StandaloneStateMachine) -> None:
         """A majority goes on without what was made here: its word counts."""
         was_in_force = self._ledgers.in_force
         self._ledgers.alone, self._ledgers.in_force, self.wanted = None, False, False
         self._log.error(
             "OVERRIDE ENDED BY A MAJORITY: blocks made alone are replaced",
-            first=alone.began_at + 1,
-            last=alone.view.head_number,
-            open_index=None if alone.view.open is None else alone.view.open.last_index,
+            first=alone.base_number + 1,
+            last=alone.state.head_number,
+            open_index=None if alone.state.open_block is None else alone.state.open_block.last_index,
             epoch=event.epoch,
             leader=event.node,
         )
         if was_in_force:
             self._control.tell(OverrideEndedEvent(sequencer_stopped=False))  # the control loop stops the op-node
 
-    async def _return(self, claimed: Claimed, alone: AloneLedger) -> None:
+    async def _return(self, claimed: EpochClaimed, alone: StandaloneStateMachine) -> None:
         """Our claim is committed by a majority: have it take in what was made alone, and lead as anybody does."""
         async with self._ledgers.changing:
             if self._ledgers.alone is not alone or self.returning:
@@ -157,7 +157,7 @@ class Override:
             self._log.error("OVERRIDE ENDED: a majority is back", epoch=claimed.epoch, complete=complete)
             self._ledgers.tell(claimed)
 
-    async def _take_in(self, epoch: int, alone: AloneLedger) -> bool | None:
+    async def _take_in(self, epoch: int, alone: StandaloneStateMachine) -> bool | None:
         """Whether all of it is committed now; None where that is not known and may be tried again."""
         first = self._raft.ledger.head_number + 1
         async for number, command in readmission(alone, first, epoch, self._node, self._control.adoption.fetch):
@@ -166,8 +166,8 @@ class Override:
                 continue
             if outcome is not None and not is_permanent_rejection(outcome):
                 return None
-            last = alone.view.head_number
+            last = alone.state.head_number
             self._log.error("OVERRIDE: not taken in, to be replaced", block=number, last=last, outcome=str(outcome))
             return False
-        self._log.error("OVERRIDE: what was made alone is taken in", first=first, last=alone.view.head_number)
+        self._log.error("OVERRIDE: what was made alone is taken in", first=first, last=alone.state.head_number)
         return True

@@ -8,7 +8,7 @@ from flashblocks.actors.conductor.control import ControlLoop
 from flashblocks.actors.conductor.ledger import Ledgers
 from flashblocks.actors.links.rpc_server import Method
 from flashblocks.conductor.proposals import COMMIT_S_MAX, NOT_LEADER, commit_error_message
-from flashblocks.ledger.commands import Rewind
+from flashblocks.replicated_state.commands import Rewind
 from flashblocks.wire.hexadecimal import quantity, to_bytes, to_int
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, SERVER_ERROR, RpcError
 
@@ -29,7 +29,7 @@ class RewindRpc:
         `block_hash` may be null for a block that this conductor knows. The leader's alone, and only with a majority.
         """
         view, wanted = self._ledgers.view, to_int(number, "number")
-        known = view.head_at(wanted) if block_hash is None else to_bytes(block_hash, 32, "hash")
+        known = view.hash_at(wanted) if block_hash is None else to_bytes(block_hash, 32, "hash")
         if known is None:
             raise RpcError(INVALID_PARAMS, f"block {wanted} is not known here any more: say its hash")
         if not isinstance(reason, str) or not reason:

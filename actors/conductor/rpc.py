@@ -29,8 +29,8 @@ from flashblocks.conductor.proposals import (
     is_sealed,
     seal_command,
 )
-from flashblocks.ledger.commands import Reason, Refused, SealBlock
 from flashblocks.raft.membership import MemberChange
+from flashblocks.replicated_state.commands import Rejected, RejectionReason, SealWithPayload
 from flashblocks.wire.assembly import attributes_of
 from flashblocks.wire.engine import Envelope
 from flashblocks.wire.flashblock import decode_body
@@ -234,8 +234,8 @@ class ConductorRpc:
     async def _change(self, change: MemberChange) -> None:
         outcome = await self._raft.change_member(change, MEMBERSHIP_S_MAX)
         self._log.warning("membership", node=change.node, address=change.address, outcome=str(outcome))
-        if isinstance(outcome, Refused):
-            text = NOT_LEADER if outcome.reason is Reason.NOT_LEADER else outcome.detail
+        if isinstance(outcome, Rejected):
+            text = NOT_LEADER if outcome.reason is RejectionReason.NOT_LEADER else outcome.detail
             raise RpcError(SERVER_ERROR, text)
         if outcome is not None:
             text = "timed out enqueuing operation" if outcome.reason == "timeout" else LEADERSHIP_LOST
@@ -263,17 +263,17 @@ class ConductorRpc:
             return
         command = seal_command(view, epoch, self._settings.name, envelope)
         if command is None:
-            assert view.open is not None
-            committed = f"block {view.open.number} must be its flashblocks 0..{view.open.last_index}"
+            assert view.open_block is not None
+            committed = f"block {view.open_block.number} must be its flashblocks 0..{view.open_block.last_index}"
             raise RpcError(SERVER_ERROR, f"prefix mismatch: {committed}")
         command = msgspec.structs.replace(command, final=self._control.core.finalized_number)
         payload = envelope.payload
-        if isinstance(command, SealBlock):
+        if isinstance(command, SealWithPayload):
             await self._judge(envelope)
         self._trace.sealing(payload.block_number, payload.timestamp - self._settings.block_time_s)
         outcome = await self._ledgers.propose(command, COMMIT_S_MAX)
         refusal = commit_error_message(outcome)
-        if isinstance(outcome, Refused):
+        if isinstance(outcome, Rejected):
             reason, traceparent = outcome.reason.value, CALLER.get().traceparent
             self._log.warning("payload refused", block=payload.block_number, reason=reason, traceparent=traceparent)
         if refusal is not None:
@@ -298,7 +298,7 @@ class ConductorRpc:
         """
         if self._control.core.epoch is None:
             raise RpcError(SERVER_ERROR, NOT_LEADER)
-        block, era = self._ledgers.view.open, self._ledgers.view.era
+        block, era = self._ledgers.view.open_block, self._ledgers.view.era
         if block is None:
             return {"era": quantity(era)} if era else None
         return {

@@ -11,7 +11,7 @@ from flashblocks.actors.conductor.trace import ConductorTrace
 from flashblocks.actors.links.frame_client import FrameClient
 from flashblocks.actors.links.frame_server import FrameServer
 from flashblocks.conductor.events import PublishAction
-from flashblocks.ledger.commands import Accepted, Outcome, Refused
+from flashblocks.replicated_state.commands import Accepted, ProposalOutcome, Rejected
 from flashblocks.wire.frames import FlashblockFrame, Frame, RewindFrame, SealedFrame
 
 
@@ -61,12 +61,12 @@ class Stream:
         self._trace.offered(frame)
         self._reach(fault_points.BEFORE_APPEND)
 
-    def offered(self, frame: FlashblockFrame, outcome: Outcome) -> None:
+    def offered(self, frame: FlashblockFrame, outcome: ProposalOutcome) -> None:
         """What became of it."""
         if isinstance(outcome, Accepted):
             return
         more = {"block": frame.number, "index": frame.index, "reason": outcome.reason, "traceparent": frame.traceparent}
-        if isinstance(outcome, Refused):
+        if isinstance(outcome, Rejected):
             self._trace.refused(frame, outcome.reason.value)
             self._log.warning("flashblock refused", detail=outcome.detail, **more)
         else:

@@ -6,8 +6,14 @@ import time
 
 from flashblocks.actors.component.chain_files import read_chain_id
 from flashblocks.actors.links.caller import CALLER
-from flashblocks.ledger.commands import Appended, Claimed, Event, Rewound, Sealed
 from flashblocks.raft.node import RaftNode
+from flashblocks.replicated_state.commands import (
+    BlockSealed,
+    ChainRewound,
+    EpochClaimed,
+    FlashblockAppended,
+    StateChange,
+)
 from flashblocks.tracing import names
 from flashblocks.tracing.conducting import BlockTrace, FailoverTrace
 from flashblocks.tracing.context import parse_frame_context, parse_traceparent, root_of
@@ -32,25 +38,25 @@ class ConductorTrace:
         self._raft, self._node = raft, node
         self._offers: dict[tuple[int, int], float] = {}
 
-    def on_event(self, event: Event, replayed: bool) -> None:
+    def on_event(self, event: StateChange, replayed: bool) -> None:
         """The ledger applied something on this node."""
         if replayed:
             return
         now, ours = time.time(), event.node == self._node
-        if isinstance(event, Appended):
+        if isinstance(event, FlashblockAppended):
             self.blocks.began(event.number, now)
             context = parse_frame_context(event.traceparent)
             if context is not None:
                 self.blocks.told(event.number, context.build.sampled)
             self.failover.committed(ours, event.number, event.index, now, event.node)
-        elif isinstance(event, Sealed):
-            block = self._raft.ledger.sealed(event.number)
+        elif isinstance(event, BlockSealed):
+            block = self._raft.ledger.sealed_block(event.number)
             payload_id = None if block is None else block.payload_id
             self.blocks.sealed(event.number, event.node, payload_id, event.block_hash, event.epoch, now)
             self.failover.committed(ours, event.number, 0, now, event.node)
-        elif isinstance(event, Claimed | Rewound) and not ours:
+        elif isinstance(event, EpochClaimed | ChainRewound) and not ours:
             self.failover.claimed_elsewhere(event.epoch, now, event.node)
-        elif isinstance(event, Claimed | Rewound):
+        elif isinstance(event, EpochClaimed | ChainRewound):
             self.failover.claimed(event.epoch, now, event.node)
 
     def on_leadership(self, leading: bool, term: int) -> None:

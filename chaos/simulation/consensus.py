@@ -21,12 +21,20 @@ from flashblocks.chaos.simulation.elections import ELECTION_S_MAX, ELECTION_S_MI
 from flashblocks.chaos.simulation.kernel import Process, settle
 from flashblocks.chaos.simulation.network import Network
 from flashblocks.chaos.simulation.raft_disk import AppendEntries, RaftDisk
-from flashblocks.ledger.commands import Answer, Command, Event, Outcome, Reason, Refused, Unknown
-from flashblocks.ledger.ledger import Ledger
-from flashblocks.ledger.view import LedgerView
 from flashblocks.raft.elections import PREVOTE_FAVOUR_S, PREVOTE_RETRY_S
 from flashblocks.raft.node import EventCallback, LeadershipCallback, Member, Transferred
 from flashblocks.raft.replication import PreVotes, election_rank
+from flashblocks.replicated_state.commands import (
+    Command,
+    CommandResult,
+    ProposalOutcome,
+    Rejected,
+    RejectionReason,
+    StateChange,
+    UnknownOutcome,
+)
+from flashblocks.replicated_state.state import ReplicatedState
+from flashblocks.replicated_state.state_machine import StateMachine
 
 APPEND_PERIOD_S: Final[float] = SETTINGS["append_entries_period_s"]
 FALLBACK_S: Final[float] = SETTINGS["leader_fallback_timeout_s"]
@@ -52,7 +60,7 @@ class Variant:
     fallback_s: float = FALLBACK_S
     forgets_vote: bool = False
     forwards: bool = False
-    ledger: Callable[[int, bytes], Ledger] = Ledger
+    ledger: Callable[[int, bytes], StateMachine] = StateMachine
 
 
 class Consensus(Elections):
@@ -82,8 +90,8 @@ class Consensus(Elections):
         self._next: dict[str, int] = {}
         self._match: dict[str, int] = {}
         self._down: dict[str, bool] = {}
-        self._waiting: dict[int, tuple[int, Callable[[Answer | None], None]]] = {}
-        self._outstanding: dict[asyncio.Future[Outcome], None] = {}
+        self._waiting: dict[int, tuple[int, Callable[[CommandResult | None], None]]] = {}
+        self._outstanding: dict[asyncio.Future[ProposalOutcome], None] = {}
         self._transferring = False
         self._told_at = 0.0
         self._deadline = 0.0
@@ -99,9 +107,9 @@ class Consensus(Elections):
     # What the conductor sees
 
     @property
-    def ledger(self) -> LedgerView:
+    def ledger(self) -> ReplicatedState:
         """The ledger as applied here."""
-        return self._ledger.view
+        return self._ledger.state
 
     @property
     def is_leader(self) -> bool:
@@ -143,25 +151,27 @@ class Consensus(Elections):
         """Who leads."""
         return {"leader": self.leader(), "term": self.term}
 
-    async def transfer_leadership(self, target: str | None, timeout_s: float) -> Transferred | Refused | Unknown:
+    async def transfer_leadership(
+        self, target: str | None, timeout_s: float
+    ) -> Transferred | Rejected | UnknownOutcome:
         """Ask the target until it leads; Refused where it never was level, Unknown where it was asked and did not."""
         if not self.is_leader:
-            return Refused(Reason.NOT_LEADER, "")
+            return Rejected(RejectionReason.NOT_LEADER, "")
         if self._transferring:
-            return Refused(Reason.TRANSFERRING, "")
+            return Rejected(RejectionReason.TRANSFERRING, "")
         self._transferring = True
         try:
             return await self._transfer(target, self._clock.now + timeout_s)
         finally:
             self._transferring = False
 
-    async def _transfer(self, target: str | None, deadline: float) -> Transferred | Refused | Unknown:
+    async def _transfer(self, target: str | None, deadline: float) -> Transferred | Rejected | UnknownOutcome:
         asked_at = float("-inf")
         while (leader := self.leader()) is None or leader == self.name:
             now = self._clock.now
             if now >= deadline:
                 asked = asked_at > 0 or not self.is_leader
-                return Unknown("timeout") if asked else Refused(Reason.NOT_CAUGHT_UP, "")
+                return UnknownOutcome("timeout") if asked else Rejected(RejectionReason.NOT_CAUGHT_UP, "")
             if now - asked_at > TRANSFER_ASK_AGAIN_S and self._asks_to_stand(target):
                 asked_at = now
             await asyncio.sleep(TRANSFER_POLL_S)
@@ -179,29 +189,31 @@ class Consensus(Elections):
             self._network.watch(self._process, self._slots[other].name, partial(self._on_peer, other))
         self._stand_in(*PREVOTE_RETRY_S)
 
-    def propose(self, command: Command, timeout_s: float) -> asyncio.Future[Outcome]:
+    def propose(self, command: Command, timeout_s: float) -> asyncio.Future[ProposalOutcome]:
         """Have a command committed: Accepted, Refused or Unknown."""
         future = self._clock.create_future()
         if not self.role_leader and not self._variant.forwards:
-            future.set_result(Refused(Reason.NOT_LEADER, f"leader is {self.leader()}"))
+            future.set_result(Rejected(RejectionReason.NOT_LEADER, f"leader is {self.leader()}"))
             return future
         if self._transferring:
-            future.set_result(Refused(Reason.TRANSFERRING, "leadership is being handed over"))
+            future.set_result(Rejected(RejectionReason.TRANSFERRING, "leadership is being handed over"))
             return future
         self._outstanding[future] = None
-        self._process.after(timeout_s, self._settle, future, Unknown("timeout"))
+        self._process.after(timeout_s, self._settle, future, UnknownOutcome("timeout"))
         self._process.after(SUBMIT_S_MAX * self._draw(), self._submit, command, partial(self._answered, future))
         return future
 
-    def _answered(self, future: asyncio.Future[Outcome], answer: Answer | None) -> None:
-        outcome: Outcome = Refused(Reason.NOT_LEADER, "leadership ended before") if answer is None else answer
+    def _answered(self, future: asyncio.Future[ProposalOutcome], answer: CommandResult | None) -> None:
+        outcome: ProposalOutcome = (
+            Rejected(RejectionReason.NOT_LEADER, "leadership ended before") if answer is None else answer
+        )
         self._tell(self._settle, future, outcome)
 
-    def _settle(self, future: asyncio.Future[Outcome], outcome: Outcome) -> None:
+    def _settle(self, future: asyncio.Future[ProposalOutcome], outcome: ProposalOutcome) -> None:
         self._outstanding.pop(future, None)
         settle(future, outcome)
 
-    def _submit(self, command: Command, answer: Callable[[Answer | None], None]) -> None:
+    def _submit(self, command: Command, answer: Callable[[CommandResult | None], None]) -> None:
         if not self.role_leader:
             if self._variant.forwards and self._leader:
                 self._post(self._leader, "on_forwarded", command)
@@ -305,11 +317,11 @@ class Consensus(Elections):
     def _on_role(self, leading: bool, term: int) -> None:
         if not leading:
             for future in list(self._outstanding):
-                self._settle(future, Unknown("leadership_lost"))
+                self._settle(future, UnknownOutcome("leadership_lost"))
         for callback in self._hear_leadership:
             callback(leading, term)
 
-    def _on_event(self, event: Event, replayed: bool) -> None:
+    def _on_event(self, event: StateChange, replayed: bool) -> None:
         for callback in self._hear_events:
             callback(event, replayed)
 
@@ -438,7 +450,7 @@ class Consensus(Elections):
     def check(self) -> None:
         """Assert what must hold."""
         assert self.applied == self.commit <= self.disk.last_index or self.disk.snapshot is not None
-        self._ledger.check()
+        self._ledger.check_invariants()
 
 
 class Journal:

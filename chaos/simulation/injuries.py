@@ -20,7 +20,7 @@ from flashblocks.chaos.simulation.schedule import FaultPlan
 from flashblocks.conductor.catch_up import envelope_of
 from flashblocks.conductor.health import UnhealthyReason
 from flashblocks.conductor.proposals import COMMIT_S_MAX
-from flashblocks.ledger.commands import SealBlock
+from flashblocks.replicated_state.commands import SealWithPayload
 from flashblocks.wire.engine import envelope_to_bytes
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import RpcError
@@ -353,7 +353,7 @@ async def _as_operator(command: Coroutine[Any, Any, Any]) -> None:
 async def _rewind(conductor: Conductor, blocks: int) -> None:
     """conductor_rewind by so many blocks; by none, the open one ends."""
     ledger = conductor.raft.ledger
-    target = ledger.sealed(ledger.head_number - blocks)
+    target = ledger.sealed_block(ledger.head_number - blocks)
     number, block_hash = ledger.head if target is None else (target.number, target.block_hash)
     await _as_operator(conductor.rewinds.rewind(number, data(block_hash), "an operator says so"))
 
@@ -363,12 +363,12 @@ def _seals_poison(conductor: Conductor) -> bool:
     ledger, epoch = conductor.raft.ledger, conductor.control.core.epoch
     if ledger.head_hash == POISON:
         return True
-    if epoch is not None and ledger.open is None and ledger.sealed_blocks:
+    if epoch is not None and ledger.open_block is None and ledger.sealed_blocks:
         number, parent = ledger.head_number + 1, ledger.head_hash
         envelope = envelope_of(ledger.sealed_blocks[-1])
         payload = msgspec.structs.replace(envelope.payload, block_number=number, parent_hash=parent, block_hash=POISON)
         whole = envelope_to_bytes(msgspec.structs.replace(envelope, payload=payload))
-        sealed = SealBlock(epoch, conductor.settings.name, number, parent, POISON, whole)
+        sealed = SealWithPayload(epoch, conductor.settings.name, number, parent, POISON, whole)
         asyncio.get_running_loop().create_task(conductor.ledgers.propose(sealed, COMMIT_S_MAX))
     return False
 

@@ -34,9 +34,9 @@ from flashblocks.conductor.events import PublishAction
 from flashblocks.conductor.flashblock_router import FlashblockRouter
 from flashblocks.conductor.proposals import COMMIT_S_MAX, NOT_LEADER, seal_with_payload_command
 from flashblocks.conductor.publishing import Publisher
-from flashblocks.ledger.commands import Accepted, Append, Seal
-from flashblocks.ledger.commands import SealBlock as SealWhole
-from flashblocks.ledger.ledger import Effect, Ledger, OpenBlock
+from flashblocks.replicated_state.commands import Accepted, Append, Seal
+from flashblocks.replicated_state.commands import SealWithPayload as SealWhole
+from flashblocks.replicated_state.state_machine import ApplyResult, OpenBlock, StateMachine
 from flashblocks.rollup_boost.assembly import Block
 from flashblocks.rollup_boost.blocks import Blocks
 from flashblocks.rollup_boost.facts import Target
@@ -60,11 +60,11 @@ class Mutant(msgspec.Struct, frozen=True):
 # The epoch fence
 
 
-class _UnfencedLedger(Ledger):
-    def _fence(self, command: Append | Seal | SealWhole) -> Effect | None:
+class _UnfencedLedger(StateMachine):
+    def _check_fencing(self, command: Append | Seal | SealWhole) -> ApplyResult | None:
         return None
 
-    def check(self) -> None:
+    def check_invariants(self) -> None:
         """Its epochs need not be in order."""
 
 
@@ -142,16 +142,16 @@ _Emitting = Parts(alter={"conductor": _streams_as(_EmittingStreaming)})
 # Resume at index 0
 
 
-class _ForgivingLedger(Ledger):
+class _ForgivingLedger(StateMachine):
     """It lets a later leader begin the open block anew."""
 
-    def _extend(self, block: OpenBlock, command: Append) -> Effect:
+    def _extend_block(self, block: OpenBlock, command: Append) -> ApplyResult:
         if command.index < len(block.entries) and block.entries[command.index].digest != command.digest:
             kept = block.entries[: command.index]
             shorter = msgspec.structs.replace(block, entries=kept) if kept else None
-            self._view = msgspec.structs.replace(self._view, open=shorter)
+            self._state = msgspec.structs.replace(self._state, open_block=shorter)
             return self._append(command)
-        return super()._extend(block, command)
+        return super()._extend_block(block, command)
 
 
 def _forget_what_was_followed(boost: RollupBoost) -> None:
@@ -184,11 +184,11 @@ _BeginsAnew = Parts(
 # Seal without the committed prefix
 
 
-class _CarelessLedger(Ledger):
-    def _seal_block(self, command: SealWhole) -> Effect:
-        if self._view.open is not None and self._view.open.number == command.number:
-            self._view = msgspec.structs.replace(self._view, open=None)
-        return super()._seal_block(command)
+class _CarelessLedger(StateMachine):
+    def _seal_with_payload(self, command: SealWhole) -> ApplyResult:
+        if self._state.open_block is not None and self._state.open_block.number == command.number:
+            self._state = msgspec.structs.replace(self._state, open_block=None)
+        return super()._seal_with_payload(command)
 
 
 def _answer_as_the_client(boost: RollupBoost) -> None:

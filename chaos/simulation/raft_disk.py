@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from flashblocks.ledger.commands import Command
+from flashblocks.replicated_state.commands import Command
 
 LogEntry = tuple[int, Command | None]
 """(term, command); None is the entry with which a leader begins."""

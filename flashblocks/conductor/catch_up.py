@@ -6,7 +6,7 @@ from typing import Final
 
 import msgspec
 
-from flashblocks.ledger.view import LedgerView, SealedBlock
+from flashblocks.replicated_state.state import ReplicatedState, SealedBlock
 from flashblocks.wire.assembly import assemble
 from flashblocks.wire.engine import Envelope, envelope_from_bytes
 from flashblocks.wire.flashblock import decode_body
@@ -35,7 +35,7 @@ class AheadOfLog(msgspec.Struct, frozen=True):
 CatchUpPlan = InSync | PushBlocks | AheadOfLog
 
 
-def plan_catch_up(head_number: int, head_hash: bytes, state: LedgerView, reorg_depth: int = 0) -> CatchUpPlan:
+def plan_catch_up(head_number: int, head_hash: bytes, state: ReplicatedState, reorg_depth: int = 0) -> CatchUpPlan:
     """What to do with an op-node whose head is that block.
 
     `back`: how many blocks below a head that is not the committed one to begin with. The op-node knows what it has in

@@ -67,7 +67,14 @@ from flashblocks.conductor.reorgs import FORCED_REORG_REASON, ReorgRecovery
 from flashblocks.conductor.sequencer import StartAttempt
 from flashblocks.conductor.transfers import TransferQueue
 from flashblocks.conductor.watchdog import ProgressWatchdog
-from flashblocks.ledger.commands import Appended, Claimed, Event, Restored, Rewound, Sealed
+from flashblocks.replicated_state.commands import (
+    BlockSealed,
+    ChainRewound,
+    EpochClaimed,
+    FlashblockAppended,
+    SnapshotRestored,
+    StateChange,
+)
 from flashblocks.story import Story
 
 CONTROL_LOOP_TOKEN: Final = 0
@@ -168,7 +175,7 @@ class ConductorCore:
                 pass
             case StateChangedEvent(change, replayed):
                 self._on_state_change(change, replayed, now)
-                return not replayed or isinstance(change, Restored)
+                return not replayed or isinstance(change, SnapshotRestored)
             case OpNodeStatusEvent():
                 self._on_op_node_status(event, now)
             case PeerReportEvent(node, report):
@@ -234,22 +241,22 @@ class ConductorCore:
 
     # Ledger and leadership
 
-    def _on_state_change(self, change: Event, replayed: bool, now: float) -> None:
+    def _on_state_change(self, change: StateChange, replayed: bool, now: float) -> None:
         self.router.on_state_change(change, replayed)
-        if replayed and not isinstance(change, Restored):
+        if replayed and not isinstance(change, SnapshotRestored):
             return
-        if isinstance(change, Rewound):
+        if isinstance(change, ChainRewound):
             self._op_node_sync.on_rewind()
             self._reorgs.adopting = change.reason == FORCED_REORG_REASON and change.node == self.context.node
             self.control.on_rewound(now)
-        if isinstance(change, Claimed | Rewound):
+        if isinstance(change, EpochClaimed | ChainRewound):
             self._on_epoch_claimed(change, now)
-        elif isinstance(change, Appended | Sealed):
+        elif isinstance(change, FlashblockAppended | BlockSealed):
             self.watchdog.on_commit(now, own=change.node == self.context.node)
-        if isinstance(change, Sealed | Restored):
+        if isinstance(change, BlockSealed | SnapshotRestored):
             self._op_node_sync.needed = True
 
-    def _on_epoch_claimed(self, change: Claimed | Rewound, now: float) -> None:
+    def _on_epoch_claimed(self, change: EpochClaimed | ChainRewound, now: float) -> None:
         own = change.epoch == self.epoch
         self.watchdog.on_claim(now, own)
         if not own:
@@ -501,6 +508,6 @@ def _retained_bytes(event: Event) -> int:
     match event:
         case FlashblockSubmittedEvent(frame):
             return len(frame.body)
-        case StateChangedEvent(Appended(body=body)):
+        case StateChangedEvent(FlashblockAppended(body=body)):
             return len(body)
     return 0

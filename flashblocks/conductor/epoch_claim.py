@@ -6,7 +6,7 @@ from typing import Final
 
 from flashblocks.conductor.context import StepContext
 from flashblocks.conductor.events import ProposeAction, TransferLeadershipAction
-from flashblocks.ledger.commands import Accepted, Claim, Outcome, Reason, Refused
+from flashblocks.replicated_state.commands import Accepted, Claim, ProposalOutcome, Rejected, RejectionReason
 
 CLAIM_S_MAX: Final = 1.0
 CLAIM_RETRY_S: Final = 0.05
@@ -33,14 +33,14 @@ class EpochClaimer:
         self.needed, self._leader_since = leading, self._context.now
         self._not_before, self._pending = float("-inf"), None
 
-    def on_result(self, request: ProposeAction | TransferLeadershipAction, outcome: Outcome | None) -> None:
+    def on_result(self, request: ProposeAction | TransferLeadershipAction, outcome: ProposalOutcome | None) -> None:
         """A claim, or an offer of leadership, is through."""
         if request is not self._pending:
             return  # of an earlier leadership
         self._pending = None
         # A duplicate is a claim that this node made before it was started again: nobody here has heard of that epoch.
         self.needed = not isinstance(outcome, Accepted) or outcome.duplicate
-        stale = isinstance(outcome, Refused) and outcome.reason is Reason.STALE_EPOCH
+        stale = isinstance(outcome, Rejected) and outcome.reason is RejectionReason.STALE_EPOCH
         if self.needed and not stale and not isinstance(outcome, Accepted):
             # Other refusals come at once (a hand-over under way, say): never spin on them.
             self._not_before = self._context.now + CLAIM_RETRY_S

@@ -7,15 +7,15 @@ import msgspec
 from flashblocks.conductor.candidates import PeerReport, Voter
 from flashblocks.conductor.control_table import PlannedOperation
 from flashblocks.conductor.health import Health
-from flashblocks.ledger.commands import Command, Event, Outcome
-from flashblocks.ledger.view import LedgerView, SealedBlock
+from flashblocks.replicated_state.commands import Command, ProposalOutcome, StateChange
+from flashblocks.replicated_state.state import ReplicatedState, SealedBlock
 from flashblocks.wire.frames import FlashblockFrame, Frame, RewindFrame
 
 
 class RaftStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Where this node stands at the moment of a fact. The last three fields are about an operator's override."""
 
-    replicated_state: LedgerView
+    replicated_state: ReplicatedState
     """The ledger that counts here."""
     is_raft_leader: bool
     """Whether Raft says that this node leads."""
@@ -241,7 +241,7 @@ class RunningChangedEvent(msgspec.Struct, frozen=True):
 class StateChangedEvent(msgspec.Struct, frozen=True):
     """The ledger applied something. `replayed`: it was committed before it reached this process."""
 
-    change: Event
+    change: StateChange
     replayed: bool
 
 
@@ -255,7 +255,7 @@ class ProposalResultEvent(msgspec.Struct, frozen=True):
     """What became of a proposal."""
 
     request: ProposeAction
-    outcome: Outcome
+    outcome: ProposalOutcome
 
 
 class OpNodeConnectionEvent(msgspec.Struct, frozen=True):

@@ -26,8 +26,16 @@ from flashblocks.conductor.publishing import (
     open_block_frames,
     with_previous_position,
 )
-from flashblocks.ledger.commands import Accepted, Appended, Claimed, Event, Refused, Restored, Rewound
-from flashblocks.ledger.view import LedgerView
+from flashblocks.replicated_state.commands import (
+    Accepted,
+    ChainRewound,
+    EpochClaimed,
+    FlashblockAppended,
+    Rejected,
+    SnapshotRestored,
+    StateChange,
+)
+from flashblocks.replicated_state.state import ReplicatedState
 from flashblocks.wire.frames import (
     CommittedFrame,
     FlashblockFrame,
@@ -49,27 +57,27 @@ class FlashblockRouter:
         self._replaying = True
         self._recent_commits = RecentCommits()
 
-    def on_state_change(self, change: Event, replayed: bool) -> None:
+    def on_state_change(self, change: StateChange, replayed: bool) -> None:
         """The ledger applied something on this node."""
         if replayed:
             self._replaying = True
             return
-        if self._replaying or isinstance(change, Restored):
+        if self._replaying or isinstance(change, SnapshotRestored):
             self._replaying = False
             self.send_full_state()
             self._announce_rewinds()
-        if isinstance(change, Rewound):
+        if isinstance(change, ChainRewound):
             self._announce_rewinds()
             self._send_to_rollup_boost(self._context.raft_status.replicated_state.rewinds[-1])
-        if isinstance(change, Appended):
+        if isinstance(change, FlashblockAppended):
             frame = with_previous_position(self._context.raft_status.replicated_state, appended_frame(change))
             self._recent_commits.on_appended(self._context.now, frame.number, frame.index)
             if self.publisher.should_publish(change.epoch, change.node):
                 self._publish(PublishAction(frame))
             self._send_to_rollup_boost(CommittedFrame(frame))
-        elif isinstance(change, Claimed | Rewound):
+        elif isinstance(change, EpochClaimed | ChainRewound):
             self._on_epoch_claimed(change)
-        elif not isinstance(change, Restored):
+        elif not isinstance(change, SnapshotRestored):
             self._send_to_rollup_boost(SealedFrame(change.number, change.block_hash))
 
     def _announce_rewinds(self) -> None:
@@ -77,7 +85,7 @@ class FlashblockRouter:
         for frame in self._context.raft_status.replicated_state.rewinds:
             self._context.actions.append(AnnounceRewindAction(frame))
 
-    def _on_epoch_claimed(self, change: Claimed | Rewound) -> None:
+    def _on_epoch_claimed(self, change: EpochClaimed | ChainRewound) -> None:
         raft_status = self._context.raft_status
         if self.publisher.on_claimed(change.epoch, change.node, raft_status.is_leader):
             for frame in frames_to_republish(raft_status.replicated_state, change.epoch):
@@ -108,14 +116,14 @@ class FlashblockRouter:
         """What became of an offer. Unknown is not refused: the commit, or the next leadership, will tell."""
         frame, outcome = event.request.frame, event.outcome
         assert frame is not None
-        if isinstance(outcome, Refused):
+        if isinstance(outcome, Rejected):
             self._reject(frame, outcome.reason.value)
         elif isinstance(outcome, Accepted) and outcome.duplicate:  # there is no event for what was committed before
             self._send_to_rollup_boost(
                 CommittedFrame(msgspec.structs.replace(frame, epoch=event.request.command.epoch))
             )
 
-    def initial_frames(self, state: LedgerView, start: tuple[int, int] | None) -> list[Frame]:
+    def initial_frames(self, state: ReplicatedState, start: tuple[int, int] | None) -> list[Frame]:
         """What a new subscriber gets: what was withdrawn, then what it asked for, or the open block from the node that
         publishes it."""
         if start is not None:

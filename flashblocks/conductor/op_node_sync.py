@@ -122,7 +122,9 @@ class OpNodeSync:
             return self._finish_pass(False)
         self._cached_head = None if status.active else (status.head_number, status.head_hash)
         context = self._context
-        if status.head_hash in context.raft_status.replicated_state.withdrawn or (context.rewinding and status.active):
+        if status.head_hash in context.raft_status.replicated_state.rewound_hashes or (
+            context.rewinding and status.active
+        ):
             return self._rewind_op_node(status)
         context.rewinding = False
         if 0 < self._required_number <= status.head_number:
@@ -157,7 +159,7 @@ class OpNodeSync:
         state = self._context.raft_status.replicated_state
         if self._failed_rewinds >= len(state.rewinds):
             return self._finish_pass(False)
-        if status.head_hash in state.withdrawn:
+        if status.head_hash in state.rewound_hashes:
             target = state.rewinds[-1 - self._failed_rewinds]
             self._send_request(RewindOpNodeAction(target.number, target.block_hash))
         else:  # it has to drop what it builds, that is all

@@ -6,19 +6,19 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from flashblocks.ledger.commands import (
+from flashblocks.replicated_state.commands import (
     TRACE_CONTEXT_CHARACTERS_MAX,
     Accepted,
     Append,
-    Appended,
-    AppendWhole,
-    Outcome,
-    Reason,
-    Refused,
+    AppendAndSeal,
+    FlashblockAppended,
+    ProposalOutcome,
+    Rejected,
+    RejectionReason,
     Seal,
-    SealBlock,
+    SealWithPayload,
 )
-from flashblocks.ledger.view import LedgerView, OpenBlock
+from flashblocks.replicated_state.state import OpenBlock, ReplicatedState
 from flashblocks.wire.assembly import assemble
 from flashblocks.wire.engine import Envelope, envelope_to_bytes
 from flashblocks.wire.flashblock import decode_body
@@ -27,15 +27,19 @@ from flashblocks.wire.frames import FlashblockFrame
 COMMIT_S_MAX: Final = 1.0
 NOT_LEADER: Final = "node is not the leader"
 LEADERSHIP_LOST: Final = "leadership lost while committing log"
-PREFIX_MISMATCH_REASONS: Final = (Reason.PREFIX_MISMATCH, Reason.FLASHBLOCKS_COMMITTED, Reason.OTHER_PAYLOAD)
-NOT_LEADER_REASONS: Final = (
-    Reason.NOT_LEADER,
-    Reason.TRANSFERRING,
-    Reason.STALE_EPOCH,
-    Reason.UNCLAIMED_EPOCH,
-    Reason.WRONG_OWNER,
+PREFIX_MISMATCH_REASONS: Final = (
+    RejectionReason.PREFIX_MISMATCH,
+    RejectionReason.FLASHBLOCKS_COMMITTED,
+    RejectionReason.OTHER_PAYLOAD,
 )
-TRANSIENT_REASONS: Final = (*NOT_LEADER_REASONS, Reason.QUEUE_FULL)
+NOT_LEADER_REASONS: Final = (
+    RejectionReason.NOT_LEADER,
+    RejectionReason.TRANSFERRING,
+    RejectionReason.STALE_EPOCH,
+    RejectionReason.UNCLAIMED_EPOCH,
+    RejectionReason.WRONG_OWNER,
+)
+TRANSIENT_REASONS: Final = (*NOT_LEADER_REASONS, RejectionReason.QUEUE_FULL)
 """Refusals of the proposer; they say nothing about what was proposed."""
 
 
@@ -44,7 +48,7 @@ def append_command(epoch: int, node: str, frame: FlashblockFrame, final: int = 0
 
     One that is a whole block seals it, with what is `final` then (see `Seal`).
     """
-    kind: Callable[..., Append] = partial(AppendWhole, final=final) if frame.whole else Append
+    kind: Callable[..., Append] = partial(AppendAndSeal, final=final) if frame.whole else Append
     return kind(
         epoch=epoch,
         node=node,
@@ -59,7 +63,7 @@ def append_command(epoch: int, node: str, frame: FlashblockFrame, final: int = 0
     )
 
 
-def appended_frame(change: Appended) -> FlashblockFrame:
+def appended_frame(change: FlashblockAppended) -> FlashblockFrame:
     """What was committed, as it is published."""
     return FlashblockFrame(
         change.epoch,
@@ -74,12 +78,12 @@ def appended_frame(change: Appended) -> FlashblockFrame:
     )
 
 
-def seal_command(state: LedgerView, epoch: int, node: str, envelope: Envelope) -> Seal | SealBlock | None:
+def seal_command(state: ReplicatedState, epoch: int, node: str, envelope: Envelope) -> Seal | SealWithPayload | None:
     """By reference when the payload is exactly the open block's flashblocks, whole where there are none.
 
     None when the block is open and the payload is something else: it has to be sealed again.
     """
-    payload, open_block = envelope.payload, state.open
+    payload, open_block = envelope.payload, state.open_block
     if open_block is None or open_block.number != payload.block_number:
         return seal_with_payload_command(envelope, epoch, node)
     if not _matches_open_block(open_block, envelope):
@@ -94,9 +98,9 @@ def seal_command(state: LedgerView, epoch: int, node: str, envelope: Envelope) -
     )
 
 
-def is_sealed(state: LedgerView, envelope: Envelope) -> bool:
+def is_sealed(state: ReplicatedState, envelope: Envelope) -> bool:
     """Whether that very payload is sealed already, as one is that was committed whole."""
-    return state.head_at(envelope.payload.block_number) == envelope.payload.block_hash
+    return state.hash_at(envelope.payload.block_number) == envelope.payload.block_hash
 
 
 def _matches_open_block(open_block: OpenBlock, envelope: Envelope) -> bool:
@@ -106,10 +110,10 @@ def _matches_open_block(open_block: OpenBlock, envelope: Envelope) -> bool:
     return assemble([decode_body(entry.body) for entry in open_block.entries]) == envelope
 
 
-def seal_with_payload_command(envelope: Envelope, epoch: int, node: str) -> SealBlock:
+def seal_with_payload_command(envelope: Envelope, epoch: int, node: str) -> SealWithPayload:
     """The seal of a block without flashblocks."""
     payload = envelope.payload
-    return SealBlock(
+    return SealWithPayload(
         epoch=epoch,
         node=node,
         number=payload.block_number,
@@ -119,16 +123,16 @@ def seal_with_payload_command(envelope: Envelope, epoch: int, node: str) -> Seal
     )
 
 
-def is_permanent_rejection(outcome: Outcome | None) -> bool:
+def is_permanent_rejection(outcome: ProposalOutcome | None) -> bool:
     """Whether the ledger refused the content itself, so that asking again is of no use."""
-    return isinstance(outcome, Refused) and outcome.reason not in TRANSIENT_REASONS
+    return isinstance(outcome, Rejected) and outcome.reason not in TRANSIENT_REASONS
 
 
-def commit_error_message(outcome: Outcome) -> str | None:
+def commit_error_message(outcome: ProposalOutcome) -> str | None:
     """What the op-node is told of a payload that is not committed; `prefix mismatch` asks for another seal."""
     if isinstance(outcome, Accepted):
         return None
-    if not isinstance(outcome, Refused):
+    if not isinstance(outcome, Rejected):
         return "timed out enqueuing operation" if outcome.reason == "timeout" else LEADERSHIP_LOST
     if outcome.reason in PREFIX_MISMATCH_REASONS:
         return f"prefix mismatch: {outcome.detail}"

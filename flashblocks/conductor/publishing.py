@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from flashblocks.ledger.view import Entry, LedgerView, OpenBlock, SealedBlock
+from flashblocks.replicated_state.state import FlashblockEntry, OpenBlock, ReplicatedState, SealedBlock
 from flashblocks.wire.engine import envelope_from_bytes, holds_only_deposits
 from flashblocks.wire.frames import FlashblockFrame
 from flashblocks.wire.hexadecimal import WireError
@@ -17,7 +17,7 @@ REPUBLISHED_BLOCKS_MAX: Final = 10
 ASSUME_PUBLISHED_AFTER_S: Final = 0.1
 
 
-def frame_of(block: SealedBlock | OpenBlock, entry: Entry, epoch: int) -> FlashblockFrame:
+def frame_of(block: SealedBlock | OpenBlock, entry: FlashblockEntry, epoch: int) -> FlashblockFrame:
     """A committed flashblock as a frame of `epoch`."""
     assert block.payload_id is not None, "a fallback block has no flashblocks"
     return FlashblockFrame(
@@ -33,28 +33,28 @@ def frame_of(block: SealedBlock | OpenBlock, entry: Entry, epoch: int) -> Flashb
     )
 
 
-def with_previous_position(state: LedgerView, frame: FlashblockFrame) -> FlashblockFrame:
+def with_previous_position(state: ReplicatedState, frame: FlashblockFrame) -> FlashblockFrame:
     """The frame as subscribers get it: an index 0 upon a block that nobody streams says which flashblock it follows.
 
     Such a block holds deposits only: nothing of it could be preconfirmed, and nobody must look for its flashblocks.
     Where users' transactions came in a whole block, the hole in the stream is a hole.
     """
-    before = state.sealed(frame.number - 1) if frame.index == 0 else None
+    before = state.sealed_block(frame.number - 1) if frame.index == 0 else None
     if before is None or not before.fallback:
         return frame
     while before is not None and _holds_only_deposits(before):
-        before = state.sealed(before.number - 1)
+        before = state.sealed_block(before.number - 1)
     if before is None or before.fallback:
         return frame
     return msgspec.structs.replace(frame, previous=(before.number, before.entries[-1].index))
 
 
-def open_block_frames(state: LedgerView) -> list[FlashblockFrame]:
+def open_block_frames(state: ReplicatedState) -> list[FlashblockFrame]:
     """The open block's frames: what a rollup-boost that just connected has to know."""
-    return list(_frames(state, state.open, state.epoch)) if state.open is not None else []
+    return list(_frames(state, state.open_block, state.epoch)) if state.open_block is not None else []
 
 
-def frames_to_republish(state: LedgerView, epoch: int) -> list[FlashblockFrame]:
+def frames_to_republish(state: ReplicatedState, epoch: int) -> list[FlashblockFrame]:
     """What a new leader repeats under its epoch: the sealed blocks of the last two seconds or so, and the open one.
 
     The old leader may have died between a commit and its publication; listeners drop what they have seen.
@@ -64,18 +64,18 @@ def frames_to_republish(state: LedgerView, epoch: int) -> list[FlashblockFrame]:
         frames = [*_frames(state, block, epoch), *frames]
         if len(block.entries) != 1:
             break
-    return frames + (list(_frames(state, state.open, epoch)) if state.open is not None else [])
+    return frames + (list(_frames(state, state.open_block, epoch)) if state.open_block is not None else [])
 
 
-def frames_from(state: LedgerView, number: int, index: int) -> list[FlashblockFrame]:
+def frames_from(state: ReplicatedState, number: int, index: int) -> list[FlashblockFrame]:
     """The committed frames from (number, index) on, as far as the ledger's window reaches, at most REPLAY_FRAMES_MAX.
 
     They carry the current epoch: what is committed is true in every later one.
     """
     frames: list[FlashblockFrame] = []
     blocks: list[SealedBlock | OpenBlock] = [block for block in state.sealed_blocks if block.number >= number]
-    if state.open is not None and state.open.number >= number:
-        blocks.append(state.open)
+    if state.open_block is not None and state.open_block.number >= number:
+        blocks.append(state.open_block)
     for block in blocks:
         frames += [frame for frame in _frames(state, block, state.epoch) if frame.key >= (number, index)]
         if len(frames) >= REPLAY_FRAMES_MAX:
@@ -92,7 +92,7 @@ def _holds_only_deposits(block: SealedBlock) -> bool:
         return False  # nobody here needs it to be one of ours
 
 
-def _frames(state: LedgerView, block: SealedBlock | OpenBlock, epoch: int) -> Iterator[FlashblockFrame]:
+def _frames(state: ReplicatedState, block: SealedBlock | OpenBlock, epoch: int) -> Iterator[FlashblockFrame]:
     return (with_previous_position(state, frame_of(block, entry, epoch)) for entry in block.entries)
 
 

@@ -16,7 +16,7 @@ from flashblocks.conductor.events import (
     OpNodeStatus,
     ProposeAction,
 )
-from flashblocks.ledger.commands import Rewind
+from flashblocks.replicated_state.commands import Rewind
 
 REWIND_S_MAX: Final = 1.0
 FORCED_REORG_REASON: Final = "derivation from L1 forces a reorg"
@@ -35,10 +35,10 @@ class ReorgRecovery:
         """The op-node told its heads; `epoch` is ours, or None."""
         raft_status = self._context.raft_status
         state, adopting = raft_status.replicated_state, self.adopting or raft_status.standalone
-        known = state.head_at(status.safe_number)
+        known = state.hash_at(status.safe_number)
         beyond = status.safe_number > state.head_number and not adopting  # what is safe was to be committed before
         contradicts = bool(status.safe_hash) and (beyond or known not in (None, status.safe_hash))
-        if not (self._enabled and contradicts) or status.head_hash in state.withdrawn:
+        if not (self._enabled and contradicts) or status.head_hash in state.rewound_hashes:
             return
         if self._pending is None and epoch is not None:
             self._pending = FindCommonAncestorAction(min(status.safe_number, state.head_number + 1))

@@ -19,8 +19,8 @@ from flashblocks.conductor.events import (
     StateChangedEvent,
     TickEvent,
 )
-from flashblocks.ledger.commands import Append, Appended, Claimed, Rewound
-from flashblocks.ledger.view import SealedBlock
+from flashblocks.replicated_state.commands import Append, ChainRewound, EpochClaimed, FlashblockAppended
+from flashblocks.replicated_state.state import SealedBlock
 from flashblocks.story import Step
 from flashblocks.wire.frames import FlashblockFrame
 
@@ -57,7 +57,7 @@ def last_claim_time(stories: Mapping[str, Sequence[Step]]) -> float | None:
         (step.event.change.epoch, -step.now)
         for steps in stories.values()
         for step in steps
-        if isinstance(step.event, StateChangedEvent) and isinstance(step.event.change, Claimed | Rewound)
+        if isinstance(step.event, StateChangedEvent) and isinstance(step.event.change, EpochClaimed | ChainRewound)
         if not step.event.replayed
     ]
     return -max(claims)[1] if claims else None
@@ -99,7 +99,7 @@ def describe(value: Any) -> str:
             return value[:BYTES_SHOWN].hex()
         case float():
             return f"{value:.3f}"
-        case Append() | Appended():
+        case Append() | FlashblockAppended():
             return f"{type(value).__name__} {value.number}/{value.index} epoch={value.epoch}"
         case msgspec.Struct():
             return " ".join([type(value).__name__, *_describe_fields(value)])

@@ -238,7 +238,7 @@ class Listener:
             if group.conductor is None:
                 continue
             view = group.conductor.component.raft.ledger
-            blocks = [*view.sealed_blocks, *([view.open] if view.open is not None else [])]
+            blocks = [*view.sealed_blocks, *([view.open_block] if view.open_block is not None else [])]
             sealed |= {(block.number, entry.index): entry.digest for block in blocks for entry in block.entries}
         return [key for key, digest in self.seen.items() if sealed.get(key) != digest]
 

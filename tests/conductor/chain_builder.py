@@ -2,8 +2,8 @@
 
 import msgspec
 
-from flashblocks.ledger.commands import Accepted, Append, Claim, Seal, SealBlock
-from flashblocks.ledger.ledger import Ledger
+from flashblocks.replicated_state.commands import Accepted, Append, Claim, Seal, SealWithPayload
+from flashblocks.replicated_state.state_machine import StateMachine
 from flashblocks.wire.assembly import assemble
 from flashblocks.wire.engine import Envelope, envelope_to_bytes
 from flashblocks.wire.flashblock import (
@@ -34,7 +34,7 @@ class ChainBuilder:
     """Grows a ledger block by block under one epoch."""
 
     def __init__(self, epoch: int = 1) -> None:
-        self.state_machine, self.epoch = Ledger(0, GENESIS), epoch
+        self.state_machine, self.epoch = StateMachine(0, GENESIS), epoch
         self.envelopes: dict[int, Envelope] = {}
         self._apply(Claim(epoch, NODE))
 
@@ -62,7 +62,7 @@ class ChainBuilder:
 
     def seal(self) -> None:
         """Seal the open block."""
-        block = self.state_machine.open
+        block = self.state_machine.open_block
         self._apply(Seal(self.epoch, NODE, block.number, block.payload_id, block.last_index, block.block_hash))
 
     def add_fallback_block(self, *transactions: bytes) -> None:
@@ -73,7 +73,7 @@ class ChainBuilder:
             payload = msgspec.structs.replace(envelope.payload, transactions=transactions)
             envelope = msgspec.structs.replace(envelope, payload=payload)
         payload = envelope.payload
-        self._apply(SealBlock(self.epoch, NODE, number, parent, payload.block_hash, envelope_to_bytes(envelope)))
+        self._apply(SealWithPayload(self.epoch, NODE, number, parent, payload.block_hash, envelope_to_bytes(envelope)))
         self.envelopes[number] = envelope
 
     def add_blocks(self, count: int, flashblocks: int = 3) -> None:

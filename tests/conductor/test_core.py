@@ -52,7 +52,15 @@ from flashblocks.conductor.health_poller import FOLLOWER_TICK_S
 from flashblocks.conductor.op_node_sync import FOLLOWER_BATCH_INTERVAL_S, STALL_S_MAX
 from flashblocks.conductor.publishing import open_block_frames
 from flashblocks.conductor.sequencer import ALREADY_RUNNING, STALE_HEAD_ERRORS
-from flashblocks.ledger.commands import Accepted, Claim, Claimed, Reason, Refused, Sealed, Unknown
+from flashblocks.replicated_state.commands import (
+    Accepted,
+    BlockSealed,
+    Claim,
+    EpochClaimed,
+    Rejected,
+    RejectionReason,
+    UnknownOutcome,
+)
 from flashblocks.wire.frames import CommittedFrame, LeadershipFrame, RefusedFrame
 from tests.conductor.chain_builder import NODE, ChainBuilder
 
@@ -81,7 +89,7 @@ class CoreHarness:
 
     @property
     def raft_status(self) -> RaftStatus:
-        view = self.chain.state_machine.view
+        view = self.chain.state_machine.state
         voters = (Voter(node=OTHER, connected=True, lag_entries=0),) if self.elected else ()
         return RaftStatus(
             replicated_state=view,
@@ -130,7 +138,7 @@ class CoreHarness:
         command = self.last_action(ProposeAction).command
         self.chain.state_machine.apply(command)
         self.chain.epoch = command.epoch
-        self.dispatch(StateChangedEvent(Claimed(command.epoch, NODE), False))
+        self.dispatch(StateChangedEvent(EpochClaimed(command.epoch, NODE), False))
 
     def become_leader(self) -> None:
         self.elect()
@@ -155,9 +163,9 @@ def test_new_leader_claims_republishes_and_starts_without_timers() -> None:
 def test_claim_is_retried_immediately_if_stale_and_after_delay_otherwise() -> None:
     harness = CoreHarness()
     harness.elect()
-    harness.dispatch(ProposalResultEvent(harness.last_action(ProposeAction), Refused(Reason.STALE_EPOCH)))
+    harness.dispatch(ProposalResultEvent(harness.last_action(ProposeAction), Rejected(RejectionReason.STALE_EPOCH)))
     request = harness.last_action(ProposeAction)
-    harness.dispatch(ProposalResultEvent(request, Unknown("timeout")))
+    harness.dispatch(ProposalResultEvent(request, UnknownOutcome("timeout")))
     assert ProposeAction not in harness.action_types()
     assert harness.last_action(ScheduleTickAction).at_s == harness.now + CLAIM_RETRY_S
     harness.now += CLAIM_RETRY_S
@@ -183,7 +191,7 @@ def test_ignores_claim_result_from_earlier_leadership() -> None:
     harness.elect()
     now = harness.last_action(ProposeAction)
     harness.dispatch(ProposalResultEvent(earlier, Accepted()))
-    harness.dispatch(ProposalResultEvent(now, Refused(Reason.STALE_EPOCH)))
+    harness.dispatch(ProposalResultEvent(now, Rejected(RejectionReason.STALE_EPOCH)))
     assert ProposeAction in harness.action_types(), "the later claim is still wanted"
 
 
@@ -209,7 +217,7 @@ def test_claim_waits_briefly_for_unqueried_peers() -> None:
 def test_only_leader_accepts_submissions_and_publishes_only_commits() -> None:
     harness = CoreHarness()
     harness.chain.add_flashblocks(1)
-    frame = open_block_frames(harness.chain.state_machine.view)[0]
+    frame = open_block_frames(harness.chain.state_machine.state)[0]
     assert harness.dispatch(FlashblockSubmittedEvent(frame)) == [
         SendToRollupBoostAction(RefusedFrame(2, 0, frame.payload_id, "not_leader"))
     ]
@@ -222,9 +230,9 @@ def test_only_leader_accepts_submissions_and_publishes_only_commits() -> None:
     assert harness.dispatch(ProposalResultEvent(proposal, Accepted(duplicate=True))) == [
         SendToRollupBoostAction(CommittedFrame(repeated))
     ]
-    assert harness.dispatch(ProposalResultEvent(proposal, Unknown("timeout"))) == []
+    assert harness.dispatch(ProposalResultEvent(proposal, UnknownOutcome("timeout"))) == []
     rejection = SendToRollupBoostAction(RefusedFrame(2, 0, frame.payload_id, "index_gap"))
-    assert harness.dispatch(ProposalResultEvent(proposal, Refused(Reason.INDEX_GAP))) == [rejection]
+    assert harness.dispatch(ProposalResultEvent(proposal, Rejected(RejectionReason.INDEX_GAP))) == [rejection]
 
 
 def test_leader_with_slow_disk_transfers_only_to_healthier_peer() -> None:
@@ -333,7 +341,7 @@ def test_syncs_lagging_op_node_before_starting_sequencer() -> None:
     harness.elect()
     harness.commit_claim()
     harness.dispatch(StartSequencerResultEvent(harness.last_action(StartSequencerAction), f"{STALE_HEAD_ERRORS[0]}: …"))
-    first = harness.chain.state_machine.view.sealed_blocks[0]
+    first = harness.chain.state_machine.state.sealed_blocks[0]
     harness.report_op_node_status(harness.last_action(QueryOpNodeAction), (1, first.block_hash))
     pushed = []
     while PushBlockAction in harness.action_types() or QueryOpNodeAction in harness.action_types():
@@ -359,7 +367,7 @@ def test_pushes_single_flashblock_blocks_while_claim_is_pending() -> None:
         harness.dispatch(RollupBoostHealthEvent(200))
         harness.chain.add_blocks(1, flashblocks=1)
         harness.now += 0.2
-        harness.dispatch(StateChangedEvent(Sealed(3, OTHER, *harness.chain.state_machine.head, False), False))
+        harness.dispatch(StateChangedEvent(BlockSealed(3, OTHER, *harness.chain.state_machine.head, False), False))
         if PushBlockAction in harness.action_types():
             push = harness.last_action(PushBlockAction)
             pushed.append(len(push.ancestors) + 1)
@@ -379,15 +387,15 @@ def test_queries_op_node_after_fast_path_push_fails() -> None:
     harness = CoreHarness()
     harness.chain.add_blocks(1, flashblocks=1)
     harness.now += FOLLOWER_BATCH_INTERVAL_S
-    harness.dispatch(StateChangedEvent(Sealed(3, OTHER, *harness.chain.state_machine.head, False), False))
+    harness.dispatch(StateChangedEvent(BlockSealed(3, OTHER, *harness.chain.state_machine.head, False), False))
     harness.dispatch(PushBlockResultEvent(harness.last_action(PushBlockAction), ok=False))
     assert QueryOpNodeAction in harness.action_types()
 
 
 def test_backfills_stalled_op_node() -> None:
     harness = CoreHarness(blocks=20)
-    first = harness.chain.state_machine.view.sealed_blocks[0]
-    harness.dispatch(StateChangedEvent(Sealed(3, OTHER, *harness.chain.state_machine.head, False), False))
+    first = harness.chain.state_machine.state.sealed_blocks[0]
+    harness.dispatch(StateChangedEvent(BlockSealed(3, OTHER, *harness.chain.state_machine.head, False), False))
     started_at, waiting = harness.now, list[Action]()
     while BackfillOpNodeAction not in harness.action_types() and harness.now < started_at + 10:
         waiting += [each for each in harness.actions if isinstance(each, QueryOpNodeAction | PushBlockAction)]
@@ -420,7 +428,7 @@ def test_pushes_sealed_block_to_follower_and_retries_on_failure() -> None:
     before = harness.chain.state_machine.head
     harness.chain.add_blocks(1)
     number, block_hash = harness.chain.state_machine.head
-    harness.dispatch(StateChangedEvent(Sealed(3, OTHER, number, block_hash, False), False))
+    harness.dispatch(StateChangedEvent(BlockSealed(3, OTHER, number, block_hash, False), False))
     harness.report_op_node_status(harness.last_action(QueryOpNodeAction), before)
     push = harness.last_action(PushBlockAction)
     assert push.block.block_hash == block_hash

@@ -46,10 +46,10 @@ def test_claim_committed_after_leadership_loss_is_ignored() -> None:
 
 def test_new_leader_republishes_last_sealed_and_open_block_in_its_epoch() -> None:
     chain = ChainBuilder()
-    assert frames_to_republish(chain.state_machine.view, 9) == []
+    assert frames_to_republish(chain.state_machine.state, 9) == []
     chain.add_blocks(2)
     chain.add_flashblocks(2)
-    frames = frames_to_republish(chain.state_machine.view, 9)
+    frames = frames_to_republish(chain.state_machine.state, 9)
     assert keys(frames) == [(2, 0), (2, 1), (2, 2), (3, 0), (3, 1)]
     assert {frame.epoch for frame in frames} == {9}
 
@@ -58,19 +58,19 @@ def test_fallback_block_has_no_frames_to_republish() -> None:
     chain = ChainBuilder()
     chain.add_blocks(1)
     chain.add_fallback_block()
-    assert frames_to_republish(chain.state_machine.view, 9) == []
+    assert frames_to_republish(chain.state_machine.state, 9) == []
 
 
 def test_frames_match_committed_entries() -> None:
     chain = ChainBuilder()
     chain.add_flashblocks(2)
-    entries = chain.state_machine.open.entries
-    for frame, entry in zip(open_block_frames(chain.state_machine.view), entries, strict=True):
+    entries = chain.state_machine.open_block.entries
+    for frame, entry in zip(open_block_frames(chain.state_machine.state), entries, strict=True):
         assert (frame.body, frame.digest, frame.block_hash) == (entry.body, entry.digest, entry.block_hash)
         assert frame.traceparent == entry.traceparent == f"00-{1:032x}-{frame.index + 1:016x}-01"
         assert (frame.payload_id, frame.parent_hash) == (
-            chain.state_machine.open.payload_id,
-            chain.state_machine.open.parent_hash,
+            chain.state_machine.open_block.payload_id,
+            chain.state_machine.open_block.parent_hash,
         )
 
 
@@ -89,7 +89,7 @@ def test_replays_frames_from_requested_position(start, expected) -> None:
     chain.add_blocks(2)
     chain.add_fallback_block()
     chain.add_flashblocks(2)
-    frames = frames_from(chain.state_machine.view, *start)
+    frames = frames_from(chain.state_machine.state, *start)
     assert keys(frames) == expected
     assert all(frame.epoch == 5 for frame in frames)
 
@@ -98,13 +98,13 @@ def test_replay_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "REPLAY_FRAMES_MAX", 4)
     chain = ChainBuilder()
     chain.add_blocks(3)
-    assert keys(frames_from(chain.state_machine.view, 1, 0)) == [(1, 0), (1, 1), (1, 2), (2, 0)]
+    assert keys(frames_from(chain.state_machine.state, 1, 0)) == [(1, 0), (1, 1), (1, 2), (2, 0)]
 
 
 def test_only_most_recent_commits_may_be_unpublished() -> None:
     chain = ChainBuilder()
     chain.add_flashblocks(4)
-    frames, recent_commits = open_block_frames(chain.state_machine.view), RecentCommits()
+    frames, recent_commits = open_block_frames(chain.state_machine.state), RecentCommits()
     for frame, now in zip(frames, (1.0, 1.2, 1.39, 1.4), strict=True):
         recent_commits.on_appended(now, *frame.key)
     assert [recent_commits.may_be_unpublished(frame) for frame in frames] == [False, False, True, True]
@@ -126,7 +126,7 @@ def test_index_0_after_deposit_only_block_names_previous_flashblock(whole_blocks
     for transaction in whole_blocks:
         chain.add_fallback_block(transaction)
     chain.add_flashblocks(2)
-    first, second = open_block_frames(chain.state_machine.view)
+    first, second = open_block_frames(chain.state_machine.state)
     assert (first.previous, second.previous) == (previous, None)
-    assert [frame.previous for frame in frames_to_republish(chain.state_machine.view, 9)[-2:]] == [previous, None]
-    assert frames_from(chain.state_machine.view, first.number, 0) == [first, second]
+    assert [frame.previous for frame in frames_to_republish(chain.state_machine.state, 9)[-2:]] == [previous, None]
+    assert frames_from(chain.state_machine.state, first.number, 0) == [first, second]

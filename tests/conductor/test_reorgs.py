@@ -21,7 +21,7 @@ from flashblocks.conductor.events import (
 )
 from flashblocks.conductor.health import HealthLimits
 from flashblocks.conductor.reorgs import FORCED_REORG_REASON
-from flashblocks.ledger.commands import Accepted, Rewind
+from flashblocks.replicated_state.commands import Accepted, Rewind
 from tests.conductor.chain_builder import NODE
 from tests.conductor.test_core import OTHER, CoreHarness
 
@@ -71,7 +71,7 @@ def test_leader_rewinds_to_common_ancestor_and_adopts_derived_blocks(follows: bo
         assert FindCommonAncestorAction not in harness.action_types()
         return
     search = harness.last_action(FindCommonAncestorAction)
-    fork = harness.chain.state_machine.view.sealed(3)
+    fork = harness.chain.state_machine.state.sealed_block(3)
     assert fork is not None
     harness.dispatch(CommonAncestorResultEvent(search, 3, fork.block_hash))
     proposed = harness.last_action(ProposeAction)

@@ -14,7 +14,7 @@ from flashblocks.conductor.events import (
     TickEvent,
 )
 from flashblocks.conductor.publishing import open_block_frames
-from flashblocks.ledger.commands import Accepted, Rewind, Rewound
+from flashblocks.replicated_state.commands import Accepted, ChainRewound, Rewind
 from flashblocks.wire.frames import LeadershipFrame, RefusedFrame
 from tests.conductor.chain_builder import NODE
 from tests.conductor.test_core import CoreHarness
@@ -22,12 +22,12 @@ from tests.conductor.test_core import CoreHarness
 
 def rewind(harness: CoreHarness, blocks: int) -> tuple[int, bytes]:
     """The ledger goes back by so many blocks."""
-    state = harness.chain.state_machine.view
-    target = state.sealed(state.head_number - blocks)
+    state = harness.chain.state_machine.state
+    target = state.sealed_block(state.head_number - blocks)
     assert target is not None
     command = Rewind(state.epoch + 1, NODE, target.number, target.block_hash, "why")
     result, changes = harness.chain.state_machine.apply(command)
-    assert result == Accepted() and isinstance(changes[0], Rewound)
+    assert result == Accepted() and isinstance(changes[0], ChainRewound)
     harness.chain.epoch = command.epoch
     harness.dispatch(StateChangedEvent(changes[0], False))
     return target.number, target.block_hash
@@ -36,11 +36,11 @@ def rewind(harness: CoreHarness, blocks: int) -> tuple[int, bytes]:
 def test_leader_announces_rewind_and_rejects_submissions_until_op_node_rewinds() -> None:
     harness = CoreHarness(blocks=4)
     harness.chain.add_flashblocks(1)
-    frame = open_block_frames(harness.chain.state_machine.view)[0]
+    frame = open_block_frames(harness.chain.state_machine.state)[0]
     harness.become_leader()
     before = harness.chain.state_machine.head
     target = rewind(harness, 2)
-    (rewind_frame,) = harness.chain.state_machine.view.rewinds
+    (rewind_frame,) = harness.chain.state_machine.state.rewinds
     assert (
         AnnounceRewindAction(rewind_frame) in harness.actions
         and SendToRollupBoostAction(rewind_frame) in harness.actions

@@ -18,21 +18,21 @@ from typing import Any, Final
 
 import msgspec
 
-from flashblocks.ledger.commands import Outcome
-from flashblocks.ledger.ledger import (
-    Accepted,
-    Append,
-    Appended,
-    Claim,
-    Claimed,
-    Event,
-    LedgerView,
-    Restored,
-    Seal,
-    Sealed,
-)
 from flashblocks.raft.node import RaftNode
 from flashblocks.raft.settings import RaftSettings
+from flashblocks.replicated_state.commands import ProposalOutcome
+from flashblocks.replicated_state.state_machine import (
+    Accepted,
+    Append,
+    BlockSealed,
+    Claim,
+    EpochClaimed,
+    FlashblockAppended,
+    ReplicatedState,
+    Seal,
+    SnapshotRestored,
+    StateChange,
+)
 
 PROPOSAL_TIMEOUT_S: Final = 2.0
 IDLE_S: Final = 0.002
@@ -136,10 +136,10 @@ class Member:
             due = max(due + self._load.interval_s, time.monotonic() - self._load.interval_s)
             await asyncio.sleep(max(0.0, due - time.monotonic()))
 
-    async def _step(self, epoch: int) -> Outcome:
+    async def _step(self, epoch: int) -> ProposalOutcome:
         view = self.node.ledger
-        if view.open is not None and len(view.open.entries) >= self._config.flashblocks_per_block:
-            block = view.open
+        if view.open_block is not None and len(view.open_block.entries) >= self._config.flashblocks_per_block:
+            block = view.open_block
             seal = Seal(epoch, self.node.node_id, block.number, block.payload_id, block.last_index, block.block_hash)
             outcome = await self.node.propose(seal, PROPOSAL_TIMEOUT_S)
             if not isinstance(outcome, Accepted):
@@ -156,30 +156,30 @@ class Member:
             emit(unacked=repr(outcome), at=at)
         return outcome
 
-    def _on_event(self, event: Event, replayed: bool) -> None:
-        if isinstance(event, Claimed | Restored):
+    def _on_event(self, event: StateChange, replayed: bool) -> None:
+        if isinstance(event, EpochClaimed | SnapshotRestored):
             emit(event=type(event).__name__, epoch=event.epoch, node=event.node, replayed=replayed, at=time.monotonic())
-        elif isinstance(event, Appended | Sealed) and replayed:
+        elif isinstance(event, FlashblockAppended | BlockSealed) and replayed:
             emit(event=type(event).__name__, number=event.number, replayed=True)
 
 
-def next_append(view: LedgerView, epoch: int, node: str, body_bytes: int) -> Append:
+def next_append(view: ReplicatedState, epoch: int, node: str, body_bytes: int) -> Append:
     """The next flashblock of random bytes on top of what is committed."""
     body = os.urandom(body_bytes)
     digest = hashlib.sha256(body).digest()
-    if view.open is not None:
-        number, index, payload_id = view.open.number, len(view.open.entries), view.open.payload_id
+    if view.open_block is not None:
+        number, index, payload_id = view.open_block.number, len(view.open_block.entries), view.open_block.payload_id
     else:
         number, index, payload_id = view.head_number + 1, 0, digest[:8]
     block_hash = hashlib.sha256(number.to_bytes(8, "big") + index.to_bytes(8, "big") + digest).digest()
     return Append(epoch, node, payload_id, number, index, view.head_hash, block_hash, digest, body)
 
 
-def describe(view: LedgerView) -> dict[str, Any]:
+def describe(view: ReplicatedState) -> dict[str, Any]:
     """A ledger's contents as JSON: head, epoch, and [number, index, digest] of every kept flashblock."""
     kept = [(block.number, entry) for block in view.sealed_blocks for entry in block.entries]
-    if view.open is not None:
-        kept += [(view.open.number, entry) for entry in view.open.entries]
+    if view.open_block is not None:
+        kept += [(view.open_block.number, entry) for entry in view.open_block.entries]
     return {
         "epoch": view.epoch,
         "head": view.head_number,

@@ -12,13 +12,13 @@ from collections import deque
 from collections.abc import Iterator
 from pathlib import Path
 
-from flashblocks.ledger.ledger import Accepted, Claim, Claimed, Seal, encode_command
 from flashblocks.raft import syncobj
 from flashblocks.raft.journal import Journal, move_aside
 from flashblocks.raft.membership import ChangeRefused, MemberChange
 from flashblocks.raft.settings import RaftSettings
 from flashblocks.raft.syncobj import LEADER, Consensus
 from flashblocks.raft.transport import _decode_message, _encode
+from flashblocks.replicated_state.state_machine import Accepted, Claim, EpochClaimed, Seal, encode_command
 from tests.raft.member import next_append
 from tests.raft.simulated_disk import Disk
 
@@ -234,7 +234,7 @@ class SimulatedNode:
         self.world.disks[self.settings.data_dir].lose_power(lambda: self.world.random.random() < kept)
 
     def on_event_applied(self, event, replayed) -> None:
-        if self.consensus is None or not isinstance(event, Claimed) or event.node != self.name:
+        if self.consensus is None or not isinstance(event, EpochClaimed) or event.node != self.name:
             return
         leads_in_it = self.consensus.role() == LEADER and self.consensus.figures()["term"] == event.epoch
         assert not (leads_in_it and replayed), (
@@ -258,14 +258,14 @@ class SimulatedNode:
 
     def propose(self) -> None:
         consensus = self.consensus
-        view, term = consensus.ledger.view, consensus.figures()["term"]
+        view, term = consensus.ledger.state, consensus.figures()["term"]
         if (view.epoch, view.owner) != (term, self.name) and self.world.random.random() < 0.8:
             consensus.submit(encode_command(Claim(term, self.name)), lambda answer, reason: None)
             return
         # Sometimes a command of an epoch that is over, as a leader in error would send it.
         epoch = view.epoch
-        if view.open is not None and self.world.random.random() < 0.3:
-            block = view.open
+        if view.open_block is not None and self.world.random.random() < 0.3:
+            block = view.open_block
             seal = Seal(epoch, self.name, block.number, block.payload_id, block.last_index, block.block_hash)
             consensus.submit(encode_command(seal), lambda answer, reason: None)
             return
@@ -441,12 +441,12 @@ def check_end(world: World) -> None:
     snapshots = {hashlib.sha256(node.consensus.ledger.snapshot()).digest() for node in world.nodes.values()}
     assert len(snapshots) == 1, "the ledgers differ"
     ledger = world.nodes[NAMES[0]].consensus.ledger
-    ledger.check()
+    ledger.check_invariants()
     assert ledger.sealed_since(0) is not None, "the window must reach back to the start for the check below"
     kept = {
         (block.number, entry.index): entry.digest for block in ledger.sealed_since(0) or () for entry in block.entries
     }
-    if ledger.open is not None:
-        kept |= {(ledger.open.number, entry.index): entry.digest for entry in ledger.open.entries}
+    if ledger.open_block is not None:
+        kept |= {(ledger.open_block.number, entry.index): entry.digest for entry in ledger.open_block.entries}
     for key, digest in world.acknowledged.items():
         assert kept.get(key) == digest, f"acknowledged flashblock {key} is lost or altered"

@@ -4,10 +4,10 @@ import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from flashblocks.ledger.ledger import Claim, Reason, Refused, Seal
 from flashblocks.raft.membership import ChangeRefused, MemberChange, Membership, Overlay, encode_change
 from flashblocks.raft.node import RaftNode
 from flashblocks.raft.settings import MEMBERS_MAX
+from flashblocks.replicated_state.state_machine import Claim, Rejected, RejectionReason, Seal
 from tests.ports import free_ports
 from tests.raft.member import next_append
 from tests.raft.test_node import append, blocks, claim
@@ -129,10 +129,10 @@ async def grow(group, head_number: int) -> None:
         view = leader.ledger
         if view.owner != leader.node_id or view.epoch != leader.term:
             await leader.propose(Claim(leader.term, leader.node_id), TIMEOUT_S)
-        elif view.open is None:
+        elif view.open_block is None:
             await leader.propose(next_append(view, view.epoch, leader.node_id, 100), TIMEOUT_S)
         else:
-            block = view.open
+            block = view.open_block
             seal = Seal(view.epoch, leader.node_id, block.number, block.payload_id, block.last_index, block.block_hash)
             await leader.propose(seal, TIMEOUT_S)
 
@@ -169,8 +169,8 @@ class TestNodes:
         await append(leader, epoch)
         assert (leader.is_leader, leader.term) == (True, term)
         refused = await leader.change_member(removed(leader.node_id), TIMEOUT_S)
-        assert isinstance(refused, Refused)
-        assert refused.reason == Reason.MEMBERSHIP
+        assert isinstance(refused, Rejected)
+        assert refused.reason == RejectionReason.MEMBERSHIP
 
     async def test_a_host_is_replaced_for_good_and_everybody_restarted(self, make_group, until):
         group = make_group(compaction_entries=24, trailing_entries=8)
@@ -201,5 +201,5 @@ class TestNodes:
         leader = await group.leader()
         follower = next(node for node in group.nodes.values() if node is not leader)
         refused = await follower.change_member(removed(leader.node_id), TIMEOUT_S)
-        assert isinstance(refused, Refused)
-        assert refused.reason == Reason.NOT_LEADER
+        assert isinstance(refused, Rejected)
+        assert refused.reason == RejectionReason.NOT_LEADER

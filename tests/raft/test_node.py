@@ -8,23 +8,23 @@ import threading
 
 import pytest
 
-from flashblocks.ledger.commands import Unknown
-from flashblocks.ledger.ledger import (
-    Accepted,
-    Append,
-    Appended,
-    Claim,
-    Claimed,
-    Reason,
-    Refused,
-    Restored,
-    Seal,
-    Sealed,
-)
 from flashblocks.raft.channel import HELLO_BYTES
 from flashblocks.raft.journal import JournalDamaged, move_aside
 from flashblocks.raft.node import RaftNode, Transferred
 from flashblocks.raft.settings import RaftSettings
+from flashblocks.replicated_state.commands import UnknownOutcome
+from flashblocks.replicated_state.state_machine import (
+    Accepted,
+    Append,
+    BlockSealed,
+    Claim,
+    EpochClaimed,
+    FlashblockAppended,
+    Rejected,
+    RejectionReason,
+    Seal,
+    SnapshotRestored,
+)
 from tests.raft.member import next_append
 
 TIMEOUT_S = 10.0
@@ -43,7 +43,7 @@ async def append(node: RaftNode, epoch: int, body_bytes: int = 100) -> Append:
 
 
 async def seal(node: RaftNode, epoch: int) -> None:
-    block = node.ledger.open
+    block = node.ledger.open_block
     assert block is not None
     command = Seal(epoch, node.node_id, block.number, block.payload_id, block.last_index, block.block_hash)
     assert await node.propose(command, TIMEOUT_S) == Accepted()
@@ -67,8 +67,10 @@ class TestProposals:
         command = await append(leader, epoch)
         await seal(leader, epoch)
         await until(lambda: all(len(events) == 3 for events in told.values()))
-        assert set(map(tuple, told.values())) == {((Claimed, False), (Appended, False), (Sealed, False))}
-        block = leader.ledger.sealed(1)
+        assert set(map(tuple, told.values())) == {
+            ((EpochClaimed, False), (FlashblockAppended, False), (BlockSealed, False))
+        }
+        block = leader.ledger.sealed_block(1)
         assert block is not None
         assert block.entries[0].body == command.body
         assert await leader.propose(command, TIMEOUT_S) == Accepted(duplicate=True)
@@ -78,8 +80,8 @@ class TestProposals:
         await group.start()
         leader = await group.leader()
         outcome = await leader.propose(next_append(leader.ledger, 99, leader.node_id, 10), TIMEOUT_S)
-        assert isinstance(outcome, Refused)
-        assert outcome.reason == Reason.UNCLAIMED_EPOCH
+        assert isinstance(outcome, Rejected)
+        assert outcome.reason == RejectionReason.UNCLAIMED_EPOCH
 
     async def test_a_follower_refuses_and_forwards_nothing(self, make_group):
         group = make_group()
@@ -87,8 +89,8 @@ class TestProposals:
         leader = await group.leader()
         follower = next(node for node in group.nodes.values() if node is not leader)
         outcome = await follower.propose(Claim(50, follower.node_id), TIMEOUT_S)
-        assert isinstance(outcome, Refused)
-        assert outcome.reason == Reason.NOT_LEADER
+        assert isinstance(outcome, Rejected)
+        assert outcome.reason == RejectionReason.NOT_LEADER
         await claim(leader)
         assert leader.ledger.owner == leader.node_id
 
@@ -102,8 +104,8 @@ class TestProposals:
         for node in others:
             await node.close()
         outcome = await leader.propose(Claim(leader.term, leader.node_id), 0.05)
-        assert isinstance(outcome, Unknown | Refused)
-        assert not isinstance(outcome, Refused) or outcome.reason == Reason.NOT_LEADER
+        assert isinstance(outcome, UnknownOutcome | Rejected)
+        assert not isinstance(outcome, Rejected) or outcome.reason == RejectionReason.NOT_LEADER
         await until(lambda: not leader.is_leader)
 
     async def test_what_waits_when_leadership_is_lost_is_unknown_at_once(self, make_group):
@@ -115,8 +117,10 @@ class TestProposals:
                 await node.close()
         proposals = [leader.propose(Claim(leader.term, leader.node_id), 60.0) for _ in range(3)]
         outcomes = await asyncio.wait_for(asyncio.gather(*proposals), TIMEOUT_S)
-        assert all(isinstance(outcome, Unknown | Refused) for outcome in outcomes)
-        assert Unknown("leadership_lost") in outcomes or all(isinstance(outcome, Refused) for outcome in outcomes)
+        assert all(isinstance(outcome, UnknownOutcome | Rejected) for outcome in outcomes)
+        assert UnknownOutcome("leadership_lost") in outcomes or all(
+            isinstance(outcome, Rejected) for outcome in outcomes
+        )
 
     async def test_a_command_above_the_cap_is_refused_before_it_is_sent(self, make_group):
         group = make_group()
@@ -125,8 +129,8 @@ class TestProposals:
         body = bytes(8 * 1024 * 1024)
         command = Append(1, "x", bytes(8), 1, 0, bytes(32), bytes(32), hashlib.sha256(body).digest(), body)
         outcome = await leader.propose(command, TIMEOUT_S)
-        assert isinstance(outcome, Refused)
-        assert outcome.reason == Reason.TOO_LARGE
+        assert isinstance(outcome, Rejected)
+        assert outcome.reason == RejectionReason.TOO_LARGE
 
     async def test_a_7_mb_entry_is_committed_by_all(self, make_group, until):
         group = make_group()
@@ -139,11 +143,11 @@ class TestProposals:
     async def test_proposals_before_start_and_after_close_are_refused(self, make_group):
         group = make_group(1)
         node = group.nodes["n0"]
-        assert isinstance(await node.propose(Claim(1, "n0"), TIMEOUT_S), Refused)
+        assert isinstance(await node.propose(Claim(1, "n0"), TIMEOUT_S), Rejected)
         await group.start()
         await group.leader()
         await node.close()
-        assert isinstance(await node.propose(Claim(1, "n0"), TIMEOUT_S), Refused)
+        assert isinstance(await node.propose(Claim(1, "n0"), TIMEOUT_S), Rejected)
         assert node.status()["role"] == "stopped"
 
 
@@ -177,7 +181,7 @@ class TestLeadership:
         assert successor.node_id == target
         await append(successor, await claim(successor))
         stale = next_append(leader.ledger, epoch, leader.node_id, 10)
-        assert isinstance(await leader.propose(stale, TIMEOUT_S), Refused)
+        assert isinstance(await leader.propose(stale, TIMEOUT_S), Rejected)
 
     async def test_a_transfer_is_refused_by_a_follower_and_to_a_stranger(self, make_group):
         group = make_group()
@@ -185,12 +189,12 @@ class TestLeadership:
         leader = await group.leader()
         follower = next(node for node in group.nodes.values() if node is not leader)
         for node, target, reason in (
-            (follower, None, Reason.NOT_LEADER),
-            (leader, "stranger", Reason.UNKNOWN_TARGET),
-            (leader, leader.node_id, Reason.UNKNOWN_TARGET),
+            (follower, None, RejectionReason.NOT_LEADER),
+            (leader, "stranger", RejectionReason.UNKNOWN_TARGET),
+            (leader, leader.node_id, RejectionReason.UNKNOWN_TARGET),
         ):
             outcome = await node.transfer_leadership(target, TIMEOUT_S)
-            assert isinstance(outcome, Refused)
+            assert isinstance(outcome, Rejected)
             assert outcome.reason == reason
 
     async def test_a_transfer_to_a_member_that_is_away_is_refused_and_leadership_stays(self, make_group):
@@ -202,8 +206,8 @@ class TestLeadership:
         await away.close()
         await append(leader, epoch)
         outcome = await leader.transfer_leadership(away.node_id, 0.2)
-        assert isinstance(outcome, Refused)
-        assert outcome.reason == Reason.NOT_CAUGHT_UP
+        assert isinstance(outcome, Rejected)
+        assert outcome.reason == RejectionReason.NOT_CAUGHT_UP
         await append(leader, epoch)
 
     async def test_a_transfer_to_a_member_that_is_level_but_away_is_refused(self, make_group, until):
@@ -216,8 +220,8 @@ class TestLeadership:
         await group.nodes[away].close()
         await until(lambda: away not in leader.status()["connected"])
         outcome = await leader.transfer_leadership(away, 0.2)
-        assert isinstance(outcome, Refused)
-        assert outcome.reason == Reason.NOT_CAUGHT_UP
+        assert isinstance(outcome, Rejected)
+        assert outcome.reason == RejectionReason.NOT_CAUGHT_UP
         assert leader.is_leader
 
     async def test_members_may_be_addressed_by_host_name(self, make_group):
@@ -271,7 +275,7 @@ class TestRestart:
         await group.start()
         await group.leader()
         await until(lambda: all(node.ledger == before for node in group.nodes.values()) and len(told) == 7)
-        assert told == [(Claimed, True)] + [(Appended, True), (Sealed, True)] * 3
+        assert told == [(EpochClaimed, True)] + [(FlashblockAppended, True), (BlockSealed, True)] * 3
 
     async def test_a_node_that_was_away_catches_up_and_knows_old_from_new(self, make_group, until):
         group = make_group()
@@ -288,7 +292,9 @@ class TestRestart:
         await until(lambda: away.caught_up and away.ledger == leader.ledger)
         await append(leader, epoch)
         await until(lambda: len(told) == 6)  # what is told comes a moment after the ledger has it
-        assert told == [(Claimed, True)] + [(Appended, True), (Sealed, True)] * 2 + [(Appended, False)]
+        assert told == [(EpochClaimed, True)] + [(FlashblockAppended, True), (BlockSealed, True)] * 2 + [
+            (FlashblockAppended, False)
+        ]
 
     async def test_compaction_bounds_the_log_and_a_node_far_behind_gets_a_snapshot(self, make_group, until):
         group = make_group(compaction_entries=30, trailing_entries=10)
@@ -305,7 +311,7 @@ class TestRestart:
         away.on_event(lambda event, replayed: told.append((type(event), replayed)))
         await away.start()
         await until(lambda: away.caught_up and away.ledger == leader.ledger)
-        await until(lambda: (Restored, True) in told)
+        await until(lambda: (SnapshotRestored, True) in told)
         await append(leader, epoch)
         await until(lambda: away.ledger == leader.ledger)
         expected = leader.ledger
@@ -394,7 +400,7 @@ class TestStarting:
         free = os.statvfs_result((4096, 4096, 10, 0, 0, 10, 10, 10, 0, 255))
         monkeypatch.setattr("flashblocks.raft.journal.os.statvfs", lambda path: free)
         outcome = await node.propose(next_append(node.ledger, epoch, "n0", 50_000), TIMEOUT_S)
-        assert outcome == Unknown("closed")
+        assert outcome == UnknownOutcome("closed")
         await until(lambda: bool(faults))
         assert "JournalFull" in faults[0]
         assert node.fault == faults[0]
@@ -472,5 +478,5 @@ async def test_the_whole_log_has_what_no_majority_confirmed(make_group, until):
     outcome = await leader.propose(command, 0.2)
     assert not isinstance(outcome, Accepted)
     view, log = await leader.whole_log()
-    assert view.open is not None and view.open.last_index == 0
-    assert [one for one in log if isinstance(one, Append)] == ([command] if isinstance(outcome, Unknown) else [])
+    assert view.open_block is not None and view.open_block.last_index == 0
+    assert [one for one in log if isinstance(one, Append)] == ([command] if isinstance(outcome, UnknownOutcome) else [])

@@ -10,8 +10,8 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from flashblocks.ledger.ledger import Accepted, Append, Claim
 from flashblocks.raft.node import RaftNode
+from flashblocks.replicated_state.state_machine import Accepted, Append, Claim
 from tests.ports import free_ports
 from tests.raft.member import next_append
 
@@ -147,7 +147,7 @@ async def test_the_majority_goes_on_and_the_minority_acknowledges_nothing(make_g
     assert stale == []
     keys = [(command.number, command.index) for _, _, command in acknowledged]
     assert len(keys) == len(set(keys)), "nothing was acknowledged twice"
-    block = group.nodes[successor].ledger.open
+    block = group.nodes[successor].ledger.open_block
     assert block is not None
     kept = {entry.index: entry.digest for entry in block.entries}
     assert all(kept[command.index] == command.digest for _, _, command in acknowledged)

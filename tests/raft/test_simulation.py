@@ -14,11 +14,11 @@ from collections import Counter
 
 import pytest
 
-from flashblocks.ledger.ledger import Accepted, Claim, encode_command
 from flashblocks.raft import rejoining, syncobj
 from flashblocks.raft.journal import Journal, JournalDamaged
 from flashblocks.raft.replication import Repair
 from flashblocks.raft.syncobj import LEADER, REPORT_EVERY_S
+from flashblocks.replicated_state.state_machine import Accepted, Claim, encode_command
 from tests.raft.member import next_append
 from tests.raft.simulated_members import (
     CALM_S,
@@ -83,7 +83,7 @@ def test_a_claim_is_told_as_new_where_a_longer_log_was_cut(tmp_path, monkeypatch
         world.proposes = False
         cut_off = claimed(world)
         world.cut = {(name, cut_off.name) for name in NAMES} | {(cut_off.name, name) for name in NAMES}
-        view = cut_off.consensus.ledger.view
+        view = cut_off.consensus.ledger.state
         for _ in range(12):  # they stay in its log, but nobody else ever has them
             cut_off.consensus.submit(
                 encode_command(next_append(view, view.epoch, cut_off.name, 50)), lambda answer, reason: None
@@ -138,7 +138,7 @@ def committed_by_three(world: World, at_once: bool) -> list[SimulatedNode]:
     split(world, nodes[:3], nodes[3:])
     claim(world, leader)
     for _ in range(3):
-        view = leader.consensus.ledger.view
+        view = leader.consensus.ledger.state
         assert submit(world, leader, next_append(view, view.epoch, leader.name, 100)) == [Accepted()]
     assert {node.consensus.figures()["last_index"] for node in nodes[3:]} == {1 if at_once else 2}
     return nodes
@@ -156,7 +156,7 @@ def test_a_power_cut_takes_nothing_that_counted(whose, tmp_path, monkeypatch):
         world.cut.clear()
         elected = leader_of(world)
         assert elected in (cut, *behind)
-        block = elected.consensus.ledger.view.open
+        block = elected.consensus.ledger.state.open_block
         assert block is not None, "only one of those who elected it had what was acknowledged"
         assert block.last_index == 2
         gone.start()
@@ -166,8 +166,8 @@ def test_a_power_cut_takes_nothing_that_counted(whose, tmp_path, monkeypatch):
 
 
 def last_indices(world: World) -> set[int]:
-    views = [node.consensus.ledger.view for node in world.nodes.values() if node.consensus is not None]
-    return {view.open.last_index if view.open is not None else -1 for view in views}
+    views = [node.consensus.ledger.state for node in world.nodes.values() if node.consensus is not None]
+    return {view.open_block.last_index if view.open_block is not None else -1 for view in views}
 
 
 @pytest.mark.parametrize("at_once", [True, False])
@@ -205,7 +205,7 @@ def test_a_member_with_an_empty_disk_is_not_counted_by_a_leader_of_an_earlier_te
         asleep, rest = others[0], others[1:]
         old.paused = asleep.paused = True
         new = claimed(world)
-        view = new.consensus.ledger.view
+        view = new.consensus.ledger.state
         assert submit(world, new, next_append(view, view.epoch, new.name, 100)) == [Accepted()]
         # One of the rest loses its disk, the other two are cut off, and those who hung wake up.
         wiped = next(node for node in rest if node is not new)
@@ -213,7 +213,7 @@ def test_a_member_with_an_empty_disk_is_not_counted_by_a_leader_of_an_earlier_te
         lose_disk(wiped)
         old.paused = asleep.paused = False
         for _ in range(20):
-            view = old.consensus.ledger.view
+            view = old.consensus.ledger.state
             command = encode_command(next_append(view, view.epoch, old.name, 50))
             old.consensus.submit(command, lambda answer, reason: None)
             run(world, 0.1, disturbing=False)  # `CheckedConsensus` would see another entry at the same position

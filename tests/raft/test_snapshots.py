@@ -5,11 +5,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from flashblocks.ledger.ledger import Claim, Ledger, SealBlock
 from flashblocks.raft import snapshots
 from flashblocks.raft.journal import Journal, JournalDamaged
 from flashblocks.raft.membership import Overlay
 from flashblocks.raft.snapshots import FAILED, IDLE, WRITING, WRITTEN, SnapshotStore, keep_from
+from flashblocks.replicated_state.state_machine import Claim, SealWithPayload, StateMachine
 
 LAST, PREVIOUS = (b"last", 9, 2), (b"previous", 8, 2)
 
@@ -21,11 +21,11 @@ class Clock:
         return self.now
 
 
-def ledger_with_blocks(blocks: int = 3) -> Ledger:
-    ledger = Ledger(0, bytes(32))
+def ledger_with_blocks(blocks: int = 3) -> StateMachine:
+    ledger = StateMachine(0, bytes(32))
     ledger.apply(Claim(1, "a"))
     for number in range(1, blocks + 1):
-        ledger.apply(SealBlock(1, "a", number, ledger.head[1], bytes([number]) * 32, b"payload" * 100_000))
+        ledger.apply(SealWithPayload(1, "a", number, ledger.head[1], bytes([number]) * 32, b"payload" * 100_000))
     return ledger
 
 
@@ -33,7 +33,7 @@ def store_in(directory, ledger=None, clock=None, backlog=lambda node: 0) -> Snap
     ledger = ledger or ledger_with_blocks()
     directory.mkdir(exist_ok=True)
     return SnapshotStore(
-        directory / "snapshot", lambda: ledger.view, lambda: 5, lambda index: Overlay(), backlog, clock or Clock()
+        directory / "snapshot", lambda: ledger.state, lambda: 5, lambda index: Overlay(), backlog, clock or Clock()
     )
 
 

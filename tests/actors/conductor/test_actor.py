@@ -262,8 +262,8 @@ async def test_what_is_not_the_open_block_is_refused_as_a_prefix_mismatch(tmp_pa
     async with cluster(tmp_path) as made:
         group = made.groups[0]
         conductor = group.conductor.component
-        await until(lambda: conductor.raft.ledger.open is not None, "an open block")
-        build = group.boost.builds[conductor.raft.ledger.open.payload_id]
+        await until(lambda: conductor.raft.ledger.open_block is not None, "an open block")
+        build = group.boost.builds[conductor.raft.ledger.open_block.payload_id]
         rpc = group.rpc()
         with pytest.raises(RpcRefused, match=r"^prefix mismatch"):
             await rpc.call("conductor_commitUnsafePayload", build.fallback().to_json())
@@ -293,7 +293,7 @@ async def test_a_block_that_nobody_can_execute_is_not_sealed_whoever_asks(tmp_pa
         group.boost.set_health(206)  # no flashblocks: the ledger takes whole payloads
         await until(lambda: group.head >= 2, "blocks")
         view, stranger = group.conductor.component.raft.ledger, RpcClient(group.conductor.component.server.url)
-        forged = envelope_of(view.sealed(view.head_number)).to_json()
+        forged = envelope_of(view.sealed_block(view.head_number)).to_json()
         payload = {
             name: "0x" + "00" * ((len(value) - 2) // 2) if isinstance(value, str) else []
             for name, value in forged["executionPayload"].items()

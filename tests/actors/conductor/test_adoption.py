@@ -10,10 +10,17 @@ from flashblocks.actors.conductor.adoption import READMITTED_WITH_FLASHBLOCKS_MA
 from flashblocks.conductor.events import AdoptBlocksAction
 from flashblocks.conductor.proposals import append_command, appended_frame, seal_command
 from flashblocks.conductor.publishing import open_block_frames
-from flashblocks.ledger.alone import AloneLedger, appends, seal
-from flashblocks.ledger.commands import TRACE_CONTEXT_CHARACTERS_MAX, Accepted, Appended, Claim, Seal, SealBlock
 from flashblocks.raft.node import RaftNode
 from flashblocks.raft.settings import RaftSettings
+from flashblocks.replicated_state.commands import (
+    TRACE_CONTEXT_CHARACTERS_MAX,
+    Accepted,
+    Claim,
+    FlashblockAppended,
+    Seal,
+    SealWithPayload,
+)
+from flashblocks.replicated_state.standalone import StandaloneStateMachine, append_commands_for, seal_command_for
 from flashblocks.wire.engine import Envelope, envelope_to_bytes
 from tests.conductor.chain_builder import GENESIS, NODE, ChainBuilder
 from tests.ports import free_ports
@@ -29,17 +36,17 @@ def open_chain() -> ChainBuilder:
 
 def test_a_frame_comes_out_of_the_ledger_as_it_went_in() -> None:
     chain = open_chain()
-    frame = open_block_frames(chain.state_machine.view)[1]
+    frame = open_block_frames(chain.state_machine.state)[1]
     chain = ChainBuilder(epoch=3)
     chain.add_blocks(1)
     chain.add_flashblocks(1)
     answer, events = chain.state_machine.apply(append_command(3, NODE, frame))
     assert isinstance(answer, Accepted)
-    assert [appended_frame(event) for event in events if isinstance(event, Appended)] == [frame]
+    assert [appended_frame(event) for event in events if isinstance(event, FlashblockAppended)] == [frame]
 
 
 def test_a_trace_context_too_long_for_the_ledger_is_left_out() -> None:
-    frame = open_block_frames(open_chain().state_machine.view)[1]
+    frame = open_block_frames(open_chain().state_machine.state)[1]
     longest = "x" * TRACE_CONTEXT_CHARACTERS_MAX
     for told, kept in ((longest, longest), (longest + "x", "")):
         assert append_command(3, NODE, msgspec.structs.replace(frame, traceparent=told)).traceparent == kept
@@ -47,8 +54,8 @@ def test_a_trace_context_too_long_for_the_ledger_is_left_out() -> None:
 
 def test_the_open_blocks_own_payload_is_sealed_by_reference() -> None:
     chain = open_chain()
-    block = chain.state_machine.open
-    assert seal_command(chain.state_machine.view, 3, NODE, chain.envelopes[2]) == Seal(
+    block = chain.state_machine.open_block
+    assert seal_command(chain.state_machine.state, 3, NODE, chain.envelopes[2]) == Seal(
         3, NODE, 2, block.payload_id, 1, block.block_hash
     )
 
@@ -58,7 +65,7 @@ def test_any_other_payload_of_the_open_block_has_to_be_sealed_again(change: dict
     chain = open_chain()
     right = chain.envelopes[2]
     wrong = Envelope(right.parent_beacon_block_root, msgspec.structs.replace(right.payload, **change))
-    assert seal_command(chain.state_machine.view, 3, NODE, wrong) is None
+    assert seal_command(chain.state_machine.state, 3, NODE, wrong) is None
 
 
 def test_where_nothing_is_committed_the_payload_goes_in_whole() -> None:
@@ -66,24 +73,28 @@ def test_where_nothing_is_committed_the_payload_goes_in_whole() -> None:
     chain.add_fallback_block()
     envelope = chain.envelopes[1]
     chain = ChainBuilder(epoch=3)
-    command = seal_command(chain.state_machine.view, 3, NODE, envelope)
-    assert isinstance(command, SealBlock)
+    command = seal_command(chain.state_machine.state, 3, NODE, envelope)
+    assert isinstance(command, SealWithPayload)
     assert (command.number, command.parent_hash, command.payload) == (1, GENESIS, envelope_to_bytes(envelope))
 
 
 async def test_what_was_made_alone_is_the_majoritys_chain_after_it_is_taken_in() -> None:
     blocks = READMITTED_WITH_FLASHBLOCKS_MAX + 5
     real, made = open_chain(), open_chain()
-    alone = AloneLedger(real.state_machine.view, [], "b")
+    alone = StandaloneStateMachine(real.state_machine.state, [], "b")
     made.add_blocks(blocks)
     made.add_fallback_block()
     made.add_flashblocks(3)
-    for block in made.state_machine.view.sealed_blocks[1:]:
-        for command in [*appends(block, 3, NODE), seal(block, 3, NODE)] if not block.fallback else [whole(block)]:
+    for block in made.state_machine.state.sealed_blocks[1:]:
+        for command in (
+            [*append_commands_for(block, 3, NODE), seal_command_for(block, 3, NODE)]
+            if not block.fallback
+            else [whole(block)]
+        ):
             assert isinstance(alone.apply(command)[0], Accepted), command
-    for command in appends(made.state_machine.open, 3, NODE):
+    for command in append_commands_for(made.state_machine.open_block, 3, NODE):
         alone.apply(command)
-    assert alone.view.head == made.state_machine.head
+    assert alone.state.head == made.state_machine.head
 
     async def fetch(number: int) -> None:
         raise AssertionError(f"block {number} is kept")
@@ -91,16 +102,16 @@ async def test_what_was_made_alone_is_the_majoritys_chain_after_it_is_taken_in()
     real.state_machine.apply(Claim(9, "b"))
     asked = [command async for _, command in readmission(alone, 2, 9, "b", fetch)]
     assert all(isinstance(real.state_machine.apply(command)[0], Accepted) for command in asked)
-    real.state_machine.check()
+    real.state_machine.check_invariants()
     assert real.state_machine.head == made.state_machine.head
-    assert real.state_machine.open.block_hash == made.state_machine.open.block_hash
-    by_flashblocks = [block.number for block in real.state_machine.view.sealed_blocks if not block.fallback]
+    assert real.state_machine.open_block.block_hash == made.state_machine.open_block.block_hash
+    by_flashblocks = [block.number for block in real.state_machine.state.sealed_blocks if not block.fallback]
     last = made.state_machine.head[0]
     assert by_flashblocks == [1, 2, *range(last - READMITTED_WITH_FLASHBLOCKS_MAX + 1, last)]
 
 
-def whole(block) -> SealBlock:
-    return SealBlock(3, NODE, block.number, block.parent_hash, block.block_hash, block.payload)
+def whole(block) -> SealWithPayload:
+    return SealWithPayload(3, NODE, block.number, block.parent_hash, block.block_hash, block.payload)
 
 
 def single_node(directory: Path) -> RaftNode:

@@ -11,8 +11,8 @@ import pytest
 import structlog
 
 from flashblocks.chaos.disk import fill
-from flashblocks.ledger.commands import ENTRY_SIZE_BYTES_MAX, Append
 from flashblocks.raft.node import Transferred
+from flashblocks.replicated_state.commands import ENTRY_SIZE_BYTES_MAX, Append
 from tests.actors.group_under_test import Cluster, Group, Listener, cluster
 from tests.waiting import until
 

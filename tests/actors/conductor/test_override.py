@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from flashblocks.ledger.commands import Claimed
+from flashblocks.replicated_state.commands import EpochClaimed
 from tests.actors.group_under_test import Cluster, Group, Listener, cluster
 from tests.waiting import until
 
@@ -28,7 +28,7 @@ async def majority_lost(made: Cluster) -> Group:
     leader = await until(lambda: made.leader, "a leader")
     await level(made)
     raft = leader.conductor.component.raft
-    await until(lambda: raft.ledger.open is not None and raft.ledger.open.last_index >= 3, "an open block")
+    await until(lambda: raft.ledger.open_block is not None and raft.ledger.open_block.last_index >= 3, "an open block")
     for group in made.groups:
         if group is not leader:
             await group.kill_conductor()
@@ -59,7 +59,7 @@ async def agreed(made: Cluster, listener: Listener) -> None:
 async def test_the_stream_goes_on_alone_and_a_majority_takes_it_in(tmp_path: Path) -> None:
     async with cluster(tmp_path, 3) as made, Listener(made) as listener:
         alone = await majority_lost(made)
-        block = alone.conductor.component.raft.ledger.open
+        block = alone.conductor.component.raft.ledger.open_block
         await ask(alone.rpc(), "conductor_overrideLeader", True)
         assert await ask(alone.rpc(), "conductor_leader") is True
         assert (await ask(alone.rpc(), "conductor_leaderWithID"))["addr"] == "N/A"
@@ -109,7 +109,7 @@ async def test_an_override_that_ends_before_a_majority_is_back_keeps_what_it_mad
         kept = alone.head
         await back(made)
         await agreed(made, listener)
-        assert made.groups[0].conductor.component.raft.ledger.sealed(kept) is not None
+        assert made.groups[0].conductor.component.raft.ledger.sealed_block(kept) is not None
 
 
 async def test_where_a_majority_is_there_an_override_changes_answers_only(tmp_path: Path) -> None:
@@ -146,9 +146,9 @@ async def test_what_a_majority_cannot_take_in_is_replaced(tmp_path: Path) -> Non
         await until(lambda: made.leader, "a leader")
         await level(made)
         view = made.groups[0].conductor.component.raft.replicated_state
-        assert view.sealed(first).block_hash != made_alone[first]
+        assert view.sealed_block(first).block_hash != made_alone[first]
         on_top = {alone.boost.numbers[hash_]: hash_ for hash_ in alone.boost.chain()}
-        assert on_top[first] == view.sealed(first).block_hash
+        assert on_top[first] == view.sealed_block(first).block_hash
 
 
 @pytest.mark.slow
@@ -171,7 +171,7 @@ async def test_a_claim_of_a_majority_ends_the_override_at_once(tmp_path: Path) -
         await ask(alone.rpc(), "conductor_overrideLeader", True)
         await streams_on(listener, 5)
         override, ledgers = alone.conductor.component.override, alone.conductor.component.ledgers
-        override._on_event(Claimed(ledgers.view.epoch + 1, "sequencer-9"), False)
+        override._on_event(EpochClaimed(ledgers.view.epoch + 1, "sequencer-9"), False)
         assert not alone.leads and not ledgers.in_force
         assert await ask(alone.rpc(), "conductor_leaderOverridden") is False
         assert await ask(alone.rpc(), "conductor_leader") is False

@@ -8,8 +8,16 @@ from flashblocks.chaos.simulation.consensus import GENESIS_HASH, Consensus, Vari
 from flashblocks.chaos.simulation.kernel import Clock
 from flashblocks.chaos.simulation.network import Network, Weather
 from flashblocks.chaos.simulation.raft_disk import RaftDisk
-from flashblocks.ledger.commands import Accepted, Append, Claim, Reason, Refused, Seal, Unknown
 from flashblocks.raft.node import Transferred
+from flashblocks.replicated_state.commands import (
+    Accepted,
+    Append,
+    Claim,
+    Rejected,
+    RejectionReason,
+    Seal,
+    UnknownOutcome,
+)
 
 NAMES = [f"n{number}" for number in range(5)]
 
@@ -70,15 +78,15 @@ class World:
         view = raft.ledger
         if (view.epoch, view.owner) != (raft.term, raft.name):
             return self.propose(raft, Claim(raft.term, raft.name))
-        if view.open is not None and len(view.open.entries) == 4:
-            block = view.open
+        if view.open_block is not None and len(view.open_block.entries) == 4:
+            block = view.open_block
             seal = Seal(view.epoch, raft.name, block.number, block.payload_id, block.last_index, block.block_hash)
             return self.propose(raft, seal)
         number = view.head_number + 1
-        index = 0 if view.open is None else len(view.open.entries)
+        index = 0 if view.open_block is None else len(view.open_block.entries)
         body = f"{number}.{index} {raft.name} {self.clock.now}".encode()
         digest = hashlib.sha256(body).digest()
-        payload_id = number.to_bytes(8, "big") if view.open is None else view.open.payload_id
+        payload_id = number.to_bytes(8, "big") if view.open_block is None else view.open_block.payload_id
         return self.propose(
             raft,
             Append(view.epoch, raft.name, payload_id, number, index, view.head_hash, digest, digest, body),
@@ -111,7 +119,7 @@ def test_a_follower_refuses_at_once_and_forwards_nothing():
     follower = next(raft for raft in world.rafts() if not raft.is_leader)
     outcome = world.propose(follower, Claim(99, follower.name))
     world.run(0.5)
-    assert isinstance(outcome[0], Refused) and outcome[0].reason is Reason.NOT_LEADER
+    assert isinstance(outcome[0], Rejected) and outcome[0].reason is RejectionReason.NOT_LEADER
     assert all(raft.ledger.epoch == 0 for raft in world.rafts())
 
 
@@ -134,7 +142,7 @@ def test_an_isolated_leader_steps_down_and_what_it_could_not_commit_is_unknown_a
             world.network.cut_path(other, old.name)
     outcome = world.propose(old, Claim(old.term, old.name))
     world.run(0.5)
-    assert not old.is_leader and outcome == [Unknown("leadership_lost")]
+    assert not old.is_leader and outcome == [UnknownOutcome("leadership_lost")]
     world.run(1.0)
     new = world.leader()
     claimed = world.propose(new, Claim(new.term, new.name))
@@ -224,7 +232,7 @@ def test_whatever_happens_nothing_acknowledged_is_lost(seed):
     leader = world.leader()
     assert leader is not None and world.acknowledged, "the schedule must leave room for work"
     assert {(raft.ledger.head, raft.applied) for raft in world.rafts()} == {(leader.ledger.head, leader.applied)}
-    blocks = [*leader.ledger.sealed_blocks, *([leader.ledger.open] if leader.ledger.open else [])]
+    blocks = [*leader.ledger.sealed_blocks, *([leader.ledger.open_block] if leader.ledger.open_block else [])]
     kept = {(block.number, entry.index): entry.digest for block in blocks for entry in block.entries}
     assert world.acknowledged.items() <= kept.items()
     assert leader.ledger.sealed_blocks == () or leader.ledger.sealed_blocks[0].parent_hash == GENESIS_HASH

@@ -3,13 +3,13 @@
 import msgspec
 import pytest
 
-from flashblocks.ledger.commands import (
+from flashblocks.replicated_state.commands import (
     Append,
     Claim,
     CommandError,
     Rewind,
     Seal,
-    SealBlock,
+    SealWithPayload,
     decode_command,
     encode_command,
 )
@@ -28,7 +28,7 @@ GOLDEN = [
     ),
     (Seal(7, "a", 5, b"12345678", 9, b"h" * 32), "98a17307a16105c408313233343536373809c420" + "68" * 32 + "00"),
     (
-        SealBlock(7, "a", 5, b"p" * 32, b"h" * 32, b"whole"),
+        SealWithPayload(7, "a", 5, b"p" * 32, b"h" * 32, b"whole"),
         "98a16207a16105c420" + "70" * 32 + "c420" + "68" * 32 + "c40577686f6c6500",
     ),
     (Rewind(8, "a", 4, b"h" * 32, "why"), "96a17208a16104c420" + "68" * 32 + "a3776879"),
@@ -36,19 +36,19 @@ GOLDEN = [
 
 
 @pytest.mark.parametrize(("command", "encoded"), GOLDEN, ids=lambda value: type(value).__name__)
-def test_the_bytes_of_a_command_do_not_change(command, encoded):
+def test_command_encoding_matches_golden_bytes(command, encoded):
     assert encode_command(command).hex() == encoded
     assert decode_command(bytes.fromhex(encoded)) == command
 
 
-def test_an_entry_of_before_it_named_its_trace_is_read_as_one_without():
+def test_decodes_legacy_append_without_traceparent():
     named = Append(7, "a", b"12345678", 5, 0, b"p" * 32, b"h" * 32, b"d" * 32, b"body", "00-1-2-01 ab")
     assert decode_command(encode_command(named)) == named
     old = "9a" + encode_command(msgspec.structs.replace(named, traceparent="")).hex()[2:-2]
     assert decode_command(bytes.fromhex(old)) == msgspec.structs.replace(named, traceparent="")
 
 
-def test_a_seal_of_before_it_named_what_is_final_is_read_as_one_without():
+def test_decodes_legacy_seal_without_finalized_number():
     old = "97a17307a16105c408313233343536373809c420" + "68" * 32
     assert decode_command(bytes.fromhex(old)) == Seal(7, "a", 5, b"12345678", 9, b"h" * 32)
 
@@ -65,6 +65,6 @@ def test_a_seal_of_before_it_named_what_is_final_is_read_as_one_without():
         encode_command(Claim(1, "a"))[:-1] + b"\xff",
     ],
 )
-def test_anything_else_is_no_command(data):
+def test_invalid_bytes_raise_command_error(data):
     with pytest.raises(CommandError):
         decode_command(data)

@@ -17,15 +17,15 @@ from flashblocks.wire.payload_id import era_after
 SEALED_BLOCKS_MAX: Final = 256  # of two seconds, as the next two
 SEALED_BYTES_MAX: Final = 64 * 1024 * 1024
 SNAPSHOT_VERSION: Final = 1
-WITHDRAWN_KEPT_MAX: Final = 1024
-HEADS_KNOWN_MAX: Final = 4096
+REWOUND_HASHES_MAX: Final = 1024
+RECENT_HASHES_MAX: Final = 4096
 
 
 class SnapshotError(ValueError):
     """Bytes that are no snapshot of a ledger (damaged, or of another version)."""
 
 
-class Entry(msgspec.Struct, frozen=True, array_like=True):
+class FlashblockEntry(msgspec.Struct, frozen=True, array_like=True):
     """One committed flashblock; `epoch` and `node` say who committed it, `body` is the complete flashblock.
 
     `traceparent` is what its frame carried; snapshots of before it was there lack it and are read as well.
@@ -46,7 +46,7 @@ class OpenBlock(msgspec.Struct, frozen=True, array_like=True):
     number: int
     payload_id: bytes
     parent_hash: bytes
-    entries: tuple[Entry, ...]
+    entries: tuple[FlashblockEntry, ...]
 
     @property
     def last_index(self) -> int:
@@ -66,7 +66,7 @@ class SealedBlock(msgspec.Struct, frozen=True, array_like=True):
     block_hash: bytes
     parent_hash: bytes
     payload_id: bytes | None
-    entries: tuple[Entry, ...]
+    entries: tuple[FlashblockEntry, ...]
     payload: bytes | None
     epoch: int
     node: str
@@ -82,37 +82,37 @@ class SealedBlock(msgspec.Struct, frozen=True, array_like=True):
         return len(self.payload or b"") + sum(len(entry.body) + len(entry.traceparent) for entry in self.entries)
 
 
-class LedgerView(msgspec.Struct, frozen=True):
+class ReplicatedState(msgspec.Struct, frozen=True):
     """Everything the ledger knows at one moment; immutable, so it may be read on any thread."""
 
     epoch: int
     owner: str
     head_number: int
     head_hash: bytes
-    open: OpenBlock | None
+    open_block: OpenBlock | None
     sealed_blocks: tuple[SealedBlock, ...]
     """The newest sealed blocks, ascending and without gaps; bounded in count and bytes."""
-    final_number: int = 0
+    finalized_number: int = 0
     """The newest block that derivation made final."""
     rewinds: tuple[RewindFrame, ...] = ()
     """How far back whoever was away has to go; see `with_rewind`."""
-    rewinds_ever: int = 0
-    withdrawn: tuple[bytes, ...] = ()
+    rewind_count: int = 0
+    rewound_hashes: tuple[bytes, ...] = ()
     """Hashes of the blocks withdrawn last: a client that stands on one of them has to go back."""
-    heads: tuple[bytes, ...] = ()
+    recent_hashes: tuple[bytes, ...] = ()
     """Hashes of the head and of what is below it, the head last: where a rewind may go to."""
 
     @property
     def era(self) -> int:
         """What tells payloads begun after the last rewind from those before it."""
-        return era_after(self.rewinds_ever)
+        return era_after(self.rewind_count)
 
     @property
     def head(self) -> tuple[int, bytes]:
         """Number and hash of the newest sealed block (the genesis block at first)."""
         return self.head_number, self.head_hash
 
-    def sealed(self, number: int) -> SealedBlock | None:
+    def sealed_block(self, number: int) -> SealedBlock | None:
         """The sealed block of that number, or None if it is outside the kept window."""
         if not self.sealed_blocks:
             return None
@@ -123,24 +123,24 @@ class LedgerView(msgspec.Struct, frozen=True):
         """All sealed blocks above `number`, ascending, or None where the window does not reach back that far."""
         if number >= self.head_number:
             return ()
-        if self.sealed(number + 1) is None:
+        if self.sealed_block(number + 1) is None:
             return None
         return self.sealed_blocks[number + 1 - self.sealed_blocks[0].number :]
 
-    def head_at(self, number: int) -> bytes | None:
+    def hash_at(self, number: int) -> bytes | None:
         """The hash of the head, or of an ancestor of it that is still known."""
         above = self.head_number - number
-        return self.heads[-1 - above] if 0 <= above < len(self.heads) else None
+        return self.recent_hashes[-1 - above] if 0 <= above < len(self.recent_hashes) else None
 
-    def stood_at(self, number: int, block_hash: bytes) -> bool:
+    def is_canonical(self, number: int, block_hash: bytes) -> bool:
         """Whether that block is the head or one of its ancestors that are still known."""
-        return block_hash == self.head_at(number) or (number, block_hash) == self.head
+        return block_hash == self.hash_at(number) or (number, block_hash) == self.head
 
 
-def check_view(view: LedgerView) -> None:
+def check_state_invariants(state: ReplicatedState) -> None:
     """Raise AssertionError unless epochs, heights and hashes of a state fit together."""
-    assert (view.epoch == 0) == (view.owner == "")
-    blocks = view.sealed_blocks
+    assert (state.epoch == 0) == (state.owner == "")
+    blocks = state.sealed_blocks
     assert len(blocks) <= SEALED_BLOCKS_MAX * BLOCKS_IN_TWO_SECONDS
     assert len(blocks) <= 1 or sum(block.size_bytes for block in blocks) <= SEALED_BYTES_MAX
     for parent, child in pairwise(blocks):
@@ -149,85 +149,85 @@ def check_view(view: LedgerView) -> None:
         assert (block.payload is None) != (not block.entries)
         assert (block.payload_id is None) == block.fallback
         assert not block.entries or block.entries[-1].block_hash == block.block_hash
-        assert block.epoch <= view.epoch
-        _check_entries(block.entries, view.epoch)
+        assert block.epoch <= state.epoch
+        _check_entries(block.entries, state.epoch)
     if blocks:
-        assert (blocks[-1].number, blocks[-1].block_hash) == view.head
-    for earlier, later in pairwise(view.rewinds):
+        assert (blocks[-1].number, blocks[-1].block_hash) == state.head
+    for earlier, later in pairwise(state.rewinds):
         assert (earlier.epoch, earlier.number) < (later.epoch, later.number)
         assert earlier.number < later.number
-    assert all(each.epoch <= view.epoch and each.number <= view.head_number for each in view.rewinds)
-    assert len(view.rewinds) <= min(REWINDS_KEPT_MAX, view.rewinds_ever)
-    assert len(view.withdrawn) <= WITHDRAWN_KEPT_MAX * BLOCKS_IN_TWO_SECONDS
-    assert not {block.block_hash for block in blocks} & set(view.withdrawn)
-    assert len(view.heads) <= HEADS_KNOWN_MAX * BLOCKS_IN_TWO_SECONDS
-    assert view.heads[-1:] in ((), (view.head_hash,))
-    for block, known in zip(reversed(blocks), reversed(view.heads), strict=False):
+    assert all(each.epoch <= state.epoch and each.number <= state.head_number for each in state.rewinds)
+    assert len(state.rewinds) <= min(REWINDS_KEPT_MAX, state.rewind_count)
+    assert len(state.rewound_hashes) <= REWOUND_HASHES_MAX * BLOCKS_IN_TWO_SECONDS
+    assert not {block.block_hash for block in blocks} & set(state.rewound_hashes)
+    assert len(state.recent_hashes) <= RECENT_HASHES_MAX * BLOCKS_IN_TWO_SECONDS
+    assert state.recent_hashes[-1:] in ((), (state.head_hash,))
+    for block, known in zip(reversed(blocks), reversed(state.recent_hashes), strict=False):
         assert block.block_hash == known
-    if view.open is not None:
-        assert view.open.entries
-        assert (view.open.number, view.open.parent_hash) == (view.head_number + 1, view.head_hash)
-        _check_entries(view.open.entries, view.epoch)
+    if state.open_block is not None:
+        assert state.open_block.entries
+        assert (state.open_block.number, state.open_block.parent_hash) == (state.head_number + 1, state.head_hash)
+        _check_entries(state.open_block.entries, state.epoch)
 
 
-def _check_entries(entries: tuple[Entry, ...], epoch_max: int) -> None:
+def _check_entries(entries: tuple[FlashblockEntry, ...], epoch_max: int) -> None:
     assert [entry.index for entry in entries] == list(range(len(entries)))
     epochs = [entry.epoch for entry in entries]
     assert epochs == sorted(epochs)
     assert all(epoch <= epoch_max for epoch in epochs)
 
 
-def check_digests(view: LedgerView) -> None:
+def check_digests(state: ReplicatedState) -> None:
     """Raise AssertionError unless every kept body fits its digest (slow: it hashes everything)."""
-    entries = [entry for block in view.sealed_blocks for entry in block.entries]
-    if view.open is not None:
-        entries += view.open.entries
+    entries = [entry for block in state.sealed_blocks for entry in block.entries]
+    if state.open_block is not None:
+        entries += state.open_block.entries
     assert all(entry.digest == hashlib.sha256(entry.body).digest() for entry in entries)
 
 
-class _SnapshotHead(msgspec.Struct, frozen=True, array_like=True):
+class _SnapshotHeader(msgspec.Struct, frozen=True, array_like=True):
     version: int
     epoch: int
     owner: str
     head_number: int
     head_hash: bytes
-    open: OpenBlock | None
+    open_block: OpenBlock | None
     sealed_count: int
-    final_number: int = 0
+    finalized_number: int = 0
     rewinds: tuple[RewindFrame, ...] = ()
-    rewinds_ever: int = 0
-    withdrawn: tuple[bytes, ...] = ()
-    heads: tuple[bytes, ...] = ()
+    rewind_count: int = 0
+    rewound_hashes: tuple[bytes, ...] = ()
+    recent_hashes: tuple[bytes, ...] = ()
 
 
 _PART_LENGTH_BYTES: Final = 4
 _encode = msgspec.msgpack.Encoder().encode
-_decode_head = msgspec.msgpack.Decoder(_SnapshotHead).decode
+_decode_header = msgspec.msgpack.Decoder(_SnapshotHeader).decode
 _decode_block = msgspec.msgpack.Decoder(SealedBlock).decode
 
 
-def snapshot_parts(view: LedgerView) -> Iterator[bytes]:
+def snapshot_parts(state: ReplicatedState) -> Iterator[bytes]:
     """A view as length-prefixed parts, one per sealed block, so that a writer never holds a large copy of it."""
-    head = _SnapshotHead(
+    header = _SnapshotHeader(
         version=SNAPSHOT_VERSION,
-        epoch=view.epoch,
-        owner=view.owner,
-        head_number=view.head_number,
-        head_hash=view.head_hash,
-        open=view.open,
-        sealed_count=len(view.sealed_blocks),
-        final_number=view.final_number,
-        rewinds=view.rewinds,
-        rewinds_ever=view.rewinds_ever,
-        withdrawn=view.withdrawn,
-        heads=view.heads,
+        epoch=state.epoch,
+        owner=state.owner,
+        head_number=state.head_number,
+        head_hash=state.head_hash,
+        open_block=state.open_block,
+        sealed_count=len(state.sealed_blocks),
+        finalized_number=state.finalized_number,
+        rewinds=state.rewinds,
+        rewind_count=state.rewind_count,
+        rewound_hashes=state.rewound_hashes,
+        recent_hashes=state.recent_hashes,
     )
-    for part in (head, *view.sealed_blocks):
+    for part in (header, *state.sealed_blocks):
         encoded = _encode(part)
         yield len(encoded).to_bytes(_PART_LENGTH_BYTES, "big") + encoded
 
 
-def read_snapshot(snapshot: bytes) -> LedgerView:
+def read_snapshot(snapshot: bytes) -> ReplicatedState:
     """Inverse of the joined `snapshot_parts`; raises SnapshotError for anything else."""
     parts = []
     position = 0
@@ -241,22 +241,22 @@ def read_snapshot(snapshot: bytes) -> LedgerView:
     if not parts:
         raise SnapshotError("snapshot is empty")
     try:
-        head = _decode_head(parts[0])
+        header = _decode_header(parts[0])
         blocks = tuple(_decode_block(part) for part in parts[1:])
     except UNREADABLE as error:
         raise SnapshotError(f"snapshot cannot be decoded: {error}") from error
-    if head.version != SNAPSHOT_VERSION or head.sealed_count != len(blocks):
-        raise SnapshotError(f"snapshot version {head.version} with {len(blocks)} of {head.sealed_count} blocks")
-    return LedgerView(
-        epoch=head.epoch,
-        owner=head.owner,
-        head_number=head.head_number,
-        head_hash=head.head_hash,
-        open=head.open,
+    if header.version != SNAPSHOT_VERSION or header.sealed_count != len(blocks):
+        raise SnapshotError(f"snapshot version {header.version} with {len(blocks)} of {header.sealed_count} blocks")
+    return ReplicatedState(
+        epoch=header.epoch,
+        owner=header.owner,
+        head_number=header.head_number,
+        head_hash=header.head_hash,
+        open_block=header.open_block,
         sealed_blocks=blocks,
-        final_number=head.final_number,
-        rewinds=head.rewinds,
-        rewinds_ever=head.rewinds_ever,
-        withdrawn=head.withdrawn,
-        heads=head.heads,
+        finalized_number=header.finalized_number,
+        rewinds=header.rewinds,
+        rewind_count=header.rewind_count,
+        rewound_hashes=header.rewound_hashes,
+        recent_hashes=header.recent_hashes,
     )

@@ -10,18 +10,18 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from flashblocks.ledger.ledger import (
+from flashblocks.replicated_state.state_machine import (
     Accepted,
     Append,
-    Appended,
+    BlockSealed,
+    ChainRewound,
     Claim,
-    Ledger,
+    FlashblockAppended,
     Rewind,
-    Rewound,
     Seal,
-    SealBlock,
-    Sealed,
+    SealWithPayload,
     SnapshotError,
+    StateMachine,
     decode_command,
     encode_command,
 )
@@ -34,7 +34,7 @@ PAYLOADS = st.sampled_from([b"payload1", b"payload2"])
 BODIES = st.sampled_from([b"body 1", b"body 2"])
 
 
-def at_most_one(*mistakes: str) -> st.SearchStrategy:
+def at_most_one_mistake(*mistakes: str) -> st.SearchStrategy:
     """Mostly right commands, so that states grow; each kind of mistake alone, so that no other rule hides it."""
     return st.none() | st.none() | st.sampled_from(mistakes)
 
@@ -47,20 +47,20 @@ def hash_of(*parts: object) -> bytes:
     return sha256(repr(parts).encode()).digest()
 
 
-class LedgerAgainstModel(RuleBasedStateMachine):
+class StateMachineAgainstModel(RuleBasedStateMachine):
     @initialize()
-    def begin(self) -> None:
-        self.ledger = Ledger(0, GENESIS)
+    def set_up(self) -> None:
+        self.machine = StateMachine(0, GENESIS)
         self.log = []
         self.claims = {0: ""}
         self.committed = {}
-        self.meta = {}
+        self.payload_ids = {}
         self.chain = [GENESIS]
         self.claim(1, "a", False)
 
     # What the model knows.
 
-    def leads(self, epoch: int, node: str) -> bool:
+    def owns_epoch(self, epoch: int, node: str) -> bool:
         return epoch == max(self.claims) and epoch > 0 and self.claims[epoch] == node
 
     def flashblocks(self, number: int) -> list:
@@ -70,31 +70,31 @@ class LedgerAgainstModel(RuleBasedStateMachine):
     def height(self) -> int:
         return len(self.chain) - 1
 
-    def apply(self, command, right: bool, new: bool) -> tuple:
+    def apply(self, command, valid: bool, new: bool) -> tuple:
         """Apply through the codec; the answer must be what the model says."""
-        before = self.ledger.snapshot()
-        answer, events = self.ledger.apply(decode_command(encode_command(command)))
+        before = self.machine.snapshot()
+        result, changes = self.machine.apply(decode_command(encode_command(command)))
         self.log.append(command)
-        assert isinstance(answer, Accepted) == right, (command, answer)
-        if right:
-            assert answer.duplicate != new
-        assert bool(events) == (right and new)
-        assert (self.ledger.snapshot() == before) != (right and new)
-        return events
+        assert isinstance(result, Accepted) == valid, (command, result)
+        if valid:
+            assert result.duplicate != new
+        assert bool(changes) == (valid and new)
+        assert (self.machine.snapshot() == before) != (valid and new)
+        return changes
 
     @rule(epoch=EPOCHS, node=NODES, follow=st.booleans())
-    def claim_somehow(self, epoch: int, node: str, follow: bool) -> None:
+    def claim_random_epoch(self, epoch: int, node: str, follow: bool) -> None:
         self.claim(epoch, node, follow)
 
     def claim(self, epoch: int, node: str, follow: bool) -> None:
         newest = max(self.claims)
         epoch = newest + 1 if follow and newest < 40 else epoch
-        again = epoch == newest and epoch > 0 and self.claims[newest] == node
-        self.apply(Claim(epoch, node), right=epoch > newest or again, new=epoch > newest)
+        duplicate = epoch == newest and epoch > 0 and self.claims[newest] == node
+        self.apply(Claim(epoch, node), valid=epoch > newest or duplicate, new=epoch > newest)
         if epoch > newest:
             self.claims[epoch] = node
 
-    def author(self, mistake: str | None) -> tuple[int, str]:
+    def epoch_and_node(self, mistake: str | None) -> tuple[int, str]:
         """Epoch and node of a command: the current ones, or mistaken ones."""
         newest = max(self.claims)
         owner = self.claims[newest]
@@ -115,18 +115,18 @@ class LedgerAgainstModel(RuleBasedStateMachine):
         return self.chain[number - 1]
 
     @rule(
-        mistake=at_most_one(
+        mistake=at_most_one_mistake(
             *FENCE_MISTAKES, *NUMBER_MISTAKES, "an index skipped", "an index again", "another payload", "another parent"
         ),
         payload=PAYLOADS,
         body=BODIES,
     )
     def append(self, *, mistake, payload, body) -> None:
-        epoch, node = self.author(mistake)
+        epoch, node = self.epoch_and_node(mistake)
         number = self.height_of(mistake)
         present = self.flashblocks(number)
         if present:
-            payload = self.meta[number] if mistake != "another payload" else b"payload9"
+            payload = self.payload_ids[number] if mistake != "another payload" else b"payload9"
         index = len(present) + {"an index skipped": 1, "an index again": -1}.get(mistake, 0)
         index = max(index, 0)
         parent_hash = self.parent_of(number, mistake)
@@ -135,19 +135,19 @@ class LedgerAgainstModel(RuleBasedStateMachine):
         known = self.committed.get((number, index))
         is_open = number == self.height + 1
         extends = is_open and index == len(present) and parent_hash == self.chain[-1]
-        new = known is None and extends and (not present or self.meta[number] == payload)
-        again = known == (block_hash, body) and self.meta[number] == payload
+        new = known is None and extends and (not present or self.payload_ids[number] == payload)
+        duplicate = known == (block_hash, body) and self.payload_ids[number] == payload
         # An open block's repetitions name its parent too; a sealed block's are recognised by their content.
-        again = again and (not is_open or parent_hash == self.chain[-1])
-        right = self.leads(epoch, node) and (new or again)
-        events = self.apply(command, right, new)
-        if right and new:
+        duplicate = duplicate and (not is_open or parent_hash == self.chain[-1])
+        valid = self.owns_epoch(epoch, node) and (new or duplicate)
+        changes = self.apply(command, valid, new)
+        if valid and new:
             self.committed[number, index] = (block_hash, body)
-            self.meta[number] = payload
-            assert [type(event) for event in events] == [Appended]
+            self.payload_ids[number] = payload
+            assert [type(change) for change in changes] == [FlashblockAppended]
 
     @rule(
-        mistake=at_most_one(
+        mistake=at_most_one_mistake(
             *FENCE_MISTAKES,
             *NUMBER_MISTAKES,
             "an index too low",
@@ -157,91 +157,91 @@ class LedgerAgainstModel(RuleBasedStateMachine):
         )
     )
     def seal(self, *, mistake) -> None:
-        epoch, node = self.author(mistake)
+        epoch, node = self.epoch_and_node(mistake)
         number = self.height_of(mistake)
         present = self.flashblocks(number)
         shift = {"an index too low": -1, "an index too high": 1}.get(mistake, 0)
         last_index = max(0, len(present) - 1 + shift)
         block_hash = hash_of("other") if mistake == "another hash" or not present else present[-1][0]
-        payload = self.meta.get(number, b"payload1") if mistake != "another payload" else b"payload9"
+        payload = self.payload_ids.get(number, b"payload1") if mistake != "another payload" else b"payload9"
         command = Seal(epoch, node, number, payload, last_index, block_hash)
-        fits = bool(present) and last_index == len(present) - 1 and payload == self.meta[number]
-        again = 0 < number <= self.height and self.chain[number] == block_hash
+        fits = bool(present) and last_index == len(present) - 1 and payload == self.payload_ids[number]
+        duplicate = 0 < number <= self.height and self.chain[number] == block_hash
         new = number == self.height + 1 and fits and block_hash == present[-1][0]
-        right = self.leads(epoch, node) and (new or again)
-        events = self.apply(command, right, new)
-        if right and new:
+        valid = self.owns_epoch(epoch, node) and (new or duplicate)
+        changes = self.apply(command, valid, new)
+        if valid and new:
             self.chain.append(block_hash)
-            assert [type(event) for event in events] == [Sealed]
+            assert [type(change) for change in changes] == [BlockSealed]
 
-    @rule(mistake=at_most_one(*FENCE_MISTAKES, *NUMBER_MISTAKES, "another parent"), body=BODIES)
-    def seal_block(self, *, mistake, body) -> None:
-        epoch, node = self.author(mistake)
+    @rule(mistake=at_most_one_mistake(*FENCE_MISTAKES, *NUMBER_MISTAKES, "another parent"), body=BODIES)
+    def seal_with_payload(self, *, mistake, body) -> None:
+        epoch, node = self.epoch_and_node(mistake)
         number = self.height_of(mistake)
         parent_hash = self.parent_of(number, mistake)
         block_hash = hash_of("fallback", number, body)
         new = number == self.height + 1 and parent_hash == self.chain[-1] and not self.flashblocks(number)
-        again = 0 < number <= self.height and self.chain[number] == block_hash
-        right = self.leads(epoch, node) and (new or again)
-        self.apply(SealBlock(epoch, node, number, parent_hash, block_hash, body), right, new)
-        if right and new:
+        duplicate = 0 < number <= self.height and self.chain[number] == block_hash
+        valid = self.owns_epoch(epoch, node) and (new or duplicate)
+        self.apply(SealWithPayload(epoch, node, number, parent_hash, block_hash, body), valid, new)
+        if valid and new:
             self.chain.append(block_hash)
 
-    @rule(mistake=at_most_one("an epoch too old", "a block nobody has"), depth=st.integers(0, 3), node=NODES)
+    @rule(mistake=at_most_one_mistake("an epoch too old", "a block nobody has"), depth=st.integers(0, 3), node=NODES)
     def rewind(self, *, mistake, depth, node) -> None:
         newest = max(self.claims)
         epoch = newest - 1 if mistake == "an epoch too old" else newest + 1
         number = max(0, self.height - depth)
         block_hash = hash_of("elsewhere") if mistake == "a block nobody has" else self.chain[number]
-        right = mistake is None
-        events = self.apply(Rewind(epoch, node, number, block_hash, "why"), right, right)
-        if right:
-            assert [type(event) for event in events] == [Rewound]
+        valid = mistake is None
+        changes = self.apply(Rewind(epoch, node, number, block_hash, "why"), valid, valid)
+        if valid:
+            assert [type(change) for change in changes] == [ChainRewound]
             self.claims[epoch] = node
             del self.chain[number + 1 :]
             self.committed = {key: value for key, value in self.committed.items() if key[0] <= number}
-            self.meta = {key: value for key, value in self.meta.items() if key <= number}
+            self.payload_ids = {key: value for key, value in self.payload_ids.items() if key <= number}
 
     @rule()
     def restart_from_snapshot(self) -> None:
-        restored = Ledger(0, GENESIS)
-        restored.restore(self.ledger.snapshot())
-        assert restored.snapshot() == self.ledger.snapshot()
-        self.ledger = restored
+        restored = StateMachine(0, GENESIS)
+        restored.restore(self.machine.snapshot())
+        assert restored.snapshot() == self.machine.snapshot()
+        self.machine = restored
 
     @rule()
     def restart_from_log(self) -> None:
-        replayed = Ledger(0, GENESIS)
+        replayed = StateMachine(0, GENESIS)
         for command in self.log:
             replayed.apply(command)
-        assert replayed.snapshot() == self.ledger.snapshot()
+        assert replayed.snapshot() == self.machine.snapshot()
 
     @invariant()
-    def the_ledger_says_what_the_model_knows(self) -> None:
-        if not hasattr(self, "ledger"):
+    def state_matches_model(self) -> None:
+        if not hasattr(self, "machine"):
             return
-        self.ledger.check()
+        self.machine.check_invariants()
         epoch = max(self.claims)
-        assert (self.ledger.epoch, self.ledger.owner) == (epoch, self.claims[epoch])
-        assert self.ledger.head == (self.height, self.chain[-1])
+        assert (self.machine.epoch, self.machine.owner) == (epoch, self.claims[epoch])
+        assert self.machine.head == (self.height, self.chain[-1])
         present = self.flashblocks(self.height + 1)
-        entries = self.ledger.open.entries if self.ledger.open is not None else ()
+        entries = self.machine.open_block.entries if self.machine.open_block is not None else ()
         assert [(entry.block_hash, entry.body) for entry in entries] == present
-        for block in self.ledger.sealed_since(0) or ():
+        for block in self.machine.sealed_since(0) or ():
             assert block.block_hash == self.chain[block.number]
             assert [(entry.block_hash, entry.body) for entry in block.entries] == self.flashblocks(block.number)
 
 
-LedgerAgainstModel.TestCase.settings = settings(max_examples=60, stateful_step_count=60, deadline=None)
-TestLedgerAgainstModel = LedgerAgainstModel.TestCase
+StateMachineAgainstModel.TestCase.settings = settings(max_examples=60, stateful_step_count=60, deadline=None)
+TestStateMachineAgainstModel = StateMachineAgainstModel.TestCase
 
 
 @given(st.binary(max_size=64))
-def test_a_ledger_never_takes_random_bytes_for_a_snapshot_it_cannot_repeat(data):
-    ledger = Ledger(0, GENESIS)
+def test_restoring_random_bytes_fails_cleanly_or_yields_valid_state(data):
+    machine = StateMachine(0, GENESIS)
     try:
-        ledger.restore(data)
+        machine.restore(data)
     except SnapshotError:
-        assert ledger.snapshot() == Ledger(0, GENESIS).snapshot()
+        assert machine.snapshot() == StateMachine(0, GENESIS).snapshot()
     else:
-        ledger.check()
+        machine.check_invariants()

@@ -33,7 +33,7 @@ class CommandError(ValueError):
     """Bytes that are no command of ours (a peer's fault, or a log of another version)."""
 
 
-class Reason(StrEnum):
+class RejectionReason(StrEnum):
     """Why a command was refused; the value is what operators see in logs and metrics."""
 
     MALFORMED = "malformed"
@@ -92,7 +92,7 @@ class Append(msgspec.Struct, frozen=True, tag="a", array_like=True):
     traceparent: str = ""
 
 
-class AppendWhole(Append, frozen=True, tag="w", array_like=True):
+class AppendAndSeal(Append, frozen=True, tag="w", array_like=True):
     """One flashblock that is a whole block, as those that share a second are: committed and sealed at once."""
 
     final: int = 0
@@ -113,7 +113,7 @@ class Seal(msgspec.Struct, frozen=True, tag="s", array_like=True):
     final: int = 0
 
 
-class SealBlock(msgspec.Struct, frozen=True, tag="b", array_like=True):
+class SealWithPayload(msgspec.Struct, frozen=True, tag="b", array_like=True):
     """Seal a fallback block with its whole payload, where no flashblock of that height was committed."""
 
     epoch: int
@@ -139,7 +139,7 @@ class Rewind(msgspec.Struct, frozen=True, tag="r", array_like=True):
     reason: str
 
 
-Command = Claim | Append | AppendWhole | Seal | SealBlock | Rewind
+Command = Claim | Append | AppendAndSeal | Seal | SealWithPayload | Rewind
 
 
 class Accepted(msgspec.Struct, frozen=True):
@@ -148,17 +148,17 @@ class Accepted(msgspec.Struct, frozen=True):
     duplicate: bool = False
 
 
-class Refused(msgspec.Struct, frozen=True):
+class Rejected(msgspec.Struct, frozen=True):
     """The command certainly has no effect, now or later."""
 
-    reason: Reason
+    reason: RejectionReason
     detail: str = ""
 
 
-Answer = Accepted | Refused
+CommandResult = Accepted | Rejected
 
 
-class Unknown(msgspec.Struct, frozen=True):
+class UnknownOutcome(msgspec.Struct, frozen=True):
     """Nobody here knows whether the command took effect: read the ledger under a new epoch before deciding.
 
     `reason` is one of timeout, leadership_lost, leader_changed, discarded, closed.
@@ -167,18 +167,18 @@ class Unknown(msgspec.Struct, frozen=True):
     reason: str
 
 
-Outcome = Answer | Unknown
+ProposalOutcome = CommandResult | UnknownOutcome
 """What becomes of a proposal."""
 
 
-class Claimed(msgspec.Struct, frozen=True):
+class EpochClaimed(msgspec.Struct, frozen=True):
     """`node` owns the ledger from here on; appends of older epochs are refused."""
 
     epoch: int
     node: str
 
 
-class Appended(msgspec.Struct, frozen=True):
+class FlashblockAppended(msgspec.Struct, frozen=True):
     """A flashblock was committed: it may be published by the owner and applied by everybody else."""
 
     epoch: int
@@ -193,7 +193,7 @@ class Appended(msgspec.Struct, frozen=True):
     traceparent: str = ""
 
 
-class Sealed(msgspec.Struct, frozen=True):
+class BlockSealed(msgspec.Struct, frozen=True):
     """A block became the head; read its contents with `sealed(number)`. `fallback`: it has no flashblocks."""
 
     epoch: int
@@ -203,7 +203,7 @@ class Sealed(msgspec.Struct, frozen=True):
     fallback: bool
 
 
-class Rewound(msgspec.Struct, frozen=True):
+class ChainRewound(msgspec.Struct, frozen=True):
     """The head is this earlier block again, and `node` owns the ledger: a claim that takes back what came after it."""
 
     epoch: int
@@ -213,7 +213,7 @@ class Rewound(msgspec.Struct, frozen=True):
     reason: str
 
 
-class Restored(msgspec.Struct, frozen=True):
+class SnapshotRestored(msgspec.Struct, frozen=True):
     """The ledger was replaced by a snapshot (this node was far behind, or restarted): read it anew."""
 
     epoch: int
@@ -222,7 +222,7 @@ class Restored(msgspec.Struct, frozen=True):
     block_hash: bytes
 
 
-Event = Claimed | Appended | Sealed | Rewound | Restored
+StateChange = EpochClaimed | FlashblockAppended | BlockSealed | ChainRewound | SnapshotRestored
 
 _encoder = msgspec.msgpack.Encoder()
 _decoder: msgspec.msgpack.Decoder[Command] = msgspec.msgpack.Decoder(Command)

@@ -1,0 +1,509 @@
+"""The replicated state machine: which flashblocks and blocks the majority committed, and under whose epoch.
+
+Pure and deterministic: every node applies the same commands in the same order and gets the same answers and
+the same snapshot bytes. Every rule is checked here, so no timing, partition or stale leader can get around it:
+
+- an epoch is claimed once and only grows; every later command carries it (the fence);
+- a flashblock is accepted only as the next index of the open block, or as index 0 on the sealed head;
+- what is committed at (number, index) never changes (no equivocation);
+- a block is sealed only with exactly the flashblocks committed for it, or by the one that is all of it;
+- there is one way back, `Rewind`: by a majority's explicit word, as a new epoch, to a head it still knows.
+
+The visible state is one frozen `LedgerView`, replaced as a whole by each command: another thread may keep and
+read it without a lock, and a snapshot can be written while commands go on.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from typing import Final
+
+import msgspec
+
+from flashblocks.replicated_state.commands import (
+    ENTRY_SIZE_BYTES_MAX,
+    EPOCH_STEP_MAX,
+    HASH_BYTES,
+    NODE_NAME_BYTES_MAX,
+    NUMBER_MAX,
+    PAYLOAD_ID_BYTES,
+    REASON_CHARACTERS_MAX,
+    TRACE_CONTEXT_CHARACTERS_MAX,
+    Accepted,
+    Append,
+    AppendAndSeal,
+    BlockSealed,
+    ChainRewound,
+    Claim,
+    Command,
+    CommandError,
+    CommandResult,
+    EpochClaimed,
+    FlashblockAppended,
+    Rejected,
+    RejectionReason,
+    Rewind,
+    Seal,
+    SealWithPayload,
+    SnapshotRestored,
+    StateChange,
+    decode_command,
+    encode_command,
+)
+from flashblocks.replicated_state.state import (
+    RECENT_HASHES_MAX,
+    REWOUND_HASHES_MAX,
+    SEALED_BLOCKS_MAX,
+    SEALED_BYTES_MAX,
+    FlashblockEntry,
+    OpenBlock,
+    ReplicatedState,
+    SealedBlock,
+    SnapshotError,
+    check_digests,
+    check_state_invariants,
+    read_snapshot,
+    snapshot_parts,
+)
+from flashblocks.wire.base_time import BLOCKS_IN_TWO_SECONDS
+from flashblocks.wire.frames import RewindFrame, with_rewind
+from flashblocks.wire.payload_id import era_after
+
+__all__ = [
+    "ENTRY_SIZE_BYTES_MAX",
+    "Accepted",
+    "Append",
+    "AppendAndSeal",
+    "BlockSealed",
+    "ChainRewound",
+    "Claim",
+    "Command",
+    "CommandError",
+    "CommandResult",
+    "EpochClaimed",
+    "FlashblockAppended",
+    "FlashblockEntry",
+    "OpenBlock",
+    "Rejected",
+    "RejectionReason",
+    "ReplicatedState",
+    "Rewind",
+    "Seal",
+    "SealWithPayload",
+    "SealedBlock",
+    "SnapshotError",
+    "SnapshotRestored",
+    "StateChange",
+    "StateMachine",
+    "decode_command",
+    "encode_command",
+]
+
+FLASHBLOCKS_PER_BLOCK_MAX: Final = 256
+
+
+ApplyResult = tuple[CommandResult, tuple[StateChange, ...]]
+
+
+class StateMachine:
+    """The state machine. `apply` is its only door; `genesis` is the head before the first block."""
+
+    def __init__(self, genesis_number: int, genesis_hash: bytes) -> None:
+        self._genesis = genesis_number, genesis_hash
+        self._state = ReplicatedState(0, "", genesis_number, genesis_hash, None, (), recent_hashes=(genesis_hash,))
+        self._sealed_bytes = 0
+
+    @property
+    def state(self) -> ReplicatedState:
+        """The current state, frozen."""
+        return self._state
+
+    @property
+    def epoch(self) -> int:
+        """The newest claimed epoch; 0 before the first claim."""
+        return self._state.epoch
+
+    @property
+    def owner(self) -> str:
+        """The node that claimed the epoch; empty before the first claim."""
+        return self._state.owner
+
+    @property
+    def head(self) -> tuple[int, bytes]:
+        """Number and hash of the newest sealed block."""
+        return self._state.head
+
+    @property
+    def open_block(self) -> OpenBlock | None:
+        """The block being built, or None between a seal and the next index 0."""
+        return self._state.open_block
+
+    def sealed_block(self, number: int) -> SealedBlock | None:
+        """See `LedgerView.sealed`."""
+        return self._state.sealed_block(number)
+
+    def sealed_since(self, number: int) -> tuple[SealedBlock, ...] | None:
+        """See `LedgerView.sealed_since`."""
+        return self._state.sealed_since(number)
+
+    def apply(self, command: Command) -> ApplyResult:
+        """Carry out one committed command: the proposer's answer, and what every node's shell is told."""
+        if isinstance(command, Claim):
+            return self._claim(command)
+        if isinstance(command, Rewind):
+            return self._rewind(command)
+        fence = self._check_fencing(command)
+        if fence is not None:
+            return fence
+        if isinstance(command, Append):
+            return self._append(command)
+        if isinstance(command, Seal):
+            return self._seal(command)
+        return self._seal_with_payload(command)
+
+    def _claim(self, claim: Claim) -> ApplyResult:
+        if (claim.epoch, claim.node) == (self._state.epoch, self._state.owner) != (0, ""):
+            return _DUPLICATE
+        rejection = self._validate_new_epoch(claim)
+        if rejection is not None:
+            return rejection
+        self._state = msgspec.structs.replace(self._state, epoch=claim.epoch, owner=claim.node)
+        return Accepted(), (EpochClaimed(claim.epoch, claim.node),)
+
+    def _validate_new_epoch(self, command: Claim | Rewind) -> ApplyResult | None:
+        state, epoch = self._state, command.epoch
+        if not 0 < epoch <= NUMBER_MAX or not 0 < len(command.node.encode()) <= NODE_NAME_BYTES_MAX:
+            return _reject(RejectionReason.MALFORMED, "epoch or node name out of range")
+        if epoch <= state.epoch:
+            return _reject(RejectionReason.STALE_EPOCH, f"epoch {epoch} is not above {state.epoch} of {state.owner}")
+        if epoch - state.epoch > EPOCH_STEP_MAX:
+            return _reject(
+                RejectionReason.EPOCH_TOO_FAR, f"epoch {epoch} is more than {EPOCH_STEP_MAX} above {state.epoch}"
+            )
+        return None
+
+    def _rewind(self, command: Rewind) -> ApplyResult:
+        state = self._state
+        if state.rewinds[-1:] == (_to_rewind_frame(command, state.era),) and state.owner == command.node:
+            return _DUPLICATE
+        rejection = self._validate_new_epoch(command)
+        if rejection is not None:
+            return rejection
+        if not 0 < len(command.reason) <= REASON_CHARACTERS_MAX or len(command.block_hash) != HASH_BYTES:
+            return _reject(RejectionReason.MALFORMED, f"a reason of 1 to {REASON_CHARACTERS_MAX} characters and a hash")
+        if (
+            not state.is_canonical(command.number, command.block_hash)
+            and (command.number, command.block_hash) != self._genesis
+        ):
+            return _reject(
+                RejectionReason.UNKNOWN_HEAD, f"block {command.number} is not the head or one of the kept blocks"
+            )
+        if command.number < state.finalized_number:
+            return _reject(RejectionReason.BELOW_FINAL, f"block {state.finalized_number} is final")
+        return self.apply_rewind(command)
+
+    def apply_rewind(self, command: Rewind) -> ApplyResult:
+        """Carry out a rewind that was accepted, here or by a majority."""
+        state = self._state
+        kept = tuple(block for block in state.sealed_blocks if block.number <= command.number)
+        rewound_hashes = (*state.rewound_hashes, *(block.block_hash for block in state.sealed_blocks[len(kept) :]))
+        rewind_frame = _to_rewind_frame(command, era_after(state.rewind_count + 1))
+        self._sealed_bytes = sum(block.size_bytes for block in kept)
+        self._state = msgspec.structs.replace(
+            state,
+            epoch=command.epoch,
+            owner=command.node,
+            head_number=command.number,
+            head_hash=command.block_hash,
+            open_block=None,
+            sealed_blocks=kept,
+            rewinds=with_rewind(state.rewinds, rewind_frame),
+            rewind_count=state.rewind_count + 1,
+            rewound_hashes=rewound_hashes[-REWOUND_HASHES_MAX * self._retention_factor :],
+            recent_hashes=state.recent_hashes[: max(0, len(state.recent_hashes) - (state.head_number - command.number))]
+            or (command.block_hash,),
+        )
+        change = ChainRewound(command.epoch, command.node, command.number, command.block_hash, command.reason)
+        return Accepted(), (change,)
+
+    def _check_fencing(self, command: Append | Seal | SealWithPayload) -> ApplyResult | None:
+        state = self._state
+        if command.epoch < state.epoch:
+            return _reject(
+                RejectionReason.STALE_EPOCH, f"epoch {command.epoch} ended, {state.owner} claimed {state.epoch}"
+            )
+        if command.epoch > state.epoch:
+            return _reject(
+                RejectionReason.UNCLAIMED_EPOCH, f"epoch {command.epoch} was never claimed, current is {state.epoch}"
+            )
+        if command.node != state.owner:
+            return _reject(
+                RejectionReason.WRONG_OWNER, f"epoch {state.epoch} belongs to {state.owner}, not {command.node}"
+            )
+        return None
+
+    def _append(self, command: Append) -> ApplyResult:
+        malformed = _validate_append_fields(command)
+        if malformed is not None:
+            return malformed
+        state = self._state
+        if command.number <= state.head_number:
+            return self._append_below_head(command)
+        if state.open_block is not None:
+            return self._extend_block(state.open_block, command)
+        result, changes = self._start_block(command)
+        if self._state.open_block is not None and isinstance(command, AppendAndSeal):
+            _, sealed = self._advance_head(
+                _to_sealed_block(self._state.open_block, command), command.final, single_flashblock=True
+            )
+            changes += sealed
+        return result, changes
+
+    def _append_below_head(self, command: Append) -> ApplyResult:
+        """The height is sealed: only a repetition of what was committed there is fine."""
+        block = self._state.sealed_block(command.number)
+        if block is None:
+            return _reject(RejectionReason.WRONG_NUMBER, f"block {command.number} is sealed and no longer kept")
+        if block.payload_id != command.payload_id:
+            return _reject(RejectionReason.ALREADY_SEALED, f"block {command.number} is sealed with another payload")
+        if command.index >= len(block.entries):
+            return _reject(
+                RejectionReason.ALREADY_SEALED,
+                f"block {command.number} is sealed with {len(block.entries)} flashblocks",
+            )
+        return _check_duplicate(block.entries[command.index], command)
+
+    def _start_block(self, command: Append) -> ApplyResult:
+        state = self._state
+        if command.number != state.head_number + 1:
+            return _reject(
+                RejectionReason.WRONG_NUMBER, f"block {command.number} does not follow head {state.head_number}"
+            )
+        if command.parent_hash != state.head_hash:
+            return _reject(
+                RejectionReason.WRONG_PARENT, f"parent {command.parent_hash.hex()} is not head {state.head_hash.hex()}"
+            )
+        if command.index != 0:
+            return _reject(
+                RejectionReason.INDEX_GAP, f"index {command.index} where block {command.number} has none yet"
+            )
+        opened = OpenBlock(command.number, command.payload_id, command.parent_hash, (_to_entry(command),))
+        self._state = msgspec.structs.replace(state, open_block=opened)
+        return Accepted(), (_to_appended_change(command),)
+
+    def _extend_block(self, block: OpenBlock, command: Append) -> ApplyResult:
+        if command.number == block.number + 1:
+            return _reject(RejectionReason.NOT_SEALED, f"block {block.number} is still open")
+        if command.number != block.number:
+            return _reject(RejectionReason.WRONG_NUMBER, f"block {block.number} is open, not {command.number}")
+        if command.payload_id != block.payload_id:
+            return _reject(
+                RejectionReason.OTHER_PAYLOAD, f"block {block.number} is open with payload {block.payload_id.hex()}"
+            )
+        if command.parent_hash != block.parent_hash:
+            return _reject(
+                RejectionReason.WRONG_PARENT, f"block {block.number} was opened on {block.parent_hash.hex()}"
+            )
+        if command.index < len(block.entries):
+            return _check_duplicate(block.entries[command.index], command)
+        if command.index > len(block.entries):
+            return _reject(
+                RejectionReason.INDEX_GAP, f"index {command.index} after {block.last_index} in block {block.number}"
+            )
+        if command.index >= FLASHBLOCKS_PER_BLOCK_MAX:
+            return _reject(RejectionReason.TOO_MANY_FLASHBLOCKS, f"at most {FLASHBLOCKS_PER_BLOCK_MAX} per block")
+        longer = msgspec.structs.replace(block, entries=(*block.entries, _to_entry(command)))
+        self._state = msgspec.structs.replace(self._state, open_block=longer)
+        return Accepted(), (_to_appended_change(command),)
+
+    def _seal(self, command: Seal) -> ApplyResult:
+        state = self._state
+        if self._is_sealed_as(command.number, command.block_hash):
+            return _DUPLICATE
+        if command.number <= state.head_number:
+            return _reject(
+                RejectionReason.ALREADY_SEALED, f"block {command.number} is sealed, head is {state.head_number}"
+            )
+        block = state.open_block
+        if block is None or command.number != block.number:
+            return _reject(RejectionReason.NOT_OPEN, f"block {command.number} has no committed flashblock")
+        if command.payload_id != block.payload_id:
+            return _reject(
+                RejectionReason.OTHER_PAYLOAD, f"block {block.number} is open with payload {block.payload_id.hex()}"
+            )
+        if (command.last_index, command.block_hash) != (block.last_index, block.block_hash):
+            committed = f"{block.last_index} with hash {block.block_hash.hex()}"
+            return _reject(
+                RejectionReason.PREFIX_MISMATCH, f"seal names index {command.last_index}, committed is {committed}"
+            )
+        return self._advance_head(_to_sealed_block(block, command), command.final)
+
+    def _seal_with_payload(self, command: SealWithPayload) -> ApplyResult:
+        malformed = _validate_payload_seal_fields(command)
+        if malformed is not None:
+            return malformed
+        state = self._state
+        if self._is_sealed_as(command.number, command.block_hash):
+            return _DUPLICATE
+        if command.number <= state.head_number:
+            return _reject(
+                RejectionReason.ALREADY_SEALED, f"block {command.number} is sealed, head is {state.head_number}"
+            )
+        if state.open_block is not None:
+            committed = f"block {state.open_block.number} has flashblocks 0..{state.open_block.last_index}"
+            return _reject(RejectionReason.FLASHBLOCKS_COMMITTED, f"{committed}; seal exactly these")
+        if command.number != state.head_number + 1:
+            return _reject(
+                RejectionReason.WRONG_NUMBER, f"block {command.number} does not follow head {state.head_number}"
+            )
+        if command.parent_hash != state.head_hash:
+            return _reject(
+                RejectionReason.WRONG_PARENT, f"parent {command.parent_hash.hex()} is not head {state.head_hash.hex()}"
+            )
+        sealed = SealedBlock(
+            number=command.number,
+            block_hash=command.block_hash,
+            parent_hash=command.parent_hash,
+            payload_id=None,
+            entries=(),
+            payload=command.payload,
+            epoch=command.epoch,
+            node=command.node,
+        )
+        return self._advance_head(sealed, command.final)
+
+    def _is_sealed_as(self, number: int, block_hash: bytes) -> bool:
+        if (number, block_hash) == self._state.head:
+            return True
+        block = self._state.sealed_block(number)
+        return block is not None and block.block_hash == block_hash
+
+    @property
+    def _retention_factor(self) -> int:
+        """How many blocks there are in two seconds, as far as what is kept of them tells."""
+        many = len(self._state.sealed_blocks) > SEALED_BLOCKS_MAX or len(self._state.recent_hashes) > RECENT_HASHES_MAX
+        return BLOCKS_IN_TWO_SECONDS if many else 1
+
+    def _advance_head(self, block: SealedBlock, final: int, *, single_flashblock: bool = False) -> ApplyResult:
+        factor = BLOCKS_IN_TWO_SECONDS if single_flashblock else self._retention_factor
+        blocks_max, heads_max = SEALED_BLOCKS_MAX * factor, RECENT_HASHES_MAX * factor
+        kept = [*self._state.sealed_blocks, block]
+        self._sealed_bytes += block.size_bytes
+        drop = 0
+        while len(kept) - drop > 1 and (len(kept) - drop > blocks_max or self._sealed_bytes > SEALED_BYTES_MAX):
+            self._sealed_bytes -= kept[drop].size_bytes
+            drop += 1
+        self._state = msgspec.structs.replace(
+            self._state,
+            head_number=block.number,
+            head_hash=block.block_hash,
+            open_block=None,
+            sealed_blocks=tuple(kept[drop:]),
+            finalized_number=max(self._state.finalized_number, min(final, block.number)),
+            rewound_hashes=tuple(gone for gone in self._state.rewound_hashes if gone != block.block_hash),
+            recent_hashes=(*self._state.recent_hashes, block.block_hash)[-heads_max:],
+        )
+        return Accepted(), (BlockSealed(block.epoch, block.node, block.number, block.block_hash, block.fallback),)
+
+    def snapshot(self) -> bytes:
+        """The whole state as deterministic bytes: equal states have equal snapshots on every node."""
+        return b"".join(snapshot_parts(self._state))
+
+    def restore(self, snapshot: bytes) -> SnapshotRestored:
+        """Replace the state by a snapshot's; raises SnapshotError and changes nothing if it is none."""
+        state = read_snapshot(snapshot)
+        try:
+            check_state_invariants(state)
+        except AssertionError as error:
+            raise SnapshotError("snapshot decodes to a state that breaks the ledger's invariants") from error
+        self._state = state
+        self._sealed_bytes = sum(block.size_bytes for block in state.sealed_blocks)
+        return SnapshotRestored(state.epoch, state.owner, state.head_number, state.head_hash)
+
+    def check_invariants(self) -> None:
+        """Raise AssertionError if an invariant is broken; used by tests and the simulator after every command."""
+        check_state_invariants(self._state)
+        check_digests(self._state)
+        assert self._sealed_bytes == sum(block.size_bytes for block in self._state.sealed_blocks)
+
+
+_DUPLICATE: Final[ApplyResult] = (Accepted(duplicate=True), ())
+
+
+def _reject(reason: RejectionReason, detail: str) -> ApplyResult:
+    return Rejected(reason, detail), ()
+
+
+def _validate_append_fields(command: Append) -> ApplyResult | None:
+    sizes = (len(command.payload_id), len(command.parent_hash), len(command.block_hash), len(command.digest))
+    if sizes != (PAYLOAD_ID_BYTES, HASH_BYTES, HASH_BYTES, HASH_BYTES):
+        return _reject(RejectionReason.MALFORMED, f"payload id, parent, block hash and digest have {sizes} bytes")
+    if command.index < 0 or not 0 <= command.number <= NUMBER_MAX or not command.body:
+        return _reject(RejectionReason.MALFORMED, "number or index out of range, or no body")
+    if len(command.body) > ENTRY_SIZE_BYTES_MAX:
+        return _reject(RejectionReason.TOO_LARGE, f"{len(command.body)} bytes, at most {ENTRY_SIZE_BYTES_MAX}")
+    if len(command.traceparent) > TRACE_CONTEXT_CHARACTERS_MAX:
+        return _reject(RejectionReason.TOO_LARGE, f"a trace context of {len(command.traceparent)} characters")
+    if hashlib.sha256(command.body).digest() != command.digest:
+        return _reject(RejectionReason.WRONG_DIGEST, f"digest {command.digest.hex()} is not the body's")
+    return None
+
+
+def _validate_payload_seal_fields(command: SealWithPayload) -> ApplyResult | None:
+    sizes = (len(command.parent_hash), len(command.block_hash))
+    if sizes != (HASH_BYTES, HASH_BYTES) or not 0 <= command.number <= NUMBER_MAX or not command.payload:
+        return _reject(RejectionReason.MALFORMED, f"parent and block hash have {sizes} bytes, or no payload")
+    if len(command.payload) > ENTRY_SIZE_BYTES_MAX:
+        return _reject(RejectionReason.TOO_LARGE, f"{len(command.payload)} bytes, at most {ENTRY_SIZE_BYTES_MAX}")
+    return None
+
+
+def _to_rewind_frame(command: Rewind, era: int) -> RewindFrame:
+    return RewindFrame(command.epoch, command.number, command.block_hash, era, command.reason)
+
+
+def _to_sealed_block(block: OpenBlock, command: Seal | AppendAndSeal) -> SealedBlock:
+    return SealedBlock(
+        number=block.number,
+        block_hash=block.block_hash,
+        parent_hash=block.parent_hash,
+        payload_id=block.payload_id,
+        entries=block.entries,
+        payload=None,
+        epoch=command.epoch,
+        node=command.node,
+    )
+
+
+def _check_duplicate(entry: FlashblockEntry, command: Append) -> ApplyResult:
+    if (entry.digest, entry.block_hash) == (command.digest, command.block_hash):
+        return _DUPLICATE
+    committed = f"{entry.digest.hex()} was committed in epoch {entry.epoch}"
+    return _reject(RejectionReason.CONFLICTING_DIGEST, f"block {command.number} index {command.index}: {committed}")
+
+
+def _to_entry(command: Append) -> FlashblockEntry:
+    return FlashblockEntry(
+        index=command.index,
+        block_hash=command.block_hash,
+        digest=command.digest,
+        body=command.body,
+        epoch=command.epoch,
+        node=command.node,
+        traceparent=command.traceparent,
+    )
+
+
+def _to_appended_change(command: Append) -> FlashblockAppended:
+    return FlashblockAppended(
+        epoch=command.epoch,
+        node=command.node,
+        payload_id=command.payload_id,
+        number=command.number,
+        index=command.index,
+        parent_hash=command.parent_hash,
+        block_hash=command.block_hash,
+        digest=command.digest,
+        body=command.body,
+        traceparent=command.traceparent,
+    )

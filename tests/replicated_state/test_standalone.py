@@ -1,0 +1,113 @@
+"""The ledger that goes on without a majority: what it begins with, whose word it takes, how it is taken back."""
+
+from flashblocks.replicated_state.standalone import StandaloneStateMachine, append_commands_for, seal_command_for
+from flashblocks.replicated_state.state_machine import (
+    Accepted,
+    BlockSealed,
+    Claim,
+    EpochClaimed,
+    FlashblockAppended,
+    RejectionReason,
+    StateMachine,
+)
+from tests.replicated_state.test_state_machine import TWO, append, fallback, hash_of, machine_with
+from tests.replicated_state.test_state_machine import seal as sealing
+
+
+def machine_with_open_block() -> StateMachine:
+    """Block 1 is sealed, block 2 has its indices 0 and 1."""
+    parent = hash_of("block 1.0")
+    second = [append(2, index, payload=TWO, parent=parent) for index in (0, 1)]
+    return machine_with(append(), sealing(), *second)
+
+
+def next_append(index: int, epoch: int = 1, node: str = "a", body: bytes | None = None):
+    return append(2, index, payload=TWO, parent=hash_of("block 1.0"), epoch=epoch, node=node, body=body)
+
+
+def test_continues_open_block_in_same_epoch_as_new_owner() -> None:
+    standalone = StandaloneStateMachine(machine_with_open_block().state, [], "b")
+    assert (standalone.state.epoch, standalone.state.owner, standalone.state.open_block.last_index) == (1, "b", 1)
+    result, changes = standalone.apply(next_append(2, epoch=99, node="whoever"))
+    assert result == Accepted()
+    assert [
+        (change.epoch, change.node, change.index) for change in changes if isinstance(change, FlashblockAppended)
+    ] == [(1, "b", 2)]
+    assert standalone.apply(next_append(1, body=b"another"))[0].reason is RejectionReason.CONFLICTING_DIGEST
+
+
+def test_includes_uncommitted_entries_of_local_log() -> None:
+    standalone = StandaloneStateMachine(
+        machine_with_open_block().state, [next_append(2), Claim(7, "c"), next_append(3, epoch=7, node="c")], "b"
+    )
+    assert standalone.state.open_block.last_index == 3
+    assert (standalone.epoch, standalone.state.epoch, standalone.state.owner) == (7, 7, "b")
+
+
+def test_uses_first_epoch_when_no_leader_was_ever_elected() -> None:
+    standalone = StandaloneStateMachine(StateMachine(0, b"\0" * 32).state, [], "b")
+    assert standalone.state.epoch == 1
+    assert standalone.apply(append())[0] == Accepted()
+
+
+def test_quorum_that_commits_standalone_blocks_reaches_same_chain() -> None:
+    quorum = machine_with_open_block()
+    standalone = StandaloneStateMachine(quorum.state, [], "b")
+    standalone.apply(next_append(2))
+    standalone.apply(sealing(2, 2, payload=TWO))
+    standalone.apply(append(3, parent=hash_of("block 2.2")))
+    quorum.apply(Claim(5, "b"))
+    block = standalone.sealed_block(2)
+    assert block is not None
+    for command in [
+        *append_commands_for(block, 5, "b"),
+        seal_command_for(block, 5, "b"),
+        *append_commands_for(standalone.state.open_block, 5, "b"),
+    ]:
+        assert isinstance(quorum.apply(command)[0], Accepted), command
+        quorum.check_invariants()
+    assert quorum.head == standalone.state.head
+    assert quorum.open_block.block_hash == standalone.state.open_block.block_hash
+    assert quorum.epoch == 5
+
+
+def test_first_standalone_block_is_never_evicted() -> None:
+    standalone = StandaloneStateMachine(machine_with(append()).state, [], "b")
+    standalone.apply(append(1, 1))
+    standalone.apply(sealing(1, 1))
+    parent = hash_of("block 1.1")
+    for number in range(2, 300):
+        assert standalone.apply(fallback(number, parent=parent))[0] == Accepted()
+        parent = hash_of(f"fallback {number}")
+    assert standalone.state.sealed_block(1) is None
+    assert len(standalone.sealed_block(1).entries) == 2
+
+
+def test_detects_whether_quorum_changes_are_consistent() -> None:
+    quorum = machine_with_open_block()
+    standalone = StandaloneStateMachine(quorum.state, [next_append(2)], "b")
+    standalone.apply(sealing(2, 2, payload=TWO))
+    late = quorum.apply(next_append(2))[1]
+    assert [standalone.is_consistent_with(change) for change in late] == [True]
+    other = machine_with_open_block().apply(next_append(2, body=b"another"))[1]
+    assert [standalone.is_consistent_with(change) for change in other] == [False]
+    sealed = quorum.apply(sealing(2, 2, payload=TWO))[1]
+    assert [standalone.is_consistent_with(change) for change in sealed] == [True]
+    assert not standalone.is_consistent_with(BlockSealed(1, "a", 2, b"x" * 32, False))
+    assert standalone.is_consistent_with(BlockSealed(1, "a", 1, hash_of("block 1.0"), False))
+    assert not standalone.is_consistent_with(EpochClaimed(2, "c"))
+    assert standalone.is_consistent_with(EpochClaimed(1, "a")), "who led before"
+    beyond = quorum.apply(append(3, parent=hash_of("block 2.2")))[1]
+    assert [standalone.is_consistent_with(change) for change in beyond] == [False]
+
+
+def test_can_reset_to_block_known_only_to_execution_client() -> None:
+    standalone = StandaloneStateMachine(machine_with_open_block().state, [], "b")
+    standalone.reset_to_block(9, hash_of("block 9"))
+    assert (
+        standalone.state.head_number,
+        standalone.state.open_block,
+        standalone.state.epoch,
+        standalone.state.owner,
+    ) == (9, None, 1, "b")
+    assert standalone.apply(append(10, parent=hash_of("block 9")))[0] == Accepted()
