@@ -253,11 +253,11 @@ def rollup_of(genesis: dict[str, Any], block_time_s: int) -> dict[str, Any]:
     from flashblocks.execution.block.genesis import load_genesis
     from flashblocks.l1.headers import SEED
     from flashblocks.op_node.l1 import SimulatedL1, read_origin
-    from flashblocks.op_node.rollup import rollup_config
+    from flashblocks.op_node.rollup import rollup_config_from_genesis
 
     _, block, _ = load_genesis(genesis)
     l1 = SimulatedL1(SEED.encode(), block.header.timestamp, origin=read_origin(genesis))
-    return rollup_config(genesis, block.header.hash, l1.first.id, block_time_s).to_json()
+    return rollup_config_from_genesis(genesis, block.header.hash, l1.first_block.id, block_time_s).to_json()
 
 
 def write_secret(path: Path) -> None:

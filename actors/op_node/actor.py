@@ -24,10 +24,10 @@ from flashblocks.actors.op_node.rpc import OpNodeRpc
 from flashblocks.actors.op_node.settings import Settings
 from flashblocks.actors.op_node.trace import OpNodeTrace
 from flashblocks.execution.block.genesis_files import check_genesis
-from flashblocks.op_node.core import Core
-from flashblocks.op_node.facts import HeadDoubted
+from flashblocks.op_node.core import OpNodeCore
+from flashblocks.op_node.events import HeadInvalidatedEvent
 from flashblocks.op_node.l1 import SimulatedL1, read_origin
-from flashblocks.op_node.rollup import RollupConfig, read_rollup_json, rollup_config
+from flashblocks.op_node.rollup import RollupConfig, read_rollup_json, rollup_config_from_genesis
 from flashblocks.wire.files import number_of, read_json
 from flashblocks.wire.hexadecimal import to_int
 
@@ -45,8 +45,8 @@ class OpNode:
         self.settings, self.log = settings, log
         config, l1 = chain or chain_of(settings)
         starts_itself = not settings.sequencer_stopped and not settings.conductor_enabled
-        self.core = Core(config, l1, settings.sealing_duration_ms / 1000, starts_itself)
-        self.core.driver.skips_lost_time = settings.rewindable
+        self.core = OpNodeCore(config, l1, settings.sealing_duration_ms / 1000, starts_itself)
+        self.core.driver.skips_missed_slots = settings.rewindable
         secret = read_jwt_secret(settings.jwt_secret_path)
         self._engine = EngineClient(platform.rpc_client(settings.engine_url, jwt_secret=secret))
         self._conductor = platform.rpc_client(
@@ -87,7 +87,7 @@ class OpNode:
         self._engine_lifeline.start()
         for lifeline in self._peer_lifelines:
             lifeline.start()
-        self._driver.tell(HeadDoubted())
+        self._driver.tell(HeadInvalidatedEvent())
         async with asyncio.TaskGroup() as group:
             group.create_task(self._driver.tasks.wait())
             group.create_task(self._deposits.catch_up())
@@ -131,7 +131,7 @@ class OpNode:
     def _on_engine(self, up: bool) -> None:
         self.log.info("engine up" if up else "engine down", url=self.settings.engine_url)
         if up:
-            self._driver.tell(HeadDoubted())
+            self._driver.tell(HeadInvalidatedEvent())
 
     def _probes(self) -> Probes:
         if self.core.head is None:
@@ -155,6 +155,6 @@ def _chain_in(file: Any, settings: Settings) -> tuple[RollupConfig, SimulatedL1]
     begins_at = read_begin(settings.genesis_path) or made_at
     l1 = SimulatedL1(settings.l1_seed.encode(), begins_at, origin=read_origin(file))
     if rollup:
-        return read_rollup_json(file, l1.first.id, begins_at), l1
+        return read_rollup_json(file, l1.first_block.id, begins_at), l1
     genesis_hash = read_genesis_hash(settings.genesis_hash, settings.genesis_path)
-    return rollup_config(file, genesis_hash, l1.first.id, settings.block_time_s, begins_at), l1
+    return rollup_config_from_genesis(file, genesis_hash, l1.first_block.id, settings.block_time_s, begins_at), l1

@@ -16,8 +16,8 @@ from typing import Any
 import orjson
 
 from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused, RpcUnknown
-from flashblocks.op_node.deposits import DepositRefused, UserDeposit
-from flashblocks.op_node.facts import DepositPlaced
+from flashblocks.op_node.deposits import DepositRejected, UserDeposit
+from flashblocks.op_node.events import DepositAddedEvent
 from flashblocks.op_node.l1 import SimulatedL1
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int
 
@@ -38,7 +38,7 @@ class DepositBook:
         peers: list[RpcClient],
         data_dir: str,
         beat_time: Callable[[], float],
-        tell: Callable[[DepositPlaced], None],
+        tell: Callable[[DepositAddedEvent], None],
         log: Any,
     ) -> None:
         self._l1, self._peers, self._beat_time, self._tell, self._log = l1, peers, beat_time, tell, log
@@ -51,8 +51,8 @@ class DepositBook:
         for line in self._path.read_bytes().splitlines():
             try:
                 number, deposit_id, deposit = _from_json(orjson.loads(line))
-                self._l1.place(number, deposit_id, deposit)
-            except (orjson.JSONDecodeError, WireError, DepositRefused) as error:
+                self._l1.add_deposit(number, deposit_id, deposit)
+            except (orjson.JSONDecodeError, WireError, DepositRejected) as error:
                 self._log.warning("deposit left out", error=str(error))
 
     async def catch_up(self) -> None:
@@ -67,7 +67,7 @@ class DepositBook:
         try:
             for obj in await peer.call("flashblocks_deposits", quantity(since), timeout_s=TELL_S_MAX):
                 self._keep(*_from_json(obj))
-        except (RpcRefused, RpcUnknown, WireError, DepositRefused) as error:
+        except (RpcRefused, RpcUnknown, WireError, DepositRejected) as error:
             self._log.debug("peer has no deposits for us", peer=peer.url, error=str(error))
             return False
         return True
@@ -113,9 +113,9 @@ class DepositBook:
         await asyncio.gather(*(peer.close() for peer in self._peers))
 
     def _keep(self, number: int, deposit_id: bytes, deposit: UserDeposit) -> bool:
-        new = self._l1.place(number, deposit_id, deposit)
+        new = self._l1.add_deposit(number, deposit_id, deposit)
         if new:
-            self._tell(DepositPlaced(number, deposit_id, deposit))
+            self._tell(DepositAddedEvent(number, deposit_id, deposit))
         if new and self._path is not None:
             self._path.parent.mkdir(parents=True, exist_ok=True)
             with open(self._path, "ab") as file:

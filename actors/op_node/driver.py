@@ -17,40 +17,40 @@ from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused, RpcUnknown
 from flashblocks.actors.op_node.gossip import Gossip
 from flashblocks.actors.op_node.trace import OpNodeTrace
-from flashblocks.op_node.core import Core
+from flashblocks.op_node.core import OpNodeCore
 from flashblocks.op_node.driver import (
-    AskOpenBlock,
-    Commit,
-    Insert,
-    NothingOpen,
+    CommitPayloadAction,
+    InsertPayloadAction,
+    NoOpenBlock,
     OpenBlock,
-    SealBlock,
-    StartBuild,
-    Step,
+    QueryOpenBlockAction,
+    SealBlockAction,
+    SequencerStep,
+    StartBuildAction,
 )
-from flashblocks.op_node.facts import (
-    Answer,
-    AskLeader,
-    Decision,
-    DepositsForced,
-    Done,
-    DropStep,
-    Fact,
-    Failed,
-    Fetch,
-    GoBack,
-    Import,
-    LookAtHead,
-    LookUp,
-    NoteUncommitted,
-    PayloadArrived,
+from flashblocks.op_node.events import (
+    Action,
+    CancelStepAction,
+    CheckLeaderAction,
+    DepositsForcedEvent,
+    Event,
+    FetchPayloadAction,
+    ImportPayloadAction,
+    LogUncommittedAction,
+    LookUpBlockHashAction,
+    PayloadReceivedEvent,
+    RefreshHeadAction,
     Request,
-    StartAsked,
-    StopAsked,
-    Tick,
-    WakeAt,
+    RequestFailedEvent,
+    RequestSucceededEvent,
+    RespondAction,
+    RewindEvent,
+    ScheduleTickAction,
+    StartRequestedEvent,
+    StopRequestedEvent,
+    TickEvent,
 )
-from flashblocks.op_node.references import L2BlockRef, reference_of_block, reference_of_payload
+from flashblocks.op_node.references import L2BlockRef, block_ref_from_json, block_ref_from_payload
 from flashblocks.wire.base_time import is_one_of_many
 from flashblocks.wire.engine import Envelope, PayloadAttributes
 from flashblocks.wire.hexadecimal import WireError, quantity, to_bytes, to_int
@@ -65,7 +65,7 @@ class OpNodeDriver:
 
     def __init__(
         self,
-        core: Core,
+        core: OpNodeCore,
         engine: EngineClient,
         conductor: RpcClient | None,
         backfill: PayloadBackfill,
@@ -80,7 +80,7 @@ class OpNodeDriver:
         self._conductor, self._backfill, self._gossip, self._trace = conductor, backfill, gossip, trace
         self._beat_time, self._reach = platform.beat_time, platform.reach
         self._tokens = itertools.count(1)
-        self._asked: dict[int, tuple[asyncio.Future[Answer], Headers]] = {}
+        self._asked: dict[int, tuple[asyncio.Future[RespondAction], Headers]] = {}
         self._step: asyncio.Task[Any] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._steps = Counter(
@@ -100,48 +100,50 @@ class OpNodeDriver:
 
     # What others ask for: the answer says whether it was refused
 
-    async def start_sequencer(self, block_hash: bytes) -> Answer:
+    async def start_sequencer(self, block_hash: bytes) -> RespondAction:
         """admin_startSequencer."""
-        answer = await self._ask(StartAsked(next(self._tokens), block_hash))
-        if not answer.refusal:
+        answer = await self._ask(StartRequestedEvent(next(self._tokens), block_hash))
+        if not answer.error:
             self.log.info("sequencer starts", hash=block_hash)
         return answer
 
-    async def stop_sequencer(self) -> Answer:
+    async def stop_sequencer(self) -> RespondAction:
         """admin_stopSequencer: answered when what was under way is through, or given up."""
-        answer = await self._ask(StopAsked(next(self._tokens)))
-        if not answer.refusal:
+        answer = await self._ask(StopRequestedEvent(next(self._tokens)))
+        if not answer.error:
             self.log.info("sequencer stopped", block=None if self.core.head is None else self.core.head.number)
         return answer
 
-    async def import_payload(self, envelope: Envelope, before: tuple[Envelope, ...] = ()) -> Answer:
+    async def import_payload(self, envelope: Envelope, before: tuple[Envelope, ...] = ()) -> RespondAction:
         """admin_postUnsafePayload: a committed payload, and those `before` it that the engine has executed."""
         began = time.perf_counter()
-        answer = await self._ask(PayloadArrived(envelope, next(self._tokens), before))
-        outcome = "failed" if answer.arrival is None else answer.arrival.value
+        answer = await self._ask(PayloadReceivedEvent(envelope, next(self._tokens), before))
+        outcome = "failed" if answer.disposition is None else answer.disposition.value
         self._imports.labels(outcome).inc()
-        self._trace.imported(envelope, time.perf_counter() - began, outcome, answer.refusal or None)
+        self._trace.imported(envelope, time.perf_counter() - began, outcome, answer.error or None)
         return answer
 
-    async def go_back(self, number: int, block_hash: bytes) -> Answer:
+    async def go_back(self, number: int, block_hash: bytes) -> RespondAction:
         """The ledger went back to this block."""
-        answer = await self._ask(GoBack(next(self._tokens), number, block_hash))
-        self.log.warning("chain went back", block=number, hash=block_hash, refusal=answer.refusal or None)
+        answer = await self._ask(RewindEvent(next(self._tokens), number, block_hash))
+        self.log.warning("chain went back", block=number, hash=block_hash, refusal=answer.error or None)
         return answer
 
-    async def force(self, transactions: tuple[bytes, ...]) -> Answer:
+    async def force(self, transactions: tuple[bytes, ...]) -> RespondAction:
         """Have these deposits in the next block."""
-        return await self._ask(DepositsForced(next(self._tokens), transactions))
+        return await self._ask(DepositsForcedEvent(next(self._tokens), transactions))
 
-    async def _ask(self, fact: StartAsked | StopAsked | PayloadArrived | GoBack | DepositsForced) -> Answer:
-        future: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
+    async def _ask(
+        self, fact: StartRequestedEvent | StopRequestedEvent | PayloadReceivedEvent | RewindEvent | DepositsForcedEvent
+    ) -> RespondAction:
+        future: asyncio.Future[RespondAction] = asyncio.get_running_loop().create_future()
         self._asked[fact.token] = future, self._trace.passed_on()
         self.tell(fact)
         return await future
 
     # The core's door
 
-    def tell(self, fact: Fact) -> None:
+    def tell(self, fact: Event) -> None:
         """Give the core a fact and carry out what it decides."""
         try:
             for decision in self.core.step(fact, self._beat_time()):
@@ -150,87 +152,93 @@ class OpNodeDriver:
             self.tasks.fail(bug)  # whoever called may only log it, and the core may be half-way
             raise
 
-    def _carry_out(self, decision: Decision) -> None:
+    def _carry_out(self, decision: Action) -> None:
         match decision:
-            case Answer(token):
+            case RespondAction(token):
                 future, _ = self._asked.pop(token)
                 if not future.done():  # a caller may have left
                     future.set_result(decision)
-            case WakeAt(at_s):
+            case ScheduleTickAction(at_s):
                 if self._timer is not None:
                     self._timer.cancel()
                 delay_s = max(0.0, at_s - self._beat_time())
-                self._timer = asyncio.get_running_loop().call_later(delay_s, self.tell, Tick())
-            case DropStep():
+                self._timer = asyncio.get_running_loop().call_later(delay_s, self.tell, TickEvent())
+            case CancelStepAction():
                 if self._step is not None:
                     self._step.cancel()
-            case NoteUncommitted(number, reason):
+            case LogUncommittedAction(number, reason):
                 self.log.error("payload inserted without a commit", block=number, error=reason)
-            case AskOpenBlock() | StartBuild() | SealBlock() | Commit() | Insert():
+            case (
+                QueryOpenBlockAction()
+                | StartBuildAction()
+                | SealBlockAction()
+                | CommitPayloadAction()
+                | InsertPayloadAction()
+            ):
                 self._step = self.tasks.begin(self._take_step(decision), type(decision).__name__)
             case _:
                 self.tasks.begin(self._call(decision), type(decision).__name__)
 
-    async def _take_step(self, step: Step) -> None:
+    async def _take_step(self, step: SequencerStep) -> None:
         began = time.perf_counter()
         headers = self._trace.begins(step)
         fact = await self._outcome(step, headers)
-        error = fact.text if isinstance(fact, Failed) else None
+        error = fact.error if isinstance(fact, RequestFailedEvent) else None
         self._steps.labels(type(step).__name__, "done" if error is None else "failed").inc()
         self._trace.ended(step, time.perf_counter() - began, error)
         self.tell(fact)
 
     async def _call(self, request: Request) -> None:
-        token = request.arrived.token if isinstance(request, LookUp | Import) else 0
+        token = request.received.token if isinstance(request, LookUpBlockHashAction | ImportPayloadAction) else 0
         self.tell(await self._outcome(request, self._asked[token][1] if token else None))
 
-    async def _outcome(self, request: Request, headers: Headers) -> Done | Failed:
+    async def _outcome(self, request: Request, headers: Headers) -> RequestSucceededEvent | RequestFailedEvent:
         try:
-            return Done(request, await self._answer_to(request, headers))
+            return RequestSucceededEvent(request, await self._answer_to(request, headers))
         except (EngineRefused, EngineUnknown, RpcRefused, RpcUnknown, WireError) as error:
-            say = self.log.debug if isinstance(request, LookAtHead) else self.log.warning
+            say = self.log.debug if isinstance(request, RefreshHeadAction) else self.log.warning
             say("request failed", request=type(request).__name__, error=str(error), **(headers or {}))
             unknown = isinstance(error, EngineUnknown | RpcUnknown)
             syncing = isinstance(error, EngineRefused) and error.syncing
-            return Failed(request, str(error), refused=not unknown, syncing=syncing)
+            return RequestFailedEvent(request, str(error), rejected=not unknown, syncing=syncing)
 
     async def _answer_to(self, request: Request, headers: Headers) -> Any:
         match request:
-            case AskLeader():
+            case CheckLeaderAction():
                 return self._conductor is None or await self._conductor.call("conductor_leader") is True
-            case AskOpenBlock():
+            case QueryOpenBlockAction():
                 return await self._ask_open_block()
-            case StartBuild(_, head, attributes):
+            case StartBuildAction(_, head, attributes):
                 return await self.engine.start_build(self.core.forkchoice(head), attributes, headers)
-            case SealBlock(_, payload_id, version):
+            case SealBlockAction(_, payload_id, version):
                 return await self.engine.get_payload(payload_id, headers, version=version)
-            case Commit(_, envelope):
+            case CommitPayloadAction(_, envelope):
                 if self._conductor is not None:
                     self._reach(fault_points.BEFORE_SEAL)
                     await self._conductor.call("conductor_commitUnsafePayload", envelope.to_json(), headers=headers)
                 self.tasks.begin(self._gossip.send(envelope), "gossip")
-            case Insert(_, envelope):
+            case InsertPayloadAction(_, envelope):
                 self._reach(fault_points.BEFORE_INSERT)
                 head = await self._insert(envelope, headers)
                 say = self.log.debug if is_one_of_many(head.number, envelope.payload.transactions) else self.log.info
                 say("block inserted", block=head.number, hash=head.hash, **(headers or {}))
                 return head
-            case Import(arrived):
+            case ImportPayloadAction(arrived):
                 return await self._insert(arrived.envelope, headers)
-            case GoBack(_, number, block_hash):
+            case RewindEvent(_, number, block_hash):
                 return await self._go_back(number, block_hash)
-            case LookAtHead():
+            case RefreshHeadAction():
                 return await self._look_at_head()
-            case LookUp(arrived):
+            case LookUpBlockHashAction(arrived):
                 block = await self.engine.block(quantity(arrived.envelope.payload.block_number))
                 return None if block is None else to_bytes(block.get("hash"), 32, "hash")
-            case Fetch(number):
+            case FetchPayloadAction(number):
                 missing = await self._backfill.fetch(number)
                 if missing is None:
                     raise RpcUnknown(f"no peer has block {number}")
                 return missing
 
-    async def _ask_open_block(self) -> OpenBlock | NothingOpen | None:
+    async def _ask_open_block(self) -> OpenBlock | NoOpenBlock | None:
         if self._conductor is None:
             return None
         try:
@@ -242,7 +250,7 @@ class OpNodeDriver:
         if obj is None:
             return None
         if "number" not in obj:
-            return NothingOpen(to_int(obj["era"], "era", 5))
+            return NoOpenBlock(to_int(obj["era"], "era", 5))
         return OpenBlock(
             number=to_int(obj["number"], "number"),
             payload_id=to_bytes(obj["payloadId"], 8, "payloadId"),
@@ -253,7 +261,7 @@ class OpNodeDriver:
 
     async def _insert(self, envelope: Envelope, headers: Headers) -> L2BlockRef:
         try:
-            head = reference_of_payload(envelope.payload)
+            head = block_ref_from_payload(envelope.payload)
         except WireError as error:
             raise EngineRefused(f"payload: {error}") from error
         await self.engine.new_payload(envelope, headers)
@@ -283,4 +291,4 @@ class OpNodeDriver:
 
     async def _reference(self, tag: str) -> L2BlockRef | None:
         block = await self.engine.block(tag)
-        return None if block is None else reference_of_block(block, self.core.config.genesis)
+        return None if block is None else block_ref_from_json(block, self.core.config.genesis)

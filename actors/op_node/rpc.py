@@ -12,11 +12,16 @@ from flashblocks.actors.links.stories import story_lines
 from flashblocks.actors.op_node.deposits import DepositBook, deposit_from_json
 from flashblocks.actors.op_node.driver import OpNodeDriver
 from flashblocks.actors.op_node.settings import Settings
-from flashblocks.op_node.deposits import DepositRefused, UserDeposit, encode_user_deposit
-from flashblocks.op_node.facts import HeadDoubted, LeaderOverridden, RecoverModeSet, SafeLagBound
+from flashblocks.op_node.deposits import DepositRejected, UserDeposit, encode_user_deposit
+from flashblocks.op_node.events import (
+    HeadInvalidatedEvent,
+    LeaderOverriddenEvent,
+    MaxSafeLagSetEvent,
+    RecoverModeSetEvent,
+)
 from flashblocks.op_node.l1 import L1Block
 from flashblocks.op_node.payload_queue import QUEUE_PAYLOADS_MAX
-from flashblocks.op_node.references import reference_of_block
+from flashblocks.op_node.references import block_ref_from_json
 from flashblocks.tracing.logs import set_level
 from flashblocks.tracing.upstream_metrics import our_version
 from flashblocks.wire.engine import Envelope
@@ -75,14 +80,14 @@ class OpNodeRpc:
     async def start_sequencer(self, block_hash: str) -> None:
         """Become active on that head, if the conductor says that this group leads."""
         answer = await self._driver.start_sequencer(to_bytes(block_hash, 32, "hash"))
-        if answer.refusal:
-            raise RpcError(SERVER_ERROR, answer.refusal)
+        if answer.error:
+            raise RpcError(SERVER_ERROR, answer.error)
 
     async def stop_sequencer(self) -> str:
         """Stop and return the hash of the last committed head."""
         answer = await self._driver.stop_sequencer()
-        if answer.refusal:
-            raise RpcError(SERVER_ERROR, answer.refusal)
+        if answer.error:
+            raise RpcError(SERVER_ERROR, answer.error)
         return data(b"\0" * 32 if self._core.head is None else self._core.head.hash)
 
     async def sequencer_active(self) -> bool:
@@ -98,21 +103,21 @@ class OpNodeRpc:
         if not isinstance(envelopes, list) or not 0 < len(envelopes) <= QUEUE_PAYLOADS_MAX:
             raise RpcError(INVALID_PARAMS, f"expected a list of 1 to {QUEUE_PAYLOADS_MAX} payloads")
         *before, last = [Envelope.from_json(envelope) for envelope in envelopes]
-        text = (await self._driver.import_payload(last, tuple(before))).refusal
+        text = (await self._driver.import_payload(last, tuple(before))).error
         if text:
             bad_hash = "hash" in text and "INVALID" in text
             raise RpcError(SERVER_ERROR, f"payload has bad block hash: {text}" if bad_hash else text)
 
     async def go_back(self, number: Any, block_hash: str) -> None:
         """Make an ancestor the head again: the conductor's word, when a majority has withdrawn what came after it."""
-        text = (await self._driver.go_back(to_int(number, "number"), to_bytes(block_hash, 32, "hash"))).refusal
+        text = (await self._driver.go_back(to_int(number, "number"), to_bytes(block_hash, 32, "hash"))).error
         if text:
             raise RpcError(SERVER_ERROR, text)
 
     async def override_leader(self) -> None:
         """Disaster recovery: sequence without asking the conductor, from now until a restart."""
         self._driver.log.error("leader overridden: payloads are inserted without being committed by a majority")
-        self._driver.tell(LeaderOverridden())
+        self._driver.tell(LeaderOverriddenEvent())
 
     async def conductor_enabled(self) -> bool:
         """Whether a conductor decides here."""
@@ -122,15 +127,15 @@ class OpNodeRpc:
         """Build without the pool."""
         if not isinstance(on, bool):
             raise WireError("recover mode: expected true or false")
-        self._driver.tell(RecoverModeSet(on))
+        self._driver.tell(RecoverModeSetEvent(on))
 
     async def set_max_safe_lag(self, lag: Any) -> None:
         """Pause building while the head is that many blocks ahead of the safe head; 0 for no bound."""
-        self._driver.tell(SafeLagBound(to_int(lag, "lag")))
+        self._driver.tell(MaxSafeLagSetEvent(to_int(lag, "lag")))
 
     async def reset(self) -> None:
         """Look at the engine's head again."""
-        self._driver.tell(HeadDoubted())
+        self._driver.tell(HeadInvalidatedEvent())
 
     async def set_log_level(self, level: str) -> None:
         """Change what this op-node logs, by geth's names of levels; at once, until it is started again."""
@@ -174,7 +179,7 @@ class OpNodeRpc:
         if block is None:
             raise RpcError(SERVER_ERROR, f"failed to get L2 block ref with sync status: block {wanted} not found")
         try:
-            reference = reference_of_block(block, self._core.config.genesis)
+            reference = block_ref_from_json(block, self._core.config.genesis)
             state_root = to_bytes(block.get("stateRoot"), 32, "stateRoot")
             withdrawals_root = to_bytes(block.get("withdrawalsRoot"), 32, "withdrawalsRoot")
         except WireError as error:
@@ -217,7 +222,7 @@ class OpNodeRpc:
             if self._core.config.genesis_number:
                 await self._bring_in_parts(wanted)
             return await self._deposits.inject(wanted)
-        except DepositRefused as error:
+        except DepositRejected as error:
             raise RpcError(SERVER_ERROR, str(error)) from None
 
     async def _bring_in_parts(self, deposit: UserDeposit) -> None:
@@ -234,7 +239,7 @@ class OpNodeRpc:
         """A peer tells of a deposit; whether it was new here."""
         try:
             return self._deposits.place(obj)
-        except DepositRefused as error:
+        except DepositRejected as error:
             raise RpcError(SERVER_ERROR, str(error)) from None
 
     async def force_deposits(self, transactions: Any) -> None:
@@ -242,8 +247,8 @@ class OpNodeRpc:
         if not isinstance(transactions, list):
             raise WireError("expected an array of raw transactions")
         answer = await self._driver.force(tuple(map(to_bytes, transactions)))
-        if answer.refusal:
-            raise RpcError(SERVER_ERROR, answer.refusal)
+        if answer.error:
+            raise RpcError(SERVER_ERROR, answer.error)
 
     async def deposits(self, number: Any) -> list[dict[str, Any]]:
         """The deposits of L1 block `number` and later ones."""

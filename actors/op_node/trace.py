@@ -7,7 +7,14 @@ import time
 from opentelemetry.trace import SpanKind
 
 from flashblocks.actors.links.caller import CALLER
-from flashblocks.op_node.driver import AskOpenBlock, Commit, Insert, SealBlock, StartBuild, Step
+from flashblocks.op_node.driver import (
+    CommitPayloadAction,
+    InsertPayloadAction,
+    QueryOpenBlockAction,
+    SealBlockAction,
+    SequencerStep,
+    StartBuildAction,
+)
 from flashblocks.tracing import names
 from flashblocks.tracing.context import TraceRoot, block_root, parse_traceparent, root_of
 from flashblocks.tracing.recorded import Attribute
@@ -16,16 +23,16 @@ from flashblocks.wire.base_time import is_one_of_many
 from flashblocks.wire.engine import Envelope
 from flashblocks.wire.payload_id import payload_id
 
-SPANS: dict[type[Step], str] = {
-    StartBuild: names.FORKCHOICE_UPDATED,
-    SealBlock: names.GET_PAYLOAD,
-    Commit: names.COMMIT_PAYLOAD,
-    Insert: names.IMPORT,
+SPANS: dict[type[SequencerStep], str] = {
+    StartBuildAction: names.FORKCHOICE_UPDATED,
+    SealBlockAction: names.GET_PAYLOAD,
+    CommitPayloadAction: names.COMMIT_PAYLOAD,
+    InsertPayloadAction: names.IMPORT,
 }
-METHODS: dict[type[Step], str] = {
-    StartBuild: "engine_forkchoiceUpdatedV3",
-    SealBlock: "engine_getPayload",
-    Commit: "conductor_commitUnsafePayload",
+METHODS: dict[type[SequencerStep], str] = {
+    StartBuildAction: "engine_forkchoiceUpdatedV3",
+    SealBlockAction: "engine_getPayload",
+    CommitPayloadAction: "conductor_commitUnsafePayload",
 }
 
 
@@ -38,12 +45,12 @@ class OpNodeTrace:
         self._is_frequent = False
         """Of blocks every 200 ms the steps of one in two seconds are recorded."""
 
-    def begins(self, step: Step) -> dict[str, str] | None:
+    def begins(self, step: SequencerStep) -> dict[str, str] | None:
         """A step is taken now; the headers for its calls."""
-        if isinstance(step, StartBuild):
+        if isinstance(step, StartBuildAction):
             self._is_frequent = is_one_of_many(step.head.number + 1, step.attributes.transactions)
             self._root = self._root_of(payload_id(step.head.hash, step.attributes))
-        elif isinstance(step, SealBlock):
+        elif isinstance(step, SealBlockAction):
             self._root = self._root_of(step.payload_id)
         return None if self._root is None else {"traceparent": self._root.traceparent}
 
@@ -51,18 +58,18 @@ class OpNodeTrace:
         root = block_root(self._chain_id, payload)
         return root._replace(sampled=False) if self._is_frequent else self.stages.tracer.sampled(root)
 
-    def ended(self, step: Step, took_s: float, error: str | None = None) -> None:
+    def ended(self, step: SequencerStep, took_s: float, error: str | None = None) -> None:
         """A step is through."""
         root = self._root
-        if root is None or isinstance(step, AskOpenBlock):
+        if root is None or isinstance(step, QueryOpenBlockAction):
             return
         attributes: dict[str, Attribute] = {names.OUTCOME: error or "ok"}
         if type(step) in METHODS:
             attributes |= jsonrpc_attributes(METHODS[type(step)])
-        if isinstance(step, Commit | Insert):
+        if isinstance(step, CommitPayloadAction | InsertPayloadAction):
             attributes |= _block(step.envelope)
         now = time.time()
-        kind = SpanKind.INTERNAL if isinstance(step, Insert) else SpanKind.CLIENT
+        kind = SpanKind.INTERNAL if isinstance(step, InsertPayloadAction) else SpanKind.CLIENT
         stage = SPANS[type(step)]
         self.stages.observe(stage, took_s, root)
         self.stages.tracer.stage(root, stage, now - took_s, now, attributes, kind=kind, error=error)

@@ -169,7 +169,7 @@ class Cluster:
             l2_chain_id=901,
             genesis_hash=GENESIS_HASH,
             genesis_time=GENESIS_TIME_S,
-            genesis_l1=l1_seen(0.0).first.id,
+            genesis_l1=l1_seen(0.0).first_block.id,
             system_config=SystemConfig(gas_limit=140_000_000),
             block_time_s=shape.block_s,
             karst_time=self.fork_at,

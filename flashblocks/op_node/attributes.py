@@ -36,7 +36,7 @@ def next_attributes(
         fee_recipient=SEQUENCER_FEE_VAULT,
         parent_beacon_block_root=origin.block.parent_beacon_block_root,
         transactions=tuple(transactions),
-        no_tx_pool=origin.no_tx_pool or config.activates_a_fork(head.timestamp, timestamp),
+        no_tx_pool=origin.no_tx_pool or config.activates_fork(head.timestamp, timestamp),
         gas_limit=system.gas_limit,
         eip1559_params=system.eip1559_params,
         min_base_fee=system.min_base_fee if config.is_jovian(timestamp) else None,

@@ -12,61 +12,61 @@ from __future__ import annotations
 from collections import deque
 from typing import Any, Final
 
-from flashblocks.op_node.deposits import DepositRefused
+from flashblocks.op_node.deposits import DepositRejected
 from flashblocks.op_node.driver import (
     PREFIX_MISMATCH,
-    AskOpenBlock,
-    Commit,
-    Insert,
+    CommitPayloadAction,
+    InsertPayloadAction,
     Phase,
-    SealBlock,
+    QueryOpenBlockAction,
+    SealBlockAction,
     SequencerDriver,
-    StartBuild,
-    StartRefused,
-    Step,
+    SequencerStep,
+    StartBuildAction,
+    StartRejected,
 )
-from flashblocks.op_node.facts import (
-    Answer,
-    AskLeader,
-    Decision,
-    DepositPlaced,
-    DepositsForced,
-    Done,
-    DropStep,
-    Fact,
-    Failed,
-    Fetch,
-    GoBack,
-    HeadDoubted,
-    Import,
-    LeaderOverridden,
-    LookAtHead,
-    LookUp,
-    NoteUncommitted,
-    PayloadArrived,
-    RecoverModeSet,
+from flashblocks.op_node.events import (
+    Action,
+    CancelStepAction,
+    CheckLeaderAction,
+    DepositAddedEvent,
+    DepositsForcedEvent,
+    Event,
+    FetchPayloadAction,
+    HeadInvalidatedEvent,
+    ImportPayloadAction,
+    LeaderOverriddenEvent,
+    LogUncommittedAction,
+    LookUpBlockHashAction,
+    MaxSafeLagSetEvent,
+    PayloadReceivedEvent,
+    RecoverModeSetEvent,
+    RefreshHeadAction,
     Request,
-    SafeLagBound,
-    StartAsked,
-    StopAsked,
-    Tick,
-    WakeAt,
+    RequestFailedEvent,
+    RequestSucceededEvent,
+    RespondAction,
+    RewindEvent,
+    ScheduleTickAction,
+    StartRequestedEvent,
+    StopRequestedEvent,
+    TickEvent,
 )
 from flashblocks.op_node.l1 import SimulatedL1
-from flashblocks.op_node.labels import Labels
-from flashblocks.op_node.payload_queue import Arrival, PayloadQueue
+from flashblocks.op_node.payload_queue import PayloadDisposition, PayloadQueue
 from flashblocks.op_node.references import L2BlockRef
 from flashblocks.op_node.rollup import RollupConfig
+from flashblocks.op_node.safety_labels import SafetyLabels
 from flashblocks.op_node.schedule import SEALING_DURATION_S
 from flashblocks.story import Story
 from flashblocks.wire.engine import Envelope, ForkchoiceState
 
 STOP_S_MAX: Final = 0.5
 """How long a stop waits for a commit or an insertion that is under way."""
-LOOK_RETRY_S: Final = 0.25
+HEAD_REFRESH_RETRY_S: Final = 0.25
 
 
-class Core:
+class OpNodeCore:
     """See the module's docstring. `starts_itself`: sequence from the first head on, as there is no conductor."""
 
     def __init__(
@@ -74,25 +74,25 @@ class Core:
         config: RollupConfig,
         l1: SimulatedL1,
         sealing_duration_s: float = SEALING_DURATION_S,
-        starts_itself: bool = False,
+        auto_start: bool = False,
     ) -> None:
         self.config, self.l1 = config, l1
         self.driver = SequencerDriver(config, l1, sealing_duration_s)
         self.queue = PayloadQueue()
-        self.labels = Labels(config.genesis)
-        self.overridden = False
-        self._starts_itself = starts_itself
-        self._step: Step | None = None
-        self._engine_has: Request | None = None
-        self._arrived: deque[PayloadArrived] = deque()
-        self._back: deque[GoBack] = deque()
-        self._look_at_s: float | None = None
-        self._filling = self._fetching = False
-        self._stopping: list[int] = []
-        self._stop_by_s = 0.0
+        self.labels = SafetyLabels(config.genesis)
+        self.leader_overridden = False
+        self._auto_start = auto_start
+        self._step: SequencerStep | None = None
+        self._engine_request: Request | None = None
+        self._received_payloads: deque[PayloadReceivedEvent] = deque()
+        self._pending_rewinds: deque[RewindEvent] = deque()
+        self._refresh_head_at_s: float | None = None
+        self._should_check_gaps = self._fetching = False
+        self._stop_tokens: list[int] = []
+        self._stop_deadline_s = 0.0
         self._now = 0.0
-        self._out: list[Decision] = []
-        self.story = Story(self, _weight)
+        self._actions: list[Action] = []
+        self.story = Story(self, _event_size_bytes)
         """Its last facts and decisions."""
 
     @property
@@ -105,304 +105,312 @@ class Core:
         safe, finalized = (min(label, head, key=_height) for label in (self.labels.safe, self.labels.finalized))
         return ForkchoiceState(head.hash, safe.hash, finalized.hash)
 
-    def step(self, event: Fact, now: float) -> list[Decision]:
+    def step(self, event: Event, now: float) -> list[Action]:
         """Take in one fact at this time (Unix seconds) and say what to do, in order."""
         if self.story.is_full:
             self.story.start_segment()
-        self._out, self._now = [], now
+        self._actions, self._now = [], now
         match event:
-            case StartAsked(token, block_hash):
-                self._start_asked(AskLeader(token, block_hash))
-            case StopAsked(token):
-                self._stop_asked(token)
-            case PayloadArrived():
-                self._arrived.append(event)
-            case GoBack():
-                self._back.append(event)
-            case DepositPlaced(number, deposit_id, deposit):
-                self.l1.place(number, deposit_id, deposit)
-            case DepositsForced(token, transactions):
-                self._force(token, transactions)
-            case HeadDoubted():
-                self._look_at_s = now
-            case LeaderOverridden():
-                self.overridden = True
-            case RecoverModeSet(on):
+            case StartRequestedEvent(token, block_hash):
+                self._on_start_requested(CheckLeaderAction(token, block_hash))
+            case StopRequestedEvent(token):
+                self._on_stop_requested(token)
+            case PayloadReceivedEvent():
+                self._received_payloads.append(event)
+            case RewindEvent():
+                self._pending_rewinds.append(event)
+            case DepositAddedEvent(number, deposit_id, deposit):
+                self.l1.add_deposit(number, deposit_id, deposit)
+            case DepositsForcedEvent(token, transactions):
+                self._force_deposits(token, transactions)
+            case HeadInvalidatedEvent():
+                self._refresh_head_at_s = now
+            case LeaderOverriddenEvent():
+                self.leader_overridden = True
+            case RecoverModeSetEvent(on):
                 self.driver.recover_mode = on
-            case SafeLagBound(blocks):
+            case MaxSafeLagSetEvent(blocks):
                 self.driver.max_safe_lag = blocks
-            case Done(request, answer):
-                self._end(request)
-                self._done(request, answer)
-            case Failed(request):
-                self._end(request)
-                self._failed(request, event)
-            case Tick():
+            case RequestSucceededEvent(request, answer):
+                self._clear_in_flight(request)
+                self._on_request_succeeded(request, answer)
+            case RequestFailedEvent(request):
+                self._clear_in_flight(request)
+                self._on_request_failed(request, event)
+            case TickEvent():
                 pass
         self._advance()
-        self.story.record(now, event, None, self._out)
-        return self._out
+        self.story.record(now, event, None, self._actions)
+        return self._actions
 
     def check(self) -> None:
         """Assert what must hold between any two facts."""
         self.driver.check()
         assert self.driver.active or self._step is None
-        assert not self._stopping or self.driver.stopping
+        assert not self._stop_tokens or self.driver.stopping
 
-    def _answer(self, token: int, refusal: str = "", arrival: Arrival | None = None) -> None:
+    def _respond(self, token: int, error: str = "", disposition: PayloadDisposition | None = None) -> None:
         if token:
-            self._out.append(Answer(token, refusal, arrival))
+            self._actions.append(RespondAction(token, error, disposition))
 
-    def _force(self, token: int, transactions: tuple[bytes, ...]) -> None:
-        refusal = ""
+    def _force_deposits(self, token: int, transactions: tuple[bytes, ...]) -> None:
+        error = ""
         try:
             for transaction in transactions:
                 self.driver.forced.add(transaction)
-        except DepositRefused as refused:
-            refusal = str(refused)
-        self._answer(token, refusal)
+        except DepositRejected as rejected:
+            error = str(rejected)
+        self._respond(token, error)
 
     # The sequencer
 
-    def _start_asked(self, asked: AskLeader) -> None:
-        if self.overridden:
-            self._start(asked)
+    def _on_start_requested(self, request: CheckLeaderAction) -> None:
+        if self.leader_overridden:
+            self._start(request)
         else:
-            self._out.append(asked)
+            self._actions.append(request)
 
-    def _start(self, asked: AskLeader) -> None:
+    def _start(self, request: CheckLeaderAction) -> None:
         try:
-            self.driver.start(self._now, asked.block_hash)
-        except StartRefused as refused:
-            self._answer(asked.token, str(refused))
+            self.driver.start(self._now, request.block_hash)
+        except StartRejected as rejected:
+            self._respond(request.token, str(rejected))
         else:
-            self._answer(asked.token)
+            self._respond(request.token)
 
-    def _stop_asked(self, token: int) -> None:
+    def _on_stop_requested(self, token: int) -> None:
         if not self.driver.active:
-            self._answer(token, "sequencer not running")
+            self._respond(token, "sequencer not running")
             return
-        if not self._stopping:
-            self._stop_by_s = self._now + STOP_S_MAX
-        self._stopping.append(token)
+        if not self._stop_tokens:
+            self._stop_deadline_s = self._now + STOP_S_MAX
+        self._stop_tokens.append(token)
         self.driver.stop()
 
-    def _commit_failed(self, step: Commit, failed: Failed) -> None:
-        if self.overridden and PREFIX_MISMATCH not in failed.text:
+    def _on_commit_failed(self, step: CommitPayloadAction, failed: RequestFailedEvent) -> None:
+        if self.leader_overridden and PREFIX_MISMATCH not in failed.error:
             # What was streamed goes first, overridden or not; nothing else that a conductor says or does not counts.
-            self._out.append(NoteUncommitted(step.envelope.payload.block_number, failed.text))
+            self._actions.append(LogUncommittedAction(step.envelope.payload.block_number, failed.error))
             self.driver.on_committed(self._now, step.job)
-        elif failed.refused:
-            self.driver.on_commit_refused(self._now, step.job, failed.text)
+        elif failed.rejected:
+            self.driver.on_commit_rejected(self._now, step.job, failed.error)
         else:
             self.driver.on_commit_unknown(self._now, step.job)
 
     # What became of a request
 
-    def _end(self, request: Request) -> None:
-        if request is self._engine_has:
-            self._engine_has = None
+    def _clear_in_flight(self, request: Request) -> None:
+        if request is self._engine_request:
+            self._engine_request = None
         if request is self._step:
             self._step = None
 
-    def _done(self, request: Request, answer: Any) -> None:
+    def _on_request_succeeded(self, request: Request, result: Any) -> None:
         driver, now = self.driver, self._now
         match request:
-            case AskLeader(token):
-                self._start(request) if answer else self._answer(token, "sequencer is not the leader, aborting")
-            case AskOpenBlock(job):
-                driver.on_open_block(now, job, answer)
-            case StartBuild(job):
-                driver.on_build_started(now, job, answer)
-            case SealBlock(job):
-                driver.on_sealed(now, job, answer)
-            case Commit(job):
+            case CheckLeaderAction(token):
+                self._start(request) if result else self._respond(token, "sequencer is not the leader, aborting")
+            case QueryOpenBlockAction(job):
+                driver.on_open_block(now, job, result)
+            case StartBuildAction(job):
+                driver.on_build_started(now, job, result)
+            case SealBlockAction(job):
+                driver.on_sealed(now, job, result)
+            case CommitPayloadAction(job):
                 driver.on_committed(now, job)
-            case Insert(job):
-                driver.on_inserted(now, job, answer)
-                self._set_head(answer)
-            case Import(arrived, arrival):
-                self._set_head(answer)
-                self._answer(arrived.token, arrival=arrival)
-            case GoBack(token):
-                self._went_back(answer)
-                self._answer(token)
-            case LookAtHead():
-                head, safe, finalized = answer
-                self.labels.resume(safe, finalized)
+            case InsertPayloadAction(job):
+                driver.on_inserted(now, job, result)
+                self._set_head(result)
+            case ImportPayloadAction(received, disposition):
+                self._set_head(result)
+                self._respond(received.token, disposition=disposition)
+            case RewindEvent(token):
+                self._on_rewound(result)
+                self._respond(token)
+            case RefreshHeadAction():
+                head, safe, finalized = result
+                self.labels.restore(safe, finalized)
                 self._set_head(head)
-            case LookUp(arrived):
-                if answer is not None:
-                    self.queue.learn(arrived.envelope.payload.block_number, answer)
-                self._judge(arrived)
-            case Fetch():
+            case LookUpBlockHashAction(received):
+                if result is not None:
+                    self.queue.record_hash(received.envelope.payload.block_number, result)
+                self._import_or_queue(received)
+            case FetchPayloadAction():
                 self._fetching = False
-                self._arrived.append(PayloadArrived(answer))
+                self._received_payloads.append(PayloadReceivedEvent(result))
 
-    def _failed(self, request: Request, failed: Failed) -> None:
+    def _on_request_failed(self, request: Request, failed: RequestFailedEvent) -> None:
         driver, now = self.driver, self._now
         if failed.syncing:
-            self._look_at_s = now
+            self._refresh_head_at_s = now
         match request:
-            case AskLeader(token):
-                self._answer(token, f"sequencer leader check failed: {failed.text}")
-            case AskOpenBlock(job) if self.overridden:
+            case CheckLeaderAction(token):
+                self._respond(token, f"sequencer leader check failed: {failed.error}")
+            case QueryOpenBlockAction(job) if self.leader_overridden:
                 driver.on_open_block(now, job, None)
-            case Commit():
-                self._commit_failed(request, failed)
-            case AskOpenBlock(job) | StartBuild(job) | SealBlock(job) | Insert(job):
+            case CommitPayloadAction():
+                self._on_commit_failed(request, failed)
+            case QueryOpenBlockAction(job) | StartBuildAction(job) | SealBlockAction(job) | InsertPayloadAction(job):
                 driver.on_failed(now, job)
-            case Import(arrived) if arrived.before:  # the engine has not followed: one after the other
-                each = [PayloadArrived(envelope) for envelope in arrived.before]
-                self._arrived.extendleft(reversed([*each, PayloadArrived(arrived.envelope, arrived.token)]))
-            case LookUp(arrived) | Import(arrived):
-                self._not_taken(arrived, failed.text)
-            case GoBack(token):
-                self._answer(token, failed.text)
-            case LookAtHead():
-                self._look_at_s = now + LOOK_RETRY_S
-            case Fetch():
+            case ImportPayloadAction(received) if (
+                received.ancestors
+            ):  # the engine has not followed: one after the other
+                each = [PayloadReceivedEvent(envelope) for envelope in received.ancestors]
+                self._received_payloads.extendleft(
+                    reversed([*each, PayloadReceivedEvent(received.envelope, received.token)])
+                )
+            case LookUpBlockHashAction(received) | ImportPayloadAction(received):
+                self._reject_payload(received, failed.error)
+            case RewindEvent(token):
+                self._respond(token, failed.error)
+            case RefreshHeadAction():
+                self._refresh_head_at_s = now + HEAD_REFRESH_RETRY_S
+            case FetchPayloadAction():
                 self._fetching = False
 
     # The chain
 
-    def _not_taken(self, arrived: PayloadArrived, text: str) -> None:
-        self._answer(arrived.token, text)
-        self._look_at_s = self._now  # the engine may be behind what we believe
+    def _reject_payload(self, received: PayloadReceivedEvent, text: str) -> None:
+        self._respond(received.token, text)
+        self._refresh_head_at_s = self._now  # the engine may be behind what we believe
 
     def _set_head(self, head: L2BlockRef) -> None:
         self.queue.on_head(head)
         self.labels.on_head(head, self.l1.head(self._now).number)
         self.driver.safe_number = self.labels.safe.number
         self.driver.on_head(self._now, head)
-        self._filling = True
-        if self._starts_itself:
-            self._starts_itself = False
+        self._should_check_gaps = True
+        if self._auto_start:
+            self._auto_start = False
             self.driver.start(self._now, head.hash)
 
-    def _went_back(self, head: L2BlockRef) -> None:
+    def _on_rewound(self, head: L2BlockRef) -> None:
         """What was being built, or was about to be committed, is of a chain that is no more."""
         if self._step is not None:
-            self._end(self._step)
-            self._out.append(DropStep())
-        self.labels.go_back(head)
+            self._clear_in_flight(self._step)
+            self._actions.append(CancelStepAction())
+        self.labels.rewind_to(head)
         self.driver.head = None  # also where the head stays: its successor is begun anew
         self._set_head(head)
 
-    def _take(self, arrived: PayloadArrived) -> None:
+    def _process_payload(self, received: PayloadReceivedEvent) -> None:
         """Import a payload, keep it until its turn, or find that it is known."""
-        number, first = arrived.envelope.payload.block_number, (*arrived.before, arrived.envelope)[0].payload
-        if self.head is not None and arrived.before and first.parent_hash == self.head.hash:
-            self._grant(Import(arrived, Arrival.NEXT))
-        elif arrived.before:
-            each = [PayloadArrived(envelope) for envelope in arrived.before]
-            self._arrived.extendleft(reversed([*each, PayloadArrived(arrived.envelope, arrived.token)]))
+        number, first = received.envelope.payload.block_number, (*received.ancestors, received.envelope)[0].payload
+        if self.head is not None and received.ancestors and first.parent_hash == self.head.hash:
+            self._issue_engine_request(ImportPayloadAction(received, PayloadDisposition.NEXT))
+        elif received.ancestors:
+            each = [PayloadReceivedEvent(envelope) for envelope in received.ancestors]
+            self._received_payloads.extendleft(
+                reversed([*each, PayloadReceivedEvent(received.envelope, received.token)])
+            )
         elif self.head is None:
-            self._not_taken(arrived, "the head of the engine is not known yet")
-        elif number < self.head.number and not self.queue.knows(number):
-            self._grant(LookUp(arrived))  # we were not there when that block came
+            self._reject_payload(received, "the head of the engine is not known yet")
+        elif number < self.head.number and not self.queue.has_hash(number):
+            self._issue_engine_request(LookUpBlockHashAction(received))  # we were not there when that block came
         else:
-            self._judge(arrived)
+            self._import_or_queue(received)
 
-    def _judge(self, arrived: PayloadArrived) -> None:
+    def _import_or_queue(self, received: PayloadReceivedEvent) -> None:
         assert self.head is not None
-        arrival = self.queue.add(arrived.envelope, self.head)
-        if arrival in (Arrival.NEXT, Arrival.REPLACES):
-            self._grant(Import(arrived, arrival))
+        disposition = self.queue.add(received.envelope, self.head)
+        if disposition in (PayloadDisposition.NEXT, PayloadDisposition.REPLACES):
+            self._issue_engine_request(ImportPayloadAction(received, disposition))
             return
-        self._answer(arrived.token, arrival=arrival)
-        if arrival is not Arrival.KNOWN:
-            self._filling = True
+        self._respond(received.token, disposition=disposition)
+        if disposition is not PayloadDisposition.KNOWN:
+            self._should_check_gaps = True
 
     # What has become possible
 
     def _advance(self) -> None:
-        self._end_stop()
-        self._move_chain()
+        self._complete_stop()
+        self._advance_chain()
         wake = [
             self._next_step(),
-            self._look_at_s if self._engine_has is None else None,
-            self._stop_by_s if self._stopping else None,
+            self._refresh_head_at_s if self._engine_request is None else None,
+            self._stop_deadline_s if self._stop_tokens else None,
         ]
         self._fill_gaps()
         times = [at_s for at_s in wake if at_s is not None]
         if times:
-            self._out.append(WakeAt(min(times)))
+            self._actions.append(ScheduleTickAction(min(times)))
 
-    def _end_stop(self) -> None:
+    def _complete_stop(self) -> None:
         """Answer who waits for the sequencer's end; what it was about to do is given up when that takes too long."""
-        if self._stopping and self._now >= self._stop_by_s:
+        if self._stop_tokens and self._now >= self._stop_deadline_s:
             self.driver.abandon()
         if self.driver.active:
             return
         if self._step is not None:
-            self._end(self._step)
-            self._out.append(DropStep())
-        for token in self._stopping:
-            self._answer(token)
-        self._stopping.clear()
+            self._clear_in_flight(self._step)
+            self._actions.append(CancelStepAction())
+        for token in self._stop_tokens:
+            self._respond(token)
+        self._stop_tokens.clear()
 
-    def _grant(self, request: Request) -> None:
-        if isinstance(request, Import | Insert):  # committed, whatever the engine is going to say
-            before = request.arrived.before if isinstance(request, Import) else ()
-            last = request.arrived.envelope if isinstance(request, Import) else request.envelope
+    def _issue_engine_request(self, request: Request) -> None:
+        if isinstance(
+            request, ImportPayloadAction | InsertPayloadAction
+        ):  # committed, whatever the engine is going to say
+            before = request.received.ancestors if isinstance(request, ImportPayloadAction) else ()
+            last = request.received.envelope if isinstance(request, ImportPayloadAction) else request.envelope
             for envelope in (*before, last):
-                self.driver.forced.in_a_block(envelope.payload.transactions)
-        self._engine_has = request
-        self._out.append(request)
+                self.driver.forced.mark_included(envelope.payload.transactions)
+        self._engine_request = request
+        self._actions.append(request)
 
-    def _move_chain(self) -> None:
+    def _advance_chain(self) -> None:
         """Look at the engine's head when that is due; else import what is next."""
-        while self._engine_has is None:
-            if self._back:
-                self._grant(self._back.popleft())
-            elif self._look_at_s is not None and self._now >= self._look_at_s:
-                self._look_at_s = None
-                self._grant(LookAtHead())
-            elif self.head is not None and (waiting := self.queue.next(self.head)) is not None:
-                self._grant(Import(PayloadArrived(waiting), Arrival.NEXT))
-            elif self._arrived:
-                self._take(self._arrived.popleft())
+        while self._engine_request is None:
+            if self._pending_rewinds:
+                self._issue_engine_request(self._pending_rewinds.popleft())
+            elif self._refresh_head_at_s is not None and self._now >= self._refresh_head_at_s:
+                self._refresh_head_at_s = None
+                self._issue_engine_request(RefreshHeadAction())
+            elif self.head is not None and (waiting := self.queue.pop_next(self.head)) is not None:
+                self._issue_engine_request(ImportPayloadAction(PayloadReceivedEvent(waiting), PayloadDisposition.NEXT))
+            elif self._received_payloads:
+                self._process_payload(self._received_payloads.popleft())
             else:
                 return
 
     def _next_step(self) -> float | None:
         """Hand out the sequencer's next step if none is under way; the time to try again where it is not due."""
         moves_engine = self.driver.phase in (Phase.START, Phase.INSERT)
-        if self._step is not None or (moves_engine and self._engine_has is not None):
+        if self._step is not None or (moves_engine and self._engine_request is not None):
             return None
-        self._step = self.driver.next(self._now)
+        self._step = self.driver.next_step(self._now)
         if self._step is None:
             return self.driver.wake_at
         if moves_engine:
-            self._grant(self._step)
+            self._issue_engine_request(self._step)
         else:
-            self._out.append(self._step)
+            self._actions.append(self._step)
         return None
 
     def _fill_gaps(self) -> None:
         """Fetch the lowest missing block, once for every reason to look for one."""
-        if self._filling and not self._fetching and self._engine_has is None and self.head is not None:
-            self._filling = False
-            missing = self.queue.missing(self.head)
+        if self._should_check_gaps and not self._fetching and self._engine_request is None and self.head is not None:
+            self._should_check_gaps = False
+            missing = self.queue.missing_numbers(self.head)
             if missing:
                 self._fetching = True
-                self._out.append(Fetch(missing[0]))
+                self._actions.append(FetchPayloadAction(missing[0]))
 
 
 def _height(block: L2BlockRef) -> int:
     return block.number
 
 
-def _weight(fact: Fact) -> int:
+def _event_size_bytes(event: Event) -> int:
     """How many bytes of payloads a fact holds on to."""
-    match fact:
-        case PayloadArrived(envelope, _, before):
-            return sum(map(_size, (envelope, *before)))
-        case Done(_, Envelope() as sealed):
-            return _size(sealed)
+    match event:
+        case PayloadReceivedEvent(envelope, _, before):
+            return sum(map(_payload_size_bytes, (envelope, *before)))
+        case RequestSucceededEvent(_, Envelope() as sealed):
+            return _payload_size_bytes(sealed)
     return 0
 
 
-def _size(envelope: Envelope) -> int:
+def _payload_size_bytes(envelope: Envelope) -> int:
     return sum(map(len, envelope.payload.transactions))

@@ -37,7 +37,7 @@ MINT_MAX_WEI: Final = (1 << 128) - 1
 CALLDATA_BYTES: Final = {ECOTONE_SELECTOR: 164, ISTHMUS_SELECTOR: 176, JOVIAN_SELECTOR: 178}
 
 
-class DepositRefused(ValueError):
+class DepositRejected(ValueError):
     """It is no deposit, or has no place: there are too many, or its id is taken."""
 
 
@@ -165,14 +165,14 @@ def read_user_deposit(raw: bytes) -> Transaction:
     try:
         transaction = decode_transaction(raw)
     except InvalidTransaction as error:
-        raise DepositRefused(f"no deposit: {error}") from None
+        raise DepositRejected(f"no deposit: {error}") from None
     if not transaction.is_deposit or transaction.is_system:
-        raise DepositRefused("no deposit of a user")
+        raise DepositRejected("no deposit of a user")
     gas, least = transaction.gas_limit, max(transaction.intrinsic_gas, transaction.floor_gas)
     if not least <= gas <= GAS_PER_DEPOSIT_MAX:
-        raise DepositRefused(f"a deposit of {gas} gas: it needs {least}, and may have {GAS_PER_DEPOSIT_MAX}")
+        raise DepositRejected(f"a deposit of {gas} gas: it needs {least}, and may have {GAS_PER_DEPOSIT_MAX}")
     if len(raw) > BYTES_PER_BLOCK_MAX or transaction.mint > MINT_MAX_WEI:
-        raise DepositRefused(f"a deposit has at most {BYTES_PER_BLOCK_MAX} bytes, and brings less than 2^128 wei")
+        raise DepositRejected(f"a deposit has at most {BYTES_PER_BLOCK_MAX} bytes, and brings less than 2^128 wei")
     return transaction
 
 

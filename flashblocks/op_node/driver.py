@@ -15,12 +15,12 @@ from typing import Final
 import msgspec
 
 from flashblocks.op_node.attributes import next_attributes
-from flashblocks.op_node.forced import ForcedDeposits
+from flashblocks.op_node.forced_deposits import ForcedDeposits
 from flashblocks.op_node.l1 import SimulatedL1
 from flashblocks.op_node.origin import NextOriginRequired, select_origin
 from flashblocks.op_node.references import L2BlockRef
 from flashblocks.op_node.rollup import RollupConfig
-from flashblocks.op_node.schedule import SEALING_DURATION_S, build_start, seal_start
+from flashblocks.op_node.schedule import SEALING_DURATION_S, build_start_time, seal_start_time
 from flashblocks.wire.engine import Envelope, PayloadAttributes
 
 TEMPORARY_ERROR_S: Final = 1.0
@@ -30,15 +30,15 @@ UNKNOWN_COMMIT_RETRY_S: Final = 0.1
 PREFIX_MISMATCH: Final = "prefix mismatch"
 PREFIX_RESEALS_MAX: Final = 5
 """Seals in a row that may miss what is committed before the block is started anew."""
-COMMIT_REFUSALS_MAX: Final = 3
+COMMIT_REJECTIONS_MAX: Final = 3
 """Refusals of one payload after which it is given up and the head looked at again."""
 
 
-class StartRefused(Exception):
+class StartRejected(Exception):
     """admin_startSequencer cannot be followed; the text is op-node's."""
 
 
-class AskOpenBlock(msgspec.Struct, frozen=True):
+class QueryOpenBlockAction(msgspec.Struct, frozen=True):
     """Ask the conductor which block the ledger has open, to resume it and not build anew.
 
     An `OpenBlock`, or `NothingOpen`; None where the conductor knows neither.
@@ -47,7 +47,7 @@ class AskOpenBlock(msgspec.Struct, frozen=True):
     job: int
 
 
-class StartBuild(msgspec.Struct, frozen=True):
+class StartBuildAction(msgspec.Struct, frozen=True):
     """engine_forkchoiceUpdated with attributes: the payload id."""
 
     job: int
@@ -55,7 +55,7 @@ class StartBuild(msgspec.Struct, frozen=True):
     attributes: PayloadAttributes
 
 
-class SealBlock(msgspec.Struct, frozen=True):
+class SealBlockAction(msgspec.Struct, frozen=True):
     """engine_getPayload in this version: the envelope."""
 
     job: int
@@ -63,21 +63,21 @@ class SealBlock(msgspec.Struct, frozen=True):
     version: int
 
 
-class Commit(msgspec.Struct, frozen=True):
+class CommitPayloadAction(msgspec.Struct, frozen=True):
     """conductor_commitUnsafePayload."""
 
     job: int
     envelope: Envelope
 
 
-class Insert(msgspec.Struct, frozen=True):
+class InsertPayloadAction(msgspec.Struct, frozen=True):
     """engine_newPayload and engine_forkchoiceUpdated without attributes: the new head's reference."""
 
     job: int
     envelope: Envelope
 
 
-Step = AskOpenBlock | StartBuild | SealBlock | Commit | Insert
+SequencerStep = QueryOpenBlockAction | StartBuildAction | SealBlockAction | CommitPayloadAction | InsertPayloadAction
 
 
 class OpenBlock(msgspec.Struct, frozen=True):
@@ -90,7 +90,7 @@ class OpenBlock(msgspec.Struct, frozen=True):
     last_index: int
 
 
-class NothingOpen(msgspec.Struct, frozen=True):
+class NoOpenBlock(msgspec.Struct, frozen=True):
     """The ledger has no open block; a new one is begun in this era."""
 
     era: int
@@ -99,7 +99,7 @@ class NothingOpen(msgspec.Struct, frozen=True):
 class Phase(Enum):
     """Which step comes next, or is under way."""
 
-    ASK = "ask"
+    QUERY = "ask"
     START = "start"
     SEAL = "seal"
     COMMIT = "commit"
@@ -120,30 +120,30 @@ class SequencerDriver:
         """Blocks the head may be ahead of the safe head before building pauses; 0 for no bound."""
         self.safe_number = 0
         self.recover_mode = False
-        self.skips_lost_time = False
+        self.skips_missed_slots = False
         """The next block is of today, however old the head is: on a development chain that was taken back."""
         self.forced = ForcedDeposits()
         self._era = 0
         self._job = 0
-        self._outstanding = False
+        self._step_in_flight = False
         self._due = 0.0
-        self._phase = Phase.ASK
-        self._open: OpenBlock | None = None
+        self._phase = Phase.QUERY
+        self._open_block: OpenBlock | None = None
         self._attributes: PayloadAttributes | None = None
         self._payload_id: bytes | None = None
         self._envelope: Envelope | None = None
-        self._reseals = self._refusals = self._failures = 0
+        self._reseals = self._rejections = self._failures = 0
 
     def start(self, now: float, block_hash: bytes) -> None:
         """Become active on `block_hash`, which must be the head; raises StartRefused with op-node's words."""
         if self.active and not self.stopping:
-            raise StartRefused("sequencer already running")
+            raise StartRejected("sequencer already running")
         if self.stopping:
-            raise StartRefused("sequencer is stopping")
+            raise StartRejected("sequencer is stopping")
         if self.head is None:
-            raise StartRefused(f"no prestate, cannot determine if sequencer start at 0x{block_hash.hex()} is safe")
+            raise StartRejected(f"no prestate, cannot determine if sequencer start at 0x{block_hash.hex()} is safe")
         if self.head.hash != block_hash:
-            raise StartRefused(
+            raise StartRejected(
                 f"block hash does not match: head 0x{self.head.hash.hex()}, received 0x{block_hash.hex()}"
             )
         self.active = True
@@ -168,7 +168,7 @@ class SequencerDriver:
     @property
     def wake_at(self) -> float | None:
         """When `next` will have something to hand out; None while inactive or while a step is under way."""
-        return self._due if self.active and not self._outstanding else None
+        return self._due if self.active and not self._step_in_flight else None
 
     @property
     def phase(self) -> Phase:
@@ -176,41 +176,47 @@ class SequencerDriver:
         return self._phase
 
     @property
-    def building(self) -> bytes | None:
+    def building_payload_id(self) -> bytes | None:
         """Payload id of the build under way."""
         return self._payload_id
 
-    def next(self, now: float) -> Step | None:
+    def next_step(self, now: float) -> SequencerStep | None:
         """Hand out the step that is due at `now`, or None."""
-        if not self.active or self._outstanding or now < self._due or self.head is None:
+        if not self.active or self._step_in_flight or now < self._due or self.head is None:
             return None
-        step = self._step(now, self.head)
-        self._outstanding = step is not None
+        step = self._create_step(now, self.head)
+        self._step_in_flight = step is not None
         return step
 
-    def _step(self, now: float, head: L2BlockRef) -> Step | None:
-        if self._phase is Phase.ASK:
-            return AskOpenBlock(self._job)
+    def _create_step(self, now: float, head: L2BlockRef) -> SequencerStep | None:
+        if self._phase is Phase.QUERY:
+            return QueryOpenBlockAction(self._job)
         if self._phase is Phase.START:
             return self._start_build(now, head)
         if self._phase is Phase.SEAL:
             assert self._payload_id is not None
             assert self._attributes is not None
-            return SealBlock(self._job, self._payload_id, self._config.payload_version(self._attributes.timestamp))
+            return SealBlockAction(
+                self._job, self._payload_id, self._config.payload_version(self._attributes.timestamp)
+            )
         assert self._envelope is not None
-        return Commit(self._job, self._envelope) if self._phase is Phase.COMMIT else Insert(self._job, self._envelope)
+        return (
+            CommitPayloadAction(self._job, self._envelope)
+            if self._phase is Phase.COMMIT
+            else InsertPayloadAction(self._job, self._envelope)
+        )
 
-    def _start_build(self, now: float, head: L2BlockRef) -> StartBuild | None:
-        config, resumed = self._config, self._open
-        time_ms, step_s = config.next_time_ms(head), config.step_ms(head) / 1000
-        if self.skips_lost_time:
-            step_ms = config.step_ms(head)
+    def _start_build(self, now: float, head: L2BlockRef) -> StartBuildAction | None:
+        config, resumed = self._config, self._open_block
+        time_ms, step_s = config.next_time_ms(head), config.block_interval_ms(head) / 1000
+        if self.skips_missed_slots:
+            step_ms = config.block_interval_ms(head)
             time_ms += max(0, int((now * 1000 + step_ms - time_ms) // step_ms)) * step_ms
         if resumed is None and 0 < self.max_safe_lag <= head.number - self.safe_number:
             self._due = now + step_s
             return None
         if resumed is None:
-            due = build_start(now, time_ms / 1000, step_s)
+            due = build_start_time(now, time_ms / 1000, step_s)
             if due > now:
                 self._due = due
                 return None
@@ -219,7 +225,7 @@ class SequencerDriver:
             except NextOriginRequired:
                 self._due = now + TEMPORARY_ERROR_S
                 return None
-            if self.skips_lost_time:  # the origin is of long ago, and follows by one L1 block at a time
+            if self.skips_missed_slots:  # the origin is of long ago, and follows by one L1 block at a time
                 origin = msgspec.structs.replace(origin, no_tx_pool=False)
             attributes = next_attributes(config, self._l1, head, origin, time_ms)
             transactions = attributes.transactions + self.forced.for_next_block()
@@ -228,44 +234,44 @@ class SequencerDriver:
                 self._attributes = msgspec.structs.replace(self._attributes, no_tx_pool=True)
         else:
             self._attributes = resumed.attributes
-        return StartBuild(self._job, head, self._attributes)
+        return StartBuildAction(self._job, head, self._attributes)
 
-    def on_open_block(self, now: float, job: int, told: OpenBlock | NothingOpen | None) -> None:
+    def on_open_block(self, now: float, job: int, response: OpenBlock | NoOpenBlock | None) -> None:
         """The conductor answered: build on what is open, or start a block of our own."""
-        if not self._answers(job):
+        if not self._finish_step(job):
             return
-        open_block = told if isinstance(told, OpenBlock) else None
-        if told is not None:
-            self._era = told.attributes.era if isinstance(told, OpenBlock) else told.era
+        open_block = response if isinstance(response, OpenBlock) else None
+        if response is not None:
+            self._era = response.attributes.era if isinstance(response, OpenBlock) else response.era
         if open_block is not None and self.head is not None and open_block.parent_hash != self.head.hash:
             if open_block.number > self.head.number:
-                self._retry(now)  # the ledger is ahead: the conductor is about to hand us the missing payloads
+                self._schedule_retry(now)  # the ledger is ahead: the conductor is about to hand us the missing payloads
                 return
             open_block = None
-        self._open = open_block
-        self._go(Phase.START, now)
+        self._open_block = open_block
+        self._enter_phase(Phase.START, now)
 
     def on_build_started(self, now: float, job: int, payload_id: bytes) -> None:
         """The engine builds: seal shortly before the block's time."""
-        if not self._answers(job) or self._attributes is None:
+        if not self._finish_step(job) or self._attributes is None:
             return
         self._payload_id = payload_id
-        self._go(Phase.SEAL, seal_start(now, self._attributes.time_s, self._sealing_duration_s))
+        self._enter_phase(Phase.SEAL, seal_start_time(now, self._attributes.time_s, self._sealing_duration_s))
 
     def on_sealed(self, now: float, job: int, envelope: Envelope) -> None:
         """The engine handed out the payload: have it committed."""
-        if self._answers(job):
+        if self._finish_step(job):
             self._envelope = envelope
-            self._go(Phase.COMMIT, now)
+            self._enter_phase(Phase.COMMIT, now)
 
     def on_committed(self, now: float, job: int) -> None:
         """A majority has the payload: insert it."""
-        if self._answers(job):
-            self._go(Phase.INSERT, now)
+        if self._finish_step(job):
+            self._enter_phase(Phase.INSERT, now)
 
-    def on_commit_refused(self, now: float, job: int, text: str) -> None:
+    def on_commit_rejected(self, now: float, job: int, text: str) -> None:
         """The payload certainly was not committed. A prefix mismatch is cured by sealing again, at once."""
-        if not self._answers(job):
+        if not self._finish_step(job):
             return
         if self.stopping:
             self.abandon()
@@ -273,17 +279,17 @@ class SequencerDriver:
         if PREFIX_MISMATCH in text and self._reseals < PREFIX_RESEALS_MAX:
             self._reseals += 1
             self._envelope = None
-            self._go(Phase.SEAL, now, keep_failures=True)
+            self._enter_phase(Phase.SEAL, now, keep_failures=True)
             return
-        self._refusals += 1
-        if PREFIX_MISMATCH in text or self._refusals >= COMMIT_REFUSALS_MAX:
-            self._again(now)
+        self._rejections += 1
+        if PREFIX_MISMATCH in text or self._rejections >= COMMIT_REJECTIONS_MAX:
+            self._restart_with_backoff(now)
         else:
-            self._retry(now)
+            self._schedule_retry(now)
 
     def on_commit_unknown(self, now: float, job: int) -> None:
         """Nobody knows whether the payload was committed: offer the same one again, never another."""
-        if not self._answers(job):
+        if not self._finish_step(job):
             return
         if self.stopping:
             self.abandon()
@@ -292,14 +298,14 @@ class SequencerDriver:
 
     def on_inserted(self, now: float, job: int, head: L2BlockRef) -> None:
         """The block is the head: go on with the next one, without asking, as nobody else can have opened it."""
-        if not self._answers(job):
+        if not self._finish_step(job):
             return
         self.head = head
         if self.stopping:
             self.abandon()
             return
         self._clear()
-        self._go(Phase.START, now)
+        self._enter_phase(Phase.START, now)
 
     def on_failed(self, now: float, job: int) -> None:
         """A step other than a commit failed or has an unknown outcome.
@@ -307,14 +313,14 @@ class SequencerDriver:
         A payload that is committed is inserted again; before that the block is started anew, and asked for first, as
         the engine may have forgotten the build.
         """
-        if not self._answers(job):
+        if not self._finish_step(job):
             return
         if self.stopping:
             self.abandon()
         elif self._phase is Phase.INSERT:
-            self._retry(now)
+            self._schedule_retry(now)
         else:
-            self._again(now)
+            self._restart_with_backoff(now)
 
     def on_head(self, now: float, head: L2BlockRef) -> None:
         """The head moved by an imported payload: a build that is not on top of it is dropped."""
@@ -329,40 +335,40 @@ class SequencerDriver:
     def check(self) -> None:
         """Raise AssertionError if an invariant is broken."""
         assert not self.stopping or self.active
-        assert self.active or not self._outstanding
+        assert self.active or not self._step_in_flight
         assert self._phase not in (Phase.COMMIT, Phase.INSERT) or self._envelope is not None
         assert self._phase is not Phase.SEAL or self._payload_id is not None
 
-    def _answers(self, job: int) -> bool:
+    def _finish_step(self, job: int) -> bool:
         """Whether a report belongs to the step under way; it ends that step."""
-        if job != self._job or not self._outstanding:
+        if job != self._job or not self._step_in_flight:
             return False
-        self._outstanding = False
+        self._step_in_flight = False
         return True
 
-    def _go(self, phase: Phase, due: float, keep_failures: bool = False) -> None:
+    def _enter_phase(self, phase: Phase, due: float, keep_failures: bool = False) -> None:
         self._phase = phase
         self._due = due
         if not keep_failures:
             self._failures = 0
 
-    def _retry(self, now: float) -> None:
+    def _schedule_retry(self, now: float) -> None:
         self._due = now + RETRY_DELAYS_S[min(self._failures, len(RETRY_DELAYS_S) - 1)]
         self._failures += 1
 
-    def _again(self, now: float) -> None:
+    def _restart_with_backoff(self, now: float) -> None:
         """Give the block up and begin it anew, with the question for the open block, after a delay."""
         failures = self._failures
         self._restart(now)
         self._failures = failures
-        self._retry(now)
+        self._schedule_retry(now)
 
     def _restart(self, now: float) -> None:
         self._job += 1
-        self._outstanding = False
+        self._step_in_flight = False
         self._clear()
-        self._go(Phase.ASK, now)
+        self._enter_phase(Phase.QUERY, now)
 
     def _clear(self) -> None:
-        self._open = self._attributes = self._payload_id = self._envelope = None
-        self._reseals = self._refusals = self._failures = 0
+        self._open_block = self._attributes = self._payload_id = self._envelope = None
+        self._reseals = self._rejections = self._failures = 0

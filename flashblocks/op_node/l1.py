@@ -16,7 +16,7 @@ from flashblocks.l1.headers import base_fee, beacon_root, build_header, mix_hash
 from flashblocks.op_node.deposits import (
     BYTES_PER_BLOCK_MAX,
     GAS_PER_BLOCK_MAX,
-    DepositRefused,
+    DepositRejected,
     UserDeposit,
     encode_user_deposit,
     read_user_deposit,
@@ -25,8 +25,8 @@ from flashblocks.op_node.references import BlockId
 from flashblocks.wire.hexadecimal import to_bytes
 
 L1_BLOB_BASE_FEE_WEI: Final = 1
-BLOCKS_REMEMBERED_MAX: Final = 16
-DEPOSIT_NOTICE_S: Final = 4.0
+BLOCK_CACHE_SIZE: Final = 16
+DEPOSIT_LEAD_TIME_S: Final = 4.0
 """A deposit is put into a block at least this far ahead, time enough to reach every op-node."""
 DEPOSITS_PER_BLOCK_MAX: Final = 256
 DEPOSITS_TOTAL_BYTES_MAX: Final = 64 * 1024 * 1024
@@ -80,34 +80,34 @@ class SimulatedL1:
         origin: L1Origin | None = None,
         late_s: float = 0.0,
     ) -> None:
-        self._seed, self._block_time_s, self._late_s = seed, block_time_s, late_s
+        self._seed, self._block_time_s, self._delay_s = seed, block_time_s, late_s
         self.genesis_time = genesis_time
-        self._origin, self._first = origin, origin.number if origin else 0
+        self._origin, self._first_number = origin, origin.number if origin else 0
         self._hashes: list[bytes] = [to_bytes(origin.hash, 32, "l1.hash")] if origin else []
-        self._made: dict[int, L1Block] = {}
+        self._block_cache: dict[int, L1Block] = {}
         self._deposits: dict[int, dict[bytes, UserDeposit]] = {}
         self._deposits_bytes = 0
 
     def __getstate__(self) -> dict[str, Any]:
         """Without what is computed again when it is asked for."""
-        return {**self.__dict__, "_hashes": self._hashes[:1], "_made": {}}
+        return {**self.__dict__, "_hashes": self._hashes[:1], "_block_cache": {}}
 
     @property
-    def first(self) -> L1Block:
+    def first_block(self) -> L1Block:
         """The one that the chain's genesis belongs to."""
-        return self.block(self._first)
+        return self.block(self._first_number)
 
     def block(self, number: int) -> L1Block:
         """Block `number`, whether or not its time has come."""
-        made = self._made.get(number)
-        if made is None:
-            made = self._made[number] = self._make(number)
-            if len(self._made) > BLOCKS_REMEMBERED_MAX:
-                del self._made[next(iter(self._made))]
-        return made
+        block = self._block_cache.get(number)
+        if block is None:
+            block = self._block_cache[number] = self._build_block(number)
+            if len(self._block_cache) > BLOCK_CACHE_SIZE:
+                del self._block_cache[next(iter(self._block_cache))]
+        return block
 
-    def _make(self, number: int) -> L1Block:
-        parent_hash = self._hash(number - 1) if number > self._first else bytes(32)
+    def _build_block(self, number: int) -> L1Block:
+        parent_hash = self._hash(number - 1) if number > self._first_number else bytes(32)
         origin = self._origin
         return L1Block(
             number=number,
@@ -122,53 +122,58 @@ class SimulatedL1:
 
     def head(self, now: float) -> L1Block:
         """The newest block at `now`; the genesis block before its time."""
-        return self.block(self._first + max(0, int(now - self._late_s - self.genesis_time) // self._block_time_s))
+        return self.block(
+            self._first_number + max(0, int(now - self._delay_s - self.genesis_time) // self._block_time_s)
+        )
 
     def deposits(self, number: int) -> tuple[UserDeposit, ...]:
         """The user deposits of block `number`, in the order of their log index (which is the order of their ids)."""
-        there = self._deposits.get(number, {})
-        return tuple(there[deposit_id] for deposit_id in sorted(there))
+        existing = self._deposits.get(number, {})
+        return tuple(existing[deposit_id] for deposit_id in sorted(existing))
 
     def deposits_from(self, number: int) -> list[tuple[int, bytes, UserDeposit]]:
         """All (block number, id, deposit) from block `number` on: what a restarted op-node asks a peer for."""
         return [
             (block, deposit_id, deposit)
-            for block, there in sorted(self._deposits.items())
+            for block, existing in sorted(self._deposits.items())
             if block >= number
-            for deposit_id, deposit in sorted(there.items())
+            for deposit_id, deposit in sorted(existing.items())
         ]
 
     def next_deposit_block(self, now: float) -> int:
         """The first block that is still at least `DEPOSIT_NOTICE_S` ahead of `now`."""
-        return self.head(now + DEPOSIT_NOTICE_S).number + 1
+        return self.head(now + DEPOSIT_LEAD_TIME_S).number + 1
 
-    def place(self, number: int, deposit_id: bytes, deposit: UserDeposit) -> bool:
+    def add_deposit(self, number: int, deposit_id: bytes, deposit: UserDeposit) -> bool:
         """Put a deposit into a block; False if it is there already, so that it may be forwarded more than once.
 
         Two op-nodes may know different deposits for a moment; only the view of the one that opens the epoch's first
         block counts, the others import its payload. Raises DepositRefused where a bound is reached or the id is taken.
         """
-        there = self._deposits.get(number, {})
-        if deposit_id in there:
-            if there[deposit_id] != deposit:
-                raise DepositRefused(f"deposit {deposit_id.hex()} of L1 block {number} is another one")
+        existing = self._deposits.get(number, {})
+        if deposit_id in existing:
+            if existing[deposit_id] != deposit:
+                raise DepositRejected(f"deposit {deposit_id.hex()} of L1 block {number} is another one")
             return False
         read_user_deposit(encode_user_deposit(deposit, bytes(32), 0))
-        together = [*there.values(), deposit]
+        together = [*existing.values(), deposit]
         gas, size_bytes = sum(each.gas for each in together), sum(len(each.data) for each in together)
         total_bytes = self._deposits_bytes + DEPOSIT_OVERHEAD_BYTES + len(deposit.data)
-        is_full = len(there) >= DEPOSITS_PER_BLOCK_MAX or gas > GAS_PER_BLOCK_MAX or size_bytes > BYTES_PER_BLOCK_MAX
+        is_full = len(existing) >= DEPOSITS_PER_BLOCK_MAX or gas > GAS_PER_BLOCK_MAX or size_bytes > BYTES_PER_BLOCK_MAX
         if is_full or total_bytes > DEPOSITS_TOTAL_BYTES_MAX:
-            raise DepositRefused(f"L1 block {number} takes no further deposit")
-        self._deposits.setdefault(number, there)[deposit_id] = deposit
+            raise DepositRejected(f"L1 block {number} takes no further deposit")
+        self._deposits.setdefault(number, existing)[deposit_id] = deposit
         self._deposits_bytes = total_bytes
         return True
 
     def _timestamp(self, number: int) -> int:
-        return self.genesis_time + (number - self._first) * self._block_time_s
+        return self.genesis_time + (number - self._first_number) * self._block_time_s
 
     def _hash(self, number: int) -> bytes:
-        while number - self._first >= len(self._hashes):
-            height, parent_hash = self._first + len(self._hashes), self._hashes[-1] if self._hashes else bytes(32)
+        while number - self._first_number >= len(self._hashes):
+            height, parent_hash = (
+                self._first_number + len(self._hashes),
+                self._hashes[-1] if self._hashes else bytes(32),
+            )
             self._hashes.append(build_header(parent_hash, height, self._timestamp(height), self._seed).hash)
-        return self._hashes[number - self._first]
+        return self._hashes[number - self._first_number]

@@ -37,8 +37,8 @@ def select_origin(
     timestamp = (config.next_time_ms(head) if time_ms is None else time_ms) // 1000
     current = l1.block(head.l1_origin.number)
     following = l1.block(current.number + 1)
-    is_there = following.number <= l1.head(now).number - L1_CONFIRMATIONS
-    if is_there and timestamp >= following.timestamp and timestamp != head.timestamp:
+    is_available = following.number <= l1.head(now).number - L1_CONFIRMATIONS
+    if is_available and timestamp >= following.timestamp and timestamp != head.timestamp:
         return _origin(config, following, 0, timestamp)
     if timestamp > current.timestamp + config.max_drift_s(timestamp) and timestamp != head.timestamp:
         raise NextOriginRequired(f"block at {timestamp} needs L1 block {following.number}")

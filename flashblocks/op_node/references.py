@@ -60,16 +60,16 @@ class L2BlockRef(msgspec.Struct, frozen=True, kw_only=True):
         return BlockId(self.number, self.hash)
 
 
-def reference_of_payload(payload: ExecutionPayload) -> L2BlockRef:
+def block_ref_from_payload(payload: ExecutionPayload) -> L2BlockRef:
     """Reference of a payload, its origin read from the L1-attributes deposit; raises WireError where there is none."""
     if not payload.transactions:
         raise WireError("block has no L1-attributes deposit")
     info = decode_l1_info(payload.transactions[0])
     time_ms = time_ms_of(payload.timestamp, payload.transactions)
-    return _reference(payload.block_hash, payload.block_number, payload.parent_hash, time_ms, info)
+    return _block_ref(payload.block_hash, payload.block_number, payload.parent_hash, time_ms, info)
 
 
-def reference_of_block(block: dict[str, Any], genesis: L2BlockRef) -> L2BlockRef:
+def block_ref_from_json(block: dict[str, Any], genesis: L2BlockRef) -> L2BlockRef:
     """Reference of a block as `eth_getBlockByNumber(_, true)` answers it; only that of the first one is given.
 
     Raises WireError naming the field that is wrong.
@@ -86,10 +86,10 @@ def reference_of_block(block: dict[str, Any], genesis: L2BlockRef) -> L2BlockRef
         raise WireError("block has no L1-attributes deposit")
     info = L1Info.from_calldata(to_bytes(first.get("input"), None, "input"))
     time_ms = to_int(block.get("timestampMs", timestamp * 1000), "timestampMs")
-    return _reference(block_hash, number, parent_hash, time_ms, info)
+    return _block_ref(block_hash, number, parent_hash, time_ms, info)
 
 
-def _reference(block_hash: bytes, number: int, parent_hash: bytes, time_ms: int, info: L1Info) -> L2BlockRef:
+def _block_ref(block_hash: bytes, number: int, parent_hash: bytes, time_ms: int, info: L1Info) -> L2BlockRef:
     return L2BlockRef(
         hash=block_hash,
         number=number,

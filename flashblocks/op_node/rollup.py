@@ -50,7 +50,7 @@ class SystemConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
         """Denominator and elasticity, four bytes each (Holocene)."""
         return self.eip1559_denominator.to_bytes(4, "big") + self.eip1559_elasticity.to_bytes(4, "big")
 
-    def divided(self) -> SystemConfig:
+    def scaled_for_denim(self) -> SystemConfig:
         """The same for blocks that come ten times as often: a tenth of the gas each, and a fee that moves as slowly."""
         return msgspec.structs.replace(
             self,
@@ -75,7 +75,7 @@ class RollupConfig(msgspec.Struct, frozen=True, kw_only=True):
     karst_time: int | None = None
     lagoon_time: int | None = None
     denim_time: int | None = None
-    begins_at: int = 0
+    start_time: int = 0
     """Time from which the first block is counted: that of the genesis block, or later where that is long past."""
     ecotone_contract: bool = False
     """Whether the L1Block contract in the genesis is of before Isthmus."""
@@ -83,7 +83,7 @@ class RollupConfig(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def schedule(self) -> Schedule:
         """When every block is due, unless slots are skipped."""
-        genesis_time = max(self.genesis_time, self.begins_at)
+        genesis_time = max(self.genesis_time, self.start_time)
         return Schedule(
             genesis_time=genesis_time,
             block_time_s=self.block_time_s,
@@ -93,16 +93,16 @@ class RollupConfig(msgspec.Struct, frozen=True, kw_only=True):
 
     def next_time_ms(self, head: L2BlockRef) -> int:
         """When the block on `head` is due, in milliseconds since 1970."""
-        return max(head.time_ms, self.begins_at * 1000) + self.step_ms(head)
+        return max(head.time_ms, self.start_time * 1000) + self.block_interval_ms(head)
 
-    def step_ms(self, head: L2BlockRef) -> int:
+    def block_interval_ms(self, head: L2BlockRef) -> int:
         """How long after `head` the next block is due."""
-        return BLOCK_TIME_MS if self.is_denim(max(head.timestamp, self.begins_at)) else self.block_time_s * 1000
+        return BLOCK_TIME_MS if self.is_denim(max(head.timestamp, self.start_time)) else self.block_time_s * 1000
 
     def system_config_at(self, timestamp: int) -> SystemConfig:
         """What holds in a block of that time: the first one of 200 ms divides what it finds, and the others keep it."""
         changed = self.is_denim(timestamp) and self.schedule.first_number != self.genesis_number
-        return self.system_config.divided() if changed else self.system_config
+        return self.system_config.scaled_for_denim() if changed else self.system_config
 
     def max_drift_s(self, timestamp: int) -> int:
         """How far a block of that time may be ahead of its L1 origin."""
@@ -132,10 +132,10 @@ class RollupConfig(msgspec.Struct, frozen=True, kw_only=True):
         """Whether the block of that time upon one of the other is Jovian's first."""
         return self.jovian_time is not None and parent_timestamp < self.jovian_time <= timestamp
 
-    def activates_a_fork(self, parent_timestamp: int, timestamp: int) -> bool:
+    def activates_fork(self, parent_timestamp: int, timestamp: int) -> bool:
         """Whether that block is the first of a fork of OP's: since Jovian it must hold nothing but deposits."""
         forks = (self.jovian_time, self.karst_time, self.lagoon_time)
-        return any(begins is not None and parent_timestamp < begins <= timestamp for begins in forks)
+        return any(fork_time is not None and parent_timestamp < fork_time <= timestamp for fork_time in forks)
 
     def payload_version(self, timestamp: int) -> int:
         """The version of engine_getPayload for a block of that time (since Isthmus)."""
@@ -181,8 +181,8 @@ class RollupConfig(msgspec.Struct, frozen=True, kw_only=True):
         return obj | {fork: time for fork in FORK_TIMES if (time := getattr(self, fork)) is not None}
 
 
-def rollup_config(
-    genesis: Mapping[str, Any], genesis_hash: bytes, genesis_l1: BlockId, block_time_s: int, begins_at: int = 0
+def rollup_config_from_genesis(
+    genesis: Mapping[str, Any], genesis_hash: bytes, genesis_l1: BlockId, block_time_s: int, start_time: int = 0
 ) -> RollupConfig:
     """Read a genesis file; raises WireError naming the field that is wrong.
 
@@ -213,31 +213,31 @@ def rollup_config(
         karst_time=None if karst is None else to_int(karst, "config.karstTime"),
         lagoon_time=None if lagoon is None else to_int(lagoon, "config.lagoonTime"),
         denim_time=None if denim is None else to_int(denim, "config.base.denim"),
-        begins_at=max(begins_at, genesis_time),
+        start_time=max(start_time, genesis_time),
         ecotone_contract=to_int(config.get("isthmusTime") or 0, "config.isthmusTime") > genesis_time,
     )
 
 
-def read_rollup_json(obj: Mapping[str, Any], genesis_l1: BlockId, begins_at: int = 0) -> RollupConfig:
+def read_rollup_json(obj: Mapping[str, Any], genesis_l1: BlockId, start_time: int = 0) -> RollupConfig:
     """Read the file that an op-node is started with; raises WireError naming the field that is wrong.
 
     `genesis_l1` is the first block of the L1 that is followed, whatever the file says.
     """
-    genesis = _table(obj, "genesis")
-    system, constants = _table(genesis, "system_config"), obj.get("chain_op_config") or {}
+    genesis = _object_field(obj, "genesis")
+    system, constants = _object_field(genesis, "system_config"), obj.get("chain_op_config") or {}
     scalar = to_bytes(system.get("scalar"), 32, "scalar")
     params = to_bytes(system.get("eip1559Params", "0x" + "0" * 16), 8, "eip1559Params")
     operator_fee = to_bytes(system.get("operatorFeeParams", "0x" + "0" * 64), 32, "operatorFeeParams")
-    genesis_time = _number(genesis, "l2_time", seconds_of)
-    jovian, karst, lagoon, denim = (None if obj.get(fork) is None else _number(obj, fork) for fork in FORK_TIMES)
+    genesis_time = _number_field(genesis, "l2_time", seconds_of)
+    jovian, karst, lagoon, denim = (None if obj.get(fork) is None else _number_field(obj, fork) for fork in FORK_TIMES)
     return RollupConfig(
-        l2_chain_id=_number(obj, "l2_chain_id"),
-        genesis_hash=to_bytes(_table(genesis, "l2").get("hash"), 32, "genesis.l2.hash"),
-        genesis_number=_number(_table(genesis, "l2"), "number"),
+        l2_chain_id=_number_field(obj, "l2_chain_id"),
+        genesis_hash=to_bytes(_object_field(genesis, "l2").get("hash"), 32, "genesis.l2.hash"),
+        genesis_number=_number_field(_object_field(genesis, "l2"), "number"),
         genesis_time=genesis_time,
         genesis_l1=genesis_l1,
         system_config=SystemConfig(
-            gas_limit=_number(system, "gasLimit"),
+            gas_limit=_number_field(system, "gasLimit"),
             batcher_address=to_bytes(system.get("batcherAddr"), 20, "batcherAddr"),
             base_fee_scalar=int.from_bytes(scalar[28:], "big"),
             blob_base_fee_scalar=int.from_bytes(scalar[24:28], "big") if scalar[0] else 0,
@@ -252,23 +252,23 @@ def read_rollup_json(obj: Mapping[str, Any], genesis_l1: BlockId, begins_at: int
             da_footprint_gas_scalar=number_of(system.get("daFootprintGasScalar") or 0, "daFootprintGasScalar")
             or DA_FOOTPRINT_GAS_SCALAR,
         ),
-        block_time_s=_number(obj, "block_time"),
+        block_time_s=_number_field(obj, "block_time"),
         jovian_time=jovian,
         karst_time=karst,
         lagoon_time=lagoon,
         denim_time=denim,
-        begins_at=max(begins_at, genesis_time),
+        start_time=max(start_time, genesis_time),
         ecotone_contract=number_of(obj.get("isthmus_time") or 0, "isthmus_time") > genesis_time,
     )
 
 
-def _table(obj: Mapping[str, Any], name: str) -> Mapping[str, Any]:
+def _object_field(obj: Mapping[str, Any], name: str) -> Mapping[str, Any]:
     if not isinstance(found := obj.get(name), Mapping):
         raise WireError(f"{name}: expected an object, got {found!r}")
     return found
 
 
-def _number(obj: Mapping[str, Any], name: str, read: Callable[[Any, str], int] = number_of) -> int:
+def _number_field(obj: Mapping[str, Any], name: str, read: Callable[[Any, str], int] = number_of) -> int:
     try:
         return read(obj.get(name), name)
     except ValueError as error:

@@ -4,7 +4,7 @@ from flashblocks.op_node.attributes import next_attributes
 from flashblocks.op_node.deposits import UserDeposit, decode_l1_info, encode_user_deposit
 from flashblocks.op_node.l1 import SimulatedL1
 from flashblocks.op_node.origin import Origin, select_origin
-from flashblocks.op_node.references import reference_of_payload
+from flashblocks.op_node.references import block_ref_from_payload
 from flashblocks.wire.base_time import encode_base_time
 from tests.op_node.chain import CONFIG, GENESIS, GENESIS_TIME, L1, envelope
 
@@ -25,7 +25,7 @@ def test_user_deposits_land_in_the_first_block_of_their_epoch_only() -> None:
     l1 = SimulatedL1(b"tests", GENESIS_TIME)
     deposits = [UserDeposit(sender=bytes((n,)) * 20, to=None, mint=n) for n in (1, 2)]
     for n, deposit in enumerate(deposits):
-        l1.place(1, bytes((n,)), deposit)
+        l1.add_deposit(1, bytes((n,)), deposit)
     block = l1.block(1)
     first = next_attributes(CONFIG, l1, GENESIS, Origin(block, 0, False))
     later = next_attributes(CONFIG, l1, GENESIS, Origin(block, 1, False))
@@ -33,7 +33,7 @@ def test_user_deposits_land_in_the_first_block_of_their_epoch_only() -> None:
     assert len(later.transactions) == 1
 
 
-def test_the_first_jovian_block_keeps_the_old_deposit_and_takes_nothing_from_the_pool() -> None:
+def test_first_jovian_block_keeps_old_deposit_format_and_skips_pool() -> None:
     config = msgspec.structs.replace(CONFIG, jovian_time=GENESIS_TIME + 4)
     seen = []
     for step in range(3):
@@ -44,7 +44,7 @@ def test_the_first_jovian_block_keeps_the_old_deposit_and_takes_nothing_from_the
     assert seen == [(False, None, None), (True, 0, None), (False, 0, 400)]
 
 
-def test_the_first_karst_block_takes_nothing_from_the_pool() -> None:
+def test_first_karst_block_skips_pool() -> None:
     config = msgspec.structs.replace(CONFIG, jovian_time=0, karst_time=GENESIS_TIME + 4)
     seen = []
     for step in range(3):
@@ -56,25 +56,25 @@ def test_the_first_karst_block_takes_nothing_from_the_pool() -> None:
     assert seen == [(False, limit, 400), (True, limit, 400), (False, limit, 400)]
 
 
-def test_a_chain_of_200_ms_from_its_first_block_on() -> None:
+def test_denim_at_genesis_gives_200_ms_attributes() -> None:
     config = msgspec.structs.replace(CONFIG, denim_time=0)
     head, times_ms = GENESIS, []
     for _ in range(6):
         origin = select_origin(config, L1, head, GENESIS_TIME + 100.0)
-        made = next_attributes(config, L1, head, origin)
-        assert made.transactions[1] == encode_base_time(head.number + 1, config.next_time_ms(head) % 1000)
-        assert (made.whole, made.gas_limit, made.eip1559_params) == (
+        attributes = next_attributes(config, L1, head, origin)
+        assert attributes.transactions[1] == encode_base_time(head.number + 1, config.next_time_ms(head) % 1000)
+        assert (attributes.whole, attributes.gas_limit, attributes.eip1559_params) == (
             True,
             config.system_config.gas_limit,
             config.system_config.eip1559_params,
         )
-        times_ms.append(round(made.time_s * 1000) - GENESIS_TIME * 1000)
-        head = reference_of_payload(envelope(head, made).payload)
+        times_ms.append(round(attributes.time_s * 1000) - GENESIS_TIME * 1000)
+        head = block_ref_from_payload(envelope(head, attributes).payload)
     assert times_ms == [200, 400, 600, 800, 1000, 1200]
     assert times_ms[-1] == config.schedule.time_ms(6) - GENESIS_TIME * 1000
 
 
-def test_the_first_block_of_200_ms_on_a_running_chain_divides_the_gas_limit() -> None:
+def test_denim_activation_divides_gas_limit() -> None:
     system = msgspec.structs.replace(
         CONFIG.system_config,
         gas_limit=400_000_000,
@@ -83,11 +83,11 @@ def test_the_first_block_of_200_ms_on_a_running_chain_divides_the_gas_limit() ->
         min_base_fee=5_000_000,
     )
     config = msgspec.structs.replace(CONFIG, denim_time=GENESIS_TIME + 3, system_config=system)
-    head, made = GENESIS, []
+    head, attributes = GENESIS, []
     for _ in range(4):
-        made.append(next_attributes(config, L1, head, select_origin(config, L1, head, GENESIS_TIME + 2.0)))
-        head = reference_of_payload(envelope(head, made[-1]).payload)
-    assert [round(each.time_s * 1000) - GENESIS_TIME * 1000 for each in made] == [2000, 4000, 4200, 4400]
-    assert [each.gas_limit for each in made] == [400_000_000, 40_000_000, 40_000_000, 40_000_000]
-    assert [each.eip1559_params.hex() for each in made[:2]] == ["0000006400000005", "000003e800000005"]
-    assert not made[1].no_tx_pool, "unlike the forks of OP's"
+        attributes.append(next_attributes(config, L1, head, select_origin(config, L1, head, GENESIS_TIME + 2.0)))
+        head = block_ref_from_payload(envelope(head, attributes[-1]).payload)
+    assert [round(each.time_s * 1000) - GENESIS_TIME * 1000 for each in attributes] == [2000, 4000, 4200, 4400]
+    assert [each.gas_limit for each in attributes] == [400_000_000, 40_000_000, 40_000_000, 40_000_000]
+    assert [each.eip1559_params.hex() for each in attributes[:2]] == ["0000006400000005", "000003e800000005"]
+    assert not attributes[1].no_tx_pool, "unlike the forks of OP's"

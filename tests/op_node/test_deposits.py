@@ -44,7 +44,7 @@ INFO = L1Info(
 )
 
 
-def test_a_real_deposit_is_read() -> None:
+def test_decodes_op_sepolia_deposit() -> None:
     info = decode_l1_info(OP_SEPOLIA_26207960)
     assert (info.number, info.sequence_number, info.timestamp) == (8_085_313, 0, 1_744_218_384)
     assert (info.base_fee, info.blob_base_fee, info.base_fee_scalar) == (30_570_189, 1, 7600)
@@ -68,14 +68,14 @@ def test_a_real_deposit_is_encoded_byte_for_byte() -> None:
 
 
 @pytest.mark.parametrize("path", sorted(VECTORS.glob("op-sepolia/*.gz")), ids=lambda path: path.name)
-def test_every_vector_agrees(path: Path) -> None:
+def test_source_hash_matches_every_vector(path: Path) -> None:
     first = json.loads(gzip.decompress(path.read_bytes()))["payload_attributes"]["transactions"][0]
     raw = bytes.fromhex(first[2:])
     info = decode_l1_info(raw)
     assert source_hash(L1_INFO_DOMAIN, info.hash, info.sequence_number) == raw[4:36]
 
 
-def test_isthmus_calldata_has_its_layout() -> None:
+def test_isthmus_calldata_layout() -> None:
     calldata = INFO.to_calldata()
     assert len(calldata) == 176
     assert calldata[:4] == keccak256(b"setL1BlockValuesIsthmus()")[:4]
@@ -96,7 +96,7 @@ def test_jovian_calldata_appends_the_da_scalar() -> None:
     assert L1Info.from_calldata(calldata) == info
 
 
-def test_a_contract_of_before_isthmus_is_called_as_it_knows() -> None:
+def test_pre_isthmus_contract_gets_ecotone_calldata() -> None:
     import msgspec
 
     calldata = msgspec.structs.replace(INFO, ecotone=True).to_calldata()
@@ -104,7 +104,7 @@ def test_a_contract_of_before_isthmus_is_called_as_it_knows() -> None:
     assert calldata[4:] == INFO.to_calldata()[4:164]
 
 
-def test_l1_info_survives_the_round_trip() -> None:
+def test_l1_info_round_trips() -> None:
     assert decode_l1_info(encode_l1_info(INFO)) == INFO
 
 
@@ -127,6 +127,6 @@ def test_user_deposits_differ_by_log_index_even_when_equal() -> None:
         encode_l1_info(INFO).replace(bytes.fromhex("098999be"), bytes.fromhex("098999bf")),
     ],
 )
-def test_anything_else_is_refused(raw: bytes) -> None:
+def test_rejects_malformed_l1_info_deposit(raw: bytes) -> None:
     with pytest.raises(WireError):
         decode_l1_info(raw)

@@ -6,27 +6,27 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 
 from flashblocks.op_node.attributes import next_attributes
 from flashblocks.op_node.driver import (
-    COMMIT_REFUSALS_MAX,
+    COMMIT_REJECTIONS_MAX,
     PREFIX_RESEALS_MAX,
-    AskOpenBlock,
-    Commit,
-    Insert,
+    CommitPayloadAction,
+    InsertPayloadAction,
     OpenBlock,
-    SealBlock,
+    QueryOpenBlockAction,
+    SealBlockAction,
     SequencerDriver,
-    StartBuild,
-    StartRefused,
+    StartBuildAction,
+    StartRejected,
 )
 from flashblocks.op_node.l1 import SimulatedL1
 from flashblocks.op_node.origin import select_origin
-from flashblocks.op_node.references import reference_of_payload
+from flashblocks.op_node.references import block_ref_from_payload
 from flashblocks.wire.payload_id import payload_id
 from tests.op_node.chain import CONFIG, GENESIS, GENESIS_TIME, L1, envelope
 
 NOW = float(GENESIS_TIME)
 
 
-def started(now: float = NOW) -> SequencerDriver:
+def started_driver(now: float = NOW) -> SequencerDriver:
     driver = SequencerDriver(CONFIG, L1)
     driver.on_head(now, GENESIS)
     driver.start(now, GENESIS.hash)
@@ -34,30 +34,30 @@ def started(now: float = NOW) -> SequencerDriver:
 
 
 def expect(driver: SequencerDriver, now: float, kind: type):
-    step = driver.next(now)
+    step = driver.next_step(now)
     assert isinstance(step, kind), step
     driver.check()
     return step
 
 
-def to_build(driver: SequencerDriver, now: float, open_block: OpenBlock | None = None) -> StartBuild:
-    ask = expect(driver, now, AskOpenBlock)
-    driver.on_open_block(now, ask.job, open_block)
-    return expect(driver, now, StartBuild)
+def advance_to_build(driver: SequencerDriver, now: float, open_block: OpenBlock | None = None) -> StartBuildAction:
+    query = expect(driver, now, QueryOpenBlockAction)
+    driver.on_open_block(now, query.job, open_block)
+    return expect(driver, now, StartBuildAction)
 
 
-def to_commit(driver: SequencerDriver, now: float = NOW) -> Commit:
-    build = to_build(driver, now)
+def advance_to_commit(driver: SequencerDriver, now: float = NOW) -> CommitPayloadAction:
+    build = advance_to_build(driver, now)
     driver.on_build_started(now, build.job, payload_id(build.head.hash, build.attributes))
-    seal = expect(driver, max(now, build.attributes.timestamp - 0.05), SealBlock)
+    seal = expect(driver, max(now, build.attributes.timestamp - 0.05), SealBlockAction)
     driver.on_sealed(now, seal.job, envelope(build.head, build.attributes))
-    return expect(driver, now, Commit)
+    return expect(driver, now, CommitPayloadAction)
 
 
-def inserted(driver: SequencerDriver, now: float, commit: Commit):
+def complete_insert(driver: SequencerDriver, now: float, commit: CommitPayloadAction):
     driver.on_committed(now, commit.job)
-    insert = expect(driver, now, Insert)
-    head = reference_of_payload(insert.envelope.payload)
+    insert = expect(driver, now, InsertPayloadAction)
+    head = block_ref_from_payload(insert.envelope.payload)
     driver.on_inserted(now, insert.job, head)
     return head
 
@@ -65,47 +65,47 @@ def inserted(driver: SequencerDriver, now: float, commit: Commit):
 def test_nothing_happens_before_start() -> None:
     driver = SequencerDriver(CONFIG, L1)
     driver.on_head(NOW, GENESIS)
-    assert driver.next(NOW) is None
+    assert driver.next_step(NOW) is None
     assert driver.wake_at is None
 
 
 def test_a_block_goes_through_its_five_steps() -> None:
-    driver = started()
-    build = to_build(driver, NOW)
+    driver = started_driver()
+    build = advance_to_build(driver, NOW)
     assert build.head == GENESIS and build.attributes.timestamp == GENESIS_TIME + 2
     driver.on_build_started(NOW + 0.01, build.job, b"\4" * 8)
-    assert driver.building == b"\4" * 8
+    assert driver.building_payload_id == b"\4" * 8
     assert driver.wake_at == pytest.approx(NOW + 1.95)
-    assert driver.next(NOW + 1.9) is None
-    seal = expect(driver, NOW + 1.95, SealBlock)
+    assert driver.next_step(NOW + 1.9) is None
+    seal = expect(driver, NOW + 1.95, SealBlockAction)
     assert seal.payload_id == b"\4" * 8
     driver.on_sealed(NOW + 1.96, seal.job, envelope(GENESIS, build.attributes))
-    commit = expect(driver, NOW + 1.96, Commit)
-    head = inserted(driver, NOW + 1.97, commit)
+    commit = expect(driver, NOW + 1.96, CommitPayloadAction)
+    head = complete_insert(driver, NOW + 1.97, commit)
     assert driver.head == head
-    assert driver.next(NOW + 1.98) is None, "the next build waits for its slot"
+    assert driver.next_step(NOW + 1.98) is None, "the next build waits for its slot"
     assert driver.wake_at == pytest.approx(NOW + 2)
-    following = expect(driver, NOW + 2, StartBuild)
+    following = expect(driver, NOW + 2, StartBuildAction)
     assert following.head == head
 
 
-def test_one_step_at_a_time() -> None:
-    driver = started()
-    expect(driver, NOW, AskOpenBlock)
-    assert driver.next(NOW + 10) is None
+def test_only_one_step_is_in_flight() -> None:
+    driver = started_driver()
+    expect(driver, NOW, QueryOpenBlockAction)
+    assert driver.next_step(NOW + 10) is None
     assert driver.wake_at is None
 
 
 def test_a_late_chain_builds_and_seals_back_to_back() -> None:
     late = NOW + 100
-    driver = started(late)
-    head = inserted(driver, late, to_commit(driver, late))
+    driver = started_driver(late)
+    head = complete_insert(driver, late, advance_to_commit(driver, late))
     for _ in range(3):
-        build = expect(driver, late, StartBuild)
+        build = expect(driver, late, StartBuildAction)
         driver.on_build_started(late, build.job, b"\4" * 8)
-        seal = expect(driver, late, SealBlock)
+        seal = expect(driver, late, SealBlockAction)
         driver.on_sealed(late, seal.job, envelope(head, build.attributes))
-        head = inserted(driver, late, expect(driver, late, Commit))
+        head = complete_insert(driver, late, expect(driver, late, CommitPayloadAction))
     assert head.number == 4
 
 
@@ -116,79 +116,79 @@ def test_an_open_block_is_resumed_with_its_own_attributes() -> None:
 
     attributes = msgspec.structs.replace(attributes, gas_limit=77)
     open_block = OpenBlock(1, b"\4" * 8, GENESIS.hash, attributes, 4)
-    build = to_build(started(NOW + 1.5), NOW + 1.5, open_block)
+    build = advance_to_build(started_driver(NOW + 1.5), NOW + 1.5, open_block)
     assert build.attributes.gas_limit == 77
 
 
 def test_an_open_block_is_resumed_at_once_even_before_its_slot() -> None:
     origin = select_origin(CONFIG, L1, GENESIS, NOW)
     open_block = OpenBlock(1, b"\4" * 8, GENESIS.hash, next_attributes(CONFIG, L1, GENESIS, origin), 4)
-    to_build(started(NOW - 5), NOW - 5, open_block)
+    advance_to_build(started_driver(NOW - 5), NOW - 5, open_block)
 
 
 def test_an_open_block_ahead_of_the_head_is_waited_for() -> None:
-    driver = started()
-    ask = expect(driver, NOW, AskOpenBlock)
+    driver = started_driver()
+    query = expect(driver, NOW, QueryOpenBlockAction)
     origin = select_origin(CONFIG, L1, GENESIS, NOW)
     attributes = next_attributes(CONFIG, L1, GENESIS, origin)
-    driver.on_open_block(NOW, ask.job, OpenBlock(3, b"\4" * 8, b"\x07" * 32, attributes, 4))
-    assert driver.next(NOW) is None
-    expect(driver, NOW + 0.05, AskOpenBlock)
+    driver.on_open_block(NOW, query.job, OpenBlock(3, b"\4" * 8, b"\x07" * 32, attributes, 4))
+    assert driver.next_step(NOW) is None
+    expect(driver, NOW + 0.05, QueryOpenBlockAction)
 
 
 def test_a_prefix_mismatch_is_sealed_again_at_once() -> None:
-    driver = started()
-    commit = to_commit(driver)
-    driver.on_commit_refused(NOW + 2, commit.job, "prefix mismatch: seal names index 3, committed is 4")
-    seal = expect(driver, NOW + 2, SealBlock)
+    driver = started_driver()
+    commit = advance_to_commit(driver)
+    driver.on_commit_rejected(NOW + 2, commit.job, "prefix mismatch: seal names index 3, committed is 4")
+    seal = expect(driver, NOW + 2, SealBlockAction)
     driver.on_sealed(
         NOW + 2,
         seal.job,
         envelope(GENESIS, next_attributes(CONFIG, L1, GENESIS, select_origin(CONFIG, L1, GENESIS, NOW)), b"x"),
     )
-    assert expect(driver, NOW + 2, Commit).envelope != commit.envelope
+    assert expect(driver, NOW + 2, CommitPayloadAction).envelope != commit.envelope
 
 
-def test_seals_that_keep_missing_the_prefix_end_in_a_new_build() -> None:
-    driver = started()
-    commit = to_commit(driver)
+def test_repeated_prefix_mismatch_restarts_the_build() -> None:
+    driver = started_driver()
+    commit = advance_to_commit(driver)
     for _ in range(PREFIX_RESEALS_MAX):
-        driver.on_commit_refused(NOW + 2, commit.job, "prefix mismatch: x")
-        seal = expect(driver, NOW + 2, SealBlock)
+        driver.on_commit_rejected(NOW + 2, commit.job, "prefix mismatch: x")
+        seal = expect(driver, NOW + 2, SealBlockAction)
         driver.on_sealed(NOW + 2, seal.job, commit.envelope)
-        commit = expect(driver, NOW + 2, Commit)
-    driver.on_commit_refused(NOW + 2, commit.job, "prefix mismatch: x")
-    assert driver.next(NOW + 2) is None
-    expect(driver, NOW + 2.1, AskOpenBlock)
+        commit = expect(driver, NOW + 2, CommitPayloadAction)
+    driver.on_commit_rejected(NOW + 2, commit.job, "prefix mismatch: x")
+    assert driver.next_step(NOW + 2) is None
+    expect(driver, NOW + 2.1, QueryOpenBlockAction)
 
 
 def test_an_unknown_commit_repeats_the_same_payload() -> None:
-    driver = started()
-    commit = to_commit(driver)
+    driver = started_driver()
+    commit = advance_to_commit(driver)
     for n in range(20):
         driver.on_commit_unknown(NOW + n, commit.job)
-        assert driver.next(NOW + n + 0.05) is None
-        again = expect(driver, NOW + n + 0.11, Commit)
+        assert driver.next_step(NOW + n + 0.05) is None
+        again = expect(driver, NOW + n + 0.11, CommitPayloadAction)
         assert again.envelope is commit.envelope
 
 
-def test_a_refused_payload_is_given_up_after_some_tries() -> None:
-    driver = started()
-    commit = to_commit(driver)
+def test_rejected_payload_is_abandoned_after_retries() -> None:
+    driver = started_driver()
+    commit = advance_to_commit(driver)
     now = NOW + 2
-    for _ in range(COMMIT_REFUSALS_MAX - 1):
-        driver.on_commit_refused(now, commit.job, "node is not the leader")
+    for _ in range(COMMIT_REJECTIONS_MAX - 1):
+        driver.on_commit_rejected(now, commit.job, "node is not the leader")
         now += 1
-        commit = expect(driver, now, Commit)
-    driver.on_commit_refused(now, commit.job, "node is not the leader")
-    expect(driver, now + 1, AskOpenBlock)
+        commit = expect(driver, now, CommitPayloadAction)
+    driver.on_commit_rejected(now, commit.job, "node is not the leader")
+    expect(driver, now + 1, QueryOpenBlockAction)
 
 
-def test_failures_are_retried_later_and_later_up_to_a_second() -> None:
-    driver, now, waits = started(), NOW, []
+def test_retry_backoff_grows_to_one_second() -> None:
+    driver, now, waits = started_driver(), NOW, []
     for _ in range(7):
-        step = driver.next(now)
-        assert isinstance(step, AskOpenBlock)
+        step = driver.next_step(now)
+        assert isinstance(step, QueryOpenBlockAction)
         driver.on_failed(now, step.job)
         assert driver.wake_at is not None
         waits.append(round(driver.wake_at - now, 3))
@@ -196,40 +196,40 @@ def test_failures_are_retried_later_and_later_up_to_a_second() -> None:
     assert waits == [0.05, 0.1, 0.25, 0.5, 1.0, 1.0, 1.0]
 
 
-def test_a_failed_seal_begins_the_block_anew() -> None:
-    driver = started()
-    build = to_build(driver, NOW)
+def test_failed_seal_restarts_the_block() -> None:
+    driver = started_driver()
+    build = advance_to_build(driver, NOW)
     driver.on_build_started(NOW, build.job, b"\4" * 8)
-    seal = expect(driver, NOW + 2, SealBlock)
+    seal = expect(driver, NOW + 2, SealBlockAction)
     driver.on_failed(NOW + 2, seal.job)
-    assert driver.building is None
-    expect(driver, NOW + 3, AskOpenBlock)
+    assert driver.building_payload_id is None
+    expect(driver, NOW + 3, QueryOpenBlockAction)
 
 
-def test_a_committed_block_is_inserted_until_it_is_in() -> None:
-    driver = started()
-    commit = to_commit(driver)
+def test_insert_of_committed_block_is_retried_until_it_succeeds() -> None:
+    driver = started_driver()
+    commit = advance_to_commit(driver)
     driver.on_committed(NOW, commit.job)
     now = NOW
     for _ in range(8):
-        insert = expect(driver, now, Insert)
+        insert = expect(driver, now, InsertPayloadAction)
         driver.on_failed(now, insert.job)
         now += 1.01
-    assert expect(driver, now, Insert).envelope == commit.envelope
+    assert expect(driver, now, InsertPayloadAction).envelope == commit.envelope
 
 
 @pytest.mark.parametrize("steps", [0, 1, 2, 3])
 def test_stop_before_the_commit_is_immediate(steps: int) -> None:
-    driver = started()
+    driver = started_driver()
     if steps:
-        step = driver.next(NOW)
+        step = driver.next_step(NOW)
         assert step is not None
     if steps > 1:
         driver.on_open_block(NOW, step.job, None)
-        step = driver.next(NOW)
+        step = driver.next_step(NOW)
     if steps > 2:
         driver.on_build_started(NOW, step.job, b"\4" * 8)
-        step = driver.next(NOW + 2)
+        step = driver.next_step(NOW + 2)
     assert driver.stop()
     assert not driver.active
     driver.check()
@@ -237,22 +237,22 @@ def test_stop_before_the_commit_is_immediate(steps: int) -> None:
 
 
 def test_stop_waits_for_a_commit_and_returns_the_committed_head() -> None:
-    driver = started()
-    commit = to_commit(driver)
+    driver = started_driver()
+    commit = advance_to_commit(driver)
     assert not driver.stop()
     assert not driver.stop(), "idempotent"
-    head = inserted(driver, NOW, commit)
+    head = complete_insert(driver, NOW, commit)
     assert not driver.active
     assert driver.head == head
 
 
 @pytest.mark.parametrize("how", ["refused", "unknown"])
-def test_stop_gives_a_commit_up_that_fails(how: str) -> None:
-    driver = started()
-    commit = to_commit(driver)
+def test_stop_abandons_failed_commit(how: str) -> None:
+    driver = started_driver()
+    commit = advance_to_commit(driver)
     driver.stop()
     if how == "refused":
-        driver.on_commit_refused(NOW, commit.job, "prefix mismatch")
+        driver.on_commit_rejected(NOW, commit.job, "prefix mismatch")
     else:
         driver.on_commit_unknown(NOW, commit.job)
     assert not driver.active
@@ -260,63 +260,63 @@ def test_stop_gives_a_commit_up_that_fails(how: str) -> None:
 
 
 def test_reports_after_abandon_change_nothing() -> None:
-    driver = started()
-    commit = to_commit(driver)
+    driver = started_driver()
+    commit = advance_to_commit(driver)
     driver.stop()
     driver.abandon()
     driver.on_committed(NOW, commit.job)
-    assert driver.next(NOW) is None
+    assert driver.next_step(NOW) is None
     driver.start(NOW, GENESIS.hash)
     driver.on_committed(NOW, commit.job)
-    expect(driver, NOW, AskOpenBlock)
+    expect(driver, NOW, QueryOpenBlockAction)
 
 
-def test_start_refuses_with_op_nodes_words() -> None:
+def test_start_is_rejected_with_op_node_error_messages() -> None:
     driver = SequencerDriver(CONFIG, L1)
-    with pytest.raises(StartRefused, match="no prestate, cannot determine if sequencer start at 0x0707"):
+    with pytest.raises(StartRejected, match="no prestate, cannot determine if sequencer start at 0x0707"):
         driver.start(NOW, b"\7" * 32)
     driver.on_head(NOW, GENESIS)
-    with pytest.raises(StartRefused, match=r"block hash does not match: head 0xaaaa.*, received 0x0707"):
+    with pytest.raises(StartRejected, match=r"block hash does not match: head 0xaaaa.*, received 0x0707"):
         driver.start(NOW, b"\7" * 32)
     driver.start(NOW, GENESIS.hash)
-    with pytest.raises(StartRefused, match="sequencer already running"):
+    with pytest.raises(StartRejected, match="sequencer already running"):
         driver.start(NOW, GENESIS.hash)
 
 
 def test_an_imported_head_drops_the_build_on_the_old_one() -> None:
-    driver = started()
-    commit = to_commit(driver)
-    head = reference_of_payload(commit.envelope.payload)
+    driver = started_driver()
+    commit = advance_to_commit(driver)
+    head = block_ref_from_payload(commit.envelope.payload)
     driver.on_head(NOW, head)
     driver.on_committed(NOW, commit.job)
-    assert to_build(driver, NOW + 2).head == head
+    assert advance_to_build(driver, NOW + 2).head == head
 
 
-def test_recover_mode_takes_nothing_from_the_pool() -> None:
-    driver = started()
+def test_recover_mode_sets_no_tx_pool() -> None:
+    driver = started_driver()
     driver.recover_mode = True
-    assert to_build(driver, NOW).attributes.no_tx_pool
+    assert advance_to_build(driver, NOW).attributes.no_tx_pool
 
 
 def test_building_pauses_while_the_safe_head_is_too_far_behind() -> None:
-    driver = started()
+    driver = started_driver()
     driver.max_safe_lag = 2
-    head = inserted(driver, NOW, to_commit(driver))
-    head = inserted(driver, NOW, finish(driver, head, NOW + 10))
-    assert driver.next(NOW + 10) is None and driver.active
+    head = complete_insert(driver, NOW, advance_to_commit(driver))
+    head = complete_insert(driver, NOW, build_and_seal(driver, head, NOW + 10))
+    assert driver.next_step(NOW + 10) is None and driver.active
     driver.safe_number = 1
-    expect(driver, NOW + 20, StartBuild)
+    expect(driver, NOW + 20, StartBuildAction)
 
 
-def finish(driver: SequencerDriver, head, now: float) -> Commit:
-    build = expect(driver, now, StartBuild)
+def build_and_seal(driver: SequencerDriver, head, now: float) -> CommitPayloadAction:
+    build = expect(driver, now, StartBuildAction)
     driver.on_build_started(now, build.job, b"\4" * 8)
-    seal = expect(driver, now, SealBlock)
+    seal = expect(driver, now, SealBlockAction)
     driver.on_sealed(now, seal.job, envelope(head, build.attributes))
-    return expect(driver, now, Commit)
+    return expect(driver, now, CommitPayloadAction)
 
 
-class SequencerOfOneLeader(RuleBasedStateMachine):
+class SequencerMachine(RuleBasedStateMachine):
     """Random outcomes, stops and imports; the majority's chain is kept beside the driver.
 
     Never is a block inserted that was not committed, never are two blocks committed at one height.
@@ -352,40 +352,40 @@ class SequencerOfOneLeader(RuleBasedStateMachine):
 
     @precondition(lambda self: self.step is None)
     @rule()
-    def take(self) -> None:
-        self.step = self.driver.next(self.now)
+    def next_step(self) -> None:
+        self.step = self.driver.next_step(self.now)
 
     @precondition(lambda self: self.step is not None)
     @rule(outcome=st.sampled_from(["done", "done", "done", "failed", "unknown", "lost answer"]))
     def report(self, outcome: str) -> None:
         step, self.step = self.step, None
         job, driver, now = step.job, self.driver, self.now
-        if isinstance(step, Commit):
+        if isinstance(step, CommitPayloadAction):
             self._commit(step, outcome)
         elif outcome != "done":
             driver.on_failed(now, job)
-        elif isinstance(step, AskOpenBlock):
+        elif isinstance(step, QueryOpenBlockAction):
             driver.on_open_block(now, job, None)
-        elif isinstance(step, StartBuild):
+        elif isinstance(step, StartBuildAction):
             self.building = step
             driver.on_build_started(now, job, payload_id(step.head.hash, step.attributes))
-        elif isinstance(step, SealBlock):
+        elif isinstance(step, SealBlockAction):
             driver.on_sealed(now, job, envelope(self.building.head, self.building.attributes))
         else:
-            head = reference_of_payload(step.envelope.payload)
+            head = block_ref_from_payload(step.envelope.payload)
             assert self.committed.get(head.number) == head.hash, "inserted what was never committed"
             driver.on_inserted(now, job, head)
 
-    def _commit(self, step: Commit, outcome: str) -> None:
+    def _commit(self, step: CommitPayloadAction, outcome: str) -> None:
         payload = step.envelope.payload
         fits = self.committed.get(payload.block_number - 1) == payload.parent_hash
         known = self.committed.get(payload.block_number, payload.block_hash)
         if outcome == "failed" or not fits or known != payload.block_hash:
-            self.driver.on_commit_refused(self.now, step.job, "node is not the leader")
+            self.driver.on_commit_rejected(self.now, step.job, "node is not the leader")
             return
         if outcome != "unknown":
             self.committed[payload.block_number] = payload.block_hash
-            self.heads[payload.block_hash] = reference_of_payload(payload)
+            self.heads[payload.block_hash] = block_ref_from_payload(payload)
         if outcome == "done":
             self.driver.on_committed(self.now, step.job)
         else:
@@ -400,35 +400,35 @@ class SequencerOfOneLeader(RuleBasedStateMachine):
             self.driver.on_head(self.now, self.heads[newer])
 
     @invariant()
-    def holds(self) -> None:
+    def invariants_hold(self) -> None:
         self.driver.check()
         assert self.driver.head is not None
         assert self.committed[self.driver.head.number] == self.driver.head.hash
 
 
-SequencerOfOneLeader.TestCase.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)
-TestSequencerOfOneLeader = SequencerOfOneLeader.TestCase
+SequencerMachine.TestCase.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)
+TestSequencerMachine = SequencerMachine.TestCase
 
 
-def test_a_development_chain_that_went_back_goes_on_at_todays_time() -> None:
-    driver = started(NOW + 101.0)
-    driver.skips_lost_time = True
-    build = to_build(driver, NOW + 101.0)
+def test_rewindable_chain_skips_missed_slots() -> None:
+    driver = started_driver(NOW + 101.0)
+    driver.skips_missed_slots = True
+    build = advance_to_build(driver, NOW + 101.0)
     assert build.head == GENESIS and build.attributes.timestamp == GENESIS_TIME + 102
-    driver = started(NOW + 100_000.0)
-    driver.skips_lost_time = True
-    assert not to_build(driver, NOW + 100_000.0).attributes.no_tx_pool, (
+    driver = started_driver(NOW + 100_000.0)
+    driver.skips_missed_slots = True
+    assert not advance_to_build(driver, NOW + 100_000.0).attributes.no_tx_pool, (
         "transactions are taken at once, after hours too"
     )
 
 
-def test_a_chain_whose_genesis_is_old_begins_today_with_the_forks_of_today() -> None:
+def test_chain_with_old_genesis_starts_at_start_time_with_active_forks() -> None:
     today = GENESIS_TIME + 50_000_000
-    config = msgspec.structs.replace(CONFIG, begins_at=today, jovian_time=GENESIS_TIME + 100)
+    config = msgspec.structs.replace(CONFIG, start_time=today, jovian_time=GENESIS_TIME + 100)
     driver = SequencerDriver(config, SimulatedL1(b"tests", today))
     driver.on_head(today, GENESIS)
     driver.start(today, GENESIS.hash)
-    build = to_build(driver, today + 1.0)
+    build = advance_to_build(driver, today + 1.0)
     assert (build.head, build.attributes.timestamp) == (GENESIS, today + 2)
     assert build.attributes.no_tx_pool, "Jovian's first block, as it is the first after the fork"
-    assert not config.activates_a_fork(today + 2, today + 4)
+    assert not config.activates_fork(today + 2, today + 4)

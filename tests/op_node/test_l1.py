@@ -1,7 +1,7 @@
 import pytest
 
 import flashblocks.op_node.l1 as l1_module
-from flashblocks.op_node.deposits import DepositRefused, UserDeposit
+from flashblocks.op_node.deposits import DepositRejected, UserDeposit
 from flashblocks.op_node.l1 import L1_BLOCK_TIME_S, SimulatedL1
 
 GENESIS_TIME = 1_700_000_000
@@ -35,38 +35,38 @@ def test_a_deposit_goes_to_a_block_far_enough_ahead(after_s: float, number: int)
 def test_deposits_are_ordered_by_id_and_may_arrive_twice() -> None:
     l1 = SimulatedL1(b"", GENESIS_TIME)
     other = UserDeposit(sender=b"\3" * 20, to=None)
-    assert l1.place(5, b"b", DEPOSIT)
-    assert l1.place(5, b"a", other)
-    assert not l1.place(5, b"b", DEPOSIT)
+    assert l1.add_deposit(5, b"b", DEPOSIT)
+    assert l1.add_deposit(5, b"a", other)
+    assert not l1.add_deposit(5, b"b", DEPOSIT)
     assert l1.deposits(5) == (other, DEPOSIT)
     assert l1.deposits(4) == ()
     assert l1.deposits_from(5) == [(5, b"a", other), (5, b"b", DEPOSIT)]
     assert l1.deposits_from(6) == []
 
 
-def test_an_id_cannot_name_two_deposits() -> None:
+def test_rejects_different_deposit_with_same_id() -> None:
     l1 = SimulatedL1(b"", GENESIS_TIME)
-    l1.place(5, b"a", DEPOSIT)
-    with pytest.raises(DepositRefused, match="another one"):
-        l1.place(5, b"a", UserDeposit(sender=b"\3" * 20, to=None))
+    l1.add_deposit(5, b"a", DEPOSIT)
+    with pytest.raises(DepositRejected, match="another one"):
+        l1.add_deposit(5, b"a", UserDeposit(sender=b"\3" * 20, to=None))
 
 
-def test_a_block_takes_no_more_than_an_l2_block_can_hold() -> None:
+def test_deposits_are_limited_to_l2_block_capacity() -> None:
     l1 = SimulatedL1(b"", GENESIS_TIME)
-    with pytest.raises(DepositRefused, match="no deposit"):
-        l1.place(5, b"x", UserDeposit(sender=b"\1" * 20, to=None, mint=1 << 256))
+    with pytest.raises(DepositRejected, match="no deposit"):
+        l1.add_deposit(5, b"x", UserDeposit(sender=b"\1" * 20, to=None, mint=1 << 256))
     large = UserDeposit(sender=b"\1" * 20, to=None, gas=1 << 24)
-    assert l1.place(5, b"a", large)
-    assert l1.place(5, b"b", large)
-    with pytest.raises(DepositRefused, match="no further"):
-        l1.place(5, b"c", DEPOSIT)
+    assert l1.add_deposit(5, b"a", large)
+    assert l1.add_deposit(5, b"b", large)
+    with pytest.raises(DepositRejected, match="no further"):
+        l1.add_deposit(5, b"c", DEPOSIT)
 
 
-def test_a_block_takes_a_bounded_number(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_deposit_count_per_block_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(l1_module, "DEPOSITS_PER_BLOCK_MAX", 1)
     l1 = SimulatedL1(b"", GENESIS_TIME)
-    l1.place(5, b"a", DEPOSIT)
-    with pytest.raises(DepositRefused, match="no further"):
-        l1.place(5, b"b", DEPOSIT)
-    assert l1.place(6, b"b", DEPOSIT)
+    l1.add_deposit(5, b"a", DEPOSIT)
+    with pytest.raises(DepositRejected, match="no further"):
+        l1.add_deposit(5, b"b", DEPOSIT)
+    assert l1.add_deposit(6, b"b", DEPOSIT)
     assert L1_BLOCK_TIME_S == 12

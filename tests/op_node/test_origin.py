@@ -20,7 +20,7 @@ def head_at(timestamp: int, origin: int, sequence_number: int = 0):
         (40, 50, 1, 0),  # late: one origin at a time
     ],
 )
-def test_the_next_origin_is_taken_when_l2_reaches_it(l2_time, now, origin, sequence_number) -> None:
+def test_origin_advances_when_l2_time_reaches_it(l2_time, now, origin, sequence_number) -> None:
     chosen = select_origin(CONFIG, L1, head_at(GENESIS_TIME + l2_time, 0, 5), GENESIS_TIME + now)
     assert (chosen.block.number, chosen.sequence_number, chosen.no_tx_pool) == (origin, sequence_number, False)
 
@@ -36,7 +36,7 @@ def test_beyond_the_drift_the_next_origin_is_required() -> None:
         select_origin(CONFIG, L1, head, GENESIS_TIME)
 
 
-def test_beyond_the_drift_only_deposits_are_taken() -> None:
+def test_beyond_the_drift_only_deposits_are_included() -> None:
     head = head_at(GENESIS_TIME + CONFIG.max_sequencer_drift_s + 100, 0, 5)
     chosen = select_origin(CONFIG, L1, head, GENESIS_TIME + 4000)
     assert (chosen.block.number, chosen.no_tx_pool) == (1, True)

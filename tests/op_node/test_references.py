@@ -3,7 +3,7 @@ import pytest
 from flashblocks.op_node.attributes import next_attributes
 from flashblocks.op_node.deposits import decode_l1_info
 from flashblocks.op_node.origin import select_origin
-from flashblocks.op_node.references import reference_of_block, reference_of_payload
+from flashblocks.op_node.references import block_ref_from_json, block_ref_from_payload
 from flashblocks.wire.hexadecimal import WireError, data, quantity
 from tests.op_node.chain import CONFIG, GENESIS, GENESIS_TIME, L1, envelope
 
@@ -20,11 +20,11 @@ BLOCK = {
 
 
 def test_payload_and_block_give_the_same_reference() -> None:
-    assert reference_of_payload(PAYLOAD) == reference_of_block(BLOCK, CONFIG.genesis)
+    assert block_ref_from_payload(PAYLOAD) == block_ref_from_json(BLOCK, CONFIG.genesis)
 
 
-def test_the_rpc_spelling_is_op_nodes() -> None:
-    assert reference_of_payload(PAYLOAD).to_json() == {
+def test_json_format_matches_op_node() -> None:
+    assert block_ref_from_payload(PAYLOAD).to_json() == {
         "hash": data(PAYLOAD.block_hash),
         "number": 1,
         "parentHash": data(GENESIS.hash),
@@ -36,10 +36,10 @@ def test_the_rpc_spelling_is_op_nodes() -> None:
 
 def test_genesis_has_the_given_origin() -> None:
     block = BLOCK | {"number": "0x0", "transactions": []}
-    assert reference_of_block(block, CONFIG.genesis).l1_origin == CONFIG.genesis_l1
+    assert block_ref_from_json(block, CONFIG.genesis).l1_origin == CONFIG.genesis_l1
 
 
 @pytest.mark.parametrize("broken", [{"transactions": []}, {"transactions": [{"type": "0x2"}]}, {"hash": "0x12"}])
-def test_a_block_without_l1_attributes_is_refused(broken: dict) -> None:
+def test_rejects_block_without_l1_attributes(broken: dict) -> None:
     with pytest.raises(WireError):
-        reference_of_block(BLOCK | broken, CONFIG.genesis)
+        block_ref_from_json(BLOCK | broken, CONFIG.genesis)

@@ -80,9 +80,9 @@ def test_jaeger_finds_what_an_operator_looks_for(server, monkeypatch, capsys, pr
 
     def search(operation: str, tags: dict[str, str]) -> Any:
         query = urlencode({"service": "conductor", "operation": operation, "tags": json.dumps(tags), "lookback": "1h"})
-        return server.ask(f"/api/traces?{query}")
+        return server.query(f"/api/traces?{query}")
 
-    arrived(lambda: "conductor" in (server.ask("/api/services") or ()), "the service")
+    arrived(lambda: "conductor" in (server.query("/api/services") or ()), "the service")
     by_payload = {names.PAYLOAD_ID: "0x" + payload.hex(), names.BLOCK_NUMBER: str(NUMBER)}
     (block,) = arrived(lambda: search(names.BLOCK, by_payload), "the block by its payload's id")
     assert block["traceID"] == f"{block_root(901, payload).trace_id:032x}"

@@ -22,7 +22,7 @@ from flashblocks.execution.block.payloads import envelope_from_block
 from flashblocks.execution.primitives.transaction import decode_transaction
 from flashblocks.op_node.attributes import next_attributes
 from flashblocks.op_node.origin import select_origin
-from flashblocks.op_node.references import reference_of_payload
+from flashblocks.op_node.references import block_ref_from_payload
 from tests.ports import free_ports
 
 BLOCKS = 10_000
@@ -45,7 +45,7 @@ def write_empty_blocks(directory):
             block.append(deposit)
         sealed = block.seal()
         chain.set_head(chain.insert(sealed.header, deposits, sealed.receipts, sealed.state).hash)
-        tip = reference_of_payload(envelope_from_block(sealed.block).payload)
+        tip = block_ref_from_payload(envelope_from_block(sealed.block).payload)
     while persistence.maintain(chain):
         pass
     persistence.close()

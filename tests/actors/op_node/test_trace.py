@@ -6,7 +6,7 @@ from prometheus_client import CollectorRegistry
 
 from flashblocks.actors.links.caller import CALLER, Caller
 from flashblocks.actors.op_node.trace import OpNodeTrace
-from flashblocks.op_node.driver import AskOpenBlock, Commit, Insert, SealBlock
+from flashblocks.op_node.driver import CommitPayloadAction, InsertPayloadAction, QueryOpenBlockAction, SealBlockAction
 from flashblocks.tracing import names
 from flashblocks.tracing.context import block_root, parse_traceparent
 from flashblocks.tracing.reading import Span, read_files
@@ -46,15 +46,15 @@ def recorded(trace: OpNodeTrace, directory: Path) -> list[Span]:
 def test_the_steps_of_a_block_are_in_its_trace(tmp_path: Path) -> None:
     trace = OpNodeTrace(901, component_stages("op-node", "sequencer-0", str(tmp_path), CollectorRegistry()))
     root = block_root(901, PAYLOAD)
-    assert trace.begins(AskOpenBlock(1)) is None
-    headers = trace.begins(SealBlock(1, PAYLOAD, 4))
+    assert trace.begins(QueryOpenBlockAction(1)) is None
+    headers = trace.begins(SealBlockAction(1, PAYLOAD, 4))
     assert headers is not None
     assert parse_traceparent(headers["traceparent"]) == root
-    trace.ended(SealBlock(1, PAYLOAD, 4), 0.3)
-    for step in (Commit(1, ENVELOPE), Insert(1, ENVELOPE)):
+    trace.ended(SealBlockAction(1, PAYLOAD, 4), 0.3)
+    for step in (CommitPayloadAction(1, ENVELOPE), InsertPayloadAction(1, ENVELOPE)):
         assert trace.begins(step) == headers
-    trace.ended(Commit(1, ENVELOPE), 0.2, "prefix mismatch")
-    trace.ended(Insert(1, ENVELOPE), 0.1)
+    trace.ended(CommitPayloadAction(1, ENVELOPE), 0.2, "prefix mismatch")
+    trace.ended(InsertPayloadAction(1, ENVELOPE), 0.1)
     spans = recorded(trace, tmp_path)
     assert [span.stage for span in spans] == [names.GET_PAYLOAD, names.COMMIT_PAYLOAD, names.IMPORT]
     assert {(span.trace_id, span.parent_id) for span in spans} == {(f"{root.trace_id:032x}", f"{root.span_id:016x}")}

@@ -20,7 +20,7 @@ from flashblocks.chaos.simulation.kernel import Clock, Process
 from flashblocks.chaos.simulation.network import Network
 from flashblocks.op_node.attributes import next_attributes
 from flashblocks.op_node.origin import select_origin
-from flashblocks.op_node.references import L2BlockRef, reference_of_payload
+from flashblocks.op_node.references import L2BlockRef, block_ref_from_payload
 from flashblocks.rollup_boost.facts import Status
 from flashblocks.rpc_node.intake import arrival_of
 from flashblocks.wire.jsonrpc import RpcError
@@ -125,7 +125,7 @@ def test_a_build_takes_what_fits_from_the_pool_and_nothing_twice(client):
     assert (status, name) == ("VALID", NAME)
     envelope = client.get_payload(name)
     assert envelope.payload.transactions == (*ATTRIBUTES.transactions, transfer(1, 0), transfer(2, 0))
-    assert reference_of_payload(envelope.payload).number == 1
+    assert block_ref_from_payload(envelope.payload).number == 1
     frames = client.payload_as_flashblocks(name)
     assert [frame.index for frame, _ in frames] == [0, 1]
     assert envelope_of([one for _, one in frames]) == envelope

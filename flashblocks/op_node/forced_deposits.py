@@ -12,7 +12,7 @@ from flashblocks.op_node.deposits import (
     BYTES_PER_BLOCK_MAX,
     GAS_PER_BLOCK_MAX,
     L1_INFO_TRANSACTION_TYPE,
-    DepositRefused,
+    DepositRejected,
     read_user_deposit,
 )
 from flashblocks.wire.base_time import part_ms_of
@@ -34,21 +34,21 @@ class ForcedDeposits:
         """Have it in the next block; nothing happens where it was in one. Raises DepositRefused."""
         gas = read_user_deposit(transaction).gas_limit
         if sum(map(len, self._waiting)) + len(transaction) > WAITING_BYTES_MAX:
-            raise DepositRefused(f"forced deposits of {WAITING_BYTES_MAX} bytes wait already")
+            raise DepositRejected(f"forced deposits of {WAITING_BYTES_MAX} bytes wait already")
         if keccak256(transaction) not in self._seen:
             self._waiting[transaction] = gas
 
     def for_next_block(self) -> tuple[bytes, ...]:
         """As many as one block has room for."""
-        taken, gas_left, bytes_left = [], GAS_PER_BLOCK_MAX, BYTES_PER_BLOCK_MAX
+        selected, gas_left, bytes_left = [], GAS_PER_BLOCK_MAX, BYTES_PER_BLOCK_MAX
         for transaction, gas in self._waiting.items():
             gas_left, bytes_left = gas_left - gas, bytes_left - len(transaction)
             if gas_left < 0 or bytes_left < 0:
                 break
-            taken.append(transaction)
-        return tuple(taken)
+            selected.append(transaction)
+        return tuple(selected)
 
-    def in_a_block(self, transactions: tuple[bytes, ...]) -> None:
+    def mark_included(self, transactions: tuple[bytes, ...]) -> None:
         """These are in a block that is part of the chain."""
         for transaction in transactions[1 if part_ms_of(transactions) is None else 2 :]:
             if transaction[:1] != L1_INFO_PREFIX:

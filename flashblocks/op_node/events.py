@@ -11,25 +11,25 @@ from typing import Any
 import msgspec
 
 from flashblocks.op_node.deposits import UserDeposit
-from flashblocks.op_node.driver import Step
-from flashblocks.op_node.payload_queue import Arrival
+from flashblocks.op_node.driver import SequencerStep
+from flashblocks.op_node.payload_queue import PayloadDisposition
 from flashblocks.wire.engine import Envelope
 
 
-class StartAsked(msgspec.Struct, frozen=True):
+class StartRequestedEvent(msgspec.Struct, frozen=True):
     """admin_startSequencer arrived."""
 
     token: int
     block_hash: bytes
 
 
-class StopAsked(msgspec.Struct, frozen=True):
+class StopRequestedEvent(msgspec.Struct, frozen=True):
     """admin_stopSequencer arrived."""
 
     token: int
 
 
-class PayloadArrived(msgspec.Struct, frozen=True):
+class PayloadReceivedEvent(msgspec.Struct, frozen=True):
     """A committed payload: admin_postUnsafePayload, or one that we fetched ourselves.
 
     `before`: those right below it, which the engine has executed as flashblocks. It need hear of the last one alone.
@@ -37,10 +37,10 @@ class PayloadArrived(msgspec.Struct, frozen=True):
 
     envelope: Envelope
     token: int = 0
-    before: tuple[Envelope, ...] = ()
+    ancestors: tuple[Envelope, ...] = ()
 
 
-class GoBack(msgspec.Struct, frozen=True):
+class RewindEvent(msgspec.Struct, frozen=True):
     """The ledger went back: make this block of the engine's chain the head again, and drop what is being built.
 
     As a request: its reference; refused where the engine has another block there.
@@ -51,7 +51,7 @@ class GoBack(msgspec.Struct, frozen=True):
     block_hash: bytes
 
 
-class DepositPlaced(msgspec.Struct, frozen=True):
+class DepositAddedEvent(msgspec.Struct, frozen=True):
     """L1 has a deposit more: it stands there already, but where this is told again later."""
 
     number: int
@@ -59,124 +59,132 @@ class DepositPlaced(msgspec.Struct, frozen=True):
     deposit: UserDeposit
 
 
-class DepositsForced(msgspec.Struct, frozen=True):
+class DepositsForcedEvent(msgspec.Struct, frozen=True):
     """flashblocks_forceDeposits arrived, with raw transactions."""
 
     token: int
     transactions: tuple[bytes, ...]
 
 
-class HeadDoubted(msgspec.Struct, frozen=True):
+class HeadInvalidatedEvent(msgspec.Struct, frozen=True):
     """The engine is (back) there, or an operator doubts that its head is what we believe."""
 
 
-class LeaderOverridden(msgspec.Struct, frozen=True):
+class LeaderOverriddenEvent(msgspec.Struct, frozen=True):
     """Disaster recovery: whatever the conductor says or does not say, go on."""
 
 
-class RecoverModeSet(msgspec.Struct, frozen=True):
+class RecoverModeSetEvent(msgspec.Struct, frozen=True):
     """Build without the pool, or with it again."""
 
     on: bool
 
 
-class SafeLagBound(msgspec.Struct, frozen=True):
+class MaxSafeLagSetEvent(msgspec.Struct, frozen=True):
     """Pause building while the head is that many blocks ahead of the safe head; 0 for no bound."""
 
     blocks: int
 
 
-class Tick(msgspec.Struct, frozen=True):
+class TickEvent(msgspec.Struct, frozen=True):
     """The time asked for by `WakeAt` has come."""
 
 
-class AskLeader(msgspec.Struct, frozen=True):
+class CheckLeaderAction(msgspec.Struct, frozen=True):
     """Ask the conductor whether this group leads: a bool."""
 
     token: int
     block_hash: bytes
 
 
-class LookAtHead(msgspec.Struct, frozen=True):
+class RefreshHeadAction(msgspec.Struct, frozen=True):
     """Read the engine's latest, safe and finalized block: their references, None for a label it does not know."""
 
 
-class LookUp(msgspec.Struct, frozen=True):
+class LookUpBlockHashAction(msgspec.Struct, frozen=True):
     """Read which block the engine has at the height of a payload below the head: its hash, or None."""
 
-    arrived: PayloadArrived
+    received: PayloadReceivedEvent
 
 
-class Import(msgspec.Struct, frozen=True):
+class ImportPayloadAction(msgspec.Struct, frozen=True):
     """Have the engine import a payload and make it the head: its reference."""
 
-    arrived: PayloadArrived
-    arrival: Arrival
+    received: PayloadReceivedEvent
+    disposition: PayloadDisposition
 
 
-class Fetch(msgspec.Struct, frozen=True):
+class FetchPayloadAction(msgspec.Struct, frozen=True):
     """Ask the other groups' execution clients for a block that is missing: its envelope."""
 
     number: int
 
 
-class DropStep(msgspec.Struct, frozen=True):
+class CancelStepAction(msgspec.Struct, frozen=True):
     """Give up the sequencer's step under way: nothing is told of it any more."""
 
 
-class NoteUncommitted(msgspec.Struct, frozen=True):
+class LogUncommittedAction(msgspec.Struct, frozen=True):
     """Tell the operator that a payload is inserted that no majority is known to have, and why."""
 
     number: int
     reason: str
 
 
-class Answer(msgspec.Struct, frozen=True):
+class RespondAction(msgspec.Struct, frozen=True):
     """Answer a caller: refused with a text, or done; a payload's answer says what became of it."""
 
     token: int
-    refusal: str = ""
-    arrival: Arrival | None = None
+    error: str = ""
+    disposition: PayloadDisposition | None = None
 
 
-class WakeAt(msgspec.Struct, frozen=True):
+class ScheduleTickAction(msgspec.Struct, frozen=True):
     """Tell a `Tick` at this time; replaces an earlier request."""
 
     at_s: float
 
 
-Request = Step | AskLeader | LookAtHead | LookUp | Import | GoBack | Fetch
-Decision = Request | DropStep | NoteUncommitted | Answer | WakeAt
+Request = (
+    SequencerStep
+    | CheckLeaderAction
+    | RefreshHeadAction
+    | LookUpBlockHashAction
+    | ImportPayloadAction
+    | RewindEvent
+    | FetchPayloadAction
+)
+Action = Request | CancelStepAction | LogUncommittedAction | RespondAction | ScheduleTickAction
 
 
-class Done(msgspec.Struct, frozen=True):
+class RequestSucceededEvent(msgspec.Struct, frozen=True):
     """This very request was carried out; `answer` is what its text names, None where it names nothing."""
 
     request: Request
-    answer: Any = None
+    result: Any = None
 
 
-class Failed(msgspec.Struct, frozen=True):
+class RequestFailedEvent(msgspec.Struct, frozen=True):
     """A request came to nothing. `refused`: it was certainly not done; `syncing`: the engine lacks a parent block."""
 
     request: Request
-    text: str
-    refused: bool = False
+    error: str
+    rejected: bool = False
     syncing: bool = False
 
 
-Fact = (
-    StartAsked
-    | StopAsked
-    | PayloadArrived
-    | GoBack
-    | DepositPlaced
-    | DepositsForced
-    | HeadDoubted
-    | LeaderOverridden
-    | RecoverModeSet
-    | SafeLagBound
-    | Tick
-    | Done
-    | Failed
+Event = (
+    StartRequestedEvent
+    | StopRequestedEvent
+    | PayloadReceivedEvent
+    | RewindEvent
+    | DepositAddedEvent
+    | DepositsForcedEvent
+    | HeadInvalidatedEvent
+    | LeaderOverriddenEvent
+    | RecoverModeSetEvent
+    | MaxSafeLagSetEvent
+    | TickEvent
+    | RequestSucceededEvent
+    | RequestFailedEvent
 )

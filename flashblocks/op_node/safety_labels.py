@@ -13,10 +13,10 @@ from flashblocks.op_node.references import L2BlockRef
 
 SAFE_DEPTH_L1_BLOCKS: Final = 2
 FINALIZED_DEPTH_L1_BLOCKS: Final = 64
-REMEMBERED_ORIGINS_MAX: Final = 256
+ORIGINS_TRACKED_MAX: Final = 256
 
 
-class Labels:
+class SafetyLabels:
     """Follows the heads as they come and says which block is safe and which is finalized.
 
     Neither goes back, but with the whole chain.
@@ -25,16 +25,16 @@ class Labels:
     def __init__(self, genesis: L2BlockRef) -> None:
         self.safe = genesis
         self.finalized = genesis
-        self._recent: deque[L2BlockRef] = deque(maxlen=REMEMBERED_ORIGINS_MAX)  # the last block of each
+        self._recent: deque[L2BlockRef] = deque(maxlen=ORIGINS_TRACKED_MAX)  # the last block of each
 
-    def resume(self, safe: L2BlockRef | None, finalized: L2BlockRef | None) -> None:
+    def restore(self, safe: L2BlockRef | None, finalized: L2BlockRef | None) -> None:
         """Take over what the execution client remembers from before a restart."""
         if safe is not None and safe.number > self.safe.number:
             self.safe = safe
         if finalized is not None and finalized.number > self.finalized.number:
             self.finalized = finalized
 
-    def go_back(self, head: L2BlockRef) -> None:
+    def rewind_to(self, head: L2BlockRef) -> None:
         """The chain ends with this block again."""
         self.safe = min(self.safe, head, key=lambda block: block.number)
         self.finalized = min(self.finalized, head, key=lambda block: block.number)
