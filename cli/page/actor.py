@@ -24,7 +24,7 @@ from flashblocks.cli.page.files import ROUTES, home
 from flashblocks.cli.page.hands import Hands
 from flashblocks.cli.page.watching import Watcher
 from flashblocks.cli.trace import read_trace
-from flashblocks.page.chronicle import Chronicle
+from flashblocks.page.event_log import EventLog
 from flashblocks.page.events import Event
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, METHOD_NOT_FOUND, SERVER_ERROR, RpcError
 
@@ -57,7 +57,7 @@ class Page:
     def __init__(self, settings: Settings, log: Any) -> None:
         self.settings, self._log = settings, log
         self._target = Target(Path(settings.endpoints_path))
-        self._chronicle = Chronicle()
+        self._chronicle = EventLog()
         self._encode = msgspec.json.Encoder().encode
         self._followers: set[RpcSession] = set()
         self._tasks = Tasks()

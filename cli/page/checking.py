@@ -10,7 +10,7 @@ from flashblocks.actors.links.rpc_client import RpcRefused, RpcUnknown
 from flashblocks.chaos.rpc_witness import RpcWitness
 from flashblocks.chaos.target import DrillError, Target
 from flashblocks.cli.page.promises import Promises
-from flashblocks.page.events import Promise
+from flashblocks.page.events import GuaranteeEvent
 
 CHECK_EVERY_S = 4.0
 BEHIND_S_MAX = 20.0
@@ -20,7 +20,7 @@ BEHIND_S_MAX = 20.0
 class Checking:
     """Lets the promises be judged every few seconds."""
 
-    def __init__(self, target: Target, promises: Promises, tell: Callable[[Promise], None]) -> None:
+    def __init__(self, target: Target, promises: Promises, tell: Callable[[GuaranteeEvent], None]) -> None:
         self._target, self._promises, self._tell = target, promises, tell
 
     async def run(self, majority: Callable[[], bool], errors: Callable[[], int]) -> None:

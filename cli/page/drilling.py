@@ -19,7 +19,7 @@ from flashblocks.actors.component.tasks import Tasks
 from flashblocks.chaos.keeping import HISTORY_SUFFIX
 from flashblocks.chaos.summary import catalogue_json
 from flashblocks.chaos.target import DrillError, Target
-from flashblocks.page.events import Drill
+from flashblocks.page.events import DrillEvent
 
 KEPT_MAX = 20
 LOAD = ("--tps", "10", "--duration", "30", "--mix", "transfer,erc20")
@@ -31,7 +31,7 @@ END_S_MAX = 2.0
 class Drilling:
     """One drill at a time on the running cluster; the last `KEPT_MAX` histories are kept in *directory*."""
 
-    def __init__(self, target: Target, directory: Path, tell: Callable[[Drill], None]) -> None:
+    def __init__(self, target: Target, directory: Path, tell: Callable[[DrillEvent], None]) -> None:
         self._target, self._directory, self._tell = target, directory, tell
         self._processes: dict[str, asyncio.subprocess.Process] = {}
         self._tasks = Tasks()
@@ -96,7 +96,7 @@ class Drilling:
     async def _run(self, name: str) -> None:
         kept = f"{name}-{time.strftime('%H%M%S')}"
         directory = self._directory / kept
-        self._tell(Drill(time.time(), name, RUNS, "waits until the stream is steady", ""))
+        self._tell(DrillEvent(time.time(), name, RUNS, "waits until the stream is steady", ""))
         words = ("drill", "run", name, "--json", "--report", str(directory))
         process = await self._begin("drill", *words, output=asyncio.subprocess.PIPE)
         assert process.stdout is not None
@@ -105,7 +105,7 @@ class Drilling:
         text = ""
         async for line in process.stderr:
             text = line.decode(errors="replace").strip()
-            self._tell(Drill(time.time(), name, RUNS, text, ""))
+            self._tell(DrillEvent(time.time(), name, RUNS, text, ""))
         await process.wait()
         self._running = False
         shutil.rmtree(directory / "logs", ignore_errors=True)  # they are the cluster's own, which lives
@@ -114,11 +114,11 @@ class Drilling:
             shutil.rmtree(self._directory / old, ignore_errors=True)
 
 
-def _outcome(name: str, said: bytes, last_line: str, kept: str) -> Drill:
+def _outcome(name: str, said: bytes, last_line: str, kept: str) -> DrillEvent:
     try:
         (result,) = orjson.loads(said)
     except ValueError:
-        return Drill(time.time(), name, GIVEN_UP, last_line, kept)
+        return DrillEvent(time.time(), name, GIVEN_UP, last_line, kept)
     text = f"next flashblock after {result['gap_ms_max']:.0f} ms, lost {result['lost']}, gaps {result['gaps']}"
     broken = "; ".join(result["violations"][:3])
-    return Drill(time.time(), name, result["verdict"], broken or text, kept)
+    return DrillEvent(time.time(), name, result["verdict"], broken or text, kept)

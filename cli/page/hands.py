@@ -15,7 +15,7 @@ from flashblocks.chaos.faults import HANG, HANG_S, KILL, TRANSFER, Fault, Signal
 from flashblocks.chaos.operations import hand_over
 from flashblocks.chaos.target import DrillError, Target
 from flashblocks.cli.snapshot import components
-from flashblocks.page.events import Deed
+from flashblocks.page.events import FaultEvent
 
 RESTART, CUT = "restart", "partition"
 DEEDS_AT_ONCE_MAX = 16
@@ -64,7 +64,7 @@ class HandTo(Fault):
 class Hands:
     """Does what is pressed, and undoes it in time, also when the page's process ends before."""
 
-    def __init__(self, target: Target, tell: Callable[[Deed], None]) -> None:
+    def __init__(self, target: Target, tell: Callable[[FaultEvent], None]) -> None:
         self._target, self._tell = target, tell
         self._tasks = Tasks()
         self._numbers = itertools.count(1)
@@ -96,7 +96,9 @@ class Hands:
             fault.abandon()
             raise
         hurt = tuple(f"{victim.group}/{victim.actor}" for victim in fault.victims)
-        self._tell(Deed(at, next(self._numbers), f"{kind} {who}", hurt, at + fault.hold_s if fault.hold_s else 0.0))
+        self._tell(
+            FaultEvent(at, next(self._numbers), f"{kind} {who}", hurt, at + fault.hold_s if fault.hold_s else 0.0)
+        )
         self._tasks.begin(self._lift(fault))
 
     async def close(self) -> None:

@@ -8,7 +8,7 @@ from typing import Final
 
 from flashblocks.chaos.checker import PROMISES, UNANSWERED, check
 from flashblocks.chaos.history import Event, PendingRead, SealedBlock, Seen
-from flashblocks.page.events import Promise
+from flashblocks.page.events import GuaranteeEvent
 
 WINDOW_S: Final = 30.0
 EVENTS_MAX: Final = 20_000
@@ -46,7 +46,7 @@ class Promises:
         seen = (event for event in self._events if isinstance(event, Seen))
         return next((event.number for event in seen if event.at >= self._last_at - seconds), self.newest)
 
-    def judge(self, at: float, *, majority: bool, internal_errors: int) -> Iterator[Promise]:
+    def judge(self, at: float, *, majority: bool, internal_errors: int) -> Iterator[GuaranteeEvent]:
         """What is to be told at this moment: each promise once at first, and again when it is broken.
 
         *majority*: whether one of the conductors lives; *internal_errors*: calls that a node could not answer properly.
@@ -66,7 +66,7 @@ class Promises:
         for number in (*PROMISES, BLOCKS_GO_ON, BAD_INPUT):
             if self._told.get(number) is None or (number in broken and self._told[number]):
                 self._told[number] = number not in broken
-                yield Promise(at, number, self._told[number], broken.get(number, ""))
+                yield GuaranteeEvent(at, number, self._told[number], broken.get(number, ""))
 
     def _forget(self) -> None:
         """Keep the last blocks, whole: what was seen of a block, what it became, and what was answered of it."""

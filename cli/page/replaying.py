@@ -22,7 +22,16 @@ from flashblocks.chaos.history import (
 )
 from flashblocks.chaos.judgement import Result, fresh_flashblocks, judge, kept
 from flashblocks.chaos.picture import Picture
-from flashblocks.page.events import Component, Deed, Event, Flashblock, Gap, Latency, Leads, Promise
+from flashblocks.page.events import (
+    ComponentStateEvent,
+    Event,
+    FaultEvent,
+    FlashblockEvent,
+    GapEvent,
+    GuaranteeEvent,
+    LatencyEvent,
+    LeaderEvent,
+)
 
 LATENCY_EVERY_S = 2.0
 
@@ -55,21 +64,21 @@ def _events(
     for fresh in fresh_flashblocks(history):
         newest = fresh.epoch or newest
         users = counts[fresh.number, fresh.index] if fresh.index else 0
-        yield Flashblock(fresh.at, newest, fresh.number, fresh.index, users, 0)
+        yield FlashblockEvent(fresh.at, newest, fresh.number, fresh.index, users, 0)
     begin, end = picture.whole.begin, picture.whole.end
-    yield from (Leads(begin, group, epoch) for epoch, group in epochs.items())
-    yield from (Component(begin, f"{group}/{actor}", "well", "") for group in groups for actor in ACTORS)
+    yield from (LeaderEvent(begin, group, epoch) for epoch, group in epochs.items())
+    yield from (ComponentStateEvent(begin, f"{group}/{actor}", "well", "") for group in groups for actor in ACTORS)
     yield from _faults(history)
     yield from (
-        Gap(event.at, event.number, event.index_from, event.index_to)
+        GapEvent(event.at, event.number, event.index_from, event.index_to)
         for event in history
         if isinstance(event, GapAnnounced)
     )
     yield from _latencies(history)
     for number, fine in kept(result).items():
-        yield Promise(begin, number, True, "")
+        yield GuaranteeEvent(begin, number, True, "")
         if not fine:
-            yield Promise(end, number, False, "; ".join(result.violations[:3]))
+            yield GuaranteeEvent(end, number, False, "; ".join(result.violations[:3]))
 
 
 def _faults(history: Sequence[histories.Event]) -> Iterator[Event]:
@@ -81,19 +90,19 @@ def _faults(history: Sequence[histories.Event]) -> Iterator[Event]:
     for number, faults in runs.items():
         hurt = tuple(f"{fault.group}/{fault.actor}" for fault in faults if fault.group)
         ends = [event.at for event in history if isinstance(event, Restored | Lifted) and event.run == number]
-        yield Deed(faults[0].at, number, f"{faults[0].kind} {' '.join(hurt)}".strip(), hurt)
+        yield FaultEvent(faults[0].at, number, f"{faults[0].kind} {' '.join(hurt)}".strip(), hurt)
         state = {KILL: "down", HANG: "hung"}.get(faults[0].kind, "unwell")
         for name in hurt:
-            yield Component(faults[0].at, name, state, faults[0].kind)
+            yield ComponentStateEvent(faults[0].at, name, state, faults[0].kind)
             if ends:
-                yield Component(max(ends), name, "well", "")
+                yield ComponentStateEvent(max(ends), name, "well", "")
 
 
-def _latencies(history: Sequence[histories.Event]) -> Iterator[Latency]:
+def _latencies(history: Sequence[histories.Event]) -> Iterator[LatencyEvent]:
     sent = {event.transaction: event.at for event in history if isinstance(event, Sent)}
     seen: dict[int, list[float]] = defaultdict(list)
     for event in history:
         if isinstance(event, Preconfirmed | Included) and event.transaction in sent:
             seen[int(event.at / LATENCY_EVERY_S)].append(event.at - sent.pop(event.transaction))
     for place, took in seen.items():
-        yield Latency((place + 1) * LATENCY_EVERY_S, len(took), round(1000 * sum(took) / len(took), 1))
+        yield LatencyEvent((place + 1) * LATENCY_EVERY_S, len(took), round(1000 * sum(took) / len(took), 1))

@@ -19,8 +19,17 @@ from flashblocks.chaos.target import Target
 from flashblocks.cli.page.checking import Checking
 from flashblocks.cli.page.promises import Promises
 from flashblocks.cli.snapshot import GOOD, components, grade, health, role
-from flashblocks.page.chronicle import Chronicle
-from flashblocks.page.events import Component, Event, Flashblock, Gap, Latency, Leads, Rewound, Watching
+from flashblocks.page.event_log import EventLog
+from flashblocks.page.events import (
+    ComponentStateEvent,
+    Event,
+    FlashblockEvent,
+    GapEvent,
+    LatencyEvent,
+    LeaderEvent,
+    MonitoringEvent,
+    RewindEvent,
+)
 from flashblocks.wire.engine import DEPOSIT_PREFIX
 from flashblocks.wire.flashblock import decode_body
 from flashblocks.wire.frames import AnnounceGapFrame, FlashblockFrame, RewindFrame
@@ -39,7 +48,7 @@ WELL, UNWELL, HUNG, DOWN, STARTING = "well", "unwell", "hung", "down", "starting
 class Watcher:
     """Tells every event while it is on; the chronicle is what was told."""
 
-    def __init__(self, target: Target, chronicle: Chronicle, tell: Callable[[Event], None]) -> None:
+    def __init__(self, target: Target, chronicle: EventLog, tell: Callable[[Event], None]) -> None:
         self._target, self._chronicle, self._tell = target, chronicle, tell
         self._promises = Promises()
         self._internal_errors = self._connections = 0
@@ -53,7 +62,7 @@ class Watcher:
     async def run(self) -> None:
         """Watch until cancelled."""
         self._pids.clear()
-        self._tell(Watching(time.time(), True))
+        self._tell(MonitoringEvent(time.time(), True))
         checking = Checking(self._target, self._promises, self._tell)
         try:
             async with asyncio.TaskGroup() as self._tasks:
@@ -62,13 +71,16 @@ class Watcher:
                 errors = lambda: self._internal_errors  # noqa: E731
                 self._tasks.create_task(checking.run(self._majority, errors))
         finally:
-            self._tell(Watching(time.time(), False))
+            self._tell(MonitoringEvent(time.time(), False))
 
     def _majority(self) -> bool:
         """Whether most conductors are neither dead nor stopped."""
         names = [f"{group['name']}/conductor" for group in self._target.groups()]
-        said = [self._chronicle.now("component", name) for name in names]
-        return sum(isinstance(each, Component) and each.state not in (DOWN, HUNG) for each in said) > len(names) // 2
+        said = [self._chronicle.latest("component", name) for name in names]
+        return (
+            sum(isinstance(each, ComponentStateEvent) and each.state not in (DOWN, HUNG) for each in said)
+            > len(names) // 2
+        )
 
     async def _stream(self) -> None:
         streams = self._target.endpoints()["stream"]
@@ -79,9 +91,9 @@ class Watcher:
         async for frame in received(streams, on_link=on_link):
             at = time.time()
             if isinstance(frame, AnnounceGapFrame):
-                self._tell(Gap(at, frame.number, frame.index_from, frame.index_to))
+                self._tell(GapEvent(at, frame.number, frame.index_from, frame.index_to))
             elif isinstance(frame, RewindFrame) and 0 < self._epoch < frame.epoch:  # older ones are only repeated
-                self._tell(Rewound(at, frame.number, frame.reason))
+                self._tell(RewindEvent(at, frame.number, frame.reason))
                 self._promises.begin_anew()
             elif isinstance(frame, FlashblockFrame):
                 self._flashblock(at, frame)
@@ -90,7 +102,7 @@ class Watcher:
         base, diff = (body := decode_body(frame.body)).base, body.diff
         users = sum(raw[:1] != DEPOSIT_PREFIX for raw in diff.transactions)  # the others are the protocol's own
         gas_limit, place = base.gas_limit if base is not None else 0, (frame.epoch, frame.number, frame.index)
-        self._tell(Flashblock(at, *place, users, diff.gas_used, gas_limit, body.whole))
+        self._tell(FlashblockEvent(at, *place, users, diff.gas_used, gas_limit, body.whole))
         self._promises.note(seen(at, f"subscriber {self._connections}", frame, True))
         if frame.epoch > self._epoch:
             self._epoch = frame.epoch
@@ -102,7 +114,7 @@ class Watcher:
             for group in self._target.groups():
                 status = await self._target.status(group["actors"]["conductor"]["rpc"])
                 if status is not None and status["epoch"] == epoch:
-                    self._tell(Leads(at, status["owner"], epoch))
+                    self._tell(LeaderEvent(at, status["owner"], epoch))
                     return
             await asyncio.sleep(RETRY_S)
 
@@ -135,13 +147,15 @@ class Watcher:
 
     def _look_at(self, name: str, pid: int) -> None:
         state, words = judged(process_state(pid), pid, *self._said.get(name, (0, None)))
-        before = self._chronicle.now("component", name)
+        before = self._chronicle.latest("component", name)
         if self._pids.setdefault(name, pid) != pid:
             self._pids[name] = pid
-            if isinstance(before, Component) and before.state != DOWN:  # dead and started again between two looks
-                self._tell(Component(time.time(), name, DOWN, "no such process"))
-        if not isinstance(before, Component) or (before.state, before.words) != (state, words):
-            self._tell(Component(time.time(), name, state, words))
+            if (
+                isinstance(before, ComponentStateEvent) and before.state != DOWN
+            ):  # dead and started again between two looks
+                self._tell(ComponentStateEvent(time.time(), name, DOWN, "no such process"))
+        if not isinstance(before, ComponentStateEvent) or (before.state, before.words) != (state, words):
+            self._tell(ComponentStateEvent(time.time(), name, state, words))
 
     async def _latencies(self) -> None:
         """How long it took from send to preconfirmation, as the rpc-nodes count it."""
@@ -161,7 +175,7 @@ class Watcher:
                 self._latency[node["name"]] = now
                 if now[1] > count:
                     fresh = int(now[1] - count)
-                    self._tell(Latency(time.time(), fresh, round((now[0] - seconds) / fresh * 1000, 1)))
+                    self._tell(LatencyEvent(time.time(), fresh, round((now[0] - seconds) / fresh * 1000, 1)))
             await asyncio.sleep(LATENCY_EVERY_S)
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 
-class Flashblock(msgspec.Struct, frozen=True, tag_field="kind", tag="flashblock", omit_defaults=True):
+class FlashblockEvent(msgspec.Struct, frozen=True, tag_field="kind", tag="flashblock", omit_defaults=True):
     """One flashblock of the public stream.
 
     `transactions` are those of users; `gas_used` is the block's so far; only index 0 tells `gas_limit`. `whole`: it is
@@ -22,7 +22,7 @@ class Flashblock(msgspec.Struct, frozen=True, tag_field="kind", tag="flashblock"
     whole: bool = False
 
 
-class Gap(msgspec.Struct, frozen=True, tag_field="kind", tag="gap"):
+class GapEvent(msgspec.Struct, frozen=True, tag_field="kind", tag="gap"):
     """The proxy said that these flashblocks of a block cannot be had."""
 
     at: float
@@ -31,7 +31,7 @@ class Gap(msgspec.Struct, frozen=True, tag_field="kind", tag="gap"):
     index_to: int
 
 
-class Rewound(msgspec.Struct, frozen=True, tag_field="kind", tag="rewound"):
+class RewindEvent(msgspec.Struct, frozen=True, tag_field="kind", tag="rewound"):
     """A majority took the chain back to this block, on somebody's word."""
 
     at: float
@@ -39,7 +39,7 @@ class Rewound(msgspec.Struct, frozen=True, tag_field="kind", tag="rewound"):
     reason: str
 
 
-class Leads(msgspec.Struct, frozen=True, tag_field="kind", tag="leads"):
+class LeaderEvent(msgspec.Struct, frozen=True, tag_field="kind", tag="leads"):
     """A group leads since then, in this epoch."""
 
     at: float
@@ -47,7 +47,7 @@ class Leads(msgspec.Struct, frozen=True, tag_field="kind", tag="leads"):
     epoch: int
 
 
-class Component(msgspec.Struct, frozen=True, tag_field="kind", tag="component"):
+class ComponentStateEvent(msgspec.Struct, frozen=True, tag_field="kind", tag="component"):
     """A component is now so: `state` is well, unwell, hung, down or starting; `words` are its own."""
 
     at: float
@@ -56,7 +56,7 @@ class Component(msgspec.Struct, frozen=True, tag_field="kind", tag="component"):
     words: str
 
 
-class Deed(msgspec.Struct, frozen=True, tag_field="kind", tag="deed", omit_defaults=True):
+class FaultEvent(msgspec.Struct, frozen=True, tag_field="kind", tag="deed", omit_defaults=True):
     """Something was done to components; `number` names it, `until` is when it is undone, 0 for what is not."""
 
     at: float
@@ -66,7 +66,7 @@ class Deed(msgspec.Struct, frozen=True, tag_field="kind", tag="deed", omit_defau
     until: float = 0.0
 
 
-class Drill(msgspec.Struct, frozen=True, tag_field="kind", tag="drill"):
+class DrillEvent(msgspec.Struct, frozen=True, tag_field="kind", tag="drill"):
     """A drill that was started here: `state` is runs, pass, fail or given up; `kept` names its history, if any."""
 
     at: float
@@ -76,7 +76,7 @@ class Drill(msgspec.Struct, frozen=True, tag_field="kind", tag="drill"):
     kept: str
 
 
-class Latency(msgspec.Struct, frozen=True, tag_field="kind", tag="latency"):
+class LatencyEvent(msgspec.Struct, frozen=True, tag_field="kind", tag="latency"):
     """So many transactions were preconfirmed since the last one, so long after they were sent (mean)."""
 
     at: float
@@ -84,7 +84,7 @@ class Latency(msgspec.Struct, frozen=True, tag_field="kind", tag="latency"):
     mean_ms: float
 
 
-class Promise(msgspec.Struct, frozen=True, tag_field="kind", tag="promise"):
+class GuaranteeEvent(msgspec.Struct, frozen=True, tag_field="kind", tag="promise"):
     """A promise of the system is kept since then, or was broken then, by what `text` says."""
 
     at: float
@@ -93,24 +93,35 @@ class Promise(msgspec.Struct, frozen=True, tag_field="kind", tag="promise"):
     text: str
 
 
-class Watching(msgspec.Struct, frozen=True, tag_field="kind", tag="watching"):
+class MonitoringEvent(msgspec.Struct, frozen=True, tag_field="kind", tag="watching"):
     """Somebody looks, or nobody does any more: what happens in between is not written down."""
 
     at: float
     on: bool
 
 
-Event = Flashblock | Gap | Rewound | Leads | Component | Deed | Drill | Latency | Promise | Watching
+Event = (
+    FlashblockEvent
+    | GapEvent
+    | RewindEvent
+    | LeaderEvent
+    | ComponentStateEvent
+    | FaultEvent
+    | DrillEvent
+    | LatencyEvent
+    | GuaranteeEvent
+    | MonitoringEvent
+)
 
 
-def subject(event: Event) -> tuple[str, str | int] | None:
+def state_key(event: Event) -> tuple[str, str | int] | None:
     """What an event says the present state of; None for one that only happened."""
-    if isinstance(event, Component):
+    if isinstance(event, ComponentStateEvent):
         return "component", event.name
-    if isinstance(event, Promise):
+    if isinstance(event, GuaranteeEvent):
         return "promise", event.number
-    if isinstance(event, Leads):
+    if isinstance(event, LeaderEvent):
         return "leads", ""
-    if isinstance(event, Drill):
+    if isinstance(event, DrillEvent):
         return "drill", ""
     return None

@@ -14,7 +14,7 @@ from flashblocks.chaos import faults, network
 from flashblocks.chaos.target import DrillError, Target
 from flashblocks.cli.page.hands import Hands
 from flashblocks.cli.page.watching import DOWN, HUNG, WELL, process_state
-from flashblocks.page.events import Deed
+from flashblocks.page.events import FaultEvent
 
 
 @pytest.fixture
@@ -45,7 +45,7 @@ async def test_one_component_a_whole_group_and_what_stands_beside(
     processes: dict[str, subprocess.Popen[bytes]], tmp_path: Path
 ) -> None:
     builder, op_node, proxy = processes.values()
-    told: list[Deed] = []
+    told: list[FaultEvent] = []
     hands = Hands(Target(tmp_path / "endpoints.json"), told.append)
     await hands.press("restart", "proxy-0/websocket-proxy")
     wait_for(lambda: process_state(proxy.pid) == DOWN)

@@ -2,13 +2,15 @@
 
 from flashblocks.chaos.history import PendingRead, SealedBlock
 from flashblocks.cli.page.promises import SILENCE_S_MAX, Promises
-from flashblocks.page.events import Promise
+from flashblocks.page.events import GuaranteeEvent
 from tests.chaos.histories import chain, seen, stream
 
 ALL = range(1, 9)
 
 
-def judge(promises: Promises, at: float, *, majority: bool = True, internal_errors: int = 0) -> dict[int, Promise]:
+def judge(
+    promises: Promises, at: float, *, majority: bool = True, internal_errors: int = 0
+) -> dict[int, GuaranteeEvent]:
     return {each.number: each for each in promises.judge(at, majority=majority, internal_errors=internal_errors)}
 
 

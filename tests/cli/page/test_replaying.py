@@ -1,7 +1,7 @@
 """A kept history as the page plays it."""
 
 from flashblocks.cli.page.replaying import replay
-from flashblocks.page.events import Component, Deed, Flashblock, Leads, Promise
+from flashblocks.page.events import ComponentStateEvent, FaultEvent, FlashblockEvent, GuaranteeEvent, LeaderEvent
 from tests.chaos.histories import failover
 
 
@@ -10,23 +10,23 @@ def test_a_failover_is_told_in_the_order_of_time() -> None:
     events = played["events"]
     assert [event.at for event in events] == sorted(event.at for event in events)
     assert (played["title"], played["verdict"]) == ("kill-conductor", "pass")
-    groups = [event.group for event in events if isinstance(event, Leads)]
+    groups = [event.group for event in events if isinstance(event, LeaderEvent)]
     assert groups == list(played["groups"])[:2]
-    (deed,) = (event for event in events if isinstance(event, Deed))
+    (deed,) = (event for event in events if isinstance(event, FaultEvent))
     (victim,) = deed.hurt
     assert deed.text == f"kill {victim}"
-    states = [event.state for event in events if isinstance(event, Component) and event.name == victim]
+    states = [event.state for event in events if isinstance(event, ComponentStateEvent) and event.name == victim]
     assert states == ["well", "down", "well"]
-    epochs = [event.epoch for event in events if isinstance(event, Flashblock)]
+    epochs = [event.epoch for event in events if isinstance(event, FlashblockEvent)]
     assert epochs == sorted(epochs)
     assert len(set(epochs)) == 2
-    assert all(event.kept for event in events if isinstance(event, Promise))
+    assert all(event.kept for event in events if isinstance(event, GuaranteeEvent))
 
 
 def test_a_broken_promise_shows_at_the_end() -> None:
     history = failover()
     last = next(event for event in reversed(history) if type(event).__name__ == "Seen" and event.edge)
     events = replay([*history, last])["events"]
-    (broken,) = (event for event in events if isinstance(event, Promise) and not event.kept)
+    (broken,) = (event for event in events if isinstance(event, GuaranteeEvent) and not event.kept)
     assert broken.number == 5
     assert "twice" in broken.text
