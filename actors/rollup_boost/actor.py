@@ -24,37 +24,37 @@ from flashblocks.actors.rollup_boost.clients import ClientCalls, EngineClientOfB
 from flashblocks.actors.rollup_boost.engine import EngineProxy
 from flashblocks.actors.rollup_boost.metrics import METRICS_PREFIX, MissingFlashblocks, boost_metrics
 from flashblocks.actors.rollup_boost.settings import Settings, rules_of, secrets_of
-from flashblocks.rollup_boost.core import Core
-from flashblocks.rollup_boost.facts import (
-    AnswerEnvelope,
-    AnswerFrom,
-    Applied,
-    Apply,
-    AskForBlocks,
-    Committed,
-    ConductorLost,
-    Count,
-    Decision,
-    EndBuilderJob,
-    Fact,
-    Forward,
-    Leadership,
-    Linked,
-    ModeSet,
-    Offering,
-    Refused,
-    RequestResend,
-    ResumeBuilder,
-    Rewound,
-    Sealed,
-    SetHealth,
-    StandIn,
-    Stream,
-    Target,
-    Tick,
-    WakeAt,
+from flashblocks.rollup_boost.core import RollupBoostCore
+from flashblocks.rollup_boost.events import (
+    Action,
+    ApplyFlashblockAction,
+    ApplyResultEvent,
+    BlockSealedEvent,
+    BuildFallbackFlashblockAction,
+    ClientConnectionEvent,
+    ConductorDisconnectedEvent,
+    EngineTarget,
+    Event,
+    ExecutionModeSetEvent,
+    FetchClientPayloadsAction,
+    FlashblockCommittedEvent,
+    FlashblockRejectedEvent,
+    ForwardForkchoiceAction,
+    IncrementCounterAction,
+    LeadershipEvent,
+    PublishFlashblockAction,
+    RequestResendAction,
+    ResumeBuilderAction,
+    ReturnClientPayloadAction,
+    ReturnEnvelopeAction,
+    RewindEvent,
+    ScheduleTickAction,
+    SetHealthAction,
+    StopBuilderJobAction,
+    SubmitFlashblockAction,
+    TickEvent,
 )
-from flashblocks.rollup_boost.health import HEALTHY, TEXTS
+from flashblocks.rollup_boost.health import HEALTHY, STATUS_TEXTS
 from flashblocks.rollup_boost.selection import ExecutionMode
 from flashblocks.tracing.upstream_metrics import version_info
 from flashblocks.wire.frames import (
@@ -86,7 +86,7 @@ class RollupBoost:
     def __init__(self, settings: Settings, log: Any, platform: Platform = THIS_MACHINE) -> None:
         self.settings, self._log, self._beat_time = settings, log, platform.beat_time
         secrets = secrets_of(settings)
-        self.core = Core(rules_of(settings))
+        self.core = RollupBoostCore(rules_of(settings))
         self.metrics = boost_metrics()
         self._tasks = Tasks()
         l2 = platform.rpc_client(settings.l2_url, jwt_secret=secrets.l2, timeout_s=settings.l2_timeout_ms / 1000)
@@ -94,16 +94,16 @@ class RollupBoost:
             settings.builder_url, jwt_secret=secrets.builder, timeout_s=settings.builder_timeout_ms / 1000
         )
         self.clients = {
-            Target.EXECUTION: EngineClientOfBoost(Target.EXECUTION, l2),
-            Target.BUILDER: EngineClientOfBoost(Target.BUILDER, builder),
+            EngineTarget.FALLBACK_EL: EngineClientOfBoost(EngineTarget.FALLBACK_EL, l2),
+            EngineTarget.BUILDER: EngineClientOfBoost(EngineTarget.BUILDER, builder),
         }
         registry = CollectorRegistry()
         registry.register(self.metrics)
         registry.register(version_info(METRICS_PREFIX))
         self.stages = platform.stages("rollup-boost", settings.name, settings.data_dir, registry)
         self.engine = EngineProxy(
-            self.clients[Target.EXECUTION],
-            self.clients[Target.BUILDER],
+            self.clients[EngineTarget.FALLBACK_EL],
+            self.clients[EngineTarget.BUILDER],
             self.tell,
             self._tasks.begin,
             self.stages.call,
@@ -163,7 +163,7 @@ class RollupBoost:
             settings.builder_ws_url,
             platform.frame_client,
             self.tell,
-            lambda up: self._linked(Target.BUILDER, up),
+            lambda up: self._linked(EngineTarget.BUILDER, up),
             self.metrics,
             LinkTimes(
                 settings.builder_ws_initial_reconnect_ms / 1000,
@@ -174,11 +174,11 @@ class RollupBoost:
             ),
             self._tasks,
         )
-        self._l2_lifeline = platform.lifeline(settings.l2_url, lambda up: self._linked(Target.EXECUTION, up))
+        self._l2_lifeline = platform.lifeline(settings.l2_url, lambda up: self._linked(EngineTarget.FALLBACK_EL, up))
         self._timer: asyncio.TimerHandle | None = None
         self._missing = MissingFlashblocks(self.metrics)
         self._told, self._told_at = self.core.health, 0.0
-        self.metrics.gauge("execution_mode", self.core.mode.gauge)
+        self.metrics.gauge("execution_mode", self.core.mode.gauge_value)
 
     async def start(self) -> None:
         """Bind the ports and begin to look for the peers."""
@@ -213,7 +213,7 @@ class RollupBoost:
 
     def status(self) -> dict[str, Any]:
         """What ``flashblocks status`` shows."""
-        number, index = self.core.streamed
+        number, index = self.core.last_streamed
         return {
             "component": "rollup-boost",
             "name": self.settings.name,
@@ -231,12 +231,12 @@ class RollupBoost:
 
     # The core's door
 
-    def tell(self, fact: Fact) -> None:
+    def tell(self, fact: Event) -> None:
         """Give the core a fact and carry out what it decides."""
         try:
             for decision in self.core.step(fact, self._beat_time()):
                 self._carry_out(decision)
-            if isinstance(fact, Applied):
+            if isinstance(fact, ApplyResultEvent):
                 self.engine.applied()
         except Exception as bug:
             self._tasks.fail(bug)  # whoever called may only log it, and the core may be half-way
@@ -246,34 +246,39 @@ class RollupBoost:
         """Assert what must hold between any two events."""
         self.core.check()
 
-    def _carry_out(self, decision: Decision) -> None:
+    def _carry_out(self, decision: Action) -> None:
         match decision:
-            case Apply():
+            case ApplyFlashblockAction():
                 self._tasks.begin(self.calls.apply(decision))
-            case StandIn(payload_id, index):
+            case BuildFallbackFlashblockAction(payload_id, index):
                 self._tasks.begin(self.calls.stand_in(payload_id, index))
-            case Offering(frame):
+            case SubmitFlashblockAction(frame):
                 self._to_conductor(frame)
-            case Stream(frame):
+            case PublishFlashblockAction(frame):
                 self._to_public(frame)
-            case Forward() | AnswerEnvelope() | AnswerFrom() | AskForBlocks():
-                if isinstance(decision, AnswerEnvelope):
+            case (
+                ForwardForkchoiceAction()
+                | ReturnEnvelopeAction()
+                | ReturnClientPayloadAction()
+                | FetchClientPayloadsAction()
+            ):
+                if isinstance(decision, ReturnEnvelopeAction):
                     self._missing.note(decision.flashblocks)
                 self.engine.carry_out(decision)
-            case EndBuilderJob(builder_id):
+            case StopBuilderJobAction(builder_id):
                 self._tasks.begin(self.calls.end_builder_job(builder_id, self.engine.payload_version))
-            case ResumeBuilder(payload_id):
+            case ResumeBuilderAction(payload_id):
                 self.engine.resume_builder(payload_id)
-            case RequestResend():
+            case RequestResendAction():
                 self._tasks.begin(self._builder_stream.ask_again())
-            case SetHealth(health):
+            case SetHealthAction(health):
                 if health != self._told:
-                    self._log.info("health", status=health.status, detail=health.detail, silent=health.silent)
+                    self._log.info("health", status=health.status, detail=health.detail, silent=health.stream_idle)
                 self._told = health
                 self._tell_health()
-            case Count(metric, reason, detail, amount):
+            case IncrementCounterAction(metric, reason, detail, amount):
                 self._count(metric, reason, detail, amount)
-            case WakeAt(at_s):
+            case ScheduleTickAction(at_s):
                 self._wake_at(at_s)
 
     def _count(self, metric: str, reason: str, detail: str, amount: int) -> None:
@@ -287,34 +292,34 @@ class RollupBoost:
         if self._timer is not None:
             self._timer.cancel()
         delay_s = max(0.0, at_s - self._beat_time())
-        self._timer = asyncio.get_running_loop().call_later(delay_s, self.tell, Tick())
+        self._timer = asyncio.get_running_loop().call_later(delay_s, self.tell, TickEvent())
 
     # The execution clients
 
     async def _watch_heads(self) -> None:
         while True:
             await asyncio.sleep(self.settings.health_check_interval_s)
-            await asyncio.gather(*(self.calls.look_at(target) for target in Target))
+            await asyncio.gather(*(self.calls.look_at(target) for target in EngineTarget))
             self._builder_stream.notice_malformed()
 
-    def _linked(self, target: Target, up: bool) -> None:
+    def _linked(self, target: EngineTarget, up: bool) -> None:
         self._log.info("link", peer=target.value, up=up)
-        self.tell(Linked(target, up))
+        self.tell(ClientConnectionEvent(target, up))
 
     # The conductor and the public
 
     def _from_conductor(self, peer: Peer, frame: Frame) -> None:
         match frame:
             case CommittedFrame(committed):
-                self.tell(Committed(committed))
+                self.tell(FlashblockCommittedEvent(committed))
             case RefusedFrame():
-                self.tell(Refused(frame.payload_id, frame.index, frame.reason))
+                self.tell(FlashblockRejectedEvent(frame.payload_id, frame.index, frame.reason))
             case SealedFrame():
-                self.tell(Sealed(frame.number))
+                self.tell(BlockSealedEvent(frame.number))
             case RewindFrame():
-                self.tell(Rewound(frame.epoch, frame.number, frame.era))
+                self.tell(RewindEvent(frame.epoch, frame.number, frame.era))
             case LeadershipFrame():
-                self.tell(Leadership(frame.epoch, frame.leading))
+                self.tell(LeadershipEvent(frame.epoch, frame.leading))
             case _:
                 self._log.warning("unexpected frame", peer=peer.remote, kind=type(frame).__name__)
         self._show_life()
@@ -322,7 +327,7 @@ class RollupBoost:
     def _show_life(self) -> None:
         """While all is well, save the conductor its question: it counts the bad answers."""
         health = self.core.health
-        well = health.status == HEALTHY and not health.silent
+        well = health.status == HEALTHY and not health.stream_idle
         if well and self._beat_time() - self._told_at >= SIGN_OF_LIFE_S[self.core.leading]:
             self._tell_health()
 
@@ -335,7 +340,7 @@ class RollupBoost:
             return
         self._log.info("link", peer="conductor", up=joined)
         if not joined and not any(other.frames for other in self.stream.peers):
-            self.tell(ConductorLost())
+            self.tell(ConductorDisconnectedEvent())
 
     def _to_conductor(self, frame: Frame) -> None:
         for peer in self.stream.peers:
@@ -351,11 +356,11 @@ class RollupBoost:
 
     def _health_frame(self) -> HealthFrame:
         health = self.core.health
-        return HealthFrame(health.status, health.detail, health.silent)
+        return HealthFrame(health.status, health.detail, health.stream_idle)
 
     def _probes(self) -> Probes:
         status = self.core.health.status
-        return Probes(health=(status, TEXTS[status]))
+        return Probes(health=(status, STATUS_TEXTS[status]))
 
     # Methods
 
@@ -376,6 +381,6 @@ class RollupBoost:
         except ValueError:
             raise RpcError(INVALID_PARAMS, f"unknown execution mode {text!r}: enabled, dry_run or disabled") from None
         self._log.info("execution mode", mode=mode.value)
-        self.metrics.gauge("execution_mode", mode.gauge)
-        self.tell(ModeSet(mode))
+        self.metrics.gauge("execution_mode", mode.gauge_value)
+        self.tell(ExecutionModeSetEvent(mode))
         return {"execution_mode": mode.value}

@@ -9,7 +9,7 @@ import msgspec
 
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.links.frame_client import FrameClient
-from flashblocks.rollup_boost.facts import Fact, FlashblockArrived, GarbageArrived, Working
+from flashblocks.rollup_boost.events import BuilderBusyEvent, Event, FlashblockReceivedEvent, MalformedMessageEvent
 from flashblocks.tracing.upstream_metrics import UpstreamMetrics
 from flashblocks.wire.flashblock import decode_body
 from flashblocks.wire.foreign import ForeignStream
@@ -36,7 +36,7 @@ class BuilderStream:
         self,
         url: str,
         frame_client: type[FrameClient],
-        tell: Callable[[Fact], object],
+        tell: Callable[[Event], object],
         on_link: Callable[[bool], None],
         metrics: UpstreamMetrics,
         times: LinkTimes,
@@ -83,7 +83,7 @@ class BuilderStream:
         """Tell of messages that the link could not decode since the last time."""
         malformed = self._link.counters.malformed
         if malformed > self._malformed:
-            self._tell(GarbageArrived(f"{malformed - self._malformed} malformed messages"))
+            self._tell(MalformedMessageEvent(f"{malformed - self._malformed} malformed messages"))
         self._malformed = malformed
 
     def _new_link(self) -> FrameClient:
@@ -110,17 +110,17 @@ class BuilderStream:
         self._metrics.count("flashblocks_ws_inbound_messages_received")
         self.notice_malformed()
         if isinstance(frame, HealthFrame) and frame.silent:
-            self._tell(Working())
+            self._tell(BuilderBusyEvent())
             return
         if not isinstance(frame, FlashblockFrame):
-            self._tell(GarbageArrived(f"a {type(frame).__name__} from the builder"))
+            self._tell(MalformedMessageEvent(f"a {type(frame).__name__} from the builder"))
             return
         try:
             flashblock = decode_body(frame.body)
         except WireError as error:
-            self._tell(GarbageArrived(str(error)))
+            self._tell(MalformedMessageEvent(str(error)))
             return
-        self._tell(FlashblockArrived(frame, flashblock))
+        self._tell(FlashblockReceivedEvent(frame, flashblock))
 
     def _foreign(self, message: str | bytes) -> None:
         """A builder that streams public JSON, as op-rbuilder does."""
@@ -128,6 +128,6 @@ class BuilderStream:
         try:
             foreign = self._public.read(message)
         except WireError as error:
-            self._tell(GarbageArrived(str(error)))
+            self._tell(MalformedMessageEvent(str(error)))
             return
-        self._tell(FlashblockArrived(foreign.frame, foreign.flashblock))
+        self._tell(FlashblockReceivedEvent(foreign.frame, foreign.flashblock))

@@ -13,8 +13,16 @@ from typing import Any, NamedTuple
 import msgpack
 
 from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused, RpcUnknown
-from flashblocks.rollup_boost.core import Core
-from flashblocks.rollup_boost.facts import Applied, Apply, Fact, HeadSeen, Status, StoodIn, Target
+from flashblocks.rollup_boost.core import RollupBoostCore
+from flashblocks.rollup_boost.events import (
+    ApplyFlashblockAction,
+    ApplyResultEvent,
+    ApplyStatus,
+    EngineTarget,
+    Event,
+    FallbackBuildResultEvent,
+    HeadPolledEvent,
+)
 from flashblocks.tracing import names
 from flashblocks.tracing.stages import Stages
 from flashblocks.tracing.upstream_metrics import UpstreamMetrics
@@ -42,7 +50,7 @@ ERROR_CODE_WITHOUT_ANSWER = 13
 class Verdict(NamedTuple):
     """What a client said to a flashblock."""
 
-    status: Status
+    status: ApplyStatus
     expected_index: int = 0
     error: str = ""
     found: bytes = b""
@@ -51,7 +59,7 @@ class Verdict(NamedTuple):
 class EngineClientOfBoost:
     """One execution client as rollup-boost uses it."""
 
-    def __init__(self, target: Target, rpc: RpcClient) -> None:
+    def __init__(self, target: EngineTarget, rpc: RpcClient) -> None:
         self.target, self.rpc = target, rpc
         self.foreign = False
 
@@ -70,16 +78,18 @@ class EngineClientOfBoost:
             try:
                 return _read_verdict(await self.rpc.post_binary(APPLY_PATH, told))
             except RpcUnknown as error:
-                return Verdict(Status.UNREACHABLE, error=str(error))
+                return Verdict(ApplyStatus.UNREACHABLE, error=str(error))
             except RpcRefused as error:
                 if error.code not in NO_SUCH_PATH:
-                    return Verdict(Status.UNREACHABLE, error=str(error))
+                    return Verdict(ApplyStatus.UNREACHABLE, error=str(error))
                 self.foreign = True
-        if self.target is Target.BUILDER:
-            return Verdict(Status.VALID)  # a foreign builder follows whole blocks only; there is nothing to tell it
+        if self.target is EngineTarget.BUILDER:
+            return Verdict(
+                ApplyStatus.VALID
+            )  # a foreign builder follows whole blocks only; there is nothing to tell it
         envelope = prefix()
         if envelope is None:
-            return Verdict(Status.UNREACHABLE, error="the flashblock was replaced meanwhile")
+            return Verdict(ApplyStatus.UNREACHABLE, error="the flashblock was replaced meanwhile")
         return await self.judge_block(envelope)
 
     async def flashblocks_of(self, payload_id: bytes) -> tuple[tuple[FlashblockFrame, Flashblock], ...]:
@@ -109,14 +119,14 @@ class EngineClientOfBoost:
         try:
             status = PayloadStatus.from_json(await self.new_payload(envelope))
         except (RpcUnknown, WireError) as error:
-            return Verdict(Status.UNREACHABLE, error=str(error))
+            return Verdict(ApplyStatus.UNREACHABLE, error=str(error))
         except RpcRefused as error:
-            return Verdict(Status.INVALID, error=str(error))
+            return Verdict(ApplyStatus.INVALID, error=str(error))
         if status.status == VALID:
-            return Verdict(Status.VALID)
+            return Verdict(ApplyStatus.VALID)
         if status.status in (SYNCING, ACCEPTED):
-            return Verdict(Status.UNKNOWN_PARENT, error=status.status)
-        return Verdict(Status.INVALID, error=status.validation_error or INVALID)
+            return Verdict(ApplyStatus.UNKNOWN_PARENT, error=status.status)
+        return Verdict(ApplyStatus.INVALID, error=status.validation_error or INVALID)
 
     async def new_payload(self, envelope: Envelope) -> Any:
         """engine_newPayload in the version of the block's fork: V4 has a withdrawals root (Isthmus)."""
@@ -130,9 +140,11 @@ def _read_verdict(raw: bytes) -> Verdict:
     try:
         answer = msgpack.unpackb(raw)
         expected_index, error = answer.get("expected_index") or 0, answer.get("error") or ""
-        return Verdict(Status(answer["status"]), int(expected_index), str(error), bytes(answer.get("found") or b""))
+        return Verdict(
+            ApplyStatus(answer["status"]), int(expected_index), str(error), bytes(answer.get("found") or b"")
+        )
     except Exception as error:  # whatever msgpack found, the peer's bytes are at fault
-        return Verdict(Status.UNREACHABLE, error=f"unreadable answer: {error!r}")
+        return Verdict(ApplyStatus.UNREACHABLE, error=f"unreadable answer: {error!r}")
 
 
 class ClientCalls:
@@ -140,9 +152,9 @@ class ClientCalls:
 
     def __init__(
         self,
-        clients: Mapping[Target, EngineClientOfBoost],
-        core: Core,
-        tell: Callable[[Fact], object],
+        clients: Mapping[EngineTarget, EngineClientOfBoost],
+        core: RollupBoostCore,
+        tell: Callable[[Event], object],
         stages: Stages,
         metrics: UpstreamMetrics,
         log: Any,
@@ -150,15 +162,15 @@ class ClientCalls:
         self._clients, self._core, self._tell = clients, core, tell
         self._stages, self._metrics, self._log = stages, metrics, log
 
-    async def apply(self, apply: Apply) -> None:
+    async def apply(self, apply: ApplyFlashblockAction) -> None:
         """Have a flashblock executed."""
         frame, client = apply.frame, self._clients[apply.target]
         began = time.perf_counter()
-        verdict = await client.apply(frame, lambda: self._prefix(apply.payload_id, frame), apply.found)
+        verdict = await client.apply(frame, lambda: self._prefix(apply.payload_id, frame), apply.execution_result)
         took_s, ended = time.perf_counter() - began, time.time()
         self._metrics.observe("flashblocks_apply_duration_seconds", took_s, target=apply.target.value)
         self._tell(
-            Applied(
+            ApplyResultEvent(
                 apply.target,
                 apply.payload_id,
                 frame.index,
@@ -169,40 +181,40 @@ class ClientCalls:
                 verdict.found,
             )
         )
-        if apply.target is Target.EXECUTION and frame.epoch == 0:  # after the offer is on its way
+        if apply.target is EngineTarget.FALLBACK_EL and frame.epoch == 0:  # after the offer is on its way
             self._stages.frame(frame, names.JUDGE, took_s, verdict.error, ended=ended)
 
     async def stand_in(self, payload_id: bytes, index: int) -> None:
         """Have a flashblock made in the builder's place."""
         try:
-            frame, flashblock = await self._clients[Target.EXECUTION].stand_in(payload_id, index)
+            frame, flashblock = await self._clients[EngineTarget.FALLBACK_EL].stand_in(payload_id, index)
         except (RpcRefused, RpcUnknown, WireError) as error:
             working = isinstance(error, RpcRefused) and error.code == AT_WORK
-            self._tell(StoodIn(payload_id, index, error=str(error), working=working))
+            self._tell(FallbackBuildResultEvent(payload_id, index, error=str(error), in_progress=working))
         else:
-            self._tell(StoodIn(payload_id, index, frame, flashblock))
+            self._tell(FallbackBuildResultEvent(payload_id, index, frame, flashblock))
 
     async def end_builder_job(self, builder_id: bytes, version: int) -> None:
         """Tell the builder that its block is closed, in the version of engine_getPayload that the op-node asks in."""
         try:
-            await self._clients[Target.BUILDER].rpc.call(f"engine_getPayloadV{version}", data(builder_id))
+            await self._clients[EngineTarget.BUILDER].rpc.call(f"engine_getPayloadV{version}", data(builder_id))
         except (RpcRefused, RpcUnknown) as error:
             self._log.debug("the builder's job was not ended", error=str(error))
 
-    async def look_at(self, target: Target) -> None:
+    async def look_at(self, target: EngineTarget) -> None:
         """Look at a client's head."""
         try:
             block = await self._clients[target].rpc.call("eth_getBlockByNumber", "latest", False)
             number = to_int(block["number"], "number")
-            seen = HeadSeen(target, to_int(block["timestamp"], "timestamp"), number=number)
+            seen = HeadPolledEvent(target, to_int(block["timestamp"], "timestamp"), number=number)
         except (RpcRefused, RpcUnknown, WireError, TypeError, KeyError) as error:
-            seen = HeadSeen(target, failure=f"eth_getBlockByNumber: {error}")
+            seen = HeadPolledEvent(target, failure=f"eth_getBlockByNumber: {error}")
         self._tell(seen)
 
     def _prefix(self, payload_id: bytes, frame: FlashblockFrame) -> Envelope | None:
         """The block up to this flashblock, None where another one stands in its place meanwhile."""
         block = self._core.blocks.get(payload_id)
-        pieces = [] if block is None else block.pieces[: frame.index + 1]
+        pieces = [] if block is None else block.entries[: frame.index + 1]
         if len(pieces) <= frame.index or pieces[-1].frame.digest != frame.digest:
             return None
         return assemble([piece.flashblock for piece in pieces])

@@ -14,21 +14,21 @@ from typing import Any
 from flashblocks.actors.links.caller import CALLER
 from flashblocks.actors.links.rpc_client import RpcRefused, RpcUnknown
 from flashblocks.actors.rollup_boost.clients import ERROR_CODE_WITHOUT_ANSWER, EngineClientOfBoost
-from flashblocks.rollup_boost.facts import (
-    AnswerEnvelope,
-    AnswerFrom,
-    AskForBlocks,
-    BlocksOffered,
-    Called,
-    Fact,
-    Forkchoice,
-    Forward,
-    PayloadAsked,
-    PayloadIdAnswered,
-    Status,
-    Target,
+from flashblocks.rollup_boost.events import (
+    ApplyStatus,
+    ClientPayloadsEvent,
+    EngineCallFinishedEvent,
+    EngineTarget,
+    Event,
+    FetchClientPayloadsAction,
+    ForkchoiceUpdatedEvent,
+    ForwardForkchoiceAction,
+    GetPayloadEvent,
+    PayloadIdReceivedEvent,
+    ReturnClientPayloadAction,
+    ReturnEnvelopeAction,
 )
-from flashblocks.rollup_boost.selection import Offer, Source
+from flashblocks.rollup_boost.selection import PayloadCandidate, PayloadSource
 from flashblocks.tracing import names
 from flashblocks.tracing.engine_calls import payload_of
 from flashblocks.wire.base_time import is_one_of_many
@@ -73,7 +73,7 @@ FORK_ANSWER_S_MAX = 0.3
 BUILDER_CALLS_WAITING_MAX = 8
 UPDATES_KEPT_MAX = 4
 
-Tell = Callable[[Fact], None]
+Tell = Callable[[Event], None]
 Served = Callable[[str, str, float, float, str | None, bytes], None]
 Spawn = Callable[[Coroutine[Any, Any, Any]], object]
 
@@ -81,7 +81,7 @@ Spawn = Callable[[Coroutine[Any, Any, Any]], object]
 class _Payload:
     """A payload being answered: an envelope of ours, or the client's own JSON."""
 
-    def __init__(self, source: Source, envelope: Envelope | None, raw: Any, flashblocks: int) -> None:
+    def __init__(self, source: PayloadSource, envelope: Envelope | None, raw: Any, flashblocks: int) -> None:
         self.source, self.envelope, self.raw, self.flashblocks = source, envelope, raw, flashblocks
 
 
@@ -102,14 +102,14 @@ class EngineProxy:
         on_served: Served,
         log: Any,
         metrics: Any,
-        executed: Callable[[Target, bytes], bool | None] = lambda target, block_hash: None,
+        executed: Callable[[EngineTarget, bytes], bool | None] = lambda target, block_hash: None,
     ) -> None:
         self._l2, self._builder, self._on_served, self._executed = l2, builder, on_served, executed
         self._tell, self._spawn, self._log, self._metrics = tell, spawn, log, metrics
         self._tokens = itertools.count(1)
         self._asked: dict[int, asyncio.Future[_Payload]] = {}
-        self._forwards: dict[int, Forward] = {}
-        self._blocks: dict[int, dict[Source, Any]] = {}
+        self._forwards: dict[int, ForwardForkchoiceAction] = {}
+        self._blocks: dict[int, dict[PayloadSource, Any]] = {}
         self._versions: dict[int, int] = {}
         self._updates: dict[bytes, tuple[list[Any], str]] = {}  # parameters, trace
         self._applied = asyncio.Event()
@@ -159,20 +159,26 @@ class EngineProxy:
         self._applied.set()
         self._applied = asyncio.Event()
 
-    def carry_out(self, decision: Forward | AnswerEnvelope | AnswerFrom | AskForBlocks) -> None:
+    def carry_out(
+        self,
+        decision: ForwardForkchoiceAction
+        | ReturnEnvelopeAction
+        | ReturnClientPayloadAction
+        | FetchClientPayloadsAction,
+    ) -> None:
         """Do what the core decided about a call of the op-node's."""
         match decision:
-            case Forward(token):
+            case ForwardForkchoiceAction(token):
                 self._forwards[token] = decision
-            case AskForBlocks():
+            case FetchClientPayloadsAction():
                 self._spawn(self._ask_for_blocks(decision))
-            case AnswerEnvelope():
+            case ReturnEnvelopeAction():
                 self._resolve(
-                    decision.token, _Payload(Source.FLASHBLOCKS, decision.envelope, None, decision.flashblocks)
+                    decision.token, _Payload(PayloadSource.FLASHBLOCKS, decision.envelope, None, decision.flashblocks)
                 )
-            case AnswerFrom(token, None):
+            case ReturnClientPayloadAction(token, None):
                 self._fail(token)
-            case AnswerFrom(token, source):
+            case ReturnClientPayloadAction(token, source):
                 assert source is not None
                 self._resolve(token, _Payload(source, None, self._blocks.get(token, {}).get(source), 0))
 
@@ -213,7 +219,7 @@ class EngineProxy:
         wanted = None if attributes is None else PayloadAttributes.from_json(attributes)
         identifier = b"" if wanted is None else payload_id(forkchoice.head, wanted)
         token = next(self._tokens)
-        self._tell(Forkchoice(token, forkchoice.head, wanted, identifier))
+        self._tell(ForkchoiceUpdatedEvent(token, forkchoice.head, wanted, identifier))
         forward = self._forwards.pop(token)
         to_builder = forward.to_builder
         if forward.payload_id != identifier and forward.attributes is not None:
@@ -226,9 +232,9 @@ class EngineProxy:
         if to_builder:
             # Not awaited: a slow or hung builder must not delay the block. Its id is ours unless it says otherwise.
             self._spawn(self._forkchoice_to_builder([state, attributes], identifier))
-        answer = await self._to_l2("engine_forkchoiceUpdatedV3", [state, attributes], Target.EXECUTION)
+        answer = await self._to_l2("engine_forkchoiceUpdatedV3", [state, attributes], EngineTarget.FALLBACK_EL)
         if wanted is not None:
-            self._tell(PayloadIdAnswered(Target.EXECUTION, identifier, _payload_id_of(answer)))
+            self._tell(PayloadIdReceivedEvent(EngineTarget.FALLBACK_EL, identifier, _payload_id_of(answer)))
         return answer
 
     async def _repeat_forkchoice(self, params: list[Any], identifier: bytes, traceparent: str) -> None:
@@ -244,18 +250,18 @@ class EngineProxy:
         span = "flashblocks_fork_choice_updated_v3" if identifier else "fork_choice_updated_v3"
         self._metrics.observe(f"{span}_duration", time.perf_counter() - began, **labels)
         if identifier and answer is not None:
-            self._tell(PayloadIdAnswered(Target.BUILDER, identifier, _payload_id_of(answer)))
+            self._tell(PayloadIdReceivedEvent(EngineTarget.BUILDER, identifier, _payload_id_of(answer)))
 
     async def _new_payload(self, method: str, *params: Any) -> Any:
         block_hash = to_bytes(to_object(params[0], "executionPayload").get("blockHash"), 32, "blockHash")
-        in_flashblocks = await self._comes_to_have(Target.EXECUTION, block_hash)
-        if self._builder.foreign or self._executed(Target.BUILDER, block_hash) is None:
+        in_flashblocks = await self._comes_to_have(EngineTarget.FALLBACK_EL, block_hash)
+        if self._builder.foreign or self._executed(EngineTarget.BUILDER, block_hash) is None:
             self._spawn(self._to_builder_in_turn(method, list(params)))
         if in_flashblocks:
             return PayloadStatus(VALID, block_hash).to_json()
-        return await self._to_l2(method, list(params), Target.EXECUTION)
+        return await self._to_l2(method, list(params), EngineTarget.FALLBACK_EL)
 
-    async def _comes_to_have(self, target: Target, block_hash: bytes) -> bool:
+    async def _comes_to_have(self, target: EngineTarget, block_hash: bytes) -> bool:
         """Wait for a client that is still executing the flashblocks of this block; whether it has them all."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(EXECUTED_S_MAX):
@@ -288,7 +294,7 @@ class EngineProxy:
         future: asyncio.Future[_Payload] = asyncio.get_running_loop().create_future()
         self._asked[token], self._versions[token], self.payload_version = future, version, version
         try:
-            self._tell(PayloadAsked(token, client_id))
+            self._tell(GetPayloadEvent(token, client_id))
             async with asyncio.timeout(GET_PAYLOAD_S_MAX):
                 payload = await future
         except TimeoutError:
@@ -297,7 +303,7 @@ class EngineProxy:
             self._asked.pop(token, None)
             self._versions.pop(token, None)
             self._blocks.pop(token, None)
-        context = "l2" if payload.source is Source.L2 else "builder"
+        context = "l2" if payload.source is PayloadSource.L2 else "builder"
         self._metrics.count("rpc_blocks_created", source=context)
         envelope = payload.envelope
         block = None if envelope is None else envelope.payload
@@ -313,39 +319,41 @@ class EngineProxy:
         )
         return payload.raw if payload.envelope is None else payload.envelope.to_answer(version)
 
-    async def _ask_for_blocks(self, asked: AskForBlocks) -> None:
+    async def _ask_for_blocks(self, asked: FetchClientPayloadsAction) -> None:
         version = self._versions.get(asked.token, 4)
         method = f"engine_getPayloadV{version}"
-        found: dict[Source, Any] = {}
+        found: dict[PayloadSource, Any] = {}
         self._blocks[asked.token] = found
-        builder: Offer | None = None
+        builder: PayloadCandidate | None = None
         l2_call = asyncio.create_task(self._own_block_of_l2(method, asked))
         if asked.builder_id is not None:
             raw = await self._to_builder(method, [data(asked.builder_id)])
             builder = None if raw is None else await self._judge(raw)
-            found[Source.BUILDER] = raw
+            found[PayloadSource.BUILDER] = raw
         try:
-            found[Source.L2] = await l2_call
+            found[PayloadSource.L2] = await l2_call
         except RpcError as error:
             self._fail(asked.token, error)  # the id is wrong, not the client
             return
-        l2 = None if found[Source.L2] is None else _offer(found[Source.L2])
+        l2 = None if found[PayloadSource.L2] is None else _offer(found[PayloadSource.L2])
         if builder is not None and l2 is not None:
             self._metrics.observe("block_building_gas_delta", builder.gas_used - l2.gas_used)
             self._metrics.observe("block_building_tx_count_delta", builder.transactions - l2.transactions)
         flashblocks = await self._l2.flashblocks_of(asked.client_id) if asked.flashblocks and l2 is not None else ()
-        self._tell(BlocksOffered(asked.token, asked.client_id, l2, builder, flashblocks))
+        self._tell(ClientPayloadsEvent(asked.token, asked.client_id, l2, builder, flashblocks))
 
-    async def _judge(self, raw: Any) -> Offer | None:
+    async def _judge(self, raw: Any) -> PayloadCandidate | None:
         """A builder's whole block is answered only when the execution client finds it VALID."""
         try:
             envelope = Envelope.from_json(raw)
         except WireError:
             return None
         verdict = await self._l2.judge_block(envelope)
-        return Offer(envelope.payload.gas_used, verdict.status is Status.VALID, len(envelope.payload.transactions))
+        return PayloadCandidate(
+            envelope.payload.gas_used, verdict.status is ApplyStatus.VALID, len(envelope.payload.transactions)
+        )
 
-    async def _own_block_of_l2(self, method: str, asked: AskForBlocks) -> Any:
+    async def _own_block_of_l2(self, method: str, asked: FetchClientPayloadsAction) -> Any:
         try:
             return await self._l2.rpc.call(method, data(asked.client_id), headers=_headers())
         except (RpcRefused, RpcUnknown) as error:
@@ -354,20 +362,20 @@ class EngineProxy:
             self._log.warning("the execution client has no block", method=method, error=str(error), **_headers())
             return None
 
-    async def _to_l2(self, method: str, params: list[Any], tell: Target | None = None) -> Any:
+    async def _to_l2(self, method: str, params: list[Any], tell: EngineTarget | None = None) -> Any:
         try:
             answer = await self._l2.rpc.call(method, *params, headers=_headers())
         except RpcRefused as error:
             # An error of the protocol is the caller's fault; one of the server is the client's: its disk is full, say.
             if tell is not None and error.code in SERVERS_FAULTS:
-                self._tell(Called(tell, f"{method}: {error.message}"))
+                self._tell(EngineCallFinishedEvent(tell, f"{method}: {error.message}"))
             raise RpcError(error.code, error.message, error.data) from None
         except RpcUnknown as error:
             if tell is not None:
-                self._tell(Called(tell, f"{method}: {error}"))
+                self._tell(EngineCallFinishedEvent(tell, f"{method}: {error}"))
             raise RpcError(ERROR_CODE_WITHOUT_ANSWER, str(error)) from None
         if tell is not None:
-            self._tell(Called(tell))
+            self._tell(EngineCallFinishedEvent(tell))
         return answer
 
     async def _to_builder_in_turn(self, method: str, params: list[Any], head: bytes = b"") -> Any:
@@ -376,16 +384,20 @@ class EngineProxy:
         It first gets the last flashblocks of the block ``head``, if it was getting them.
         """
         if self._builder_waiting >= BUILDER_CALLS_WAITING_MAX:
-            self._tell(Called(Target.BUILDER, f"{method}: {self._builder_waiting} calls are waiting already"))
+            self._tell(
+                EngineCallFinishedEvent(
+                    EngineTarget.BUILDER, f"{method}: {self._builder_waiting} calls are waiting already"
+                )
+            )
             return None
         self._builder_waiting += 1
         try:
             async with self._builder_turn:
-                await self._comes_to_have(Target.BUILDER, head)
+                await self._comes_to_have(EngineTarget.BUILDER, head)
                 failure, answer = await self._call_builder(method, params)
         finally:
             self._builder_waiting -= 1
-        self._tell(Called(Target.BUILDER, failure))
+        self._tell(EngineCallFinishedEvent(EngineTarget.BUILDER, failure))
         return answer
 
     async def _to_builder(self, method: str, params: list[Any]) -> Any:
@@ -432,9 +444,9 @@ def _payload_id_of(answer: Any) -> bytes | None:
         return None
 
 
-def _offer(raw: Any) -> Offer | None:
+def _offer(raw: Any) -> PayloadCandidate | None:
     try:
         payload = Envelope.from_json(raw).payload
-        return Offer(payload.gas_used, transactions=len(payload.transactions))
+        return PayloadCandidate(payload.gas_used, transactions=len(payload.transactions))
     except WireError:
         return None

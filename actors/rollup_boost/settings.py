@@ -5,8 +5,8 @@ from __future__ import annotations
 import msgspec
 
 from flashblocks.actors.component.chain_files import read_jwt_secret
-from flashblocks.rollup_boost.rules import FLASHBLOCK_TIME_S_DEFAULT, MAX_UNSAFE_INTERVAL_S_DEFAULT, Rules
-from flashblocks.rollup_boost.selection import ExecutionMode, Policy
+from flashblocks.rollup_boost.config import FLASHBLOCK_TIME_S_DEFAULT, MAX_UNSAFE_INTERVAL_S_DEFAULT, CoreConfig
+from flashblocks.rollup_boost.selection import BlockSelectionPolicy, ExecutionMode
 from flashblocks.wire.jwt import read_secret
 
 
@@ -57,12 +57,12 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     builder_ws_pong_timeout_ms: int = 3000  # upstream's 1500 closes healthy links on a busy machine
 
 
-def rules_of(settings: Settings) -> Rules:
+def rules_of(settings: Settings) -> CoreConfig:
     """The rules that the operator chose; raises ValueError for a mode or policy that there is not."""
-    return Rules(
+    return CoreConfig(
         commit_required=settings.commit_required,
         mode=ExecutionMode.parse(settings.execution_mode),
-        policy=Policy(settings.block_selection_policy or "builder"),
+        policy=BlockSelectionPolicy(settings.block_selection_policy or "builder"),
         ignore_unhealthy_builders=settings.ignore_unhealthy_builders,
         max_unsafe_interval_s=settings.max_unsafe_interval_s,
         flashblock_time_s=settings.flashblock_time_ms / 1000,

@@ -30,7 +30,7 @@ from flashblocks.chaos.simulation.consensus import GENESIS_HASH
 from flashblocks.chaos.simulation.engine_port import ENGINE_PORT, EnginePort
 from flashblocks.chaos.simulation.kernel import Process
 from flashblocks.chaos.simulation.network import Network
-from flashblocks.rollup_boost.facts import Status
+from flashblocks.rollup_boost.events import ApplyStatus
 from flashblocks.wire.engine import INVALID_PAYLOAD_ATTRIBUTES, UNKNOWN_PAYLOAD, Envelope, PayloadAttributes
 from flashblocks.wire.flashblock import Flashblock
 from flashblocks.wire.frames import FlashblockFrame
@@ -94,7 +94,7 @@ class Followed:
         return sum(len(step.flashblock.diff.transactions) for step in self.steps)
 
 
-class Verdict(tuple[Status, int, str]):
+class Verdict(tuple[ApplyStatus, int, str]):
     """(status, expected index, error), as the Engine port answers an application."""
 
 
@@ -198,9 +198,9 @@ class Client:
         """Execute and judge one flashblock."""
         made = opened(frame.body)
         verdict = self.apply(made, committed=frame.epoch > 0)
-        if verdict[0] in (Status.VALID, Status.DUPLICATE):
+        if verdict[0] in (ApplyStatus.VALID, ApplyStatus.DUPLICATE):
             self.on_applied(made)
-        elif verdict[0] is Status.UNKNOWN_PARENT and made.base is not None:
+        elif verdict[0] is ApplyStatus.UNKNOWN_PARENT and made.base is not None:
             self._want(made.base.parent_hash, choose=False)
         return verdict
 
@@ -231,30 +231,32 @@ class Client:
         followed = self.followed.get(made.payload_id)
         last = len(followed.steps) - 1 if followed is not None else -1
         if made.index > last + 1:
-            return Verdict((Status.GAP, last + 1, ""))
+            return Verdict((ApplyStatus.GAP, last + 1, ""))
         if followed is not None and made.index <= last:
             known = followed.steps[made.index]
             if known.flashblock == made:
                 known.committed = known.committed or committed
-                return Verdict((Status.DUPLICATE, last + 1, ""))
+                return Verdict((ApplyStatus.DUPLICATE, last + 1, ""))
             if known.committed:
-                return Verdict((Status.INVALID, last + 1, f"index {made.index} differs from the committed flashblock"))
+                return Verdict(
+                    (ApplyStatus.INVALID, last + 1, f"index {made.index} differs from the committed flashblock")
+                )
         if made.index == 0:
             assert made.base is not None
             parent = self.state_of(made.base.parent_hash)
             if parent is None:
-                return Verdict((Status.UNKNOWN_PARENT, 0, ""))
+                return Verdict((ApplyStatus.UNKNOWN_PARENT, 0, ""))
             followed = Followed(made.payload_id, header_of_base(made.base), parent)
         assert followed is not None
         before = followed.steps[made.index - 1].state if made.index else followed.parent
         try:
             state = self.execute(before, made.diff.transactions)
         except InvalidTransaction as error:
-            return Verdict((Status.INVALID, last + 1, str(error)))
+            return Verdict((ApplyStatus.INVALID, last + 1, str(error)))
         if (state.root, followed.header.block_hash(state)) != (made.diff.state_root, made.diff.block_hash):
-            return Verdict((Status.INVALID, last + 1, "the roots are not as executed"))
+            return Verdict((ApplyStatus.INVALID, last + 1, "the roots are not as executed"))
         self.keep(followed, Step(made, state, committed))
-        return Verdict((Status.VALID, made.index + 1, ""))
+        return Verdict((ApplyStatus.VALID, made.index + 1, ""))
 
     def keep(self, followed: Followed, step: Step) -> None:
         """Put a flashblock at its place; what stood there and after it is gone."""

@@ -37,9 +37,9 @@ from flashblocks.conductor.publishing import Publisher
 from flashblocks.replicated_state.commands import Accepted, Append, Seal
 from flashblocks.replicated_state.commands import SealWithPayload as SealWhole
 from flashblocks.replicated_state.state_machine import ApplyResult, OpenBlock, StateMachine
-from flashblocks.rollup_boost.assembly import Block
-from flashblocks.rollup_boost.blocks import Blocks
-from flashblocks.rollup_boost.facts import Target
+from flashblocks.rollup_boost.block_registry import BlockRegistry
+from flashblocks.rollup_boost.block_state import BlockState
+from flashblocks.rollup_boost.events import EngineTarget
 from flashblocks.websocket_proxy.ordering import Arrival, Ordering, OrderSettings
 from flashblocks.wire.engine import Envelope, ForkchoiceState, PayloadAttributes
 from flashblocks.wire.frames import FlashblockFrame, LeadershipFrame
@@ -163,7 +163,7 @@ def _forget_what_was_followed(boost: RollupBoost) -> None:
             wanted = PayloadAttributes.from_json(attributes)
             block = boost.core.blocks.get(payload_id(ForkchoiceState.from_json(state).head, wanted))
             if block is not None and block.attributes is None:
-                block.drop_from(0)
+                block.truncate_from(0)
         return await forkchoice(state, attributes)
 
     boost.engine_server.methods[method] = forgets
@@ -195,7 +195,7 @@ def _answer_as_the_client(boost: RollupBoost) -> None:
     """getPayload has the fallback EL's block, whatever is promised."""
     for version in (3, 4, 5):
         method = f"engine_getPayloadV{version}"
-        boost.engine_server.methods[method] = partial(boost.clients[Target.EXECUTION].rpc.call, method)
+        boost.engine_server.methods[method] = partial(boost.clients[EngineTarget.FALLBACK_EL].rpc.call, method)
 
 
 def _seal_carelessly(conductor: Conductor) -> None:
@@ -223,16 +223,16 @@ _Careless = Parts(
 # A new leader's op-node has its way
 
 
-class _WilfulBlocks(Blocks):
-    def promised_on(self, parent_hash: bytes) -> Block | None:
+class _WilfulBlocks(BlockRegistry):
+    def committed_child_of(self, parent_hash: bytes) -> BlockState | None:
         return None
 
-    def give_way(self, promised: Block) -> None:
+    def supersede_current(self, committed: BlockState) -> None:
         """It asks for what it asked for."""
 
 
 def _want_what_it_wants(boost: RollupBoost) -> None:
-    boost.core.situation.blocks = _WilfulBlocks()
+    boost.core.context.blocks = _WilfulBlocks()
 
 
 _Wilful = Parts(alter={"rollup-boost": _want_what_it_wants}, upstreams_only=True)

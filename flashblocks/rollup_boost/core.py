@@ -9,47 +9,47 @@ the builder makes none, the execution client does (`standing_in`).
 Every fact ends in ``_advance``, which looks at all blocks and does whatever has become possible (level-triggered).
 """
 
-from flashblocks.rollup_boost import executing, standing_in
-from flashblocks.rollup_boost.answering import Answering
-from flashblocks.rollup_boost.assembly import Block, Progress
-from flashblocks.rollup_boost.blocks import Blocks
-from flashblocks.rollup_boost.facts import (
-    Applied,
-    BlocksOffered,
-    Called,
-    Committed,
-    ConductorLost,
-    Decision,
-    Fact,
-    FlashblockArrived,
-    Forkchoice,
-    Forward,
-    GarbageArrived,
-    HeadSeen,
-    Leadership,
-    Linked,
-    ModeSet,
-    Offering,
-    PayloadAsked,
-    PayloadIdAnswered,
-    Refused,
-    RequestResend,
-    Rewound,
-    Sealed,
-    SetHealth,
-    StoodIn,
-    Stream,
-    Target,
-    WakeAt,
-    Working,
+from flashblocks.rollup_boost import client_sync, fallback_building
+from flashblocks.rollup_boost.block_registry import BlockRegistry
+from flashblocks.rollup_boost.block_resumption import with_era, with_open_block_attributes
+from flashblocks.rollup_boost.block_state import BlockState, FlashblockStage
+from flashblocks.rollup_boost.config import CoreConfig
+from flashblocks.rollup_boost.context import CoreContext
+from flashblocks.rollup_boost.events import (
+    Action,
+    ApplyResultEvent,
+    BlockSealedEvent,
+    BuilderBusyEvent,
+    ClientConnectionEvent,
+    ClientPayloadsEvent,
+    ConductorDisconnectedEvent,
+    EngineCallFinishedEvent,
+    EngineTarget,
+    Event,
+    ExecutionModeSetEvent,
+    FallbackBuildResultEvent,
+    FlashblockCommittedEvent,
+    FlashblockReceivedEvent,
+    FlashblockRejectedEvent,
+    ForkchoiceUpdatedEvent,
+    ForwardForkchoiceAction,
+    GetPayloadEvent,
+    HeadPolledEvent,
+    LeadershipEvent,
+    MalformedMessageEvent,
+    PayloadIdReceivedEvent,
+    PublishFlashblockAction,
+    RequestResendAction,
+    RewindEvent,
+    ScheduleTickAction,
+    SetHealthAction,
+    SubmitFlashblockAction,
 )
-from flashblocks.rollup_boost.health import PeerHealth, judge_health
-from flashblocks.rollup_boost.judging import Finding, inspect
-from flashblocks.rollup_boost.patience import is_awaited, sees_work
-from flashblocks.rollup_boost.resuming import begun_in, resumed
-from flashblocks.rollup_boost.rules import Rules
-from flashblocks.rollup_boost.selection import ExecutionMode, asks_builder
-from flashblocks.rollup_boost.situation import Situation
+from flashblocks.rollup_boost.get_payload import GetPayloadHandler
+from flashblocks.rollup_boost.health import PeerHealth, compute_health
+from flashblocks.rollup_boost.selection import ExecutionMode, should_send_to_builder
+from flashblocks.rollup_boost.slow_flashblocks import is_slow_flashblock_pending, record_heartbeat
+from flashblocks.rollup_boost.validation import ValidationOutcome, validate_flashblock
 from flashblocks.story import Story
 from flashblocks.wire.flashblock import Flashblock
 from flashblocks.wire.frames import FlashblockFrame
@@ -57,315 +57,323 @@ from flashblocks.wire.payload_id import era_of
 
 EARLY_FRAMES_MAX = 1024
 
-TARGETS = tuple(Target)
+TARGETS = tuple(EngineTarget)
 
 
-class Core:
+class RollupBoostCore:
     """See the module's docstring."""
 
-    def __init__(self, rules: Rules) -> None:
-        self.situation = Situation(rules, rules.mode)
-        self.health = judge_health(rules.mode, self.situation.execution, self.situation.builder)
-        self.streamed = (-1, -1)
-        self._answering = Answering(self.situation)
-        self._early: list[tuple[FlashblockFrame, Flashblock]] = []
-        self._rewound = self._era = 0
-        self.story = Story(self, _weight)
+    def __init__(self, config: CoreConfig) -> None:
+        self.context = CoreContext(config, config.mode)
+        self.health = compute_health(config.mode, self.context.fallback_el, self.context.builder)
+        self.last_streamed = (-1, -1)
+        self._get_payload = GetPayloadHandler(self.context)
+        self._early_flashblocks: list[tuple[FlashblockFrame, Flashblock]] = []
+        self._rewind_epoch = self._era = 0
+        self.story = Story(self, _event_size_bytes)
         """Its last facts and decisions."""
 
     @property
     def mode(self) -> ExecutionMode:
         """What the builder is used for."""
-        return self.situation.mode
+        return self.context.mode
 
     @property
     def leading(self) -> bool:
         """Whether this group leads."""
-        return self.situation.leading
+        return self.context.leading
 
     @property
     def epoch(self) -> int:
         """The epoch of the last word about leadership."""
-        return self.situation.epoch
+        return self.context.epoch
 
     @property
-    def blocks(self) -> Blocks:
+    def blocks(self) -> BlockRegistry:
         """The blocks that are known."""
-        return self.situation.blocks
+        return self.context.blocks
 
-    def peer(self, target: Target) -> PeerHealth:
+    def peer(self, target: EngineTarget) -> PeerHealth:
         """What is known of a client."""
-        return self.situation.peer(target)
+        return self.context.peer(target)
 
-    def block(self, client_id: bytes) -> Block | None:
+    def block(self, client_id: bytes) -> BlockState | None:
         """The block that a client or we ourselves know by this payload id."""
         return self.blocks.find(client_id)
 
-    def has_executed(self, target: Target, block_hash: bytes) -> bool | None:
+    def has_executed(self, target: EngineTarget, block_hash: bytes) -> bool | None:
         """Whether a client has all of the committed block of this hash; None where it will not have it from here.
 
         Such a block is part of its chain with the next forkchoice update: nobody need hand it over once more.
         """
         block = next((each for each in self.blocks if each.is_committed_as(block_hash)), None)
-        return None if block is None else executing.has_executed(self.situation, target, block)
+        return None if block is None else client_sync.has_executed(self.context, target, block)
 
-    def whole_block(self, block_hash: bytes) -> Block | None:
+    def single_flashblock_block(self, block_hash: bytes) -> BlockState | None:
         """The committed block of this hash, if it came as a single flashblock and the execution client has it."""
         for block in self.blocks:
-            if block.execution.next_index == block.promised == len(block.pieces) == 1:
-                piece = block.pieces[0]
-                if piece.frame.block_hash == block_hash and piece.flashblock.whole:
+            if block.fallback_cursor.next_index == block.committed_count == len(block.entries) == 1:
+                entry = block.entries[0]
+                if entry.frame.block_hash == block_hash and entry.flashblock.whole:
                     return block
         return None
 
-    def step(self, event: Fact, now: float) -> list[Decision]:
+    def step(self, event: Event, now: float) -> list[Action]:
         """Take in one fact at this time (seconds) and say what to do, in order."""
         if self.story.is_full:
             self.story.start_segment()
-        situation = self.situation
-        situation.out, situation.now = [], now
-        if situation.untold_since_s is None:
-            situation.untold_since_s = now
+        context = self.context
+        context.actions, context.now = [], now
+        if context.conductor_absent_since_s is None:
+            context.conductor_absent_since_s = now
         match event:
-            case Forkchoice():
-                self._forkchoice(event)
-            case PayloadIdAnswered():
-                self._payload_id_answered(event)
-            case FlashblockArrived():
-                self._flashblock_arrived(event.frame, event.flashblock)
-            case GarbageArrived():
-                situation.accuse(self.blocks.of_now, "garbage", event.detail)
-            case Working():
-                now_built = self.blocks.of_now
-                sees_work(situation, now_built, 0 if now_built is None else len(now_built.pieces), by_maker=True)
-            case Applied():
-                executing.applied(situation, event)
-            case StoodIn():
-                standing_in.stood_in(situation, event)
-            case Committed():
-                self._committed(event.frame)
-            case Refused():
-                self._refused(event)
-            case Sealed():
-                self._sealed(event.number)
-            case Rewound():
-                self._went_back(event)
-            case Leadership():
-                self._leadership(event.epoch, event.leading, told=True)
-            case ConductorLost():
-                self._leadership(self.epoch, False, told=False)
-            case PayloadAsked():
-                self._answering.asked(event)
-            case BlocksOffered():
-                self._answering.offered(event)
-            case ModeSet():
-                situation.mode = event.mode
-            case Called() | Linked() | HeadSeen():
-                executing.peer_news(situation, event)
+            case ForkchoiceUpdatedEvent():
+                self._on_forkchoice_updated(event)
+            case PayloadIdReceivedEvent():
+                self._on_payload_id(event)
+            case FlashblockReceivedEvent():
+                self._on_flashblock(event.frame, event.flashblock)
+            case MalformedMessageEvent():
+                context.record_violation(self.blocks.current_block, "garbage", event.detail)
+            case BuilderBusyEvent():
+                current = self.blocks.current_block
+                record_heartbeat(context, current, 0 if current is None else len(current.entries), from_producer=True)
+            case ApplyResultEvent():
+                client_sync.on_apply_result(context, event)
+            case FallbackBuildResultEvent():
+                fallback_building.on_build_result(context, event)
+            case FlashblockCommittedEvent():
+                self._on_committed(event.frame)
+            case FlashblockRejectedEvent():
+                self._on_rejected(event)
+            case BlockSealedEvent():
+                self._on_sealed(event.number)
+            case RewindEvent():
+                self._on_rewind(event)
+            case LeadershipEvent():
+                self._on_leadership(event.epoch, event.leading, known=True)
+            case ConductorDisconnectedEvent():
+                self._on_leadership(self.epoch, False, known=False)
+            case GetPayloadEvent():
+                self._get_payload.on_get_payload(event)
+            case ClientPayloadsEvent():
+                self._get_payload.on_client_payloads(event)
+            case ExecutionModeSetEvent():
+                context.mode = event.mode
+            case EngineCallFinishedEvent() | ClientConnectionEvent() | HeadPolledEvent():
+                client_sync.on_peer_event(context, event)
         self._advance()
-        self.story.record(now, event, None, situation.out)
-        return situation.out
+        self.story.record(now, event, None, context.actions)
+        return context.actions
 
     def check(self) -> None:
         """Assert what must hold between any two steps."""
         self.blocks.check()
-        assert len(self._early) <= EARLY_FRAMES_MAX
+        assert len(self._early_flashblocks) <= EARLY_FRAMES_MAX
 
     # Blocks and their ids
 
-    def _forkchoice(self, fact: Forkchoice) -> None:
-        situation, blocks = self.situation, self.blocks
-        if fact.attributes is None:
+    def _on_forkchoice_updated(self, event: ForkchoiceUpdatedEvent) -> None:
+        context, blocks = self.context, self.blocks
+        if event.attributes is None:
             # Where blocks share a second the leader's next update, with attributes, tells the builder of this head.
-            soon = self.leading and self.whole_block(fact.head) is not None
-            to_builder = self.mode is not ExecutionMode.DISABLED and not soon
-            situation.out.append(Forward(fact.token, to_builder))
+            next_update_imminent = self.leading and self.single_flashblock_block(event.head) is not None
+            to_builder = self.mode is not ExecutionMode.DISABLED and not next_update_imminent
+            context.actions.append(ForwardForkchoiceAction(event.token, to_builder))
             return
-        fact = resumed(blocks, begun_in(self._era, fact))
-        assert fact.attributes is not None
-        builder_ok, ignore_unhealthy = not situation.builder.fault, situation.rules.ignore_unhealthy_builders
-        to_builder = asks_builder(self.mode, fact.attributes.no_tx_pool, builder_ok, ignore_unhealthy)
-        previous = blocks.of_now
-        if previous is not None and fact.payload_id != blocks.current and not previous.promised:
+        event = with_open_block_attributes(blocks, with_era(self._era, event))
+        assert event.attributes is not None
+        builder_ok, ignore_unhealthy = not context.builder.unhealthy_reason, context.config.ignore_unhealthy_builders
+        to_builder = should_send_to_builder(self.mode, event.attributes.no_tx_pool, builder_ok, ignore_unhealthy)
+        previous = blocks.current_block
+        if previous is not None and event.payload_id != blocks.current_id and not previous.committed_count:
             previous.done = True
-        blocks.current = fact.payload_id
-        block = blocks.open(fact.payload_id, fact.head, self.mode, situation.now)
+        blocks.current_id = event.payload_id
+        block = blocks.open(event.payload_id, event.head, self.mode, context.now)
         if block.attributes is None:
             # Later updates with the same attributes change nothing: the block goes on (upstream resets it).
-            block.attributes, block.mode = fact.attributes, self.mode
-            block.opened_s = block.grown_s = situation.now
+            block.attributes, block.mode = event.attributes, self.mode
+            block.opened_s = block.last_flashblock_s = context.now
             block.decode()  # of a block that another leader began
-            self._early.clear()
-        block.builder_asked = block.builder_asked or to_builder
-        situation.out.append(Forward(fact.token, to_builder, fact.attributes, fact.payload_id))
+            self._early_flashblocks.clear()
+        block.sent_to_builder = block.sent_to_builder or to_builder
+        context.actions.append(ForwardForkchoiceAction(event.token, to_builder, event.attributes, event.payload_id))
 
-    def _payload_id_answered(self, fact: PayloadIdAnswered) -> None:
-        block = self.blocks.get(fact.payload_id)
-        if block is None or fact.client_id is None:
+    def _on_payload_id(self, event: PayloadIdReceivedEvent) -> None:
+        block = self.blocks.get(event.payload_id)
+        if block is None or event.client_id is None:
             return
-        self.blocks.alias(fact.client_id, fact.payload_id)
-        if fact.target is Target.EXECUTION:
-            block.execution_asked = True
+        self.blocks.add_alias(event.client_id, event.payload_id)
+        if event.target is EngineTarget.FALLBACK_EL:
+            block.fallback_payload_started = True
             return
         block.builder_confirmed = True
-        self.blocks.named_by_builder(fact.payload_id, fact.client_id)
-        early, self._early = self._early, []
+        self.blocks.set_builder_id(event.payload_id, event.client_id)
+        early, self._early_flashblocks = self._early_flashblocks, []
         for frame, flashblock in sorted(early, key=lambda pair: pair[0].index):
-            if frame.payload_id == fact.client_id:
-                self._flashblock_arrived(frame, flashblock)
+            if frame.payload_id == event.client_id:
+                self._on_flashblock(frame, flashblock)
             else:
-                self.situation.count("pending_flashblocks_dropped", "payload_id", f"0x{frame.payload_id.hex()}")
+                self.context.count("pending_flashblocks_dropped", "payload_id", f"0x{frame.payload_id.hex()}")
 
     # The builder's flashblocks
 
-    def _flashblock_arrived(self, frame: FlashblockFrame, flashblock: Flashblock) -> None:
-        situation = self.situation
-        situation.count("messages_processed")
-        situation.builder_heard_s = situation.now
+    def _on_flashblock(self, frame: FlashblockFrame, flashblock: Flashblock) -> None:
+        context = self.context
+        context.count("messages_processed")
+        context.builder_last_seen_s = context.now
         block = self.blocks.find(frame.payload_id)
         if block is None:
-            self._unknown_payload(frame, flashblock)
+            self._on_unknown_payload(frame, flashblock)
             return
-        if block.done or block.payload_id != self.blocks.current:
-            situation.count("flashblocks_late", "late", f"block {frame.number} index {frame.index}")
+        if block.done or block.payload_id != self.blocks.current_id:
+            context.count("flashblocks_late", "late", f"block {frame.number} index {frame.index}")
             return
-        inspection = inspect(block, frame, flashblock)
-        match inspection.finding:
-            case Finding.ACCEPT:
-                block.arrive(frame, flashblock, situation.now)
-                held = block.held.pop(len(block.pieces), None)
-                if held is not None:
-                    self._flashblock_arrived(*held)
-            case Finding.HOLD:
-                block.held[frame.index] = (frame, flashblock)
-                situation.count("extend_payload_errors", inspection.reason, inspection.detail)
-                if block.resend_asked_at != len(block.pieces):
-                    block.resend_asked_at = len(block.pieces)
-                    situation.out.append(RequestResend())
-            case Finding.DUPLICATE | Finding.LATE:
-                situation.count("flashblocks_late", inspection.reason, inspection.detail)
-            case Finding.REFUSE:
-                situation.accuse(block, inspection.reason, inspection.detail)
+        result = validate_flashblock(block, frame, flashblock)
+        match result.outcome:
+            case ValidationOutcome.ACCEPT:
+                block.append_from_builder(frame, flashblock, context.now)
+                buffered = block.out_of_order.pop(len(block.entries), None)
+                if buffered is not None:
+                    self._on_flashblock(*buffered)
+            case ValidationOutcome.BUFFER:
+                block.out_of_order[frame.index] = (frame, flashblock)
+                context.count("extend_payload_errors", result.reason, result.detail)
+                if block.resend_requested_index != len(block.entries):
+                    block.resend_requested_index = len(block.entries)
+                    context.actions.append(RequestResendAction())
+            case ValidationOutcome.DUPLICATE | ValidationOutcome.LATE:
+                context.count("flashblocks_late", result.reason, result.detail)
+            case ValidationOutcome.REJECT:
+                context.record_violation(block, result.reason, result.detail)
 
-    def _unknown_payload(self, frame: FlashblockFrame, flashblock: Flashblock) -> None:
-        block = self.blocks.of_now
-        reply_in_flight = block is not None and block.builder_asked and not block.builder_confirmed
-        if reply_in_flight and len(self._early) < EARLY_FRAMES_MAX:
-            self._early.append((frame, flashblock))
-            self.situation.count("pending_flashblocks_buffered")
+    def _on_unknown_payload(self, frame: FlashblockFrame, flashblock: Flashblock) -> None:
+        block = self.blocks.current_block
+        reply_in_flight = block is not None and block.sent_to_builder and not block.builder_confirmed
+        if reply_in_flight and len(self._early_flashblocks) < EARLY_FRAMES_MAX:
+            self._early_flashblocks.append((frame, flashblock))
+            self.context.count("pending_flashblocks_buffered")
         else:
-            self.situation.count("current_payload_id_mismatch", "payload_id", f"0x{frame.payload_id.hex()}")
+            self.context.count("current_payload_id_mismatch", "payload_id", f"0x{frame.payload_id.hex()}")
 
     # What the conductor says
 
-    def _committed(self, frame: FlashblockFrame) -> None:
-        situation, blocks = self.situation, self.blocks
+    def _on_committed(self, frame: FlashblockFrame) -> None:
+        context, blocks = self.context, self.blocks
         block = blocks.find(frame.payload_id)
         if block is None:
-            block = blocks.open(frame.payload_id, frame.parent_hash, self.mode, situation.now)
+            block = blocks.open(frame.payload_id, frame.parent_hash, self.mode, context.now)
         for other in blocks:
             if other is not block and other.number is not None and other.number <= frame.number:
                 other.done = True
-        if not block.commit(frame, situation.now):
-            situation.count("committed_flashblock_gap", "", f"block {frame.number} index {frame.index}")
+        if not block.commit(frame, context.now):
+            context.count("committed_flashblock_gap", "", f"block {frame.number} index {frame.index}")
             return
-        blocks.give_way(block)
-        block.offers_paused = False
+        blocks.supersede_current(block)
+        block.submissions_paused = False
         if block.attributes is not None:
             block.decode()  # it may be asked for here; a mere follower need not
-        current = blocks.of_now
+        current = blocks.current_block
         if not block.done and (current is None or current.done):
             # Restarted in the middle of a led block there was no forkchoice update here: the ledger tells what is open.
-            blocks.current = block.payload_id
+            blocks.current_id = block.payload_id
         self._stream(frame)
 
     def _stream(self, frame: FlashblockFrame) -> None:
-        if frame.key > self.streamed:
-            self.streamed = frame.key
-            self.situation.out.append(Stream(frame))
+        if frame.key > self.last_streamed:
+            self.last_streamed = frame.key
+            self.context.actions.append(PublishFlashblockAction(frame))
 
-    def _refused(self, fact: Refused) -> None:
-        block = self.blocks.find(fact.payload_id)
-        self.situation.count("flashblocks_refused_by_ledger", "refused", fact.reason)
+    def _on_rejected(self, event: FlashblockRejectedEvent) -> None:
+        block = self.blocks.find(event.payload_id)
+        self.context.count("flashblocks_refused_by_ledger", "refused", event.reason)
         if block is not None:
-            block.offers_paused = True
-            block.withdraw()
+            block.submissions_paused = True
+            block.reset_submissions()
 
-    def _sealed(self, number: int) -> None:
+    def _on_sealed(self, number: int) -> None:
         for block in self.blocks:
             if block.number is not None and block.number <= number:
                 block.done = True
 
-    def _went_back(self, fact: Rewound) -> None:
+    def _on_rewind(self, event: RewindEvent) -> None:
         """Nothing of an earlier era is offered or executed any more; what comes next is streamed, however low."""
-        if fact.epoch <= self._rewound:
+        if event.epoch <= self._rewind_epoch:
             return
-        self._rewound, self._era = fact.epoch, fact.era
-        self.streamed = min(self.streamed, (fact.number + 1, -1))
+        self._rewind_epoch, self._era = event.epoch, event.era
+        self.last_streamed = min(self.last_streamed, (event.number + 1, -1))
         for block in self.blocks:
-            block.withdrawn = block.withdrawn or era_of(block.payload_id) != fact.era
-            block.done = block.done or block.withdrawn
+            block.rewound = block.rewound or era_of(block.payload_id) != event.era
+            block.done = block.done or block.rewound
 
-    def _leadership(self, epoch: int, leading: bool, *, told: bool) -> None:
+    def _on_leadership(self, epoch: int, leading: bool, *, known: bool) -> None:
         # Whatever was on offer over the old link or epoch may be lost: it is offered again (the ledger knows repeats).
-        situation = self.situation
-        if situation.told and not told:
-            situation.untold_since_s = situation.now
-        if leading and not situation.leading:
-            situation.builder_heard_s = situation.now
-        situation.epoch, situation.leading, situation.told = epoch, leading, told
+        context = self.context
+        if context.leadership_known and not known:
+            context.conductor_absent_since_s = context.now
+        if leading and not context.leading:
+            context.builder_last_seen_s = context.now
+        context.epoch, context.leading, context.leadership_known = epoch, leading, known
         for block in self.blocks:
-            block.offers_paused = False
-            block.withdraw()
+            block.submissions_paused = False
+            block.reset_submissions()
 
     # What has become possible
 
     def _advance(self) -> None:
-        situation = self.situation
+        context = self.context
         wake: list[float | None] = []
         for block in self.blocks:
             if block.done:
-                if not block.executed:
-                    wake += [executing.finish(situation, target, block) for target in TARGETS]
+                if not block.is_fully_executed:
+                    wake += [client_sync.apply_remaining(context, target, block) for target in TARGETS]
                 continue
-            self._promise(block)
-            executing.resume_builder(situation, block)
-            wake += [executing.execute(situation, target, block) for target in TARGETS]
-            wake.append(standing_in.stand_in(situation, block))
-        wake.append(self._answering.answer())
-        wake.append(situation.builder.remember(situation.now))
-        now = self.blocks.of_now
-        nothing_comes = now is not None and now.attributes is not None and now.attributes.no_tx_pool
-        silent = nothing_comes or (now is not None and is_awaited(situation, now))
-        health = judge_health(self.mode, situation.execution, situation.builder, silent=silent)
-        if health != self.health or situation.health_is_news:
-            self.health, situation.health_is_news = health, False
-            situation.out.append(SetHealth(health))
+            self._submit_validated(block)
+            client_sync.resume_builder(context, block)
+            wake += [client_sync.apply_next(context, target, block) for target in TARGETS]
+            wake.append(fallback_building.request_if_due(context, block))
+        wake.append(self._get_payload.respond_to_ready())
+        wake.append(context.builder.expire_violation(context.now))
+        current = self.blocks.current_block
+        no_tx_pool = current is not None and current.attributes is not None and current.attributes.no_tx_pool
+        stream_idle = no_tx_pool or (current is not None and is_slow_flashblock_pending(context, current))
+        health = compute_health(self.mode, context.fallback_el, context.builder, stream_idle=stream_idle)
+        if health != self.health or context.must_resend_health:
+            self.health, context.must_resend_health = health, False
+            context.actions.append(SetHealthAction(health))
         times = [at_s for at_s in wake if at_s is not None]
         if times:
-            situation.out.append(WakeAt(min(times)))
+            context.actions.append(ScheduleTickAction(min(times)))
 
-    def _promise(self, block: Block) -> None:
+    def _submit_validated(self, block: BlockState) -> None:
         """Offer what is judged; where no commit is required, promise it at once."""
-        current = block.payload_id == self.blocks.current
-        if (block.asked and not block.closed_by_l2) or not current or not self.situation.may_offer(block):
+        current = block.payload_id == self.blocks.current_id
+        if (
+            (block.payload_requested and not block.uses_fallback_payload)
+            or not current
+            or not self.context.may_submit(block)
+        ):
             return
-        for piece in block.pieces:
-            if piece.progress is Progress.ARRIVED:
+        for entry in block.entries:
+            if entry.stage is FlashblockStage.RECEIVED:
                 return
-            if piece.progress is not Progress.JUDGED:
+            if entry.stage is not FlashblockStage.VALIDATED:
                 continue
-            if self.situation.rules.commit_required:
-                piece.progress = Progress.OFFERED
-                self.situation.out.append(Offering(piece.frame))
+            if self.context.config.commit_required:
+                entry.stage = FlashblockStage.SUBMITTED
+                self.context.actions.append(SubmitFlashblockAction(entry.frame))
             else:
-                piece.progress = Progress.PROMISED
-                self._stream(piece.frame)
+                entry.stage = FlashblockStage.COMMITTED
+                self._stream(entry.frame)
 
 
-def _weight(fact: Fact) -> int:
+def _event_size_bytes(event: Event) -> int:
     """How many bytes of flashblocks, and of what was found in them, a fact holds on to."""
-    if isinstance(fact, Applied):
-        return len(fact.found)
-    frame = fact.frame if isinstance(fact, FlashblockArrived | Committed | StoodIn) else None
+    if isinstance(event, ApplyResultEvent):
+        return len(event.execution_result)
+    frame = (
+        event.frame
+        if isinstance(event, FlashblockReceivedEvent | FlashblockCommittedEvent | FallbackBuildResultEvent)
+        else None
+    )
     return 0 if frame is None else len(frame.body)

@@ -12,11 +12,11 @@ import msgspec
 
 from flashblocks.rollup_boost.selection import ExecutionMode
 
-LOOKS_MISSED_MAX = 2
-OFFENCE_REMEMBERED_S = 30.0
+POLL_FAILURES_MAX = 2
+VIOLATION_TTL_S = 30.0
 
 HEALTHY, PARTIAL, UNAVAILABLE = 200, 206, 503
-TEXTS = {HEALTHY: "OK", PARTIAL: "Partial Content", UNAVAILABLE: "Service Unavailable"}
+STATUS_TEXTS = {HEALTHY: "OK", PARTIAL: "Partial Content", UNAVAILABLE: "Service Unavailable"}
 
 
 class Health(msgspec.Struct, frozen=True):
@@ -24,77 +24,79 @@ class Health(msgspec.Struct, frozen=True):
 
     status: int
     detail: str
-    silent: bool = False
+    stream_idle: bool = False
 
 
 @dataclass(slots=True)
 class PeerHealth:
     """What is known of the execution client or of the builder; empty texts mean nothing is wrong."""
 
-    linked: bool | None = None
+    connected: bool | None = None
     failure: str = ""
-    stale: str = ""
-    looks_missed: int = 0
-    offence: str = ""
-    offence_block: bytes = b""
-    offence_until_s: float = 0.0
-    seen_fresh: bool = False
+    stale_reason: str = ""
+    poll_failures: int = 0
+    violation: str = ""
+    violation_payload_id: bytes = b""
+    violation_expires_s: float = 0.0
+    has_seen_fresh_head: bool = False
 
-    def link(self, up: bool) -> None:
+    def on_connection(self, up: bool) -> None:
         """Its lifeline opened or closed; a new process starts with a clean record of calls."""
-        self.linked = up
+        self.connected = up
         if up:
             self.failure = ""
 
-    def called(self, failure: str = "") -> None:
+    def on_call_result(self, failure: str = "") -> None:
         """A call to it ended: with an empty text for success, else with what went wrong."""
         self.failure = failure
 
-    def looked(self, failure: str = "") -> None:
+    def on_poll_result(self, failure: str = "") -> None:
         """A periodic look at it ended; a single one that failed says little on a busy machine."""
-        self.looks_missed = self.looks_missed + 1 if failure else 0
-        if not failure or self.looks_missed >= LOOKS_MISSED_MAX:
+        self.poll_failures = self.poll_failures + 1 if failure else 0
+        if not failure or self.poll_failures >= POLL_FAILURES_MAX:
             self.failure = failure
 
-    def head(self, age_s: float, age_s_max: float) -> None:
+    def on_head_age(self, age_s: float, age_s_max: float) -> None:
         """Its head is this old.  A chain that has not begun to move (an old genesis) is not stale yet."""
         if age_s <= age_s_max:
-            self.seen_fresh, self.stale = True, ""
-        elif self.seen_fresh and age_s_max > 0:
-            self.stale = f"head is {age_s:.0f} s old"
+            self.has_seen_fresh_head, self.stale_reason = True, ""
+        elif self.has_seen_fresh_head and age_s_max > 0:
+            self.stale_reason = f"head is {age_s:.0f} s old"
 
-    def accuse(self, payload_id: bytes, offence: str, now: float) -> None:
+    def record_violation(self, payload_id: bytes, violation: str, now: float) -> None:
         """It did something wrong in this block; the first offence of a block is kept."""
-        self.offence_until_s = now + OFFENCE_REMEMBERED_S
-        if self.offence_block != payload_id or not self.offence:
-            self.offence, self.offence_block = offence, payload_id
+        self.violation_expires_s = now + VIOLATION_TTL_S
+        if self.violation_payload_id != payload_id or not self.violation:
+            self.violation, self.violation_payload_id = violation, payload_id
 
-    def behaved(self, payload_id: bytes) -> None:
+    def record_clean_block(self, payload_id: bytes) -> None:
         """It did well in this whole block: forgives what happened in another."""
-        if payload_id != self.offence_block:
-            self._forgive()
+        if payload_id != self.violation_payload_id:
+            self._clear_violation()
 
-    def remember(self, now: float) -> float | None:
+    def expire_violation(self, now: float) -> float | None:
         """Forget an old offence; when to look again while there is one."""
-        if self.offence and now >= self.offence_until_s:
-            self._forgive()
-        return self.offence_until_s if self.offence else None
+        if self.violation and now >= self.violation_expires_s:
+            self._clear_violation()
+        return self.violation_expires_s if self.violation else None
 
-    def _forgive(self) -> None:
-        self.offence, self.offence_block = "", b""
+    def _clear_violation(self) -> None:
+        self.violation, self.violation_payload_id = "", b""
 
     @property
-    def fault(self) -> str:
+    def unhealthy_reason(self) -> str:
         """What is wrong with it, or an empty text.  A lifeline that never was (a foreign client) says nothing."""
-        if self.linked is False:
+        if self.connected is False:
             return "connection lost"
-        return self.failure or self.offence or self.stale
+        return self.failure or self.violation or self.stale_reason
 
 
-def judge_health(mode: ExecutionMode, execution: PeerHealth, builder: PeerHealth, *, silent: bool = False) -> Health:
+def compute_health(
+    mode: ExecutionMode, fallback_el: PeerHealth, builder: PeerHealth, *, stream_idle: bool = False
+) -> Health:
     """The table: the execution client decides about 503, the builder, if it is used at all, about 206."""
-    if execution.fault:
-        return Health(UNAVAILABLE, f"execution client: {execution.fault}", silent)
-    if mode is ExecutionMode.DISABLED or not builder.fault:
-        return Health(HEALTHY, TEXTS[HEALTHY], silent)
-    return Health(PARTIAL, f"builder: {builder.fault}", silent)
+    if fallback_el.unhealthy_reason:
+        return Health(UNAVAILABLE, f"execution client: {fallback_el.unhealthy_reason}", stream_idle)
+    if mode is ExecutionMode.DISABLED or not builder.unhealthy_reason:
+        return Health(HEALTHY, STATUS_TEXTS[HEALTHY], stream_idle)
+    return Health(PARTIAL, f"builder: {builder.unhealthy_reason}", stream_idle)

@@ -4,7 +4,7 @@ import enum
 
 import msgspec
 
-GAS_USED_POLICY_SHARE = 10  # the builder's block is left out when it used less than a tenth of the other's gas
+GAS_USED_POLICY_DIVISOR = 10  # the builder's block is left out when it used less than a tenth of the other's gas
 
 
 class ExecutionMode(enum.Enum):
@@ -15,7 +15,7 @@ class ExecutionMode(enum.Enum):
     DISABLED = "disabled"
 
     @property
-    def gauge(self) -> int:
+    def gauge_value(self) -> int:
         """The value of the gauge ``rollup_boost_execution_mode``."""
         return {ExecutionMode.ENABLED: 3, ExecutionMode.DRY_RUN: 2, ExecutionMode.DISABLED: 1}[self]
 
@@ -25,14 +25,14 @@ class ExecutionMode(enum.Enum):
         return cls(text.strip().lower().replace("-", "_"))
 
 
-class Policy(enum.Enum):
+class BlockSelectionPolicy(enum.Enum):
     """How to choose between two valid blocks of which nothing was promised."""
 
     BUILDER = "builder"
     GAS_USED = "gas-used"
 
 
-class Source(enum.Enum):
+class PayloadSource(enum.Enum):
     """Where the answered block comes from; the values label ``rpc.blocks_created`` and the log line."""
 
     FLASHBLOCKS = "flashblocks"
@@ -40,7 +40,7 @@ class Source(enum.Enum):
     L2 = "l2"
 
 
-class Offer(msgspec.Struct, frozen=True):
+class PayloadCandidate(msgspec.Struct, frozen=True):
     """A complete block on offer: its gas used, whether the execution client found it VALID, and its transactions."""
 
     gas_used: int
@@ -48,7 +48,7 @@ class Offer(msgspec.Struct, frozen=True):
     transactions: int = 0
 
 
-def asks_builder(mode: ExecutionMode, no_tx_pool: bool, builder_ok: bool, ignore_unhealthy: bool) -> bool:
+def should_send_to_builder(mode: ExecutionMode, no_tx_pool: bool, builder_ok: bool, ignore_unhealthy: bool) -> bool:
     """Say whether attributes go to the builder as well."""
     if mode is ExecutionMode.DISABLED:
         return False  # the operator took the builder out
@@ -58,23 +58,27 @@ def asks_builder(mode: ExecutionMode, no_tx_pool: bool, builder_ok: bool, ignore
     return builder_ok or not ignore_unhealthy
 
 
-def streams(mode: ExecutionMode) -> bool:
+def allows_streaming(mode: ExecutionMode) -> bool:
     """Say whether flashblocks may be promised to anyone: only if they will be the block."""
     return mode is ExecutionMode.ENABLED
 
 
-def choose(
-    promised: bool, mode: ExecutionMode, policy: Policy, builder: Offer | None, l2: Offer | None
-) -> Source | None:
+def select_payload_source(
+    committed: bool,
+    mode: ExecutionMode,
+    policy: BlockSelectionPolicy,
+    builder: PayloadCandidate | None,
+    l2: PayloadCandidate | None,
+) -> PayloadSource | None:
     """Choose the block to answer; None when there is none."""
-    if promised:
-        return Source.FLASHBLOCKS  # somebody has seen them: no mode, policy or failure may replace this block
+    if committed:
+        return PayloadSource.FLASHBLOCKS  # somebody has seen them: no mode, policy or failure may replace this block
     if l2 is None:
         return None  # as upstream: without the execution client there is no fallback and the call fails
     if mode is not ExecutionMode.ENABLED:
-        return Source.L2
+        return PayloadSource.L2
     if builder is None or not builder.valid:
-        return Source.L2
-    if policy is Policy.GAS_USED and builder.gas_used * GAS_USED_POLICY_SHARE < l2.gas_used:
-        return Source.L2
-    return Source.BUILDER
+        return PayloadSource.L2
+    if policy is BlockSelectionPolicy.GAS_USED and builder.gas_used * GAS_USED_POLICY_DIVISOR < l2.gas_used:
+        return PayloadSource.L2
+    return PayloadSource.BUILDER

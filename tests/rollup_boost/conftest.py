@@ -11,7 +11,7 @@ from flashblocks.wire.engine import PayloadAttributes
 from flashblocks.wire.flashblock import Flashblock, FlashblockBase, FlashblockDiff, FlashblockMetadata, encode_body
 from flashblocks.wire.frames import FlashblockFrame, frame_of
 from flashblocks.wire.payload_id import payload_id
-from tests.rollup_boost.core_rig import Rig
+from tests.rollup_boost.core_harness import CoreHarness
 
 HEAD = b"\x11" * 32
 DEPOSIT = b"\x7e\x01"
@@ -67,8 +67,8 @@ def flashblock(
     )
 
 
-def frame(made: Flashblock, epoch: int = 0, parent: bytes = HEAD) -> FlashblockFrame:
-    return frame_of(made, encode_body(made), parent, epoch)
+def frame(sample: Flashblock, epoch: int = 0, parent: bytes = HEAD) -> FlashblockFrame:
+    return frame_of(sample, encode_body(sample), parent, epoch)
 
 
 @pytest.fixture
@@ -79,6 +79,6 @@ def samples() -> SimpleNamespace:
 
 
 @pytest.fixture
-def rig(samples: SimpleNamespace) -> Rig:
+def harness(samples: SimpleNamespace) -> CoreHarness:
     """A core that leads with a ledger, as the cluster has it."""
-    return Rig(samples)
+    return CoreHarness(samples)

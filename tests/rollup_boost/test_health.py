@@ -1,6 +1,6 @@
 import pytest
 
-from flashblocks.rollup_boost.health import OFFENCE_REMEMBERED_S, PeerHealth, judge_health
+from flashblocks.rollup_boost.health import VIOLATION_TTL_S, PeerHealth, compute_health
 from flashblocks.rollup_boost.selection import ExecutionMode
 
 A, B = b"a" * 8, b"b" * 8
@@ -18,72 +18,74 @@ A, B = b"a" * 8, b"b" * 8
         (ExecutionMode.DISABLED, "gone", "", 503),
     ],
 )
-def test_the_table(mode: ExecutionMode, execution: str, builder: str, status: int) -> None:
-    health = judge_health(mode, PeerHealth(failure=execution), PeerHealth(failure=builder))
+def test_health_status_for_each_mode_and_failure(
+    mode: ExecutionMode, execution: str, builder: str, status: int
+) -> None:
+    health = compute_health(mode, PeerHealth(failure=execution), PeerHealth(failure=builder))
     assert health.status == status
     assert ("gone" in health.detail) == (status != 200)
 
 
-def test_a_closed_lifeline_counts_at_once_and_a_new_process_starts_clean() -> None:
+def test_disconnect_is_unhealthy_and_reconnect_clears_failures() -> None:
     peer = PeerHealth()
-    assert not peer.fault, "a client without a lifeline is judged by its calls"
-    peer.link(True)
-    peer.called("timed out")
-    assert peer.fault == "timed out"
-    peer.link(False)
-    assert peer.fault == "connection lost"
-    peer.link(True)
-    assert not peer.fault
+    assert not peer.unhealthy_reason, "a client without a lifeline is judged by its calls"
+    peer.on_connection(True)
+    peer.on_call_result("timed out")
+    assert peer.unhealthy_reason == "timed out"
+    peer.on_connection(False)
+    assert peer.unhealthy_reason == "connection lost"
+    peer.on_connection(True)
+    assert not peer.unhealthy_reason
 
 
-def test_calls_heal_what_calls_broke() -> None:
+def test_successful_call_clears_call_failure() -> None:
     peer = PeerHealth()
-    peer.called("refused")
-    peer.called()
-    assert not peer.fault
+    peer.on_call_result("refused")
+    peer.on_call_result()
+    assert not peer.unhealthy_reason
 
 
-def test_a_single_missed_look_says_nothing() -> None:
+def test_single_failed_poll_is_tolerated() -> None:
     peer = PeerHealth()
-    peer.looked("timed out")
-    assert not peer.fault
-    peer.looked("timed out")
-    assert peer.fault == "timed out"
-    peer.looked()
-    assert not peer.fault
+    peer.on_poll_result("timed out")
+    assert not peer.unhealthy_reason
+    peer.on_poll_result("timed out")
+    assert peer.unhealthy_reason == "timed out"
+    peer.on_poll_result()
+    assert not peer.unhealthy_reason
 
 
-def test_an_offence_is_forgiven_only_by_a_good_block_after_it() -> None:
+def test_violation_is_cleared_only_by_later_clean_block() -> None:
     peer = PeerHealth()
-    peer.accuse(A, "wrong root", now=0)
-    peer.accuse(A, "and late", now=0)
-    peer.behaved(A)
-    peer.called()
-    assert peer.fault == "wrong root"
-    peer.behaved(B)
-    assert not peer.fault
+    peer.record_violation(A, "wrong root", now=0)
+    peer.record_violation(A, "and late", now=0)
+    peer.record_clean_block(A)
+    peer.on_call_result()
+    assert peer.unhealthy_reason == "wrong root"
+    peer.record_clean_block(B)
+    assert not peer.unhealthy_reason
 
 
-def test_an_offence_is_forgotten_after_a_while() -> None:
+def test_violation_expires() -> None:
     peer = PeerHealth()
-    assert peer.remember(now=0) is None
-    peer.accuse(A, "wrong root", now=100)
-    assert peer.remember(now=100) == 100 + OFFENCE_REMEMBERED_S
-    assert peer.fault == "wrong root"
-    assert peer.remember(now=100 + OFFENCE_REMEMBERED_S) is None
-    assert not peer.fault
+    assert peer.expire_violation(now=0) is None
+    peer.record_violation(A, "wrong root", now=100)
+    assert peer.expire_violation(now=100) == 100 + VIOLATION_TTL_S
+    assert peer.unhealthy_reason == "wrong root"
+    assert peer.expire_violation(now=100 + VIOLATION_TTL_S) is None
+    assert not peer.unhealthy_reason
 
 
 def test_staleness_counts_only_once_the_chain_has_moved() -> None:
     peer = PeerHealth()
-    peer.head(10_000, 10)
-    assert not peer.fault, "an old genesis waits for its first block"
-    peer.head(2, 10)
-    peer.head(10, 10)
-    assert not peer.fault, "exactly the limit is fresh"
-    peer.head(11, 10)
-    assert peer.fault == "head is 11 s old"
-    peer.head(1, 10)
-    assert not peer.fault
-    peer.head(11, 0)
-    assert not peer.fault, "0 switches the check off"
+    peer.on_head_age(10_000, 10)
+    assert not peer.unhealthy_reason, "an old genesis waits for its first block"
+    peer.on_head_age(2, 10)
+    peer.on_head_age(10, 10)
+    assert not peer.unhealthy_reason, "exactly the limit is fresh"
+    peer.on_head_age(11, 10)
+    assert peer.unhealthy_reason == "head is 11 s old"
+    peer.on_head_age(1, 10)
+    assert not peer.unhealthy_reason
+    peer.on_head_age(11, 0)
+    assert not peer.unhealthy_reason, "0 switches the check off"

@@ -1,32 +1,63 @@
 import pytest
 
-from flashblocks.rollup_boost.selection import ExecutionMode, Offer, Policy, Source, asks_builder, choose, streams
+from flashblocks.rollup_boost.selection import (
+    BlockSelectionPolicy,
+    ExecutionMode,
+    PayloadCandidate,
+    PayloadSource,
+    allows_streaming,
+    select_payload_source,
+    should_send_to_builder,
+)
 
 ENABLED, DRY_RUN, DISABLED = ExecutionMode.ENABLED, ExecutionMode.DRY_RUN, ExecutionMode.DISABLED
-GOOD, BAD = Offer(100), Offer(100, valid=False)
+GOOD, BAD = PayloadCandidate(100), PayloadCandidate(100, valid=False)
 
 
 @pytest.mark.parametrize(
     "case",
     [
-        (True, ENABLED, Policy.BUILDER, GOOD, GOOD, Source.FLASHBLOCKS),
-        (True, DISABLED, Policy.GAS_USED, None, Offer(10**9), Source.FLASHBLOCKS),
-        (True, DRY_RUN, Policy.BUILDER, None, None, Source.FLASHBLOCKS),
-        (False, ENABLED, Policy.BUILDER, GOOD, GOOD, Source.BUILDER),
-        (False, ENABLED, Policy.BUILDER, None, GOOD, Source.L2),
-        (False, ENABLED, Policy.BUILDER, BAD, GOOD, Source.L2),
-        (False, DRY_RUN, Policy.BUILDER, GOOD, GOOD, Source.L2),
-        (False, DISABLED, Policy.BUILDER, GOOD, GOOD, Source.L2),
-        (False, ENABLED, Policy.BUILDER, GOOD, None, None),
-        (False, DISABLED, Policy.BUILDER, None, None, None),
-        (False, ENABLED, Policy.GAS_USED, Offer(99), Offer(1000), Source.L2),
-        (False, ENABLED, Policy.GAS_USED, Offer(100), Offer(1000), Source.BUILDER),
-        (False, ENABLED, Policy.GAS_USED, Offer(0), Offer(0), Source.BUILDER),
+        (True, ENABLED, BlockSelectionPolicy.BUILDER, GOOD, GOOD, PayloadSource.FLASHBLOCKS),
+        (True, DISABLED, BlockSelectionPolicy.GAS_USED, None, PayloadCandidate(10**9), PayloadSource.FLASHBLOCKS),
+        (True, DRY_RUN, BlockSelectionPolicy.BUILDER, None, None, PayloadSource.FLASHBLOCKS),
+        (False, ENABLED, BlockSelectionPolicy.BUILDER, GOOD, GOOD, PayloadSource.BUILDER),
+        (False, ENABLED, BlockSelectionPolicy.BUILDER, None, GOOD, PayloadSource.L2),
+        (False, ENABLED, BlockSelectionPolicy.BUILDER, BAD, GOOD, PayloadSource.L2),
+        (False, DRY_RUN, BlockSelectionPolicy.BUILDER, GOOD, GOOD, PayloadSource.L2),
+        (False, DISABLED, BlockSelectionPolicy.BUILDER, GOOD, GOOD, PayloadSource.L2),
+        (False, ENABLED, BlockSelectionPolicy.BUILDER, GOOD, None, None),
+        (False, DISABLED, BlockSelectionPolicy.BUILDER, None, None, None),
+        (False, ENABLED, BlockSelectionPolicy.GAS_USED, PayloadCandidate(99), PayloadCandidate(1000), PayloadSource.L2),
+        (
+            False,
+            ENABLED,
+            BlockSelectionPolicy.GAS_USED,
+            PayloadCandidate(100),
+            PayloadCandidate(1000),
+            PayloadSource.BUILDER,
+        ),
+        (
+            False,
+            ENABLED,
+            BlockSelectionPolicy.GAS_USED,
+            PayloadCandidate(0),
+            PayloadCandidate(0),
+            PayloadSource.BUILDER,
+        ),
     ],
 )
-def test_choice(case: tuple[bool, ExecutionMode, Policy, Offer | None, Offer | None, Source | None]) -> None:
-    *asked, expected = case
-    assert choose(*asked) is expected  # type: ignore[arg-type]
+def test_payload_source_selection(
+    case: tuple[
+        bool,
+        ExecutionMode,
+        BlockSelectionPolicy,
+        PayloadCandidate | None,
+        PayloadCandidate | None,
+        PayloadSource | None,
+    ],
+) -> None:
+    *arguments, expected = case
+    assert select_payload_source(*arguments) is expected  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize(
@@ -40,15 +71,15 @@ def test_choice(case: tuple[bool, ExecutionMode, Policy, Offer | None, Offer | N
         (ENABLED, False, False, True, False),
     ],
 )
-def test_who_gets_the_attributes(
+def test_when_attributes_are_sent_to_builder(
     mode: ExecutionMode, no_tx_pool: bool, builder_ok: bool, ignore_unhealthy: bool, expected: bool
 ) -> None:
-    assert asks_builder(mode, no_tx_pool, builder_ok, ignore_unhealthy) is expected
+    assert should_send_to_builder(mode, no_tx_pool, builder_ok, ignore_unhealthy) is expected
 
 
 def test_only_the_enabled_mode_streams() -> None:
-    assert [streams(mode) for mode in (ENABLED, DRY_RUN, DISABLED)] == [True, False, False]
-    assert [mode.gauge for mode in (ENABLED, DRY_RUN, DISABLED)] == [3, 2, 1]
+    assert [allows_streaming(mode) for mode in (ENABLED, DRY_RUN, DISABLED)] == [True, False, False]
+    assert [mode.gauge_value for mode in (ENABLED, DRY_RUN, DISABLED)] == [3, 2, 1]
 
 
 @pytest.mark.parametrize(
@@ -58,6 +89,6 @@ def test_mode_spellings(text: str, mode: ExecutionMode) -> None:
     assert ExecutionMode.parse(text) is mode
 
 
-def test_an_unknown_mode_is_refused() -> None:
+def test_rejects_unknown_mode() -> None:
     with pytest.raises(ValueError):
         ExecutionMode.parse("sometimes")

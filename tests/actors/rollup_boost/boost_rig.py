@@ -39,7 +39,7 @@ from flashblocks.execution.block.open_block import OpenBlock
 from flashblocks.execution.primitives.header import Header
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.execution.primitives.transaction import encode_deposit
-from flashblocks.rollup_boost.facts import Target
+from flashblocks.rollup_boost.events import EngineTarget
 from flashblocks.wire.assembly import assemble
 from flashblocks.wire.engine import Envelope, ForkchoiceState, PayloadAttributes
 from flashblocks.wire.flashblock import Flashblock, decode_body, encode_body
@@ -255,9 +255,9 @@ class Rig:
         self.engine = EngineClient(RpcClient(self.boost.engine_server.url, jwt_secret=self.files.secret))
         self.rpc = RpcClient(self.boost.engine_server.url, jwt_secret=self.files.secret)
         await until(lambda: len(self.boost.stream.peers) == 2, "the subscribers are connected")
-        foreign = {"l2_url": Target.EXECUTION, "builder_ws_url": Target.BUILDER}
+        foreign = {"l2_url": EngineTarget.FALLBACK_EL, "builder_ws_url": EngineTarget.BUILDER}
         expected = [target for url, target in foreign.items() if url not in self._boost_settings]
-        await until(lambda: all(self.boost.core.peer(each).linked for each in expected), "the links are up")
+        await until(lambda: all(self.boost.core.peer(each).connected for each in expected), "the links are up")
 
     def _new_builder(self, engine_port: int, ws_port: int) -> Builder:
         return Builder(

@@ -11,7 +11,7 @@ from flashblocks.actors.links.engine_client import EngineRefused
 from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused
 from flashblocks.actors.rollup_boost.actor import RollupBoost, Settings
 from flashblocks.execution.chain.store import StoreFull
-from flashblocks.rollup_boost.facts import Tick
+from flashblocks.rollup_boost.events import TickEvent
 from flashblocks.wire.assembly import assemble
 from flashblocks.wire.engine import Envelope, ForkchoiceState
 from flashblocks.wire.flashblock import decode_body
@@ -390,7 +390,7 @@ async def test_our_own_bug_ends_it_loudly(monkeypatch: pytest.MonkeyPatch) -> No
 
     monkeypatch.setattr(boost.core, "step", broken)
     with pytest.raises(ZeroDivisionError):
-        boost.tell(Tick())
+        boost.tell(TickEvent())
     with pytest.raises(ExceptionGroup) as ended:
         await running_boost
     assert isinstance(ended.value.exceptions[0], ZeroDivisionError)

@@ -4,7 +4,7 @@ import msgpack
 import pytest
 
 from flashblocks.actors.rollup_boost.clients import EngineClientOfBoost, Verdict
-from flashblocks.rollup_boost.facts import Status, Target
+from flashblocks.rollup_boost.events import ApplyStatus, EngineTarget
 from flashblocks.wire.flashblock import body_digest
 from flashblocks.wire.frames import FRAME_SIZE_BYTES_MAX, CommittedFrame, FlashblockFrame, decode_frame
 
@@ -22,6 +22,6 @@ async def test_what_was_found_is_left_out_where_the_frame_has_no_room(body_bytes
     body, found = bytes(body_bytes), bytes(200_000)
     frame = FlashblockFrame(3, 7, 4, bytes(8), bytes(32), bytes(32), body_digest(body), "", body)
     heard = Heard()
-    verdict = await EngineClientOfBoost(Target.BUILDER, heard).apply(frame, lambda: None, found)
-    assert verdict == Verdict(Status.VALID, 5)
+    verdict = await EngineClientOfBoost(EngineTarget.BUILDER, heard).apply(frame, lambda: None, found)
+    assert verdict == Verdict(ApplyStatus.VALID, 5)
     assert heard.frame == (CommittedFrame(frame, found) if is_told else frame)

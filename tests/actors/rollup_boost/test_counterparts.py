@@ -14,7 +14,7 @@ from websockets.asyncio.server import ServerConnection, serve
 from websockets.typing import Subprotocol
 
 from flashblocks.execution.chain.follower import PayloadFollower
-from flashblocks.rollup_boost.answering import BUILDER_PATIENCE_S
+from flashblocks.rollup_boost.get_payload import BUILDER_SILENCE_TIMEOUT_S
 from flashblocks.wire.assembly import assemble
 from flashblocks.wire.engine import Envelope
 from flashblocks.wire.flashblock import Flashblock, body_digest, decode_body
@@ -89,7 +89,7 @@ async def test_a_misbehaving_builder_is_refused_counted_and_survived(
         payload_id = await rig.open_block()
         await until(lambda: len(rig.ledger.open) >= good, "the good flashblocks are committed")
         await rig.wait_for_seal()
-        await asyncio.sleep(BUILDER_PATIENCE_S)
+        await asyncio.sleep(BUILDER_SILENCE_TIMEOUT_S)
         envelope = await rig.engine.get_payload(payload_id)
         streamed = list(rig.text)
         assert [one.diff for one in streamed[:good]] == [decode_body(one.body).diff for one in source.made[:good]]

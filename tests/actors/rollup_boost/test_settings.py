@@ -3,7 +3,7 @@ from pathlib import Path
 import pytest
 
 from flashblocks.actors.rollup_boost.settings import Settings, rules_of, secrets_of
-from flashblocks.rollup_boost.selection import ExecutionMode, Policy
+from flashblocks.rollup_boost.selection import BlockSelectionPolicy, ExecutionMode
 from flashblocks.wire.jwt import TokenError
 
 A, B, C = (bytes([digit]) * 32 for digit in (1, 2, 3))
@@ -45,7 +45,11 @@ def test_the_rules_follow_the_settings() -> None:
             max_unsafe_interval_s=4.0,
         )
     )
-    assert (rules.mode, rules.policy, rules.commit_required) == (ExecutionMode.DRY_RUN, Policy.GAS_USED, False)
+    assert (rules.mode, rules.policy, rules.commit_required) == (
+        ExecutionMode.DRY_RUN,
+        BlockSelectionPolicy.GAS_USED,
+        False,
+    )
     assert (rules.flashblock_time_s, rules.max_unsafe_interval_s) == (0.25, 4.0)
     with pytest.raises(ValueError, match="perhaps"):
         rules_of(Settings(execution_mode="perhaps"))

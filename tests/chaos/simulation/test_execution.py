@@ -21,7 +21,7 @@ from flashblocks.chaos.simulation.network import Network
 from flashblocks.op_node.attributes import next_attributes
 from flashblocks.op_node.origin import select_origin
 from flashblocks.op_node.references import L2BlockRef, block_ref_from_payload
-from flashblocks.rollup_boost.facts import Status
+from flashblocks.rollup_boost.events import ApplyStatus
 from flashblocks.rpc_node.intake import arrival_of
 from flashblocks.wire.jsonrpc import RpcError
 from flashblocks.wire.payload_id import payload_id
@@ -67,34 +67,34 @@ def statuses(client, made, committed=False):
 
 def test_flashblocks_in_order_are_valid_and_the_same_again_is_a_duplicate(client):
     made = flashblocks()
-    assert statuses(client, made) == [Status.VALID] * 4
-    assert statuses(client, made) == [Status.DUPLICATE] * 4
+    assert statuses(client, made) == [ApplyStatus.VALID] * 4
+    assert statuses(client, made) == [ApplyStatus.DUPLICATE] * 4
 
 
 def test_what_comes_too_early_is_a_gap_and_an_unknown_parent_is_said_so(client):
     made = flashblocks()
-    assert client.apply(made[2], committed=False)[:2] == (Status.GAP, 0)
+    assert client.apply(made[2], committed=False)[:2] == (ApplyStatus.GAP, 0)
     stranger = msgspec.structs.replace(made[0], base=msgspec.structs.replace(made[0].base, parent_hash=b"x" * 32))
-    assert client.apply(stranger, committed=False)[0] is Status.UNKNOWN_PARENT
+    assert client.apply(stranger, committed=False)[0] is ApplyStatus.UNKNOWN_PARENT
 
 
 def test_a_false_root_or_a_used_nonce_is_invalid_and_changes_nothing(client):
     made = flashblocks()
     statuses(client, made[:2])
     lie = msgspec.structs.replace(made[2], diff=msgspec.structs.replace(made[2].diff, state_root=b"r" * 32))
-    assert client.apply(lie, committed=False)[0] is Status.INVALID
+    assert client.apply(lie, committed=False)[0] is ApplyStatus.INVALID
     again = msgspec.structs.replace(made[2], diff=msgspec.structs.replace(made[2].diff, transactions=(transfer(1, 0),)))
-    assert client.apply(again, committed=False)[0] is Status.INVALID
-    assert client.apply(made[2], committed=False)[0] is Status.VALID
+    assert client.apply(again, committed=False)[0] is ApplyStatus.INVALID
+    assert client.apply(made[2], committed=False)[0] is ApplyStatus.VALID
 
 
 def test_a_committed_flashblock_replaces_a_seen_one_and_never_the_other_way_round(client):
     ours, theirs = flashblocks(), flashblocks((BATCHES[0], (transfer(3, 0),), (transfer(3, 1),)))
     statuses(client, ours)
-    assert client.apply(theirs[1], committed=True)[0] is Status.VALID
-    assert client.apply(ours[1], committed=False)[0] is Status.INVALID
-    assert client.apply(ours[2], committed=False)[0] is Status.INVALID, "it stood on what was replaced"
-    assert client.apply(theirs[2], committed=True)[0] is Status.VALID
+    assert client.apply(theirs[1], committed=True)[0] is ApplyStatus.VALID
+    assert client.apply(ours[1], committed=False)[0] is ApplyStatus.INVALID
+    assert client.apply(ours[2], committed=False)[0] is ApplyStatus.INVALID, "it stood on what was replaced"
+    assert client.apply(theirs[2], committed=True)[0] is ApplyStatus.VALID
 
 
 def test_a_followed_block_joins_the_chain_and_a_whole_one_is_executed(client):

@@ -2,13 +2,13 @@
 
 import msgspec
 
-from flashblocks.rollup_boost.selection import ExecutionMode, Policy
+from flashblocks.rollup_boost.selection import BlockSelectionPolicy, ExecutionMode
 
 MAX_UNSAFE_INTERVAL_S_DEFAULT = 10.0
 FLASHBLOCK_TIME_S_DEFAULT = 0.2
 
 
-class Rules(msgspec.Struct, frozen=True):
+class CoreConfig(msgspec.Struct, frozen=True):
     """What the operator chose: commit before stream or not, mode at start, selection, staleness limit (0: none).
 
     ``flashblock_time_s``: how often the execution client makes a flashblock where the builder does not.
@@ -16,7 +16,7 @@ class Rules(msgspec.Struct, frozen=True):
 
     commit_required: bool = True
     mode: ExecutionMode = ExecutionMode.ENABLED
-    policy: Policy = Policy.BUILDER
+    policy: BlockSelectionPolicy = BlockSelectionPolicy.BUILDER
     ignore_unhealthy_builders: bool = False
     max_unsafe_interval_s: float = MAX_UNSAFE_INTERVAL_S_DEFAULT
     flashblock_time_s: float = FLASHBLOCK_TIME_S_DEFAULT

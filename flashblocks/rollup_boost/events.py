@@ -9,20 +9,20 @@ import enum
 import msgspec
 
 from flashblocks.rollup_boost.health import Health
-from flashblocks.rollup_boost.selection import ExecutionMode, Offer, Source
+from flashblocks.rollup_boost.selection import ExecutionMode, PayloadCandidate, PayloadSource
 from flashblocks.wire.engine import Envelope, PayloadAttributes
 from flashblocks.wire.flashblock import Flashblock
 from flashblocks.wire.frames import FlashblockFrame
 
 
-class Target(enum.Enum):
+class EngineTarget(enum.Enum):
     """The two execution clients behind us."""
 
-    EXECUTION = "l2"
+    FALLBACK_EL = "l2"
     BUILDER = "builder"
 
 
-class Status(enum.Enum):
+class ApplyStatus(enum.Enum):
     """What an execution client said to a flashblock; UNREACHABLE when it said nothing.
 
     WORKING: it is still at it. Asked again, it goes on, and answers with the verdict when it has one.
@@ -37,7 +37,7 @@ class Status(enum.Enum):
     UNREACHABLE = "UNREACHABLE"
 
 
-class Forkchoice(msgspec.Struct, frozen=True):
+class ForkchoiceUpdatedEvent(msgspec.Struct, frozen=True):
     """engine_forkchoiceUpdated arrived; ``payload_id`` is ours for these attributes, empty without any."""
 
     token: int
@@ -46,68 +46,68 @@ class Forkchoice(msgspec.Struct, frozen=True):
     payload_id: bytes
 
 
-class PayloadIdAnswered(msgspec.Struct, frozen=True):
+class PayloadIdReceivedEvent(msgspec.Struct, frozen=True):
     """A client answered a forkchoice update with attributes by its own id for the payload, or by none."""
 
-    target: Target
+    target: EngineTarget
     payload_id: bytes
     client_id: bytes | None
 
 
-class Called(msgspec.Struct, frozen=True):
+class EngineCallFinishedEvent(msgspec.Struct, frozen=True):
     """A forkchoice update or newPayload to a client ended; empty ``failure`` means it succeeded."""
 
-    target: Target
+    target: EngineTarget
     failure: str = ""
 
 
-class Linked(msgspec.Struct, frozen=True):
+class ClientConnectionEvent(msgspec.Struct, frozen=True):
     """A client's lifeline opened or closed."""
 
-    target: Target
+    target: EngineTarget
     up: bool
 
 
-class HeadSeen(msgspec.Struct, frozen=True):
+class HeadPolledEvent(msgspec.Struct, frozen=True):
     """The periodic look at a client's head; empty ``failure`` means it answered."""
 
-    target: Target
+    target: EngineTarget
     timestamp_s: int = 0
     failure: str = ""
     number: int = 1
 
 
-class FlashblockArrived(msgspec.Struct, frozen=True):
+class FlashblockReceivedEvent(msgspec.Struct, frozen=True):
     """The builder sent a flashblock."""
 
     frame: FlashblockFrame
     flashblock: Flashblock
 
 
-class GarbageArrived(msgspec.Struct, frozen=True):
+class MalformedMessageEvent(msgspec.Struct, frozen=True):
     """The builder sent something that is not a flashblock."""
 
     detail: str
 
 
-class Working(msgspec.Struct, frozen=True):
+class BuilderBusyEvent(msgspec.Struct, frozen=True):
     """The builder says that its next flashblock needs longer; it goes on saying so as long as that lasts."""
 
 
-class Applied(msgspec.Struct, frozen=True):
+class ApplyResultEvent(msgspec.Struct, frozen=True):
     """A client's answer to ``Apply``."""
 
-    target: Target
+    target: EngineTarget
     payload_id: bytes
     index: int
     digest: bytes
-    status: Status
+    status: ApplyStatus
     expected_index: int = 0
     error: str = ""
-    found: bytes = b""  # by executing a committed one
+    execution_result: bytes = b""  # by executing a committed one
 
 
-class StoodIn(msgspec.Struct, frozen=True):
+class FallbackBuildResultEvent(msgspec.Struct, frozen=True):
     """The execution client's answer to ``StandIn``; ``frame`` is None where it could not, and ``error`` says why.
 
     ``working``: it is still at it, and to be asked again.
@@ -118,16 +118,16 @@ class StoodIn(msgspec.Struct, frozen=True):
     frame: FlashblockFrame | None = None
     flashblock: Flashblock | None = None
     error: str = ""
-    working: bool = False
+    in_progress: bool = False
 
 
-class Committed(msgspec.Struct, frozen=True):
+class FlashblockCommittedEvent(msgspec.Struct, frozen=True):
     """The ledger holds this flashblock."""
 
     frame: FlashblockFrame
 
 
-class Refused(msgspec.Struct, frozen=True):
+class FlashblockRejectedEvent(msgspec.Struct, frozen=True):
     """The ledger did not take an offered flashblock."""
 
     payload_id: bytes
@@ -135,13 +135,13 @@ class Refused(msgspec.Struct, frozen=True):
     reason: str
 
 
-class Sealed(msgspec.Struct, frozen=True):
+class BlockSealedEvent(msgspec.Struct, frozen=True):
     """The block of this number is sealed."""
 
     number: int
 
 
-class Rewound(msgspec.Struct, frozen=True):
+class RewindEvent(msgspec.Struct, frozen=True):
     """The ledger withdrew what came after this block, once per epoch; payloads are begun in another era now."""
 
     epoch: int
@@ -149,25 +149,25 @@ class Rewound(msgspec.Struct, frozen=True):
     era: int
 
 
-class Leadership(msgspec.Struct, frozen=True):
+class LeadershipEvent(msgspec.Struct, frozen=True):
     """The conductor says whether this group leads; also sent whenever its link comes up."""
 
     epoch: int
     leading: bool
 
 
-class ConductorLost(msgspec.Struct, frozen=True):
+class ConductorDisconnectedEvent(msgspec.Struct, frozen=True):
     """The conductor's link closed."""
 
 
-class PayloadAsked(msgspec.Struct, frozen=True):
+class GetPayloadEvent(msgspec.Struct, frozen=True):
     """engine_getPayload arrived, with the id that the execution client gave out."""
 
     token: int
     client_id: bytes
 
 
-class BlocksOffered(msgspec.Struct, frozen=True):
+class ClientPayloadsEvent(msgspec.Struct, frozen=True):
     """The answer to ``AskForBlocks``: complete blocks of the clients, None where there is none.
 
     ``l2_flashblocks`` is the execution client's block as flashblocks, empty where it cannot give them.
@@ -175,46 +175,46 @@ class BlocksOffered(msgspec.Struct, frozen=True):
 
     token: int
     client_id: bytes
-    l2: Offer | None
-    builder: Offer | None
+    l2: PayloadCandidate | None
+    builder: PayloadCandidate | None
     l2_flashblocks: tuple[tuple[FlashblockFrame, Flashblock], ...] = ()
 
 
-class ModeSet(msgspec.Struct, frozen=True):
+class ExecutionModeSetEvent(msgspec.Struct, frozen=True):
     """The operator changed the execution mode."""
 
     mode: ExecutionMode
 
 
-class Tick(msgspec.Struct, frozen=True):
+class TickEvent(msgspec.Struct, frozen=True):
     """The time asked for by ``WakeAt`` has come."""
 
 
-Fact = (
-    Forkchoice
-    | PayloadIdAnswered
-    | Called
-    | Linked
-    | HeadSeen
-    | FlashblockArrived
-    | GarbageArrived
-    | Working
-    | Applied
-    | StoodIn
-    | Committed
-    | Refused
-    | Sealed
-    | Rewound
-    | Leadership
-    | ConductorLost
-    | PayloadAsked
-    | BlocksOffered
-    | ModeSet
-    | Tick
+Event = (
+    ForkchoiceUpdatedEvent
+    | PayloadIdReceivedEvent
+    | EngineCallFinishedEvent
+    | ClientConnectionEvent
+    | HeadPolledEvent
+    | FlashblockReceivedEvent
+    | MalformedMessageEvent
+    | BuilderBusyEvent
+    | ApplyResultEvent
+    | FallbackBuildResultEvent
+    | FlashblockCommittedEvent
+    | FlashblockRejectedEvent
+    | BlockSealedEvent
+    | RewindEvent
+    | LeadershipEvent
+    | ConductorDisconnectedEvent
+    | GetPayloadEvent
+    | ClientPayloadsEvent
+    | ExecutionModeSetEvent
+    | TickEvent
 )
 
 
-class Forward(msgspec.Struct, frozen=True):
+class ForwardForkchoiceAction(msgspec.Struct, frozen=True):
     """Send the forkchoice update to the execution client, and to the builder if so said.
 
     ``attributes`` go along, under ``payload_id``; they need not be those that came.
@@ -226,45 +226,45 @@ class Forward(msgspec.Struct, frozen=True):
     payload_id: bytes = b""
 
 
-class Apply(msgspec.Struct, frozen=True):
+class ApplyFlashblockAction(msgspec.Struct, frozen=True):
     """Have a client execute a flashblock and answer with ``Applied``; ``found`` is what the other one found in it."""
 
-    target: Target
+    target: EngineTarget
     payload_id: bytes
     frame: FlashblockFrame
-    found: bytes = b""
+    execution_result: bytes = b""
 
 
-class StandIn(msgspec.Struct, frozen=True):
+class BuildFallbackFlashblockAction(msgspec.Struct, frozen=True):
     """Have the execution client make this flashblock of the block, from its pool, and answer with ``StoodIn``."""
 
     payload_id: bytes
     index: int
 
 
-class Offering(msgspec.Struct, frozen=True):
+class SubmitFlashblockAction(msgspec.Struct, frozen=True):
     """Hand a judged flashblock to the conductor for commit."""
 
     frame: FlashblockFrame
 
 
-class Stream(msgspec.Struct, frozen=True):
+class PublishFlashblockAction(msgspec.Struct, frozen=True):
     """Give a promised flashblock to the public subscribers."""
 
     frame: FlashblockFrame
 
 
-class RequestResend(msgspec.Struct, frozen=True):
+class RequestResendAction(msgspec.Struct, frozen=True):
     """Connect to the builder anew: it greets with the open block's flashblocks, the missing one among them."""
 
 
-class ResumeBuilder(msgspec.Struct, frozen=True):
+class ResumeBuilderAction(msgspec.Struct, frozen=True):
     """Send the builder this block's forkchoice update once more: it came back and stands where the block stands."""
 
     payload_id: bytes
 
 
-class AskForBlocks(msgspec.Struct, frozen=True):
+class FetchClientPayloadsAction(msgspec.Struct, frozen=True):
     """Ask the execution client (and the builder) for their own blocks and answer with ``BlocksOffered``.
 
     ``flashblocks``: ask for the execution client's block as flashblocks too.
@@ -276,7 +276,7 @@ class AskForBlocks(msgspec.Struct, frozen=True):
     flashblocks: bool = False
 
 
-class AnswerEnvelope(msgspec.Struct, frozen=True):
+class ReturnEnvelopeAction(msgspec.Struct, frozen=True):
     """Answer getPayload with the block of the promised flashblocks."""
 
     token: int
@@ -284,26 +284,26 @@ class AnswerEnvelope(msgspec.Struct, frozen=True):
     flashblocks: int
 
 
-class AnswerFrom(msgspec.Struct, frozen=True):
+class ReturnClientPayloadAction(msgspec.Struct, frozen=True):
     """Answer getPayload with the block got from this client; None: there is none."""
 
     token: int
-    source: Source | None
+    source: PayloadSource | None
 
 
-class EndBuilderJob(msgspec.Struct, frozen=True):
+class StopBuilderJobAction(msgspec.Struct, frozen=True):
     """Tell the builder, by getPayload, that its block is closed."""
 
     builder_id: bytes
 
 
-class SetHealth(msgspec.Struct, frozen=True):
+class SetHealthAction(msgspec.Struct, frozen=True):
     """The health changed."""
 
     health: Health
 
 
-class Count(msgspec.Struct, frozen=True):
+class IncrementCounterAction(msgspec.Struct, frozen=True):
     """Count an event under the metric's name; ``detail`` is for the log."""
 
     metric: str
@@ -312,25 +312,25 @@ class Count(msgspec.Struct, frozen=True):
     amount: int = 1
 
 
-class WakeAt(msgspec.Struct, frozen=True):
+class ScheduleTickAction(msgspec.Struct, frozen=True):
     """Call ``step`` with a Tick at this time; replaces an earlier request."""
 
     at_s: float
 
 
-Decision = (
-    Forward
-    | Apply
-    | StandIn
-    | Offering
-    | Stream
-    | RequestResend
-    | ResumeBuilder
-    | AskForBlocks
-    | AnswerEnvelope
-    | AnswerFrom
-    | EndBuilderJob
-    | SetHealth
-    | Count
-    | WakeAt
+Action = (
+    ForwardForkchoiceAction
+    | ApplyFlashblockAction
+    | BuildFallbackFlashblockAction
+    | SubmitFlashblockAction
+    | PublishFlashblockAction
+    | RequestResendAction
+    | ResumeBuilderAction
+    | FetchClientPayloadsAction
+    | ReturnEnvelopeAction
+    | ReturnClientPayloadAction
+    | StopBuilderJobAction
+    | SetHealthAction
+    | IncrementCounterAction
+    | ScheduleTickAction
 )

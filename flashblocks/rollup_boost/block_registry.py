@@ -2,70 +2,79 @@
 
 from collections.abc import Iterator
 
-from flashblocks.rollup_boost.assembly import Block
+from flashblocks.rollup_boost.block_state import BlockState
 from flashblocks.rollup_boost.selection import ExecutionMode
 
 BLOCKS_KEPT_MAX = 32  # six seconds of 200 ms each, which a new leader makes up at once
 
 
-class Blocks:
+class BlockRegistry:
     """Blocks by our own payload id; ``current`` is that of the block being put together, empty before the first."""
 
     def __init__(self) -> None:
-        self.current = b""
-        self._blocks: dict[bytes, Block] = {}
+        self.current_id = b""
+        self._blocks: dict[bytes, BlockState] = {}
         self._aliases: dict[bytes, bytes] = {}
         self._builder_ids: dict[bytes, bytes] = {}
 
     def __len__(self) -> int:
         return len(self._blocks)
 
-    def __iter__(self) -> Iterator[Block]:
+    def __iter__(self) -> Iterator[BlockState]:
         return iter(self._blocks.values())
 
-    def get(self, payload_id: bytes) -> Block | None:
+    def get(self, payload_id: bytes) -> BlockState | None:
         """The block of this id of ours."""
         return self._blocks.get(payload_id)
 
-    def find(self, client_id: bytes) -> Block | None:
+    def find(self, client_id: bytes) -> BlockState | None:
         """The block that a client or we ourselves know by this id."""
         return self._blocks.get(self._aliases.get(client_id, client_id))
 
     @property
-    def of_now(self) -> Block | None:
+    def current_block(self) -> BlockState | None:
         """The block being put together."""
-        return self._blocks.get(self.current)
+        return self._blocks.get(self.current_id)
 
-    def open(self, payload_id: bytes, parent_hash: bytes, mode: ExecutionMode, now: float) -> Block:
+    def open(self, payload_id: bytes, parent_hash: bytes, mode: ExecutionMode, now: float) -> BlockState:
         """The block of this id, begun if it is new; the oldest others are forgotten when there are too many."""
         block = self._blocks.get(payload_id)
         if block is None:
-            block = self._blocks[payload_id] = Block(payload_id, parent_hash, mode=mode, opened_s=now, grown_s=now)
-            for old in [key for key in self._blocks if key not in (payload_id, self.current)]:
-                self._blocks[old].lighten()
+            block = self._blocks[payload_id] = BlockState(
+                payload_id, parent_hash, mode=mode, opened_s=now, last_flashblock_s=now
+            )
+            for old in [key for key in self._blocks if key not in (payload_id, self.current_id)]:
+                self._blocks[old].release_caches()
                 if len(self._blocks) > BLOCKS_KEPT_MAX:
-                    self._forget(old)
+                    self._evict(old)
         return block
 
-    def promised_on(self, parent_hash: bytes) -> Block | None:
+    def committed_child_of(self, parent_hash: bytes) -> BlockState | None:
         """The open block on this parent of which something is promised: the only one that can be sealed there."""
-        return next((one for one in self if one.parent_hash == parent_hash and one.promised and not one.done), None)
+        return next(
+            (one for one in self if one.parent_hash == parent_hash and one.committed_count and not one.done), None
+        )
 
-    def give_way(self, promised: Block) -> None:
+    def supersede_current(self, committed: BlockState) -> None:
         """What was begun on the same parent can never be sealed: who asks for it gets the promised block."""
-        current = self.of_now
-        if current is None or current is promised or current.parent_hash != promised.parent_hash or current.promised:
+        current = self.current_block
+        if (
+            current is None
+            or current is committed
+            or current.parent_hash != committed.parent_hash
+            or current.committed_count
+        ):
             return
         current.done = True
-        for client_id in [key for key, ours in self._aliases.items() if ours == current.payload_id]:
-            self._aliases[client_id] = promised.payload_id
-        self._aliases[current.payload_id] = promised.payload_id
+        for client_id in [key for key, own_id in self._aliases.items() if own_id == current.payload_id]:
+            self._aliases[client_id] = committed.payload_id
+        self._aliases[current.payload_id] = committed.payload_id
 
-    def alias(self, client_id: bytes, payload_id: bytes) -> None:
+    def add_alias(self, client_id: bytes, payload_id: bytes) -> None:
         """A client has an id of its own for this block."""
         self._aliases[client_id] = self._aliases.get(payload_id, payload_id)
 
-    def named_by_builder(self, payload_id: bytes, client_id: bytes) -> None:
+    def set_builder_id(self, payload_id: bytes, client_id: bytes) -> None:
         """The builder confirmed the block, under this id."""
         self._builder_ids[payload_id] = client_id
 
@@ -78,10 +87,10 @@ class Blocks:
         assert len(self) <= BLOCKS_KEPT_MAX
         for block in self:
             block.check()
-        numbers = [block.number for block in self if block.promised and not block.done]
+        numbers = [block.number for block in self if block.committed_count and not block.done]
         assert len(numbers) == len(set(numbers)), "two open blocks of one height are promised"
 
-    def _forget(self, payload_id: bytes) -> None:
+    def _evict(self, payload_id: bytes) -> None:
         del self._blocks[payload_id]
         self._builder_ids.pop(payload_id, None)
-        self._aliases = {alias: ours for alias, ours in self._aliases.items() if ours != payload_id}
+        self._aliases = {alias: own_id for alias, own_id in self._aliases.items() if own_id != payload_id}

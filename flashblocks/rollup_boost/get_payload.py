@@ -1,0 +1,205 @@
+"""What getPayload is answered: the promised prefix, and only where nothing is promised a client's own block."""
+
+import msgspec
+
+from flashblocks.rollup_boost.block_state import BlockState, FlashblockStage, Producer
+from flashblocks.rollup_boost.context import CoreContext
+from flashblocks.rollup_boost.events import (
+    ClientPayloadsEvent,
+    FetchClientPayloadsAction,
+    GetPayloadEvent,
+    ReturnClientPayloadAction,
+    ReturnEnvelopeAction,
+    StopBuilderJobAction,
+)
+from flashblocks.rollup_boost.selection import PayloadSource, allows_streaming, select_payload_source
+from flashblocks.rollup_boost.slow_flashblocks import get_payload_deadline_s
+
+CONDUCTOR_WAIT_S_MAX = 0.2
+CONDUCTOR_ABSENCE_S_MAX = 5.0  # a conductor that is away for longer will not come in the next moment either
+COMMIT_WAIT_S_MAX = 0.5
+"""How long for flashblocks on their way to the ledger, which takes no seal without them: a payload that lacks one is
+refused, and upstream's op-node then pauses for a second before it asks again."""
+BUILDER_SILENCE_TIMEOUT_S = 0.5
+BUILDER_LATE_S_MAX = 0.2
+"""How long for the only flashblock of a block that is made whole: without it the execution client's block is taken."""
+
+
+class WaitingRequest(msgspec.Struct, frozen=True):
+    """A caller of getPayload, and until when an outstanding offer may keep it waiting (seconds)."""
+
+    token: int
+    client_id: bytes
+    payload_id: bytes
+    deadline_s: float
+
+
+class GetPayloadHandler:
+    """The callers of getPayload who have no answer yet."""
+
+    def __init__(self, context: CoreContext) -> None:
+        self._context = context
+        self._waiting: list[WaitingRequest] = []
+        self._postponed: list[GetPayloadEvent] = []
+
+    def on_get_payload(self, event: GetPayloadEvent) -> None:
+        """getPayload came; it closes the block, once a flashblock that takes long is in it."""
+        context = self._context
+        block, now = context.blocks.find(event.client_id), context.now
+        if block is None:
+            context.actions.append(FetchClientPayloadsAction(event.token, event.client_id, None))
+            return
+        if not block.payload_requested and get_payload_deadline_s(context, block) is not None:
+            self._postponed.append(event)
+            return
+        if block.is_single_flashblock and not block.payload_requested:
+            block.builder_deadline_s = now + BUILDER_LATE_S_MAX
+        if not self._awaits_builder(block):
+            self._close_block(block)
+        until_s = now + (CONDUCTOR_WAIT_S_MAX if self._awaits_conductor(block) else COMMIT_WAIT_S_MAX)
+        self._waiting.append(WaitingRequest(event.token, event.client_id, block.payload_id, until_s))
+
+    def _close_block(self, block: BlockState) -> None:
+        """What the builder makes from now on is not part of the block any more."""
+        if block.payload_requested:
+            return
+        block.payload_requested = True
+        self._assess_builder(block)
+        blocks = self._context.blocks
+        if block.sent_to_builder and not block.is_single_flashblock and self._builder_payload_id(block) is None:
+            self._context.actions.append(StopBuilderJobAction(blocks.builder_id(block.payload_id) or block.payload_id))
+
+    def on_client_payloads(self, event: ClientPayloadsEvent) -> None:
+        """The clients' own blocks are here."""
+        context = self._context
+        block = context.blocks.find(event.client_id)
+        # Asked again here: a flashblock may have been committed while the clients were asked for their blocks.
+        committed = block is not None and block.committed_count > 0
+        mode = context.mode if block is None else block.mode
+        source = select_payload_source(committed, mode, context.config.policy, event.builder, event.l2)
+        if source is PayloadSource.FLASHBLOCKS and block is not None:
+            self._respond(event.token, block)
+            return
+        if source is PayloadSource.L2 and block is not None and event.l2_flashblocks and self._may_stream_l2(block):
+            # A block without flashblocks would be a hole in the stream: the fallback block takes their way as well.
+            block.replace_with_fallback_payload(event.l2_flashblocks)
+            until_s = context.now + COMMIT_WAIT_S_MAX
+            self._waiting.append(WaitingRequest(event.token, event.client_id, block.payload_id, until_s))
+            return
+        if event.l2 is None:
+            context.fallback_el.on_call_result("getPayload failed")
+        if event.builder is not None and not event.builder.valid and block is not None:
+            context.record_violation(block, "invalid", "the execution client refused its block")
+        context.actions.append(ReturnClientPayloadAction(event.token, source))
+
+    def respond_to_ready(self) -> float | None:
+        """Answer everybody who need not wait longer; when to look again, or None."""
+        postponed, self._postponed = self._postponed, []
+        for event in postponed:
+            self.on_get_payload(event)
+        waiting, self._waiting = self._waiting, []
+        now, blocks = self._context.now, self._context.blocks
+        wake: list[float] = []
+        for request in waiting:
+            block = blocks.get(request.payload_id)
+            if block is not None and self._must_wait(block) and now < request.deadline_s:
+                self._waiting.append(request)
+                wake.append(
+                    min(request.deadline_s, block.builder_deadline_s)
+                    if self._awaits_builder(block)
+                    else request.deadline_s
+                )
+                continue
+            if block is not None:
+                self._close_block(block)
+            if block is not None and block.committed_count:
+                self._respond(request.token, block)
+            else:
+                builder_id = None if block is None else self._builder_payload_id(block)
+                as_flashblocks = block is not None and self._may_stream_l2(block)
+                self._context.actions.append(
+                    FetchClientPayloadsAction(request.token, request.client_id, builder_id, as_flashblocks)
+                )
+        blocks_awaited = [block for event in self._postponed if (block := blocks.find(event.client_id)) is not None]
+        ends = [get_payload_deadline_s(self._context, block) for block in blocks_awaited]
+        return min([*wake, *(end for end in ends if end is not None)], default=None)
+
+    def _respond(self, token: int, block: BlockState) -> None:
+        self._context.actions.append(ReturnEnvelopeAction(token, block.envelope(), block.committed_count))
+
+    def _must_wait(self, block: BlockState) -> bool:
+        return self._awaits_commit(block) or self._awaits_conductor(block) or self._awaits_builder(block)
+
+    def _awaits_builder(self, block: BlockState) -> bool:
+        """Whether the only flashblock of a whole block is still on its way, or being judged."""
+        if (
+            not block.is_single_flashblock
+            or block.payload_requested
+            or block.committed_count
+            or self._context.now >= block.builder_deadline_s
+        ):
+            return False
+        builder = self._context.builder
+        builder_available = (
+            block.sent_to_builder
+            and builder.connected is not False
+            and not builder.unhealthy_reason
+            and not block.distrust_reason
+        )
+        return (builder_available or bool(block.entries)) and self._context.may_submit(block)
+
+    def _awaits_conductor(self, block: BlockState) -> bool:
+        """Whether all that is missing is the conductor's word that we lead: its link is about to come up.
+
+        A block answered without it would be a hole in the stream, for none of its flashblocks could be offered.
+        """
+        context = self._context
+        away_s = context.now - (context.conductor_absent_since_s or context.now)
+        if context.leadership_known or away_s > CONDUCTOR_ABSENCE_S_MAX:
+            return False
+        wanted = block.attributes is not None and not block.attributes.no_tx_pool and not block.committed_count
+        return wanted and context.config.commit_required and allows_streaming(block.mode)
+
+    def _awaits_commit(self, block: BlockState) -> bool:
+        return self._context.config.commit_required and self._context.leading and block.has_pending_submission
+
+    def _assess_builder(self, block: BlockState) -> None:
+        """At the end of its block: say so if the builder was silent or left a hole."""
+        since_s = self._context.builder_last_seen_s if block.is_single_flashblock else block.opened_s
+        waited_s = self._context.now - since_s
+        opened_here = block.attributes is not None
+        replaced = all(entry.producer is Producer.FALLBACK_EL for entry in block.entries)
+        if block.out_of_order:
+            self._context.record_violation(block, "missing_flashblock", f"index {len(block.entries)} never came")
+        elif (
+            block.sent_to_builder
+            and opened_here
+            and replaced
+            and not block.distrust_reason
+            and waited_s >= BUILDER_SILENCE_TIMEOUT_S
+        ):
+            self._context.record_violation(block, "silent", "no flashblock for this payload")
+        elif not block.distrust_reason and any(
+            entry.from_local_builder and entry.stage > FlashblockStage.RECEIVED for entry in block.entries
+        ):
+            self._context.builder.record_clean_block(block.payload_id)
+
+    def _builder_payload_id(self, block: BlockState) -> bytes | None:
+        """The builder's id under which its complete block may be asked for: only where nothing is ever committed."""
+        committed = self._context.config.commit_required
+        if committed or block.committed_count or not block.builder_confirmed or block.distrust_reason:
+            return None
+        return self._context.blocks.builder_id(block.payload_id)
+
+    def _may_stream_l2(self, block: BlockState) -> bool:
+        """Whether the execution client's own block may be offered as flashblocks; once per block."""
+        if (
+            block.attributes is None
+            or block.attributes.no_tx_pool
+            or block.uses_fallback_payload
+            or block.committed_count
+        ):
+            return False
+        context = self._context
+        current = block.payload_id == context.blocks.current_id
+        return context.config.commit_required and current and context.may_submit(block)

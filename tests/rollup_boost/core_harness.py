@@ -1,0 +1,91 @@
+"""The core with a clock and a memory, and words for what happens to it."""
+
+from types import SimpleNamespace
+from typing import Any, TypeVar
+
+from flashblocks.rollup_boost.config import CoreConfig
+from flashblocks.rollup_boost.core import RollupBoostCore
+from flashblocks.rollup_boost.events import (
+    Action,
+    ApplyResultEvent,
+    ApplyStatus,
+    EngineTarget,
+    Event,
+    FlashblockCommittedEvent,
+    FlashblockReceivedEvent,
+    ForkchoiceUpdatedEvent,
+    GetPayloadEvent,
+    IncrementCounterAction,
+    LeadershipEvent,
+)
+from flashblocks.wire.assembly import assemble
+from flashblocks.wire.payload_id import payload_id
+
+ActionT = TypeVar("ActionT", bound=Action)
+T0 = 1_700_000_000.0
+EL, BUILDER = EngineTarget.FALLBACK_EL, EngineTarget.BUILDER
+
+
+class CoreHarness:
+    """The core with a clock and a memory of everything it decided."""
+
+    def __init__(self, samples: SimpleNamespace, **config: Any) -> None:
+        self.core, self.samples, self.now = RollupBoostCore(CoreConfig(**config)), samples, T0
+        self.actions: list[Action] = []
+
+    def dispatch(self, *events: Event, after: float = 0.0) -> list[Action]:
+        self.now += after
+        actions: list[Action] = []
+        for event in events:
+            actions += self.core.step(event, self.now)
+            self.core.check()
+        self.actions += actions
+        return actions
+
+    def open_block(self, leading: bool = True, **changes: Any) -> bytes:
+        if leading:
+            self.dispatch(LeadershipEvent(1, True))
+        attributes = self.samples.attributes(**changes)
+        identifier = payload_id(self.samples.head, attributes)
+        self.dispatch(ForkchoiceUpdatedEvent(1, self.samples.head, attributes, identifier))
+        return identifier
+
+    def receive(self, index: int, **options: Any) -> list[Action]:
+        flashblock = self.samples.flashblock(index, **options)
+        return self.dispatch(FlashblockReceivedEvent(self.samples.frame(flashblock), flashblock))
+
+    def validate(
+        self, index: int, status: ApplyStatus = ApplyStatus.VALID, salt: str = "", **more: Any
+    ) -> list[Action]:
+        frame = self.frame(index, salt)
+        return self.dispatch(ApplyResultEvent(EL, self.samples.payload_id, index, frame.digest, status, **more))
+
+    def commit(self, index: int, salt: str = "", epoch: int = 1) -> list[Action]:
+        return self.dispatch(FlashblockCommittedEvent(self.frame(index, salt, epoch)))
+
+    def frame(self, index: int, salt: str = "", epoch: int = 0) -> Any:
+        return self.samples.frame(self.samples.flashblock(index, salt), epoch)
+
+    def receive_validate_commit(self, *indices: int) -> None:
+        for index in indices:
+            self.receive(index)
+            self.validate(index)
+            self.commit(index)
+
+    def get_payload(self, token: int = 9, **wait: float) -> list[Action]:
+        return self.dispatch(GetPayloadEvent(token, self.samples.payload_id), **wait)
+
+    def envelope(self, *salts: str) -> Any:
+        return assemble([self.samples.flashblock(index, salt) for index, salt in enumerate(salts)])
+
+
+def of_type(actions: list[Action], kind: type[ActionT]) -> list[ActionT]:
+    return [action for action in actions if isinstance(action, kind)]
+
+
+def counted_reasons(actions: list[Action]) -> list[tuple[str, str]]:
+    return [
+        (count.metric, count.reason)
+        for count in of_type(actions, IncrementCounterAction)
+        if count.metric != "messages_processed"
+    ]

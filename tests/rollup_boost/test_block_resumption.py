@@ -1,0 +1,67 @@
+"""An op-node that does not know of the open block, and sees another L1 than the last leader's, goes on with it."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from flashblocks.rollup_boost.events import (
+    BlockSealedEvent,
+    ForkchoiceUpdatedEvent,
+    ForwardForkchoiceAction,
+    GetPayloadEvent,
+    LeadershipEvent,
+    PayloadIdReceivedEvent,
+    ReturnEnvelopeAction,
+)
+from flashblocks.wire.payload_id import payload_id
+from tests.rollup_boost.core_harness import EL, CoreHarness, of_type
+
+NEWER_L1 = {"prev_randao": b"\x77" * 32}
+CLIENT_PAYLOAD_ID = b"\x03" * 8
+
+
+@pytest.fixture
+def harness(samples: SimpleNamespace) -> CoreHarness:
+    return CoreHarness(samples)
+
+
+def start_build(harness: CoreHarness, **changes: object) -> ForwardForkchoiceAction:
+    attributes = harness.samples.attributes(**changes)
+    identifier = payload_id(harness.samples.head, attributes)
+    (forward,) = of_type(
+        harness.dispatch(ForkchoiceUpdatedEvent(1, harness.samples.head, attributes, identifier)),
+        ForwardForkchoiceAction,
+    )
+    harness.dispatch(PayloadIdReceivedEvent(EL, forward.payload_id, CLIENT_PAYLOAD_ID))
+    return forward
+
+
+def test_open_block_attributes_replace_those_of_op_node(harness: CoreHarness) -> None:
+    harness.commit(0)
+    harness.commit(1)
+    harness.dispatch(LeadershipEvent(2, True))
+    forward = start_build(harness, **NEWER_L1)
+    assert (forward.attributes, forward.payload_id) == (harness.samples.attributes(), harness.samples.payload_id)
+    harness.receive_validate_commit(2)
+    (response,) = of_type(harness.dispatch(GetPayloadEvent(9, CLIENT_PAYLOAD_ID)), ReturnEnvelopeAction)
+    assert response.envelope == harness.envelope("", "", "")
+
+
+def test_build_started_before_commit_is_superseded(harness: CoreHarness) -> None:
+    harness.dispatch(LeadershipEvent(2, True))
+    assert start_build(harness, **NEWER_L1).payload_id != harness.samples.payload_id
+    harness.commit(0)
+    (response,) = of_type(harness.dispatch(GetPayloadEvent(9, CLIENT_PAYLOAD_ID)), ReturnEnvelopeAction)
+    assert response.envelope == harness.envelope("")
+
+
+def test_derived_attributes_are_not_replaced(harness: CoreHarness) -> None:
+    harness.commit(0)
+    derived = {"no_tx_pool": True, "transactions": (b"\x7e\x01", b"\x02\x01")}
+    assert start_build(harness, **derived).payload_id != harness.samples.payload_id
+
+
+def test_sealed_block_is_not_resumed(harness: CoreHarness) -> None:
+    harness.commit(0)
+    harness.dispatch(BlockSealedEvent(harness.frame(0).number))
+    assert start_build(harness, **NEWER_L1).payload_id != harness.samples.payload_id

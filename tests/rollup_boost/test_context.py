@@ -1,0 +1,53 @@
+from types import SimpleNamespace
+
+import pytest
+
+from flashblocks.rollup_boost.block_state import BlockState
+from flashblocks.rollup_boost.config import CoreConfig
+from flashblocks.rollup_boost.context import CoreContext
+from flashblocks.rollup_boost.events import EngineTarget, IncrementCounterAction
+from flashblocks.rollup_boost.selection import ExecutionMode
+
+ENABLED, DRY_RUN = ExecutionMode.ENABLED, ExecutionMode.DRY_RUN
+
+
+@pytest.mark.parametrize(
+    ("mode", "block_mode", "done", "leading", "paused", "commit_required", "expected"),
+    [
+        (ENABLED, ENABLED, False, True, False, True, True),
+        (DRY_RUN, ENABLED, False, True, False, True, False),  # the operator has stopped the stream
+        (ENABLED, DRY_RUN, False, True, False, True, False),  # the block began without one
+        (ENABLED, ENABLED, True, True, False, True, False),  # sealed, or overtaken
+        (ENABLED, ENABLED, False, False, False, True, False),  # another group leads
+        (ENABLED, ENABLED, False, True, True, True, False),  # the ledger has refused
+        (ENABLED, ENABLED, False, False, True, False, True),  # nobody is asked
+    ],
+)
+def test_conditions_for_submitting(
+    samples: SimpleNamespace,
+    mode: ExecutionMode,
+    block_mode: ExecutionMode,
+    done: bool,
+    leading: bool,
+    paused: bool,
+    commit_required: bool,
+    expected: bool,
+) -> None:
+    context = CoreContext(CoreConfig(commit_required=commit_required), mode, leading=leading)
+    block = BlockState(samples.payload_id, samples.head, mode=block_mode, done=done, submissions_paused=paused)
+    assert context.may_submit(block) is expected
+
+
+def test_violation_is_counted_and_excludes_builder_from_block(samples: SimpleNamespace) -> None:
+    context, block = CoreContext(CoreConfig(), ENABLED, now=5.0), BlockState(samples.payload_id, samples.head)
+    context.record_violation(block, "garbage", "not JSON")
+    assert block.distrust_reason == "", "noise on the wire says nothing about its flashblocks"
+    context.record_violation(block, "invalid", "root")
+    assert block.distrust_reason == "invalid"
+    assert context.peer(EngineTarget.BUILDER).unhealthy_reason == "garbage: not JSON", (
+        "the first offence of a block is kept"
+    )
+    assert context.actions == [
+        IncrementCounterAction("extend_payload_errors", "garbage", "not JSON"),
+        IncrementCounterAction("extend_payload_errors", "invalid", "root"),
+    ]

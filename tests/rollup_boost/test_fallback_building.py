@@ -1,0 +1,283 @@
+from typing import Any
+
+import pytest
+
+from flashblocks.rollup_boost.block_state import Producer
+from flashblocks.rollup_boost.config import CoreConfig
+from flashblocks.rollup_boost.events import (
+    Action,
+    ApplyFlashblockAction,
+    ApplyStatus,
+    BuildFallbackFlashblockAction,
+    ClientConnectionEvent,
+    ClientPayloadsEvent,
+    EngineCallFinishedEvent,
+    ExecutionModeSetEvent,
+    FallbackBuildResultEvent,
+    FlashblockReceivedEvent,
+    ForkchoiceUpdatedEvent,
+    LeadershipEvent,
+    PayloadIdReceivedEvent,
+    PublishFlashblockAction,
+    ReturnEnvelopeAction,
+    ScheduleTickAction,
+    SetHealthAction,
+    SubmitFlashblockAction,
+    TickEvent,
+)
+from flashblocks.rollup_boost.fallback_building import BUILD_CUTOFF_S, BUILDER_TIMEOUT_INTERVALS, FAILURES_MAX, RETRY_S
+from flashblocks.rollup_boost.selection import ExecutionMode, PayloadCandidate
+from tests.rollup_boost.core_harness import BUILDER, EL, T0, CoreHarness, counted_reasons, of_type
+
+INTERVAL_S = 0.2
+SILENCE_S = BUILDER_TIMEOUT_INTERVALS * INTERVAL_S
+END_S = T0 + 2 - BUILD_CUTOFF_S  # the sample block's timestamp is T0 + 2
+
+
+def start_block(harness: CoreHarness, *, builder: bool = True, **changes: Any) -> bytes:
+    """A led block whose payload the execution client has begun; with or without a builder."""
+    harness.dispatch(ClientConnectionEvent(EL, True), ClientConnectionEvent(BUILDER, builder))
+    identifier = harness.open_block(**changes)
+    harness.dispatch(PayloadIdReceivedEvent(EL, identifier, identifier))
+    return identifier
+
+
+def requested_indices(actions: list[Action]) -> list[int]:
+    return [one.index for one in of_type(actions, BuildFallbackFlashblockAction)]
+
+
+def deliver_fallback_flashblock(harness: CoreHarness, index: int, salt: str = "el") -> list[Action]:
+    flashblock = harness.samples.flashblock(index, salt)
+    return harness.dispatch(
+        FallbackBuildResultEvent(harness.samples.payload_id, index, harness.samples.frame(flashblock), flashblock)
+    )
+
+
+def run_until_block_end(harness: CoreHarness, actions: list[Action]) -> list[float]:
+    """Answer and commit every StandIn, wake when asked, until the end of the block; when each was asked for."""
+    times = []
+    while True:
+        wake = None
+        for action in actions:
+            if isinstance(action, BuildFallbackFlashblockAction):
+                times.append(round(harness.now - T0, 3))
+                actions = deliver_fallback_flashblock(harness, action.index) + harness.commit(action.index, "el")
+                break
+            if isinstance(action, ScheduleTickAction):
+                wake = action.at_s
+        else:
+            if wake is None or wake > T0 + 2:
+                return times
+            actions = harness.dispatch(TickEvent(), after=wake - harness.now)
+
+
+def test_fallback_builds_entire_block_at_normal_cadence_without_builder(harness: CoreHarness) -> None:
+    start_block(harness, builder=False)
+    assert requested_indices(harness.actions) == [0], "the forced transactions, at once"
+    times = run_until_block_end(harness, deliver_fallback_flashblock(harness, 0) + harness.commit(0, "el"))
+    assert times == pytest.approx([0.09 + 0.2 * each for each in range(10)], abs=0.002)
+    responses = of_type(harness.get_payload(), ReturnEnvelopeAction)
+    assert [one.flashblocks for one in responses] == [11], "from memory, at once"
+    assert [stream.frame.index for stream in of_type(harness.actions, PublishFlashblockAction)] == list(range(11))
+
+
+def test_no_fallback_build_before_fallback_payload_is_started(harness: CoreHarness) -> None:
+    harness.dispatch(ClientConnectionEvent(EL, True), ClientConnectionEvent(BUILDER, False))
+    harness.open_block()
+    assert requested_indices(harness.dispatch(TickEvent(), after=0.5)) == []
+
+
+def test_fallback_continues_from_valid_prefix_after_invalid_flashblock(harness: CoreHarness) -> None:
+    start_block(harness)
+    harness.receive_validate_commit(0, 1)
+    harness.receive(2)
+    actions = harness.validate(2, ApplyStatus.INVALID, error="state root differs")
+    assert of_type(actions, SetHealthAction)[0].health.status == 206
+    assert requested_indices(actions) == []
+    assert requested_indices(harness.dispatch(TickEvent(), after=INTERVAL_S)) == [2]
+    actions = deliver_fallback_flashblock(harness, 2)
+    assert of_type(actions, SubmitFlashblockAction) == [SubmitFlashblockAction(harness.frame(2, "el"))], (
+        "judged by him who made it"
+    )
+    assert of_type(actions, ApplyFlashblockAction) == []
+    assert of_type(harness.commit(2, "el"), PublishFlashblockAction) == [
+        PublishFlashblockAction(harness.frame(2, "el", epoch=1))
+    ]
+    assert of_type(harness.get_payload(), ReturnEnvelopeAction) == [
+        ReturnEnvelopeAction(9, harness.envelope("", "", "el"), 3)
+    ]
+
+
+def test_fallback_waits_for_validation_in_progress(harness: CoreHarness) -> None:
+    start_block(harness)
+    harness.receive_validate_commit(0)
+    harness.receive(1)
+    harness.receive(0, salt="other")  # equivocation: the builder is out
+    assert requested_indices(harness.dispatch(TickEvent(), after=INTERVAL_S)) == []
+    assert requested_indices(harness.validate(1)) == [2]
+
+
+def test_fallback_replaces_hung_builder_after_timeout(harness: CoreHarness) -> None:
+    start_block(harness)
+    harness.receive_validate_commit(0, 1)
+    assert requested_indices(harness.dispatch(TickEvent(), after=SILENCE_S - 0.01)) == []
+    assert requested_indices(harness.dispatch(TickEvent(), after=0.011)) == [2]
+    deliver_fallback_flashblock(harness, 2)
+    assert requested_indices(harness.dispatch(TickEvent(), after=INTERVAL_S)) == [3]
+    assert harness.core.health.status == 200, "being late is no offence"
+
+
+def test_recovered_builder_takes_over_from_fallback(harness: CoreHarness) -> None:
+    start_block(harness)
+    harness.receive_validate_commit(0)
+    harness.dispatch(TickEvent(), after=SILENCE_S)
+    deliver_fallback_flashblock(harness, 1)
+    harness.commit(1, "el")
+    assert ("flashblocks_late", "superseded") in counted_reasons(harness.receive(1)), (
+        "it has not heard of the other one"
+    )
+    harness.receive_validate_commit(2)
+    assert requested_indices(harness.dispatch(TickEvent(), after=INTERVAL_S)) == []
+    assert requested_indices(harness.dispatch(TickEvent(), after=SILENCE_S)) == [3]
+
+
+def test_builder_flashblock_wins_over_fallback_build_in_flight(harness: CoreHarness) -> None:
+    start_block(harness)
+    harness.receive_validate_commit(0)
+    assert requested_indices(harness.dispatch(TickEvent(), after=SILENCE_S)) == [1]
+    harness.receive(1)
+    assert of_type(deliver_fallback_flashblock(harness, 1), SubmitFlashblockAction) == []
+    assert of_type(harness.validate(1), SubmitFlashblockAction) == [SubmitFlashblockAction(harness.frame(1))]
+
+
+def test_fallback_waits_for_restarted_builder(harness: CoreHarness) -> None:
+    start_block(harness, builder=False)
+    deliver_fallback_flashblock(harness, 0)
+    harness.commit(0, "el")
+    harness.dispatch(ClientConnectionEvent(BUILDER, True))
+    assert requested_indices(harness.dispatch(TickEvent(), after=INTERVAL_S)) == []
+    assert requested_indices(harness.dispatch(TickEvent(), after=SILENCE_S)) == [1]
+
+
+def test_fallback_fills_gap_and_records_builder_violation(harness: CoreHarness) -> None:
+    start_block(harness)
+    harness.receive_validate_commit(0)
+    harness.receive(2)
+    actions = harness.dispatch(TickEvent(), after=SILENCE_S)
+    assert requested_indices(actions) == [1]
+    assert ("extend_payload_errors", "missing_flashblock") in counted_reasons(actions)
+    deliver_fallback_flashblock(harness, 1)
+    block = harness.core.block(harness.samples.payload_id)
+    assert block is not None
+    assert (len(block.entries), block.out_of_order) == (2, {}), "what stood on the missing one is void"
+
+
+def test_builder_without_any_flashblock_is_reported_silent(harness: CoreHarness) -> None:
+    start_block(harness)
+    harness.dispatch(TickEvent(), after=SILENCE_S)
+    deliver_fallback_flashblock(harness, 0)
+    harness.commit(0, "el")
+    assert ("extend_payload_errors", "silent") in counted_reasons(harness.get_payload(after=1.0))
+    assert harness.core.health.status == 206
+
+
+@pytest.mark.parametrize("why", ["follower", "dry run", "no pool", "asked", "ledger refused", "no client", "no ledger"])
+def test_no_fallback_build_when_streaming_is_disallowed(harness: CoreHarness, why: str) -> None:
+    if why == "no ledger":
+        harness.core.context.config = CoreConfig(commit_required=False)
+    start_block(harness, no_tx_pool=why == "no pool") if why == "no pool" else start_block(harness)
+    if why == "follower":
+        harness.dispatch(LeadershipEvent(2, False))
+    if why == "dry run":
+        harness.dispatch(ExecutionModeSetEvent(ExecutionMode.DRY_RUN))
+    if why == "asked":
+        harness.get_payload()
+    if why == "no client":
+        harness.dispatch(ClientConnectionEvent(EL, False))
+    if why == "ledger refused":
+        block = harness.core.block(harness.samples.payload_id)
+        assert block is not None
+        block.submissions_paused = True
+    harness.actions.clear()
+    for _ in range(10):
+        harness.dispatch(TickEvent(), after=INTERVAL_S)
+    assert requested_indices(harness.actions) == []
+
+
+def test_no_fallback_build_for_overdue_block(harness: CoreHarness) -> None:
+    harness.now = END_S + 0.05
+    start_block(harness, builder=False)
+    assert requested_indices(harness.actions) == []
+
+
+def test_fallback_retries_are_bounded_and_prefix_is_returned(harness: CoreHarness) -> None:
+    start_block(harness)
+    harness.receive_validate_commit(0)
+    harness.dispatch(ClientConnectionEvent(BUILDER, False))
+    tried = 0
+    for _ in range(40):
+        if requested_indices(harness.dispatch(TickEvent(), after=RETRY_S / 2)):
+            tried += 1
+            actions = harness.dispatch(FallbackBuildResultEvent(harness.samples.payload_id, 1, error="404"))
+            assert ("stand_in_failures", "") in counted_reasons(actions)
+    assert tried == FAILURES_MAX + 1
+    assert [one.flashblocks for one in of_type(harness.get_payload(), ReturnEnvelopeAction)] == [1]
+
+
+def test_unrequested_fallback_result_is_ignored(harness: CoreHarness) -> None:
+    start_block(harness)
+    harness.receive_validate_commit(0)
+    deliver_fallback_flashblock(harness, 1)
+    block = harness.core.block(harness.samples.payload_id)
+    assert block is not None
+    assert len(block.entries) == 1
+    harness.dispatch(FallbackBuildResultEvent(b"\x09" * 8, 1))
+
+
+def test_fallback_continues_previous_leaders_flashblocks(harness: CoreHarness) -> None:
+    """The new leader's builder is dead: the execution client, which has followed, goes on."""
+    harness.dispatch(ClientConnectionEvent(EL, True), ClientConnectionEvent(BUILDER, False))
+    for index in (0, 1):
+        harness.commit(index, epoch=1)
+        harness.validate(index, ApplyStatus.VALID)
+    harness.dispatch(LeadershipEvent(2, True))
+    attributes, identifier = harness.samples.attributes(), harness.samples.payload_id
+    harness.dispatch(
+        ForkchoiceUpdatedEvent(1, harness.samples.head, attributes, identifier),
+        PayloadIdReceivedEvent(EL, identifier, identifier),
+    )
+    assert requested_indices(harness.dispatch(TickEvent(), after=INTERVAL_S)) == [2]
+    deliver_fallback_flashblock(harness, 2)
+    block = harness.core.block(identifier)
+    assert block is not None
+    assert [entry.producer for entry in block.entries] == [
+        Producer.OTHER_GROUP,
+        Producer.OTHER_GROUP,
+        Producer.FALLBACK_EL,
+    ]
+
+
+def test_late_fallback_flashblock_is_dropped_but_fallback_payload_is_used(harness: CoreHarness) -> None:
+    start_block(harness, builder=False)
+    harness.get_payload()
+    assert of_type(deliver_fallback_flashblock(harness, 0), SubmitFlashblockAction) == []
+    flashblock = harness.samples.flashblock(0, "l2")
+    own = ((harness.samples.frame(flashblock), flashblock),)
+    assert of_type(
+        harness.dispatch(ClientPayloadsEvent(9, harness.samples.payload_id, PayloadCandidate(5), None, own)),
+        SubmitFlashblockAction,
+    ) == [SubmitFlashblockAction(harness.frame(0, "l2"))]
+
+
+def test_healthy_builder_never_triggers_fallback(harness: CoreHarness) -> None:
+    start_block(harness)
+    for index in range(10):
+        flashblock = harness.samples.flashblock(index)
+        harness.dispatch(
+            FlashblockReceivedEvent(harness.samples.frame(flashblock), flashblock),
+            after=0 if index == 0 else INTERVAL_S,
+        )
+        harness.validate(index)
+        harness.commit(index)
+    harness.dispatch(EngineCallFinishedEvent(EL), after=0.01)
+    assert requested_indices(harness.actions) == []

@@ -1,0 +1,125 @@
+"""A flashblock that takes long is waited for, by everybody who would otherwise go on without it."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from flashblocks.rollup_boost.events import (
+    ApplyFlashblockAction,
+    ApplyStatus,
+    BuilderBusyEvent,
+    BuildFallbackFlashblockAction,
+    ClientConnectionEvent,
+    FallbackBuildResultEvent,
+    PayloadIdReceivedEvent,
+    ReturnEnvelopeAction,
+    SetHealthAction,
+    SubmitFlashblockAction,
+    TickEvent,
+)
+from flashblocks.rollup_boost.slow_flashblocks import (
+    FIRST_POOL_FLASHBLOCK_WAIT_S_MAX,
+    HEARTBEAT_GAP_S_MAX,
+    SLOW_FLASHBLOCK_S_MAX,
+)
+from tests.rollup_boost.core_harness import BUILDER, EL, CoreHarness, of_type
+
+
+@pytest.fixture
+def harness(samples: SimpleNamespace) -> CoreHarness:
+    """A led block with its opening committed, and both clients there."""
+    harness = CoreHarness(samples)
+    harness.dispatch(ClientConnectionEvent(EL, True), ClientConnectionEvent(BUILDER, True))
+    identifier = harness.open_block()
+    harness.dispatch(PayloadIdReceivedEvent(EL, identifier, identifier))
+    harness.receive_validate_commit(0)
+    return harness
+
+
+def test_get_payload_waits_for_slow_builder_and_validator_without_fallback(harness: CoreHarness) -> None:
+    actions = harness.dispatch(BuilderBusyEvent())
+    assert [health.health.stream_idle for health in of_type(actions, SetHealthAction)] == [True], (
+        "the conductor knows why"
+    )
+    for _ in range(10):
+        actions = harness.dispatch(TickEvent(), BuilderBusyEvent(), after=0.5)
+        assert not of_type(actions, BuildFallbackFlashblockAction)
+        assert of_type(actions, SetHealthAction), "it is told again and again"
+    assert not of_type(harness.get_payload(), ReturnEnvelopeAction)
+    assert len(of_type(harness.receive(1), ApplyFlashblockAction)) == 1
+    for _ in range(10):
+        harness.now += 0.4
+        assert len(of_type(harness.validate(1, ApplyStatus.WORKING), ApplyFlashblockAction)) == 1, "it is asked again"
+    assert len(of_type(harness.validate(1), SubmitFlashblockAction)) == 1
+    responses = of_type(harness.commit(1), ReturnEnvelopeAction)
+    assert [response.flashblocks for response in responses] == [2]
+    assert not harness.core.health.stream_idle
+
+
+def test_wait_ends_when_heartbeats_stop(harness: CoreHarness) -> None:
+    harness.dispatch(BuilderBusyEvent())
+    harness.get_payload()
+    assert not of_type(harness.dispatch(TickEvent(), after=HEARTBEAT_GAP_S_MAX - 0.01), ReturnEnvelopeAction)
+    assert [
+        response.flashblocks for response in of_type(harness.dispatch(TickEvent(), after=0.02), ReturnEnvelopeAction)
+    ] == [1]
+
+
+def test_wait_ends_when_builder_disconnects(harness: CoreHarness) -> None:
+    harness.dispatch(BuilderBusyEvent())
+    harness.get_payload()
+    assert [
+        response.flashblocks
+        for response in of_type(harness.dispatch(ClientConnectionEvent(BUILDER, False)), ReturnEnvelopeAction)
+    ] == [1]
+
+
+def test_wait_is_bounded_despite_heartbeats(harness: CoreHarness) -> None:
+    harness.dispatch(BuilderBusyEvent())
+    harness.get_payload()
+    harness.now += SLOW_FLASHBLOCK_S_MAX
+    assert of_type(harness.dispatch(BuilderBusyEvent()), ReturnEnvelopeAction)
+
+
+def test_get_payload_waits_for_slow_fallback_build(harness: CoreHarness) -> None:
+    requests = of_type(
+        harness.dispatch(ClientConnectionEvent(BUILDER, False), TickEvent(), after=0.3), BuildFallbackFlashblockAction
+    )
+    assert [one.index for one in requests] == [1]
+    for _ in range(8):
+        again = of_type(
+            harness.dispatch(FallbackBuildResultEvent(requests[0].payload_id, 1, in_progress=True), after=0.4),
+            BuildFallbackFlashblockAction,
+        )
+        assert [one.index for one in again] == [1]
+    assert not of_type(harness.get_payload(), ReturnEnvelopeAction)
+    flashblock = harness.samples.flashblock(1, "el")
+    harness.dispatch(FallbackBuildResultEvent(requests[0].payload_id, 1, harness.samples.frame(flashblock), flashblock))
+    assert [response.flashblocks for response in of_type(harness.commit(1, "el"), ReturnEnvelopeAction)] == [2]
+
+
+def test_catch_up_block_waits_for_pool_transactions(samples: SimpleNamespace) -> None:
+    harness = CoreHarness(samples)
+    harness.now += 5  # the sample block's timestamp is long past
+    harness.dispatch(ClientConnectionEvent(EL, True), ClientConnectionEvent(BUILDER, True))
+    harness.open_block()
+    harness.receive_validate_commit(0)
+    assert not of_type(harness.get_payload(), ReturnEnvelopeAction)
+    harness.receive(1)
+    harness.validate(1)
+    assert [response.flashblocks for response in of_type(harness.commit(1), ReturnEnvelopeAction)] == [2]
+
+
+def test_catch_up_block_wait_is_bounded(samples: SimpleNamespace) -> None:
+    harness = CoreHarness(samples)
+    harness.now += 5
+    harness.dispatch(ClientConnectionEvent(EL, True), ClientConnectionEvent(BUILDER, True))
+    harness.open_block()
+    harness.receive_validate_commit(0)
+    harness.get_payload()
+    assert [
+        response.flashblocks
+        for response in of_type(
+            harness.dispatch(TickEvent(), after=FIRST_POOL_FLASHBLOCK_WAIT_S_MAX), ReturnEnvelopeAction
+        )
+    ] == [1]
