@@ -47,9 +47,9 @@ from flashblocks.execution.block.genesis import load_genesis
 from flashblocks.execution.block.genesis_files import read_genesis
 from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.ingress.rate_limit import RateLimiter
-from flashblocks.rpc_node.events import Event
-from flashblocks.rpc_node.refusals import DEVELOPMENT, NOT_HERE
-from flashblocks.rpc_node.sent import SentTransactions
+from flashblocks.rpc_node.chain_updates import ChainUpdate
+from flashblocks.rpc_node.sent_transactions import SentTransactions
+from flashblocks.rpc_node.unsupported_methods import DEVELOPMENT_PREFIXES, FORK_HINT
 from flashblocks.tracing import names
 from flashblocks.tracing.pending import PendingTrace
 from flashblocks.tracing.sending import SendTrace
@@ -274,7 +274,7 @@ class RpcNode:
     async def _forward(self, method: str, params: list[Any]) -> Any:
         """Methods that need a full execution client are answered by one."""
         if method not in FORWARDED_METHODS:
-            way_out = NOT_HERE if method.startswith(DEVELOPMENT) else ""
+            way_out = FORK_HINT if method.startswith(DEVELOPMENT_PREFIXES) else ""
             raise RpcError(METHOD_NOT_FOUND, f"the method {method} does not exist/is not available{way_out}")
         return await self._ask_client(method, params)
 
@@ -298,5 +298,5 @@ class RpcNode:
         if not self._per_ip.try_acquire(CALLER.get().origin(self._trusted_proxies), time.monotonic()):
             raise RpcError(LIMIT_EXCEEDED, "rate limit exceeded")
 
-    def _publish(self, event: Event) -> None:
+    def _publish(self, event: ChainUpdate) -> None:
         self._subscriber.event(event)

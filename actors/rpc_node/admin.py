@@ -15,7 +15,7 @@ from flashblocks.actors.links.caller import CALLER
 from flashblocks.actors.links.operator_methods import DropMethods
 from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused, RpcUnknown
 from flashblocks.execution.rpc.arguments import parse_address
-from flashblocks.rpc_node.sent import SentTransactions
+from flashblocks.rpc_node.sent_transactions import SentTransactions
 from flashblocks.wire.hexadecimal import to_bytes
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 
@@ -40,7 +40,7 @@ class RpcAdmin(DropMethods):
 
     async def drop_sender_transactions(self, account: str) -> list[str]:
         """All of one account's: the hashes of what was dropped anywhere."""
-        mine = self._sent.queue(parse_address(account))
+        mine = self._sent.hashes_by_nonce(parse_address(account))
         answers = await self._everywhere(mine, "admin_dropSenderTransactions", account)
         return list(dict.fromkeys(tx_hash for answer in answers for tx_hash in answer))
 
@@ -57,7 +57,7 @@ class RpcAdmin(DropMethods):
         if answers:
             for tx_hash in mine:
                 if self._view.transaction(tx_hash) is None:
-                    self._sent.forget(tx_hash)
+                    self._sent.discard(tx_hash)
         for outcome in outcomes:
             if isinstance(outcome, RpcRefused):
                 raise RpcError(outcome.code, outcome.message, outcome.data)

@@ -12,7 +12,7 @@ from flashblocks.execution.chain.follower import PayloadFollower
 from flashblocks.execution.errors import ExecutionError
 from flashblocks.execution.pool.pool import LONG_RUNNING_GAS_MIN
 from flashblocks.execution.primitives.header import Block
-from flashblocks.rpc_node.facts import Backfill
+from flashblocks.rpc_node.actions import BackfillAction
 from flashblocks.wire.flashblock import Flashblock
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int
 
@@ -46,7 +46,7 @@ class BlockFetcher:
         self._peers, self._follower, self._in_evm = peers, follower, in_evm
         self._settled, self._log = settled, log
 
-    async def fetch(self, wanted: Backfill) -> None:
+    async def fetch(self, wanted: BackfillAction) -> None:
         """Fetch a range from one client after another until one has it, and import it, oldest first."""
         for url in self._peers.in_turn()[:BACKFILL_TRIES_MAX]:
             try:
@@ -70,7 +70,7 @@ class BlockFetcher:
             self._log.warning("what was found elsewhere cannot be read", error=str(error))
             return EMPTY_RESULT
 
-    async def _fetch_from(self, url: str, wanted: Backfill) -> bool:
+    async def _fetch_from(self, url: str, wanted: BackfillAction) -> bool:
         """Whether this client had what was wanted."""
         client, last = self._peers.client(url), wanted.last
         if last is None:

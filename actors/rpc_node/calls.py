@@ -9,7 +9,7 @@ from flashblocks.actors.execution.calls import run_in_time
 from flashblocks.actors.execution.view import ChainView
 from flashblocks.actors.links.limits import CallLimits
 from flashblocks.actors.links.rpc_server import Method
-from flashblocks.rpc_node.simulate import read_simulation, simulate
+from flashblocks.rpc_node.simulate import parse_simulation, simulate
 
 
 class RpcSimulation:
@@ -33,7 +33,7 @@ class RpcSimulation:
                 self._view.spec,
                 header,
                 state,
-                read_simulation(request),
+                parse_simulation(request),
                 hashes,
                 gas_max=self._limits.call_gas_max,
                 deadline=deadline,

@@ -22,8 +22,8 @@ from flashblocks.actors.rpc_node.follower import PreconfFollower
 from flashblocks.actors.rpc_node.forcing import Deposit, Forcing
 from flashblocks.execution.rpc.arguments import parse_address
 from flashblocks.execution.rpc.serialization import block_time_ms
-from flashblocks.rpc_node.events import Event, HeadChanged
-from flashblocks.rpc_node.refusals import REFUSED
+from flashblocks.rpc_node.chain_updates import ChainUpdate, HeadChanged
+from flashblocks.rpc_node.unsupported_methods import UNSUPPORTED_METHODS
 from flashblocks.tracing.upstream_metrics import our_version
 from flashblocks.wire.base_time import BLOCKS_IN_TWO_SECONDS
 from flashblocks.wire.hexadecimal import data, quantity, to_int
@@ -82,7 +82,7 @@ class RpcDevelopment:
             "getAutomine": self.automine,
             "setLoggingEnabled": self.nothing,
         }
-        refused = {name: _refusing(name, reason) for name, reason in REFUSED.items()}
+        refused = {name: _refusing(name, reason) for name, reason in UNSUPPORTED_METHODS.items()}
         return {
             **refused,
             **_under_both_names(both),
@@ -158,7 +158,7 @@ class RpcDevelopment:
         """Raise it, by transactions of the account that do nothing."""
         missing = _number(nonce, "nonce") - to_int(await self._reads.nonce(account, "pending"))
         if missing < 0:
-            raise RpcError(SERVER_ERROR, f"a nonce never falls; {REFUSED['anvil_setCode']}")
+            raise RpcError(SERVER_ERROR, f"a nonce never falls; {UNSUPPORTED_METHODS['anvil_setCode']}")
         if missing > NONCES_MAX:
             raise RpcError(SERVER_ERROR, f"at most {NONCES_MAX} at a time: each is a transaction")
         if missing:
@@ -169,12 +169,14 @@ class RpcDevelopment:
     async def mine(self, blocks: Any = 1, interval: Any = None) -> None:
         """Answer when so many more blocks are sealed."""
         if interval is not None and _number(interval, "interval"):
-            raise RpcError(SERVER_ERROR, REFUSED["evm_increaseTime"])
+            raise RpcError(SERVER_ERROR, UNSUPPORTED_METHODS["evm_increaseTime"])
         count = 1 if blocks is None else _number(blocks, "blocks")
         head = self._follower.chain.head
         most = MINED_MAX * (BLOCKS_IN_TWO_SECONDS if block_time_ms(head) is not None else 1)
         if count > most:
-            raise RpcError(SERVER_ERROR, f"at most {most} blocks at a time: {REFUSED['evm_setIntervalMining']}")
+            raise RpcError(
+                SERVER_ERROR, f"at most {most} blocks at a time: {UNSUPPORTED_METHODS['evm_setIntervalMining']}"
+            )
         wanted = head.number + count
         try:
             while self._follower.chain.head.number < wanted:
@@ -196,7 +198,7 @@ class RpcDevelopment:
     async def set_automine(self, on: Any) -> bool:
         """It is on, and stays so."""
         if on is not True:
-            raise RpcError(SERVER_ERROR, REFUSED["evm_setIntervalMining"])
+            raise RpcError(SERVER_ERROR, UNSUPPORTED_METHODS["evm_setIntervalMining"])
         return True
 
     async def nothing(self, *_: Any) -> None:
@@ -257,7 +259,7 @@ class RpcDevelopment:
             "network": "optimism",
         }
 
-    def _on_event(self, event: Event) -> None:
+    def _on_event(self, event: ChainUpdate) -> None:
         if isinstance(event, HeadChanged):
             self._head_changed.set()
 

@@ -33,25 +33,31 @@ from flashblocks.execution.chain.follower import PayloadFollower, ValidationResu
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.primitives.header import Block
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction
-from flashblocks.rpc_node.events import Event, FlashblockShown, HeadChanged, TakenBack, Withdrawn
-from flashblocks.rpc_node.facts import (
-    Appended,
-    Arrival,
-    Backfill,
+from flashblocks.rpc_node.actions import (
+    Action,
+    BackfillAction,
     BlockRef,
-    CanonicalBlock,
-    Decision,
-    Dropped,
-    Execute,
-    Invalidated,
-    Outcome,
-    Resend,
-    Return,
-    Seal,
+    CanonicalBlockEvent,
+    ExecuteAction,
+    ExecutionStatus,
+    FlashblockEvent,
+    InvalidateAction,
+    PublishAction,
+    ReportDropAction,
+    RequestResendAction,
+    RewindAction,
+    SealAction,
 )
-from flashblocks.rpc_node.intake import arrival_of, foreign_arrival_of
-from flashblocks.rpc_node.pending import PendingMachine
-from flashblocks.rpc_node.snapshot import PendingSnapshot
+from flashblocks.rpc_node.chain_updates import (
+    BlockInvalidated,
+    ChainRewound,
+    ChainUpdate,
+    FlashblockAppended,
+    HeadChanged,
+)
+from flashblocks.rpc_node.decoding import event_from_foreign, event_from_frame
+from flashblocks.rpc_node.pending import PendingStateMachine
+from flashblocks.rpc_node.pending_snapshot import PendingSnapshot
 from flashblocks.tracing.pending import PendingTrace
 from flashblocks.wire.foreign import ForeignStream
 from flashblocks.wire.frames import AnnounceGapFrame, FlashblockFrame, Frame, RewindFrame, SealedFrame
@@ -107,24 +113,24 @@ class PreconfFollower:
         self.past = None if self._keeper is None else self._keeper.historical_states
         self._follower = PayloadFollower(self.chain, hashes_optional=True)
         head = self.chain.head
-        self.machine = PendingMachine(
+        self.machine = PendingStateMachine(
             BlockRef(head.number, head.hash),
             stale_after_s=stale_after_s,
             max_unconfirmed_blocks=max_unconfirmed_blocks,
             agreeing_clients=min(2, max(1, len(execution_urls))),
         )
-        self.listeners: list[Callable[[Event], None]] = []
+        self.listeners: list[Callable[[ChainUpdate], None]] = []
         self.peers = ExecutionPeers(execution_urls)
         self._labels = (BlockRef(-1, self.chain.safe_hash), BlockRef(-1, self.chain.finalized_hash))
         self._snapshot: PendingSnapshot | None = None
         self._shown: dict[int, PendingSnapshot] = {}
         self._foreign = ForeignStream()
         self._tasks = Tasks()
-        self._streams = [self._link(url, self.machine.wanted) for url in stream_urls]
+        self._streams = [self._link(url, self.machine.next_position) for url in stream_urls]
         self._evm = ThreadPoolExecutor(1, thread_name_prefix="evm")
         self._blocks = BlockFetcher(self.peers, self._follower, self.in_evm, self._settled, log)
         self._rewound = 0
-        self._todo: deque[Decision | _SetHead | _Followed | asyncio.Event] = deque()
+        self._todo: deque[Action | _SetHead | _Followed | asyncio.Event] = deque()
         self._work = asyncio.Event()
         self._gap = asyncio.Event()
         self._backfilling: asyncio.Task[None] | None = None
@@ -214,37 +220,37 @@ class PreconfFollower:
         now = time.monotonic()
         if isinstance(frame, FlashblockFrame):
             self.metrics.upstream.count("upstream_messages")
-            known = self.machine.has(frame.number, frame.index, frame.digest)
+            known = self.machine.has_flashblock(frame.number, frame.index, frame.digest)
             if known and frame.epoch <= self.machine.epoch:
                 self.metrics.upstream.count("unexpected_block_order", reason="duplicate")
                 return
             try:
-                arrival = arrival_of(frame)
+                arrival = event_from_frame(frame)
             except WireError as error:
                 self._unreadable(error)
                 return
             self.trace.arrived(frame.digest, time.time())
-            self._decide(self.machine.streamed(now, arrival))
+            self._decide(self.machine.on_flashblock(now, arrival))
         elif isinstance(frame, RewindFrame):
-            self._decide(self.machine.rewound(now, frame, self.chain.canonical_hash(frame.number + 1)))
+            self._decide(self.machine.on_rewind(now, frame, self.chain.canonical_hash(frame.number + 1)))
             self._todo.append(_Followed(frame.epoch))
             self._work.set()
         elif isinstance(frame, SealedFrame):
-            self._decide(self.machine.sealed(now, BlockRef(frame.number, frame.block_hash)))
+            self._decide(self.machine.on_sealed(now, BlockRef(frame.number, frame.block_hash)))
         elif isinstance(frame, AnnounceGapFrame):
             self._log.warning("gap announced", block=frame.number, first=frame.index_from, last=frame.index_to)
-            self._decide(self.machine.gap_announced(now, frame.number, frame.index_from))
+            self._decide(self.machine.on_gap_announced(now, frame.number, frame.index_from))
 
     def _on_foreign(self, message: str | bytes) -> None:
         if not message:
             return  # the original proxies send empty messages as pings
         self.metrics.upstream.count("upstream_messages")
         try:
-            arrival = foreign_arrival_of(self._foreign.read(message))
+            arrival = event_from_foreign(self._foreign.read(message))
         except WireError as error:
             self._unreadable(error)
             return
-        self._decide(self.machine.streamed(time.monotonic(), arrival))
+        self._decide(self.machine.on_flashblock(time.monotonic(), arrival))
 
     def _unreadable(self, error: WireError) -> None:
         self.metrics.upstream.count("upstream_errors")
@@ -254,7 +260,7 @@ class PreconfFollower:
         while True:
             self._gap.clear()
             self._decide(self.machine.tick(time.monotonic()))
-            if self.machine.misses_something:
+            if self.machine.has_gap:
                 await asyncio.sleep(TICK_S)
                 continue
             with contextlib.suppress(TimeoutError):
@@ -277,7 +283,7 @@ class PreconfFollower:
         if seen is None:
             self.peers.avoid(url)
             return
-        self._decide(self.machine.observed(time.monotonic(), url, seen))
+        self._decide(self.machine.on_client_block(time.monotonic(), url, seen))
         self._label(_reference(safe), _reference(finalized))
 
     def _label(self, safe: BlockRef | None, finalized: BlockRef | None) -> None:
@@ -293,8 +299,8 @@ class PreconfFollower:
 
     # Decisions
 
-    def _decide(self, decisions: Sequence[Decision]) -> None:
-        if self.machine.misses_something:
+    def _decide(self, decisions: Sequence[Action]) -> None:
+        if self.machine.has_gap:
             self._gap.set()
         if decisions:
             self._todo.extend(decisions)
@@ -308,41 +314,41 @@ class PreconfFollower:
             if not self._todo:
                 await self._work.wait()
 
-    async def _carry_out_one(self, decision: Decision | _SetHead | _Followed | asyncio.Event) -> None:
+    async def _carry_out_one(self, decision: Action | _SetHead | _Followed | asyncio.Event) -> None:
         match decision:
-            case Execute(arrival):
+            case ExecuteAction(arrival):
                 await self._execute(arrival)
-            case Seal(block, _, index):
+            case SealAction(block, _, index):
                 self.metrics.upstream.observe("flashblocks_in_block", index + 1)
                 await self._set_head(block.hash)
-            case Return(block):
+            case RewindAction(block):
                 self._log.error("a majority went back", block=block.number, hash=block.hash)
                 safe, finalized = (label if label.number < block.number else block for label in self._labels)
                 self._labels = (safe, finalized)
                 await self._set_head(block.hash)
             case _Followed(epoch):
                 self._rewound = max(self._rewound, epoch)
-                self._publish(TakenBack(epoch))
+                self._publish(ChainRewound(epoch))
             case _SetHead(block_hash):
                 await self._set_head(block_hash)
-            case Appended(arrival):
+            case PublishAction(arrival):
                 self._show(arrival)
             case asyncio.Event():
                 decision.set()
-            case Invalidated():
+            case InvalidateAction():
                 self._withdraw(decision)
-            case Dropped(reason, number, index):
+            case ReportDropAction(reason, number, index):
                 self.metrics.upstream.count("unexpected_block_order", reason=reason)
                 if reason not in ("duplicate", "stale_block"):
                     self._log.warning("flashblock dropped", reason=reason, block=number, index=index)
-            case Resend(number, index):
+            case RequestResendAction(number, index):
                 if self._resending is None or self._resending.done():
                     self._resending = self._tasks.begin(self._resend(number, index), "resend")
-            case Backfill():
+            case BackfillAction():
                 if self._backfilling is None or self._backfilling.done():
                     self._backfilling = self._tasks.begin(self._blocks.fetch(decision), "backfill")
 
-    async def _execute(self, arrival: Arrival) -> None:
+    async def _execute(self, arrival: FlashblockEvent) -> None:
         assert arrival.flashblock is not None
         flashblock, before = arrival.flashblock, self._snapshot
         began = time.perf_counter()
@@ -356,7 +362,7 @@ class PreconfFollower:
                 self._follower.apply_steps(flashblock, committed=committed, decoded=decoded, shared_result=found)
             )
             followed = self._follower.followed_block(flashblock.payload_id)
-            if verdict.status not in ("VALID", "DUPLICATE") or followed is None or arrival.whole:
+            if verdict.status not in ("VALID", "DUPLICATE") or followed is None or arrival.is_single_flashblock:
                 return verdict, None
             return verdict, PendingSnapshot(followed, flashblock.index, before)
 
@@ -373,8 +379,8 @@ class PreconfFollower:
             )
         if snapshot is not None:
             self._snapshot = snapshot
-        outcome: Outcome = verdict.status  # type: ignore[assignment]
-        self._decide(self.machine.executed(time.monotonic(), arrival, outcome, verdict.block_hash))
+        outcome: ExecutionStatus = verdict.status  # type: ignore[assignment]
+        self._decide(self.machine.on_executed(time.monotonic(), arrival, outcome, verdict.block_hash))
 
     def _revive(self, block_hash: bytes) -> None:
         """An archive can go back to any block."""
@@ -400,7 +406,7 @@ class PreconfFollower:
             for block in change.added:
                 self.trace.sealed(block.number, block.transaction_hashes(), time.time())
 
-    def _show(self, arrival: Arrival) -> None:
+    def _show(self, arrival: FlashblockEvent) -> None:
         self._trace_shown(arrival)
         snapshot = self._snapshot
         if snapshot is None or (snapshot.payload_id, snapshot.index) != (arrival.payload_id, arrival.index):
@@ -409,14 +415,14 @@ class PreconfFollower:
         self._shown[snapshot.number] = snapshot
         while len(self._shown) > SHOWN_BLOCKS_MAX:
             del self._shown[next(iter(self._shown))]
-        self._publish(FlashblockShown(snapshot))
+        self._publish(FlashblockAppended(snapshot))
 
-    def _trace_shown(self, arrival: Arrival) -> None:
+    def _trace_shown(self, arrival: FlashblockEvent) -> None:
         number, index, hashes = arrival.number, arrival.index, arrival.transactions
         payload_id, now = arrival.payload_id, time.time()
         self.trace.shown(arrival.traceparent, arrival.digest, number, index, payload_id, hashes, now)
 
-    def _withdraw(self, gone: Invalidated) -> None:
+    def _withdraw(self, gone: InvalidateAction) -> None:
         shown = self._shown.pop(gone.number, None)
         if self._snapshot is not None and self._snapshot.number >= gone.number:
             self._snapshot = None
@@ -428,15 +434,15 @@ class PreconfFollower:
         self._log.warning(
             "preconfirmed block replaced",
             block=gone.number,
-            shown=gone.shown_hash,
+            shown=gone.preconfirmed_hash,
             sealed=gone.sealed_hash,
             divergent=gone.divergent,
             reorg=gone.reorg,
             lost=len(gone.lost),
         )
-        self._publish(Withdrawn(gone, shown))
+        self._publish(BlockInvalidated(gone, shown))
 
-    def _publish(self, event: Event) -> None:
+    def _publish(self, event: ChainUpdate) -> None:
         for listener in list(self.listeners):
             listener(event)
 
@@ -464,10 +470,10 @@ class PreconfFollower:
         known = self.chain.block(block.hash)
         assert known is not None
         hashes = tuple(transaction.hash for transaction in known.transactions)
-        fact = CanonicalBlock(block.header.number, block.hash, block.header.parent_hash, hashes)
-        opened = self.machine.open
-        decisions = self.machine.canonical(time.monotonic(), fact)
-        if opened is not None and opened is not self.machine.open and opened.number <= fact.number:
+        fact = CanonicalBlockEvent(block.header.number, block.hash, block.header.parent_hash, hashes)
+        opened = self.machine.open_block
+        decisions = self.machine.on_canonical_block(time.monotonic(), fact)
+        if opened is not None and opened is not self.machine.open_block and opened.number <= fact.number:
             self.metrics.upstream.count("pending_clear_catchup")
         if self.machine.head.hash == block.hash:
             self._todo.append(_SetHead(block.hash))

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram
 
-from flashblocks.rpc_node.snapshot import PendingSnapshot
+from flashblocks.rpc_node.pending_snapshot import PendingSnapshot
 from flashblocks.tracing.upstream_metrics import UpstreamMetrics
 
 PREFIX = "reth_flashblocks_"

@@ -18,10 +18,10 @@ from flashblocks.actors.links.rpc_server import Method
 from flashblocks.actors.rpc_node.follower import PreconfFollower
 from flashblocks.actors.rpc_node.sender import RpcSender
 from flashblocks.execution.chain.block import ChainBlock
-from flashblocks.rpc_node.events import Event, FlashblockShown, HeadChanged, Withdrawn
-from flashblocks.rpc_node.facts import BlockRef
-from flashblocks.rpc_node.sent import SentTransactions
-from flashblocks.rpc_node.snapshots import Snapshot, Snapshots
+from flashblocks.rpc_node.actions import BlockRef
+from flashblocks.rpc_node.chain_updates import BlockInvalidated, ChainUpdate, FlashblockAppended, HeadChanged
+from flashblocks.rpc_node.evm_snapshots import EvmSnapshot, EvmSnapshots
+from flashblocks.rpc_node.sent_transactions import SentTransactions
 from flashblocks.wire.hexadecimal import data, quantity, to_int
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, SERVER_ERROR, RpcError
 
@@ -49,7 +49,7 @@ class RpcRewinding:
         self._genesis = BlockRef(genesis.number, genesis.hash)
         self._conductors = [RpcClient(url, jwt_secret=jwt_secret, timeout_s=ANSWER_S_MAX) for url in conductor_urls]
         self._ingresses = [RpcClient(url, jwt_secret=jwt_secret, timeout_s=ANSWER_S_MAX) for url in ingress_urls]
-        self._snapshots = Snapshots()
+        self._snapshots = EvmSnapshots()
         self._changing = asyncio.Lock()
         self._changed = asyncio.Event()
         follower.listeners.append(self._on_event)
@@ -82,7 +82,7 @@ class RpcRewinding:
             head = self._follower.chain.head
             waiting = (self._sent.get(tx_hash) for tx_hash in self._sent.hashes())
             raws = tuple(transaction.raw for transaction in waiting if transaction is not None)
-            return quantity(self._snapshots.take(Snapshot(BlockRef(head.number, head.hash), raws)))
+            return quantity(self._snapshots.add(EvmSnapshot(BlockRef(head.number, head.hash), raws)))
 
     async def revert(self, name: Any) -> bool:
         """evm_revert: whether there was such a snapshot. The chain, and what waits, are as they were then."""
@@ -92,8 +92,8 @@ class RpcRewinding:
             if snapshot is None:
                 return False
             await self._go_back(snapshot.block, f"evm_revert to snapshot {quantity(number)}")
-            self._snapshots.used(number)
-            for raw in snapshot.waiting:
+            self._snapshots.discard_from(number)
+            for raw in snapshot.queued:
                 try:
                     await self._sender.send(data(raw))
                 except RpcError:
@@ -118,7 +118,7 @@ class RpcRewinding:
             async with asyncio.timeout(EVERYBODY_S_MAX):
                 await self._followed_by_everybody(epoch, block.number + 1)
         for tx_hash in self._sent.hashes():
-            self._sent.forget(tx_hash)
+            self._sent.discard(tx_hash)
 
     async def _empty(self, ingress: RpcClient) -> None:
         """What is on its way to a pool must not arrive there after the rewind. It answers when every pool has."""
@@ -175,8 +175,8 @@ class RpcRewinding:
         except TimeoutError:
             raise RpcError(SERVER_ERROR, "the chain does not go on; see: flashblocks status") from None
 
-    def _on_event(self, event: Event) -> None:
-        if isinstance(event, FlashblockShown | HeadChanged | Withdrawn):
+    def _on_event(self, event: ChainUpdate) -> None:
+        if isinstance(event, FlashblockAppended | HeadChanged | BlockInvalidated):
             self._changed.set()
 
 

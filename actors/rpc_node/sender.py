@@ -24,8 +24,8 @@ from flashblocks.execution.pool.load_shedding import BUSY_MESSAGE, LoadShedder
 from flashblocks.execution.pool.validation import decode_for_pool
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.execution.rpc.serialization import receipt_json
-from flashblocks.rpc_node.events import Event, FlashblockShown, HeadChanged, TransactionSent
-from flashblocks.rpc_node.sent import SentTransactions
+from flashblocks.rpc_node.chain_updates import ChainUpdate, FlashblockAppended, HeadChanged, TransactionAccepted
+from flashblocks.rpc_node.sent_transactions import SentTransactions
 from flashblocks.tracing.context import transaction_root
 from flashblocks.tracing.sending import SendTrace
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int
@@ -64,7 +64,7 @@ class RpcSender:
         sent: SentTransactions,
         ingress_urls: Sequence[str],
         peers: ExecutionPeers,
-        publish: Callable[[Event], None],
+        publish: Callable[[ChainUpdate], None],
         trace: SendTrace,
         log: Any,
         *,
@@ -134,7 +134,7 @@ class RpcSender:
             if place is None:
                 await asyncio.wait((included,), timeout=timeout_s)
                 place = self._view.tell(transaction.hash)
-        if place is None and (why := self._sent.why_gone(transaction.hash)) is not None:
+        if place is None and (why := self._sent.drop_reason(transaction.hash)) is not None:
             raise RpcError(SYNC_NOT_READY, f"The transaction was given up: {why}", data(transaction.hash))
         if place is None:
             text = f"The transaction was added to the mempool but wasn't processed in {timeout_s:g}s."
@@ -201,7 +201,7 @@ class RpcSender:
     # Sending
 
     async def _send(self, transaction: Transaction, raw: str) -> Transaction:
-        self._sent.sending(transaction.hash)
+        self._sent.clear_drop_reason(transaction.hash)
         if not self._view.has(transaction):
             began, caller = time.time(), CALLER.get().traceparent
             # Its flashblock may be shown before the ingress has answered: the trace begins first.
@@ -211,9 +211,9 @@ class RpcSender:
             except RpcError as error:
                 self._trace.refused(transaction.hash, began, time.time(), caller, error.message)
                 raise
-        if self._sent.why_gone(transaction.hash) is None:
+        if self._sent.drop_reason(transaction.hash) is None:
             self._sent.add(transaction, time.monotonic())
-        self._publish(TransactionSent(transaction))
+        self._publish(TransactionAccepted(transaction))
         return transaction
 
     async def _hand_on_in_time(self, transaction: Transaction, raw: str) -> None:
@@ -360,17 +360,17 @@ class RpcSender:
             if not waiting:
                 del self._waiting[tx_hash]
 
-    def _on_event(self, event: Event) -> None:
+    def _on_event(self, event: ChainUpdate) -> None:
         if isinstance(event, HeadChanged):
             for block in event.added:
-                self._sent.sealed(block.transactions)
+                self._sent.on_sealed(block.transactions)
                 self._wake(tx.hash for tx in block.transactions)
-        elif isinstance(event, FlashblockShown):
-            self._wake(tx.hash for tx in event.snapshot.transactions[event.snapshot.first_new :])
+        elif isinstance(event, FlashblockAppended):
+            self._wake(tx.hash for tx in event.snapshot.transactions[event.snapshot.first_new_position :])
 
     def _gone(self, tx_hash: bytes, why: str) -> None:
         """An ingress has given it up: who waits for it is answered, and its nonce is free."""
-        if self._sent.gone(tx_hash, why):
+        if self._sent.on_dropped(tx_hash, why):
             self._trace.gone(tx_hash, time.time(), why)
         self._wake([tx_hash])
 

@@ -18,9 +18,9 @@ from flashblocks.actors.links.reading import bounded
 from flashblocks.actors.links.rpc_server import Method
 from flashblocks.actors.links.session import RpcSession
 from flashblocks.execution.rpc.arguments import PENDING, parse_log_filter
-from flashblocks.rpc_node.events import Event
-from flashblocks.rpc_node.filters import Filters, block_hashes
-from flashblocks.rpc_node.subscriptions import Emit, FirstSeen, Subscription, subscription
+from flashblocks.rpc_node.chain_updates import ChainUpdate
+from flashblocks.rpc_node.filters import FilterRegistry, emit_block_hashes
+from flashblocks.rpc_node.subscriptions import Emitter, FirstSeenTracker, Subscription, parse_subscription
 from flashblocks.wire.hexadecimal import quantity
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, RpcError
 
@@ -56,11 +56,11 @@ class RpcSubscriber:
         trusted_proxies: Container[str] = (),
     ) -> None:
         self._reads, self._all_told, self._trusted_proxies = reads, all_told, trusted_proxies
-        self._filters = Filters(_new_id)
+        self._filters = FilterRegistry(_new_id)
         self._sessions: dict[RpcSession, _Subscribed] = {}
         self._wanted: dict[Subscription, dict[str, RpcSession]] = {}  # who wants it, by their subscription's id
         self._held, self._counts = Held(SUBSCRIPTIONS_BYTES_MAX), Counter[str]()
-        self._first_seen = FirstSeen()
+        self._first_seen = FirstSeenTracker()
         gauge = Gauge("flashblocks_rpc_subscriptions", "Open subscriptions", registry=registry)
         gauge.set_function(self._counts.total)
 
@@ -83,7 +83,7 @@ class RpcSubscriber:
 
     async def subscribe(self, session: RpcSession, kind: Any, parameter: Any = None) -> str:
         """eth_subscribe: the subscription's id."""
-        wanted = subscription(kind, parameter)
+        wanted = parse_subscription(kind, parameter)
         size_bytes = SUBSCRIPTION_BYTES + len(bounded(parameter, "filter", PARAMETER_BYTES_MAX))
         mine = self._sessions.get(session)
         if mine is None:
@@ -123,15 +123,15 @@ class RpcSubscriber:
             del self._counts[mine.holding.address]
         return size_bytes
 
-    def event(self, event: Event) -> None:
+    def event(self, event: ChainUpdate) -> None:
         """Tell everybody who wants to know."""
-        fresh = self._first_seen.of(event)
+        fresh = self._first_seen.extract_new(event)
         if fresh is not None:
             self._tell(fresh)
         self._tell(event)
 
-    def _tell(self, event: Event) -> None:
-        self._filters.event(event)
+    def _tell(self, event: ChainUpdate) -> None:
+        self._filters.on_update(event)
         for wanted, subscribers in list(self._wanted.items()):
             for result in [orjson.dumps(result) for result in wanted(event)]:
                 for name, session in list(subscribers.items()):
@@ -143,17 +143,17 @@ class RpcSubscriber:
         """eth_newFilter: logs of sealed blocks as they come; of flashblocks where the range reaches into `pending`."""
         bounded(criteria, "filter", PARAMETER_BYTES_MAX)
         kind = "pendingLogs" if parse_log_filter(criteria).to_block == PENDING else "logs"
-        return self._install(subscription(kind, criteria), {} if criteria is None else criteria)
+        return self._install(parse_subscription(kind, criteria), {} if criteria is None else criteria)
 
     async def new_block_filter(self) -> str:
         """eth_newBlockFilter."""
-        return self._install(block_hashes)
+        return self._install(emit_block_hashes)
 
     async def new_pending_filter(self, full: bool = False) -> str:
         """eth_newPendingTransactionFilter."""
-        return self._install(subscription("newPendingTransactions", full))
+        return self._install(parse_subscription("newPendingTransactions", full))
 
-    def _install(self, emit: Emit, criteria: Any = None) -> str:
+    def _install(self, emit: Emitter, criteria: Any = None) -> str:
         return self._filters.install(emit, time.monotonic(), self._client(), criteria)
 
     def _client(self) -> str:
@@ -161,14 +161,14 @@ class RpcSubscriber:
 
     async def filter_changes(self, name: Any) -> list[Any]:
         """eth_getFilterChanges. Who has a receipt finds its logs and its block here, when that is sealed."""
-        if self._filters.is_of_blocks(name):
+        if self._filters.follows_sealed_blocks(name):
             await self._reads.block_number()
         await self._all_told()  # a block can be read a moment before its events come
-        return self._filters.changes(name, time.monotonic())
+        return self._filters.poll(name, time.monotonic())
 
     async def filter_logs(self, name: Any) -> list[Any]:
         """eth_getFilterLogs."""
-        return await self._reads.logs(self._filters.criteria_of(name))
+        return await self._reads.logs(self._filters.get_criteria(name))
 
     async def uninstall_filter(self, name: Any) -> bool:
         """eth_uninstallFilter."""

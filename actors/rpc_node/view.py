@@ -17,9 +17,18 @@ from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.execution.rpc.arguments import BlockId
 from flashblocks.execution.rpc.serialization import RpcBlock
 from flashblocks.execution.state.world import WorldState
-from flashblocks.rpc_node.events import Event, HeadChanged, TakenBack
-from flashblocks.rpc_node.names import Answer, Open, Place, Sealed, Told, Unsealed, block_of, state_of
-from flashblocks.rpc_node.snapshot import PendingSnapshot
+from flashblocks.rpc_node.block_resolution import (
+    BlockPrefix,
+    ReceiptWatermarks,
+    Resolution,
+    UseOpenBlock,
+    UseSealedBlock,
+    WaitForSeal,
+    resolve_block,
+    resolve_state,
+)
+from flashblocks.rpc_node.chain_updates import ChainRewound, ChainUpdate, HeadChanged
+from flashblocks.rpc_node.pending_snapshot import PendingSnapshot
 from flashblocks.wire.jsonrpc import REQUEST_TIMED_OUT, RpcError
 
 SEALED_S_MAX = 8.0
@@ -27,7 +36,7 @@ SEALED_S_MAX = 8.0
 SEALED_BLOCKS_MAX = 4  # where blocks take longer
 SEALED_S_LIMIT = 60.0  # the first block after an old genesis seems to take years
 
-Rule = Callable[[BlockId, int, Place | None, Place | None], Answer]
+Rule = Callable[[BlockId, int, BlockPrefix | None, BlockPrefix | None], Resolution]
 
 
 class PreconfView(ChainView):
@@ -42,17 +51,17 @@ class PreconfView(ChainView):
     ) -> None:
         super().__init__(follower.chain, past, seen)
         self._follower, self._trusted_proxies = follower, trusted_proxies
-        self._told = Told()
+        self._told = ReceiptWatermarks()
         self._changed: asyncio.Future[None] | None = None
         follower.listeners.append(self._on_event)
 
     async def find(self, name: BlockId) -> RpcBlock | None:
         """The block of this name, when it is sealed if that is what the caller's receipts ask for."""
-        return await self._answer(name, block_of)
+        return await self._answer(name, resolve_block)
 
     async def find_state(self, name: BlockId) -> RpcBlock | None:
         """The block whose state is the one of this name."""
-        return await self._answer(name, state_of)
+        return await self._answer(name, resolve_state)
 
     def transaction(self, tx_hash: bytes) -> tuple[RpcBlock, int] | None:
         """Where a transaction is: the sealed block first, then the open one."""
@@ -75,7 +84,7 @@ class PreconfView(ChainView):
         """The same, for an answer to the caller: nothing that it asks next is older."""
         place = self.transaction(tx_hash)
         if place is not None and isinstance(place[0], PendingSnapshot):
-            self._told.tell(self._client(), Place(place[0].number, place[1] + 1))
+            self._told.advance(self._client(), BlockPrefix(place[0].number, place[1] + 1))
         return place
 
     async def _answer(self, name: BlockId, rule: Rule) -> RpcBlock | None:
@@ -86,13 +95,13 @@ class PreconfView(ChainView):
         while True:
             head = self.chain.head
             shown = self._follower.pending_on(head)
-            place = None if shown is None else Place(shown.number, len(shown.transactions))
-            match rule(name, head.number, place, self._told.of(client)):
-                case Sealed(number):
+            place = None if shown is None else BlockPrefix(shown.number, len(shown.transactions))
+            match rule(name, head.number, place, self._told.get(client)):
+                case UseSealedBlock(number):
                     return head if number == head.number else self.chain.by_number(number)
-                case Open():
+                case UseOpenBlock():
                     return shown
-                case Unsealed(number):
+                case WaitForSeal(number):
                     block_s = 0 if shown is None else shown.header.timestamp - head.header.timestamp
                     seconds = min(max(SEALED_S_MAX, SEALED_BLOCKS_MAX * block_s), SEALED_S_LIMIT)
                     await self._change(began + seconds - loop.time(), number)
@@ -108,12 +117,12 @@ class PreconfView(ChainView):
             text = f"block {number}, of which you have a receipt, is not sealed yet: no leader goes on with it"
             raise RpcError(REQUEST_TIMED_OUT, text)
 
-    def _on_event(self, event: Event) -> None:
-        if not isinstance(event, HeadChanged | TakenBack):
+    def _on_event(self, event: ChainUpdate) -> None:
+        if not isinstance(event, HeadChanged | ChainRewound):
             return
-        if isinstance(event, TakenBack) or event.removed:
-            self._told.taken_back()
-        self._told.sealed(self.chain.head.number)
+        if isinstance(event, ChainRewound) or event.removed:
+            self._told.clear()
+        self._told.on_sealed(self.chain.head.number)
         if self._changed is not None:
             self._changed.set_result(None)
             self._changed = None

@@ -14,12 +14,20 @@ from flashblocks.chaos.simulation.blocks import Block, opened, sender_and_nonce,
 from flashblocks.chaos.simulation.execution import ChainDisk, Client
 from flashblocks.chaos.simulation.kernel import Process
 from flashblocks.chaos.simulation.network import Link, Network
-from flashblocks.rpc_node.facts import Appended as Shown
-from flashblocks.rpc_node.facts import Backfill, BlockRef, CanonicalBlock, Execute, Resend, Return, Seal
-from flashblocks.rpc_node.facts import Decision as PendingDecision
-from flashblocks.rpc_node.facts import Invalidated as Withdrawn
-from flashblocks.rpc_node.intake import arrival_of
-from flashblocks.rpc_node.pending import PendingMachine
+from flashblocks.rpc_node.actions import Action as PendingDecision
+from flashblocks.rpc_node.actions import (
+    BackfillAction,
+    BlockRef,
+    CanonicalBlockEvent,
+    ExecuteAction,
+    RequestResendAction,
+    RewindAction,
+    SealAction,
+)
+from flashblocks.rpc_node.actions import InvalidateAction as Withdrawn
+from flashblocks.rpc_node.actions import PublishAction as Shown
+from flashblocks.rpc_node.decoding import event_from_frame
+from flashblocks.rpc_node.pending import PendingStateMachine
 from flashblocks.wire.frames import AnnounceGapFrame, FlashblockFrame, RewindFrame
 from flashblocks.wire.hexadecimal import data
 
@@ -116,7 +124,7 @@ class RpcNode:
         self.network, self.process = network, process
         self.chain = Client(network, process, disk, clients)
         head = self.chain.head
-        self.machine = PendingMachine(BlockRef(head.number, head.hash))
+        self.machine = PendingStateMachine(BlockRef(head.number, head.hash))
         self._proxies, self._clients, self._record = proxies, clients, record
         self._resending: Link | None = None
         self._backfilling = False
@@ -126,7 +134,7 @@ class RpcNode:
     def start(self) -> None:
         """Subscribe and look around."""
         for slot in self._proxies:
-            Link(self.network, self.process, slot, self._on_frame, start=self.machine.wanted)
+            Link(self.network, self.process, slot, self._on_frame, start=self.machine.next_position)
         self.process.every(TICK_S, self._tick)
         self.process.every(CONFIRM_S, self._confirm)
         self.process.every(READ_S, self._read)
@@ -150,26 +158,28 @@ class RpcNode:
     def _on_frame(self, frame: FlashblockFrame | AnnounceGapFrame | RewindFrame) -> None:
         now = self.process.clock.now
         if isinstance(frame, RewindFrame):
-            self._decide(self.machine.rewound(now, frame))
+            self._decide(self.machine.on_rewind(now, frame))
             return
         if isinstance(frame, AnnounceGapFrame):
-            self._decide(self.machine.gap_announced(now, frame.number, frame.index_from))
-        elif not self.machine.has(frame.number, frame.index, frame.digest) or frame.epoch > self.machine.epoch:
-            self._decide(self.machine.streamed(now, arrival_of(frame)))
+            self._decide(self.machine.on_gap_announced(now, frame.number, frame.index_from))
+        elif (
+            not self.machine.has_flashblock(frame.number, frame.index, frame.digest) or frame.epoch > self.machine.epoch
+        ):
+            self._decide(self.machine.on_flashblock(now, event_from_frame(frame)))
 
     def _decide(self, decisions: list[PendingDecision]) -> None:
         now = self.process.clock.now
         for decision in decisions:
             match decision:
-                case Execute(arrival):
+                case ExecuteAction(arrival):
                     assert arrival.flashblock is not None
                     status = self.chain.apply(arrival.flashblock, committed=arrival.epoch > 0)[0]
-                    outcome = self.machine.executed(now, arrival, status.value)  # type: ignore[arg-type]
+                    outcome = self.machine.on_executed(now, arrival, status.value)  # type: ignore[arg-type]
                     self._decide(outcome)
-                case Seal(block, _, _):
+                case SealAction(block, _, _):
                     if self.chain.settle(block.hash):
                         self.chain.set_head(block.hash)
-                case Return(block):
+                case RewindAction(block):
                     self.chain.set_head(block.hash)
                 case Withdrawn(number=number, lost=lost):
                     self._shown = None
@@ -178,9 +188,9 @@ class RpcNode:
                     self._shown = (arrival.payload_id, arrival.index)
                     for raw in arrival.flashblock.diff.transactions if arrival.flashblock is not None else ():
                         self._record(Preconfirmed(now, data(transaction_hash(raw)), arrival.number))
-                case Resend(number, index):
+                case RequestResendAction(number, index):
                     self._resend(number, index)
-                case Backfill():
+                case BackfillAction():
                     if not self._backfilling:
                         self._backfilling = True
                         self.process.spawn(self._backfill(decision))
@@ -200,7 +210,7 @@ class RpcNode:
             self._resending.close()
             self._resending = None
 
-    async def _backfill(self, wanted: Backfill) -> None:
+    async def _backfill(self, wanted: BackfillAction) -> None:
         try:
             first = int(self.process.clock.draw() * len(self._clients))
             for offset in range(BACKFILL_TRIES_MAX):
@@ -213,7 +223,7 @@ class RpcNode:
         finally:
             self._backfilling = False
 
-    async def _backfill_from(self, client: str, wanted: Backfill) -> bool:
+    async def _backfill_from(self, client: str, wanted: BackfillAction) -> bool:
         last = wanted.last
         if last is None:
             last = (await self._call(client, "latest")).number
@@ -235,8 +245,8 @@ class RpcNode:
             if each.envelope is None or self.chain.take(each.envelope) != "VALID":
                 return False
             hashes = tuple(transaction_hash(raw) for raw in each.transactions)
-            fact = CanonicalBlock(each.number, each.hash, each.parent_hash, hashes)
-            decisions = self.machine.canonical(self.process.clock.now, fact)
+            fact = CanonicalBlockEvent(each.number, each.hash, each.parent_hash, hashes)
+            decisions = self.machine.on_canonical_block(self.process.clock.now, fact)
             if self.machine.head.hash == each.hash:
                 self.chain.set_head(each.hash)
             self._decide(decisions)
@@ -257,7 +267,7 @@ class RpcNode:
         except (RpcRefused, RpcUnknown):
             return
         now = self.process.clock.now
-        self._decide(self.machine.observed(now, client, BlockRef(block.number, block.hash)))
+        self._decide(self.machine.on_client_block(now, client, BlockRef(block.number, block.hash)))
 
     def check(self) -> None:
         """The machine's invariants."""

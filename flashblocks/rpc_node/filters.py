@@ -6,8 +6,8 @@ from typing import Any
 
 import orjson
 
-from flashblocks.rpc_node.events import Event, HeadChanged
-from flashblocks.rpc_node.subscriptions import Emit, Subscription
+from flashblocks.rpc_node.chain_updates import ChainUpdate, HeadChanged
+from flashblocks.rpc_node.subscriptions import Emitter, Subscription
 from flashblocks.wire.hexadecimal import data, quantity
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 
@@ -15,14 +15,14 @@ FILTERS_MAX = 1_000
 CHANGES_MAX = 10_000  # per filter
 CHANGES_BYTES_MAX = 128 * 1024 * 1024  # of all filters
 IDLE_S_MAX = 300.0
-NOT_FOUND = "filter not found"
+FILTER_NOT_FOUND = "filter not found"
 
 
 class _Filter:
-    __slots__ = ("asked_at", "changes", "criteria", "emit", "owner", "size_bytes")
+    __slots__ = ("changes", "criteria", "emit", "owner", "polled_at", "size_bytes")
 
-    def __init__(self, emit: Emit, owner: str, criteria: Any, now: float) -> None:
-        self.emit, self.owner, self.criteria, self.asked_at = emit, owner, criteria, now
+    def __init__(self, emit: Emitter, owner: str, criteria: Any, now: float) -> None:
+        self.emit, self.owner, self.criteria, self.polled_at = emit, owner, criteria, now
         self.changes: deque[bytes] = deque()  # as JSON
         self.size_bytes = 0
 
@@ -33,14 +33,14 @@ class _Filter:
             if len(self.changes) > CHANGES_MAX:
                 self.size_bytes -= len(self.changes.popleft())
 
-    def take(self) -> list[Any]:
-        taken = [orjson.loads(change) for change in self.changes]
+    def drain(self) -> list[Any]:
+        changes = [orjson.loads(change) for change in self.changes]
         self.changes.clear()
         self.size_bytes = 0
-        return taken
+        return changes
 
 
-class Filters:
+class FilterRegistry:
     """Installed filters by id. One that nobody polls for five minutes is dropped.
 
     Whoever has the most makes room: the owner of most filters for another one, with the one that was not polled for
@@ -53,66 +53,66 @@ class Filters:
         self._new_id = new_id
         self._filters: dict[str, _Filter] = {}
 
-    def install(self, emit: Emit, now: float, owner: str = "", criteria: Any = None) -> str:
+    def install(self, emit: Emitter, now: float, owner: str = "", criteria: Any = None) -> str:
         """A new filter's id. `criteria`, of one of logs, come back from `criteria_of`."""
         self._drop_idle(now)
         if len(self._filters) >= FILTERS_MAX:
-            ((most, _),) = Counter(each.owner for each in self._filters.values()).most_common(1)
-            theirs = [name for name, each in self._filters.items() if each.owner == most]
-            del self._filters[min(theirs, key=lambda name: self._filters[name].asked_at)]
+            ((top_owner, _),) = Counter(each.owner for each in self._filters.values()).most_common(1)
+            owned = [filter_id for filter_id, each in self._filters.items() if each.owner == top_owner]
+            del self._filters[min(owned, key=lambda filter_id: self._filters[filter_id].polled_at)]
         # One object for all that are equal: at an event it is found by identity, not by comparing a thousand addresses.
         emit = next((each.emit for each in self._filters.values() if each.emit == emit), emit)
-        name = quantity(self._new_id())
-        self._filters[name] = _Filter(emit, owner, criteria, now)
-        return name
+        filter_id = quantity(self._new_id())
+        self._filters[filter_id] = _Filter(emit, owner, criteria, now)
+        return filter_id
 
-    def uninstall(self, name: Any) -> bool:
+    def uninstall(self, filter_id: Any) -> bool:
         """Whether there was one."""
-        return self._filters.pop(name, None) is not None if isinstance(name, str) else False
+        return self._filters.pop(filter_id, None) is not None if isinstance(filter_id, str) else False
 
-    def event(self, event: Event) -> None:
+    def on_update(self, update: ChainUpdate) -> None:
         """Something happened: every filter collects what it wants of it."""
-        made: dict[Emit, list[bytes]] = {}
+        emitted: dict[Emitter, list[bytes]] = {}
         for each in self._filters.values():
-            if each.emit not in made:
-                made[each.emit] = [orjson.dumps(change) for change in each.emit(event)]
-            each.collect(made[each.emit])
+            if each.emit not in emitted:
+                emitted[each.emit] = [orjson.dumps(change) for change in each.emit(update)]
+            each.collect(emitted[each.emit])
         while sum(each.size_bytes for each in self._filters.values()) > CHANGES_BYTES_MAX:
-            del self._filters[max(self._filters, key=lambda name: self._filters[name].size_bytes)]
+            del self._filters[max(self._filters, key=lambda filter_id: self._filters[filter_id].size_bytes)]
 
-    def changes(self, name: Any, now: float) -> list[Any]:
+    def poll(self, filter_id: Any, now: float) -> list[Any]:
         """What came since the last call; raises RpcError for a filter that is not there."""
         self._drop_idle(now)
-        found = self._find(name)
-        found.asked_at = now
-        return found.take()
+        found = self._find(filter_id)
+        found.polled_at = now
+        return found.drain()
 
-    def criteria_of(self, name: Any) -> Any:
+    def get_criteria(self, filter_id: Any) -> Any:
         """What a filter of logs was installed with; raises RpcError, for one of something else too."""
-        criteria = self._find(name).criteria
+        criteria = self._find(filter_id).criteria
         if criteria is None:
-            raise RpcError(SERVER_ERROR, NOT_FOUND)
+            raise RpcError(SERVER_ERROR, FILTER_NOT_FOUND)
         return criteria
 
-    def is_of_blocks(self, name: Any) -> bool:
+    def follows_sealed_blocks(self, filter_id: Any) -> bool:
         """Whether it collects what sealed blocks bring; raises RpcError for a filter that is not there."""
-        emit = self._find(name).emit
-        return emit is block_hashes or (isinstance(emit, Subscription) and emit.kind == "logs")
+        emit = self._find(filter_id).emit
+        return emit is emit_block_hashes or (isinstance(emit, Subscription) and emit.kind == "logs")
 
     def __len__(self) -> int:
         return len(self._filters)
 
-    def _find(self, name: Any) -> _Filter:
-        found = self._filters.get(name) if isinstance(name, str) else None
+    def _find(self, filter_id: Any) -> _Filter:
+        found = self._filters.get(filter_id) if isinstance(filter_id, str) else None
         if found is None:
-            raise RpcError(SERVER_ERROR, NOT_FOUND)
+            raise RpcError(SERVER_ERROR, FILTER_NOT_FOUND)
         return found
 
     def _drop_idle(self, now: float) -> None:
-        for name in [name for name, each in self._filters.items() if each.asked_at < now - IDLE_S_MAX]:
-            del self._filters[name]
+        for filter_id in [filter_id for filter_id, each in self._filters.items() if each.polled_at < now - IDLE_S_MAX]:
+            del self._filters[filter_id]
 
 
-def block_hashes(event: Event) -> list[Any]:
+def emit_block_hashes(update: ChainUpdate) -> list[Any]:
     """What a block filter collects: hashes of new heads."""
-    return [data(block.hash) for block in event.added] if isinstance(event, HeadChanged) else []
+    return [data(block.hash) for block in update.added] if isinstance(update, HeadChanged) else []

@@ -57,7 +57,7 @@ SLOW_BLOCK_TIME_MS = 2_000
 INSUFFICIENT_FUNDS, INTRINSIC_GAS, BLOCK_GAS_LIMIT = -38014, -38013, -38015
 NUMBERS_NOT_ASCENDING, TIMES_NOT_ASCENDING, TOO_MANY = -38020, -38021, -38026
 VM_ERROR = -32015
-INVALID_CALLS = {  # the codes of execution-apis for what a call with `validation` may lack, by the texts of the rules
+VALIDATION_ERROR_CODES = {  # the codes of execution-apis for what a call with `validation` may lack, by the texts of the rules
     "nonce too low": -38010,
     "nonce too high": -38011,
     "max fee per gas less than block base fee": -38012,
@@ -82,8 +82,8 @@ class SimulatedCall(msgspec.Struct, frozen=True):
 class SimulatedBlock(msgspec.Struct, frozen=True):
     """One block to simulate: what differs from the rules of its parent, and its calls."""
 
-    pretended: BlockOverride
-    accounts: dict[bytes, AccountOverride]
+    block_override: BlockOverride
+    state_overrides: dict[bytes, AccountOverride]
     calls: tuple[SimulatedCall, ...]
 
 
@@ -96,18 +96,18 @@ class Simulation(msgspec.Struct, frozen=True):
     trace_transfers: bool = False
 
 
-def read_simulation(obj: Any) -> Simulation:
+def parse_simulation(obj: Any) -> Simulation:
     """Read the first parameter; raises WireError or RpcError."""
     if not isinstance(obj, dict) or not isinstance(obj.get("blockStateCalls"), list) or not obj["blockStateCalls"]:
         raise RpcError(INVALID_PARAMS, "empty input")
-    blocks = tuple(_read_block(each) for each in obj["blockStateCalls"])
+    blocks = tuple(_parse_block(each) for each in obj["blockStateCalls"])
     if len(blocks) > BLOCKS_MAX or sum(len(block.calls) for block in blocks) > CALLS_MAX:
         raise RpcError(TOO_MANY, "too many blocks or calls")
     flags = (bool(obj.get(name)) for name in ("returnFullTransactions", "validation", "traceTransfers"))
     return Simulation(blocks, *flags)
 
 
-def _read_block(obj: Any) -> SimulatedBlock:
+def _parse_block(obj: Any) -> SimulatedBlock:
     if not isinstance(obj, dict):
         raise WireError("blockStateCalls: expected objects")
     calls = obj.get("calls") or []
@@ -116,11 +116,11 @@ def _read_block(obj: Any) -> SimulatedBlock:
     return SimulatedBlock(
         parse_block_override(obj.get("blockOverrides")),
         parse_state_overrides(obj.get("stateOverrides")) or {},
-        tuple(_read_call(call) for call in calls),
+        tuple(_parse_call(call) for call in calls),
     )
 
 
-def _read_call(obj: Any) -> SimulatedCall:
+def _parse_call(obj: Any) -> SimulatedCall:
     arguments = parse_call_arguments(obj)
     max_fee = arguments.pop("gas_price", 0)
     max_tip = arguments.pop("tip", max_fee)
@@ -144,53 +144,55 @@ def simulate(
     All calls together may use `gas_max`; OutOfTime is raised when `clock` says `deadline`.
     """
     known: dict[int, bytes] = {base.number: base.hash}
-    answers: list[dict[str, Any]] = []
+    blocks_json: list[dict[str, Any]] = []
     parent, gas_left = base, gas_max
     part_ms = state.storage(PREDEPLOY, 0) if spec.is_denim(base.timestamp) else 0
-    for block in _without_holes(base.number, simulation.blocks):
-        time_ms = _time_ms_after(spec, 1000 * parent.timestamp + part_ms, block.pretended.header.get("timestamp"))
+    for block in _fill_number_gaps(base.number, simulation.blocks):
+        time_ms = _next_block_time_ms(
+            spec, 1000 * parent.timestamp + part_ms, block.block_override.header.get("timestamp")
+        )
         seconds, part_ms = divmod(time_ms, 1000)
-        changed = {**block.pretended.header, "timestamp": seconds}
-        header = _header_after(parent, changed, spec, simulation.validation)
+        changed = {**block.block_override.header, "timestamp": seconds}
+        header = _next_header(parent, changed, spec, simulation.validation)
         working = BlockState(state, Environment.from_header(spec, header, lambda n: known.get(n) or block_hashes(n)))
         working.deadline, working.clock = deadline, clock
-        if block.pretended.blob_base_fee is not None:
-            working.blob_base_fee = block.pretended.blob_base_fee
+        if block.block_override.blob_base_fee is not None:
+            working.blob_base_fee = block.block_override.blob_base_fee
         run_system_calls(working, header.parent_hash, header.parent_beacon_root)
         if spec.is_denim(base.timestamp):  # as the deposit would that each of these blocks has
             working.overwrite_storage(PREDEPLOY, 0, part_ms)
         try:
-            apply_overrides(working, block.accounts)
+            apply_overrides(working, block.state_overrides)
         except InvalidTransaction as error:
             raise RpcError(SERVER_ERROR, str(error)) from None
         working.logs_transfers = simulation.trace_transfers
-        ran = _run_calls(spec, working, header, block.calls, gas_left, simulation.validation)
+        results = _run_calls(spec, working, header, block.calls, gas_left, simulation.validation)
         state = working.world_state()
-        transactions, receipts = [tx for tx, _, _ in ran], [receipt for _, receipt, _ in ran]
-        header = _sealed(header, state, transactions, receipts)
+        transactions, receipts = [tx for tx, _, _ in results], [receipt for _, receipt, _ in results]
+        header = _finalize_header(header, state, transactions, receipts)
         gas_left -= header.gas_used
         known[header.number] = header.hash
-        shown_ms = time_ms if spec.is_denim(seconds) else None
-        answers.append(_answer(header, ran, simulation.full_transactions, shown_ms))
+        reported_ms = time_ms if spec.is_denim(seconds) else None
+        blocks_json.append(_block_result_json(header, results, simulation.full_transactions, reported_ms))
         parent = header
-    return answers
+    return blocks_json
 
 
-def _without_holes(number: int, blocks: Sequence[SimulatedBlock]) -> list[SimulatedBlock]:
+def _fill_number_gaps(number: int, blocks: Sequence[SimulatedBlock]) -> list[SimulatedBlock]:
     """The blocks after `number`, with empty ones before each whose own number leaves some out."""
-    whole: list[SimulatedBlock] = []
+    filled: list[SimulatedBlock] = []
     for block in blocks:
-        wanted = block.pretended.header.get("number", number + 1)
+        wanted = block.block_override.header.get("number", number + 1)
         if wanted <= number:
             raise RpcError(NUMBERS_NOT_ASCENDING, f"block numbers must be in order: {wanted} <= {number}")
-        if len(whole) + wanted - number > BLOCKS_MAX:
+        if len(filled) + wanted - number > BLOCKS_MAX:
             raise RpcError(TOO_MANY, "too many blocks")
-        whole += [SimulatedBlock(BlockOverride({}), {}, ())] * (wanted - number - 1) + [block]
+        filled += [SimulatedBlock(BlockOverride({}), {}, ())] * (wanted - number - 1) + [block]
         number = wanted
-    return whole
+    return filled
 
 
-def _time_ms_after(spec: ChainSpec, before_ms: int, wanted_s: int | None) -> int:
+def _next_block_time_ms(spec: ChainSpec, before_ms: int, wanted_s: int | None) -> int:
     """When the next block is: as the chain's blocks follow one another, or in the second that is asked for."""
     before_s = before_ms // 1000
     if wanted_s is None:
@@ -200,7 +202,7 @@ def _time_ms_after(spec: ChainSpec, before_ms: int, wanted_s: int | None) -> int
     return max(1000 * wanted_s, min(before_ms + BLOCK_TIME_MS, 1000 * wanted_s + 1000 - BLOCK_TIME_MS))
 
 
-def _header_after(parent: Header, changed: dict[str, Any], spec: ChainSpec, validation: bool) -> Header:
+def _next_header(parent: Header, changed: dict[str, Any], spec: ChainSpec, validation: bool) -> Header:
     fields: dict[str, Any] = {
         "number": parent.number + 1,
         "base_fee_per_gas": next_base_fee(spec, parent) if validation else 0,
@@ -217,7 +219,7 @@ def _header_after(parent: Header, changed: dict[str, Any], spec: ChainSpec, vali
     )
 
 
-Ran = list[tuple[Transaction, Receipt, TransactionOutcome]]
+CallResults = list[tuple[Transaction, Receipt, TransactionOutcome]]
 
 
 def _run_calls(
@@ -227,35 +229,37 @@ def _run_calls(
     calls: Sequence[SimulatedCall],
     gas_left: int,
     validation: bool,
-) -> Ran:
-    ran: Ran = []
+) -> CallResults:
+    results: CallResults = []
     used = 0
     warm = precompile_addresses(working.environment.rules) | {header.fee_recipient}
     for call in calls:
-        room = min(header.gas_limit, gas_left) - used
-        gas = call.arguments.get("gas", room)
+        gas_available = min(header.gas_limit, gas_left) - used
+        gas = call.arguments.get("gas", gas_available)
         if gas > header.gas_limit - used:
             raise RpcError(BLOCK_GAS_LIMIT, f"block gas limit reached: {gas} > {header.gas_limit - used}")
-        tx = _transaction(spec, working, call, min(gas, room))
-        outcome = _run_valid(working, warm, tx, room) if validation else _run_unpaid(working, warm, tx)
+        tx = _call_as_transaction(spec, working, call, min(gas, gas_available))
+        outcome = _run_validated(working, warm, tx, gas_available) if validation else _run_unpaid(working, warm, tx)
         working.end_transaction()
         if working.logs_transfers and outcome.success and tx.value and not outcome.logs and tx.to is not None:
             # A plain transfer runs no code, so there was no frame to note it.
             outcome.logs = (_transfer_log(tx.sender, tx.to, tx.value),)
         used += outcome.gas_used
-        ran.append((tx, _receipt(tx, outcome, used), outcome))
-    return ran
+        results.append((tx, _receipt(tx, outcome, used), outcome))
+    return results
 
 
-def _run_valid(working: BlockState, warm: frozenset[bytes], tx: Transaction, room: int) -> TransactionOutcome:
+def _run_validated(
+    working: BlockState, warm: frozenset[bytes], tx: Transaction, gas_available: int
+) -> TransactionOutcome:
     try:
-        return apply_transaction(working, warm, tx, NO_L1_PARAMETERS, room, allow_contract_sender=True)
+        return apply_transaction(working, warm, tx, NO_L1_PARAMETERS, gas_available, allow_contract_sender=True)
     except InvalidTransaction as error:
-        raise _invalid(error) from None
+        raise _validation_error(error) from None
 
 
-def _invalid(error: InvalidTransaction) -> RpcError:
-    codes = (code for text, code in INVALID_CALLS.items() if str(error).startswith(text))
+def _validation_error(error: InvalidTransaction) -> RpcError:
+    codes = (code for text, code in VALIDATION_ERROR_CODES.items() if str(error).startswith(text))
     return RpcError(next(codes, INVALID_PARAMS), str(error))
 
 
@@ -268,7 +272,7 @@ def _run_unpaid(working: BlockState, warm: frozenset[bytes], tx: Transaction) ->
         price = effective_price(tx.sender, tx.max_fee_per_gas, tx.max_priority_fee_per_gas, working.base_fee)
         return apply_without_fees(working, warm, tx, price)
     except InvalidTransaction as error:
-        raise _invalid(error) from None
+        raise _validation_error(error) from None
 
 
 def _transfer_log(sender: bytes, to: bytes, value: int) -> Log:
@@ -290,13 +294,15 @@ def _receipt(tx: Transaction, outcome: TransactionOutcome, used: int) -> Receipt
     )
 
 
-def _transaction(spec: ChainSpec, working: BlockState, call: SimulatedCall, gas: int) -> Transaction:
+def _call_as_transaction(spec: ChainSpec, working: BlockState, call: SimulatedCall, gas: int) -> Transaction:
     """The call as a type-2 transaction with an empty signature, so that it has a hash and a place in the block."""
     tx = as_transaction(call.arguments, gas)
     tx.chain_id = spec.chain_id
     tx.nonce = working.get_nonce(tx.sender) if call.nonce is None else call.nonce
     tx.max_fee_per_gas, tx.max_priority_fee_per_gas = call.max_fee, call.max_tip
-    access: list[RlpItem] = [[who, [slot.to_bytes(32, "big") for slot in slots]] for who, slots in tx.access_list]
+    access: list[RlpItem] = [
+        [address, [slot.to_bytes(32, "big") for slot in slots]] for address, slots in tx.access_list
+    ]
     numbers: list[RlpItem] = [
         minimal_bytes(each) for each in (spec.chain_id, tx.nonce, tx.max_priority_fee_per_gas, tx.max_fee_per_gas, gas)
     ]
@@ -306,7 +312,9 @@ def _transaction(spec: ChainSpec, working: BlockState, call: SimulatedCall, gas:
     return tx
 
 
-def _sealed(header: Header, state: WorldState, transactions: list[Transaction], receipts: list[Receipt]) -> Header:
+def _finalize_header(
+    header: Header, state: WorldState, transactions: list[Transaction], receipts: list[Receipt]
+) -> Header:
     bloom = 0
     for receipt in receipts:
         bloom |= int.from_bytes(receipt.bloom, "big")
@@ -321,14 +329,14 @@ def _sealed(header: Header, state: WorldState, transactions: list[Transaction], 
     )
 
 
-def _answer(header: Header, ran: Ran, full: bool, time_ms: int | None) -> dict[str, Any]:
-    transactions = tuple(tx for tx, _, _ in ran)
-    block = ChainBlock(header, transactions, tuple(receipt for _, receipt, _ in ran), None)
+def _block_result_json(header: Header, results: CallResults, full: bool, time_ms: int | None) -> dict[str, Any]:
+    transactions = tuple(tx for tx, _, _ in results)
+    block = ChainBlock(header, transactions, tuple(receipt for _, receipt, _ in results), None)
     # Shown are all logs of a call, those of transfers too; they are numbered through.
-    logged = tuple(msgspec.structs.replace(receipt, logs=outcome.logs) for _, receipt, outcome in ran)
-    shown = receipts_json(ChainBlock(header, transactions, logged, None))
+    logged = tuple(msgspec.structs.replace(receipt, logs=outcome.logs) for _, receipt, outcome in results)
+    receipts_as_json = receipts_json(ChainBlock(header, transactions, logged, None))
     calls = []
-    for (_, _, outcome), receipt in zip(ran, shown, strict=True):
+    for (_, _, outcome), receipt in zip(results, receipts_as_json, strict=True):
         call = {
             "returnData": data(outcome.output if outcome.success else b""),
             "logs": receipt["logs"],

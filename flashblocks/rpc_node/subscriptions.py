@@ -14,20 +14,20 @@ import msgspec
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.execution.rpc.arguments import LATEST, LogFilter, parse_log_filter
 from flashblocks.execution.rpc.serialization import block_json, block_time_ms, header_json, transaction_json
-from flashblocks.rpc_node.events import (
-    Event,
-    FlashblockShown,
+from flashblocks.rpc_node.chain_updates import (
+    BlockInvalidated,
+    ChainUpdate,
+    FlashblockAppended,
     HeadChanged,
-    Logged,
-    TransactionSent,
+    LogEntry,
+    TransactionAccepted,
     TransactionsFirstSeen,
-    Withdrawn,
 )
-from flashblocks.rpc_node.snapshot import PendingSnapshot
+from flashblocks.rpc_node.pending_snapshot import PendingSnapshot
 from flashblocks.wire.hexadecimal import data, quantity, to_bytes, to_object
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, METHOD_NOT_FOUND, RpcError
 
-Emit = Callable[[Event], list[Any]]
+Emitter = Callable[[ChainUpdate], list[Any]]
 
 ANNOUNCED_TRANSACTIONS_MAX = 20_000
 TRANSACTION_HASHES_MAX = 200  # of one subscription to receipts, as in geth
@@ -37,33 +37,33 @@ class Subscription(msgspec.Struct, frozen=True):
     """Turns events into notifications of one kind; equal ones into the same."""
 
     kind: str
-    wish: LogFilter | frozenset[bytes] | bool | None = None
+    criteria: LogFilter | frozenset[bytes] | bool | None = None
 
-    def __call__(self, event: Event) -> list[Any]:
+    def __call__(self, update: ChainUpdate) -> list[Any]:
         """The notifications, as JSON values."""
-        return _EMIT[self.kind](event, self.wish)
+        return _EMITTERS[self.kind](update, self.criteria)
 
 
-def subscription(kind: Any, parameter: Any = None) -> Subscription:
+def parse_subscription(kind: Any, parameter: Any = None) -> Subscription:
     """What the arguments of `eth_subscribe` mean; raises RpcError for an unknown kind.
 
     `parameter` is a log filter, whether transactions come in full, or whose receipts are wanted; other kinds have none.
     """
     match kind:
         case "logs" | "pendingLogs":
-            return Subscription(kind, _new_logs(parameter))
+            return Subscription(kind, _parse_log_filter(parameter))
         case "newFlashblockTransactions" if isinstance(parameter, dict):
-            return Subscription(kind, _new_logs(parameter))
+            return Subscription(kind, _parse_log_filter(parameter))
         case "newPendingTransactions" | "newFlashblockTransactions":
-            return Subscription(kind, _flag(parameter))
+            return Subscription(kind, _parse_flag(parameter))
         case "transactionReceipts":
-            return Subscription(kind, _hashes(parameter))
+            return Subscription(kind, _parse_transaction_hashes(parameter))
         case "newHeads" | "newFlashblocks" | "flashblockInvalidations" | "syncing":
             return Subscription(kind)
     raise RpcError(METHOD_NOT_FOUND, f'no "{kind}" subscription in eth namespace')
 
 
-def _new_logs(parameter: Any) -> LogFilter:
+def _parse_log_filter(parameter: Any) -> LogFilter:
     """The filter; equal ones come out equal, whatever names their open ends have."""
     wanted = parse_log_filter(parameter)
     wanted.check_range()
@@ -71,52 +71,52 @@ def _new_logs(parameter: Any) -> LogFilter:
     return msgspec.structs.replace(wanted, from_block=first, to_block=last)
 
 
-def _new_heads(event: Event, _: Any) -> list[Any]:
+def _new_heads(update: ChainUpdate, _: Any) -> list[Any]:
     """The header of every block that becomes `latest`, oldest first; an earlier one again when the chain goes back."""
-    if not isinstance(event, HeadChanged):
+    if not isinstance(update, HeadChanged):
         return []
-    new = (event.returned_to,) if event.returned_to is not None else event.added
+    new = (update.rewound_to,) if update.rewound_to is not None else update.added
     return [header_json(block.header, time_ms=block_time_ms(block)) for block in new]
 
 
-def _new_flashblocks(event: Event, _: Any) -> list[Any]:
+def _new_flashblocks(update: ChainUpdate, _: Any) -> list[Any]:
     """The whole pending block with full transactions, after every flashblock."""
-    return [block_json(event.snapshot, full=True)] if isinstance(event, FlashblockShown) else []
+    return [block_json(update.snapshot, full=True)] if isinstance(update, FlashblockAppended) else []
 
 
-def _invalidations(event: Event, _: Any) -> list[Any]:
+def _invalidations(update: ChainUpdate, _: Any) -> list[Any]:
     """Every time something that was shown is not so any more."""
-    if not isinstance(event, Withdrawn):
+    if not isinstance(update, BlockInvalidated):
         return []
-    gone = event.gone
+    invalidation = update.invalidation
     return [
         {
-            "blockNumber": quantity(gone.number),
-            "shownHash": data(gone.shown_hash),
-            "sealedHash": None if gone.sealed_hash is None else data(gone.sealed_hash),
-            "divergent": gone.divergent,
-            "reorg": gone.reorg,
-            "transactions": [data(tx_hash) for tx_hash in gone.lost],
+            "blockNumber": quantity(invalidation.number),
+            "shownHash": data(invalidation.preconfirmed_hash),
+            "sealedHash": None if invalidation.sealed_hash is None else data(invalidation.sealed_hash),
+            "divergent": invalidation.divergent,
+            "reorg": invalidation.reorg,
+            "transactions": [data(tx_hash) for tx_hash in invalidation.lost],
         }
     ]
 
 
-class FirstSeen:
+class FirstSeenTracker:
     """Tells every transaction once, when it is accepted here or first seen in a flashblock; one table for everybody."""
 
     def __init__(self) -> None:
         self._seen: OrderedDict[bytes, None] = OrderedDict()
 
-    def of(self, event: Event) -> TransactionsFirstSeen | None:
+    def extract_new(self, update: ChainUpdate) -> TransactionsFirstSeen | None:
         """The new ones among those of the event, or None."""
-        if isinstance(event, Withdrawn):
-            for tx_hash in event.gone.lost:
+        if isinstance(update, BlockInvalidated):
+            for tx_hash in update.invalidation.lost:
                 self._seen.pop(tx_hash, None)  # it may come again
             return None
-        if isinstance(event, TransactionSent):
-            candidates: Sequence[Transaction] = (event.transaction,)
-        elif isinstance(event, FlashblockShown):
-            candidates = event.snapshot.transactions[event.snapshot.first_new :]
+        if isinstance(update, TransactionAccepted):
+            candidates: Sequence[Transaction] = (update.transaction,)
+        elif isinstance(update, FlashblockAppended):
+            candidates = update.snapshot.transactions[update.snapshot.first_new_position :]
         else:
             return None
         fresh = [tx for tx in candidates if tx.is_signed and tx.hash not in self._seen]
@@ -127,62 +127,76 @@ class FirstSeen:
         return TransactionsFirstSeen(tuple(fresh)) if fresh else None
 
 
-def _new_pending_transactions(event: Event, full: bool) -> list[Any]:
+def _new_pending_transactions(update: ChainUpdate, full: bool) -> list[Any]:
     """Every transaction once: its hash, or all of it."""
-    if not isinstance(event, TransactionsFirstSeen):
+    if not isinstance(update, TransactionsFirstSeen):
         return []
-    return [transaction_json(tx) if full else data(tx.hash) for tx in event.transactions]
+    return [transaction_json(tx) if full else data(tx.hash) for tx in update.transactions]
 
 
-def _logs(event: Event, wanted: LogFilter) -> list[Any]:
+def _logs(update: ChainUpdate, wanted: LogFilter) -> list[Any]:
     """Logs of sealed blocks; those of a block that is not canonical any more come again, `removed`."""
-    return _matching(event.logged, wanted) if isinstance(event, HeadChanged) else []
+    return _matching_logs(update.logs, wanted) if isinstance(update, HeadChanged) else []
 
 
-def _pending_logs(event: Event, wanted: LogFilter) -> list[Any]:
+def _pending_logs(update: ChainUpdate, wanted: LogFilter) -> list[Any]:
     """Logs of the newest flashblock only; those of lost transactions come again, `removed`."""
-    return _matching(event.logged, wanted) if isinstance(event, FlashblockShown | Withdrawn) else []
+    return _matching_logs(update.logs, wanted) if isinstance(update, FlashblockAppended | BlockInvalidated) else []
 
 
-def _matching(logged: Sequence[Logged], wanted: LogFilter) -> list[Any]:
-    return [each.shown for each in logged if wanted.matches(each.log) and wanted.covers(each.number, each.block_hash)]
+def _matching_logs(entries: Sequence[LogEntry], wanted: LogFilter) -> list[Any]:
+    return [
+        each.as_json for each in entries if wanted.matches(each.log) and wanted.covers(each.number, each.block_hash)
+    ]
 
 
-def _new_flashblock_transactions(event: Event, wish: LogFilter | bool) -> list[Any]:
+def _new_flashblock_transactions(update: ChainUpdate, criteria: LogFilter | bool) -> list[Any]:
     """Every transaction of the newest flashblock: its hash, or all of it with its receipt; or those whose logs match.
 
     A hash cannot say that it is gone; a lost transaction in full comes again with `removed: true`.
     """
-    if isinstance(event, FlashblockShown):
-        snapshot = event.snapshot
-        if wish is False:
-            return [data(transaction.hash) for transaction in snapshot.transactions[snapshot.first_new :]]
-        return [shown for position, shown in event.executed if _has_logs(snapshot, position, wish)]
-    if isinstance(event, Withdrawn) and wish is not False and event.shown is not None:
-        found = {event.shown.find(tx_hash) for tx_hash in event.gone.lost}
-        lost = [(place, shown) for place, shown in event.executed if place in found]
-        return [shown | {"removed": True} for place, shown in lost if _has_logs(event.shown, place, wish)]
+    if isinstance(update, FlashblockAppended):
+        snapshot = update.snapshot
+        if criteria is False:
+            return [data(transaction.hash) for transaction in snapshot.transactions[snapshot.first_new_position :]]
+        return [
+            as_json
+            for position, as_json in update.executed_transactions
+            if _matches_transaction(snapshot, position, criteria)
+        ]
+    if isinstance(update, BlockInvalidated) and criteria is not False and update.snapshot is not None:
+        found = {update.snapshot.find(tx_hash) for tx_hash in update.invalidation.lost}
+        lost = [
+            (lost_position, as_json)
+            for lost_position, as_json in update.executed_transactions
+            if lost_position in found
+        ]
+        return [
+            as_json | {"removed": True}
+            for lost_position, as_json in lost
+            if _matches_transaction(update.snapshot, lost_position, criteria)
+        ]
     return []
 
 
-def _has_logs(snapshot: PendingSnapshot, position: int, wish: LogFilter | bool) -> bool:
+def _matches_transaction(snapshot: PendingSnapshot, position: int, criteria: LogFilter | bool) -> bool:
     """Whether a transaction in full is wanted. All of its logs come with it, not only those that match."""
-    return isinstance(wish, bool) or any(wish.matches(log) for log in snapshot.receipts[position].logs)
+    return isinstance(criteria, bool) or any(criteria.matches(log) for log in snapshot.receipts[position].logs)
 
 
-def _transaction_receipts(event: Event, wanted: frozenset[bytes]) -> list[Any]:
+def _transaction_receipts(update: ChainUpdate, wanted: frozenset[bytes]) -> list[Any]:
     """The receipts of each sealed block in one notification, or those of the wanted transactions, where it has any."""
-    if not isinstance(event, HeadChanged):
+    if not isinstance(update, HeadChanged):
         return []
     kept = {data(tx_hash) for tx_hash in wanted}
     blocks = [
         [receipt for receipt in receipts if not kept or receipt["transactionHash"] in kept]
-        for receipts in event.receipts
+        for receipts in update.receipts
     ]
     return [receipts for receipts in blocks if receipts]
 
 
-def _hashes(parameter: Any) -> frozenset[bytes]:
+def _parse_transaction_hashes(parameter: Any) -> frozenset[bytes]:
     """The transactions of `{transactionHashes}`; none are all."""
     listed = to_object({} if parameter is None else parameter, "filter").get("transactionHashes") or []
     if not isinstance(listed, list):
@@ -193,13 +207,13 @@ def _hashes(parameter: Any) -> frozenset[bytes]:
     return frozenset(to_bytes(each, 32, "transaction hash") for each in listed)
 
 
-def _flag(parameter: Any) -> bool:
+def _parse_flag(parameter: Any) -> bool:
     if parameter is None or isinstance(parameter, bool):
         return bool(parameter)
     raise RpcError(INVALID_PARAMS, "expected true or false")
 
 
-_EMIT: Mapping[str, Callable[[Event, Any], list[Any]]] = {
+_EMITTERS: Mapping[str, Callable[[ChainUpdate, Any], list[Any]]] = {
     "newHeads": _new_heads,
     "logs": _logs,
     "newPendingTransactions": _new_pending_transactions,
@@ -208,5 +222,5 @@ _EMIT: Mapping[str, Callable[[Event, Any], list[Any]]] = {
     "newFlashblockTransactions": _new_flashblock_transactions,
     "transactionReceipts": _transaction_receipts,
     "flashblockInvalidations": _invalidations,
-    "syncing": lambda event, _: [],  # a node that answers is following; /readyz tells how closely
+    "syncing": lambda update, _: [],  # a node that answers is following; /readyz tells how closely
 }

@@ -11,7 +11,7 @@ from web3.exceptions import Web3RPCError
 
 from flashblocks.actors.cluster.plan import GENESIS_FILE
 from flashblocks.execution.block.genesis import default_genesis
-from flashblocks.rpc_node.refusals import REFUSED
+from flashblocks.rpc_node.unsupported_methods import UNSUPPORTED_METHODS
 from tests.fuzz.victim import running_group
 
 WAIT_S_MAX = 30.0
@@ -74,6 +74,6 @@ async def test_a_development_chain_does_what_it_honestly_can(tmp_path: Path) -> 
 
 
 def test_every_refusal_names_a_way_out() -> None:
-    for method, reason in REFUSED.items():
+    for method, reason in UNSUPPORTED_METHODS.items():
         assert method.startswith(("evm_", "anvil_", "hardhat_", "base_meter"))
         assert any(way in reason for way in ("flashblocks ", "anvil --fork-url", "eth_call", "eth_simulateV1")), method

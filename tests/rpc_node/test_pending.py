@@ -5,387 +5,395 @@ from collections.abc import Callable
 import pytest
 from msgspec.structs import replace
 
-from flashblocks.rpc_node.facts import (
-    Backfill,
+from flashblocks.rpc_node.actions import (
+    BackfillAction,
     BlockRef,
-    CanonicalBlock,
-    Execute,
-    Invalidated,
-    Resend,
-    Seal,
+    CanonicalBlockEvent,
+    ExecuteAction,
+    InvalidateAction,
+    RequestResendAction,
+    SealAction,
 )
-from flashblocks.rpc_node.pending import LEDGER_RESTART_S
-from flashblocks.rpc_node.waiting import MAX_WAITING_PER_BLOCK
-from tests.rpc_node.story import HEAD, Story, block_of, flashblock, name
+from flashblocks.rpc_node.pending import EPOCH_RESET_S
+from flashblocks.rpc_node.reorder_buffer import MAX_BUFFERED_PER_BLOCK
+from tests.rpc_node.harness import HEAD, PendingHarness, block_flashblocks, fake_hash, flashblock
 
 
-def in_order(story: Story) -> None:
+def flashblocks_in_order(harness: PendingHarness) -> None:
     """Index after index of one block is executed and shown."""
-    story.stream(*block_of(3))
-    assert story.appended == [(101, 0), (101, 1), (101, 2)]
-    assert story.machine.view(story.now).source == "flashblocks"
-    assert story.machine.view(story.now).index == 2
-    assert story.machine.wanted() == (101, 3)
-    assert all(story.machine.has(101, a.index, a.digest) for a in block_of(3))
-    assert not story.machine.has(101, 2, name("other"))
-    assert not story.machine.has(101, 3, name("other"))
+    harness.stream(*block_flashblocks(3))
+    assert harness.appended == [(101, 0), (101, 1), (101, 2)]
+    assert harness.machine.view(harness.now).source == "flashblocks"
+    assert harness.machine.view(harness.now).index == 2
+    assert harness.machine.next_position() == (101, 3)
+    assert all(harness.machine.has_flashblock(101, a.index, a.digest) for a in block_flashblocks(3))
+    assert not harness.machine.has_flashblock(101, 2, fake_hash("other"))
+    assert not harness.machine.has_flashblock(101, 3, fake_hash("other"))
 
 
-def next_block(story: Story) -> None:
+def child_seals_parent(harness: PendingHarness) -> None:
     """A child that names what we followed as its parent seals it: no execution client is asked."""
-    first = block_of(3)
-    story.stream(*first, flashblock(102, 0, parent=first[-1].block_hash))
-    assert Seal(BlockRef(101, first[-1].block_hash), first[0].payload_id, 2) in story.log
-    assert story.machine.head == BlockRef(101, first[-1].block_hash)
-    assert story.appended[-1] == (102, 0)
-    assert not story.invalidated
+    first = block_flashblocks(3)
+    harness.stream(*first, flashblock(102, 0, parent=first[-1].block_hash))
+    assert SealAction(BlockRef(101, first[-1].block_hash), first[0].payload_id, 2) in harness.log
+    assert harness.machine.head == BlockRef(101, first[-1].block_hash)
+    assert harness.appended[-1] == (102, 0)
+    assert not harness.invalidated
 
 
-def duplicate(story: Story) -> None:
+def duplicate(harness: PendingHarness) -> None:
     """The same flashblock from a second proxy is neither executed nor told again (W5)."""
-    story.stream(*block_of(2), *block_of(2))
-    assert story.appended == [(101, 0), (101, 1)]
-    assert story.dropped == ["duplicate", "duplicate"]
+    harness.stream(*block_flashblocks(2), *block_flashblocks(2))
+    assert harness.appended == [(101, 0), (101, 1)]
+    assert harness.dropped == ["duplicate", "duplicate"]
 
 
-def duplicate_of_sealed(story: Story) -> None:
+def duplicate_of_sealed(harness: PendingHarness) -> None:
     """A late copy from the previous block changes nothing (W5: upstream clears `pending` here)."""
-    first = block_of(2)
-    story.stream(*first, flashblock(102, 0, parent=first[-1].block_hash), *first)
-    assert story.dropped == ["duplicate", "duplicate"]
-    assert story.machine.view(story.now).source == "flashblocks"
+    first = block_flashblocks(2)
+    harness.stream(*first, flashblock(102, 0, parent=first[-1].block_hash), *first)
+    assert harness.dropped == ["duplicate", "duplicate"]
+    assert harness.machine.view(harness.now).source == "flashblocks"
 
 
-def equivocation(story: Story) -> None:
+def equivocation(harness: PendingHarness) -> None:
     """Another body for a shown (block, index) of the same payload is refused and counted."""
-    story.stream(*block_of(2), flashblock(101, 1, parent=HEAD.hash, body="other"))
-    assert story.dropped == ["equivocation"]
-    assert story.appended == [(101, 0), (101, 1)]
+    harness.stream(*block_flashblocks(2), flashblock(101, 1, parent=HEAD.hash, body="other"))
+    assert harness.dropped == ["equivocation"]
+    assert harness.appended == [(101, 0), (101, 1)]
 
 
-def gap_filled_by_another_proxy(story: Story) -> None:
+def gap_filled_by_another_proxy(harness: PendingHarness) -> None:
     """A flashblock ahead of its turn waits; when the missing one comes, both are executed, in order."""
-    zero, one, two = block_of(3)
-    story.stream(zero, two)
-    assert story.appended == [(101, 0)]
-    story.stream(one)
-    assert story.appended == [(101, 0), (101, 1), (101, 2)]
-    assert not any(isinstance(d, Resend) for d in story.log)
+    zero, one, two = block_flashblocks(3)
+    harness.stream(zero, two)
+    assert harness.appended == [(101, 0)]
+    harness.stream(one)
+    assert harness.appended == [(101, 0), (101, 1), (101, 2)]
+    assert not any(isinstance(d, RequestResendAction) for d in harness.log)
 
 
-def gap_asked_for(story: Story) -> None:
+def gap_triggers_resend_request(harness: PendingHarness) -> None:
     """What stays missing is asked for – that index, after a grace, and again – and never costs what was shown (W22)."""
-    zero, _, two = block_of(3)
-    story.stream(zero, two)
-    assert story.wait(0.005) == []
-    assert story.wait(0.02) == [Resend(101, 1)]
-    assert story.wait(0.01) == []
-    assert story.wait(0.15) == [Resend(101, 1)]
-    assert story.machine.view(story.now).index == 0
+    zero, _, two = block_flashblocks(3)
+    harness.stream(zero, two)
+    assert harness.wait(0.005) == []
+    assert harness.wait(0.02) == [RequestResendAction(101, 1)]
+    assert harness.wait(0.01) == []
+    assert harness.wait(0.15) == [RequestResendAction(101, 1)]
+    assert harness.machine.view(harness.now).index == 0
 
 
-def gap_announced(story: Story) -> None:
+def gap_announced(harness: PendingHarness) -> None:
     """A gap the proxies cannot fill is not asked for again; the sealed block closes it."""
-    zero, one, two = block_of(3)
-    story.stream(zero, two)
-    story.carry_out(story.machine.gap_announced(story.now, 101, 1))
-    assert story.wait(0.1) == []
+    zero, one, two = block_flashblocks(3)
+    harness.stream(zero, two)
+    harness.execute_actions(harness.machine.on_gap_announced(harness.now, 101, 1))
+    assert harness.wait(0.1) == []
     sealed = zero.transactions + one.transactions + two.transactions
-    story.seal_elsewhere(101, HEAD.hash, sealed, "sealed")
-    assert story.machine.head == BlockRef(101, name("sealed"))
-    assert not story.invalidated
+    harness.import_canonical_block(101, HEAD.hash, sealed, "sealed")
+    assert harness.machine.head == BlockRef(101, fake_hash("sealed"))
+    assert not harness.invalidated
 
 
-def joined_mid_block(story: Story) -> None:
+def joined_mid_block(harness: PendingHarness) -> None:
     """Starting with index 4: ask for index 0, then execute all of it."""
-    flashblocks = block_of(5)
-    story.stream(flashblocks[4])
-    assert story.machine.view(story.now).source == "latest"
-    assert Resend(101, 0) in story.wait(0.03)
-    story.stream(*flashblocks[:4])
-    assert story.appended == [(101, index) for index in range(5)]
+    flashblocks = block_flashblocks(5)
+    harness.stream(flashblocks[4])
+    assert harness.machine.view(harness.now).source == "latest"
+    assert RequestResendAction(101, 0) in harness.wait(0.03)
+    harness.stream(*flashblocks[:4])
+    assert harness.appended == [(101, index) for index in range(5)]
 
 
-def behind_by_blocks(story: Story) -> None:
+def behind_by_blocks(harness: PendingHarness) -> None:
     """Far behind the stream: fetch the blocks between, with the hash the stream names, then go on without a restart."""
-    later = block_of(2, number=104, parent=name("103"))
-    story.stream(*later)
-    assert Backfill(101, 103, name("103")) in story.wait(0.03)
+    later = block_flashblocks(2, number=104, parent=fake_hash("103"))
+    harness.stream(*later)
+    assert BackfillAction(101, 103, fake_hash("103")) in harness.wait(0.03)
     for number in (101, 102, 103):
-        story.seal_elsewhere(number, name(str(number - 1)), (), str(number))
-    assert story.appended == [(104, 0), (104, 1)]
+        harness.import_canonical_block(number, fake_hash(str(number - 1)), (), str(number))
+    assert harness.appended == [(104, 0), (104, 1)]
 
 
-def missing_tail(story: Story) -> None:
+def missing_tail(harness: PendingHarness) -> None:
     """The next block's parent is not what we followed: its last flashblock is missing; ask for it."""
-    zero, one, two = block_of(3)
+    zero, one, two = block_flashblocks(3)
     child = flashblock(102, 0, parent=two.block_hash)
-    story.stream(zero, one, child)
-    assert story.wait(0.03) == [Resend(101, 2), Backfill(101, 101, two.block_hash)]
-    story.stream(two)
-    assert story.appended == [(101, 0), (101, 1), (101, 2), (102, 0)]
+    harness.stream(zero, one, child)
+    assert harness.wait(0.03) == [RequestResendAction(101, 2), BackfillAction(101, 101, two.block_hash)]
+    harness.stream(two)
+    assert harness.appended == [(101, 0), (101, 1), (101, 2), (102, 0)]
 
 
-def tail_from_sealed_block(story: Story) -> None:
+def tail_from_sealed_block(harness: PendingHarness) -> None:
     """The missing tail comes as the sealed block: what was shown is its prefix, so nothing was broken."""
-    zero, one, two = block_of(3)
-    story.stream(zero, one, flashblock(102, 0, parent=name("sealed101")))
-    story.seal_elsewhere(101, HEAD.hash, zero.transactions + one.transactions + two.transactions, "sealed101")
-    assert story.appended == [(101, 0), (101, 1), (102, 0)]
-    assert not story.invalidated
+    zero, one, two = block_flashblocks(3)
+    harness.stream(zero, one, flashblock(102, 0, parent=fake_hash("sealed101")))
+    harness.import_canonical_block(101, HEAD.hash, zero.transactions + one.transactions + two.transactions, "sealed101")
+    assert harness.appended == [(101, 0), (101, 1), (102, 0)]
+    assert not harness.invalidated
 
 
-def new_epoch_republishes(story: Story) -> None:
+def new_epoch_republishes(harness: PendingHarness) -> None:
     """The new leader republishes the open block under its epoch and continues it: nothing told twice (W4)."""
-    old = block_of(3)
-    new = block_of(5, epoch=8)
-    story.stream(*old, *new)
-    assert story.appended == [(101, index) for index in range(5)]
-    assert story.dropped == ["duplicate"] * 3
-    assert not story.invalidated
+    old = block_flashblocks(3)
+    new = block_flashblocks(5, epoch=8)
+    harness.stream(*old, *new)
+    assert harness.appended == [(101, index) for index in range(5)]
+    assert harness.dropped == ["duplicate"] * 3
+    assert not harness.invalidated
 
 
-def stale_epoch(story: Story) -> None:
+def stale_epoch(harness: PendingHarness) -> None:
     """Once epoch 8 speaks, epoch 7 is not heard at its heights (W2, W6)."""
-    story.stream(*block_of(1, epoch=8), flashblock(101, 1, parent=HEAD.hash, epoch=7))
-    assert story.dropped == ["stale_epoch"]
-    assert story.appended == [(101, 0)]
+    harness.stream(*block_flashblocks(1, epoch=8), flashblock(101, 1, parent=HEAD.hash, epoch=7))
+    assert harness.dropped == ["stale_epoch"]
+    assert harness.appended == [(101, 0)]
 
 
-def old_epoch_that_a_newer_one_continues(story: Story) -> None:
+def old_epoch_continued_by_newer_epoch(harness: PendingHarness) -> None:
     """A replay has the open block's beginning in the epoch of then: what epoch 8 goes on with was committed before."""
-    zero, one, two, three = block_of(4)
+    zero, one, two, three = block_flashblocks(4)
     other = flashblock(101, 1, parent=HEAD.hash, payload="other")
-    story.stream(zero, replace(three, epoch=8), other, one, two)
-    assert story.dropped == ["stale_epoch"], "the other payload is nobody's beginning"
-    assert story.appended == [(101, 0), (101, 1), (101, 2), (101, 3)]
-    assert story.machine.epoch == 8
+    harness.stream(zero, replace(three, epoch=8), other, one, two)
+    assert harness.dropped == ["stale_epoch"], "the other payload is nobody's beginning"
+    assert harness.appended == [(101, 0), (101, 1), (101, 2), (101, 3)]
+    assert harness.machine.epoch == 8
 
 
-def a_block_of_many_flashblocks(story: Story) -> None:
+def block_larger_than_buffer(harness: PendingHarness) -> None:
     """No index is too high when its turn has come; of what waits, that which is needed last gives way."""
-    many = block_of(2 * MAX_WAITING_PER_BLOCK + 1)
-    story.stream(*many)
-    assert story.appended == [(101, index) for index in range(len(many))]
-    story.stream(*reversed(block_of(MAX_WAITING_PER_BLOCK + 2, number=102, parent=many[-1].block_hash)))
-    assert story.dropped == []
-    assert story.appended[-1] == (102, MAX_WAITING_PER_BLOCK - 1)
-    assert story.wait(0.05) == [], "nothing waits behind what is missing"
-    story.stream(flashblock(102, MAX_WAITING_PER_BLOCK + 2, parent=many[-1].block_hash))
-    assert Resend(102, MAX_WAITING_PER_BLOCK) in story.wait(0.05)
+    many = block_flashblocks(2 * MAX_BUFFERED_PER_BLOCK + 1)
+    harness.stream(*many)
+    assert harness.appended == [(101, index) for index in range(len(many))]
+    harness.stream(*reversed(block_flashblocks(MAX_BUFFERED_PER_BLOCK + 2, number=102, parent=many[-1].block_hash)))
+    assert harness.dropped == []
+    assert harness.appended[-1] == (102, MAX_BUFFERED_PER_BLOCK - 1)
+    assert harness.wait(0.05) == [], "nothing waits behind what is missing"
+    harness.stream(flashblock(102, MAX_BUFFERED_PER_BLOCK + 2, parent=many[-1].block_hash))
+    assert RequestResendAction(102, MAX_BUFFERED_PER_BLOCK) in harness.wait(0.05)
 
 
-def epochs_from_the_start_again(story: Story) -> None:
+def epoch_counter_reset(harness: PendingHarness) -> None:
     """A wiped ledger counts its epochs from 1: dropped while the newest epoch lives, followed when it is silent."""
-    zero, one, two = block_of(3)
-    story.stream(zero, one)
-    anew = replace(two, epoch=1)
-    story.now += LEDGER_RESTART_S - 0.1
-    story.stream(anew)
-    assert story.dropped == ["stale_epoch"]
-    story.now += 0.2
-    story.stream(anew)
-    assert story.appended == [(101, 0), (101, 1), (101, 2)]
-    assert story.machine.epoch == 1
-    story.stream(flashblock(102, 0, parent=two.block_hash, epoch=2))
-    assert (story.machine.epoch, story.appended[-1]) == (2, (102, 0))
+    zero, one, two = block_flashblocks(3)
+    harness.stream(zero, one)
+    after_reset = replace(two, epoch=1)
+    harness.now += EPOCH_RESET_S - 0.1
+    harness.stream(after_reset)
+    assert harness.dropped == ["stale_epoch"]
+    harness.now += 0.2
+    harness.stream(after_reset)
+    assert harness.appended == [(101, 0), (101, 1), (101, 2)]
+    assert harness.machine.epoch == 1
+    harness.stream(flashblock(102, 0, parent=two.block_hash, epoch=2))
+    assert (harness.machine.epoch, harness.appended[-1]) == (2, (102, 0))
 
 
-def old_epoch_of_an_older_block(story: Story) -> None:
+def old_epoch_of_an_older_block(harness: PendingHarness) -> None:
     """A replayed tail of a block before the new epoch's first keeps its old epoch and is still good."""
-    zero, one, two = block_of(3)
-    story.stream(zero, one, flashblock(102, 0, parent=two.block_hash, epoch=8), two)
-    assert story.appended == [(101, 0), (101, 1), (101, 2), (102, 0)]
+    zero, one, two = block_flashblocks(3)
+    harness.stream(zero, one, flashblock(102, 0, parent=two.block_hash, epoch=8), two)
+    assert harness.appended == [(101, 0), (101, 1), (101, 2), (102, 0)]
 
 
-def another_payload_of_the_same_height(story: Story) -> None:
+def another_payload_of_the_same_height(harness: PendingHarness) -> None:
     """A foreign stream fails over without continuing: the new payload replaces the old one, loudly (W4)."""
-    old = block_of(2, epoch=0)
-    new = block_of(3, epoch=0, payload="other")
-    story.stream(*old, *new)
-    assert story.appended == [(101, 0), (101, 1), (101, 0), (101, 1), (101, 2)]
-    (gone,) = story.invalidated
-    assert gone.lost == old[0].transactions + old[1].transactions
-    assert gone.sealed_hash is None
+    old = block_flashblocks(2, epoch=0)
+    new = block_flashblocks(3, epoch=0, payload="other")
+    harness.stream(*old, *new)
+    assert harness.appended == [(101, 0), (101, 1), (101, 0), (101, 1), (101, 2)]
+    (invalidation,) = harness.invalidated
+    assert invalidation.lost == old[0].transactions + old[1].transactions
+    assert invalidation.sealed_hash is None
 
 
-def replay_of_an_old_height(story: Story) -> None:
+def replay_of_an_old_height(harness: PendingHarness) -> None:
     """Index 0 of a height at or below the head is refused, whatever it says (W6)."""
-    story.stream(flashblock(100, 0, parent=name("99")), flashblock(60, 0, parent=name("59")))
-    assert story.dropped == ["stale_block", "stale_block"]
-    assert story.machine.view(story.now).source == "latest"
+    harness.stream(flashblock(100, 0, parent=fake_hash("99")), flashblock(60, 0, parent=fake_hash("59")))
+    assert harness.dropped == ["stale_block", "stale_block"]
+    assert harness.machine.view(harness.now).source == "latest"
 
 
-def index_0_on_another_parent(story: Story) -> None:
+def index_0_on_another_parent(harness: PendingHarness) -> None:
     """An index 0 whose parent is not our head waits, never executed on a wrong state; the head is looked at again."""
-    story.stream(flashblock(101, 0, parent=name("100b")))
-    assert not any(isinstance(d, Execute) for d in story.log)
-    story.wait(0.03)
-    assert Backfill(100, 100, name("100b")) in story.log
-    story.seal_elsewhere(100, name("99"), (), "100b")
-    assert story.appended == [(101, 0)]
-    assert story.invalidated == [Invalidated(100, HEAD.hash, name("100b"), divergent=False, reorg=True, lost=())]
+    harness.stream(flashblock(101, 0, parent=fake_hash("100b")))
+    assert not any(isinstance(d, ExecuteAction) for d in harness.log)
+    harness.wait(0.03)
+    assert BackfillAction(100, 100, fake_hash("100b")) in harness.log
+    harness.import_canonical_block(100, fake_hash("99"), (), "100b")
+    assert harness.appended == [(101, 0)]
+    assert harness.invalidated == [
+        InvalidateAction(100, HEAD.hash, fake_hash("100b"), divergent=False, reorg=True, lost=())
+    ]
 
 
-def invalid_flashblock(story: Story) -> None:
+def invalid_flashblock(harness: PendingHarness) -> None:
     """A flashblock with wrong roots is dropped with its successors; what came before stays (W23)."""
-    zero, one, two = block_of(3)
-    story.invalid.add(one.digest)
-    story.stream(zero, one, two)
-    assert story.dropped == ["invalid", "after_invalid"]
-    assert story.machine.view(story.now).index == 0
-    story.stream(flashblock(102, 0, parent=name("good101")))
-    story.wait(0.03)
-    assert Backfill(101, 101, name("good101")) in story.log
-    story.seal_elsewhere(101, HEAD.hash, zero.transactions, "good101")
-    assert story.appended == [(101, 0), (102, 0)]
+    zero, one, two = block_flashblocks(3)
+    harness.invalid.add(one.digest)
+    harness.stream(zero, one, two)
+    assert harness.dropped == ["invalid", "after_invalid"]
+    assert harness.machine.view(harness.now).index == 0
+    harness.stream(flashblock(102, 0, parent=fake_hash("good101")))
+    harness.wait(0.03)
+    assert BackfillAction(101, 101, fake_hash("good101")) in harness.log
+    harness.import_canonical_block(101, HEAD.hash, zero.transactions, "good101")
+    assert harness.appended == [(101, 0), (102, 0)]
 
 
-def executor_lost_its_place(story: Story) -> None:
+def executor_reports_gap(harness: PendingHarness) -> None:
     """The executor says GAP: everything of the block is asked for again and shown again."""
-    zero, one, two = block_of(3)
-    story.lost_place.add(one.digest)
-    story.stream(zero, one, two)
-    story.wait(0.03)
-    assert Resend(101, 0) in story.log
-    story.stream(zero, one)
-    assert story.appended == [(101, 0), (101, 0), (101, 1), (101, 2)]
+    zero, one, two = block_flashblocks(3)
+    harness.gap_digests.add(one.digest)
+    harness.stream(zero, one, two)
+    harness.wait(0.03)
+    assert RequestResendAction(101, 0) in harness.log
+    harness.stream(zero, one)
+    assert harness.appended == [(101, 0), (101, 0), (101, 1), (101, 2)]
 
 
-def canonical_equal(story: Story) -> None:
+def canonical_block_equals_streamed(harness: PendingHarness) -> None:
     """The block that execution clients have is the one we followed: the head moves, nothing is told as lost."""
-    flashblocks = block_of(2)
-    story.stream(*flashblocks)
-    block = CanonicalBlock(101, flashblocks[-1].block_hash, HEAD.hash, sum((f.transactions for f in flashblocks), ()))
-    story.carry_out(story.machine.canonical(story.now, block))
-    assert story.machine.head == BlockRef(101, flashblocks[-1].block_hash)
-    assert story.machine.view(story.now).source == "latest"
-    assert not story.invalidated
+    flashblocks = block_flashblocks(2)
+    harness.stream(*flashblocks)
+    block = CanonicalBlockEvent(
+        101, flashblocks[-1].block_hash, HEAD.hash, sum((f.transactions for f in flashblocks), ())
+    )
+    harness.execute_actions(harness.machine.on_canonical_block(harness.now, block))
+    assert harness.machine.head == BlockRef(101, flashblocks[-1].block_hash)
+    assert harness.machine.view(harness.now).source == "latest"
+    assert not harness.invalidated
 
 
-def divergence(story: Story) -> None:
+def divergence(harness: PendingHarness) -> None:
     """The sealed block lacks a shown transaction: reported with exactly that one (W8)."""
-    zero, one = block_of(2)
-    story.stream(zero, one)
-    story.seal_elsewhere(101, HEAD.hash, zero.transactions, "short")
-    (broken,) = story.invalidated
-    assert broken == Invalidated(101, one.block_hash, name("short"), divergent=True, reorg=False, lost=one.transactions)
+    zero, one = block_flashblocks(2)
+    harness.stream(zero, one)
+    harness.import_canonical_block(101, HEAD.hash, zero.transactions, "short")
+    (broken,) = harness.invalidated
+    assert broken == InvalidateAction(
+        101, one.block_hash, fake_hash("short"), divergent=True, reorg=False, lost=one.transactions
+    )
 
 
-def divergence_in_order(story: Story) -> None:
+def divergence_by_reordering(harness: PendingHarness) -> None:
     """All transactions are there, in another order: nothing is lost, the promise is broken all the same."""
-    zero, one = block_of(2)
-    story.stream(zero, one)
-    story.seal_elsewhere(101, HEAD.hash, one.transactions + zero.transactions, "swapped")
-    (broken,) = story.invalidated
+    zero, one = block_flashblocks(2)
+    harness.stream(zero, one)
+    harness.import_canonical_block(101, HEAD.hash, one.transactions + zero.transactions, "swapped")
+    (broken,) = harness.invalidated
     assert broken.divergent
     assert broken.lost == ()
 
 
-def reorg_of_a_followed_block(story: Story) -> None:
+def reorg_of_a_followed_block(harness: PendingHarness) -> None:
     """A block we sealed from the stream turns out to be another one: a reorg, the lost ones named, and on we go."""
-    first = block_of(2)
-    story.stream(*first, flashblock(102, 0, parent=first[-1].block_hash))
-    story.seal_elsewhere(101, HEAD.hash, first[0].transactions, "101b")
-    kinds = [(gone.number, gone.reorg, gone.divergent) for gone in story.invalidated]
+    first = block_flashblocks(2)
+    harness.stream(*first, flashblock(102, 0, parent=first[-1].block_hash))
+    harness.import_canonical_block(101, HEAD.hash, first[0].transactions, "101b")
+    kinds = [(invalidation.number, invalidation.reorg, invalidation.divergent) for invalidation in harness.invalidated]
     assert (101, True, True) in kinds
     assert (102, False, True) in kinds
-    assert story.machine.head == BlockRef(101, name("101b"))
-    story.stream(flashblock(102, 0, parent=name("101b"), payload="b", epoch=8))
-    assert story.appended[-1] == (102, 0)
+    assert harness.machine.head == BlockRef(101, fake_hash("101b"))
+    harness.stream(flashblock(102, 0, parent=fake_hash("101b"), payload="b", epoch=8))
+    assert harness.appended[-1] == (102, 0)
 
 
-def deep_reorg_finds_the_fork(story: Story) -> None:
+def deep_reorg_finds_the_fork(harness: PendingHarness) -> None:
     """A block whose parent is not ours: its parent is fetched first."""
-    first = block_of(1)
-    story.stream(*first, flashblock(102, 0, parent=first[-1].block_hash))
-    asked = story.seal_elsewhere(102, name("101b"), (), "102b")
-    assert asked == [Backfill(101, 101, name("101b"))]
-    assert story.machine.head.number == 101
+    first = block_flashblocks(1)
+    harness.stream(*first, flashblock(102, 0, parent=first[-1].block_hash))
+    actions = harness.import_canonical_block(102, fake_hash("101b"), (), "102b")
+    assert actions == [BackfillAction(101, 101, fake_hash("101b"))]
+    assert harness.machine.head.number == 101
 
 
-def stale_stream(story: Story) -> None:
+def stale_stream(harness: PendingHarness) -> None:
     """No flashblock for three flashblock times: `pending` is `latest` and says why; clients are polled."""
-    zero, one = block_of(2)
-    story.stream(zero)
-    story.wait(0.5)
-    assert story.machine.view(story.now).source == "flashblocks"
-    assert Backfill(101, None, None) in story.wait(0.2)
-    assert story.machine.view(story.now).reason == "stream is stale"
-    assert story.wait(0.1) == []
-    assert Backfill(101, None, None) in story.wait(0.5)
-    story.stream(one)
-    assert story.machine.view(story.now).index == 1
+    zero, one = block_flashblocks(2)
+    harness.stream(zero)
+    harness.wait(0.5)
+    assert harness.machine.view(harness.now).source == "flashblocks"
+    assert BackfillAction(101, None, None) in harness.wait(0.2)
+    assert harness.machine.view(harness.now).reason == "stream is stale"
+    assert harness.wait(0.1) == []
+    assert BackfillAction(101, None, None) in harness.wait(0.5)
+    harness.stream(one)
+    assert harness.machine.view(harness.now).index == 1
 
 
-def never_a_flashblock(story: Story) -> None:
+def before_first_flashblock(harness: PendingHarness) -> None:
     """Before any flashblock `pending` is `latest`, never nothing."""
-    view = story.machine.view(story.now)
+    view = harness.machine.view(harness.now)
     assert (view.source, view.reason) == ("latest", "no flashblock yet")
-    assert story.machine.stream_age_s(story.now) is None
+    assert harness.machine.stream_age_s(harness.now) is None
 
 
-def depth(story: Story) -> None:
+def unconfirmed_depth_limit(harness: PendingHarness) -> None:
     """The stream alone leads us only so far; one agreeing execution client lets it go on, without a restart."""
     parent, numbers = HEAD.hash, range(101, 115)
     for number in numbers:
         arrival = flashblock(number, 0, parent=parent)
-        story.stream(arrival)
+        harness.stream(arrival)
         parent = arrival.block_hash
-    assert story.machine.unconfirmed_blocks == 8
-    assert story.machine.head.number == 108
-    head = story.machine.head
-    story.carry_out(story.machine.observed(story.now, "el-0", head))
-    assert story.machine.unconfirmed_blocks < 8
-    assert story.appended[-1] == (114, 0)
+    assert harness.machine.unconfirmed_blocks == 8
+    assert harness.machine.head.number == 108
+    head = harness.machine.head
+    harness.execute_actions(harness.machine.on_client_block(harness.now, "el-0", head))
+    assert harness.machine.unconfirmed_blocks < 8
+    assert harness.appended[-1] == (114, 0)
 
 
-def one_client_disagrees(story: Story) -> None:
+def one_client_disagrees(harness: PendingHarness) -> None:
     """One execution client alone cannot talk us out of a block; a second one with the same hash can."""
-    first = block_of(1)
-    story.stream(*first, flashblock(102, 0, parent=first[0].block_hash))
-    other = BlockRef(101, name("fork"))
-    assert story.carry_out(story.machine.observed(story.now, "el-0", other)) == []
-    assert story.carry_out(story.machine.observed(story.now, "el-0", other)) == []
-    assert story.carry_out(story.machine.observed(story.now, "el-1", other)) == [Backfill(101, 101, name("fork"))]
+    first = block_flashblocks(1)
+    harness.stream(*first, flashblock(102, 0, parent=first[0].block_hash))
+    other = BlockRef(101, fake_hash("fork"))
+    assert harness.execute_actions(harness.machine.on_client_block(harness.now, "el-0", other)) == []
+    assert harness.execute_actions(harness.machine.on_client_block(harness.now, "el-0", other)) == []
+    assert harness.execute_actions(harness.machine.on_client_block(harness.now, "el-1", other)) == [
+        BackfillAction(101, 101, fake_hash("fork"))
+    ]
 
 
-def clients_that_are_behind(story: Story) -> None:
+def lagging_clients_are_ignored(harness: PendingHarness) -> None:
     """Clients that stand below what we remember – after our restart, that is below our head – disprove nothing."""
-    story.stream(*block_of(2))
-    behind = BlockRef(HEAD.number - 1, name("99"))
+    harness.stream(*block_flashblocks(2))
+    behind = BlockRef(HEAD.number - 1, fake_hash("99"))
     for client in ("el-0", "el-1", "el-2"):
-        assert story.carry_out(story.machine.observed(story.now, client, behind)) == []
-    assert story.machine.head == HEAD
-    assert not story.invalidated
+        assert harness.execute_actions(harness.machine.on_client_block(harness.now, client, behind)) == []
+    assert harness.machine.head == HEAD
+    assert not harness.invalidated
 
 
-def sealed_by_the_stream(story: Story) -> None:
+def sealed_by_the_stream(harness: PendingHarness) -> None:
     """A seal announcement makes the followed block the head before its child arrives."""
-    first = block_of(2)
-    story.stream(*first)
-    story.carry_out(story.machine.sealed(story.now, BlockRef(101, first[-1].block_hash)))
-    assert story.machine.head == BlockRef(101, first[-1].block_hash)
+    first = block_flashblocks(2)
+    harness.stream(*first)
+    harness.execute_actions(harness.machine.on_sealed(harness.now, BlockRef(101, first[-1].block_hash)))
+    assert harness.machine.head == BlockRef(101, first[-1].block_hash)
 
 
-def canonical_before_the_tail(story: Story) -> None:
+def canonical_before_the_tail(harness: PendingHarness) -> None:
     """The sealed block overtakes its last flashblocks: they are stale then, and nobody is told of a loss."""
-    zero, one, two = block_of(3)
-    story.stream(zero)
-    story.seal_elsewhere(101, HEAD.hash, zero.transactions + one.transactions + two.transactions, "sealed")
-    story.stream(one, two)
-    assert story.dropped == ["stale_block", "stale_block"]
-    assert not story.invalidated
+    zero, one, two = block_flashblocks(3)
+    harness.stream(zero)
+    harness.import_canonical_block(101, HEAD.hash, zero.transactions + one.transactions + two.transactions, "sealed")
+    harness.stream(one, two)
+    assert harness.dropped == ["stale_block", "stale_block"]
+    assert not harness.invalidated
 
 
-CASES: list[Callable[[Story], None]] = [
-    in_order,
-    next_block,
+CASES: list[Callable[[PendingHarness], None]] = [
+    flashblocks_in_order,
+    child_seals_parent,
     duplicate,
     duplicate_of_sealed,
     equivocation,
     gap_filled_by_another_proxy,
-    gap_asked_for,
+    gap_triggers_resend_request,
     gap_announced,
     joined_mid_block,
     behind_by_blocks,
@@ -393,42 +401,42 @@ CASES: list[Callable[[Story], None]] = [
     tail_from_sealed_block,
     new_epoch_republishes,
     stale_epoch,
-    old_epoch_that_a_newer_one_continues,
-    a_block_of_many_flashblocks,
-    epochs_from_the_start_again,
+    old_epoch_continued_by_newer_epoch,
+    block_larger_than_buffer,
+    epoch_counter_reset,
     old_epoch_of_an_older_block,
     another_payload_of_the_same_height,
     replay_of_an_old_height,
     index_0_on_another_parent,
     invalid_flashblock,
-    executor_lost_its_place,
-    canonical_equal,
+    executor_reports_gap,
+    canonical_block_equals_streamed,
     divergence,
-    divergence_in_order,
+    divergence_by_reordering,
     reorg_of_a_followed_block,
     deep_reorg_finds_the_fork,
     stale_stream,
-    never_a_flashblock,
-    depth,
+    before_first_flashblock,
+    unconfirmed_depth_limit,
     one_client_disagrees,
-    clients_that_are_behind,
+    lagging_clients_are_ignored,
     sealed_by_the_stream,
     canonical_before_the_tail,
 ]
 
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.__name__)
-def test_case(case: Callable[[Story], None]) -> None:
-    case(Story())
+def test_pending_scenario(case: Callable[[PendingHarness], None]) -> None:
+    case(PendingHarness())
 
 
-def test_a_whole_block_is_latest_as_soon_as_it_is_executed() -> None:
-    story, parent = Story(), HEAD.hash
+def test_single_flashblock_block_is_latest_once_executed() -> None:
+    harness, parent = PendingHarness(), HEAD.hash
     for number in range(101, 121):
-        block = replace(flashblock(number, 0, parent=parent), whole=True)
-        decided = story.stream(block)
-        assert decided[-1] == Seal(BlockRef(number, block.block_hash), block.payload_id, 0)
-        assert story.machine.head == BlockRef(number, block.block_hash)
-        assert story.machine.view(story.now).source == "latest"
+        block = replace(flashblock(number, 0, parent=parent), is_single_flashblock=True)
+        actions = harness.stream(block)
+        assert actions[-1] == SealAction(BlockRef(number, block.block_hash), block.payload_id, 0)
+        assert harness.machine.head == BlockRef(number, block.block_hash)
+        assert harness.machine.view(harness.now).source == "latest"
         parent = block.block_hash
-    assert story.dropped == [], "twenty of them are four seconds: no execution client need have confirmed any"
+    assert harness.dropped == [], "twenty of them are four seconds: no execution client need have confirmed any"

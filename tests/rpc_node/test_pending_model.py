@@ -4,19 +4,19 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from flashblocks.rpc_node.facts import (
-    Appended,
-    Arrival,
-    Backfill,
+from flashblocks.rpc_node.actions import (
+    Action,
+    BackfillAction,
     BlockRef,
-    CanonicalBlock,
-    Decision,
-    Execute,
-    Invalidated,
-    Seal,
+    CanonicalBlockEvent,
+    ExecuteAction,
+    FlashblockEvent,
+    InvalidateAction,
+    PublishAction,
+    SealAction,
 )
-from flashblocks.rpc_node.pending import PendingMachine
-from tests.rpc_node.story import HEAD, flashblock, name
+from flashblocks.rpc_node.pending import PendingStateMachine
+from tests.rpc_node.harness import HEAD, fake_hash, flashblock
 
 NUMBERS = st.integers(98, 106)
 FORKS = st.sampled_from(["", "b"])
@@ -25,12 +25,12 @@ INDICES = st.integers(0, 4)
 
 def hash_of(number: int, fork: str) -> bytes:
     """Two chains that part at every height; a block's hash is that of its flashblock 4."""
-    return HEAD.hash if number == 100 else name(f"{number}.4{fork}")
+    return HEAD.hash if number == 100 else fake_hash(f"{number}.4{fork}")
 
 
-def block(number: int, fork: str, parent_fork: str) -> CanonicalBlock:
-    transactions = tuple(name(f"tx{number}.{index}{fork}0") for index in range(5))
-    return CanonicalBlock(number, hash_of(number, fork), hash_of(number - 1, parent_fork), transactions)
+def block(number: int, fork: str, parent_fork: str) -> CanonicalBlockEvent:
+    transactions = tuple(fake_hash(f"tx{number}.{index}{fork}0") for index in range(5))
+    return CanonicalBlockEvent(number, hash_of(number, fork), hash_of(number - 1, parent_fork), transactions)
 
 
 class PendingModel(RuleBasedStateMachine):
@@ -38,75 +38,75 @@ class PendingModel(RuleBasedStateMachine):
 
     def __init__(self) -> None:
         super().__init__()
-        self.machine = PendingMachine(HEAD, max_unconfirmed_blocks=3)
+        self.machine = PendingStateMachine(HEAD, max_unconfirmed_blocks=3)
         self.now = 0.0
-        self.executing: Arrival | None = None
-        self.shown: list[tuple[int, int, bytes]] = []
-        self.withdrawn: set[int] = set()
+        self.executing: FlashblockEvent | None = None
+        self.published: list[tuple[int, int, bytes]] = []
+        self.invalidated: set[int] = set()
 
-    def take(self, decisions: list[Decision]) -> None:
-        for decision in decisions:
-            match decision:
-                case Execute(arrival):
+    def execute_actions(self, actions: list[Action]) -> None:
+        for action in actions:
+            match action:
+                case ExecuteAction(arrival):
                     assert self.executing is None, "one at a time"
                     self.executing = arrival
-                case Appended(arrival):
+                case PublishAction(arrival):
                     self.append(arrival)
-                case Invalidated(number, _, _, _, _, _):
-                    self.withdrawn.add(number)
-                    self.shown = [place for place in self.shown if place[0] != number]
-                case Seal(sealed, _, index):
-                    indices = [place[1] for place in self.shown if place[0] == sealed.number]
+                case InvalidateAction(number, _, _, _, _, _):
+                    self.invalidated.add(number)
+                    self.published = [position for position in self.published if position[0] != number]
+                case SealAction(sealed, _, index):
+                    indices = [position[1] for position in self.published if position[0] == sealed.number]
                     assert indices == list(range(index + 1)), "only what was shown is sealed"
 
-    def append(self, arrival: Arrival) -> None:
-        same_block = [place for place in self.shown if place[0] == arrival.number]
-        assert [place[1] for place in same_block] == list(range(arrival.index)), "each index once, in order"
-        assert all(place[2] == arrival.payload_id for place in same_block), "payloads are never mixed"
-        self.shown.append((arrival.number, arrival.index, arrival.payload_id))
+    def append(self, arrival: FlashblockEvent) -> None:
+        same_block = [position for position in self.published if position[0] == arrival.number]
+        assert [position[1] for position in same_block] == list(range(arrival.index)), "each index once, in order"
+        assert all(position[2] == arrival.payload_id for position in same_block), "payloads are never mixed"
+        self.published.append((arrival.number, arrival.index, arrival.payload_id))
 
     @rule(number=NUMBERS, index=INDICES, fork=FORKS, parent=FORKS, epoch=st.integers(0, 3))
-    def streamed(self, number: int, index: int, fork: str, parent: str, epoch: int) -> None:
+    def receive_flashblock(self, number: int, index: int, fork: str, parent: str, epoch: int) -> None:
         arrival = flashblock(number, index, parent=hash_of(number - 1, parent), payload=fork, epoch=epoch)
-        self.take(self.machine.streamed(self.now, arrival))
+        self.execute_actions(self.machine.on_flashblock(self.now, arrival))
 
     @precondition(lambda self: self.executing is not None)
     @rule(outcome=st.sampled_from(["VALID", "VALID", "VALID", "VALID", "INVALID", "GAP", "UNKNOWN_PARENT"]))
-    def executed(self, outcome: str) -> None:
+    def finish_execution(self, outcome: str) -> None:
         arrival, self.executing = self.executing, None
         assert arrival is not None
-        self.take(self.machine.executed(self.now, arrival, outcome))  # type: ignore[arg-type]
+        self.execute_actions(self.machine.on_executed(self.now, arrival, outcome))  # type: ignore[arg-type]
 
     @rule(number=NUMBERS, fork=FORKS, parent=FORKS)
-    def canonical(self, number: int, fork: str, parent: str) -> None:
-        self.take(self.machine.canonical(self.now, block(number, fork, parent)))
+    def import_canonical_block(self, number: int, fork: str, parent: str) -> None:
+        self.execute_actions(self.machine.on_canonical_block(self.now, block(number, fork, parent)))
 
     @rule(number=NUMBERS, fork=FORKS, source=st.sampled_from(["a", "b"]))
-    def observed(self, number: int, fork: str, source: str) -> None:
-        self.take(self.machine.observed(self.now, source, BlockRef(number, hash_of(number, fork))))
+    def report_client_block(self, number: int, fork: str, source: str) -> None:
+        self.execute_actions(self.machine.on_client_block(self.now, source, BlockRef(number, hash_of(number, fork))))
 
     @rule(number=NUMBERS, fork=FORKS)
-    def sealed(self, number: int, fork: str) -> None:
-        self.take(self.machine.sealed(self.now, BlockRef(number, hash_of(number, fork))))
+    def announce_seal(self, number: int, fork: str) -> None:
+        self.execute_actions(self.machine.on_sealed(self.now, BlockRef(number, hash_of(number, fork))))
 
     @rule(number=NUMBERS, index=INDICES)
-    def gap(self, number: int, index: int) -> None:
-        self.take(self.machine.gap_announced(self.now, number, index))
+    def announce_gap(self, number: int, index: int) -> None:
+        self.execute_actions(self.machine.on_gap_announced(self.now, number, index))
 
     @rule(seconds=st.sampled_from([0.01, 0.1, 1.0]))
     def wait(self, seconds: float) -> None:
         self.now += seconds
-        self.take(self.machine.tick(self.now))
+        self.execute_actions(self.machine.tick(self.now))
 
     @invariant()
-    def holds(self) -> None:
+    def invariants_hold(self) -> None:
         self.machine.check()
         view = self.machine.view(self.now)
         if view.source == "flashblocks":
-            assert self.machine.open is not None
-            assert (self.machine.open.number, view.index) == (
+            assert self.machine.open_block is not None
+            assert (self.machine.open_block.number, view.index) == (
                 self.machine.head.number + 1,
-                self.machine.open.next_index - 1,
+                self.machine.open_block.next_index - 1,
             )
 
 
@@ -114,12 +114,12 @@ PendingModel.TestCase.settings = settings(max_examples=60, stateful_step_count=5
 TestPendingModel = PendingModel.TestCase
 
 
-def test_a_block_beyond_the_open_one_asks_for_the_one_between() -> None:
-    machine = PendingMachine(HEAD, max_unconfirmed_blocks=3)
+def test_block_beyond_open_block_triggers_backfill() -> None:
+    machine = PendingStateMachine(HEAD, max_unconfirmed_blocks=3)
     number = HEAD.number + 1
     first = flashblock(number, 0, parent=HEAD.hash, payload="a")
-    machine.streamed(0.0, first)
-    machine.executed(0.0, first, "VALID")
+    machine.on_flashblock(0.0, first)
+    machine.on_executed(0.0, first, "VALID")
     beyond = block(number + 1, "a", "a")
-    assert machine.canonical(0.0, beyond) == [Backfill(number, number + 1, beyond.hash)]
+    assert machine.on_canonical_block(0.0, beyond) == [BackfillAction(number, number + 1, beyond.hash)]
     machine.check()

@@ -1,76 +1,80 @@
 """The pending state goes back when a majority did, says what it takes away, and is not led astray by who is late."""
 
-from flashblocks.rpc_node.facts import Backfill, BlockRef, CanonicalBlock, Invalidated, Return
-from flashblocks.rpc_node.pending import GONE_S_MAX, REMEMBERED_BLOCKS
+from flashblocks.rpc_node.actions import BackfillAction, BlockRef, CanonicalBlockEvent, InvalidateAction, RewindAction
+from flashblocks.rpc_node.pending import REMEMBERED_BLOCKS, REWOUND_HASHES_S_MAX
 from flashblocks.wire.frames import RewindFrame
-from tests.rpc_node.story import HEAD, Story, block_of, flashblock, name
+from tests.rpc_node.harness import HEAD, PendingHarness, block_flashblocks, fake_hash, flashblock
 
 
-def told(story: Story) -> tuple[list, BlockRef, BlockRef]:
+def stream_three_blocks(harness: PendingHarness) -> tuple[list, BlockRef, BlockRef]:
     """Two sealed blocks and an open one were shown."""
-    first = block_of(2)
-    second = block_of(2, 102, first[-1].block_hash)
-    story.stream(*first, *second, *block_of(2, 103, second[-1].block_hash))
+    first = block_flashblocks(2)
+    second = block_flashblocks(2, 102, first[-1].block_hash)
+    harness.stream(*first, *second, *block_flashblocks(2, 103, second[-1].block_hash))
     sealed = [BlockRef(block[-1].number, block[-1].block_hash) for block in (first, second)]
-    assert story.machine.head == sealed[1]
+    assert harness.machine.head == sealed[1]
     return [*first, *second], sealed[0], sealed[1]
 
 
-def test_it_returns_to_the_block_and_names_what_is_lost() -> None:
-    story = Story()
-    _, target, withdrawn = told(story)
+def test_rewind_resets_head_and_reports_lost_transactions() -> None:
+    harness = PendingHarness()
+    _, target, rewound = stream_three_blocks(harness)
     rewind = RewindFrame(8, target.number, target.hash, 1, "why")
-    decisions = story.carry_out(story.machine.rewound(story.now, rewind))
-    assert Return(target) in decisions and story.machine.head == target
-    assert [(one.number, one.reorg, len(one.lost)) for one in decisions if isinstance(one, Invalidated)] == [
+    actions = harness.execute_actions(harness.machine.on_rewind(harness.now, rewind))
+    assert RewindAction(target) in actions and harness.machine.head == target
+    assert [(one.number, one.reorg, len(one.lost)) for one in actions if isinstance(one, InvalidateAction)] == [
         (103, False, 2),
         (102, True, 2),
     ]
-    assert story.machine.rewound(story.now, rewind) == []
+    assert harness.machine.on_rewind(harness.now, rewind) == []
     for client in "abc":
-        assert story.machine.observed(story.now, client, withdrawn) == [], "a client that is late says nothing"
-    story.seal_elsewhere(103, withdrawn.hash, (), "sealed on what is gone")
-    story.seal_elsewhere(104, name("sealed on what is gone"), (), "and one more")
-    assert story.machine.head == target
+        assert harness.machine.on_client_block(harness.now, client, rewound) == [], "a client that is late says nothing"
+    harness.import_canonical_block(103, rewound.hash, (), "sealed on what is gone")
+    harness.import_canonical_block(104, fake_hash("sealed on what is gone"), (), "and one more")
+    assert harness.machine.head == target
     again = flashblock(102, 0, parent=target.hash, payload="new era", epoch=8)
-    story.stream(again)
-    assert story.appended[-1] == (102, 0) and story.machine.open.first is again
+    harness.stream(again)
+    assert harness.appended[-1] == (102, 0) and harness.machine.open_block.first is again
 
 
-def test_a_late_client_is_known_by_blocks_that_are_long_forgotten() -> None:
-    story = Story()
+def test_ignores_rewound_branch_older_than_remembered_blocks() -> None:
+    harness = PendingHarness()
     blocks = [HEAD.hash]
     for number in range(HEAD.number + 1, HEAD.number + REMEMBERED_BLOCKS + 9):
-        story.seal_elsewhere(number, blocks[-1], (), f"block {number}")
-        blocks.append(name(f"block {number}"))
+        harness.import_canonical_block(number, blocks[-1], (), f"block {number}")
+        blocks.append(fake_hash(f"block {number}"))
     rewind = RewindFrame(8, HEAD.number, HEAD.hash, 1, "why")
-    story.carry_out(story.machine.rewound(story.now, rewind, after=blocks[1]))
-    assert story.machine.head == HEAD
+    harness.execute_actions(harness.machine.on_rewind(harness.now, rewind, first_rewound_hash=blocks[1]))
+    assert harness.machine.head == HEAD
     for number, parent in enumerate(blocks[:-1], HEAD.number + 1):
-        story.seal_elsewhere(number, parent, (), f"block {number}")
-        assert story.machine.head == HEAD
+        harness.import_canonical_block(number, parent, (), f"block {number}")
+        assert harness.machine.head == HEAD
 
 
-def test_blocks_that_come_again_just_as_they_were_are_followed_after_a_while() -> None:
-    story = Story()
-    _, target, withdrawn = told(story)
-    story.carry_out(story.machine.rewound(story.now, RewindFrame(8, target.number, target.hash, 1, "why")))
-    story.wait(GONE_S_MAX + 1)
-    block = CanonicalBlock(withdrawn.number, withdrawn.hash, target.hash, ())
-    story.carry_out(story.machine.canonical(story.now, block))
-    assert story.machine.head == withdrawn
+def test_identical_blocks_are_accepted_again_after_timeout() -> None:
+    harness = PendingHarness()
+    _, target, rewound = stream_three_blocks(harness)
+    harness.execute_actions(
+        harness.machine.on_rewind(harness.now, RewindFrame(8, target.number, target.hash, 1, "why"))
+    )
+    harness.wait(REWOUND_HASHES_S_MAX + 1)
+    block = CanonicalBlockEvent(rewound.number, rewound.hash, target.hash, ())
+    harness.execute_actions(harness.machine.on_canonical_block(harness.now, block))
+    assert harness.machine.head == rewound
 
 
-def test_the_open_block_alone_may_be_withdrawn() -> None:
-    story = Story()
-    story.stream(*block_of(3))
-    (gone,) = story.carry_out(story.machine.rewound(story.now, RewindFrame(8, HEAD.number, HEAD.hash, 1, "why")))
-    assert isinstance(gone, Invalidated) and len(gone.lost) == 3
-    assert (story.machine.head, story.machine.open) == (HEAD, None)
+def test_rewind_of_only_the_open_block() -> None:
+    harness = PendingHarness()
+    harness.stream(*block_flashblocks(3))
+    (invalidation,) = harness.execute_actions(
+        harness.machine.on_rewind(harness.now, RewindFrame(8, HEAD.number, HEAD.hash, 1, "why"))
+    )
+    assert isinstance(invalidation, InvalidateAction) and len(invalidation.lost) == 3
+    assert (harness.machine.head, harness.machine.open_block) == (HEAD, None)
 
 
-def test_who_never_had_that_block_fetches_it() -> None:
-    story = Story()
-    told(story)
-    decisions = story.machine.rewound(story.now, RewindFrame(8, 101, name("another"), 1, "why"))
-    assert decisions[-1] == Backfill(101, 101, name("another"))
+def test_unknown_rewind_target_is_backfilled() -> None:
+    harness = PendingHarness()
+    stream_three_blocks(harness)
+    actions = harness.machine.on_rewind(harness.now, RewindFrame(8, 101, fake_hash("another"), 1, "why"))
+    assert actions[-1] == BackfillAction(101, 101, fake_hash("another"))

@@ -8,28 +8,28 @@ from flashblocks.chaos.erc20 import SUPPLY, balance_data, deployment_code, runti
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.evm.assembler import assemble
-from flashblocks.rpc_node.simulate import read_simulation, simulate
+from flashblocks.rpc_node.simulate import parse_simulation, simulate
 from flashblocks.wire.base_time import PREDEPLOY
 from flashblocks.wire.hexadecimal import WireError, data, to_bytes
 from flashblocks.wire.jsonrpc import RpcError
 
 SPEC, GENESIS, STATE = load_genesis(default_genesis())
 ALICE, BOB = TEST_ACCOUNTS[0].address, TEST_ACCOUNTS[1].address
-NOBODY = b"\x11" * 20
+EMPTY_ACCOUNT = b"\x11" * 20
 TOKEN = bytes.fromhex("5fbdb2315678afecb367f032d93f642f64180aa3")  # Alice's first contract
 
 
 def run(*blocks: dict[str, Any], **options: Any) -> list[dict[str, Any]]:
-    request = read_simulation({"blockStateCalls": list(blocks)} | options)
+    request = parse_simulation({"blockStateCalls": list(blocks)} | options)
     return simulate(SPEC, GENESIS.header, STATE, request, lambda number: None)
 
 
 def call(sender: bytes, to: bytes | None, value: int = 0, calldata: bytes = b"") -> dict[str, Any]:
-    made = {"from": data(sender), "value": hex(value), "input": data(calldata)}
-    return made if to is None else made | {"to": data(to)}
+    fields = {"from": data(sender), "value": hex(value), "input": data(calldata)}
+    return fields if to is None else fields | {"to": data(to)}
 
 
-def test_calls_and_blocks_see_what_came_before() -> None:
+def test_calls_and_blocks_see_earlier_effects() -> None:
     first, second = run(
         {"calls": [call(ALICE, None, calldata=deployment_code()), call(ALICE, TOKEN, 0, transfer_data(BOB, 5))]},
         {"calls": [call(BOB, TOKEN, 0, balance_data(BOB)), call(ALICE, TOKEN, 0, balance_data(ALICE))]},
@@ -48,8 +48,8 @@ def test_overrides_of_accounts_and_of_the_block() -> None:
     (block,) = run(
         {
             "blockOverrides": {"time": hex(GENESIS.header.timestamp + 99), "feeRecipient": data(BOB)},
-            "stateOverrides": {data(NOBODY): {"code": data(probe), "balance": "0x5"}},
-            "calls": [call(ALICE, NOBODY), call(NOBODY, ALICE, 5)],
+            "stateOverrides": {data(EMPTY_ACCOUNT): {"code": data(probe), "balance": "0x5"}},
+            "calls": [call(ALICE, EMPTY_ACCOUNT), call(EMPTY_ACCOUNT, ALICE, 5)],
         }
     )
     out = to_bytes(block["calls"][0]["returnData"])
@@ -58,14 +58,14 @@ def test_overrides_of_accounts_and_of_the_block() -> None:
     assert block["miner"] == data(BOB)
 
 
-def test_numbers_left_out_are_empty_blocks() -> None:
+def test_skipped_numbers_become_empty_blocks() -> None:
     probe = bytes.fromhex("4360005260206000f3")  # NUMBER
     first, *between, last = run(
         {"calls": [call(ALICE, BOB, 1)]},
         {
             "blockOverrides": {"number": "0x5"},
-            "stateOverrides": {data(NOBODY): {"code": data(probe)}},
-            "calls": [call(ALICE, NOBODY)],
+            "stateOverrides": {data(EMPTY_ACCOUNT): {"code": data(probe)}},
+            "calls": [call(ALICE, EMPTY_ACCOUNT)],
         },
     )
     assert [each["number"] for each in between] == ["0x2", "0x3", "0x4"]
@@ -77,12 +77,12 @@ def test_numbers_left_out_are_empty_blocks() -> None:
     assert times == sorted(set(times))
 
 
-def test_where_blocks_share_a_second_they_follow_after_200_ms() -> None:
+def test_denim_blocks_are_200_ms_apart() -> None:
     spec, genesis, state = load_genesis(default_genesis(jovian_time=0, karst_time=0, denim_time=0))
-    asked = call(ALICE, PREDEPLOY, calldata=bytes.fromhex("5745a677"))  # timestampMs()
+    timestamp_call = call(ALICE, PREDEPLOY, calldata=bytes.fromhex("5745a677"))  # timestampMs()
     begins_ms = 1000 * genesis.header.timestamp
-    later = {"blockOverrides": {"time": hex(genesis.header.timestamp + 1)}, "calls": [asked]}
-    request = read_simulation({"blockStateCalls": [{"calls": [asked]}] * 6 + [later] * 2})
+    later = {"blockOverrides": {"time": hex(genesis.header.timestamp + 1)}, "calls": [timestamp_call]}
+    request = parse_simulation({"blockStateCalls": [{"calls": [timestamp_call]}] * 6 + [later] * 2})
     blocks = simulate(spec, genesis.header, state, request, lambda number: None)
     due_ms = [begins_ms + 200 * place for place in range(1, 9)]
     assert [int(block["timestampMs"], 16) for block in blocks] == due_ms
@@ -90,12 +90,12 @@ def test_where_blocks_share_a_second_they_follow_after_200_ms() -> None:
     assert [int(block["timestamp"], 16) for block in blocks] == [each // 1000 for each in due_ms]
 
 
-def test_a_failed_call_is_an_answer_not_an_error() -> None:
-    code = {data(NOBODY): {"code": data(runtime_code())}, data(BOB): {"code": "0xfe"}}
+def test_failed_call_is_a_result_not_an_rpc_error() -> None:
+    code = {data(EMPTY_ACCOUNT): {"code": data(runtime_code())}, data(BOB): {"code": "0xfe"}}
     (block,) = run(
         {
             "stateOverrides": code,
-            "calls": [call(ALICE, NOBODY), call(ALICE, BOB) | {"gas": "0xffff"}, call(ALICE, ALICE, 1)],
+            "calls": [call(ALICE, EMPTY_ACCOUNT), call(ALICE, BOB) | {"gas": "0xffff"}, call(ALICE, ALICE, 1)],
         }
     )
     reverted, failed, fine = block["calls"]
@@ -114,7 +114,7 @@ def test_full_transactions() -> None:
 @pytest.mark.parametrize(
     ("block", "code"),
     [
-        ({"calls": [call(NOBODY, ALICE, 1)]}, -38014),
+        ({"calls": [call(EMPTY_ACCOUNT, ALICE, 1)]}, -38014),
         ({"calls": [call(ALICE, BOB) | {"gas": "0x1"}]}, -38013),
         ({"calls": [call(ALICE, BOB) | {"gas": hex(10**12)}]}, -38015),
         ({"blockOverrides": {"number": "0x0"}}, -38020),
@@ -122,16 +122,16 @@ def test_full_transactions() -> None:
         ({"blockOverrides": {"time": "0x1"}}, -38021),
     ],
 )
-def test_what_cannot_be_is_refused(block: dict[str, Any], code: int) -> None:
-    with pytest.raises(RpcError) as refused:
+def test_rejects_impossible_blocks(block: dict[str, Any], code: int) -> None:
+    with pytest.raises(RpcError) as rejected:
         run(block)
-    assert refused.value.code == code
+    assert rejected.value.code == code
 
 
 @pytest.mark.parametrize("request_", [None, {}, {"blockStateCalls": []}, {"blockStateCalls": {}}])
-def test_requests_that_are_none(request_: Any) -> None:
+def test_rejects_malformed_requests(request_: Any) -> None:
     with pytest.raises(RpcError):
-        read_simulation(request_)
+        parse_simulation(request_)
 
 
 FEES = {"maxFeePerGas": hex(10**10), "maxPriorityFeePerGas": "0x1"}
@@ -156,27 +156,27 @@ def test_with_validation_a_call_is_a_transaction_with_nonce_and_fees() -> None:
         ({"nonce": "0x5"}, -38011),
         ({"maxFeePerGas": "0x0", "maxPriorityFeePerGas": "0x0"}, -38012),
         ({"gas": "0x1"}, -38013),
-        ({"from": data(NOBODY)}, -38014),
+        ({"from": data(EMPTY_ACCOUNT)}, -38014),
         ({"to": None, "input": "0x" + "00" * 49_153}, -38025),
         ({"maxPriorityFeePerGas": hex(10**11)}, -32602),
     ],
 )
-def test_what_validation_refuses(changed: dict[str, Any], code: int) -> None:
+def test_validation_error_codes(changed: dict[str, Any], code: int) -> None:
     deployed = {data(TOKEN): {"code": data(runtime_code()), "balance": hex(10**18)}}
     block = {"stateOverrides": deployed, "calls": [call(ALICE, BOB, 7) | {"gas": "0x100000"} | FEES | changed]}
-    with pytest.raises(RpcError) as refused:
+    with pytest.raises(RpcError) as rejected:
         run(block, validation=True)
-    assert refused.value.code == code
+    assert rejected.value.code == code
     again = {"stateOverrides": {data(ALICE): {"nonce": "0x3"}}, "calls": [call(ALICE, BOB) | FEES | {"nonce": "0x2"}]}
-    with pytest.raises(RpcError) as refused:
+    with pytest.raises(RpcError) as rejected:
         run(again, validation=True)
-    assert refused.value.code == -38010
+    assert rejected.value.code == -38010
 
 
-SEND_ON = f"push0 push0 push0 push0 callvalue {data(NOBODY)} gas call"
-FORWARDER = assemble(SEND_ON + " stop")
-FAILING = assemble(SEND_ON + " push0 push0 revert")
-ENDING = assemble(f"{data(NOBODY)} selfdestruct")
+FORWARD_VALUE = f"push0 push0 push0 push0 callvalue {data(EMPTY_ACCOUNT)} gas call"
+FORWARDER = assemble(FORWARD_VALUE + " stop")
+FAILING = assemble(FORWARD_VALUE + " push0 push0 revert")
+SELF_DESTRUCTING = assemble(f"{data(EMPTY_ACCOUNT)} selfdestruct")
 CONTRACT = b"\x22" * 20
 
 
@@ -193,39 +193,39 @@ def transfers(code: bytes) -> list[tuple[str, str, int]]:
     return [("0x" + log["topics"][1][26:], "0x" + log["topics"][2][26:], int(log["data"], 16)) for log in logs]
 
 
-def test_movements_of_ether_are_shown_where_they_are_asked_for() -> None:
-    in_, out = (data(ALICE), data(CONTRACT), 7), (data(CONTRACT), data(NOBODY), 7)
+def test_trace_transfers_logs_ether_movements() -> None:
+    in_, out = (data(ALICE), data(CONTRACT), 7), (data(CONTRACT), data(EMPTY_ACCOUNT), 7)
     assert transfers(b"") == [in_]
     assert transfers(FORWARDER) == [in_, out]
-    assert transfers(ENDING) == [in_, out]
+    assert transfers(SELF_DESTRUCTING) == [in_, out]
     assert transfers(FAILING) == []
 
 
-def test_the_most_gas_is_that_before_refunds() -> None:
+def test_max_used_gas_is_before_refunds() -> None:
     """A slot that is cleared gives a fifth back, and the gas must be there all the same."""
     clears = assemble("push0 push0 sstore stop")
-    code = {data(NOBODY): {"code": data(clears), "state": {"0x0": "0x" + "00" * 31 + "01"}}}
-    (block,) = run({"stateOverrides": code, "calls": [call(ALICE, NOBODY)]})
+    code = {data(EMPTY_ACCOUNT): {"code": data(clears), "state": {"0x0": "0x" + "00" * 31 + "01"}}}
+    (block,) = run({"stateOverrides": code, "calls": [call(ALICE, EMPTY_ACCOUNT)]})
     used, most = (int(block["calls"][0][name], 16) for name in ("gasUsed", "maxUsedGas"))
     assert (most, used) == (21_000 + 2 + 2 + 5_000, most - 4_800)
 
 
-def test_the_price_of_a_simulated_call_is_the_base_fee_and_the_tip() -> None:
-    pays = {data(NOBODY): {"code": data(assemble("basefee gasprice sub push0 mstore 32 push0 return"))}}
+def test_gas_price_is_base_fee_plus_tip() -> None:
+    pays = {data(EMPTY_ACCOUNT): {"code": data(assemble("basefee gasprice sub push0 mstore 32 push0 return"))}}
     fees = {"maxFeePerGas": "0x3b9aca00", "maxPriorityFeePerGas": "0xb"}
     for block in ({}, {"blockOverrides": {"baseFee": "0x64", "coinbase": None}}):
-        (made,) = run({**block, "stateOverrides": pays, "calls": [call(ALICE, NOBODY) | fees]})
-        assert int(made["calls"][0]["returnData"], 16) == 11
+        (result,) = run({**block, "stateOverrides": pays, "calls": [call(ALICE, EMPTY_ACCOUNT) | fees]})
+        assert int(result["calls"][0]["returnData"], 16) == 11
     impossible = call(ALICE, BOB) | fees | {"maxPriorityFeePerGas": "0x3b9aca01"}
     for validation in (False, True):
-        with pytest.raises(RpcError, match="max priority fee per gas higher than max fee per gas") as refused:
+        with pytest.raises(RpcError, match="max priority fee per gas higher than max fee per gas") as rejected:
             run({"calls": [impossible]}, validation=validation)
-        assert refused.value.code == -32602
+        assert rejected.value.code == -32602
 
 
-def test_unknown_overrides_are_refused() -> None:
+def test_rejects_unknown_overrides_and_too_many_blocks() -> None:
     with pytest.raises(WireError, match="block overrides: withdrawals"):
         run({"blockOverrides": {"withdrawals": []}})
-    with pytest.raises(RpcError) as refused:
-        read_simulation({"blockStateCalls": [{}] * 300})
-    assert refused.value.code == -38026
+    with pytest.raises(RpcError) as rejected:
+        parse_simulation({"blockStateCalls": [{}] * 300})
+    assert rejected.value.code == -38026

@@ -6,14 +6,19 @@ import pytest
 
 from flashblocks.execution.chain.follower import PayloadFollower
 from flashblocks.rpc_node import subscriptions
-from flashblocks.rpc_node.events import FlashblockShown, HeadChanged, TransactionSent, TransactionsFirstSeen
-from flashblocks.rpc_node.snapshot import PendingSnapshot
-from flashblocks.rpc_node.subscriptions import FirstSeen, subscription
+from flashblocks.rpc_node.chain_updates import (
+    FlashblockAppended,
+    HeadChanged,
+    TransactionAccepted,
+    TransactionsFirstSeen,
+)
+from flashblocks.rpc_node.pending_snapshot import PendingSnapshot
+from flashblocks.rpc_node.subscriptions import FirstSeenTracker, parse_subscription
 from flashblocks.wire.hexadecimal import data
 from tests.execution.block_factory import BlockFactory
 
 
-def shown(forge: BlockFactory) -> list[FlashblockShown]:
+def appended_flashblocks(forge: BlockFactory) -> list[FlashblockAppended]:
     """A deposit, then two flashblocks with a transfer each."""
     follower = PayloadFollower(forge.chain())
     events = []
@@ -22,41 +27,41 @@ def shown(forge: BlockFactory) -> list[FlashblockShown]:
         assert follower.apply(flashblock, committed=False).status == "VALID"
         followed = follower.followed_block(flashblock.payload_id)
         assert followed is not None
-        events.append(FlashblockShown(PendingSnapshot(followed, flashblock.index)))
+        events.append(FlashblockAppended(PendingSnapshot(followed, flashblock.index)))
     return events
 
 
-def test_a_transaction_is_news_once_and_a_deposit_never() -> None:
-    deposit, first, second = shown(BlockFactory())
-    (sent,), (other,) = (event.snapshot.transactions[event.snapshot.first_new :] for event in (first, second))
-    news = FirstSeen()
-    assert news.of(deposit) is None
-    assert news.of(TransactionSent(sent)) == TransactionsFirstSeen((sent,))
-    assert news.of(TransactionSent(sent)) is None
-    assert news.of(first) is None
-    assert news.of(second) == TransactionsFirstSeen((other,))
-    assert news.of(HeadChanged((), ())) is None
+def test_transaction_is_first_seen_once_and_deposit_never() -> None:
+    deposit, first, second = appended_flashblocks(BlockFactory())
+    (sent,), (other,) = (event.snapshot.transactions[event.snapshot.first_new_position :] for event in (first, second))
+    tracker = FirstSeenTracker()
+    assert tracker.extract_new(deposit) is None
+    assert tracker.extract_new(TransactionAccepted(sent)) == TransactionsFirstSeen((sent,))
+    assert tracker.extract_new(TransactionAccepted(sent)) is None
+    assert tracker.extract_new(first) is None
+    assert tracker.extract_new(second) == TransactionsFirstSeen((other,))
+    assert tracker.extract_new(HeadChanged((), ())) is None
 
 
-def test_the_table_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_first_seen_table_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(subscriptions, "ANNOUNCED_TRANSACTIONS_MAX", 1)
-    _, first, second = shown(BlockFactory())
-    news = FirstSeen()
+    _, first, second = appended_flashblocks(BlockFactory())
+    tracker = FirstSeenTracker()
     for event in (first, second):
-        assert news.of(event) is not None
-        assert news.of(event) is None
-    assert news.of(first) is not None, "the oldest was forgotten"
+        assert tracker.extract_new(event) is not None
+        assert tracker.extract_new(event) is None
+    assert tracker.extract_new(first) is not None, "the oldest was forgotten"
 
 
-def test_the_subscription_gives_the_hash_or_all_of_it() -> None:
-    first = shown(BlockFactory())[1]
-    news = FirstSeen().of(first)
-    assert news is not None
-    (tx,) = news.transactions
-    hashes, full = subscription("newPendingTransactions"), subscription("newPendingTransactions", True)
-    assert hashes(news) == [data(tx.hash)]
-    told: list[Any] = full(news)
-    assert (told[0]["hash"], told[0]["blockHash"]) == (data(tx.hash), None)
+def test_pending_subscription_emits_hash_or_full_transaction() -> None:
+    first = appended_flashblocks(BlockFactory())[1]
+    first_seen = FirstSeenTracker().extract_new(first)
+    assert first_seen is not None
+    (tx,) = first_seen.transactions
+    hashes, full = parse_subscription("newPendingTransactions"), parse_subscription("newPendingTransactions", True)
+    assert hashes(first_seen) == [data(tx.hash)]
+    notifications: list[Any] = full(first_seen)
+    assert (notifications[0]["hash"], notifications[0]["blockHash"]) == (data(tx.hash), None)
     assert hashes(first) == full(first) == []
 
 
@@ -70,6 +75,6 @@ def test_the_subscription_gives_the_hash_or_all_of_it() -> None:
         ("logs", {"address": "0x" + "AB" * 20}, {"address": ["0x" + "ab" * 20] * 2}),
     ],
 )
-def test_whatever_means_the_same_is_the_same(kind: str, first: Any, second: Any) -> None:
+def test_equivalent_subscriptions_are_equal(kind: str, first: Any, second: Any) -> None:
     """What a subscription costs at every event is paid once for all that are equal."""
-    assert len({subscription(kind, first), subscription(kind, second)}) == 1
+    assert len({parse_subscription(kind, first), parse_subscription(kind, second)}) == 1

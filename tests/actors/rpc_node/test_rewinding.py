@@ -7,7 +7,7 @@ import structlog
 from flashblocks.actors.links.execution_peers import ExecutionPeers
 from flashblocks.actors.links.rpc_server import RpcServer
 from flashblocks.actors.rpc_node.rewinding import RpcRewinding
-from flashblocks.rpc_node.facts import BlockRef
+from flashblocks.rpc_node.actions import BlockRef
 
 EPOCH, WITHDRAWN = 7, 5
 

@@ -22,7 +22,7 @@ from flashblocks.op_node.attributes import next_attributes
 from flashblocks.op_node.origin import select_origin
 from flashblocks.op_node.references import L2BlockRef, block_ref_from_payload
 from flashblocks.rollup_boost.events import ApplyStatus
-from flashblocks.rpc_node.intake import arrival_of
+from flashblocks.rpc_node.decoding import event_from_frame
 from flashblocks.wire.jsonrpc import RpcError
 from flashblocks.wire.payload_id import payload_id
 from tests.op_node.chain import CONFIG, GENESIS_TIME, L1
@@ -146,7 +146,7 @@ def test_the_fallback_stands_in_behind_what_it_has_followed(client):
 
 def test_every_flashblock_is_one_that_an_rpc_node_takes(client):
     for one in flashblocks():
-        arrival = arrival_of(frame_of(one, GENESIS_HASH))
+        arrival = event_from_frame(frame_of(one, GENESIS_HASH))
         assert (arrival.number, arrival.index, arrival.payload_id) == (1, one.index, NAME)
 
 

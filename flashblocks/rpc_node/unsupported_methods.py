@@ -2,29 +2,29 @@
 
 from typing import Final
 
-DEVELOPMENT: Final = ("anvil_", "hardhat_", "evm_")
-NOT_HERE: Final = "; a fork of this chain may have it: anvil --fork-url"
+DEVELOPMENT_PREFIXES: Final = ("anvil_", "hardhat_", "evm_")
+FORK_HINT: Final = "; a fork of this chain may have it: anvil --fork-url"
 """Of methods with these prefixes that nobody has thought of here."""
 
-_TIME = (
+_TIME_HINT = (
     "the time of a block follows from the one before it; a later one is had for calls with block overrides (time) of "
     "eth_call and eth_simulateV1, and for transactions on a fork of this chain: anvil --fork-url"
 )
-_STATE = (
+_STATE_HINT = (
     "no transaction can do this to a running chain; begin with it (flashblocks up --alloc FILE), use state overrides "
     "in calls, or a fork of this chain: anvil --fork-url"
 )
-_PACE = "blocks come by the clock (flashblocks up --block-time), transactions within a flashblock, unasked"
-_FEES = "fees and limits are those of the genesis: flashblocks up --genesis FILE"
-_DROP = "what waits is dropped with: flashblocks drop HASH"
-_BACK = "the chain goes back with evm_snapshot and evm_revert, started as: flashblocks up --rewindable"
+_MINING_HINT = "blocks come by the clock (flashblocks up --block-time), transactions within a flashblock, unasked"
+_FEES_HINT = "fees and limits are those of the genesis: flashblocks up --genesis FILE"
+_DROP_HINT = "what waits is dropped with: flashblocks drop HASH"
+_REWIND_HINT = "the chain goes back with evm_snapshot and evm_revert, started as: flashblocks up --rewindable"
 
-_METERED = (
+_METERING_HINT = (
     "nothing is metered here any more; eth_simulateV1 tells the gas of transactions, eth_maxPriorityFeePerGas the tip "
     "that they need, flashblocks replay the time of a block"
 )
 
-REFUSED: Final[dict[str, str]] = {
+UNSUPPORTED_METHODS: Final[dict[str, str]] = {
     **dict.fromkeys(
         (
             "evm_increaseTime",
@@ -36,7 +36,7 @@ REFUSED: Final[dict[str, str]] = {
             "anvil_setBlockTimestampInterval",
             "anvil_removeBlockTimestampInterval",
         ),
-        _TIME,
+        _TIME_HINT,
     ),
     **dict.fromkeys(
         (
@@ -49,9 +49,9 @@ REFUSED: Final[dict[str, str]] = {
             "anvil_loadState",
             "hardhat_loadState",
         ),
-        _STATE,
+        _STATE_HINT,
     ),
-    **dict.fromkeys(("evm_setIntervalMining", "anvil_setIntervalMining"), _PACE),
+    **dict.fromkeys(("evm_setIntervalMining", "anvil_setIntervalMining"), _MINING_HINT),
     **dict.fromkeys(
         (
             "anvil_setNextBlockBaseFeePerGas",
@@ -65,13 +65,13 @@ REFUSED: Final[dict[str, str]] = {
             "hardhat_setPrevRandao",
             "anvil_setChainId",
         ),
-        _FEES,
+        _FEES_HINT,
     ),
-    **dict.fromkeys(("anvil_dropTransaction", "hardhat_dropTransaction", "anvil_dropAllTransactions"), _DROP),
-    **dict.fromkeys(("anvil_rollback", "anvil_reorg"), _BACK),
+    **dict.fromkeys(("anvil_dropTransaction", "hardhat_dropTransaction", "anvil_dropAllTransactions"), _DROP_HINT),
+    **dict.fromkeys(("anvil_rollback", "anvil_reorg"), _REWIND_HINT),
     **dict.fromkeys(
         ("base_meterBundle", "base_meterBlockByHash", "base_meterBlockByNumber", "base_meteredPriorityFeePerGas"),
-        _METERED,
+        _METERING_HINT,
     ),
 }
 """Method → one sentence."""

@@ -6,8 +6,8 @@ import brotli
 import msgspec
 import pytest
 
-from flashblocks.rpc_node.facts import Arrival
-from flashblocks.rpc_node.intake import arrival_of, foreign_arrival_of, names_its_payload
+from flashblocks.rpc_node.actions import FlashblockEvent
+from flashblocks.rpc_node.decoding import event_from_foreign, event_from_frame, payload_id_matches_attributes
 from flashblocks.wire.assembly import attributes_of
 from flashblocks.wire.flashblock import (
     Flashblock,
@@ -44,13 +44,13 @@ def _metadata() -> FlashblockMetadata:
     return FlashblockMetadata(7)
 
 
-def test_a_true_frame_becomes_an_arrival() -> None:
-    made = flashblock(1)
-    frame = frame_of(made, encode_body(made), PARENT, epoch=3, traceparent="00-1-2-01")
-    arrival = arrival_of(frame)
+def test_consistent_frame_becomes_an_event() -> None:
+    built = flashblock(1)
+    frame = frame_of(built, encode_body(built), PARENT, epoch=3, traceparent="00-1-2-01")
+    arrival = event_from_frame(frame)
     assert (arrival.epoch, arrival.number, arrival.index, arrival.parent_hash) == (3, 7, 1, PARENT)
     assert arrival.transactions == (keccak256(b"\x02\x01"), keccak256(b"\x02\x02"))
-    assert (arrival.flashblock, arrival.digest, arrival.traceparent) == (made, frame.digest, "00-1-2-01")
+    assert (arrival.flashblock, arrival.digest, arrival.traceparent) == (built, frame.digest, "00-1-2-01")
 
 
 @pytest.mark.parametrize(
@@ -58,35 +58,35 @@ def test_a_true_frame_becomes_an_arrival() -> None:
     [{"number": 8}, {"index": 1}, {"payload_id": b"\x04" * 8}, {"block_hash": bytes(32)}, {"parent_hash": bytes(32)}],
     ids=lambda lie: next(iter(lie)),
 )
-def test_a_frame_that_contradicts_its_body_is_refused(lie: dict[str, object]) -> None:
-    made = flashblock(0)
-    frame = frame_of(made, encode_body(made), PARENT)
-    assert arrival_of(frame).index == 0
+def test_rejects_frame_that_contradicts_its_body(lie: dict[str, object]) -> None:
+    built = flashblock(0)
+    frame = frame_of(built, encode_body(built), PARENT)
+    assert event_from_frame(frame).index == 0
     with pytest.raises(WireError, match="frame: "):
-        arrival_of(msgspec.structs.replace(frame, **lie))
+        event_from_frame(msgspec.structs.replace(frame, **lie))
 
 
 @pytest.mark.parametrize("no_tx_pool", [False, True])
 @pytest.mark.parametrize("zero_params", [False, True])
 @pytest.mark.parametrize("version", [3, 4])
-def test_the_payload_id_is_that_of_the_attributes(no_tx_pool: bool, zero_params: bool, version: int) -> None:
-    made = flashblock(0, no_tx_pool=no_tx_pool, zero_params=zero_params)
-    made = msgspec.structs.replace(made, payload_id=bytes([version]) + made.payload_id[1:])
-    assert names_its_payload(made)
+def test_payload_id_matches_attributes(no_tx_pool: bool, zero_params: bool, version: int) -> None:
+    built = flashblock(0, no_tx_pool=no_tx_pool, zero_params=zero_params)
+    built = msgspec.structs.replace(built, payload_id=bytes([version]) + built.payload_id[1:])
+    assert payload_id_matches_attributes(built)
 
 
-def test_a_payload_id_of_other_attributes_is_refused() -> None:
-    made = msgspec.structs.replace(flashblock(0), payload_id=b"\x04" + b"\x99" * 7)
+def test_rejects_payload_id_of_other_attributes() -> None:
+    built = msgspec.structs.replace(flashblock(0), payload_id=b"\x04" + b"\x99" * 7)
     with pytest.raises(WireError, match="payload id is not that of the attributes"):
-        arrival_of(frame_of(made, encode_body(made), PARENT))
+        event_from_frame(frame_of(built, encode_body(built), PARENT))
 
 
 @pytest.mark.parametrize("pack", [bytes.decode, brotli.compress])
-def test_foreign_json_compressed_or_not_needs_its_index_0_first(pack: Callable[[bytes], str | bytes]) -> None:
+def test_foreign_json_needs_index_0_first(pack: Callable[[bytes], str | bytes]) -> None:
     stream = ForeignStream()
 
-    def arrived(index: int) -> Arrival:
-        return foreign_arrival_of(stream.read(pack(encode_json(flashblock(index)))))
+    def arrived(index: int) -> FlashblockEvent:
+        return event_from_foreign(stream.read(pack(encode_json(flashblock(index)))))
 
     with pytest.raises(WireError, match="index 0"):
         arrived(1)

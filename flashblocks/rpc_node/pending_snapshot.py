@@ -16,7 +16,16 @@ class PendingSnapshot:
     which only grows.
     """
 
-    __slots__ = ("_positions", "first_new", "header", "index", "payload_id", "receipts", "state", "transactions")
+    __slots__ = (
+        "_positions",
+        "first_new_position",
+        "header",
+        "index",
+        "payload_id",
+        "receipts",
+        "state",
+        "transactions",
+    )
 
     def __init__(self, followed: FollowedBlock, index: int, before: "PendingSnapshot | None" = None) -> None:
         sealed = followed.sealed(index)
@@ -26,7 +35,7 @@ class PendingSnapshot:
         self.state: WorldState = sealed.state
         self.transactions: tuple[Transaction, ...] = followed.transactions(index)
         self.receipts: tuple[Receipt, ...] = sealed.receipts[: len(self.transactions)]
-        self.first_new: int = len(self.transactions) - len(followed.flashblock(index).diff.transactions)
+        self.first_new_position: int = len(self.transactions) - len(followed.flashblock(index).diff.transactions)
         shared = before is not None and (before.payload_id, before.index + 1) == (self.payload_id, index)
         self._positions: dict[bytes, int] = before._positions if shared and before is not None else {}
         for position in range(len(self._positions), len(self.transactions)):

@@ -14,7 +14,7 @@ class BlockRef(msgspec.Struct, frozen=True):
     hash: bytes
 
 
-class Arrival(msgspec.Struct, frozen=True):
+class FlashblockEvent(msgspec.Struct, frozen=True):
     """One flashblock as it came from a proxy, its frame already checked against its body.
 
     `transactions` are the hashes of this flashblock's own transactions (not cumulative); `block_hash` is the streamed
@@ -31,11 +31,11 @@ class Arrival(msgspec.Struct, frozen=True):
     transactions: tuple[bytes, ...]
     flashblock: Flashblock | None = None
     traceparent: str = ""
-    whole: bool = False
+    is_single_flashblock: bool = False
     """It is all of its block, which is sealed with it."""
 
 
-class CanonicalBlock(msgspec.Struct, frozen=True):
+class CanonicalBlockEvent(msgspec.Struct, frozen=True):
     """A block that execution clients have, fetched and imported by us, with its transaction hashes in order."""
 
     number: int
@@ -44,16 +44,16 @@ class CanonicalBlock(msgspec.Struct, frozen=True):
     transactions: tuple[bytes, ...]
 
 
-Outcome = Literal["VALID", "DUPLICATE", "INVALID", "GAP", "UNKNOWN_PARENT"]
+ExecutionStatus = Literal["VALID", "DUPLICATE", "INVALID", "GAP", "UNKNOWN_PARENT"]
 
 
-class Execute(msgspec.Struct, frozen=True):
+class ExecuteAction(msgspec.Struct, frozen=True):
     """Execute this flashblock; answer with `PendingMachine.executed`. Only one is ever outstanding."""
 
-    arrival: Arrival
+    arrival: FlashblockEvent
 
 
-class Seal(msgspec.Struct, frozen=True):
+class SealAction(msgspec.Struct, frozen=True):
     """What was followed up to `index` of `payload_id` is the canonical block `block`: make it the head."""
 
     block: BlockRef
@@ -61,20 +61,20 @@ class Seal(msgspec.Struct, frozen=True):
     index: int
 
 
-class Return(msgspec.Struct, frozen=True):
+class RewindAction(msgspec.Struct, frozen=True):
     """A majority went back to this block, an ancestor of the head: make it the head again."""
 
     block: BlockRef
 
 
-class Resend(msgspec.Struct, frozen=True):
+class RequestResendAction(msgspec.Struct, frozen=True):
     """Ask the proxies for everything from (number, index) on: `?from=<number>.<index>`."""
 
     number: int
     index: int
 
 
-class Backfill(msgspec.Struct, frozen=True):
+class BackfillAction(msgspec.Struct, frozen=True):
     """Fetch the blocks `first`..`last` (inclusive; None: the newest) from any execution client.
 
     `tip_hash` is the hash that `last` must have, where it is known.
@@ -85,13 +85,13 @@ class Backfill(msgspec.Struct, frozen=True):
     tip_hash: bytes | None
 
 
-class Appended(msgspec.Struct, frozen=True):
+class PublishAction(msgspec.Struct, frozen=True):
     """`pending` grew by this flashblock: tell the subscribers."""
 
-    arrival: Arrival
+    arrival: FlashblockEvent
 
 
-class Dropped(msgspec.Struct, frozen=True):
+class ReportDropAction(msgspec.Struct, frozen=True):
     """A flashblock was not used; `reason` is a metric label."""
 
     reason: str
@@ -99,7 +99,7 @@ class Dropped(msgspec.Struct, frozen=True):
     index: int
 
 
-class Invalidated(msgspec.Struct, frozen=True):
+class InvalidateAction(msgspec.Struct, frozen=True):
     """What subscribers were shown at a height is not (or not any more) the block at that height.
 
     `divergent`: the streamed transactions are not a prefix of the sealed ones – a broken promise, counted by content.
@@ -108,17 +108,26 @@ class Invalidated(msgspec.Struct, frozen=True):
     """
 
     number: int
-    shown_hash: bytes
+    preconfirmed_hash: bytes
     sealed_hash: bytes | None
     divergent: bool
     reorg: bool
     lost: tuple[bytes, ...]
 
 
-Decision = Execute | Seal | Return | Resend | Backfill | Appended | Dropped | Invalidated
+Action = (
+    ExecuteAction
+    | SealAction
+    | RewindAction
+    | RequestResendAction
+    | BackfillAction
+    | PublishAction
+    | ReportDropAction
+    | InvalidateAction
+)
 
 
-class View(msgspec.Struct, frozen=True):
+class PendingView(msgspec.Struct, frozen=True):
     """What the block tag `pending` means at this moment: the followed block, or `latest` and the reason why."""
 
     source: Literal["flashblocks", "latest"]

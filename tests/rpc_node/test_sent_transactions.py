@@ -3,7 +3,7 @@
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction
-from flashblocks.rpc_node.sent import SentTransactions
+from flashblocks.rpc_node.sent_transactions import SentTransactions
 
 ALICE = TEST_ACCOUNTS[0]
 
@@ -22,7 +22,7 @@ def transaction(nonce: int, value: int = 1) -> Transaction:
     )
 
 
-def test_nonces_count_without_a_gap() -> None:
+def test_next_nonce_stops_at_first_gap() -> None:
     sent = SentTransactions()
     for nonce in (5, 6, 8):
         sent.add(transaction(nonce), 0.0)
@@ -32,19 +32,19 @@ def test_nonces_count_without_a_gap() -> None:
     assert sent.next_nonce(b"\x11" * 20, 3) == 3
 
 
-def test_a_replacement_takes_the_place_and_a_seal_clears_the_nonce() -> None:
+def test_replacement_overwrites_and_seal_frees_nonce() -> None:
     sent = SentTransactions()
     old, new = transaction(0), transaction(0, value=2)
     sent.add(old, 0.0)
     sent.add(new, 0.0)
     assert sent.get(old.hash) is None
     assert sent.get(new.hash) is new
-    sent.sealed([old])  # the other one with this nonce made it after all
+    sent.on_sealed([old])  # the other one with this nonce made it after all
     assert len(sent) == 0
     assert sent.next_nonce(ALICE.address, 0) == 0
 
 
-def test_bounds_in_number_and_time() -> None:
+def test_count_and_age_are_bounded() -> None:
     sent = SentTransactions(transactions_max=3, seconds_max=10.0)
     for nonce in range(5):
         sent.add(transaction(nonce), float(nonce))
@@ -55,7 +55,7 @@ def test_bounds_in_number_and_time() -> None:
     assert sent.get(transaction(4).hash) is not None
 
 
-def test_bounds_in_bytes() -> None:
+def test_size_in_bytes_is_bounded() -> None:
     first, second = transaction(0), transaction(1)
     sent = SentTransactions(size_bytes_max=len(first.raw) + len(second.raw))
     for each in (first, second, transaction(2)):
@@ -63,15 +63,15 @@ def test_bounds_in_bytes() -> None:
     assert (sent.get(first.hash), len(sent)) == (None, 2)
 
 
-def test_what_was_dropped_is_forgotten_and_its_nonce_is_free() -> None:
+def test_discard_frees_nonce() -> None:
     sent = SentTransactions()
     first, second, third = (transaction(nonce) for nonce in (4, 5, 3))
     for each in (first, second, third):
         sent.add(each, 0.0)
-    assert sent.queue(ALICE.address) == [third.hash, first.hash, second.hash]
+    assert sent.hashes_by_nonce(ALICE.address) == [third.hash, first.hash, second.hash]
     assert sent.hashes() == [first.hash, second.hash, third.hash]
-    sent.forget(first.hash)
-    sent.forget(first.hash)
+    sent.discard(first.hash)
+    sent.discard(first.hash)
     assert sent.get(first.hash) is None
     assert sent.next_nonce(ALICE.address, 3) == 4
-    assert sent.queue(b"\x11" * 20) == []
+    assert sent.hashes_by_nonce(b"\x11" * 20) == []

@@ -14,81 +14,85 @@ import msgspec
 
 from flashblocks.execution.rpc.arguments import LATEST, PENDING, BlockId
 
-CLIENTS_TOLD_MAX: Final = 10_000
+TRACKED_CLIENTS_MAX: Final = 10_000
 
 
-class Place(msgspec.Struct, frozen=True, order=True):
+class BlockPrefix(msgspec.Struct, frozen=True, order=True):
     """So much of a block: the first `transactions` of block `number`."""
 
     number: int
     transactions: int
 
 
-class Sealed(msgspec.Struct, frozen=True):
+class UseSealedBlock(msgspec.Struct, frozen=True):
     """The answer is the sealed block of this height."""
 
     number: int
 
 
-class Open(msgspec.Struct, frozen=True):
+class UseOpenBlock(msgspec.Struct, frozen=True):
     """The answer is the open block, as it is at this moment."""
 
 
-class Unsealed(msgspec.Struct, frozen=True):
+class WaitForSeal(msgspec.Struct, frozen=True):
     """The answer is there as soon as the block of this height is sealed: ask again then."""
 
     number: int
 
 
-Answer = Sealed | Open | Unsealed | None
+Resolution = UseSealedBlock | UseOpenBlock | WaitForSeal | None
 """None: there is no such block yet."""
 
 
-def block_of(name: BlockId, head: int, shown: Place | None, told: Place | None) -> Answer:
+def resolve_block(
+    name: BlockId, head: int, preconfirmed: BlockPrefix | None, watermark: BlockPrefix | None
+) -> Resolution:
     """What to answer who asks for a block or what is in it, by number, `latest` or `pending`.
 
     `head` is the height of the newest sealed block, `shown` how much there is of the one above it, `told` of how much
     this client has receipts.
     """
-    promised = head if told is None else told.number
+    required = head if watermark is None else watermark.number
     if name.number is not None:
         if name.number <= head:
-            return Sealed(name.number)
-        return Unsealed(name.number) if name.number <= promised else None
-    if name == PENDING and shown is not None and (told is None or shown >= told):
-        return Open()
-    return Unsealed(promised) if promised > head else Sealed(head)
+            return UseSealedBlock(name.number)
+        return WaitForSeal(name.number) if name.number <= required else None
+    if name == PENDING and preconfirmed is not None and (watermark is None or preconfirmed >= watermark):
+        return UseOpenBlock()
+    return WaitForSeal(required) if required > head else UseSealedBlock(head)
 
 
-def state_of(name: BlockId, head: int, shown: Place | None, told: Place | None) -> Answer:
+def resolve_state(
+    name: BlockId, head: int, preconfirmed: BlockPrefix | None, watermark: BlockPrefix | None
+) -> Resolution:
     """The same for who asks for state: the one at `latest` belongs to no number yet, and needs not wait for one."""
-    has_receipt = told is not None and told.number > head
-    return block_of(PENDING if has_receipt and name == LATEST else name, head, shown, told)
+    has_receipt = watermark is not None and watermark.number > head
+    return resolve_block(PENDING if has_receipt and name == LATEST else name, head, preconfirmed, watermark)
 
 
-class Told:
+class ReceiptWatermarks:
     """Of how much each client has receipts, beyond the newest sealed block; the oldest give way."""
 
-    def __init__(self, clients_max: int = CLIENTS_TOLD_MAX) -> None:
+    def __init__(self, clients_max: int = TRACKED_CLIENTS_MAX) -> None:
         self._clients_max = clients_max
-        self._places: dict[str, Place] = {}
+        self._by_client: dict[str, BlockPrefix] = {}
 
-    def tell(self, client: str, place: Place) -> None:
+    def advance(self, client: str, prefix: BlockPrefix) -> None:
         """This client is given a receipt, the last of so much."""
-        before = self._places.pop(client, place)
-        self._places[client] = max(before, place)
-        if len(self._places) > self._clients_max:
-            del self._places[next(iter(self._places))]
+        before = self._by_client.pop(client, prefix)
+        self._by_client[client] = max(before, prefix)
+        if len(self._by_client) > self._clients_max:
+            del self._by_client[next(iter(self._by_client))]
 
-    def of(self, client: str) -> Place | None:
+    def get(self, client: str) -> BlockPrefix | None:
         """What it has receipts of, or None."""
-        return self._places.get(client)
+        return self._by_client.get(client)
 
-    def sealed(self, number: int) -> None:
+    def on_sealed(self, number: int) -> None:
         """Everybody sees the block of this height."""
-        for client in [client for client, place in self._places.items() if place.number <= number]:
-            del self._places[client]
+        for client in [client for client, prefix in self._by_client.items() if prefix.number <= number]:
+            del self._by_client[client]
 
-    def taken_back(self) -> None:
+    def clear(self) -> None:
         """The chain went back: what was told is so no more."""
-        self._places.clear()
+        self._by_client.clear()

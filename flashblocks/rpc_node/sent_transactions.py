@@ -8,7 +8,7 @@ from flashblocks.execution.primitives.transaction import Transaction
 SENT_TRANSACTIONS_MAX = 20_000
 SENT_BYTES_MAX = 64 << 20
 SENT_S_MAX = 600.0
-GONE_REMEMBERED_MAX = 4_096
+DROPPED_REMEMBERED_MAX = 4_096
 
 
 class SentTransactions:
@@ -24,7 +24,7 @@ class SentTransactions:
         self._size_bytes = 0
         self._sent: OrderedDict[bytes, tuple[Transaction, float]] = OrderedDict()
         self._nonces: dict[bytes, dict[int, bytes]] = {}
-        self._gone: dict[bytes, str] = {}
+        self._drop_reasons: dict[bytes, str] = {}
 
     def add(self, transaction: Transaction, now: float) -> None:
         """A pool has accepted it; it takes the place of one with the same nonce."""
@@ -41,7 +41,7 @@ class SentTransactions:
                 break
             self._remove(oldest)
 
-    def sealed(self, transactions: Iterable[Transaction]) -> None:
+    def on_sealed(self, transactions: Iterable[Transaction]) -> None:
         """These are in a sealed block; whatever else has one of their nonces can never be."""
         for transaction in transactions:
             if not transaction.is_signed:
@@ -50,29 +50,29 @@ class SentTransactions:
             if same_nonce is not None:
                 self._remove(same_nonce)
 
-    def forget(self, tx_hash: bytes) -> None:
+    def discard(self, tx_hash: bytes) -> None:
         """It was dropped: whatever asks for it finds nothing, and its nonce is free."""
         if tx_hash in self._sent:
             self._remove(tx_hash)
 
-    def gone(self, tx_hash: bytes, why: str) -> bool:
+    def on_dropped(self, tx_hash: bytes, reason: str) -> bool:
         """An ingress has given it up: its nonce is free. Whether it was sent from here."""
         known = tx_hash in self._sent
-        self.forget(tx_hash)
-        self._gone[tx_hash] = why
-        if len(self._gone) > GONE_REMEMBERED_MAX:
-            del self._gone[next(iter(self._gone))]
+        self.discard(tx_hash)
+        self._drop_reasons[tx_hash] = reason
+        if len(self._drop_reasons) > DROPPED_REMEMBERED_MAX:
+            del self._drop_reasons[next(iter(self._drop_reasons))]
         return known
 
-    def why_gone(self, tx_hash: bytes) -> str | None:
+    def drop_reason(self, tx_hash: bytes) -> str | None:
         """Why it will not be included, as far as an ingress has said so since it was sent."""
-        return self._gone.get(tx_hash)
+        return self._drop_reasons.get(tx_hash)
 
-    def sending(self, tx_hash: bytes) -> None:
+    def clear_drop_reason(self, tx_hash: bytes) -> None:
         """It is sent, perhaps again: what was said of it before counts no more."""
-        self._gone.pop(tx_hash, None)
+        self._drop_reasons.pop(tx_hash, None)
 
-    def queue(self, sender: bytes) -> list[bytes]:
+    def hashes_by_nonce(self, sender: bytes) -> list[bytes]:
         """The hashes of one sender's transactions, by nonce."""
         queue = self._nonces.get(sender, {})
         return [queue[nonce] for nonce in sorted(queue)]

@@ -5,7 +5,7 @@ A frame's fields stand beside its body so that hops need not open it; a node tha
 
 import msgspec
 
-from flashblocks.rpc_node.facts import Arrival
+from flashblocks.rpc_node.actions import FlashblockEvent
 from flashblocks.wire.assembly import attributes_of
 from flashblocks.wire.flashblock import Flashblock, decode_body
 from flashblocks.wire.foreign import UNKNOWN_HASH, Foreign
@@ -17,7 +17,7 @@ from flashblocks.wire.payload_id import payload_id
 ZERO_EIP1559_PARAMS = bytes(8)
 
 
-def arrival_of(frame: FlashblockFrame) -> Arrival:
+def event_from_frame(frame: FlashblockFrame) -> FlashblockEvent:
     """Open a frame of one of our proxies; raises WireError when it contradicts its body."""
     flashblock = decode_body(frame.body)
     claimed = (frame.number, frame.index, frame.payload_id, frame.block_hash)
@@ -25,12 +25,12 @@ def arrival_of(frame: FlashblockFrame) -> Arrival:
         raise WireError("frame: number, index, payload id or block hash differ from the body's")
     if flashblock.base is not None and frame.parent_hash != flashblock.base.parent_hash:
         raise WireError("frame: the parent hash differs from the body's")
-    if flashblock.base is not None and not names_its_payload(flashblock):
+    if flashblock.base is not None and not payload_id_matches_attributes(flashblock):
         raise WireError("frame: the payload id is not that of the attributes")
-    return _arrival(flashblock, frame.epoch, frame.parent_hash, frame.digest, frame.traceparent)
+    return _build_event(flashblock, frame.epoch, frame.parent_hash, frame.digest, frame.traceparent)
 
 
-def names_its_payload(first: Flashblock) -> bool:
+def payload_id_matches_attributes(first: Flashblock) -> bool:
     """Whether the payload id of an index-0 flashblock is the hash of its parent and attributes, whatever its version.
 
     Two attributes leave no trace in the block, so both of their values are tried: `noTxPool`, and EIP-1559 parameters
@@ -48,15 +48,17 @@ def names_its_payload(first: Flashblock) -> bool:
     )
 
 
-def foreign_arrival_of(foreign: Foreign) -> Arrival:
+def event_from_foreign(foreign: Foreign) -> FlashblockEvent:
     """Take one of other people's proxies, without an epoch; raises WireError if its payload's index 0 was not seen."""
     if foreign.parent_hash == UNKNOWN_HASH:
         raise WireError("flashblock: index 0 of its payload was not seen")
-    return _arrival(foreign.flashblock, 0, foreign.parent_hash, foreign.frame.digest, "")
+    return _build_event(foreign.flashblock, 0, foreign.parent_hash, foreign.frame.digest, "")
 
 
-def _arrival(flashblock: Flashblock, epoch: int, parent_hash: bytes, digest: bytes, traceparent: str) -> Arrival:
-    return Arrival(
+def _build_event(
+    flashblock: Flashblock, epoch: int, parent_hash: bytes, digest: bytes, traceparent: str
+) -> FlashblockEvent:
+    return FlashblockEvent(
         epoch=epoch,
         number=flashblock.number,
         index=flashblock.index,
@@ -67,5 +69,5 @@ def _arrival(flashblock: Flashblock, epoch: int, parent_hash: bytes, digest: byt
         transactions=tuple(keccak256(raw) for raw in flashblock.diff.transactions),
         flashblock=flashblock,
         traceparent=traceparent,
-        whole=flashblock.whole,
+        is_single_flashblock=flashblock.whole,
     )

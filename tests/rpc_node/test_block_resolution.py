@@ -1,0 +1,199 @@
+"""One client and its questions, in any order: each name is one block, and nothing is older than what was told."""
+
+import pytest
+from hypothesis import settings
+from hypothesis import strategies as st
+from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
+
+from flashblocks.execution.rpc.arguments import LATEST, PENDING, BlockId
+from flashblocks.rpc_node.actions import BlockRef
+from flashblocks.rpc_node.block_resolution import (
+    BlockPrefix,
+    ReceiptWatermarks,
+    Resolution,
+    UseOpenBlock,
+    UseSealedBlock,
+    WaitForSeal,
+    resolve_block,
+    resolve_state,
+)
+from tests.rpc_node.harness import HEAD, PendingHarness, flashblock
+
+CLIENT_ADDRESS = "10.0.0.1"
+
+
+def by_number(height: int) -> BlockId:
+    return BlockId(number=height)
+
+
+@pytest.mark.parametrize(
+    ("name", "shown", "told", "block", "state"),
+    [
+        # Nobody was told anything: `latest` is the sealed block, and the open one has no number yet.
+        (LATEST, None, None, UseSealedBlock(7), UseSealedBlock(7)),
+        (LATEST, BlockPrefix(8, 3), None, UseSealedBlock(7), UseSealedBlock(7)),
+        (PENDING, None, None, UseSealedBlock(7), UseSealedBlock(7)),
+        (PENDING, BlockPrefix(8, 3), None, UseOpenBlock(), UseOpenBlock()),
+        (by_number(7), BlockPrefix(8, 3), None, UseSealedBlock(7), UseSealedBlock(7)),
+        (by_number(8), BlockPrefix(8, 3), None, None, None),
+        # A receipt of the open block: its state is `latest` at once, the block when it is one.
+        (LATEST, BlockPrefix(8, 3), BlockPrefix(8, 2), WaitForSeal(8), UseOpenBlock()),
+        (PENDING, BlockPrefix(8, 3), BlockPrefix(8, 2), UseOpenBlock(), UseOpenBlock()),
+        (by_number(8), BlockPrefix(8, 3), BlockPrefix(8, 2), WaitForSeal(8), WaitForSeal(8)),
+        (by_number(9), BlockPrefix(8, 3), BlockPrefix(8, 2), None, None),
+        # The open block is being executed again, or is not here at all: nothing older instead.
+        (LATEST, BlockPrefix(8, 1), BlockPrefix(8, 2), WaitForSeal(8), WaitForSeal(8)),
+        (PENDING, BlockPrefix(8, 1), BlockPrefix(8, 2), WaitForSeal(8), WaitForSeal(8)),
+        (PENDING, None, BlockPrefix(8, 2), WaitForSeal(8), WaitForSeal(8)),
+        # It has been sealed since.
+        (LATEST, None, BlockPrefix(7, 2), UseSealedBlock(7), UseSealedBlock(7)),
+        (LATEST, BlockPrefix(8, 1), BlockPrefix(7, 2), UseSealedBlock(7), UseSealedBlock(7)),
+    ],
+)
+def test_resolves_block_and_state(
+    name: BlockId, shown: BlockPrefix | None, told: BlockPrefix | None, block: Resolution, state: Resolution
+) -> None:
+    assert resolve_block(name, 7, shown, told) == block
+    assert resolve_state(name, 7, shown, told) == state
+
+
+def test_watermark_only_advances_and_is_cleared_by_seal() -> None:
+    watermarks = ReceiptWatermarks(clients_max=2)
+    watermarks.advance("a", BlockPrefix(8, 5))
+    watermarks.advance("a", BlockPrefix(8, 2))
+    assert watermarks.get("a") == BlockPrefix(8, 5)
+    watermarks.advance("b", BlockPrefix(9, 1))
+    watermarks.on_sealed(8)
+    assert (watermarks.get("a"), watermarks.get("b")) == (None, BlockPrefix(9, 1))
+    watermarks.advance("c", BlockPrefix(9, 1))
+    watermarks.advance("d", BlockPrefix(9, 1))
+    assert (watermarks.get("b"), watermarks.get("d")) == (None, BlockPrefix(9, 1))
+    watermarks.clear()
+    assert watermarks.get("d") is None
+
+
+class ClientModel(RuleBasedStateMachine):
+    """The real pending machine, a true stream, and one client. Heights stand for blocks, places for states."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.harness, self.watermarks = PendingHarness(), ReceiptWatermarks()
+        self.epoch, self.next = 7, (HEAD.number + 1, 0)
+        self.parent, self.last_hash = HEAD.hash, HEAD.hash
+        self.hashes = {HEAD.number: HEAD.hash}  # answered under a number
+        self.latest = self.pending = BlockPrefix(HEAD.number, 0)  # the newest that was answered
+        self.waiting_requests: list[tuple[BlockId, BlockPrefix]] = []  # questions for a block that are not answered yet
+
+    # The chain
+
+    @rule()
+    def append_flashblock(self) -> None:
+        height, index = self.next
+        arrival = flashblock(height, index, parent=self.parent, epoch=self.epoch)
+        self.harness.stream(arrival)
+        self.next, self.last_hash = (height, index + 1), arrival.block_hash
+
+    @precondition(lambda self: self.next[1] > 0)
+    @rule()
+    def seal_block(self) -> None:
+        height, _ = self.next
+        block = BlockRef(height, self.last_hash)
+        self.harness.execute_actions(self.harness.machine.on_sealed(self.harness.now, block))
+        assert self.harness.machine.head == block
+        self.parent, self.next = self.last_hash, (height + 1, 0)
+        self.watermarks.on_sealed(height)
+        waiting, self.waiting_requests = self.waiting_requests, []
+        for name, before in waiting:
+            self.request_block(name, before)
+
+    @rule(seconds=st.sampled_from([0.1, 0.7, 30.0]))
+    def pause_stream(self, seconds: float) -> None:
+        self.harness.wait(seconds)
+
+    @rule()
+    def change_leader(self) -> None:
+        """It shows again what was committed of the open block, and goes on with it."""
+        self.epoch += 1
+        height, end = self.next
+        self.harness.stream(*(flashblock(height, i, parent=self.parent, epoch=self.epoch) for i in range(end)))
+
+    # The client
+
+    @property
+    def preconfirmed(self) -> BlockPrefix | None:
+        opened = self.harness.machine.open_block
+        return (
+            BlockPrefix(opened.number, len(opened.transactions)) if opened is not None and opened.next_index else None
+        )
+
+    @precondition(lambda self: self.preconfirmed is not None)
+    @rule(data=st.data())
+    def get_receipt(self, data: st.DataObject) -> None:
+        assert self.preconfirmed is not None
+        self.watermarks.advance(
+            CLIENT_ADDRESS,
+            BlockPrefix(self.preconfirmed.number, data.draw(st.integers(1, self.preconfirmed.transactions))),
+        )
+
+    @rule()
+    def request_latest_block(self) -> None:
+        self.request_block(LATEST, self.newest_known())
+
+    @rule(above=st.integers(-2, 3))
+    def request_block_by_number(self, above: int) -> None:
+        self.request_block(by_number(max(HEAD.number, self.harness.machine.head.number + above)), self.newest_known())
+
+    @rule(name=st.sampled_from([LATEST, PENDING]))
+    def request_state(self, name: BlockId) -> None:
+        """At once, whatever was told; never older than anything that this client knows."""
+        known, head = self.newest_known(), self.harness.machine.head.number
+        resolution = resolve_state(name, head, self.preconfirmed, self.watermarks.get(CLIENT_ADDRESS))
+        assert not isinstance(resolution, WaitForSeal)
+        assert resolution is not None
+        prefix = self.prefix_of(resolution)
+        assert prefix >= (max(known, self.pending) if name == PENDING else known)
+        self.pending = max(self.pending, prefix)
+        if name == LATEST:
+            self.latest = prefix
+
+    def newest_known(self) -> BlockPrefix:
+        return max(self.latest, self.watermarks.get(CLIENT_ADDRESS) or self.latest)
+
+    def prefix_of(self, resolution: Resolution) -> BlockPrefix:
+        if isinstance(resolution, UseSealedBlock):
+            return BlockPrefix(resolution.number, 1_000)  # all of it
+        assert self.preconfirmed is not None
+        return self.preconfirmed
+
+    def request_block(self, name: BlockId, known: BlockPrefix) -> None:
+        head, watermark = self.harness.machine.head.number, self.watermarks.get(CLIENT_ADDRESS)
+        resolution = resolve_block(name, head, self.preconfirmed, watermark)
+        if isinstance(resolution, WaitForSeal):
+            assert watermark is not None, "only who has a receipt waits"
+            assert resolution.number == watermark.number == head + 1, "for the next block, and no other"
+            self.waiting_requests.append((name, known))
+        elif name == LATEST:
+            assert resolution == UseSealedBlock(head)
+            assert resolution == resolve_state(LATEST, head, self.preconfirmed, watermark), (
+                "its state is that of the same block"
+            )
+            assert self.prefix_of(resolution) >= known
+            self.latest = max(self.latest, self.prefix_of(resolution))
+        elif resolution is None:
+            assert name.number is not None
+            assert name.number > head
+        if isinstance(resolution, UseSealedBlock):
+            found = self.harness.machine.canonical_hash(resolution.number)
+            if found is not None:
+                assert self.hashes.setdefault(resolution.number, found) == found, "a number names one block"
+
+    @invariant()
+    def no_request_waits_for_a_sealed_block(self) -> None:
+        watermark = self.watermarks.get(CLIENT_ADDRESS)
+        assert not self.waiting_requests or (
+            watermark is not None and watermark.number == self.harness.machine.head.number + 1
+        )
+
+
+ClientModel.TestCase.settings = settings(max_examples=80, stateful_step_count=40, deadline=None)
+TestClientModel = ClientModel.TestCase
