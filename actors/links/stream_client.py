@@ -23,8 +23,8 @@ from flashblocks.actors.links.backoff import Backoff
 from flashblocks.actors.links.fanout import LinkClientConnection
 from flashblocks.actors.links.frame_client import RETRY_FIRST_S
 from flashblocks.actors.links.frame_server import FRAME_SUBPROTOCOL
-from flashblocks.websocket_proxy.arrivals import ours, theirs
-from flashblocks.websocket_proxy.ordering import Announce, Arrival, Decision, Deliver, Ordering
+from flashblocks.websocket_proxy.conversion import event_from_foreign, event_from_frame
+from flashblocks.websocket_proxy.ordering import Action, AnnounceGapAction, DeliverAction, FlashblockEvent, StreamMerger
 from flashblocks.wire.flashblock import Flashblock, FlashblockReceipt, decode_body
 from flashblocks.wire.foreign import Foreign, ForeignStream
 from flashblocks.wire.frames import FRAME_SIZE_BYTES_MAX, AnnounceGapFrame, FlashblockFrame, RewindFrame, decode_frame
@@ -76,13 +76,13 @@ async def stream(
     the server refuses for good (an invalid key, a wrong path); being down, or full (429), is waited out.
     """
     loop = asyncio.get_running_loop()
-    ordering = Ordering(start=from_)
-    ordering.upstream_up(0, False)
+    ordering = StreamMerger(start=from_)
+    ordering.on_upstream_up(0, False)
     backoff = Backoff(RETRY_FIRST_S, RETRY_MAX_S)
     while True:
         began = loop.time()
         try:
-            async with _connect(url, ordering.wanted) as connection:
+            async with _connect(url, ordering.next_position) as connection:
                 reader = _Reader(connection, ordering, on_gap, on_rewind)
                 async for message in connection:
                     for flashblock in reader.read(message, loop.time()):
@@ -145,7 +145,7 @@ class _Reader:
     def __init__(
         self,
         connection: ClientConnection,
-        ordering: Ordering,
+        ordering: StreamMerger,
         on_gap: Gap | None,
         on_rewind: Callable[[int, str], None] | None,
     ) -> None:
@@ -162,31 +162,31 @@ class _Reader:
             return []  # an index that does not come leaves a gap, and gaps are told
         flashblocks: list[Flashblock] = []
         for decision in self._decide(arrival, now):
-            if isinstance(decision, Deliver):
+            if isinstance(decision, DeliverAction):
                 item: FlashblockFrame | Foreign = decision.arrival.item
                 try:
                     flashblocks.append(item.flashblock if isinstance(item, Foreign) else decode_body(item.body))
                 except WireError:
                     self._tell(decision.arrival.number, decision.arrival.index, decision.arrival.index)
-            elif isinstance(decision, Announce):
+            elif isinstance(decision, AnnounceGapAction):
                 self._tell(decision.number, decision.index_from, decision.index_to)
         return flashblocks
 
-    def _decide(self, arrival: Arrival | RewindFrame | None, now: float) -> list[Decision]:
+    def _decide(self, arrival: FlashblockEvent | RewindFrame | None, now: float) -> list[Action]:
         if not isinstance(arrival, RewindFrame):
-            return self._ordering.arrive(arrival, now) if arrival is not None else []
+            return self._ordering.on_flashblock(arrival, now) if arrival is not None else []
         shown = self._ordering.last
-        decisions = self._ordering.rewound(arrival, now)
+        decisions = self._ordering.on_rewind(arrival, now)
         if decisions and shown is not None and self._on_rewind is not None:
             self._on_rewind(arrival.number, arrival.reason)
         return decisions
 
-    def _arrival(self, message: str | bytes) -> Arrival | RewindFrame | None:
+    def _arrival(self, message: str | bytes) -> FlashblockEvent | RewindFrame | None:
         if not self._speaks_frames or isinstance(message, str):
-            return theirs(0, self._foreign.read(message)) if message else None
+            return event_from_foreign(0, self._foreign.read(message)) if message else None
         frame = decode_frame(message)
         if isinstance(frame, FlashblockFrame):
-            return ours(0, frame)
+            return event_from_frame(0, frame)
         if isinstance(frame, RewindFrame):
             return frame
         if isinstance(frame, AnnounceGapFrame) and self._ordering.last is None:

@@ -29,20 +29,20 @@ from flashblocks.actors.websocket_proxy.subscribers import Announced, Outgoing, 
 from flashblocks.tracing import names
 from flashblocks.tracing.exposition import encoder_for
 from flashblocks.tracing.logs import Logger
-from flashblocks.websocket_proxy.admission import Format
-from flashblocks.websocket_proxy.arrivals import ours, theirs
 from flashblocks.websocket_proxy.backlog import Backlog
-from flashblocks.websocket_proxy.core import Core, Fact, Tick, UpstreamDown, UpstreamUp
-from flashblocks.websocket_proxy.limits import Limits, parse_api_keys
+from flashblocks.websocket_proxy.conversion import event_from_foreign, event_from_frame
+from flashblocks.websocket_proxy.core import Event, TickEvent, UpstreamDownEvent, UpstreamUpEvent, WebsocketProxyCore
+from flashblocks.websocket_proxy.handshake import Format
+from flashblocks.websocket_proxy.limits import ConnectionLimits, parse_api_keys
 from flashblocks.websocket_proxy.ordering import (
-    Announce,
-    Arrival,
-    Ask,
-    Decision,
-    Deliver,
+    Action,
+    AnnounceGapAction,
+    DeliverAction,
+    FlashblockEvent,
     OrderSettings,
-    Restart,
-    Withdraw,
+    RequestReplayAction,
+    RestartAction,
+    RewindAction,
 )
 from flashblocks.wire.base_time import BLOCKS_IN_TWO_SECONDS
 from flashblocks.wire.dialects import Predecessors
@@ -80,10 +80,10 @@ class WebsocketProxy:
         self._log = log
         self._own_secret = place_secret(read_jwt_secret(settings.jwt_secret_path))
         self._tasks = Tasks()
-        self.core = Core(
+        self.core = WebsocketProxyCore(
             OrderSettings(
                 gap_wait_s=settings.gap_wait_ms / 1000,
-                ask_interval_s=settings.gap_ask_interval_ms / 1000,
+                replay_interval_s=settings.gap_ask_interval_ms / 1000,
                 window_blocks=settings.backlog_blocks * BLOCKS_IN_TWO_SECONDS,
                 restart_wait_s=settings.restart_wait_ms / 1000,
             )
@@ -97,7 +97,7 @@ class WebsocketProxy:
         self._subscribers = subscribers(
             settings.host,
             settings.port,
-            Limits(
+            ConnectionLimits(
                 instance=settings.instance_connection_limit,
                 per_ip=settings.per_ip_connection_limit,
                 api_keys=parse_api_keys(settings.api_keys),
@@ -238,7 +238,7 @@ class WebsocketProxy:
         speaks = upstream.spoke_frames
         if speaks is None:
             speaks = any(other.spoke_frames for other in self._upstreams)
-        return self.core.ordering.wanted if speaks else None
+        return self.core.ordering.next_position if speaks else None
 
     def _on_change(self, number: int, up: bool) -> None:
         upstream = self._upstreams[number]
@@ -246,13 +246,13 @@ class WebsocketProxy:
         self._log.info("upstream connected" if up else "upstream lost", upstream=upstream.url)
         if up:
             upstream.spoke_frames = upstream.link.speaks_frames
-            self._tell(UpstreamUp(number, upstream.spoke_frames))
+            self._tell(UpstreamUpEvent(number, upstream.spoke_frames))
         else:
-            self._tell(UpstreamDown(number))
+            self._tell(UpstreamDownEvent(number))
 
     def _on_frame(self, number: int, replay: bool, frame: Frame) -> None:
         if isinstance(frame, FlashblockFrame):
-            self._arrive(ours(number, frame, replay=replay))
+            self._arrive(event_from_frame(number, frame, replay=replay))
         elif isinstance(frame, RewindFrame):
             self._tell(frame)
 
@@ -260,14 +260,14 @@ class WebsocketProxy:
         if not message:
             return  # the original proxies send empty messages as pings
         try:
-            arrival = theirs(number, stream.read(message))
+            arrival = event_from_foreign(number, stream.read(message))
         except WireError as error:
             self._upstreams[number].malformed += 1
             self._log.warning("malformed upstream message", upstream=self._upstreams[number].url, error=str(error))
             return
         self._arrive(arrival)
 
-    def _arrive(self, arrival: Arrival) -> None:
+    def _arrive(self, arrival: FlashblockEvent) -> None:
         equivocations = self.core.ordering.counters.equivocations
         self._tell(arrival)
         if self.core.ordering.counters.equivocations > equivocations:
@@ -281,30 +281,30 @@ class WebsocketProxy:
                 digest=arrival.digest,
             )
 
-    def _tell(self, fact: Fact) -> None:
+    def _tell(self, fact: Event) -> None:
         """Give the core a fact and carry out what it decides."""
         self._act(self.core.step(fact, self._now()))
 
-    def _act(self, decisions: list[Decision]) -> None:
+    def _act(self, decisions: list[Action]) -> None:
         if self._closing:
             return  # losing every upstream is no news while we are leaving ourselves
         for decision in decisions:
             match decision:
-                case Deliver(arrival=arrival):
+                case DeliverAction(arrival=arrival):
                     self._deliver(arrival)
-                case Announce(number=number, index_from=index_from, index_to=index_to):
+                case AnnounceGapAction(number=number, index_from=index_from, index_to=index_to):
                     self._log.warning("gap announced", block=number, index=index_from, index_to=index_to)
                     self._predecessors.note(number, index_to)
                     self._subscribers.announce(AnnounceGapFrame(number, index_from, index_to))
-                case Ask(upstream=number, start=start):
+                case RequestReplayAction(upstream=number, start=start):
                     self._ask(number, start)
-                case Withdraw(rewind):
+                case RewindAction(rewind):
                     self._log.error("withdrawn", above=rewind.number, epoch=rewind.epoch, reason=rewind.reason)
-                    self._backlog.cut(rewind.number)
+                    self._backlog.truncate_after(rewind.number)
                     self._predecessors.forget_above(rewind.number)
                     self._rewinds = with_rewind(self._rewinds, rewind)
                     self._subscribers.announce(rewind)
-                case Restart(epoch=epoch, number=number):
+                case RestartAction(epoch=epoch, number=number):
                     self._log.error("the chain of every upstream began anew", epoch=epoch, block=number)
                     self._backlog.clear()
                     self._predecessors = Predecessors()
@@ -312,7 +312,7 @@ class WebsocketProxy:
             self._end_replays()
         self._set_timer()
 
-    def _deliver(self, arrival: Arrival) -> None:
+    def _deliver(self, arrival: FlashblockEvent) -> None:
         outgoing, began = self._outgoing(arrival), time.perf_counter()
         if self._last_flashblock_at is None:
             self._history.begin(arrival)
@@ -333,7 +333,7 @@ class WebsocketProxy:
         )
         self._backlog.add(number, index, outgoing.size_bytes, outgoing)
 
-    def _outgoing(self, arrival: Arrival) -> Outgoing:
+    def _outgoing(self, arrival: FlashblockEvent) -> Outgoing:
         self._predecessors.note(arrival.number, arrival.index)
         previous = self._predecessors.of(arrival.number, arrival.index)
         settings = self._settings
@@ -359,13 +359,13 @@ class WebsocketProxy:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        wakes_at = self.core.ordering.wakes_at
+        wakes_at = self.core.ordering.next_tick_at
         if wakes_at is not None:
             self._timer = asyncio.get_running_loop().call_at(wakes_at, self._tick)
 
     def _tick(self) -> None:
         try:
-            self._tell(Tick())
+            self._tell(TickEvent())
         except Exception as bug:
             self._tasks.fail(bug)
 
@@ -376,9 +376,9 @@ class WebsocketProxy:
     def _who_knows_history(self) -> list[tuple[int, str]]:
         return [(n, up.url) for n, up in enumerate(self._upstreams) if up.link is not None and up.link.speaks_frames]
 
-    def _on_history(self, arrivals: list[Arrival]) -> None:
+    def _on_history(self, arrivals: list[FlashblockEvent]) -> None:
         older = [(arrival.key, self._outgoing(arrival)) for arrival in arrivals]
-        self._backlog.add_before([(key, outgoing.size_bytes, outgoing) for key, outgoing in older])
+        self._backlog.prepend([(key, outgoing.size_bytes, outgoing) for key, outgoing in older])
         self._log.info("history", flashblocks=len(older))
 
     # Subscriber side.
@@ -399,13 +399,13 @@ class WebsocketProxy:
 
     def _is_behind(self, start: tuple[int, int]) -> bool:
         """Whether what comes next here a subscriber has already that wants the stream from `start` on."""
-        wanted = self.core.ordering.wanted
+        wanted = self.core.ordering.next_position
         return wanted is not None and wanted < start
 
     def _greeting(self, query: Query) -> tuple[list[Outgoing], list[Announced]]:
         if self._closing:
             return [], []  # it is about to be sent away, and must not hear of gaps that our successor has not
-        owed = self._backlog.owed(query.start)
+        owed = self._backlog.catch_up_from(query.start)
         missing = [AnnounceGapFrame(*owed.missing, owed.missing[1])] if owed.missing is not None else []
         return owed.items, [*self._rewinds, *missing]
 
@@ -450,7 +450,7 @@ class WebsocketProxy:
                 if up.link is not None
             ],
             active=self._subscribers.limits.active,
-            by_app=self._subscribers.limits.ever_by_app(),
+            by_app=self._subscribers.limits.total_by_app(),
             age_s=self._age_s(),
             fan_outs=(self._fan_outs, self._fan_out_s),
             queued_max=self._subscribers.queued_max,

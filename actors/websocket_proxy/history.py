@@ -10,9 +10,9 @@ from functools import partial
 
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.links.frame_client import FrameClient
-from flashblocks.websocket_proxy.arrivals import ours
-from flashblocks.websocket_proxy.history import History
-from flashblocks.websocket_proxy.ordering import Arrival
+from flashblocks.websocket_proxy.conversion import event_from_frame
+from flashblocks.websocket_proxy.history import HistoryCollector
+from flashblocks.websocket_proxy.ordering import FlashblockEvent
 from flashblocks.wire.base_time import BLOCKS_IN_TWO_SECONDS
 from flashblocks.wire.flashblock import is_whole
 from flashblocks.wire.frames import FlashblockFrame, Frame
@@ -30,7 +30,7 @@ class HistorySearch:
         tasks: Tasks,
         frame_client: type[FrameClient],
         upstreams: Callable[[], list[tuple[int, str]]],
-        found: Callable[[list[Arrival]], None],
+        found: Callable[[list[FlashblockEvent]], None],
         own_secret: bytes | None = None,
     ) -> None:
         """Set the bounds: how many blocks are wanted, how long one upstream has to give them, and how long all have.
@@ -45,14 +45,14 @@ class HistorySearch:
         self._give_up_at = 0.0
         self._tasks, self._frame_client = tasks, frame_client
         self._found = found
-        self._first: Arrival | None = None
+        self._first: FlashblockEvent | None = None
         self._upstreams = upstreams
         self._times_asked: Counter[int] = Counter()
         self._asked_in_vain: set[int] = set()
         self._link: FrameClient | None = None
         self._timer: asyncio.TimerHandle | None = None
 
-    def begin(self, first: Arrival) -> None:
+    def begin(self, first: FlashblockEvent) -> None:
         """Search for what was before `first`."""
         self._first = first
         if isinstance(first.item, FlashblockFrame) and is_whole(first.item.body):
@@ -81,7 +81,7 @@ class HistorySearch:
             return  # nobody is there just now
         number, url = min(able, key=self._preference)
         self._times_asked[number] += 1
-        history = History(self._first, self._blocks)
+        history = HistoryCollector(self._first, self._blocks)
         start = history.start
         take, own = partial(self._take, number, history), self._own_secret
         self._link = self._frame_client(url, take, start=lambda: start, tasks=self._tasks, secret=own)
@@ -92,14 +92,14 @@ class HistorySearch:
         assert self._first is not None
         return self._times_asked[candidate[0]], candidate[0] == self._first.upstream
 
-    def _take(self, number: int, history: History, frame: Frame) -> None:
+    def _take(self, number: int, history: HistoryCollector, frame: Frame) -> None:
         if self.done.is_set() or not isinstance(frame, FlashblockFrame):
             return
-        if history.take(ours(number, frame)):
+        if history.add(event_from_frame(number, frame)):
             self._found(history.arrivals)
             self._end_link()
             self.done.set()
-        elif history.fruitless:
+        elif history.failed:
             self._asked_in_vain.add(number)
             self._ask_next()
 

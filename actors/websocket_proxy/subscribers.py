@@ -30,10 +30,16 @@ from flashblocks.actors.links.fanout import (
 )
 from flashblocks.actors.links.stream_server import StreamServer
 from flashblocks.tracing.context import traceparent_of
-from flashblocks.websocket_proxy.admission import Door, Format, find_door, pick_subprotocol, subprotocols
-from flashblocks.websocket_proxy.filters import Touched
-from flashblocks.websocket_proxy.limits import INSTANCE_LIMIT, PER_IP_LIMIT, Limits, Refused, Ticket
-from flashblocks.websocket_proxy.ordering import Arrival
+from flashblocks.websocket_proxy.filters import FlashblockIndex
+from flashblocks.websocket_proxy.handshake import (
+    Format,
+    StreamRequest,
+    parse_stream_request,
+    pick_subprotocol,
+    subprotocols,
+)
+from flashblocks.websocket_proxy.limits import INSTANCE_LIMIT, PER_IP_LIMIT, ConnectionLimits, ConnectionSlot, Rejection
+from flashblocks.websocket_proxy.ordering import FlashblockEvent
 from flashblocks.wire.dialects import Dialect, Place, as_subblock
 from flashblocks.wire.flashblock import decode_body
 from flashblocks.wire.flashblock_json import encode_json
@@ -56,7 +62,9 @@ class Outgoing:
     that could not be had.
     """
 
-    def __init__(self, arrival: Arrival, dialect: Dialect, previous: Place | None, *, traced: bool = False) -> None:
+    def __init__(
+        self, arrival: FlashblockEvent, dialect: Dialect, previous: Place | None, *, traced: bool = False
+    ) -> None:
         self._arrival = arrival
         self._item: FlashblockFrame | Foreign = arrival.item
         self._dialect, self._previous, self._traced = dialect, previous, traced
@@ -86,13 +94,13 @@ class Outgoing:
         return as_subblock(text) if told and self._dialect == "subblocks" else text
 
     @cached_property
-    def touched(self) -> Touched:
+    def touched(self) -> FlashblockIndex:
         """What filters ask."""
         item = self._item
         try:
-            return Touched(item.flashblock if isinstance(item, Foreign) else decode_body(item.body))
+            return FlashblockIndex(item.flashblock if isinstance(item, Foreign) else decode_body(item.body))
         except WireError:
-            return Touched(None)
+            return FlashblockIndex(None)
 
     def frame(self) -> FlashblockFrame | AnnounceGapFrame:
         """For our own subscribers, with all that is known of it, under the epoch of the stream."""
@@ -184,8 +192,8 @@ class ServingOptions(msgspec.Struct, frozen=True, kw_only=True):
 class ProxyConnection(SubscriberConnection):
     """A subscriber's connection, with its place in the limits, its door and its wishes."""
 
-    ticket: Ticket | None = None
-    door: Door
+    ticket: ConnectionSlot | None = None
+    door: StreamRequest
     form: Format = "text"
     on_lost: Callable[["ProxyConnection"], None] | None = None
 
@@ -210,7 +218,7 @@ class Subscribers:
         self,
         host: str,
         port: int,
-        limits: Limits,
+        limits: ConnectionLimits,
         options: ServingOptions,
         greeting: Greeting,
         patience: Patience,
@@ -268,10 +276,10 @@ class Subscribers:
         if self._filtered:
             touched = outgoing.touched
             wishes = [each.door.filter for each in self._filtered if each.door.filter is not None]
-            touched.look_for(address for wish in wishes for address in wish.addresses)
+            touched.search_addresses(address for wish in wishes for address in wish.addresses)
             for connection in list(self._filtered):
                 wish = connection.door.filter
-                if wish is None or wish.passes(touched):
+                if wish is None or wish.matches(touched):
                     self._write(connection, outgoing.message(connection.form))
 
     def announce(self, told: Announced) -> None:
@@ -302,16 +310,18 @@ class Subscribers:
         try:
             query = parse_query(request.path)
         except BadQuery as error:
-            return _refusal(Refused(400, str(error)))
+            return _refusal(Rejection(400, str(error)))
         route = self._routes.get(query.path)
         if route is not None:
             return answer_route(route, request)
         own = shows_token(self._options.own_secret, stated(request, "Authorization"), time.time())
-        door = find_door(query.path, dict(query.parameters), self.limits, public=own or self._options.public)
-        if isinstance(door, Refused):
+        door = parse_stream_request(query.path, dict(query.parameters), self.limits, public=own or self._options.public)
+        if isinstance(door, Rejection):
             return _refusal(door)
-        ticket = self.limits.acquire_own() if own else self.limits.acquire(self._ip_of(connection, request), door.key)
-        if isinstance(ticket, Refused):
+        ticket = (
+            self.limits.acquire_internal() if own else self.limits.acquire(self._ip_of(connection, request), door.key)
+        )
+        if isinstance(ticket, Rejection):
             if ticket.status == 401:
                 self.counters.unauthorized_requests += 1
             else:
@@ -358,7 +368,7 @@ class Subscribers:
         self.counters.new_connections += 1
         owed, told = self._greeting(query)
         wish = connection.door.filter
-        messages = [each.message(connection.form) for each in owed if wish is None or wish.passes(each.touched)]
+        messages = [each.message(connection.form) for each in owed if wish is None or wish.matches(each.touched)]
         if connection.form == "frame" or connection.door.announcements:
             self._announced[connection] = None
             messages = [*(Announcement(each).message(connection.form) for each in told), *messages]
@@ -374,7 +384,7 @@ class Subscribers:
         self._announced.pop(connection, None)
 
 
-def _refusal(refused: Refused) -> Response:
+def _refusal(refused: Rejection) -> Response:
     return to_response(json_reply(refused.status, {"message": refused.message}))
 
 

@@ -40,7 +40,7 @@ from flashblocks.replicated_state.state_machine import ApplyResult, OpenBlock, S
 from flashblocks.rollup_boost.block_registry import BlockRegistry
 from flashblocks.rollup_boost.block_state import BlockState
 from flashblocks.rollup_boost.events import EngineTarget
-from flashblocks.websocket_proxy.ordering import Arrival, Ordering, OrderSettings
+from flashblocks.websocket_proxy.ordering import FlashblockEvent, OrderSettings, StreamMerger
 from flashblocks.wire.engine import Envelope, ForkchoiceState, PayloadAttributes
 from flashblocks.wire.frames import FlashblockFrame, LeadershipFrame
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
@@ -241,14 +241,14 @@ _Wilful = Parts(alter={"rollup-boost": _want_what_it_wants}, upstreams_only=True
 # A proxy that takes any epoch
 
 
-class _CredulousOrdering(Ordering):
-    def _admit(self, arrival: Arrival) -> bool:
+class _CredulousOrdering(StreamMerger):
+    def _admit(self, arrival: FlashblockEvent) -> bool:
         if arrival.epoch is not None:
             self.epoch = min(self.epoch, arrival.epoch)
         return super()._admit(arrival)
 
-    def _take(self, arrival: Arrival) -> Arrival:
-        super()._take(arrival)
+    def _mark_delivered(self, arrival: FlashblockEvent) -> FlashblockEvent:
+        super()._mark_delivered(arrival)
         self.last = arrival
         return arrival
 

@@ -15,7 +15,7 @@ from flashblocks.actors.websocket_proxy.subscribers import (
 )
 from flashblocks.chaos.simulation.kernel import Process
 from flashblocks.chaos.simulation.network import Connection
-from flashblocks.websocket_proxy.limits import Limits
+from flashblocks.websocket_proxy.limits import ConnectionLimits
 
 PUBLIC_PORT = 8550
 
@@ -30,7 +30,7 @@ class Subscribers:
         process: Process,
         host: str,
         port: int,
-        limits: Limits,
+        limits: ConnectionLimits,
         options: ServingOptions,
         greeting: Greeting,
         patience: Patience,

@@ -10,7 +10,7 @@ from typing import Generic, NamedTuple, TypeVar
 Item = TypeVar("Item")
 
 
-class Owed(NamedTuple, Generic[Item]):
+class CatchUp(NamedTuple, Generic[Item]):
     """What a new subscriber gets first; `missing` is the place it asked for when that is no longer kept."""
 
     items: list[Item]
@@ -26,16 +26,16 @@ class Backlog(Generic[Item]):
         self._blocks_max = blocks_max
         self._flashblocks_min = flashblocks_min
         self._bytes_max = bytes_max
-        self._kept: deque[tuple[tuple[int, int], int, Item]] = deque()
+        self._entries: deque[tuple[tuple[int, int], int, Item]] = deque()
         self._bytes = 0
 
     def __len__(self) -> int:
-        return len(self._kept)
+        return len(self._entries)
 
     @property
     def oldest(self) -> tuple[int, int] | None:
         """The place of the oldest kept flashblock."""
-        return self._kept[0][0] if self._kept else None
+        return self._entries[0][0] if self._entries else None
 
     @property
     def size_bytes(self) -> int:
@@ -44,49 +44,49 @@ class Backlog(Generic[Item]):
 
     def add(self, number: int, index: int, size_bytes: int, item: Item) -> None:
         """Append the newest flashblock; the oldest blocks go when a bound is passed."""
-        assert not self._kept or (number, index) > self._kept[-1][0]
-        self._kept.append(((number, index), size_bytes, item))
+        assert not self._entries or (number, index) > self._entries[-1][0]
+        self._entries.append(((number, index), size_bytes, item))
         self._bytes += size_bytes
-        while self._kept[0][0][0] < number and (
-            (self._kept[0][0][0] <= number - self._blocks_max and len(self._kept) > self._flashblocks_min)
+        while self._entries[0][0][0] < number and (
+            (self._entries[0][0][0] <= number - self._blocks_max and len(self._entries) > self._flashblocks_min)
             or self._bytes > self._bytes_max
         ):
-            self._bytes -= self._kept.popleft()[1]
+            self._bytes -= self._entries.popleft()[1]
 
-    def cut(self, number: int) -> None:
+    def truncate_after(self, number: int) -> None:
         """Forget what came after this block: it was withdrawn."""
-        while self._kept and self._kept[-1][0][0] > number:
-            self._bytes -= self._kept.pop()[1]
+        while self._entries and self._entries[-1][0][0] > number:
+            self._bytes -= self._entries.pop()[1]
 
     def clear(self) -> None:
         """Forget everything: the chain began anew."""
-        self._kept.clear()
+        self._entries.clear()
         self._bytes = 0
 
-    def add_before(self, older: list[tuple[tuple[int, int], int, Item]]) -> None:
+    def prepend(self, older: list[tuple[tuple[int, int], int, Item]]) -> None:
         """Put what was before the oldest kept one in front – (place, bytes, item) each – as far as the bounds allow."""
-        if not self._kept:
+        if not self._entries:
             return
-        newest = self._kept[-1][0][0]
+        newest = self._entries[-1][0][0]
         for key, size_bytes, item in reversed(older):
-            assert key < self._kept[0][0]
-            too_old = key[0] <= newest - self._blocks_max and len(self._kept) >= self._flashblocks_min
+            assert key < self._entries[0][0]
+            too_old = key[0] <= newest - self._blocks_max and len(self._entries) >= self._flashblocks_min
             if too_old or self._bytes + size_bytes > self._bytes_max:
                 break
-            self._kept.appendleft((key, size_bytes, item))
+            self._entries.appendleft((key, size_bytes, item))
             self._bytes += size_bytes
 
-    def owed(self, start: tuple[int, int] | None) -> Owed[Item]:
+    def catch_up_from(self, start: tuple[int, int] | None) -> CatchUp[Item]:
         """Tell what a subscriber gets first.
 
         Without a start: the open block. With one: everything kept from there on; `missing` says that the beginning of
         it is no longer (or was never) kept.
         """
-        if not self._kept:
-            return Owed([])
-        oldest, newest = self._kept[0][0], self._kept[-1][0]
+        if not self._entries:
+            return CatchUp([])
+        oldest, newest = self._entries[0][0], self._entries[-1][0]
         if start is None:
             start = (newest[0], 0)
         elif start < oldest:
-            return Owed([item for _, _, item in self._kept], start)
-        return Owed([item for key, _, item in self._kept if key >= start])
+            return CatchUp([item for _, _, item in self._entries], start)
+        return CatchUp([item for key, _, item in self._entries if key >= start])

@@ -13,15 +13,15 @@ from flashblocks.wire.flashblock import Flashblock
 from flashblocks.wire.hexadecimal import WireError, to_bytes
 
 TERMS_MAX = 256
-ONE_BY_ONE_MAX = 64
+SUBSTRING_SEARCH_ADDRESSES_MAX = 64
 """Searching a transaction for an address is quick; for more of them, each place in it is looked up among them."""
 
 
-class BadFilter(ValueError):
+class InvalidFilter(ValueError):
     """A filter query that cannot mean anything; the text is for the client (HTTP 400)."""
 
 
-class Touched:
+class FlashblockIndex:
     """What one flashblock touches, found once and asked by every filter."""
 
     def __init__(self, flashblock: Flashblock | None) -> None:
@@ -29,7 +29,7 @@ class Touched:
         self._transactions = () if flashblock is None else flashblock.diff.transactions
         self._balances = {} if flashblock is None else flashblock.metadata.new_account_balances
         self._receipts = () if flashblock is None else tuple(flashblock.metadata.receipts.values())
-        self._looked_for: set[bytes] = set()
+        self._searched: set[bytes] = set()
         self._found: set[bytes] = set()
 
     @cached_property
@@ -41,24 +41,24 @@ class Touched:
     def _topics(self) -> frozenset[bytes]:
         return frozenset(topic for receipt in self._receipts for log in receipt.logs for topic in log.topics)
 
-    def look_for(self, addresses: Iterable[bytes]) -> None:
+    def search_addresses(self, addresses: Iterable[bytes]) -> None:
         """Look for 20-byte addresses, all at once: the cost does not grow with the subscribers and their wishes."""
-        wanted = set(addresses) - self._looked_for
-        self._looked_for |= wanted
+        wanted = set(addresses) - self._searched
+        self._searched |= wanted
         self._found |= wanted & self._addresses
         wanted -= self._found
-        if len(wanted) <= ONE_BY_ONE_MAX:
+        if len(wanted) <= SUBSTRING_SEARCH_ADDRESSES_MAX:
             self._found |= {address for address in wanted if any(address in raw for raw in self._transactions)}
         else:
-            places = (raw[at : at + 20] for raw in self._transactions for at in range(len(raw) - 19))
-            self._found |= {place for place in places if place in wanted}
+            windows = (raw[at : at + 20] for raw in self._transactions for at in range(len(raw) - 19))
+            self._found |= {window for window in windows if window in wanted}
 
-    def addresses_of(self, addresses: frozenset[bytes]) -> frozenset[bytes]:
+    def matching_addresses(self, addresses: frozenset[bytes]) -> frozenset[bytes]:
         """Which of these addresses occur."""
-        self.look_for(addresses)
+        self.search_addresses(addresses)
         return addresses & self._found
 
-    def topics_of(self, topics: frozenset[bytes]) -> frozenset[bytes]:
+    def matching_topics(self, topics: frozenset[bytes]) -> frozenset[bytes]:
         """Which of these 32-byte topics occur."""
         return topics & self._topics
 
@@ -73,12 +73,12 @@ class Filter:
         self.topics = topics
         self.match = match
 
-    def passes(self, touched: Touched) -> bool:
+    def matches(self, index: FlashblockIndex) -> bool:
         """Tell whether the flashblock is wanted; an empty filter wants everything."""
         if not self.addresses and not self.topics:
             return True
-        kinds = [bool(touched.addresses_of(self.addresses))] if self.addresses else []
-        kinds += [bool(touched.topics_of(self.topics))] if self.topics else []
+        kinds = [bool(index.matching_addresses(self.addresses))] if self.addresses else []
+        kinds += [bool(index.matching_topics(self.topics))] if self.topics else []
         return any(kinds) if self.match == "any" else all(kinds)
 
 
@@ -88,18 +88,18 @@ def parse_filter(parameters: Mapping[str, str]) -> Filter | None:
     Raises `BadFilter` where an address is not 20 bytes of hex, a topic not 32, or there are too many. As in the
     original, an unknown `match` means `any`.
     """
-    addresses = _terms(parameters, "addresses", 20)
-    topics = _terms(parameters, "topics", 32)
+    addresses = _parse_terms(parameters, "addresses", 20)
+    topics = _parse_terms(parameters, "topics", 32)
     if not addresses and not topics:
         return None
     return Filter(addresses, topics, "all" if parameters.get("match", "").lower() == "all" else "any")
 
 
-def _terms(parameters: Mapping[str, str], name: str, length: int) -> frozenset[bytes]:
+def _parse_terms(parameters: Mapping[str, str], name: str, length: int) -> frozenset[bytes]:
     texts = [text.strip() for text in parameters.get(name, "").split(",") if text.strip()]
     if len(texts) > TERMS_MAX:
-        raise BadFilter(f"{name}: more than {TERMS_MAX}")
+        raise InvalidFilter(f"{name}: more than {TERMS_MAX}")
     try:
         return frozenset(to_bytes(text, length, name) for text in texts)
     except WireError as error:
-        raise BadFilter(str(error)) from None
+        raise InvalidFilter(str(error)) from None

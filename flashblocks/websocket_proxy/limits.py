@@ -11,9 +11,9 @@ from typing import NamedTuple
 INSTANCE_LIMIT, PER_IP_LIMIT, APP_LIMIT = "Global limit", "IP limit exceeded", "App limit exceeded"
 
 
-OWN = "the cluster's own"
+INTERNAL_CLIENT = "the cluster's own"
 """In the place of their IP."""
-OWN_CONNECTIONS_MAX = 64
+INTERNAL_CONNECTIONS_MAX = 64
 
 
 class ApiKey(NamedTuple):
@@ -24,14 +24,14 @@ class ApiKey(NamedTuple):
     limit: int | None = None
 
 
-class Ticket(NamedTuple):
+class ConnectionSlot(NamedTuple):
     """The right to one connection; give it back to `Limits.release` exactly once."""
 
     ip: str
     app: str | None
 
 
-class Refused(NamedTuple):
+class Rejection(NamedTuple):
     """The HTTP status and the message of a connection that is not accepted."""
 
     status: int
@@ -56,7 +56,7 @@ def parse_api_keys(entries: Iterable[str]) -> list[ApiKey]:
     return list(keys.values())
 
 
-class Limits:
+class ConnectionLimits:
     """Counts of the connections that live now. 0 per IP is no limit; 0 for a key lets nobody in, as in the original."""
 
     def __init__(self, *, instance: int, per_ip: int, api_keys: Iterable[ApiKey] = ()) -> None:
@@ -66,7 +66,7 @@ class Limits:
         self._by_ip: Counter[str] = Counter()
         self._by_app: Counter[str] = Counter()
         self._active = 0
-        self._ever_by_app: Counter[str] = Counter()
+        self._total_by_app: Counter[str] = Counter()
 
     @property
     def active(self) -> int:
@@ -78,48 +78,48 @@ class Limits:
         """True when API keys are configured."""
         return bool(self._keys)
 
-    def by_app(self) -> dict[str, int]:
+    def active_by_app(self) -> dict[str, int]:
         """Living connections per application."""
         return {key.app: self._by_app[key.app] for key in self._keys.values()}
 
-    def ever_by_app(self) -> dict[str, int]:
+    def total_by_app(self) -> dict[str, int]:
         """Connections per application since the start."""
-        return {key.app: self._ever_by_app[key.app] for key in self._keys.values()}
+        return {key.app: self._total_by_app[key.app] for key in self._keys.values()}
 
-    def acquire_own(self) -> Ticket | Refused:
+    def acquire_internal(self) -> ConnectionSlot | Rejection:
         """Take one of the places that are kept for the cluster's own."""
-        if self._by_ip[OWN] >= OWN_CONNECTIONS_MAX:
-            return Refused(429, INSTANCE_LIMIT)
+        if self._by_ip[INTERNAL_CLIENT] >= INTERNAL_CONNECTIONS_MAX:
+            return Rejection(429, INSTANCE_LIMIT)
         self._active += 1
-        self._by_ip[OWN] += 1
-        return Ticket(OWN, None)
+        self._by_ip[INTERNAL_CLIENT] += 1
+        return ConnectionSlot(INTERNAL_CLIENT, None)
 
-    def acquire(self, ip: str, key: str | None) -> Ticket | Refused:
+    def acquire(self, ip: str, key: str | None) -> ConnectionSlot | Rejection:
         """Take a slot of every limit, or none."""
         if key is not None and key not in self._keys:
-            return Refused(401, "Invalid API key")
+            return Rejection(401, "Invalid API key")
         app = self._keys[key] if key is not None else None
-        if self._active - self._by_ip[OWN] >= self._instance:
-            return Refused(429, INSTANCE_LIMIT)
+        if self._active - self._by_ip[INTERNAL_CLIENT] >= self._instance:
+            return Rejection(429, INSTANCE_LIMIT)
         if self._per_ip and self._by_ip[ip] >= self._per_ip:
-            return Refused(429, PER_IP_LIMIT)
+            return Rejection(429, PER_IP_LIMIT)
         if app is not None and app.limit is not None and self._by_app[app.app] >= app.limit:
-            return Refused(429, APP_LIMIT)
+            return Rejection(429, APP_LIMIT)
         self._active += 1
         self._by_ip[ip] += 1
         if app is not None:
             self._by_app[app.app] += 1
-            self._ever_by_app[app.app] += 1
-        return Ticket(ip, app.app if app is not None else None)
+            self._total_by_app[app.app] += 1
+        return ConnectionSlot(ip, app.app if app is not None else None)
 
-    def release(self, ticket: Ticket) -> None:
+    def release(self, slot: ConnectionSlot) -> None:
         """Give a connection's slots back."""
         self._active -= 1
-        self._by_ip[ticket.ip] -= 1
-        if not self._by_ip[ticket.ip]:
-            del self._by_ip[ticket.ip]
-        if ticket.app is not None:
-            self._by_app[ticket.app] -= 1
+        self._by_ip[slot.ip] -= 1
+        if not self._by_ip[slot.ip]:
+            del self._by_ip[slot.ip]
+        if slot.app is not None:
+            self._by_app[slot.app] -= 1
         self.check()
 
     def check(self) -> None:

@@ -1,10 +1,10 @@
 import orjson
 import pytest
 
-from flashblocks.websocket_proxy.filters import TERMS_MAX, BadFilter, Touched, parse_filter
+from flashblocks.websocket_proxy.filters import TERMS_MAX, FlashblockIndex, InvalidFilter, parse_filter
 from flashblocks.wire.flashblock_json import decode_json
 
-receiver, sender, emitter, nobody = (bytes([n]) * 20 for n in (0xA1, 0xB2, 0xC3, 0xD4))
+receiver, sender, emitter, absent = (bytes([n]) * 20 for n in (0xA1, 0xB2, 0xC3, 0xD4))
 topic, other_topic = b"\x01" * 32, b"\x02" * 32
 
 
@@ -18,8 +18,8 @@ def flashblock(receipt):
 
 
 log = {"address": "0x" + emitter.hex(), "topics": ["0x" + topic.hex()], "data": "0x"}
-today = {"type": "0x2", "status": "0x1", "cumulativeGasUsed": "0x1", "logs": [log]}
-legacy = {"Eip1559": {"status": "0x1", "cumulativeGasUsed": "0x1", "logs": [log]}}
+current_receipt = {"type": "0x2", "status": "0x1", "cumulativeGasUsed": "0x1", "logs": [log]}
+legacy_receipt = {"Eip1559": {"status": "0x1", "cumulativeGasUsed": "0x1", "logs": [log]}}
 
 
 def query(addresses=(), topics=(), match=None):
@@ -30,30 +30,30 @@ def query(addresses=(), topics=(), match=None):
     return parameters | ({"match": match} if match else {})
 
 
-@pytest.mark.parametrize("receipt", [today, legacy])
+@pytest.mark.parametrize("receipt", [current_receipt, legacy_receipt])
 @pytest.mark.parametrize(
     ("addresses", "topics", "match", "passes"),
     [
         ([sender], [], None, True),  # an account whose balance is stated
         ([emitter], [], None, True),  # the emitter of a log
         ([receiver], [], None, True),  # only in the bytes of a transaction
-        ([nobody], [], None, False),
-        ([nobody, sender], [], "any", True),
-        ([nobody, sender], [], "all", True),  # one of the addresses, and of the topics where there are any
-        ([nobody, sender], [topic, other_topic], "all", True),
+        ([absent], [], None, False),
+        ([absent, sender], [], "any", True),
+        ([absent, sender], [], "all", True),  # one of the addresses, and of the topics where there are any
+        ([absent, sender], [topic, other_topic], "all", True),
         ([sender, emitter, receiver], [topic], "all", True),
         ([], [topic], None, True),
         ([], [other_topic], None, False),
-        ([nobody], [topic], None, True),
-        ([nobody], [topic], "ALL", False),
-        ([nobody], [topic], "most", True),  # an unknown match means any
+        ([absent], [topic], None, True),
+        ([absent], [topic], "ALL", False),
+        ([absent], [topic], "most", True),  # an unknown match means any
         ([sender], [other_topic], "all", False),
     ],
 )
-def test_a_filter_matches_what_the_stream_carries(receipt, addresses, topics, match, passes):
-    wish = parse_filter(query(addresses, topics, match))
-    assert wish is not None
-    assert wish.passes(Touched(flashblock(receipt))) is passes
+def test_filter_matches_addresses_and_topics(receipt, addresses, topics, match, passes):
+    stream_filter = parse_filter(query(addresses, topics, match))
+    assert stream_filter is not None
+    assert stream_filter.matches(FlashblockIndex(flashblock(receipt))) is passes
 
 
 def test_no_terms_is_no_filter():
@@ -62,8 +62,8 @@ def test_no_terms_is_no_filter():
 
 
 def test_terms_in_any_case_and_with_spaces():
-    wish = parse_filter({"addresses": " 0X" + sender.hex().upper() + " ,"})
-    assert wish is not None and wish.addresses == {sender}
+    stream_filter = parse_filter({"addresses": " 0X" + sender.hex().upper() + " ,"})
+    assert stream_filter is not None and stream_filter.addresses == {sender}
 
 
 @pytest.mark.parametrize(
@@ -75,15 +75,15 @@ def test_terms_in_any_case_and_with_spaces():
         {"addresses": ",".join(["0x" + "11" * 20] * (TERMS_MAX + 1))},
     ],
 )
-def test_what_cannot_mean_anything_is_refused(parameters):
-    with pytest.raises(BadFilter):
+def test_rejects_invalid_filter(parameters):
+    with pytest.raises(InvalidFilter):
         parse_filter(parameters)
 
 
-def test_many_addresses_are_found_in_one_pass_as_one_by_one():
-    strangers = [number.to_bytes(20, "big") for number in range(1, 300)]
-    touched = Touched(flashblock(today))
-    touched.look_for([*strangers, receiver, sender, emitter, nobody])
-    wanted = frozenset({*strangers, receiver, sender, emitter, nobody})
-    assert touched.addresses_of(wanted) == {receiver, sender, emitter}
-    assert Touched(flashblock(today)).addresses_of(frozenset({receiver, nobody})) == {receiver}
+def test_bulk_address_search_equals_individual_search():
+    unrelated = [number.to_bytes(20, "big") for number in range(1, 300)]
+    index = FlashblockIndex(flashblock(current_receipt))
+    index.search_addresses([*unrelated, receiver, sender, emitter, absent])
+    wanted = frozenset({*unrelated, receiver, sender, emitter, absent})
+    assert index.matching_addresses(wanted) == {receiver, sender, emitter}
+    assert FlashblockIndex(flashblock(current_receipt)).matching_addresses(frozenset({receiver, absent})) == {receiver}

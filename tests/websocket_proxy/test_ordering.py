@@ -3,7 +3,15 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 from msgspec.structs import replace
 
-from flashblocks.websocket_proxy.ordering import Announce, Arrival, Ask, Deliver, Ordering, OrderSettings, Withdraw
+from flashblocks.websocket_proxy.ordering import (
+    AnnounceGapAction,
+    DeliverAction,
+    FlashblockEvent,
+    OrderSettings,
+    RequestReplayAction,
+    RewindAction,
+    StreamMerger,
+)
 from flashblocks.wire.frames import RewindFrame
 
 
@@ -13,7 +21,7 @@ def block_hash(number, index):
 
 def arrival(number, index, *, upstream=0, epoch=1, digest=None, payload=None, parent=None, replay=False):
     """A flashblock of a chain whose blocks end at index 2 (unless `parent` says otherwise)."""
-    return Arrival(
+    return FlashblockEvent(
         upstream=upstream,
         epoch=epoch,
         number=number,
@@ -26,221 +34,223 @@ def arrival(number, index, *, upstream=0, epoch=1, digest=None, payload=None, pa
     )
 
 
-def ordering(upstreams=1, resumable=True, **bounds):
-    made = Ordering(OrderSettings(**bounds))
+def new_merger(upstreams=1, resumable=True, **bounds):
+    merger = StreamMerger(OrderSettings(**bounds))
     for upstream in range(upstreams):
-        made.upstream_up(upstream, resumable)
-    return made
+        merger.on_upstream_up(upstream, resumable)
+    return merger
 
 
-def feed(made, *arrivals, now=0.0):
+def feed(merger, *arrivals, now=0.0):
     """Feed arrivals; return what subscribers and upstreams get, in short."""
     seen = []
     for each in arrivals:
-        seen += shorten(made.arrive(each, now))
-        made.check()
+        seen += summarize(merger.on_flashblock(each, now))
+        merger.check()
     return seen
 
 
-def shorten(decisions):
+def summarize(actions):
     short = []
-    for decision in decisions:
-        match decision:
-            case Deliver(arrival=a):
+    for action in actions:
+        match action:
+            case DeliverAction(arrival=a):
                 short.append(a.key)
-            case Announce(number=n, index_from=i, index_to=j):
+            case AnnounceGapAction(number=n, index_from=i, index_to=j):
                 short.append(("gap", n, i, j))
-            case Ask(upstream=u, start=start):
+            case RequestReplayAction(upstream=u, start=start):
                 short.append(("ask", u, start))
     return short
 
 
 def test_a_stream_in_order_passes_through_and_blocks_follow_by_hash():
-    made = ordering()
-    assert feed(made, *(arrival(n, i) for n in (7, 8) for i in range(3))) == [(n, i) for n in (7, 8) for i in range(3)]
-    assert made.wanted == (8, 3)
+    merger = new_merger()
+    assert feed(merger, *(arrival(n, i) for n in (7, 8) for i in range(3))) == [
+        (n, i) for n in (7, 8) for i in range(3)
+    ]
+    assert merger.next_position == (8, 3)
 
 
 def test_duplicates_of_several_upstreams_are_dropped():
-    made = ordering(3)
-    assert feed(made, *(arrival(7, i, upstream=u) for i in range(3) for u in range(3))) == [(7, 0), (7, 1), (7, 2)]
-    assert made.counters.duplicates == 6
+    merger = new_merger(3)
+    assert feed(merger, *(arrival(7, i, upstream=u) for i in range(3) for u in range(3))) == [(7, 0), (7, 1), (7, 2)]
+    assert merger.counters.duplicates == 6
 
 
 def test_the_order_of_upstreams_does_not_matter():
-    made = ordering(2)
-    assert feed(made, arrival(7, 0), arrival(7, 2, upstream=1)) == [(7, 0), ("ask", 1, (7, 1))]
-    assert feed(made, arrival(7, 1)) == [(7, 1), (7, 2)]
-    assert made.counters.gaps == made.counters.gaps_filled == 1
+    merger = new_merger(2)
+    assert feed(merger, arrival(7, 0), arrival(7, 2, upstream=1)) == [(7, 0), ("ask", 1, (7, 1))]
+    assert feed(merger, arrival(7, 1)) == [(7, 1), (7, 2)]
+    assert merger.counters.gaps == merger.counters.gaps_filled == 1
 
 
-def test_a_new_epoch_republishes_and_only_news_is_delivered():
-    made = ordering(2)
-    feed(made, arrival(7, 0), arrival(7, 1))
+def test_new_epoch_republishes_and_only_new_flashblocks_are_delivered():
+    merger = new_merger(2)
+    feed(merger, arrival(7, 0), arrival(7, 1))
     again = [arrival(7, i, upstream=1, epoch=2) for i in range(3)]
-    assert feed(made, *again) == [(7, 2)]
-    assert (made.epoch, made.counters.duplicates) == (2, 2)
+    assert feed(merger, *again) == [(7, 2)]
+    assert (merger.epoch, merger.counters.duplicates) == (2, 2)
 
 
 def test_an_older_epoch_is_dropped_even_where_it_would_fit():
-    made = ordering(2)
-    feed(made, arrival(7, 0, epoch=2))
-    assert feed(made, arrival(7, 1, epoch=1)) == []
-    assert made.counters.stale_epochs == 1
-    assert feed(made, arrival(7, 1, epoch=2)) == [(7, 1)]
+    merger = new_merger(2)
+    feed(merger, arrival(7, 0, epoch=2))
+    assert feed(merger, arrival(7, 1, epoch=1)) == []
+    assert merger.counters.stale_epochs == 1
+    assert feed(merger, arrival(7, 1, epoch=2)) == [(7, 1)]
 
 
-def test_a_new_epoch_forgets_what_the_old_one_sent_ahead():
-    made = ordering(2)
-    feed(made, arrival(7, 0), arrival(7, 2))
-    assert made.gap_open
-    assert feed(made, arrival(7, 0, upstream=1, epoch=2)) == []
-    assert not made.gap_open
-    assert feed(made, arrival(7, 1, upstream=1, epoch=2), arrival(7, 2, upstream=1, epoch=2)) == [(7, 1), (7, 2)]
+def test_new_epoch_discards_buffered_flashblocks_of_old_epoch():
+    merger = new_merger(2)
+    feed(merger, arrival(7, 0), arrival(7, 2))
+    assert merger.gap_open
+    assert feed(merger, arrival(7, 0, upstream=1, epoch=2)) == []
+    assert not merger.gap_open
+    assert feed(merger, arrival(7, 1, upstream=1, epoch=2), arrival(7, 2, upstream=1, epoch=2)) == [(7, 1), (7, 2)]
 
 
 def test_an_equivocation_is_counted_and_never_forwarded():
-    made = ordering(2)
-    feed(made, arrival(7, 0), arrival(7, 1))
-    assert feed(made, arrival(7, 1, upstream=1, epoch=2, digest=b"other")) == []
-    assert made.counters.equivocations == 1
+    merger = new_merger(2)
+    feed(merger, arrival(7, 0), arrival(7, 1))
+    assert feed(merger, arrival(7, 1, upstream=1, epoch=2, digest=b"other")) == []
+    assert merger.counters.equivocations == 1
 
 
 def test_another_payload_for_the_open_block_is_an_equivocation_not_a_continuation():
-    made = ordering(2, resumable=False)
-    feed(made, arrival(7, 0, epoch=None))
+    merger = new_merger(2, resumable=False)
+    feed(merger, arrival(7, 0, epoch=None))
     rival = [arrival(7, i, upstream=1, epoch=None, payload=b"rival", digest=b"rival %d" % i) for i in range(3)]
-    assert feed(made, *rival) == []
-    assert made.counters.equivocations == 3
-    assert feed(made, arrival(7, 1, epoch=None)) == [(7, 1)]
+    assert feed(merger, *rival) == []
+    assert merger.counters.equivocations == 3
+    assert feed(merger, arrival(7, 1, epoch=None)) == [(7, 1)]
 
 
-def test_a_block_that_nobody_streams_is_no_gap_where_the_next_one_says_what_it_follows():
-    for last, told in ((2, [(9, 0)]), (1, [("ask", 0, (7, 2))])):
-        made = ordering()
-        feed(made, *(arrival(7, index) for index in range(last + 1)))
-        assert feed(made, replace(arrival(9, 0), previous=(7, 2))) == told
-    assert shorten(made.tick(9.0)) == [("gap", 7, 2, 2), (9, 0)]
+def test_unstreamed_block_is_no_gap_if_predecessor_matches():
+    for last, expected in ((2, [(9, 0)]), (1, [("ask", 0, (7, 2))])):
+        merger = new_merger()
+        feed(merger, *(arrival(7, index) for index in range(last + 1)))
+        assert feed(merger, replace(arrival(9, 0), previous=(7, 2))) == expected
+    assert summarize(merger.tick(9.0)) == [("gap", 7, 2, 2), (9, 0)]
 
 
-def test_a_block_that_lost_its_tail_shows_in_the_parent_hash():
-    made = ordering(2)
-    assert feed(made, arrival(7, 0), arrival(7, 1), arrival(8, 0)) == [(7, 0), (7, 1), ("ask", 0, (7, 2))]
-    assert feed(made, arrival(7, 2, replay=True), arrival(8, 0, replay=True)) == [(7, 2), (8, 0)]
+def test_parent_hash_reveals_missing_block_tail():
+    merger = new_merger(2)
+    assert feed(merger, arrival(7, 0), arrival(7, 1), arrival(8, 0)) == [(7, 0), (7, 1), ("ask", 0, (7, 2))]
+    assert feed(merger, arrival(7, 2, replay=True), arrival(8, 0, replay=True)) == [(7, 2), (8, 0)]
 
 
-def test_a_stream_without_meaningful_hashes_is_taken_at_its_word():
-    made = ordering(resumable=False)
-    blind = [Arrival(0, None, 7, i, b"p", b"", b"", b"%d" % i) for i in range(2)]
-    assert feed(made, *blind, Arrival(0, None, 8, 0, b"q", b"parent", b"", b"x")) == [(7, 0), (7, 1), (8, 0)]
+def test_stream_without_hashes_skips_parent_check():
+    merger = new_merger(resumable=False)
+    blind = [FlashblockEvent(0, None, 7, i, b"p", b"", b"", b"%d" % i) for i in range(2)]
+    assert feed(merger, *blind, FlashblockEvent(0, None, 8, 0, b"q", b"parent", b"", b"x")) == [(7, 0), (7, 1), (8, 0)]
 
 
-def test_joining_in_the_middle_of_a_block_asks_for_its_beginning():
-    made = ordering()
-    assert feed(made, arrival(7, 2)) == [("ask", 0, (7, 0))]
-    assert feed(made, *(arrival(7, i, replay=True) for i in range(3))) == [(7, 0), (7, 1), (7, 2)]
+def test_joining_mid_block_requests_replay_from_index_0():
+    merger = new_merger()
+    assert feed(merger, arrival(7, 2)) == [("ask", 0, (7, 0))]
+    assert feed(merger, *(arrival(7, i, replay=True) for i in range(3))) == [(7, 0), (7, 1), (7, 2)]
 
 
-def test_upstreams_are_asked_in_turn_and_then_the_gap_is_announced():
-    made = ordering(3, gap_wait_s=1.0, ask_interval_s=0.25)
-    assert feed(made, arrival(7, 0), arrival(7, 2, upstream=1), now=10.0) == [(7, 0), ("ask", 1, (7, 1))]
-    assert made.wakes_at == 10.25
-    assert shorten(made.tick(10.0)) == []
-    assert shorten(made.tick(10.25)) == [("ask", 0, (7, 1))]
-    assert shorten(made.tick(10.5)) == [("ask", 2, (7, 1))]
-    assert made.wakes_at == 11.0
-    assert shorten(made.tick(11.0)) == [("gap", 7, 1, 1), (7, 2)]
-    assert made.wakes_at is None
-    assert feed(made, arrival(7, 1), now=11.0) == []
-    assert made.counters.late == made.counters.gaps_announced == 1
+def test_requests_replay_from_each_upstream_then_announces_gap():
+    merger = new_merger(3, gap_wait_s=1.0, replay_interval_s=0.25)
+    assert feed(merger, arrival(7, 0), arrival(7, 2, upstream=1), now=10.0) == [(7, 0), ("ask", 1, (7, 1))]
+    assert merger.next_tick_at == 10.25
+    assert summarize(merger.tick(10.0)) == []
+    assert summarize(merger.tick(10.25)) == [("ask", 0, (7, 1))]
+    assert summarize(merger.tick(10.5)) == [("ask", 2, (7, 1))]
+    assert merger.next_tick_at == 11.0
+    assert summarize(merger.tick(11.0)) == [("gap", 7, 1, 1), (7, 2)]
+    assert merger.next_tick_at is None
+    assert feed(merger, arrival(7, 1), now=11.0) == []
+    assert merger.counters.late == merger.counters.gaps_announced == 1
 
 
-def test_an_upstream_that_answers_with_what_is_after_the_gap_has_nothing_in_between():
-    made = ordering(2)
-    feed(made, arrival(7, 2))
-    feed(made, *(arrival(7, i, replay=True) for i in range(3)))
+def test_replay_that_skips_the_gap_exhausts_its_upstream():
+    merger = new_merger(2)
+    feed(merger, arrival(7, 2))
+    feed(merger, *(arrival(7, i, replay=True) for i in range(3)))
     fallback_between = arrival(9, 0, parent=b"a block without flashblocks")
-    assert feed(made, fallback_between) == [("ask", 0, (7, 3))]
-    assert feed(made, arrival(9, 0, replay=True)) == [("ask", 1, (7, 3))]
-    assert feed(made, arrival(9, 0, upstream=1, replay=True)) == [("gap", 8, 0, 0), (9, 0)]
+    assert feed(merger, fallback_between) == [("ask", 0, (7, 3))]
+    assert feed(merger, arrival(9, 0, replay=True)) == [("ask", 1, (7, 3))]
+    assert feed(merger, arrival(9, 0, upstream=1, replay=True)) == [("gap", 8, 0, 0), (9, 0)]
 
 
-def test_an_asked_upstream_may_answer_in_the_epoch_of_the_past():
-    made = ordering(2)
-    feed(made, arrival(7, 0, epoch=1), arrival(8, 0, epoch=2, upstream=1))
-    assert feed(made, arrival(7, 1, epoch=1)) == []
+def test_replay_may_use_an_older_epoch():
+    merger = new_merger(2)
+    feed(merger, arrival(7, 0, epoch=1), arrival(8, 0, epoch=2, upstream=1))
+    assert feed(merger, arrival(7, 1, epoch=1)) == []
     answer = [arrival(7, i, epoch=1, upstream=1, replay=True) for i in (1, 2)]
-    assert feed(made, *answer) == [(7, 1), (7, 2)]
-    assert feed(made, arrival(8, 0, epoch=1, upstream=1, replay=True)) == [(8, 0)]
+    assert feed(merger, *answer) == [(7, 1), (7, 2)]
+    assert feed(merger, arrival(8, 0, epoch=1, upstream=1, replay=True)) == [(8, 0)]
 
 
-def test_epochs_never_fall_along_the_delivered_stream():
-    made = ordering(2)
-    feed(made, arrival(7, 0, epoch=2), arrival(7, 2, epoch=2))
-    decisions = made.arrive(arrival(7, 1, epoch=1, replay=True), 0.0)
-    assert [(d.arrival.key, d.arrival.epoch) for d in decisions] == [((7, 1), 2), ((7, 2), 2)]
+def test_delivered_epochs_never_decrease():
+    merger = new_merger(2)
+    feed(merger, arrival(7, 0, epoch=2), arrival(7, 2, epoch=2))
+    actions = merger.on_flashblock(arrival(7, 1, epoch=1, replay=True), 0.0)
+    assert [(d.arrival.key, d.arrival.epoch) for d in actions] == [((7, 1), 2), ((7, 2), 2)]
 
 
-def test_a_gap_that_nobody_can_ever_fill_is_announced_at_once():
-    made = ordering(1, resumable=False)
-    assert feed(made, arrival(7, 0), arrival(7, 2)) == [(7, 0), ("gap", 7, 1, 1), (7, 2)]
-    made = ordering(2, resumable=False)
-    assert feed(made, arrival(7, 0), arrival(8, 1)) == [(7, 0)]
-    assert shorten(made.upstream_down(1, 0.0)) == [("gap", 7, 1, 1), ("gap", 8, 0, 0), (8, 1)]
+def test_unfillable_gap_is_announced_immediately():
+    merger = new_merger(1, resumable=False)
+    assert feed(merger, arrival(7, 0), arrival(7, 2)) == [(7, 0), ("gap", 7, 1, 1), (7, 2)]
+    merger = new_merger(2, resumable=False)
+    assert feed(merger, arrival(7, 0), arrival(8, 1)) == [(7, 0)]
+    assert summarize(merger.on_upstream_down(1, 0.0)) == [("gap", 7, 1, 1), ("gap", 8, 0, 0), (8, 1)]
 
 
-def test_an_upstream_that_went_away_may_come_back_and_fill_the_gap():
-    made = ordering(2)
-    feed(made, arrival(7, 0), arrival(7, 2))
+def test_reconnected_upstream_can_fill_gap():
+    merger = new_merger(2)
+    feed(merger, arrival(7, 0), arrival(7, 2))
     for upstream in range(2):
-        assert shorten(made.upstream_down(upstream, 0.0)) == []
-    assert shorten(made.tick(0.9)) == []
-    made.upstream_up(1, True)
-    assert shorten(made.tick(0.95)) == [("ask", 1, (7, 1))]
-    assert feed(made, arrival(7, 1, upstream=1, replay=True), now=0.97) == [(7, 1), (7, 2)]
+        assert summarize(merger.on_upstream_down(upstream, 0.0)) == []
+    assert summarize(merger.tick(0.9)) == []
+    merger.on_upstream_up(1, True)
+    assert summarize(merger.tick(0.95)) == [("ask", 1, (7, 1))]
+    assert feed(merger, arrival(7, 1, upstream=1, replay=True), now=0.97) == [(7, 1), (7, 2)]
 
 
-def test_a_lost_upstream_is_not_waited_for_when_another_one_had_nothing():
-    made = ordering(3)
-    feed(made, *(arrival(7, i) for i in range(3)))
-    assert feed(made, arrival(9, 0, parent=b"a block without flashblocks")) == [("ask", 0, (7, 3))]
-    assert shorten(made.upstream_down(1, 0.0)) == []
-    assert feed(made, arrival(9, 0, replay=True)) == [("ask", 2, (7, 3))]
-    assert feed(made, arrival(9, 0, upstream=2, replay=True)) == [("gap", 8, 0, 0), (9, 0)]
+def test_disconnected_upstream_is_not_awaited_after_an_empty_replay():
+    merger = new_merger(3)
+    feed(merger, *(arrival(7, i) for i in range(3)))
+    assert feed(merger, arrival(9, 0, parent=b"a block without flashblocks")) == [("ask", 0, (7, 3))]
+    assert summarize(merger.on_upstream_down(1, 0.0)) == []
+    assert feed(merger, arrival(9, 0, replay=True)) == [("ask", 2, (7, 3))]
+    assert feed(merger, arrival(9, 0, upstream=2, replay=True)) == [("gap", 8, 0, 0), (9, 0)]
 
 
-def test_a_jump_over_whole_blocks_announces_the_first_missing_one():
-    made = ordering(1, resumable=False)
-    feed(made, *(arrival(7, i) for i in range(3)))
-    assert feed(made, arrival(10, 0)) == [("gap", 8, 0, 0), (10, 0)]
-    assert feed(made, arrival(14, 2)) == [("gap", 11, 0, 0), ("gap", 14, 0, 1), (14, 2)]
+def test_skipped_blocks_announce_the_first_missing_one():
+    merger = new_merger(1, resumable=False)
+    feed(merger, *(arrival(7, i) for i in range(3)))
+    assert feed(merger, arrival(10, 0)) == [("gap", 8, 0, 0), (10, 0)]
+    assert feed(merger, arrival(14, 2)) == [("gap", 11, 0, 0), ("gap", 14, 0, 1), (14, 2)]
 
 
-def test_what_waits_behind_a_gap_is_bounded():
-    made = ordering(2, held_max=3)
-    feed(made, arrival(7, 0))
-    assert feed(made, arrival(7, 2), arrival(7, 3), arrival(7, 4)) == [("ask", 0, (7, 1))]
-    assert feed(made, arrival(7, 5)) == [("gap", 7, 1, 1), (7, 2), (7, 3), (7, 4), (7, 5)]
+def test_buffer_behind_gap_is_bounded():
+    merger = new_merger(2, buffered_max=3)
+    feed(merger, arrival(7, 0))
+    assert feed(merger, arrival(7, 2), arrival(7, 3), arrival(7, 4)) == [("ask", 0, (7, 1))]
+    assert feed(merger, arrival(7, 5)) == [("gap", 7, 1, 1), (7, 2), (7, 3), (7, 4), (7, 5)]
 
 
 def test_digests_are_remembered_for_a_bounded_number_of_blocks():
-    made = ordering(window_blocks=2)
+    merger = new_merger(window_blocks=2)
     for number in range(7, 20):
-        feed(made, *(arrival(number, i) for i in range(3)))
-    feed(made, arrival(17, 0, digest=b"other"))
-    feed(made, arrival(16, 0, digest=b"other"))
-    assert (made.counters.equivocations, made.counters.late) == (1, 1)
+        feed(merger, *(arrival(number, i) for i in range(3)))
+    feed(merger, arrival(17, 0, digest=b"other"))
+    feed(merger, arrival(16, 0, digest=b"other"))
+    assert (merger.counters.equivocations, merger.counters.late) == (1, 1)
 
 
-def test_a_stream_may_begin_where_it_is_told_to():
-    made = Ordering(start=(7, 1))
-    made.upstream_up(0, False)
-    assert made.wanted == (7, 1)
-    assert feed(made, *(arrival(7, i) for i in range(3))) == [(7, 1), (7, 2)]
-    assert made.counters.late == 1
-    made = Ordering(start=(7, 1))
-    made.upstream_up(0, False)
-    assert feed(made, arrival(9, 0)) == [(9, 0)]
+def test_stream_begins_at_given_start():
+    merger = StreamMerger(start=(7, 1))
+    merger.on_upstream_up(0, False)
+    assert merger.next_position == (7, 1)
+    assert feed(merger, *(arrival(7, i) for i in range(3))) == [(7, 1), (7, 2)]
+    assert merger.counters.late == 1
+    merger = StreamMerger(start=(7, 1))
+    merger.on_upstream_up(0, False)
+    assert feed(merger, arrival(9, 0)) == [(9, 0)]
 
 
 UPSTREAMS = 3
@@ -248,39 +258,39 @@ UPSTREAMS = 3
 
 def test_empty_flashblocks_at_the_end_of_a_block_are_not_skipped_by_a_replay():
     """They leave the hash as it is: after the replayed 7.1 the waiting 8.0 seems to follow at once."""
-    made = ordering()
+    merger = new_merger()
     full = [arrival(7, 0), arrival(7, 1, replay=True)]
     empty = [replace(arrival(7, i, replay=True), block_hash=block_hash(7, 1)) for i in (2, 3)]
     first = arrival(8, 0, parent=block_hash(7, 1))
-    assert feed(made, full[0], first) == [(7, 0), ("ask", 0, (7, 1))]
-    assert feed(made, full[1], *empty) == [(7, 1), (7, 2), (7, 3)]
-    assert feed(made, replace(first, replay=True)) == [(8, 0)]
+    assert feed(merger, full[0], first) == [(7, 0), ("ask", 0, (7, 1))]
+    assert feed(merger, full[1], *empty) == [(7, 1), (7, 2), (7, 3)]
+    assert feed(merger, replace(first, replay=True)) == [(8, 0)]
 
 
-def test_a_replay_that_breaks_off_holds_the_next_block_up_no_longer_than_a_gap():
-    made = ordering(gap_wait_s=1.0)
+def test_interrupted_replay_delays_next_block_at_most_gap_wait():
+    merger = new_merger(gap_wait_s=1.0)
     first = arrival(8, 0, parent=block_hash(7, 1))
-    feed(made, arrival(7, 0), first)
-    assert feed(made, arrival(7, 1, replay=True), now=0.1) == [(7, 1)]
-    assert shorten(made.tick(0.5)) == []
-    assert shorten(made.tick(1.0)) == [(8, 0)]
+    feed(merger, arrival(7, 0), first)
+    assert feed(merger, arrival(7, 1, replay=True), now=0.1) == [(7, 1)]
+    assert summarize(merger.tick(0.5)) == []
+    assert summarize(merger.tick(1.0)) == [(8, 0)]
 
 
-def test_a_tick_at_the_time_asked_for_never_asks_for_the_same_time_again():
+def test_next_tick_time_always_advances():
     for thousandth in range(1000):
-        made = ordering()
+        merger = new_merger()
         since = 3.0 + thousandth / 997
-        feed(made, arrival(7, 0), arrival(7, 2), now=since)
+        feed(merger, arrival(7, 0), arrival(7, 2), now=since)
         for _ in range(3):  # ask, ask the next one, give up
-            if made.wakes_at is None:
+            if merger.next_tick_at is None:
                 break
-            now = made.wakes_at
-            made.tick(now)
-            assert made.wakes_at is None or made.wakes_at > now
-        assert made.wakes_at is None
+            now = merger.next_tick_at
+            merger.tick(now)
+            assert merger.next_tick_at is None or merger.next_tick_at > now
+        assert merger.next_tick_at is None
 
 
-class ManyUpstreams(RuleBasedStateMachine):
+class UpstreamsModel(RuleBasedStateMachine):
     """Conductors that die, lag, elect and resume; links that lose what is in flight; a subscriber who must not notice.
 
     The truth is the ledger: flashblocks in the order of their commits. A subscriber's log must be a run through it in
@@ -290,8 +300,10 @@ class ManyUpstreams(RuleBasedStateMachine):
     def __init__(self):
         super().__init__()
         self.now = 0.0
-        self.ordering = Ordering(OrderSettings(gap_wait_s=1.0, ask_interval_s=0.2, window_blocks=4, held_max=12))
-        self.truth = []
+        self.merger = StreamMerger(
+            OrderSettings(gap_wait_s=1.0, replay_interval_s=0.2, window_blocks=4, buffered_max=12)
+        )
+        self.committed = []
         self.epoch = 1
         self.leader = 0
         self.links = {}
@@ -300,73 +312,73 @@ class ManyUpstreams(RuleBasedStateMachine):
         for upstream in range(UPSTREAMS):
             self.connect(upstream)
 
-    def do(self, decisions):
-        for decision in decisions:
-            if isinstance(decision, Ask):
-                assert decision.upstream in self.links, "only a live upstream is asked"
-                self.replays.append((decision.upstream, self.since(decision.start)))
+    def execute_actions(self, actions):
+        for action in actions:
+            if isinstance(action, RequestReplayAction):
+                assert action.upstream in self.links, "only a live upstream is asked"
+                self.replays.append((action.upstream, self.committed_since(action.start)))
             else:
-                self.log.append(decision)
-        self.ordering.check()
+                self.log.append(action)
+        self.merger.check()
 
-    def since(self, start):
-        return [fact for fact in self.truth if start is not None and fact[:2] >= start]
+    def committed_since(self, start):
+        return [entry for entry in self.committed if start is not None and entry[:2] >= start]
 
-    def to_arrival(self, fact, upstream, epoch, replay=False):
-        number, index, last_of_parent = fact
+    def to_arrival(self, entry, upstream, epoch, replay=False):
+        number, index, last_of_parent = entry
         return arrival(
             number, index, upstream=upstream, epoch=epoch, parent=block_hash(number - 1, last_of_parent), replay=replay
         )
 
     def connect(self, upstream):
-        self.ordering.upstream_up(upstream, True)
-        self.links[upstream] = [(fact, self.epoch) for fact in self.since(self.ordering.wanted)]
+        self.merger.on_upstream_up(upstream, True)
+        self.links[upstream] = [(entry, self.epoch) for entry in self.committed_since(self.merger.next_position)]
 
     def open_block(self):
-        return [fact for fact in self.truth if fact[0] == self.truth[-1][0]] if self.truth else []
+        return [entry for entry in self.committed if entry[0] == self.committed[-1][0]] if self.committed else []
 
-    def publish(self, fact):
+    def publish(self, entry):
         if self.leader in self.links:
-            self.links[self.leader].append((fact, self.epoch))
+            self.links[self.leader].append((entry, self.epoch))
 
     @rule(new_block=st.integers(0, 3), fallback_before=st.integers(0, 9))
     def commit(self, new_block, fallback_before):
-        if not self.truth:
-            fact = (100, 0, 0)
+        if not self.committed:
+            entry = (100, 0, 0)
         else:
-            number, index, parent = self.truth[-1]
+            number, index, parent = self.committed[-1]
             if new_block == 0 and index > 0:
-                fact = (number + 1, 0, index) if fallback_before else (number + 2, 0, -1)
+                entry = (number + 1, 0, index) if fallback_before else (number + 2, 0, -1)
             else:
-                fact = (number, index + 1, parent)
-        self.truth.append(fact)
-        self.publish(fact)
+                entry = (number, index + 1, parent)
+        self.committed.append(entry)
+        self.publish(entry)
 
     @rule(upstream=st.integers(0, UPSTREAMS - 1), count=st.integers(1, 4))
-    def travel(self, upstream, count):
+    def deliver_from_link(self, upstream, count):
         link = self.links.get(upstream, [])
         for _ in range(min(count, len(link))):
-            fact, epoch = link.pop(0)
-            self.do(self.ordering.arrive(self.to_arrival(fact, upstream, epoch), self.now))
+            entry, epoch = link.pop(0)
+            self.execute_actions(self.merger.on_flashblock(self.to_arrival(entry, upstream, epoch), self.now))
 
     @rule(count=st.integers(1, 4))
     @precondition(lambda self: self.replays)
-    def answer(self, count):
-        upstream, facts = self.replays.pop(0)
-        for fact in facts[:count]:
-            arrived = self.to_arrival(fact, upstream, self.epoch - (self.epoch > 1), replay=True)
-            self.do(self.ordering.arrive(arrived, self.now))
-        if facts[count:]:
-            self.replays.insert(0, (upstream, facts[count:]))
+    def deliver_replay(self, count):
+        upstream, entries = self.replays.pop(0)
+        for entry in entries[:count]:
+            arrived = self.to_arrival(entry, upstream, self.epoch - (self.epoch > 1), replay=True)
+            self.execute_actions(self.merger.on_flashblock(arrived, self.now))
+        if entries[count:]:
+            self.replays.insert(0, (upstream, entries[count:]))
 
     @rule(upstream=st.integers(0, UPSTREAMS - 1))
-    def lose(self, upstream):
+    def disconnect(self, upstream):
         if self.links.pop(upstream, None) is not None:
-            self.replays = [(u, facts) for u, facts in self.replays if u != upstream]
-            self.do(self.ordering.upstream_down(upstream, self.now))
+            self.replays = [(u, entries) for u, entries in self.replays if u != upstream]
+            self.execute_actions(self.merger.on_upstream_down(upstream, self.now))
 
     @rule(upstream=st.integers(0, UPSTREAMS - 1))
-    def come_back(self, upstream):
+    def reconnect(self, upstream):
         if upstream not in self.links:
             self.connect(upstream)
 
@@ -374,39 +386,39 @@ class ManyUpstreams(RuleBasedStateMachine):
     def elect(self, upstream):
         self.epoch += 1
         self.leader = upstream
-        for fact in self.open_block():
-            self.publish(fact)
+        for entry in self.open_block():
+            self.publish(entry)
 
-    @rule(upstream=st.integers(0, UPSTREAMS - 1), place=st.integers(0, 20))
-    def lie_about_what_was_seen(self, upstream, place):
-        delivered = [d.arrival for d in self.log if isinstance(d, Deliver)]
+    @rule(upstream=st.integers(0, UPSTREAMS - 1), position=st.integers(0, 20))
+    def equivocate(self, upstream, position):
+        delivered = [d.arrival for d in self.log if isinstance(d, DeliverAction)]
         if delivered and upstream in self.links:
-            victim = delivered[-1 - place % len(delivered)]
+            victim = delivered[-1 - position % len(delivered)]
             lie = arrival(victim.number, victim.index, upstream=upstream, epoch=self.epoch, digest=b"lie")
-            self.do(self.ordering.arrive(lie, self.now))
+            self.execute_actions(self.merger.on_flashblock(lie, self.now))
 
     @rule(ms=st.integers(1, 1500))
     def wait(self, ms):
         self.now += ms / 1000
-        wakes_at = self.ordering.wakes_at
+        wakes_at = self.merger.next_tick_at
         if wakes_at is not None and wakes_at <= self.now:
-            self.do(self.ordering.tick(self.now))
+            self.execute_actions(self.merger.tick(self.now))
 
     @invariant()
     def the_subscriber_sees_every_index_once_in_order_or_an_announced_gap(self):
-        place = {fact[:2]: i for i, fact in enumerate(self.truth)}
+        position = {entry[:2]: i for i, entry in enumerate(self.committed)}
         previous, announced, epoch = None, [], 0
-        for decision in self.log:
-            if isinstance(decision, Announce):
-                announced.append((decision.number, decision.index_from))
+        for action in self.log:
+            if isinstance(action, AnnounceGapAction):
+                announced.append((action.number, action.index_from))
                 continue
-            key = decision.arrival.key
-            assert decision.arrival.epoch >= epoch
-            epoch = decision.arrival.epoch
-            assert decision.arrival.digest == b"digest %d.%d" % key
+            key = action.arrival.key
+            assert action.arrival.epoch >= epoch
+            epoch = action.arrival.epoch
+            assert action.arrival.digest == b"digest %d.%d" % key
             if previous is not None:
                 assert key > previous
-                if place[key] != place[previous] + 1:
+                if position[key] != position[previous] + 1:
                     assert announced, f"silent gap {previous} -> {key}"
                 assert all(previous < gap < key for gap in announced)
             previous, announced = key, []
@@ -414,52 +426,52 @@ class ManyUpstreams(RuleBasedStateMachine):
 
     def teardown(self):
         for upstream in list(self.links):
-            self.lose(upstream)
+            self.disconnect(upstream)
         self.now += 10
-        self.do(self.ordering.tick(self.now))
+        self.execute_actions(self.merger.tick(self.now))
         for upstream in range(UPSTREAMS):
             self.connect(upstream)
         self.elect(0)
         for upstream in range(UPSTREAMS):
-            self.travel(upstream, len(self.links[upstream]))
+            self.deliver_from_link(upstream, len(self.links[upstream]))
         while self.replays:
-            self.answer(1000)
+            self.deliver_replay(1000)
         self.now += 10
-        self.do(self.ordering.tick(self.now))
+        self.execute_actions(self.merger.tick(self.now))
         self.the_subscriber_sees_every_index_once_in_order_or_an_announced_gap()
-        if self.truth:
-            assert self.ordering.last is not None
-            assert self.ordering.last.key == self.truth[-1][:2], "nothing committed is kept back for ever"
+        if self.committed:
+            assert self.merger.last is not None
+            assert self.merger.last.key == self.committed[-1][:2], "nothing committed is kept back for ever"
 
 
-TestManyUpstreams = ManyUpstreams.TestCase
-TestManyUpstreams.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)
+TestUpstreamsModel = UpstreamsModel.TestCase
+TestUpstreamsModel.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)
 
 
 class TestRewind:
-    def test_the_same_heights_come_again_after_it_and_it_counts_once(self):
-        made = ordering(2)
-        feed(made, *(arrival(n, i) for n in (7, 8, 9) for i in range(3)))
+    def test_heights_repeat_after_rewind_and_duplicate_rewind_is_ignored(self):
+        merger = new_merger(2)
+        feed(merger, *(arrival(n, i) for n in (7, 8, 9) for i in range(3)))
         rewind = RewindFrame(2, 7, block_hash(7, 2), 1, "why")
-        assert made.rewound(rewind, 0.0) == [Withdraw(rewind)]
-        assert made.rewound(rewind, 0.0) == []
-        made.check()
-        assert made.wanted == (7, 3)
-        assert feed(made, arrival(9, 2, digest=b"late")) == [], "of the older epoch"
+        assert merger.on_rewind(rewind, 0.0) == [RewindAction(rewind)]
+        assert merger.on_rewind(rewind, 0.0) == []
+        merger.check()
+        assert merger.next_position == (7, 3)
+        assert feed(merger, arrival(9, 2, digest=b"late")) == [], "of the older epoch"
         again = [arrival(8, i, epoch=2, payload=b"another", digest=b"new %d" % i) for i in range(3)]
-        assert feed(made, arrival(7, 2, epoch=2), *again) == [(8, 0), (8, 1), (8, 2)]
+        assert feed(merger, arrival(7, 2, epoch=2), *again) == [(8, 0), (8, 1), (8, 2)]
 
-    def test_a_chain_that_went_back_further_than_we_remember_begins_with_its_next_block(self):
-        made = ordering(window_blocks=1)
-        feed(made, *(arrival(n, i) for n in (7, 8, 9) for i in range(3)))
-        made.rewound(RewindFrame(2, 3, b"", 1, "why"), 0.0)
-        made.check()
-        assert feed(made, arrival(4, 0, epoch=2)) == [(4, 0)]
+    def test_rewind_beyond_window_resumes_with_next_block(self):
+        merger = new_merger(window_blocks=1)
+        feed(merger, *(arrival(n, i) for n in (7, 8, 9) for i in range(3)))
+        merger.on_rewind(RewindFrame(2, 3, b"", 1, "why"), 0.0)
+        merger.check()
+        assert feed(merger, arrival(4, 0, epoch=2)) == [(4, 0)]
 
-    def test_what_a_later_epoch_sent_before_the_news_is_kept(self):
-        made = ordering()
-        feed(made, *(arrival(7, i) for i in range(3)), arrival(8, 0))
-        feed(made, arrival(8, 2, epoch=3))
-        made.rewound(RewindFrame(2, 7, block_hash(7, 2), 1, "why"), 0.0)
-        made.check()
-        assert made.gap_open
+    def test_keeps_newer_epoch_flashblocks_received_before_rewind(self):
+        merger = new_merger()
+        feed(merger, *(arrival(7, i) for i in range(3)), arrival(8, 0))
+        feed(merger, arrival(8, 2, epoch=3))
+        merger.on_rewind(RewindFrame(2, 7, block_hash(7, 2), 1, "why"), 0.0)
+        merger.check()
+        assert merger.gap_open

@@ -1,16 +1,16 @@
 """From a flashblock of a stream, ours or foreign, to the `Arrival` that the ordering takes."""
 
-from flashblocks.websocket_proxy.ordering import Arrival
+from flashblocks.websocket_proxy.ordering import FlashblockEvent
 from flashblocks.wire.foreign import UNKNOWN_HASH, Foreign
 from flashblocks.wire.frames import FlashblockFrame
 
 
-def ours(upstream: int, frame: FlashblockFrame, *, replay: bool = False) -> Arrival:
+def event_from_frame(upstream: int, frame: FlashblockFrame, *, replay: bool = False) -> FlashblockEvent:
     """Make the arrival of one of our own frames; its item is the frame.
 
     Epoch 0 is that of an upstream before any commit (a builder's or rollup-boost's port): it has no epoch to compare.
     """
-    return Arrival(
+    return FlashblockEvent(
         upstream,
         frame.epoch or None,
         frame.number,
@@ -25,9 +25,9 @@ def ours(upstream: int, frame: FlashblockFrame, *, replay: bool = False) -> Arri
     )
 
 
-def theirs(upstream: int, foreign: Foreign) -> Arrival:
+def event_from_foreign(upstream: int, foreign: Foreign) -> FlashblockEvent:
     """Make the arrival of a foreign flashblock, which has no epoch; its item is the `Foreign`."""
-    return Arrival(
+    return FlashblockEvent(
         upstream,
         None,
         foreign.number,

@@ -1,7 +1,7 @@
 import msgspec
 
-from flashblocks.websocket_proxy.arrivals import ours, theirs
-from flashblocks.websocket_proxy.ordering import Announce, Deliver, Ordering
+from flashblocks.websocket_proxy.conversion import event_from_foreign, event_from_frame
+from flashblocks.websocket_proxy.ordering import AnnounceGapAction, DeliverAction, StreamMerger
 from flashblocks.wire.dialects import as_subblock
 from flashblocks.wire.flashblock import (
     Flashblock,
@@ -27,8 +27,8 @@ def flashblock(index, *, payload_id=b"\x04" * 8, state_root=root):
     return Flashblock(payload_id, index, base, diff, FlashblockMetadata(7, {address: 1}, receipts))
 
 
-def arrival(made):
-    return theirs(3, ForeignStream().read(encode_json(made)))
+def arrival(built):
+    return event_from_foreign(3, ForeignStream().read(encode_json(built)))
 
 
 def test_a_foreign_flashblock_has_no_epoch_and_perhaps_no_parent():
@@ -37,40 +37,40 @@ def test_a_foreign_flashblock_has_no_epoch_and_perhaps_no_parent():
     assert later.parent_hash == b""
 
 
-def test_a_block_hash_without_a_state_root_means_nothing():
+def test_block_hash_is_ignored_without_state_root():
     assert arrival(flashblock(0)).block_hash == root
     assert arrival(flashblock(0, state_root=bytes(32))).block_hash == b""
 
 
 def test_an_uncommitted_frame_has_no_epoch_to_compare():
     own = flashblock(0)
-    assert ours(0, frame_of(own, encode_body(own), parent, epoch=0)).epoch is None
-    assert ours(0, frame_of(own, encode_body(own), parent, epoch=4), replay=True).epoch == 4
+    assert event_from_frame(0, frame_of(own, encode_body(own), parent, epoch=0)).epoch is None
+    assert event_from_frame(0, frame_of(own, encode_body(own), parent, epoch=4), replay=True).epoch == 4
 
 
-def test_the_same_flashblock_in_two_dialects_is_a_duplicate_and_another_one_an_equivocation():
+def test_detects_duplicates_and_equivocations_across_dialects():
     own, text = flashblock(0), encode_json(flashblock(0))
-    made = Ordering()
-    frame = ours(0, frame_of(own, encode_body(own), parent, epoch=1))
-    same = [theirs(1, ForeignStream().read(each)) for each in (text, as_subblock(text))]
+    merger = StreamMerger()
+    frame = event_from_frame(0, frame_of(own, encode_body(own), parent, epoch=1))
+    same = [event_from_foreign(1, ForeignStream().read(each)) for each in (text, as_subblock(text))]
     for arrivals in ([frame, *same], [*reversed(same), frame]):
-        made = Ordering()
-        assert [len(made.arrive(each, 0.0)) for each in arrivals] == [1, 0, 0]
-        assert (made.counters.duplicates, made.counters.equivocations) == (2, 0)
-        made.arrive(arrival(flashblock(0, payload_id=b"\x09" * 8)), 0.0)
+        merger = StreamMerger()
+        assert [len(merger.on_flashblock(each, 0.0)) for each in arrivals] == [1, 0, 0]
+        assert (merger.counters.duplicates, merger.counters.equivocations) == (2, 0)
+        merger.on_flashblock(arrival(flashblock(0, payload_id=b"\x09" * 8)), 0.0)
         other = msgspec.structs.replace(own, diff=msgspec.structs.replace(own.diff, block_hash=parent))
-        made.arrive(arrival(other), 0.0)
-        assert made.counters.equivocations == (2 if arrivals[0].block_hash else 1)
+        merger.on_flashblock(arrival(other), 0.0)
+        assert merger.counters.equivocations == (2 if arrivals[0].block_hash else 1)
 
 
-def test_a_flashblock_that_names_its_predecessor_shows_a_missing_end_of_block_where_no_hash_does():
+def test_predecessor_field_reveals_missing_block_tail():
     def subblock(number, index, previous):
         base = FlashblockBase(root, parent, address, root, number, 1, 14, b"", 7) if index == 0 else None
-        made = Flashblock(number.to_bytes(8, "big"), index, base, flashblock(1).diff, FlashblockMetadata(number))
-        return theirs(0, ForeignStream().read(as_subblock(encode_json(made, previous=previous))))
+        built = Flashblock(number.to_bytes(8, "big"), index, base, flashblock(1).diff, FlashblockMetadata(number))
+        return event_from_foreign(0, ForeignStream().read(as_subblock(encode_json(built, previous=previous))))
 
-    made = Ordering()
-    made.upstream_up(0, False)
-    made.arrive(subblock(7, 0, None), 0.0)
-    assert made.arrive(subblock(8, 0, (7, 2)), 0.0)[0] == Announce(7, 1, 2)
-    assert [type(each) for each in made.arrive(subblock(9, 0, (8, 0)), 0.0)] == [Deliver]
+    merger = StreamMerger()
+    merger.on_upstream_up(0, False)
+    merger.on_flashblock(subblock(7, 0, None), 0.0)
+    assert merger.on_flashblock(subblock(8, 0, (7, 2)), 0.0)[0] == AnnounceGapAction(7, 1, 2)
+    assert [type(each) for each in merger.on_flashblock(subblock(9, 0, (8, 0)), 0.0)] == [DeliverAction]

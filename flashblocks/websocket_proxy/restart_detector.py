@@ -10,33 +10,33 @@ import msgspec
 Key = tuple[int, int]
 
 
-class Sighting(msgspec.Struct):
+class CandidateStream(msgspec.Struct):
     """A stream that goes on behind ours: in which epoch, since when, and how far it has come."""
 
     epoch: int
     since: float
-    at: float
+    last_seen_at: float
     newest: Key
 
 
-class BehindWatch:
+class RestartDetector:
     """Collects evidence. `patience_s` is how long a stream must go on behind ours, without a longer pause."""
 
-    def __init__(self, patience_s: float) -> None:
-        self._patience_s = patience_s
-        self._seen: Sighting | None = None
+    def __init__(self, confirm_after_s: float) -> None:
+        self._confirm_after_s = confirm_after_s
+        self._candidate: CandidateStream | None = None
 
     def clear(self) -> None:
         """Our stream goes on: nothing began anew."""
-        self._seen = None
+        self._candidate = None
 
-    def sighted(self, epoch: int, key: Key, now: float) -> bool:
+    def observe(self, epoch: int, key: Key, now: float) -> bool:
         """A flashblock was dropped as stale or late; whether the stream it belongs to is the one to follow now."""
-        seen = self._seen
-        if seen is None or epoch < seen.epoch or now - seen.at > self._patience_s:
-            self._seen = Sighting(epoch, now, now, key)
+        candidate = self._candidate
+        if candidate is None or epoch < candidate.epoch or now - candidate.last_seen_at > self._confirm_after_s:
+            self._candidate = CandidateStream(epoch, now, now, key)
             return False
-        if key <= seen.newest:
+        if key <= candidate.newest:
             return False  # the same again from another upstream, or again after a reconnect
-        seen.epoch, seen.at, seen.newest = epoch, now, key
-        return now - seen.since >= self._patience_s
+        candidate.epoch, candidate.last_seen_at, candidate.newest = epoch, now, key
+        return now - candidate.since >= self._confirm_after_s

@@ -2,8 +2,8 @@
 
 from typing import Literal, NamedTuple
 
-from flashblocks.websocket_proxy.filters import BadFilter, Filter, parse_filter
-from flashblocks.websocket_proxy.limits import Limits, Refused
+from flashblocks.websocket_proxy.filters import Filter, InvalidFilter, parse_filter
+from flashblocks.websocket_proxy.limits import ConnectionLimits, Rejection
 
 Format = Literal["text", "binary", "brotli", "frame"]
 
@@ -18,7 +18,7 @@ subprotocols: dict[str, Format] = {
 formats: dict[str, Format] = {"text": "text", "binary": "binary", "brotli": "brotli"}
 
 
-class Door(NamedTuple):
+class StreamRequest(NamedTuple):
     """Where a client wants in, before any limit was looked at."""
 
     key: str | None
@@ -29,7 +29,9 @@ class Door(NamedTuple):
     """True when gap announcements are wanted beside flashblocks (`?announce=true`)."""
 
 
-def find_door(path: str, parameters: dict[str, str], limits: Limits, *, public: bool) -> Door | Refused:
+def parse_stream_request(
+    path: str, parameters: dict[str, str], limits: ConnectionLimits, *, public: bool
+) -> StreamRequest | Rejection:
     """Read a path and its query.
 
     `/ws` is open where no API keys are configured, or where `public` says so; `/ws/{key}` and `/ws/{key}/filter` are
@@ -37,21 +39,21 @@ def find_door(path: str, parameters: dict[str, str], limits: Limits, *, public: 
     """
     parts = path.strip("/").split("/")
     if parts[0] != "ws" or len(parts) > 3 or (len(parts) == 3 and parts[2] != "filter"):
-        return Refused(404, "not found")
+        return Rejection(404, "not found")
     key = parts[1] if len(parts) > 1 else None
     if key is None and limits.has_keys and not public:
-        return Refused(404, "not found")
+        return Rejection(404, "not found")
     if key is not None and not limits.has_keys:
-        return Refused(404, "not found")
+        return Rejection(404, "not found")
     wanted = parameters.get("format")
     if wanted is not None and wanted not in formats:
-        return Refused(400, "format must be one of " + ", ".join(formats))
+        return Rejection(400, "format must be one of " + ", ".join(formats))
     try:
-        wish = parse_filter(parameters)
-    except BadFilter as error:
-        return Refused(400, str(error))
+        stream_filter = parse_filter(parameters)
+    except InvalidFilter as error:
+        return Rejection(400, str(error))
     announcements = parameters.get("announce", "") in ("1", "true")
-    return Door(key, wish, formats[wanted] if wanted is not None else None, announcements)
+    return StreamRequest(key, stream_filter, formats[wanted] if wanted is not None else None, announcements)
 
 
 def pick_subprotocol(offered: list[str]) -> str | None:

@@ -1,0 +1,119 @@
+"""A ledger that was wiped behind a running proxy is followed after a while; nothing else looks like one."""
+
+import pytest
+
+from flashblocks.websocket_proxy.ordering import (
+    DeliverAction,
+    FlashblockEvent,
+    OrderSettings,
+    RestartAction,
+    StreamMerger,
+)
+from flashblocks.websocket_proxy.restart_detector import RestartDetector
+
+RESTART_WAIT_S = 5.0
+
+
+def arrival(
+    number: int, index: int, *, epoch: int, chain: str = "old", upstream: int = 0, replay: bool = False
+) -> FlashblockEvent:
+    """A flashblock of a chain whose blocks have indices 0 and 1."""
+    return FlashblockEvent(
+        upstream=upstream,
+        epoch=epoch,
+        number=number,
+        index=index,
+        payload_id=f"{chain} {number}".encode(),
+        parent_hash=f"{chain} {number - 1}.1".encode(),
+        block_hash=f"{chain} {number}.{index}".encode(),
+        digest=f"{chain} {number}.{index}".encode(),
+        replay=replay,
+    )
+
+
+@pytest.fixture
+def merger() -> StreamMerger:
+    """A stream that has come to block 101 in epoch 57."""
+    stream_merger = StreamMerger(OrderSettings(restart_wait_s=RESTART_WAIT_S))
+    for upstream in (0, 1):
+        stream_merger.on_upstream_up(upstream, True)
+    for number in (100, 101):
+        for index in (0, 1):
+            stream_merger.on_flashblock(arrival(number, index, epoch=57), 0.0)
+    assert stream_merger.last is not None and stream_merger.last.key == (101, 1)
+    return stream_merger
+
+
+def feed(stream_merger: StreamMerger, *timed: tuple[float, FlashblockEvent]) -> list[tuple[str, int, int, int | None]]:
+    """What comes out: (what, number, index, epoch)."""
+    out = []
+    for now, each in timed:
+        for action in stream_merger.on_flashblock(each, now):
+            if isinstance(action, DeliverAction):
+                out.append(("deliver", *action.arrival.key, action.arrival.epoch))
+            elif isinstance(action, RestartAction):
+                out.append(("restart", action.number, 0, action.epoch))
+        stream_merger.check()
+    return out
+
+
+def test_epoch_reset_on_same_chain_keeps_delivered_epochs_monotonic(merger: StreamMerger) -> None:
+    stream = [(float(n), arrival(100 + n, index, epoch=1)) for n in range(2, 10) for index in (0, 1)]
+    out = feed(merger, *stream)
+    assert merger.counters.restarts == 1
+    assert merger.counters.stale_epochs > 0
+    assert [each[0] for each in out if each[0] == "restart"] == []
+    feed(merger, (20.0, arrival(110, 0, epoch=1)), (20.0, arrival(110, 1, epoch=1)))
+    merger.tick(60.0)
+    assert merger.last is not None and merger.last.key == (110, 1)
+    assert merger.epoch == 1
+    assert merger.last.epoch == 57, "downstream epochs never fall"
+
+
+@pytest.mark.parametrize("epoch", [1, 57, 58])
+def test_restarted_chain_is_followed_from_index_0(merger: StreamMerger, epoch: int) -> None:
+    stream = [(2.0 * n + index, arrival(n, index, epoch=epoch, chain="new")) for n in range(1, 6) for index in (0, 1)]
+    out = feed(merger, *stream)
+    assert out[0] == ("restart", 4, 0, epoch)
+    assert out[1:] == [("deliver", n, i, epoch) for n in (4, 5) for i in (0, 1)]
+
+
+def test_restarted_chain_with_same_heights_is_followed(merger: StreamMerger) -> None:
+    stream = [(2.0 * n + i, arrival(98 + n, i, epoch=1, chain="new")) for n in range(5) for i in (0, 1)]
+    assert ("restart", 101, 0, 1) in feed(merger, *stream)
+
+
+def test_replay_of_old_blocks_is_not_a_restart(merger: StreamMerger) -> None:
+    burst = [(9.0, arrival(number, index, epoch=56)) for number in range(80, 99) for index in (0, 1)]
+    later = [(14.5, arrival(number, index, epoch=56)) for number in range(80, 98) for index in (0, 1)]
+    slow = [(20.0 + n, arrival(80 + n, 0, epoch=56, replay=True)) for n in range(12)]
+    assert feed(merger, *burst, *later, *slow) == []
+    assert merger.counters.restarts == 0
+
+
+def test_no_restart_while_current_stream_advances(merger: StreamMerger) -> None:
+    mixed = []
+    for n in range(10):
+        mixed += [(2.0 * n, arrival(102 + n, 0, epoch=57)), (2.0 * n, arrival(102 + n, 1, epoch=57))]
+        mixed += [(2.0 * n + 1, arrival(50 + n, i, epoch=56, chain="stale", upstream=1)) for i in (0, 1)]
+    out = feed(merger, *mixed)
+    assert [each[1:3] for each in out] == [(102 + n, i) for n in range(10) for i in (0, 1)]
+    assert merger.counters.restarts == 0
+
+
+def test_duplicates_are_not_a_restart(merger: StreamMerger) -> None:
+    again = [(float(n), arrival(101, n % 2, epoch=57, upstream=1)) for n in range(20)]
+    assert feed(merger, *again) == []
+    assert merger.counters.restarts == 0
+
+
+def test_detection_needs_progress_without_a_pause() -> None:
+    detector = RestartDetector(5.0)
+    assert not detector.observe(1, (1, 0), 0.0)
+    assert not detector.observe(1, (1, 0), 6.0), "a pause: counted from here"
+    assert not detector.observe(1, (1, 1), 10.0)
+    assert not detector.observe(1, (1, 1), 11.5), "no progress"
+    assert detector.observe(2, (2, 0), 12.0), "a later epoch of the same stream"
+    assert not detector.observe(1, (3, 0), 12.5), "an older one is another stream"
+    detector.clear()
+    assert not detector.observe(1, (9, 0), 13.0)
