@@ -36,7 +36,7 @@ from flashblocks.execution.chain.transaction_index import IndexEntry
 from flashblocks.execution.primitives.receipt import Log, bloom_bits
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction
 from flashblocks.op_node.deposits import L1Info, encode_l1_info
-from flashblocks.wire.base_time import BLOCK_TIME_MS, PARTS_MS, encode_base_time
+from flashblocks.wire.base_time import BLOCK_TIME_MS, MILLIS_PARTS, encode_base_time
 from flashblocks.wire.engine import PayloadAttributes
 
 EVENTS = 100
@@ -115,7 +115,7 @@ def write(directory: Path, blocks: int) -> None:
     assert first.state is not None
     index, indexed = keeper.transaction_index, list[IndexEntry]()
     blocks += first.number - blocks % len(
-        PARTS_MS
+        MILLIS_PARTS
     )  # the next one follows it by what the state says of the milliseconds
     while block.number < blocks:
         event = block.number % (blocks // EVENTS) == 0

@@ -39,7 +39,7 @@ from flashblocks.wire.flashblock import (
     encode_body,
 )
 from flashblocks.wire.flashblock_json import encode_json
-from flashblocks.wire.frames import frame_of
+from flashblocks.wire.frames import build_frame
 from flashblocks.wire.keccak import keccak256
 
 transfer_bytes = 110
@@ -64,7 +64,7 @@ def make_frames(rounds: int, kilobytes: int):
         base = FlashblockBase(root, root, b"\x01" * 20, root, block, 1, 2, b"", 7) if index == 0 else None
         diff = FlashblockDiff(root, root, bytes(256), 1, root, tuple(transactions), root)
         flashblock = Flashblock(block.to_bytes(8, "big"), index, base, diff, FlashblockMetadata(block, {}, receipts))
-        frames.append(frame_of(flashblock, encode_body(flashblock), root, epoch=1))
+        frames.append(build_frame(flashblock, encode_body(flashblock), root, epoch=1))
     return frames
 
 

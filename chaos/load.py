@@ -23,7 +23,7 @@ from flashblocks.chaos import erc20
 from flashblocks.chaos.history import Acknowledged, Event, Included, Preconfirmed, Sent
 from flashblocks.chaos.senders import Senders
 from flashblocks.chaos.subscribers import received, transactions_of
-from flashblocks.wire.foreign import Foreign
+from flashblocks.wire.external_stream import ExternalFlashblock
 from flashblocks.wire.frames import FlashblockFrame
 from flashblocks.wire.keccak import keccak256
 
@@ -234,10 +234,10 @@ class Load:
 
     async def _watch_stream(self, url: str) -> None:
         async for message in received([url]):
-            if isinstance(message, FlashblockFrame | Foreign):
+            if isinstance(message, FlashblockFrame | ExternalFlashblock):
                 self._on_flashblock(message, time.time())
 
-    def _on_flashblock(self, flashblock: FlashblockFrame | Foreign, at: float) -> None:
+    def _on_flashblock(self, flashblock: FlashblockFrame | ExternalFlashblock, at: float) -> None:
         for raw in transactions_of(flashblock):
             transaction = keccak256(raw)
             trace = self._traces.get(transaction)

@@ -15,7 +15,7 @@ from flashblocks.actors.links.rpc_client import RpcRefused, RpcUnknown
 from flashblocks.chaos.faults import HANG_S, TRANSFER_S_MAX, Fault, KeptDead, all_back, victims
 from flashblocks.chaos.history import Event
 from flashblocks.chaos.target import DrillError, Target
-from flashblocks.wire.jwt import bearer
+from flashblocks.wire.jwt import bearer_header
 
 HALTED_S_MAX = 10.0
 HALTED_POLL_S = 0.02
@@ -115,7 +115,7 @@ def call_body(method: str, *params: Any) -> bytes:
 
 def post(target: Target, url: str, body: bytes) -> None:
     """Send a request whose answer does not matter, also where no loop runs any more."""
-    headers = {"Content-Type": "application/json", **bearer(target.secret(), time.time())}
+    headers = {"Content-Type": "application/json", **bearer_header(target.secret(), time.time())}
     request = urllib.request.Request(url, body, headers)
     with contextlib.suppress(OSError):
         urllib.request.urlopen(request, timeout=UNDO_S_MAX).close()

@@ -18,8 +18,8 @@ from websockets.typing import Subprotocol
 
 from flashblocks.actors.links.fanout import LinkClientConnection
 from flashblocks.chaos.history import Event, GapAnnounced, Link, Rewound, Seen
+from flashblocks.wire.external_stream import ExternalFlashblock, ExternalStreamDecoder
 from flashblocks.wire.flashblock import decode_body
-from flashblocks.wire.foreign import Foreign, ForeignStream
 from flashblocks.wire.frames import (
     FRAME_SIZE_BYTES_MAX,
     SUBPROTOCOL,
@@ -36,7 +36,7 @@ RETRY_S = 0.1
 CONNECT_S_MAX = 2.0
 
 Record = Callable[[Event], None]
-Message = Frame | Foreign | WireError
+Message = Frame | ExternalFlashblock | WireError
 
 
 async def received(
@@ -58,7 +58,7 @@ async def received(
                 open_timeout=CONNECT_S_MAX,
             ) as connection:
                 on_link(True)
-                foreign = None if connection.subprotocol == SUBPROTOCOL else ForeignStream()
+                foreign = None if connection.subprotocol == SUBPROTOCOL else ExternalStreamDecoder()
                 async for message in connection:
                     if message:  # the original proxies send empty messages as pings
                         yield _read(message, foreign)
@@ -68,7 +68,7 @@ async def received(
         await asyncio.sleep(RETRY_S)
 
 
-def _read(message: str | bytes, foreign: ForeignStream | None) -> Message:
+def _read(message: str | bytes, foreign: ExternalStreamDecoder | None) -> Message:
     try:
         if foreign is not None:
             return _announced(message) or foreign.read(message)
@@ -108,7 +108,7 @@ class Subscriber:
     def _note(self, at: float, message: Message) -> None:
         if isinstance(message, WireError):
             raise message
-        if isinstance(message, Foreign | FlashblockFrame):
+        if isinstance(message, ExternalFlashblock | FlashblockFrame):
             self._record(seen(at, self.name, message, self._edge))
         elif isinstance(message, AnnounceGapFrame):
             self._record(GapAnnounced(at, self.name, message.number, message.index_from, message.index_to))
@@ -116,14 +116,16 @@ class Subscriber:
             self._record(Rewound(at, self.name, message.epoch, message.number))
 
 
-def transactions_of(message: Foreign | FlashblockFrame) -> tuple[bytes, ...]:
+def transactions_of(message: ExternalFlashblock | FlashblockFrame) -> tuple[bytes, ...]:
     """The raw transactions of a flashblock; raises WireError."""
-    return message.transactions if isinstance(message, Foreign) else decode_body(message.body).diff.transactions
+    return (
+        message.transactions if isinstance(message, ExternalFlashblock) else decode_body(message.body).diff.transactions
+    )
 
 
-def seen(at: float, source: str, message: Foreign | FlashblockFrame, edge: bool) -> Seen:
+def seen(at: float, source: str, message: ExternalFlashblock | FlashblockFrame, edge: bool) -> Seen:
     """Reduce a flashblock to what the checker needs; raises WireError."""
-    told = message if isinstance(message, Foreign) else decode_body(message.body).diff
+    told = message if isinstance(message, ExternalFlashblock) else decode_body(message.body).diff
     return Seen(
         at,
         source,

@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 from flashblocks.actors.cluster.plan import WHOLE_BLOCKS_S
 from flashblocks.cli.output import CommandError, note
 from flashblocks.execution.accounts import FundedAccount
-from flashblocks.wire.forwarded import is_loopback
+from flashblocks.wire.forwarded_for import is_loopback
 
 CALLS_PER_S_MAX = 100_000.0
 TAGS = ("latest", "safe", "finalized")

@@ -72,14 +72,14 @@ def run(options: argparse.Namespace) -> int:
 
 async def _ask(options: argparse.Namespace) -> Stories:
     from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused, RpcUnknown
-    from flashblocks.wire.jwt import place_secret
+    from flashblocks.wire.jwt import derive_stream_secret
 
     directory = find(options.name)
     told = endpoints(directory)
     secret = secret_of(directory, told, options.jwt_secret)
 
     async def ask(name: str, url: str, path: str = "") -> tuple[str, Sequence[str]] | None:
-        shown = place_secret(secret) if path else secret  # a proxy knows the cluster's own by their places
+        shown = derive_stream_secret(secret) if path else secret  # a proxy knows the cluster's own by their places
         client = RpcClient(url, jwt_secret=shown, timeout_s=ANSWER_S_MAX)
         try:
             if not path:

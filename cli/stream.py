@@ -10,8 +10,8 @@ import msgspec
 
 from flashblocks.chaos.subscribers import received
 from flashblocks.wire.engine import DEPOSIT_PREFIX
+from flashblocks.wire.external_stream import ExternalFlashblock
 from flashblocks.wire.flashblock import decode_body
-from flashblocks.wire.foreign import Foreign
 from flashblocks.wire.frames import AnnounceGapFrame, FlashblockFrame, RewindFrame
 from flashblocks.wire.hexadecimal import WireError, data
 
@@ -56,7 +56,7 @@ async def follow(urls: Sequence[str]) -> AsyncGenerator[SeenEvent, None]:
     """Every flashblock from now on, from the first proxy that answers, for ever; reconnects and changes proxies."""
     async with aclosing(received(urls)) as messages:
         async for message in messages:
-            if isinstance(message, FlashblockFrame | Foreign):
+            if isinstance(message, FlashblockFrame | ExternalFlashblock):
                 try:
                     yield read(message, time.time())
                 except WireError:  # not to be had, to whoever reads it
@@ -67,10 +67,10 @@ async def follow(urls: Sequence[str]) -> AsyncGenerator[SeenEvent, None]:
                 yield SeenRewind(time.time(), message.number, message.reason)
 
 
-def read(message: FlashblockFrame | Foreign, at: float) -> SeenFlashblock:
+def read(message: FlashblockFrame | ExternalFlashblock, at: float) -> SeenFlashblock:
     """What a flashblock that arrived *at* says."""
     whole = False
-    if isinstance(message, Foreign):
+    if isinstance(message, ExternalFlashblock):
         epoch, transactions, gas_used, size_bytes = 0, message.transactions, message.gas_used, len(message.text)
     else:
         diff, whole = (body := decode_body(message.body)).diff, body.whole

@@ -34,7 +34,7 @@ from flashblocks.cli.output import CommandError, note, say, say_json, say_on
 from flashblocks.cli.running import read_endpoints
 from flashblocks.cli.start_progress import FirstFlashblock, StartProgress, events
 from flashblocks.execution.block.genesis_files import UPGRADES
-from flashblocks.wire.forwarded import Addresses, is_loopback
+from flashblocks.wire.forwarded_for import AddressAllowlist, is_loopback
 
 READY_S_MAX = 200.0
 FIRST_FLASHBLOCK_S_MAX = 60.0
@@ -190,7 +190,7 @@ def _level(text: str) -> str:
 
 def _addresses(text: str) -> tuple[str, ...]:
     named = tuple(part.strip() for part in text.split(",") if part.strip())
-    Addresses(named)  # raises ValueError
+    AddressAllowlist(named)  # raises ValueError
     return named
 
 

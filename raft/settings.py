@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import msgspec
 
-from flashblocks.wire.files import BYTE_ORDER_MARKS, text_of
+from flashblocks.wire.files import BYTE_ORDER_MARKS, decode_text
 
 PASSWORD_BYTES_MIN: Final = 32
 MEMBERS_MAX: Final = 9
@@ -39,7 +39,7 @@ def read_password(path: Path) -> bytes:
     except OSError as error:
         raise RaftSettingsError(f"cannot read the raft password file {path}: {error.strerror}") from error
     if content.startswith(BYTE_ORDER_MARKS):  # an editor's: the other members' files have none
-        content = text_of(content, str(path)).encode()
+        content = decode_text(content, str(path)).encode()
     secret = content.strip()
     if len(secret) < PASSWORD_BYTES_MIN:
         raise RaftSettingsError(

@@ -22,7 +22,7 @@ import msgspec
 from flashblocks.raft.channel import NONCE_BYTES, Channel
 from flashblocks.raft.link import ERROR, KEEPALIVE, READ, Link, Poller
 from flashblocks.raft.settings import RaftSettings, split_address
-from flashblocks.wire.hexadecimal import UNREADABLE
+from flashblocks.wire.hexadecimal import DECODE_ERRORS
 
 LISTEN_BACKLOG: Final = 64
 STRANGERS_MAX: Final = 32
@@ -283,7 +283,7 @@ class Transport:
             return
         try:
             message = _decode_message(data)
-        except UNREADABLE as error:
+        except DECODE_ERRORS as error:
             link.end(f"message cannot be decoded: {error}")
             return
         if self._message_callback is not None:
@@ -298,7 +298,7 @@ class Transport:
     def _introduce(self, link: Link, data: bytes, now: float) -> None:
         try:
             introduction = _decode_introduction(data)
-        except UNREADABLE as error:
+        except DECODE_ERRORS as error:
             link.end(f"no introduction: {error}")
             return
         name = introduction.node

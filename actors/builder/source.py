@@ -64,7 +64,7 @@ from flashblocks.tracing.upstream_metrics import UpstreamMetrics
 from flashblocks.wire.base_time import BLOCK_TIME_MS
 from flashblocks.wire.engine import Envelope, PayloadAttributes
 from flashblocks.wire.flashblock import Flashblock, encode_body
-from flashblocks.wire.frames import FlashblockFrame, Frame, HealthFrame, frame_of
+from flashblocks.wire.frames import FlashblockFrame, Frame, HealthFrame, build_frame
 
 REST_S_MIN = 0.040
 """What is left of a flashblock after a transaction that took long: the others that came meanwhile are in it, too."""
@@ -133,10 +133,14 @@ class FlashblockSource:
             self._began_s = beat_time()
             if last is not None:
                 self._trace.took_over()
-            block_time_ms = BLOCK_TIME_MS if attributes.whole else self._timing.block_time_ms
+            block_time_ms = BLOCK_TIME_MS if attributes.is_single_flashblock else self._timing.block_time_ms
             slot_began_s = attributes.time_s - block_time_ms / 1000
             self._metrics.observe("fcu_arrival_delay", (beat_time() - slot_began_s) * 1000)
-        self._tell(PayloadAttributesEvent(payload_id, attributes.time_s, attributes.no_tx_pool, last, attributes.whole))
+        self._tell(
+            PayloadAttributesEvent(
+                payload_id, attributes.time_s, attributes.no_tx_pool, last, attributes.is_single_flashblock
+            )
+        )
         if self._is_used:
             self._on_begun()
 
@@ -310,7 +314,9 @@ class FlashblockSource:
             self._log.info("a transaction needs longer than a flashblock", tx="0x" + longest.hash.hex())
             running = asyncio.create_task(asyncio.to_thread(building.run_long_running, longest))
             while not running.done():
-                self._tell_frames(HealthFrame(HEALTHY, "a transaction needs longer than a flashblock", silent=True))
+                self._tell_frames(
+                    HealthFrame(HEALTHY, "a transaction needs longer than a flashblock", stream_idle=True)
+                )
                 await asyncio.wait((running,), timeout=self._timing.flashblock_time_ms / 1000)
             await running
             building.report_to_pool()
@@ -390,7 +396,7 @@ class FlashblockSource:
         trace = self._trace.built(
             flashblock.payload_id, flashblock.number, flashblock.index, began_s, ready.sealed_s, hashes, quiet=quiet
         )
-        return frame_of(flashblock, ready.body, self._parent.hash, traceparent=trace)
+        return build_frame(flashblock, ready.body, self._parent.hash, traceparent=trace)
 
     def _note_build(self, ready: _Ready, building: FlashblockBuilder) -> None:
         """Count what was done for a published flashblock, and give up what cannot be had."""

@@ -27,7 +27,7 @@ from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE
 from flashblocks.actors.component.log_levels import LOG_LEVELS
 from flashblocks.actors.seats.programs import L1_CHAIN_FILE, ROLLUP_FILE, SeatError, chosen, groups_of, seat_settings
 from flashblocks.l1.headers import BATCHER
-from flashblocks.wire.forwarded import is_loopback
+from flashblocks.wire.forwarded_for import is_loopback
 
 NAME_LENGTH_MAX = 16  # Ray's socket paths hold the name and end at 107 bytes
 NAME_PATTERN = re.compile(rf"[a-z0-9][a-z0-9-]{{0,{NAME_LENGTH_MAX - 1}}}")

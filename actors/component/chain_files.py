@@ -10,7 +10,7 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
-from flashblocks.wire.files import FileError, number_of, read_json, read_text
+from flashblocks.wire.files import FileError, parse_uint, read_json, read_text
 from flashblocks.wire.hexadecimal import to_bytes
 
 CHAIN_FILE = "chain.json"
@@ -54,7 +54,7 @@ def chain_id_of(document: Any) -> int:
     config = document.get("config") if isinstance(document, dict) else None
     for table, name in ((document, "chain_id"), (document, "l2_chain_id"), (config, "chainId")):
         if isinstance(table, dict) and table.get(name) is not None:
-            return number_of(table[name], name)
+            return parse_uint(table[name], name)
     return 0
 
 
@@ -73,7 +73,7 @@ def read_genesis_number(genesis_path: str) -> int:
 def read_begin(genesis_path: str) -> int:
     """The time from which the chain's blocks are counted, out of `chain.json`; 0 where it says none."""
     try:
-        return number_of(read_json(Path(genesis_path).with_name(CHAIN_FILE))["begins_at"], "begins_at")
+        return parse_uint(read_json(Path(genesis_path).with_name(CHAIN_FILE))["begins_at"], "begins_at")
     except (OSError, ValueError, KeyError, TypeError):
         return 0
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from flashblocks.tracing.logs import Logger
-from flashblocks.wire.forwarded import Addresses
+from flashblocks.wire.forwarded_for import AddressAllowlist
 
 
-def trusted_proxies(named: Iterable[str], log: Logger) -> Addresses:
+def trusted_proxies(named: Iterable[str], log: Logger) -> AddressAllowlist:
     """The addresses that the operator named; another one that sends X-Forwarded-For is logged once."""
 
     def tell(address: str) -> None:
@@ -18,4 +18,4 @@ def trusted_proxies(named: Iterable[str], log: Logger) -> Addresses:
             remark=f"if it is a load balancer of yours: --trusted-proxy-addresses {address}",
         )
 
-    return Addresses(named, tell)
+    return AddressAllowlist(named, tell)

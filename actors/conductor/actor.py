@@ -37,7 +37,7 @@ from flashblocks.conductor.events import RunningChangedEvent
 from flashblocks.raft.node import RaftNode
 from flashblocks.raft.settings import RaftSettings, for_distance, read_password
 from flashblocks.wire.frames import Frame
-from flashblocks.wire.jwt import place_secret
+from flashblocks.wire.jwt import derive_stream_secret
 
 EXECUTION_S_MAX = 0.5
 LEAVE_S_MAX = 1.0
@@ -70,7 +70,7 @@ class Conductor:
             "/ws",
             greet=lambda query: self.control.core.router.initial_frames(self.ledgers.view, query.start),
             traceparent_in_metadata=settings.traceparent_in_metadata,
-            own_secret=place_secret(secret),
+            own_secret=derive_stream_secret(secret),
         )
         self.stream = Stream(self.public, self.boost, platform.reach, self.trace, log)
         self.metrics = ConductorMetrics(

@@ -341,7 +341,7 @@ class ControlLoop:
         if isinstance(frame, FlashblockFrame):
             self.tell(FlashblockSubmittedEvent(frame))
         elif isinstance(frame, HealthFrame):
-            self.tell(RollupBoostHealthEvent(frame.status, no_flashblocks=frame.silent))
+            self.tell(RollupBoostHealthEvent(frame.status, no_flashblocks=frame.stream_idle))
 
     async def _ask_rollup_boost(self, asked: QueryRollupBoostAction) -> None:
         status = None

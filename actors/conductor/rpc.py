@@ -31,7 +31,7 @@ from flashblocks.conductor.proposals import (
 )
 from flashblocks.raft.membership import MemberChange
 from flashblocks.replicated_state.commands import Rejected, RejectionReason, SealWithPayload
-from flashblocks.wire.assembly import attributes_of
+from flashblocks.wire.assembly import attributes_from_flashblock
 from flashblocks.wire.engine import Envelope
 from flashblocks.wire.flashblock import decode_body
 from flashblocks.wire.hexadecimal import data, quantity
@@ -305,7 +305,7 @@ class ConductorRpc:
             "number": quantity(block.number),
             "payloadId": data(block.payload_id),
             "parentHash": data(block.parent_hash),
-            "attributes": attributes_of(decode_body(block.entries[0].body)).to_json(),
+            "attributes": attributes_from_flashblock(decode_body(block.entries[0].body)).to_json(),
             "lastIndex": quantity(block.last_index),
         }
 

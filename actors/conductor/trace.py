@@ -18,7 +18,7 @@ from flashblocks.tracing import names
 from flashblocks.tracing.conducting import BlockTrace, FailoverTrace
 from flashblocks.tracing.context import parse_frame_context, parse_traceparent, root_of
 from flashblocks.tracing.stages import Stages
-from flashblocks.wire.base_time import is_one_of_many
+from flashblocks.wire.base_time import is_muted_empty_block
 from flashblocks.wire.engine import ExecutionPayload
 from flashblocks.wire.frames import FlashblockFrame
 
@@ -99,6 +99,6 @@ class ConductorTrace:
         if payload_id is None:
             return None
         root = self.blocks.trace_of(payload_id)
-        if is_one_of_many(payload.block_number, payload.transactions):
+        if is_muted_empty_block(payload.block_number, payload.transactions):
             root = root._replace(sampled=False)
         return {"traceparent": root.traceparent}

@@ -37,7 +37,7 @@ from flashblocks.fork.dry_run import dry_run
 from flashblocks.tracing.building import BuildTrace
 from flashblocks.tracing.stages import Stages
 from flashblocks.wire.flashblock import Flashblock
-from flashblocks.wire.payload_id import era_of
+from flashblocks.wire.payload_id import payload_era
 
 BAD_BLOCKS_KEPT = 10
 TRIED_OUT_S_MAX = 1.0  # to see what of a forked chain transactions touch
@@ -231,7 +231,7 @@ class LiveChain:
 
     def enter_era(self, payload_id: bytes) -> None:
         """A block is begun under this id. On a development chain, nothing of before a rewind waits after it."""
-        era, before = era_of(payload_id), self._era
+        era, before = payload_era(payload_id), self._era
         self._era = era
         if self._rewindable and before not in (-1, era):
             self.pool.drop_by_operator([tx.hash for tx in self.pool.transactions()])

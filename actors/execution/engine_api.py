@@ -45,13 +45,13 @@ from flashblocks.wire.engine import (
 from flashblocks.wire.flashblock import Flashblock, decode_body, encode_body
 from flashblocks.wire.frames import (
     APPLY_PATH,
+    FALLBACK_BUILD_PATH,
     PAYLOAD_PATH,
-    STAND_IN_PATH,
     CommittedFrame,
     FlashblockFrame,
+    build_frame,
     decode_frame,
     encode_frame,
-    frame_of,
 )
 from flashblocks.wire.hexadecimal import WireError, data, to_bytes
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, SERVER_ERROR, RpcError
@@ -95,7 +95,7 @@ class EngineApi:
 
     def posts(self) -> dict[str, Post]:
         """Further paths of the same port, behind the same JWT."""
-        return {APPLY_PATH: self.apply, PAYLOAD_PATH: self.payload, STAND_IN_PATH: self.stand_in}
+        return {APPLY_PATH: self.apply, PAYLOAD_PATH: self.payload, FALLBACK_BUILD_PATH: self.stand_in}
 
     async def exchange_capabilities(self, theirs: Any = None) -> list[str]:
         """What this client supports, whatever the other side does."""
@@ -202,7 +202,7 @@ class EngineApi:
         rules = self._live.spec.rules(envelope.payload.timestamp)
         if version != (5 if rules.osaka else 4 if rules.isthmus else 3):
             raise RpcError(UNSUPPORTED_FORK, "Unsupported fork")
-        return envelope.to_answer(version)
+        return envelope.to_get_payload_response(version)
 
     async def ended(self, *_: Any) -> NoReturn:
         """A method of before Ecotone: no chain here is so old, and a client that asks for it fails as it should."""
@@ -251,7 +251,7 @@ class EngineApi:
         try:
             frame, found = decode_frame(body), EMPTY_RESULT
             if isinstance(frame, CommittedFrame):
-                found = ExecutionResult.from_bytes(frame.found) if frame.found else EMPTY_RESULT
+                found = ExecutionResult.from_bytes(frame.execution_result) if frame.execution_result else EMPTY_RESULT
                 frame = frame.frame
             if not isinstance(frame, FlashblockFrame):
                 raise WireError("expected a flashblock frame")
@@ -322,7 +322,7 @@ class EngineApi:
         trace, now = self._live.building, time.time()
         hashes = tuple(made.metadata.receipts)
         context = trace.built(made.payload_id, made.number, made.index, began, now, hashes)
-        frame = frame_of(made, encode_body(made), parent_hash, traceparent=context)
+        frame = build_frame(made, encode_body(made), parent_hash, traceparent=context)
         trace.published(made.payload_id, made.number, made.index, hashes, now)
         return frame
 

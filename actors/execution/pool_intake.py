@@ -14,7 +14,7 @@ from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.execution.primitives.transaction import Transaction, set_trusted_sender
 from flashblocks.tracing.context import transaction_root
 from flashblocks.wire.jsonrpc import SERVER_ERROR
-from flashblocks.wire.transactions import Handed, Outcome
+from flashblocks.wire.transactions import ForwardedTransaction, ForwardResult
 
 
 async def nothing(transactions: Sequence[Transaction]) -> None:
@@ -43,7 +43,7 @@ class PoolIntake:
         self._pool, self._recover, self._on_submitted, self._believes = pool, recover, on_submitted, believes
 
     async def take(
-        self, handed: tuple[Handed, ...], trusted: bool, answer: Callable[[Sequence[Outcome]], None]
+        self, handed: tuple[ForwardedTransaction, ...], trusted: bool, answer: Callable[[Sequence[ForwardResult]], None]
     ) -> None:
         """Decode, recover, add – in the order in which they were handed over."""
         decoded = await in_slices(self._decode_all(handed, trusted and self._believes))
@@ -59,22 +59,26 @@ class PoolIntake:
         CALLER.set(CALLER.get()._replace(traceparent=traced.traceparent if traced and handed[0].traced else ""))
         answer(await in_slices(self._add_all(handed, decoded)))
 
-    def _decode_all(self, handed: tuple[Handed, ...], believe: bool) -> Steps[list[Transaction | str]]:
+    def _decode_all(self, handed: tuple[ForwardedTransaction, ...], believe: bool) -> Steps[list[Transaction | str]]:
         decoded = []
         for each in handed:
             decoded.append(self._decode(each, believe))
             yield None
         return decoded
 
-    def _add_all(self, handed: tuple[Handed, ...], decoded: list[Transaction | str]) -> Steps[list[Outcome]]:
+    def _add_all(
+        self, handed: tuple[ForwardedTransaction, ...], decoded: list[Transaction | str]
+    ) -> Steps[list[ForwardResult]]:
         outcomes = []
         for each, tx in zip(handed, decoded, strict=True):
             refusal = tx if isinstance(tx, str) else self._add(tx)
-            outcomes.append(Outcome(each.number) if refusal is None else Outcome(each.number, SERVER_ERROR, refusal))
+            outcomes.append(
+                ForwardResult(each.number) if refusal is None else ForwardResult(each.number, SERVER_ERROR, refusal)
+            )
             yield None
         return outcomes
 
-    def _decode(self, handed: Handed, believe: bool) -> Transaction | str:
+    def _decode(self, handed: ForwardedTransaction, believe: bool) -> Transaction | str:
         """The transaction, or why it is none."""
         try:
             validate_size(handed.raw, self._pool.limits.transaction_size_bytes_max)

@@ -173,7 +173,7 @@ class PlainPayloads:
         """Begin a build; raises InvalidAttributes."""
         if payload_id in self._builds or payload_id in self._finished:
             return
-        kind = WholeBuild if attributes.whole and not attributes.no_tx_pool else PlainBuild
+        kind = WholeBuild if attributes.is_single_flashblock and not attributes.no_tx_pool else PlainBuild
         build = kind(self._live, payload_id, parent, attributes)
         while len(self._builds) >= BUILDS_MAX:
             self._end(next(iter(self._builds)))

@@ -48,9 +48,9 @@ from flashblocks.tracing.stages import component_stages
 from flashblocks.wire import transactions as handover
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
-from flashblocks.wire.jwt import place_secret
+from flashblocks.wire.jwt import derive_stream_secret
 from flashblocks.wire.keccak import keccak256
-from flashblocks.wire.transactions import Handed, Outcome
+from flashblocks.wire.transactions import ForwardedTransaction, ForwardResult
 
 TICK_S = 0.1
 
@@ -72,7 +72,7 @@ class Ingress:
         self._journal = OutboxJournal(Path(settings.data_dir) / "outbox") if settings.data_dir else None
         secret = read_jwt_secret(settings.jwt_secret_path)
         clients = settings.execution_urls or settings.target_urls
-        self._chain = IngressChain(settings.stream_urls, clients, self, log, place_secret(secret))
+        self._chain = IngressChain(settings.stream_urls, clients, self, log, derive_stream_secret(secret))
         self._overload = LoadShedder()
         self._public_names = {url: f"target-{number}" for number, url in enumerate(settings.target_urls)}
         """What /metrics calls the targets: where they are is nobody's business."""
@@ -179,16 +179,24 @@ class Ingress:
         return data(keccak256(transaction))
 
     async def _take(
-        self, transactions: tuple[Handed, ...], trusted: bool, answer: Callable[[Sequence[Outcome]], None]
+        self,
+        transactions: tuple[ForwardedTransaction, ...],
+        trusted: bool,
+        answer: Callable[[Sequence[ForwardResult]], None],
     ) -> None:
         """What an rpc-node hands over on its link. Each is taken in, and answered, for itself."""
 
         def tell(number: int, refusal: Rejection | None) -> None:
-            answer((Outcome(number) if refusal is None else Outcome(number, refusal.code, refusal.message),))
+            answer(
+                (ForwardResult(number) if refusal is None else ForwardResult(number, refusal.code, refusal.message),)
+            )
 
         link = CALLER.get()
         for each in transactions:
-            caller, sender = Caller(link.address, each.caller, link.traceparent), each.sender if trusted else b""
+            caller, sender = (
+                Caller(link.address, each.client_address, link.traceparent),
+                each.sender if trusted else b"",
+            )
             self._door.take(each.raw, caller, partial(tell, each.number), traced=each.traced, sender=sender)
 
     def _accept(self, arrived: float, transaction: Transaction) -> None:

@@ -17,9 +17,9 @@ from flashblocks.actors.links.rpc_client import RpcRefused, RpcUnknown
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.ingress.accounts import AccountCache
 from flashblocks.ingress.validation import AccountState, BlockParameters
+from flashblocks.wire.external_stream import decompress_message
 from flashblocks.wire.flashblock import Flashblock, decode_body
 from flashblocks.wire.flashblock_json import decode_json
-from flashblocks.wire.foreign import plain_json
 from flashblocks.wire.frames import FlashblockFrame, Frame, RewindFrame
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
@@ -187,7 +187,7 @@ class IngressChain:
 
     def _on_foreign(self, message: str | bytes) -> None:
         with contextlib.suppress(WireError):
-            self._on_flashblock(decode_json(plain_json(message)))
+            self._on_flashblock(decode_json(decompress_message(message)))
 
     def _on_flashblock(self, flashblock: Flashblock, context: str = "") -> None:
         number, base = flashblock.number, flashblock.base

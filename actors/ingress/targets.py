@@ -17,7 +17,7 @@ from flashblocks.ingress.rejections import Rejection
 from flashblocks.tracing.context import transaction_root
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import SERVER_ERROR
-from flashblocks.wire.transactions import TAKEN
+from flashblocks.wire.transactions import CODE_ACCEPTED
 
 ANSWER_S_MAX = 3.0
 LINK_ANSWER_S_MAX = 15.0  # the link tells of a death; who is only slow gets no work twice, and holds up nobody else
@@ -99,7 +99,7 @@ class PoolTarget:
             await self._link.cut()
             raise RpcUnknown(f"{self.url}: no answer") from None
         return {
-            tx.hash: None if outcome.code == TAKEN else Rejection(outcome.code, outcome.message)
+            tx.hash: None if outcome.code == CODE_ACCEPTED else Rejection(outcome.code, outcome.message)
             for tx, outcome in zip(transactions, outcomes, strict=True)
         }
 

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from flashblocks.actors.links.door import is_here, is_strange_page
 from flashblocks.actors.links.reading import passable
-from flashblocks.wire.forwarded import client_address
+from flashblocks.wire.forwarded_for import client_address
 
 
 class Caller(NamedTuple):

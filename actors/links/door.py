@@ -13,7 +13,7 @@ from aiohttp.web_protocol import RequestHandler
 
 from flashblocks.actors.links.held import Ended, bare
 from flashblocks.actors.links.plain_posts import PlainPosts, Service
-from flashblocks.wire.forwarded import counted, is_loopback
+from flashblocks.wire.forwarded_for import is_loopback, rate_limit_key
 
 
 class Door:
@@ -37,7 +37,7 @@ class Door:
     def enter(self, transport: asyncio.Transport) -> None:
         """Let a connection in, or cut it off."""
         peer = transport.get_extra_info("peername")
-        address = counted(str(peer[0])) if isinstance(peer, tuple) else ""
+        address = rate_limit_key(str(peer[0])) if isinstance(peer, tuple) else ""
         if self._full(address):
             self._forget_gone()
         if self._full(address):

@@ -22,7 +22,7 @@ from flashblocks.actors.links.frame_server import (
 from flashblocks.actors.links.stream_server import CLOSE_TIMEOUT_S, HANDSHAKE_TIMEOUT_S
 from flashblocks.wire.frames import FRAME_SIZE_BYTES_MAX, Frame, decode_frame, encode_frame
 from flashblocks.wire.hexadecimal import WireError
-from flashblocks.wire.jwt import bearer
+from flashblocks.wire.jwt import bearer_header
 
 CLIENT_WRITE_BYTES_MAX = 64 * 1024 * 1024
 
@@ -129,7 +129,7 @@ class FrameClient:
         connection = await connect(
             self._url_now(),
             subprotocols=[FRAME_SUBPROTOCOL],
-            additional_headers=bearer(self._secret, time.time()),
+            additional_headers=bearer_header(self._secret, time.time()),
             compression=None,
             proxy=None,
             open_timeout=self._connect_timeout_s,

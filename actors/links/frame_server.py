@@ -33,7 +33,7 @@ from flashblocks.actors.links.fanout import (
 )
 from flashblocks.actors.links.stream_server import StreamServer
 from flashblocks.tracing.context import traceparent_of
-from flashblocks.wire.dialects import Place, Predecessors
+from flashblocks.wire.dialects import FlashblockPosition, PredecessorTracker
 from flashblocks.wire.flashblock import decode_body
 from flashblocks.wire.flashblock_json import encode_json
 from flashblocks.wire.frames import (
@@ -46,7 +46,7 @@ from flashblocks.wire.frames import (
     encode_frame,
 )
 from flashblocks.wire.hexadecimal import WireError
-from flashblocks.wire.jwt import TokenError, check_token, shows_token
+from flashblocks.wire.jwt import TokenError, check_token, has_valid_token
 
 FRAME_SUBPROTOCOL = Subprotocol(SUBPROTOCOL)
 
@@ -122,7 +122,7 @@ class FrameServer:
         self._queue_messages_max = queue_messages_max
         self._peers_max = peers_max
         self._traced = traceparent_in_metadata
-        self._predecessors = Predecessors()
+        self._predecessors = PredecessorTracker()
         self._peers: dict[Peer, SubscriberConnection] = {}
         self._server = StreamServer(
             host,
@@ -177,11 +177,11 @@ class FrameServer:
 
     def _messages(self, frame: Frame) -> "_Messages":
         if isinstance(frame, RewindFrame):
-            self._predecessors.forget_above(frame.number)
+            self._predecessors.rewind_to(frame.number)
         if not isinstance(frame, FlashblockFrame):
             return _Messages(frame)
-        self._predecessors.note(frame.number, frame.index)
-        return _Messages(frame, self._traced, self._predecessors.of(frame.number, frame.index))
+        self._predecessors.record(frame.number, frame.index)
+        return _Messages(frame, self._traced, self._predecessors.predecessor(frame.number, frame.index))
 
     def _offer(self, peer: Peer, connection: SubscriberConnection, messages: "_Messages") -> None:
         message = messages.binary() if peer.frames else messages.text()
@@ -219,7 +219,7 @@ class FrameServer:
         return None
 
     def _is_own(self, request: Request) -> bool:
-        return shows_token(self._own_secret, stated(request, "Authorization"), time.time())
+        return has_valid_token(self._own_secret, stated(request, "Authorization"), time.time())
 
     async def _serve_peer(self, connection: ServerConnection) -> None:
         assert isinstance(connection, SubscriberConnection) and connection.request is not None
@@ -280,7 +280,7 @@ class _Messages:
 
     __slots__ = ("_binary", "_frame", "_previous", "_text", "_traced")
 
-    def __init__(self, frame: Frame, traced: bool = False, previous: Place | None = None) -> None:
+    def __init__(self, frame: Frame, traced: bool = False, previous: FlashblockPosition | None = None) -> None:
         self._frame, self._traced, self._previous = frame, traced, previous
         self._binary: bytes | None = None
         self._text: bytes | None = None

@@ -14,7 +14,7 @@ from typing import Any
 
 from flashblocks.actors.links.caller import CALLER
 from flashblocks.actors.links.rpc_server import Method
-from flashblocks.wire.forwarded import Addresses
+from flashblocks.wire.forwarded_for import AddressAllowlist
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 from flashblocks.wire.jwt import TokenError, check_token
 
@@ -60,11 +60,11 @@ def for_operators(
     methods: Mapping[str, Method], secret: bytes | None, operator_addresses: Iterable[str]
 ) -> dict[str, Method]:
     """The same methods, for this machine, for who shows a token, and for the named addresses."""
-    operators = Addresses(operator_addresses)
+    operators = AddressAllowlist(operator_addresses)
     return {name: _commanding(secret, operators, name, method) for name, method in methods.items()}
 
 
-def _commanding(secret: bytes | None, operators: Addresses, name: str, method: Method) -> Method:
+def _commanding(secret: bytes | None, operators: AddressAllowlist, name: str, method: Method) -> Method:
     checked = None if secret is None else _checked(secret, name, method)
 
     @wraps(method)

@@ -15,7 +15,7 @@ import orjson
 
 from flashblocks.actors.links.direct_http import AnswerTooLarge, Connections, direct_address
 from flashblocks.actors.links.held import bare
-from flashblocks.wire.jwt import bearer
+from flashblocks.wire.jwt import bearer_header
 
 CONNECTIONS_MAX = 32
 KEEPALIVE_S = 300.0
@@ -111,7 +111,7 @@ class RpcClient:
     async def _send(
         self, method: str, url: str, body: bytes | None, timeout_s: float | None, headers: dict[str, str]
     ) -> tuple[int, bytes]:
-        headers = {**headers, **bearer(self._secret, time.time())}
+        headers = {**headers, **bearer_header(self._secret, time.time())}
         limit_s, most = self.timeout_s if timeout_s is None else timeout_s, RESPONSE_SIZE_BYTES_MAX
         try:
             if self._direct is not None:

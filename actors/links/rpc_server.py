@@ -27,7 +27,7 @@ from flashblocks.actors.links.reading import HttpLog, body_of, names_only, parse
 from flashblocks.actors.links.session import RpcSession, cut
 from flashblocks.actors.links.weighed import WeighedSocket
 from flashblocks.tracing.exposition import encoder_for
-from flashblocks.wire.forwarded import counted
+from flashblocks.wire.forwarded_for import rate_limit_key
 from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.jsonrpc import (
     INTERNAL_ERROR,
@@ -38,9 +38,9 @@ from flashblocks.wire.jsonrpc import (
     REQUEST_TIMED_OUT,
     RESPONSE_TOO_LARGE,
     RpcError,
-    answer,
+    error_response,
     read_request,
-    refusal,
+    result_response,
 )
 from flashblocks.wire.jwt import TokenError, check_token
 
@@ -234,16 +234,16 @@ class RpcServer:
         try:
             request = read_request(obj)
             result = await self.call(request.method, request.params, session)
-            return None if request.notification else answer(request.id, result)
+            return None if request.notification else result_response(request.id, result)
         except RpcError as error:
             self._errors.labels(str(error.code)).inc()
-            return refusal(identifier, error)
+            return error_response(identifier, error)
         except asyncio.CancelledError:
             raise
         except Exception as error:
             self._errors.labels(str(INTERNAL_ERROR)).inc()
             self._log.error("rpc handler failed", rpc=self._name, method=str(obj.get("method")), exc_info=error)
-            return refusal(identifier, RpcError(INTERNAL_ERROR, f"internal error: {type(error).__name__}"))
+            return error_response(identifier, RpcError(INTERNAL_ERROR, f"internal error: {type(error).__name__}"))
 
     async def _answer(
         self, raw: bytes, session: RpcSession | None, is_gone: Callable[[], bool] = lambda: False
@@ -252,14 +252,14 @@ class RpcServer:
             obj = parsed(raw, self._limits.request_values_max)
         except RpcError as error:
             self._errors.labels(str(error.code)).inc()
-            return orjson.dumps(refusal(None, error))
+            return orjson.dumps(error_response(None, error))
         if not isinstance(obj, list):
             single = await self._answer_one(obj, session)
             return None if single is None else self._encoded(single, 0)
         most = self._limits.batch_calls_max
         if not obj or len(obj) > most:
             text = "empty batch" if not obj else f"batch too large: {len(obj)} calls, at most {most}"
-            return orjson.dumps(refusal(None, RpcError(INVALID_REQUEST, text)))
+            return orjson.dumps(error_response(None, RpcError(INVALID_REQUEST, text)))
         return await self._answer_batch(obj, session, is_gone)
 
     async def _answer_batch(
@@ -274,7 +274,9 @@ class RpcServer:
             is_late = time.monotonic() > deadline
             if is_late or size_bytes > self._limits.answer_size_bytes_max:
                 why = TOO_LATE if is_late else TOO_LARGE
-                answers = [refusal(call.get("id"), why) for call in together if isinstance(call, dict) and "id" in call]
+                answers = [
+                    error_response(call.get("id"), why) for call in together if isinstance(call, dict) and "id" in call
+                ]
             elif len(together) == 1:
                 answers = [await self._answer_one(together[0], session)]
                 await asyncio.sleep(0)  # whoever else waits for this loop comes in between
@@ -292,7 +294,7 @@ class RpcServer:
         if before_bytes + len(encoded) <= self._limits.answer_size_bytes_max or "error" in one:
             return encoded
         self._errors.labels(str(RESPONSE_TOO_LARGE)).inc()
-        return orjson.dumps(refusal(one["id"], TOO_LARGE))
+        return orjson.dumps(error_response(one["id"], TOO_LARGE))
 
     def _runs(self, calls: list[Any]) -> Iterator[list[Any]]:
         """A batch's calls in order; neighbours that may run side by side are together."""
@@ -328,7 +330,7 @@ class RpcServer:
         return answer
 
     async def _http(self, request: web.Request) -> web.StreamResponse:
-        limits, address, task = self._limits, counted(request.remote or ""), asyncio.current_task()
+        limits, address, task = self._limits, rate_limit_key(request.remote or ""), asyncio.current_task()
         assert task is not None
 
         def give_up() -> None:
@@ -380,7 +382,7 @@ class RpcServer:
         heartbeat: float | None = None,
     ) -> web.StreamResponse:
         """Answer the upgrade, and talk until the peer is gone."""
-        arrived = self._arriving.holding(counted(request.remote or ""), lambda: cut(request.transport))
+        arrived = self._arriving.holding(rate_limit_key(request.remote or ""), lambda: cut(request.transport))
         size_bytes_max = size_bytes_max or self._limits.request_size_bytes_max
         websocket = WeighedSocket(arrived, self._limits.request_s_max, max_msg_size=size_bytes_max, heartbeat=heartbeat)
         try:

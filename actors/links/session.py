@@ -12,7 +12,7 @@ from aiohttp import WSCloseCode, web
 
 from flashblocks.actors.links.held import Held, bare
 from flashblocks.actors.links.limits import ServerLimits
-from flashblocks.wire.forwarded import counted
+from flashblocks.wire.forwarded_for import rate_limit_key
 
 NOTIFICATIONS_QUEUED_MAX = 10_000
 QUEUED_OVERHEAD_BYTES = 64
@@ -33,7 +33,7 @@ class RpcSession:
         self, websocket: web.WebSocketResponse, request: web.Request, limits: ServerLimits, unread: Held
     ) -> None:
         self.remote = request.remote or ""
-        self.address = counted(self.remote)
+        self.address = rate_limit_key(self.remote)
         self._limits, self._transport = limits, request.transport
         # Not self.cut: the two would hold each other, and all that has arrived, until the collector comes.
         self._unread = unread.holding(self.address, partial(cut, self._transport))

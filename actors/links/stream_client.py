@@ -25,8 +25,8 @@ from flashblocks.actors.links.frame_client import RETRY_FIRST_S
 from flashblocks.actors.links.frame_server import FRAME_SUBPROTOCOL
 from flashblocks.websocket_proxy.conversion import event_from_foreign, event_from_frame
 from flashblocks.websocket_proxy.ordering import Action, AnnounceGapAction, DeliverAction, FlashblockEvent, StreamMerger
+from flashblocks.wire.external_stream import ExternalFlashblock, ExternalStreamDecoder
 from flashblocks.wire.flashblock import Flashblock, FlashblockReceipt, decode_body
-from flashblocks.wire.foreign import Foreign, ForeignStream
 from flashblocks.wire.frames import FRAME_SIZE_BYTES_MAX, AnnounceGapFrame, FlashblockFrame, RewindFrame, decode_frame
 from flashblocks.wire.hexadecimal import WireError, to_bytes
 from flashblocks.wire.keccak import keccak256
@@ -150,7 +150,7 @@ class _Reader:
         on_rewind: Callable[[int, str], None] | None,
     ) -> None:
         self._speaks_frames = connection.subprotocol == FRAME_SUBPROTOCOL
-        self._foreign = ForeignStream()
+        self._foreign = ExternalStreamDecoder()
         self._ordering = ordering
         self._on_gap = on_gap
         self._on_rewind = on_rewind
@@ -163,9 +163,11 @@ class _Reader:
         flashblocks: list[Flashblock] = []
         for decision in self._decide(arrival, now):
             if isinstance(decision, DeliverAction):
-                item: FlashblockFrame | Foreign = decision.arrival.item
+                item: FlashblockFrame | ExternalFlashblock = decision.arrival.item
                 try:
-                    flashblocks.append(item.flashblock if isinstance(item, Foreign) else decode_body(item.body))
+                    flashblocks.append(
+                        item.flashblock if isinstance(item, ExternalFlashblock) else decode_body(item.body)
+                    )
                 except WireError:
                     self._tell(decision.arrival.number, decision.arrival.index, decision.arrival.index)
             elif isinstance(decision, AnnounceGapAction):

@@ -22,18 +22,18 @@ from flashblocks.actors.links.backoff import Backoff
 from flashblocks.actors.links.rpc_client import RpcUnknown
 from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.jsonrpc import SERVER_ERROR
-from flashblocks.wire.jwt import TokenError, bearer, check_token
+from flashblocks.wire.jwt import TokenError, bearer_header, check_token
 from flashblocks.wire.transactions import (
-    BUILDS,
+    CODE_ACTIVE_BUILDER,
     MESSAGE_BYTES_MAX,
-    NEWS,
+    NOTIFICATION_NUMBER,
     PATH,
-    Handed,
-    Outcome,
-    decode_handed,
-    decode_outcomes,
+    ForwardedTransaction,
+    ForwardResult,
+    decode_forwarded,
+    decode_results,
     encode,
-    first_message,
+    next_batch_size,
 )
 
 CONNECT_S_MAX = 5.0
@@ -43,13 +43,13 @@ RETRY_S_MAX = 0.5
 UNANSWERED_MAX = 8_192  # per link, at either end
 PACE_S_EACH = 0.01  # after a message, for each transaction in it
 PACE_S_MAX = 0.03
-UNANSWERED = Outcome(0)
+UNANSWERED = ForwardResult(0)
 BUSY = f"busy: {UNANSWERED_MAX} transactions of this link are not answered yet"
 
 Transfer = tuple[bytes, bytes, str, bool]
 """The bytes of a transaction, its sender where known, the wallet's address where known, whether it is traced."""
 
-Take = Callable[[tuple[Handed, ...], bool, Callable[[Sequence[Outcome]], None]], Awaitable[None]]
+Take = Callable[[tuple[ForwardedTransaction, ...], bool, Callable[[Sequence[ForwardResult]], None]], Awaitable[None]]
 """Takes one message: the transactions, whether claimed senders may be believed, and where to answer (bounded by what
 was asked). It returns when it has begun with all of them, in order."""
 
@@ -61,10 +61,10 @@ class _Asked:
 
     def __init__(self, count: int) -> None:
         self.left = count
-        self.outcomes: list[Outcome] = [UNANSWERED] * count
-        self.answered: asyncio.Future[list[Outcome]] = asyncio.get_running_loop().create_future()
+        self.outcomes: list[ForwardResult] = [UNANSWERED] * count
+        self.answered: asyncio.Future[list[ForwardResult]] = asyncio.get_running_loop().create_future()
 
-    def answer(self, position: int, outcome: Outcome) -> None:
+    def answer(self, position: int, outcome: ForwardResult) -> None:
         self.outcomes[position] = outcome
         self.left -= 1
         if not self.left and not self.answered.done():
@@ -97,7 +97,7 @@ class HandoverClient:
         self._on_change, self._on_gone, self._on_builds, self._secret = on_change, on_gone, on_builds, secret
         self._numbers = itertools.count(1)
         self._unanswered: dict[int, tuple[_Asked, int]] = {}
-        self._queued: list[Handed] = []
+        self._queued: list[ForwardedTransaction] = []
         self._websocket: aiohttp.ClientWebSocketResponse | None = None
         self._task: asyncio.Task[None] | None = None
         self._writing: asyncio.Task[None] | None = None
@@ -120,7 +120,7 @@ class HandoverClient:
         await asyncio.gather(*tasks, return_exceptions=True)
         self._task = self._writing = None
 
-    def hand_over(self, transfers: Sequence[Transfer]) -> asyncio.Future[list[Outcome]]:
+    def hand_over(self, transfers: Sequence[Transfer]) -> asyncio.Future[list[ForwardResult]]:
         """Send with the next message; the outcomes in the same order, or RpcUnknown when the link is lost first.
 
         Raises RpcUnknown at once when there is no link, or too much on it already.
@@ -133,7 +133,7 @@ class HandoverClient:
         for position, transfer in enumerate(transfers):
             number = next(self._numbers)
             self._unanswered[number] = (asked, position)
-            self._queued.append(Handed(number, *transfer))
+            self._queued.append(ForwardedTransaction(number, *transfer))
         if self._writing is None:
             self._writing = asyncio.create_task(self._write())
         return asked.answered
@@ -146,7 +146,7 @@ class HandoverClient:
     async def _write(self) -> None:
         try:
             while self._queued and self._websocket is not None:
-                count = first_message(self._queued)
+                count = next_batch_size(self._queued)
                 batch, self._queued = self._queued[:count], self._queued[count:]
                 await self._websocket.send_bytes(encode(batch))
                 if self._is_paced:
@@ -168,7 +168,7 @@ class HandoverClient:
                 await asyncio.sleep(backoff.pause_s(time.monotonic() - began))
 
     async def _live_once(self, session: aiohttp.ClientSession) -> None:
-        headers = bearer(self._secret, time.time())
+        headers = bearer_header(self._secret, time.time())
         limit = asyncio.timeout(CONNECT_S_MAX)
         async with (
             limit,
@@ -185,16 +185,16 @@ class HandoverClient:
                 self._on_change(True)
                 async for message in opened:
                     if message.type is WSMsgType.BINARY:
-                        self._answer(decode_outcomes(message.data))
+                        self._answer(decode_results(message.data))
             finally:
                 self._websocket, self._queued = None, []
                 self._lose_all()
                 self._on_change(False)
 
-    def _answer(self, outcomes: Sequence[Outcome]) -> None:
+    def _answer(self, outcomes: Sequence[ForwardResult]) -> None:
         for outcome in outcomes:
-            if outcome.number == NEWS:
-                if outcome.code == BUILDS:
+            if outcome.number == NOTIFICATION_NUMBER:
+                if outcome.code == CODE_ACTIVE_BUILDER:
                     self._on_builds()
                 else:
                     self._on_gone(outcome.hash, outcome.message)
@@ -234,7 +234,7 @@ class HandoverPort:
     def tell_building(self) -> None:
         """Tell all givers that the chain's next block is made here."""
         for answers in self._links:
-            answers.add((Outcome(NEWS, BUILDS),))
+            answers.add((ForwardResult(NOTIFICATION_NUMBER, CODE_ACTIVE_BUILDER),))
 
     async def serve(self, websocket: web.WebSocketResponse, request: web.Request) -> None:
         """Take until the giver is gone."""
@@ -248,7 +248,7 @@ class HandoverPort:
                 if message.type is not WSMsgType.BINARY:
                     continue
                 try:
-                    handed = decode_handed(message.data)
+                    handed = decode_forwarded(message.data)
                 except WireError as error:
                     await websocket.close(code=WSCloseCode.INVALID_TEXT, message=str(error).encode()[:120])
                     return
@@ -277,7 +277,7 @@ class _Answers:
 
     def __init__(self, websocket: web.WebSocketResponse) -> None:
         self._websocket = websocket
-        self._ready: list[Outcome] = []
+        self._ready: list[ForwardResult] = []
         self._any = asyncio.Event()
         self._expected = 0
 
@@ -286,14 +286,16 @@ class _Answers:
         self._expected += count
         return self._expected <= UNANSWERED_MAX
 
-    def add(self, outcomes: Sequence[Outcome]) -> None:
+    def add(self, outcomes: Sequence[ForwardResult]) -> None:
         self._ready.extend(outcomes)
         self._any.set()
 
     def tell(self, gone: Mapping[bytes, str]) -> None:
         """Add news; a peer that reads nothing gets no more of them."""
         if gone and len(self._ready) <= UNANSWERED_MAX:
-            self.add([Outcome(NEWS, SERVER_ERROR, reason, tx_hash) for tx_hash, reason in gone.items()])
+            self.add(
+                [ForwardResult(NOTIFICATION_NUMBER, SERVER_ERROR, reason, tx_hash) for tx_hash, reason in gone.items()]
+            )
 
     async def write(self) -> None:
         while True:
@@ -301,7 +303,7 @@ class _Answers:
             self._any.clear()
             batch, self._ready = self._ready, []
             # The giver may hand over more before we know that it was told.
-            self._expected -= sum(each.number != NEWS for each in batch)
+            self._expected -= sum(each.number != NOTIFICATION_NUMBER for each in batch)
             try:
                 await self._websocket.send_bytes(encode(batch))
             except ConnectionError:

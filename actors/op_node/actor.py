@@ -28,7 +28,7 @@ from flashblocks.op_node.core import OpNodeCore
 from flashblocks.op_node.events import HeadInvalidatedEvent
 from flashblocks.op_node.l1 import SimulatedL1, read_origin
 from flashblocks.op_node.rollup import RollupConfig, read_rollup_json, rollup_config_from_genesis
-from flashblocks.wire.files import number_of, read_json
+from flashblocks.wire.files import parse_uint, read_json
 from flashblocks.wire.hexadecimal import to_int
 
 
@@ -151,7 +151,9 @@ def chain_of(settings: Settings) -> tuple[RollupConfig, SimulatedL1]:
 def _chain_in(file: Any, settings: Settings) -> tuple[RollupConfig, SimulatedL1]:
     rollup = isinstance(file, dict) and "l2_chain_id" in file
     file = file if rollup else check_genesis(file, with_state=False)
-    made_at = number_of(file["genesis"]["l2_time"], "l2_time") if rollup else to_int(file.get("timestamp"), "timestamp")
+    made_at = (
+        parse_uint(file["genesis"]["l2_time"], "l2_time") if rollup else to_int(file.get("timestamp"), "timestamp")
+    )
     begins_at = read_begin(settings.genesis_path) or made_at
     l1 = SimulatedL1(settings.l1_seed.encode(), begins_at, origin=read_origin(file))
     if rollup:

@@ -51,7 +51,7 @@ from flashblocks.op_node.events import (
     TickEvent,
 )
 from flashblocks.op_node.references import L2BlockRef, block_ref_from_json, block_ref_from_payload
-from flashblocks.wire.base_time import is_one_of_many
+from flashblocks.wire.base_time import is_muted_empty_block
 from flashblocks.wire.engine import Envelope, PayloadAttributes
 from flashblocks.wire.hexadecimal import WireError, quantity, to_bytes, to_int
 
@@ -220,7 +220,11 @@ class OpNodeDriver:
             case InsertPayloadAction(_, envelope):
                 self._reach(fault_points.BEFORE_INSERT)
                 head = await self._insert(envelope, headers)
-                say = self.log.debug if is_one_of_many(head.number, envelope.payload.transactions) else self.log.info
+                say = (
+                    self.log.debug
+                    if is_muted_empty_block(head.number, envelope.payload.transactions)
+                    else self.log.info
+                )
                 say("block inserted", block=head.number, hash=head.hash, **(headers or {}))
                 return head
             case ImportPayloadAction(arrived):

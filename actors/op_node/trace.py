@@ -19,7 +19,7 @@ from flashblocks.tracing import names
 from flashblocks.tracing.context import TraceRoot, block_root, parse_traceparent, root_of
 from flashblocks.tracing.recorded import Attribute
 from flashblocks.tracing.stages import Stages, jsonrpc_attributes
-from flashblocks.wire.base_time import is_one_of_many
+from flashblocks.wire.base_time import is_muted_empty_block
 from flashblocks.wire.engine import Envelope
 from flashblocks.wire.payload_id import payload_id
 
@@ -48,7 +48,7 @@ class OpNodeTrace:
     def begins(self, step: SequencerStep) -> dict[str, str] | None:
         """A step is taken now; the headers for its calls."""
         if isinstance(step, StartBuildAction):
-            self._is_frequent = is_one_of_many(step.head.number + 1, step.attributes.transactions)
+            self._is_frequent = is_muted_empty_block(step.head.number + 1, step.attributes.transactions)
             self._root = self._root_of(payload_id(step.head.hash, step.attributes))
         elif isinstance(step, SealBlockAction):
             self._root = self._root_of(step.payload_id)

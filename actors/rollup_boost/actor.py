@@ -63,7 +63,7 @@ from flashblocks.wire.frames import (
     Frame,
     HealthFrame,
     LeadershipFrame,
-    RefusedFrame,
+    RejectedFrame,
     RewindFrame,
     SealedFrame,
 )
@@ -312,7 +312,7 @@ class RollupBoost:
         match frame:
             case CommittedFrame(committed):
                 self.tell(FlashblockCommittedEvent(committed))
-            case RefusedFrame():
+            case RejectedFrame():
                 self.tell(FlashblockRejectedEvent(frame.payload_id, frame.index, frame.reason))
             case SealedFrame():
                 self.tell(BlockSealedEvent(frame.number))

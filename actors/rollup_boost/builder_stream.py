@@ -11,8 +11,8 @@ from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.links.frame_client import FrameClient
 from flashblocks.rollup_boost.events import BuilderBusyEvent, Event, FlashblockReceivedEvent, MalformedMessageEvent
 from flashblocks.tracing.upstream_metrics import UpstreamMetrics
+from flashblocks.wire.external_stream import ExternalStreamDecoder
 from flashblocks.wire.flashblock import decode_body
-from flashblocks.wire.foreign import ForeignStream
 from flashblocks.wire.frames import FlashblockFrame, Frame, HealthFrame
 from flashblocks.wire.hexadecimal import WireError
 
@@ -45,7 +45,7 @@ class BuilderStream:
         self._url, self._frame_client = url, frame_client
         self._tell, self._on_link, self._metrics = tell, on_link, metrics
         self._times, self._tasks = times, tasks
-        self._public = ForeignStream()
+        self._public = ExternalStreamDecoder()
         self._malformed = 0
         self._resending = False
         self._link = self._new_link()
@@ -109,7 +109,7 @@ class BuilderStream:
     def _frame(self, frame: Frame) -> None:
         self._metrics.count("flashblocks_ws_inbound_messages_received")
         self.notice_malformed()
-        if isinstance(frame, HealthFrame) and frame.silent:
+        if isinstance(frame, HealthFrame) and frame.stream_idle:
             self._tell(BuilderBusyEvent())
             return
         if not isinstance(frame, FlashblockFrame):

@@ -31,9 +31,9 @@ from flashblocks.wire.engine import ACCEPTED, INVALID, SYNCING, VALID, Envelope,
 from flashblocks.wire.flashblock import Flashblock, decode_body
 from flashblocks.wire.frames import (
     APPLY_PATH,
+    FALLBACK_BUILD_PATH,
     FRAME_SIZE_BYTES_MAX,
     PAYLOAD_PATH,
-    STAND_IN_PATH,
     CommittedFrame,
     FlashblockFrame,
     decode_frame,
@@ -109,7 +109,7 @@ class EngineClientOfBoost:
         """Have the client make this flashblock; raises RpcRefused, RpcUnknown, and WireError for what is none."""
         if self.foreign:
             raise RpcRefused(NO_SUCH_PATH[0], "it makes no flashblocks")
-        frame = decode_frame(await self.rpc.post_binary(STAND_IN_PATH, msgpack.packb((payload_id, index))))
+        frame = decode_frame(await self.rpc.post_binary(FALLBACK_BUILD_PATH, msgpack.packb((payload_id, index))))
         if not isinstance(frame, FlashblockFrame) or (frame.payload_id, frame.index) != (payload_id, index):
             raise WireError("another flashblock than was asked for")
         return frame, decode_body(frame.body)

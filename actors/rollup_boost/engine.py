@@ -31,7 +31,7 @@ from flashblocks.rollup_boost.events import (
 from flashblocks.rollup_boost.selection import PayloadCandidate, PayloadSource
 from flashblocks.tracing import names
 from flashblocks.tracing.engine_calls import payload_of
-from flashblocks.wire.base_time import is_one_of_many
+from flashblocks.wire.base_time import is_muted_empty_block
 from flashblocks.wire.engine import (
     INVALID_PAYLOAD_ATTRIBUTES,
     UNKNOWN_PAYLOAD,
@@ -307,7 +307,7 @@ class EngineProxy:
         self._metrics.count("rpc_blocks_created", source=context)
         envelope = payload.envelope
         block = None if envelope is None else envelope.payload
-        is_frequent = block is not None and is_one_of_many(block.block_number, block.transactions)
+        is_frequent = block is not None and is_muted_empty_block(block.block_number, block.transactions)
         say = self._log.debug if is_frequent else self._log.info
         say(
             "returning block",
@@ -317,7 +317,7 @@ class EngineProxy:
             version=version,
             **_headers(),
         )
-        return payload.raw if payload.envelope is None else payload.envelope.to_answer(version)
+        return payload.raw if payload.envelope is None else payload.envelope.to_get_payload_response(version)
 
     async def _ask_for_blocks(self, asked: FetchClientPayloadsAction) -> None:
         version = self._versions.get(asked.token, 4)

@@ -56,7 +56,7 @@ from flashblocks.tracing.sending import SendTrace
 from flashblocks.tracing.stages import component_stages
 from flashblocks.wire.hexadecimal import data, to_bytes
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, METHOD_NOT_FOUND, SERVER_ERROR, RpcError
-from flashblocks.wire.jwt import place_secret
+from flashblocks.wire.jwt import derive_stream_secret
 
 RECEIPT_FLASHBLOCKS_MAX = 10
 """How long after a sending its receipt is waited for: time enough for a leader to die and another to go on."""
@@ -130,7 +130,7 @@ class RpcNode:
             log=log,
             trace=PendingTrace(self._stages, sends),
             known_transaction=self._sent.get,
-            own_secret=place_secret(secret),
+            own_secret=derive_stream_secret(secret),
         )
         self._trusted_proxies = trusted_proxies(settings.trusted_proxy_addresses, log)
         self._beside = Beside(trusted_proxies=self._trusted_proxies)

@@ -59,7 +59,7 @@ from flashblocks.rpc_node.decoding import event_from_foreign, event_from_frame
 from flashblocks.rpc_node.pending import PendingStateMachine
 from flashblocks.rpc_node.pending_snapshot import PendingSnapshot
 from flashblocks.tracing.pending import PendingTrace
-from flashblocks.wire.foreign import ForeignStream
+from flashblocks.wire.external_stream import ExternalStreamDecoder
 from flashblocks.wire.frames import AnnounceGapFrame, FlashblockFrame, Frame, RewindFrame, SealedFrame
 from flashblocks.wire.hexadecimal import WireError, to_bytes, to_int
 
@@ -124,7 +124,7 @@ class PreconfFollower:
         self._labels = (BlockRef(-1, self.chain.safe_hash), BlockRef(-1, self.chain.finalized_hash))
         self._snapshot: PendingSnapshot | None = None
         self._shown: dict[int, PendingSnapshot] = {}
-        self._foreign = ForeignStream()
+        self._foreign = ExternalStreamDecoder()
         self._tasks = Tasks()
         self._streams = [self._link(url, self.machine.next_position) for url in stream_urls]
         self._evm = ThreadPoolExecutor(1, thread_name_prefix="evm")

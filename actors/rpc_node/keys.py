@@ -19,7 +19,7 @@ from flashblocks.execution.primitives.message_digests import text_digest, typed_
 from flashblocks.execution.primitives.signing import sign_digest, sign_transaction
 from flashblocks.execution.rpc.arguments import parse_address
 from flashblocks.execution.state.world import WorldState
-from flashblocks.wire.forwarded import is_loopback
+from flashblocks.wire.forwarded_for import is_loopback
 from flashblocks.wire.hexadecimal import WireError, data, to_bytes
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, RpcError
 

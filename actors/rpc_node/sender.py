@@ -30,7 +30,7 @@ from flashblocks.tracing.context import transaction_root
 from flashblocks.tracing.sending import SendTrace
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, SERVER_ERROR, RpcError
-from flashblocks.wire.transactions import TAKEN
+from flashblocks.wire.transactions import CODE_ACCEPTED
 
 INGRESS_ANSWER_S_MAX = 3.0
 LINK_ANSWER_S_MAX = 6.0  # with a link it is alive: asking ten clients instead would make a slow machine slower
@@ -282,7 +282,7 @@ class RpcSender:
             (outcome,) = await self._deadlines.wait(asked, time.monotonic() + LINK_ANSWER_S_MAX)
         except TimeoutError:
             raise RpcUnknown(f"{ingress.url}: no answer") from None
-        if outcome.code != TAKEN:
+        if outcome.code != CODE_ACCEPTED:
             raise RpcRefused(outcome.code, outcome.message)
 
     async def _hand_to_clients(self, raw: str, maybe_sent: bool, traceparent: str) -> None:

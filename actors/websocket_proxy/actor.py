@@ -45,11 +45,11 @@ from flashblocks.websocket_proxy.ordering import (
     RewindAction,
 )
 from flashblocks.wire.base_time import BLOCKS_IN_TWO_SECONDS
-from flashblocks.wire.dialects import Predecessors
-from flashblocks.wire.foreign import ForeignStream
-from flashblocks.wire.frames import AnnounceGapFrame, FlashblockFrame, Frame, RewindFrame, with_rewind
+from flashblocks.wire.dialects import PredecessorTracker
+from flashblocks.wire.external_stream import ExternalStreamDecoder
+from flashblocks.wire.frames import AnnounceGapFrame, FlashblockFrame, Frame, RewindFrame, merge_rewind
 from flashblocks.wire.hexadecimal import WireError
-from flashblocks.wire.jwt import place_secret, shows_token
+from flashblocks.wire.jwt import derive_stream_secret, has_valid_token
 
 PATIENCE_POLL_S = 0.01
 
@@ -78,7 +78,7 @@ class WebsocketProxy:
     ) -> None:
         self._settings, self._frame_client = settings, platform.frame_client
         self._log = log
-        self._own_secret = place_secret(read_jwt_secret(settings.jwt_secret_path))
+        self._own_secret = derive_stream_secret(read_jwt_secret(settings.jwt_secret_path))
         self._tasks = Tasks()
         self.core = WebsocketProxyCore(
             OrderSettings(
@@ -134,7 +134,7 @@ class WebsocketProxy:
             self._metrics_server = RoutesPort(*split_address(settings.metrics_addr), routes)
         self._registry = CollectorRegistry()
         self._stages = platform.stages("websocket-proxy", settings.name, settings.data_dir, self._registry)
-        self._predecessors = Predecessors()
+        self._predecessors = PredecessorTracker()
         self._last_flashblock_at: float | None = None
         self._fan_outs, self._fan_out_s = 0, 0.0
         self._closing = False
@@ -224,7 +224,7 @@ class WebsocketProxy:
             upstream.url,
             partial(self._on_frame, number, replays),
             None if replays else partial(self._on_change, number),
-            on_foreign=None if replays else partial(self._on_foreign, number, ForeignStream()),
+            on_foreign=None if replays else partial(self._on_foreign, number, ExternalStreamDecoder()),
             start=(lambda: replay_from) if replays else partial(self._resume_place, upstream),
             ping_interval_s=settings.subscriber_ping_interval_ms / 1000,
             pong_timeout_s=settings.subscriber_pong_timeout_ms / 1000,
@@ -256,7 +256,7 @@ class WebsocketProxy:
         elif isinstance(frame, RewindFrame):
             self._tell(frame)
 
-    def _on_foreign(self, number: int, stream: ForeignStream, message: str | bytes) -> None:
+    def _on_foreign(self, number: int, stream: ExternalStreamDecoder, message: str | bytes) -> None:
         if not message:
             return  # the original proxies send empty messages as pings
         try:
@@ -294,20 +294,20 @@ class WebsocketProxy:
                     self._deliver(arrival)
                 case AnnounceGapAction(number=number, index_from=index_from, index_to=index_to):
                     self._log.warning("gap announced", block=number, index=index_from, index_to=index_to)
-                    self._predecessors.note(number, index_to)
+                    self._predecessors.record(number, index_to)
                     self._subscribers.announce(AnnounceGapFrame(number, index_from, index_to))
                 case RequestReplayAction(upstream=number, start=start):
                     self._ask(number, start)
                 case RewindAction(rewind):
                     self._log.error("withdrawn", above=rewind.number, epoch=rewind.epoch, reason=rewind.reason)
                     self._backlog.truncate_after(rewind.number)
-                    self._predecessors.forget_above(rewind.number)
-                    self._rewinds = with_rewind(self._rewinds, rewind)
+                    self._predecessors.rewind_to(rewind.number)
+                    self._rewinds = merge_rewind(self._rewinds, rewind)
                     self._subscribers.announce(rewind)
                 case RestartAction(epoch=epoch, number=number):
                     self._log.error("the chain of every upstream began anew", epoch=epoch, block=number)
                     self._backlog.clear()
-                    self._predecessors = Predecessors()
+                    self._predecessors = PredecessorTracker()
         if not self.core.ordering.gap_open:
             self._end_replays()
         self._set_timer()
@@ -334,8 +334,8 @@ class WebsocketProxy:
         self._backlog.add(number, index, outgoing.size_bytes, outgoing)
 
     def _outgoing(self, arrival: FlashblockEvent) -> Outgoing:
-        self._predecessors.note(arrival.number, arrival.index)
-        previous = self._predecessors.of(arrival.number, arrival.index)
+        self._predecessors.record(arrival.number, arrival.index)
+        previous = self._predecessors.predecessor(arrival.number, arrival.index)
         settings = self._settings
         return Outgoing(arrival, settings.stream_dialect, previous, traced=settings.traceparent_in_metadata)
 
@@ -435,7 +435,7 @@ class WebsocketProxy:
 
     def _story(self) -> HttpReply:
         """What the core took in last and decided, for who shows a token of the cluster's."""
-        if not shows_token(self._own_secret, AUTHORIZATION.get(), time.time()):
+        if not has_valid_token(self._own_secret, AUTHORIZATION.get(), time.time()):
             return json_reply(403, {"error": "a token of the JWT secret is needed"})
         lines = self.core.story.encode_lines(time.time() - self._now())
         return HttpReply(200, b"\n".join(lines), "application/x-ndjson")

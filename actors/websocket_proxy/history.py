@@ -14,7 +14,7 @@ from flashblocks.websocket_proxy.conversion import event_from_frame
 from flashblocks.websocket_proxy.history import HistoryCollector
 from flashblocks.websocket_proxy.ordering import FlashblockEvent
 from flashblocks.wire.base_time import BLOCKS_IN_TWO_SECONDS
-from flashblocks.wire.flashblock import is_whole
+from flashblocks.wire.flashblock import is_single_flashblock_body
 from flashblocks.wire.frames import FlashblockFrame, Frame
 
 
@@ -55,7 +55,7 @@ class HistorySearch:
     def begin(self, first: FlashblockEvent) -> None:
         """Search for what was before `first`."""
         self._first = first
-        if isinstance(first.item, FlashblockFrame) and is_whole(first.item.body):
+        if isinstance(first.item, FlashblockFrame) and is_single_flashblock_body(first.item.body):
             self._blocks *= BLOCKS_IN_TWO_SECONDS
         self._give_up_at = asyncio.get_running_loop().time() + self._give_up_s
         self._ask_next()

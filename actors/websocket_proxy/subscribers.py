@@ -40,14 +40,14 @@ from flashblocks.websocket_proxy.handshake import (
 )
 from flashblocks.websocket_proxy.limits import INSTANCE_LIMIT, PER_IP_LIMIT, ConnectionLimits, ConnectionSlot, Rejection
 from flashblocks.websocket_proxy.ordering import FlashblockEvent
-from flashblocks.wire.dialects import Dialect, Place, as_subblock
+from flashblocks.wire.dialects import Dialect, FlashblockPosition, as_subblock
+from flashblocks.wire.external_stream import ExternalFlashblock
 from flashblocks.wire.flashblock import decode_body
 from flashblocks.wire.flashblock_json import encode_json
-from flashblocks.wire.foreign import Foreign
-from flashblocks.wire.forwarded import client_address
+from flashblocks.wire.forwarded_for import client_address
 from flashblocks.wire.frames import AnnounceGapFrame, FlashblockFrame, RewindFrame, encode_frame
 from flashblocks.wire.hexadecimal import WireError, data
-from flashblocks.wire.jwt import shows_token
+from flashblocks.wire.jwt import has_valid_token
 
 BROTLI_QUALITY = 5  # the deployed proxies' choice; quality 11, the library's default, costs 50 times as much
 BROTLI_WINDOW_LOG2 = 22
@@ -63,22 +63,22 @@ class Outgoing:
     """
 
     def __init__(
-        self, arrival: FlashblockEvent, dialect: Dialect, previous: Place | None, *, traced: bool = False
+        self, arrival: FlashblockEvent, dialect: Dialect, previous: FlashblockPosition | None, *, traced: bool = False
     ) -> None:
         self._arrival = arrival
-        self._item: FlashblockFrame | Foreign = arrival.item
+        self._item: FlashblockFrame | ExternalFlashblock = arrival.item
         self._dialect, self._previous, self._traced = dialect, previous, traced
         self._made: dict[Format, bytes] = {}
 
     @property
     def traceparent(self) -> str:
         """That of the frame; a foreign flashblock has none."""
-        return "" if isinstance(self._item, Foreign) else self._item.traceparent
+        return "" if isinstance(self._item, ExternalFlashblock) else self._item.traceparent
 
     @property
     def size_bytes(self) -> int:
         """As it came."""
-        return len(self._item.text if isinstance(self._item, Foreign) else self._item.body)
+        return len(self._item.text if isinstance(self._item, ExternalFlashblock) else self._item.body)
 
     @cached_property
     def text(self) -> bytes:
@@ -86,7 +86,7 @@ class Outgoing:
 
         A foreign one is passed on exactly as it came, if it need not lose its hashes.
         """
-        if isinstance(self._item, Foreign):
+        if isinstance(self._item, ExternalFlashblock):
             text, told = self._item.text, self._item.block_hash != b""
         else:
             traceparent = traceparent_of(self._item.traceparent) if self._traced else ""
@@ -98,14 +98,14 @@ class Outgoing:
         """What filters ask."""
         item = self._item
         try:
-            return FlashblockIndex(item.flashblock if isinstance(item, Foreign) else decode_body(item.body))
+            return FlashblockIndex(item.flashblock if isinstance(item, ExternalFlashblock) else decode_body(item.body))
         except WireError:
             return FlashblockIndex(None)
 
     def frame(self) -> FlashblockFrame | AnnounceGapFrame:
         """For our own subscribers, with all that is known of it, under the epoch of the stream."""
         try:
-            frame = self._item.frame if isinstance(self._item, Foreign) else self._item
+            frame = self._item.frame if isinstance(self._item, ExternalFlashblock) else self._item
         except WireError:
             return AnnounceGapFrame(self._arrival.number, self._arrival.index, self._arrival.index)
         epoch = self._arrival.epoch or 0
@@ -314,7 +314,7 @@ class Subscribers:
         route = self._routes.get(query.path)
         if route is not None:
             return answer_route(route, request)
-        own = shows_token(self._options.own_secret, stated(request, "Authorization"), time.time())
+        own = has_valid_token(self._options.own_secret, stated(request, "Authorization"), time.time())
         door = parse_stream_request(query.path, dict(query.parameters), self.limits, public=own or self._options.public)
         if isinstance(door, Rejection):
             return _refusal(door)

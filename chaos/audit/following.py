@@ -10,7 +10,7 @@ from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused, RpcUnknow
 from flashblocks.chaos.audit.judging import Audit
 from flashblocks.chaos.history import sealed_block
 from flashblocks.chaos.subscribers import received, seen
-from flashblocks.wire.foreign import Foreign
+from flashblocks.wire.external_stream import ExternalFlashblock
 from flashblocks.wire.frames import FlashblockFrame
 from flashblocks.wire.hexadecimal import WireError, quantity
 
@@ -37,7 +37,7 @@ async def _listen(url: str, audit: Audit) -> None:
             try:
                 if isinstance(message, WireError):
                     raise message
-                if isinstance(message, Foreign | FlashblockFrame):
+                if isinstance(message, ExternalFlashblock | FlashblockFrame):
                     audit.saw(seen(at, audit.source, message, True))
             except WireError as error:
                 audit.unreadable(at, str(error))

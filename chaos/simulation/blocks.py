@@ -24,7 +24,7 @@ from flashblocks.wire.flashblock import (
     encode_body,
 )
 from flashblocks.wire.frames import FlashblockFrame
-from flashblocks.wire.frames import frame_of as frame_around
+from flashblocks.wire.frames import build_frame as frame_around
 from flashblocks.wire.keccak import keccak256
 
 DEPOSIT_TYPE = 0x7E

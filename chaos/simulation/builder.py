@@ -81,7 +81,11 @@ class Builder(Client):
         if not self.resumes:
             last = None
             self.followed.pop(identifier, None)
-        self._tell(PayloadAttributesEvent(identifier, attributes.time_s, attributes.no_tx_pool, last, attributes.whole))
+        self._tell(
+            PayloadAttributesEvent(
+                identifier, attributes.time_s, attributes.no_tx_pool, last, attributes.is_single_flashblock
+            )
+        )
 
     def get_payload(self, identifier: bytes) -> Envelope:
         """engine_getPayload: what was published is the block, and nothing follows."""

@@ -13,8 +13,8 @@ from flashblocks.execution.primitives.rlp import decode_list
 from flashblocks.wire.engine import Envelope, ForkchoiceState, PayloadAttributes, PayloadStatus
 from flashblocks.wire.frames import (
     APPLY_PATH,
+    FALLBACK_BUILD_PATH,
     PAYLOAD_PATH,
-    STAND_IN_PATH,
     FlashblockFrame,
     Frame,
     decode_frame,
@@ -58,7 +58,7 @@ def _methods_of(client: Client) -> dict[str, Callable[..., Any]]:
     methods |= {f"engine_newPayloadV{version}": partial(_new_payload, client) for version in (3, 4)}
     methods |= {f"engine_getPayloadV{version}": partial(_get_payload, client, version) for version in (3, 4, 5)}
     if hasattr(client, "stand_in"):
-        methods |= {STAND_IN_PATH: partial(_stand_in, client), PAYLOAD_PATH: partial(_flashblocks, client)}
+        methods |= {FALLBACK_BUILD_PATH: partial(_stand_in, client), PAYLOAD_PATH: partial(_flashblocks, client)}
     return methods
 
 
@@ -82,7 +82,7 @@ def _new_payload(client: Client, payload: Any, _: Any, root: Any, *__: Any) -> d
 
 def _get_payload(client: Client, version: int, payload_id: str) -> dict[str, Any]:
     made: Envelope = client.get_payload(to_bytes(payload_id))
-    return made.to_answer(version)
+    return made.to_get_payload_response(version)
 
 
 def _block(client: Client, tag: str, _: bool = False) -> dict[str, Any] | None:

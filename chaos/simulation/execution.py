@@ -184,7 +184,7 @@ class Client:
         self._wanted_head = None
         if attributes is None:
             return "VALID", None
-        if attributes.timestamp < self.head.timestamp + (not attributes.whole):
+        if attributes.timestamp < self.head.timestamp + (not attributes.is_single_flashblock):
             raise RpcError(INVALID_PAYLOAD_ATTRIBUTES, "Invalid payload attributes")
         name = payload_id(head, attributes)
         self.begin_payload(name, self.head, attributes)
@@ -441,7 +441,7 @@ class FallbackEl(Client):
             parent, attributes = self._builds[identifier]
             followed = Followed(identifier, header_of(parent.number + 1, parent.hash, attributes), parent.state)
             chosen = list(attributes.transactions)
-            if attributes.whole:
+            if attributes.is_single_flashblock:
                 chosen += self.pool.best(parent.state, TRANSACTIONS_PER_BLOCK_MAX)
         else:
             chosen = self.pool.best(followed.state, TRANSACTIONS_PER_BLOCK_MAX)
@@ -465,7 +465,7 @@ class FallbackEl(Client):
         forced = len(attributes.transactions)
         made = [flashblock(header, identifier, 0, state, forced, attributes.transactions)]
         chosen = [] if attributes.no_tx_pool else self.pool.best(state, TRANSACTIONS_PER_BLOCK_MAX)
-        if chosen and attributes.whole:
+        if chosen and attributes.is_single_flashblock:
             state, so_far = self.execute(state, chosen), forced + len(chosen)
             made = [flashblock(header, identifier, 0, state, so_far, (*attributes.transactions, *chosen))]
         elif chosen:

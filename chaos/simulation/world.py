@@ -41,8 +41,8 @@ from flashblocks.chaos.simulation.schedule import FaultPlan, draw_schedule
 from flashblocks.op_node.l1 import SimulatedL1
 from flashblocks.op_node.rollup import RollupConfig, SystemConfig
 from flashblocks.story import NullStory
-from flashblocks.wire.base_time import part_ms_of
-from flashblocks.wire.engine import holds_only_deposits
+from flashblocks.wire.base_time import read_millis_part
+from flashblocks.wire.engine import has_only_deposits
 from flashblocks.wire.hexadecimal import data
 
 GENESIS_TIME_S: Final = 1_700_000_000
@@ -303,8 +303,8 @@ class Cluster:
                 hashes = tuple(data(transaction_hash(raw)) for raw in block.transactions)
                 parent_time = client.block(number - 1).timestamp
                 begins_fork = self.fork_at is not None and parent_time < self.fork_at <= block.timestamp
-                whole = part_ms_of(block.transactions) is not None
-                quiet = holds_only_deposits(block.transactions) and (begins_fork or not whole)
+                whole = read_millis_part(block.transactions) is not None
+                quiet = has_only_deposits(block.transactions) and (begins_fork or not whole)
                 sealed = SealedBlock(slot.name, number, data(block.hash), data(block.parent_hash), hashes, quiet)
                 self.history.append(sealed)
 

@@ -36,14 +36,7 @@ from flashblocks.replicated_state.commands import (
     StateChange,
 )
 from flashblocks.replicated_state.state import ReplicatedState
-from flashblocks.wire.frames import (
-    CommittedFrame,
-    FlashblockFrame,
-    Frame,
-    LeadershipFrame,
-    RefusedFrame,
-    SealedFrame,
-)
+from flashblocks.wire.frames import CommittedFrame, FlashblockFrame, Frame, LeadershipFrame, RejectedFrame, SealedFrame
 
 APPEND_S_MAX: Final = 2.0
 
@@ -145,7 +138,7 @@ class FlashblockRouter:
         self._send_to_rollup_boost(LeadershipFrame(known, epoch is not None))
 
     def _reject(self, frame: FlashblockFrame, reason: str) -> None:
-        self._send_to_rollup_boost(RefusedFrame(frame.number, frame.index, frame.payload_id, reason))
+        self._send_to_rollup_boost(RejectedFrame(frame.number, frame.index, frame.payload_id, reason))
 
     def _send_to_rollup_boost(self, frame: Frame) -> None:
         self._context.actions.append(SendToRollupBoostAction(frame))

@@ -48,7 +48,7 @@ def append_command(epoch: int, node: str, frame: FlashblockFrame, final: int = 0
 
     One that is a whole block seals it, with what is `final` then (see `Seal`).
     """
-    kind: Callable[..., Append] = partial(AppendAndSeal, final=final) if frame.whole else Append
+    kind: Callable[..., Append] = partial(AppendAndSeal, final=final) if frame.single_flashblock else Append
     return kind(
         epoch=epoch,
         node=node,

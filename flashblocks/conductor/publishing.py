@@ -8,7 +8,7 @@ from typing import Final
 import msgspec
 
 from flashblocks.replicated_state.state import FlashblockEntry, OpenBlock, ReplicatedState, SealedBlock
-from flashblocks.wire.engine import envelope_from_bytes, holds_only_deposits
+from flashblocks.wire.engine import envelope_from_bytes, has_only_deposits
 from flashblocks.wire.frames import FlashblockFrame
 from flashblocks.wire.hexadecimal import WireError
 
@@ -87,7 +87,7 @@ def _holds_only_deposits(block: SealedBlock) -> bool:
     if block.payload is None:
         return False
     try:
-        return holds_only_deposits(envelope_from_bytes(block.payload).payload.transactions)
+        return has_only_deposits(envelope_from_bytes(block.payload).payload.transactions)
     except WireError:
         return False  # nobody here needs it to be one of ours
 

@@ -34,8 +34,8 @@ from flashblocks.execution.state.fork_markers import FORK_ADDRESS
 from flashblocks.fork.pinned_block import CannotFork, PinnedBlock
 from flashblocks.fork.requests import IMPLEMENTATION_SLOT, StateKey, history_slot
 from flashblocks.op_node.deposits import L1_INFO_DEPOSITOR, encode_l1_info
+from flashblocks.wire.base_time import BASE_TIME_PREDEPLOY as BASE_TIME
 from flashblocks.wire.base_time import GAS_LIMIT_DIVISOR, encode_base_time
-from flashblocks.wire.base_time import PREDEPLOY as BASE_TIME
 from flashblocks.wire.hexadecimal import data, quantity
 
 FEE_VAULTS: Final = (SEQUENCER_FEE_VAULT, BASE_FEE_VAULT, L1_FEE_VAULT, OPERATOR_FEE_VAULT)

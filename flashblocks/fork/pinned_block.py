@@ -11,8 +11,8 @@ from flashblocks.execution.block.fees import HOLOCENE_EXTRA_DATA_BYTES, JOVIAN_E
 from flashblocks.execution.chain_spec import FORK_TIMES, KNOWN_FORK_TIMES
 from flashblocks.fork.requests import BlockRef
 from flashblocks.op_node.deposits import L1_BLOCK_PREDEPLOY, L1Info
-from flashblocks.wire.base_time import PREDEPLOY as BASE_TIME
-from flashblocks.wire.base_time import SET_PART_SELECTOR
+from flashblocks.wire.base_time import BASE_TIME_PREDEPLOY as BASE_TIME
+from flashblocks.wire.base_time import SET_MILLIS_PART_SELECTOR
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int
 
 OP_MAINNET: Final = 10
@@ -44,7 +44,7 @@ class PinnedBlock(msgspec.Struct, frozen=True, kw_only=True):
     def to_json(self) -> dict[str, Any]:
         """For the disk: what `read_block` reads."""
         first = [] if self.l1 is None else [{"to": data(L1_BLOCK_PREDEPLOY), "input": data(self.l1.to_calldata())}]
-        first += [{"to": data(BASE_TIME), "input": data(SET_PART_SELECTOR)}] if self.single_flashblock else []
+        first += [{"to": data(BASE_TIME), "input": data(SET_MILLIS_PART_SELECTOR)}] if self.single_flashblock else []
         return {
             "chainId": quantity(self.chain_id),
             "number": quantity(self.number),
@@ -95,7 +95,7 @@ def _has_subsecond_time(block: Mapping[str, Any]) -> bool:
     if not isinstance(second, dict) or second.get("to") is None:
         return False
     calldata = to_bytes(second.get("input") or "0x", None, "input")
-    return to_bytes(second["to"], 20, "to") == BASE_TIME and calldata[:4] == SET_PART_SELECTOR
+    return to_bytes(second["to"], 20, "to") == BASE_TIME and calldata[:4] == SET_MILLIS_PART_SELECTOR
 
 
 def _l1_attributes(block: Mapping[str, Any]) -> L1Info | None:

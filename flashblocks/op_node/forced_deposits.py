@@ -15,7 +15,7 @@ from flashblocks.op_node.deposits import (
     DepositRejected,
     read_user_deposit,
 )
-from flashblocks.wire.base_time import part_ms_of
+from flashblocks.wire.base_time import read_millis_part
 from flashblocks.wire.keccak import keccak256
 
 WAITING_BYTES_MAX: Final = 4 * 1024 * 1024
@@ -50,7 +50,7 @@ class ForcedDeposits:
 
     def mark_included(self, transactions: tuple[bytes, ...]) -> None:
         """These are in a block that is part of the chain."""
-        for transaction in transactions[1 if part_ms_of(transactions) is None else 2 :]:
+        for transaction in transactions[1 if read_millis_part(transactions) is None else 2 :]:
             if transaction[:1] != L1_INFO_PREFIX:
                 break  # deposits come first
             self._waiting.pop(transaction, None)

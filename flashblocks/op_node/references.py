@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from flashblocks.op_node.deposits import L1_INFO_TRANSACTION_TYPE, L1Info, decode_l1_info
-from flashblocks.wire.base_time import time_ms_of
+from flashblocks.wire.base_time import block_timestamp_ms
 from flashblocks.wire.engine import ExecutionPayload
 from flashblocks.wire.hexadecimal import WireError, data, to_bytes, to_int
 
@@ -65,7 +65,7 @@ def block_ref_from_payload(payload: ExecutionPayload) -> L2BlockRef:
     if not payload.transactions:
         raise WireError("block has no L1-attributes deposit")
     info = decode_l1_info(payload.transactions[0])
-    time_ms = time_ms_of(payload.timestamp, payload.transactions)
+    time_ms = block_timestamp_ms(payload.timestamp, payload.transactions)
     return _block_ref(payload.block_hash, payload.block_number, payload.parent_hash, time_ms, info)
 
 

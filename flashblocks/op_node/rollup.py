@@ -10,8 +10,8 @@ import msgspec
 from flashblocks.l1.headers import BATCHER, DEPOSIT_CONTRACT, PROTOCOL_VERSIONS_CONTRACT, SYSTEM_CONFIG_CONTRACT
 from flashblocks.l1.headers import CHAIN_ID as L1_CHAIN_ID
 from flashblocks.op_node.references import BlockId, L2BlockRef
-from flashblocks.wire.base_time import BLOCK_TIME_MS, GAS_LIMIT_DIVISOR, Schedule
-from flashblocks.wire.files import number_of, seconds_of
+from flashblocks.wire.base_time import BLOCK_TIME_MS, GAS_LIMIT_DIVISOR, BlockSchedule
+from flashblocks.wire.files import parse_uint, parse_unix_seconds
 from flashblocks.wire.hexadecimal import WireError, data, to_bytes, to_int
 
 BLOCK_TIME_S: Final = 2
@@ -81,10 +81,10 @@ class RollupConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the L1Block contract in the genesis is of before Isthmus."""
 
     @property
-    def schedule(self) -> Schedule:
+    def schedule(self) -> BlockSchedule:
         """When every block is due, unless slots are skipped."""
         genesis_time = max(self.genesis_time, self.start_time)
-        return Schedule(
+        return BlockSchedule(
             genesis_time=genesis_time,
             block_time_s=self.block_time_s,
             denim_time=self.denim_time,
@@ -101,7 +101,7 @@ class RollupConfig(msgspec.Struct, frozen=True, kw_only=True):
 
     def system_config_at(self, timestamp: int) -> SystemConfig:
         """What holds in a block of that time: the first one of 200 ms divides what it finds, and the others keep it."""
-        changed = self.is_denim(timestamp) and self.schedule.first_number != self.genesis_number
+        changed = self.is_denim(timestamp) and self.schedule.first_denim_number != self.genesis_number
         return self.system_config.scaled_for_denim() if changed else self.system_config
 
     def max_drift_s(self, timestamp: int) -> int:
@@ -228,7 +228,7 @@ def read_rollup_json(obj: Mapping[str, Any], genesis_l1: BlockId, start_time: in
     scalar = to_bytes(system.get("scalar"), 32, "scalar")
     params = to_bytes(system.get("eip1559Params", "0x" + "0" * 16), 8, "eip1559Params")
     operator_fee = to_bytes(system.get("operatorFeeParams", "0x" + "0" * 64), 32, "operatorFeeParams")
-    genesis_time = _number_field(genesis, "l2_time", seconds_of)
+    genesis_time = _number_field(genesis, "l2_time", parse_unix_seconds)
     jovian, karst, lagoon, denim = (None if obj.get(fork) is None else _number_field(obj, fork) for fork in FORK_TIMES)
     return RollupConfig(
         l2_chain_id=_number_field(obj, "l2_chain_id"),
@@ -245,11 +245,11 @@ def read_rollup_json(obj: Mapping[str, Any], genesis_l1: BlockId, start_time: in
             operator_fee_constant=int.from_bytes(operator_fee[24:], "big"),
             # Zeros leave both to the chain's constants (Holocene).
             eip1559_denominator=int.from_bytes(params[:4], "big")
-            or number_of(constants.get("eip1559DenominatorCanyon", EIP1559_DENOMINATOR), "eip1559DenominatorCanyon"),
+            or parse_uint(constants.get("eip1559DenominatorCanyon", EIP1559_DENOMINATOR), "eip1559DenominatorCanyon"),
             eip1559_elasticity=int.from_bytes(params[4:], "big")
-            or number_of(constants.get("eip1559Elasticity", EIP1559_ELASTICITY), "eip1559Elasticity"),
-            min_base_fee=number_of(system.get("minBaseFee") or 0, "minBaseFee"),
-            da_footprint_gas_scalar=number_of(system.get("daFootprintGasScalar") or 0, "daFootprintGasScalar")
+            or parse_uint(constants.get("eip1559Elasticity", EIP1559_ELASTICITY), "eip1559Elasticity"),
+            min_base_fee=parse_uint(system.get("minBaseFee") or 0, "minBaseFee"),
+            da_footprint_gas_scalar=parse_uint(system.get("daFootprintGasScalar") or 0, "daFootprintGasScalar")
             or DA_FOOTPRINT_GAS_SCALAR,
         ),
         block_time_s=_number_field(obj, "block_time"),
@@ -258,7 +258,7 @@ def read_rollup_json(obj: Mapping[str, Any], genesis_l1: BlockId, start_time: in
         lagoon_time=lagoon,
         denim_time=denim,
         start_time=max(start_time, genesis_time),
-        ecotone_contract=number_of(obj.get("isthmus_time") or 0, "isthmus_time") > genesis_time,
+        ecotone_contract=parse_uint(obj.get("isthmus_time") or 0, "isthmus_time") > genesis_time,
     )
 
 
@@ -268,7 +268,7 @@ def _object_field(obj: Mapping[str, Any], name: str) -> Mapping[str, Any]:
     return found
 
 
-def _number_field(obj: Mapping[str, Any], name: str, read: Callable[[Any, str], int] = number_of) -> int:
+def _number_field(obj: Mapping[str, Any], name: str, read: Callable[[Any, str], int] = parse_uint) -> int:
     try:
         return read(obj.get(name), name)
     except ValueError as error:

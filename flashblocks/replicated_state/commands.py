@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from flashblocks.wire.hexadecimal import UNREADABLE
+from flashblocks.wire.hexadecimal import DECODE_ERRORS
 
 ENTRY_SIZE_BYTES_MAX: Final = 8 * 1024 * 1024
 """Largest encoded command; a 1 MB flashblock with receipts and balances stays well below it."""
@@ -237,5 +237,5 @@ def decode_command(data: bytes) -> Command:
     """Inverse of `encode_command`; raises CommandError for anything else."""
     try:
         return _decoder.decode(data)
-    except UNREADABLE as error:
+    except DECODE_ERRORS as error:
         raise CommandError(f"not a ledger command: {error}") from error

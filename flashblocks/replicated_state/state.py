@@ -11,8 +11,8 @@ import msgspec
 
 from flashblocks.wire.base_time import BLOCKS_IN_TWO_SECONDS
 from flashblocks.wire.frames import REWINDS_KEPT_MAX, RewindFrame
-from flashblocks.wire.hexadecimal import UNREADABLE
-from flashblocks.wire.payload_id import era_after
+from flashblocks.wire.hexadecimal import DECODE_ERRORS
+from flashblocks.wire.payload_id import era_for_rewind_count
 
 SEALED_BLOCKS_MAX: Final = 256  # of two seconds, as the next two
 SEALED_BYTES_MAX: Final = 64 * 1024 * 1024
@@ -105,7 +105,7 @@ class ReplicatedState(msgspec.Struct, frozen=True):
     @property
     def era(self) -> int:
         """What tells payloads begun after the last rewind from those before it."""
-        return era_after(self.rewind_count)
+        return era_for_rewind_count(self.rewind_count)
 
     @property
     def head(self) -> tuple[int, bytes]:
@@ -243,7 +243,7 @@ def read_snapshot(snapshot: bytes) -> ReplicatedState:
     try:
         header = _decode_header(parts[0])
         blocks = tuple(_decode_block(part) for part in parts[1:])
-    except UNREADABLE as error:
+    except DECODE_ERRORS as error:
         raise SnapshotError(f"snapshot cannot be decoded: {error}") from error
     if header.version != SNAPSHOT_VERSION or header.sealed_count != len(blocks):
         raise SnapshotError(f"snapshot version {header.version} with {len(blocks)} of {header.sealed_count} blocks")

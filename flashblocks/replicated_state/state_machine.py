@@ -66,8 +66,8 @@ from flashblocks.replicated_state.state import (
     snapshot_parts,
 )
 from flashblocks.wire.base_time import BLOCKS_IN_TWO_SECONDS
-from flashblocks.wire.frames import RewindFrame, with_rewind
-from flashblocks.wire.payload_id import era_after
+from flashblocks.wire.frames import RewindFrame, merge_rewind
+from flashblocks.wire.payload_id import era_for_rewind_count
 
 __all__ = [
     "ENTRY_SIZE_BYTES_MAX",
@@ -207,7 +207,7 @@ class StateMachine:
         state = self._state
         kept = tuple(block for block in state.sealed_blocks if block.number <= command.number)
         rewound_hashes = (*state.rewound_hashes, *(block.block_hash for block in state.sealed_blocks[len(kept) :]))
-        rewind_frame = _to_rewind_frame(command, era_after(state.rewind_count + 1))
+        rewind_frame = _to_rewind_frame(command, era_for_rewind_count(state.rewind_count + 1))
         self._sealed_bytes = sum(block.size_bytes for block in kept)
         self._state = msgspec.structs.replace(
             state,
@@ -217,7 +217,7 @@ class StateMachine:
             head_hash=command.block_hash,
             open_block=None,
             sealed_blocks=kept,
-            rewinds=with_rewind(state.rewinds, rewind_frame),
+            rewinds=merge_rewind(state.rewinds, rewind_frame),
             rewind_count=state.rewind_count + 1,
             rewound_hashes=rewound_hashes[-REWOUND_HASHES_MAX * self._retention_factor :],
             recent_hashes=state.recent_hashes[: max(0, len(state.recent_hashes) - (state.head_number - command.number))]

@@ -10,10 +10,10 @@ import msgspec
 from flashblocks.rollup_boost.block_registry import BlockRegistry
 from flashblocks.rollup_boost.block_state import BlockState
 from flashblocks.rollup_boost.events import ForkchoiceUpdatedEvent
-from flashblocks.wire.assembly import attributes_of
+from flashblocks.wire.assembly import attributes_from_flashblock
 from flashblocks.wire.engine import PayloadAttributes
 from flashblocks.wire.hexadecimal import WireError
-from flashblocks.wire.payload_id import era_of, payload_id
+from flashblocks.wire.payload_id import payload_era, payload_id
 
 
 def with_era(era: int, event: ForkchoiceUpdatedEvent) -> ForkchoiceUpdatedEvent:
@@ -30,9 +30,9 @@ def with_era(era: int, event: ForkchoiceUpdatedEvent) -> ForkchoiceUpdatedEvent:
 def with_open_block_attributes(blocks: BlockRegistry, event: ForkchoiceUpdatedEvent) -> ForkchoiceUpdatedEvent:
     """The update as it counts: with the attributes of the block that is open on this head, if there is one."""
     block = blocks.committed_child_of(event.head)
-    if block is None or block.payload_id == event.payload_id or event.attributes is None or event.attributes.derived:
+    if block is None or block.payload_id == event.payload_id or event.attributes is None or event.attributes.is_derived:
         return event
-    if event.attributes.era not in (0, era_of(block.payload_id)):
+    if event.attributes.era not in (0, payload_era(block.payload_id)):
         return event  # the block was withdrawn; the conductor is about to say so
     attributes = _block_attributes(block)
     return (
@@ -46,6 +46,6 @@ def _block_attributes(block: BlockState) -> PayloadAttributes | None:
     if block.attributes is not None:
         return block.attributes
     try:
-        return attributes_of(block.entries[0].flashblock)
+        return attributes_from_flashblock(block.entries[0].flashblock)
     except WireError:
         return None  # what a leader had committed is no flashblock: the clients will say so

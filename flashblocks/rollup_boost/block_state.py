@@ -126,7 +126,7 @@ class BlockState:
     @property
     def is_single_flashblock(self) -> bool:
         """Whether it is one of several to a second: made whole, as a single flashblock."""
-        return self.attributes is not None and self.attributes.whole and not self.attributes.no_tx_pool
+        return self.attributes is not None and self.attributes.is_single_flashblock and not self.attributes.no_tx_pool
 
     @property
     def number(self) -> int | None:

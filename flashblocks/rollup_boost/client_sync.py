@@ -63,7 +63,7 @@ def has_executed(context: CoreContext, target: EngineTarget, block: BlockState) 
     A builder that made the block itself may be one of others, who want it handed over.
     """
     cursor, last = _cursor(block, target), block.entries[-1]
-    if target is EngineTarget.BUILDER and last.from_local_builder and not last.frame.whole:
+    if target is EngineTarget.BUILDER and last.from_local_builder and not last.frame.single_flashblock:
         return None
     if cursor.next_index >= block.committed_count:
         return True

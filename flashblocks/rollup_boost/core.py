@@ -53,7 +53,7 @@ from flashblocks.rollup_boost.validation import ValidationOutcome, validate_flas
 from flashblocks.story import Story
 from flashblocks.wire.flashblock import Flashblock
 from flashblocks.wire.frames import FlashblockFrame
-from flashblocks.wire.payload_id import era_of
+from flashblocks.wire.payload_id import payload_era
 
 EARLY_FRAMES_MAX = 1024
 
@@ -303,7 +303,7 @@ class RollupBoostCore:
         self._rewind_epoch, self._era = event.epoch, event.era
         self.last_streamed = min(self.last_streamed, (event.number + 1, -1))
         for block in self.blocks:
-            block.rewound = block.rewound or era_of(block.payload_id) != event.era
+            block.rewound = block.rewound or payload_era(block.payload_id) != event.era
             block.done = block.done or block.rewound
 
     def _on_leadership(self, epoch: int, leading: bool, *, known: bool) -> None:

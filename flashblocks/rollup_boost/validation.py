@@ -104,7 +104,7 @@ def _frame_mismatch(block: BlockState, frame: FlashblockFrame, flashblock: Flash
     """The fields beside the body must be those in it: the ledger and the proxies read only the former."""
     if (frame.number, frame.index, frame.payload_id) != (flashblock.number, flashblock.index, flashblock.payload_id):
         return "number, index or payload id beside the body differ from those in it"
-    if frame.whole != flashblock.whole:
+    if frame.single_flashblock != flashblock.whole:
         return "whether it is a whole block is told otherwise beside the body"
     if frame.block_hash != flashblock.diff.block_hash:
         return "the block hash beside the body differs from the one in it"

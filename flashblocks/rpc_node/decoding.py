@@ -6,9 +6,9 @@ A frame's fields stand beside its body so that hops need not open it; a node tha
 import msgspec
 
 from flashblocks.rpc_node.actions import FlashblockEvent
-from flashblocks.wire.assembly import attributes_of
+from flashblocks.wire.assembly import attributes_from_flashblock
+from flashblocks.wire.external_stream import UNKNOWN_HASH, ExternalFlashblock
 from flashblocks.wire.flashblock import Flashblock, decode_body
-from flashblocks.wire.foreign import UNKNOWN_HASH, Foreign
 from flashblocks.wire.frames import FlashblockFrame
 from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.keccak import keccak256
@@ -37,7 +37,7 @@ def payload_id_matches_attributes(first: Flashblock) -> bool:
     of zero (the header then has the chain's constants).
     """
     assert first.base is not None
-    seen = attributes_of(first)
+    seen = attributes_from_flashblock(first)
     return any(
         payload_id(first.base.parent_hash, msgspec.structs.replace(seen, no_tx_pool=no_tx_pool, eip1559_params=params))[
             1:
@@ -48,7 +48,7 @@ def payload_id_matches_attributes(first: Flashblock) -> bool:
     )
 
 
-def event_from_foreign(foreign: Foreign) -> FlashblockEvent:
+def event_from_foreign(foreign: ExternalFlashblock) -> FlashblockEvent:
     """Take one of other people's proxies, without an epoch; raises WireError if its payload's index 0 was not seen."""
     if foreign.parent_hash == UNKNOWN_HASH:
         raise WireError("flashblock: index 0 of its payload was not seen")

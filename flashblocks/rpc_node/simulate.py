@@ -46,7 +46,7 @@ from flashblocks.execution.rpc.serialization import block_json, receipts_json
 from flashblocks.execution.state.block_state import BlockState, Environment
 from flashblocks.execution.state.ordered_trie import ordered_root
 from flashblocks.execution.state.world import WorldState
-from flashblocks.wire.base_time import BLOCK_TIME_MS, PREDEPLOY
+from flashblocks.wire.base_time import BASE_TIME_PREDEPLOY, BLOCK_TIME_MS
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_int
 from flashblocks.wire.jsonrpc import EXECUTION_REVERTED, INTERNAL_ERROR, INVALID_PARAMS, SERVER_ERROR, RpcError
 
@@ -146,7 +146,7 @@ def simulate(
     known: dict[int, bytes] = {base.number: base.hash}
     blocks_json: list[dict[str, Any]] = []
     parent, gas_left = base, gas_max
-    part_ms = state.storage(PREDEPLOY, 0) if spec.is_denim(base.timestamp) else 0
+    part_ms = state.storage(BASE_TIME_PREDEPLOY, 0) if spec.is_denim(base.timestamp) else 0
     for block in _fill_number_gaps(base.number, simulation.blocks):
         time_ms = _next_block_time_ms(
             spec, 1000 * parent.timestamp + part_ms, block.block_override.header.get("timestamp")
@@ -160,7 +160,7 @@ def simulate(
             working.blob_base_fee = block.block_override.blob_base_fee
         run_system_calls(working, header.parent_hash, header.parent_beacon_root)
         if spec.is_denim(base.timestamp):  # as the deposit would that each of these blocks has
-            working.overwrite_storage(PREDEPLOY, 0, part_ms)
+            working.overwrite_storage(BASE_TIME_PREDEPLOY, 0, part_ms)
         try:
             apply_overrides(working, block.state_overrides)
         except InvalidTransaction as error:

@@ -1,7 +1,7 @@
 """From a flashblock of a stream, ours or foreign, to the `Arrival` that the ordering takes."""
 
 from flashblocks.websocket_proxy.ordering import FlashblockEvent
-from flashblocks.wire.foreign import UNKNOWN_HASH, Foreign
+from flashblocks.wire.external_stream import UNKNOWN_HASH, ExternalFlashblock
 from flashblocks.wire.frames import FlashblockFrame
 
 
@@ -25,7 +25,7 @@ def event_from_frame(upstream: int, frame: FlashblockFrame, *, replay: bool = Fa
     )
 
 
-def event_from_foreign(upstream: int, foreign: Foreign) -> FlashblockEvent:
+def event_from_foreign(upstream: int, foreign: ExternalFlashblock) -> FlashblockEvent:
     """Make the arrival of a foreign flashblock, which has no epoch; its item is the `Foreign`."""
     return FlashblockEvent(
         upstream,

@@ -7,7 +7,7 @@ import msgspec
 
 from flashblocks.story import Story
 from flashblocks.websocket_proxy.ordering import Action, FlashblockEvent, OrderSettings, StreamMerger
-from flashblocks.wire.foreign import Foreign
+from flashblocks.wire.external_stream import ExternalFlashblock
 from flashblocks.wire.frames import FlashblockFrame, RewindFrame
 
 
@@ -71,6 +71,6 @@ def _retained_bytes(event: Event) -> int:
     match event:
         case FlashblockEvent(item=FlashblockFrame(body=body)):
             return len(body)
-        case FlashblockEvent(item=Foreign(text=text)):
+        case FlashblockEvent(item=ExternalFlashblock(text=text)):
             return len(text)
     return 0

@@ -7,11 +7,11 @@ from itertools import takewhile
 
 import msgspec
 
-from flashblocks.wire.base_time import part_ms_of
+from flashblocks.wire.base_time import read_millis_part
 from flashblocks.wire.engine import DEPOSIT_PREFIX, Envelope, ExecutionPayload, PayloadAttributes
 from flashblocks.wire.flashblock import Flashblock
 from flashblocks.wire.hexadecimal import WireError
-from flashblocks.wire.payload_id import era_of, payload_id
+from flashblocks.wire.payload_id import payload_era, payload_id
 
 EXTRA_DATA_BYTES_HOLOCENE = 9
 EXTRA_DATA_BYTES_JOVIAN = 17
@@ -54,7 +54,7 @@ def assemble(flashblocks: Sequence[Flashblock]) -> Envelope:
     return Envelope(base.parent_beacon_block_root, payload)
 
 
-def attributes_of(first: Flashblock) -> PayloadAttributes:
+def attributes_from_flashblock(first: Flashblock) -> PayloadAttributes:
     """Return the attributes that opened the block of this index-0 flashblock: same attributes, same payload id.
 
     Index 0 holds the forced transactions only, so they are the attributes' own; where it is the whole block (one of
@@ -73,19 +73,19 @@ def attributes_of(first: Flashblock) -> PayloadAttributes:
         prev_randao=base.prev_randao,
         fee_recipient=base.fee_recipient,
         parent_beacon_block_root=base.parent_beacon_block_root,
-        transactions=_forced(first.diff.transactions),
+        transactions=_forced_transactions(first.diff.transactions),
         no_tx_pool=False,
         gas_limit=base.gas_limit,
         eip1559_params=extra[1:9],
         min_base_fee=int.from_bytes(extra[9:17], "big") if jovian else None,
-        era=era_of(first.payload_id),
+        era=payload_era(first.payload_id),
     )
     # Zeros in the attributes leave the parameters to the chain's configuration, and extraData does not tell.
     unset = msgspec.structs.replace(attributes, eip1559_params=bytes(8))
     return unset if payload_id(base.parent_hash, unset)[1:] == first.payload_id[1:] else attributes
 
 
-def _forced(transactions: tuple[bytes, ...]) -> tuple[bytes, ...]:
-    if part_ms_of(transactions) is None:
+def _forced_transactions(transactions: tuple[bytes, ...]) -> tuple[bytes, ...]:
+    if read_millis_part(transactions) is None:
         return transactions
     return tuple(takewhile(lambda raw: raw[:1] == DEPOSIT_PREFIX, transactions))

@@ -16,36 +16,41 @@ from flashblocks.wire.keccak import keccak256
 BLOCK_TIME_MS: Final = 200
 BLOCKS_IN_TWO_SECONDS: Final = 10
 """What is kept, or waited for, by the number of blocks means their time: of these blocks there are so many more."""
-PARTS_MS: Final = range(0, 1000, BLOCK_TIME_MS)
+MILLIS_PARTS: Final = range(0, 1000, BLOCK_TIME_MS)
 """What may follow the second."""
 GAS_LIMIT_DIVISOR: Final = 10
 """The first of these blocks has a tenth of its parent's gas limit, and ten times its EIP-1559 denominator."""
 
-PREDEPLOY: Final = bytes.fromhex("4200000000000000000000000000000000000030")
-SET_PART_SELECTOR: Final = bytes.fromhex("86bdf394")  # setTimestampMillisPart(uint16)
+BASE_TIME_PREDEPLOY: Final = bytes.fromhex("4200000000000000000000000000000000000030")
+SET_MILLIS_PART_SELECTOR: Final = bytes.fromhex("86bdf394")  # setTimestampMillisPart(uint16)
 SOURCE_DOMAIN: Final = 3
 
 DEPOSIT_PREFIX: Final = b"\x7e"
-_HEAD: Final = bytes.fromhex("7ef877a0")
-_TAIL: Final = b"".join(
+_DEPOSIT_HEAD: Final = bytes.fromhex("7ef877a0")
+_DEPOSIT_TAIL: Final = b"".join(
     (
         bytes.fromhex("94deaddeaddeaddeaddeaddeaddeaddeaddead0001"),  # from
-        b"\x94" + PREDEPLOY,
+        b"\x94" + BASE_TIME_PREDEPLOY,
         bytes.fromhex("8080830f424080"),  # no mint, no value, 1,000,000 gas, no system transaction
-        b"\xa4" + SET_PART_SELECTOR + bytes(30),
+        b"\xa4" + SET_MILLIS_PART_SELECTOR + bytes(30),
     )
 )
-_SOURCE_END: Final = len(_HEAD) + 32
-_LENGTH: Final = _SOURCE_END + len(_TAIL) + 2
+_SOURCE_HASH_END: Final = len(_DEPOSIT_HEAD) + 32
+_DEPOSIT_LENGTH: Final = _SOURCE_HASH_END + len(_DEPOSIT_TAIL) + 2
 
 
 def encode_base_time(number: int, part_ms: int) -> bytes:
     """The second transaction of block `number`, whose time is `part_ms` after a full second."""
     inner = keccak256(number.to_bytes(32, "big"))
-    return _HEAD + keccak256(SOURCE_DOMAIN.to_bytes(32, "big") + inner) + _TAIL + part_ms.to_bytes(2, "big")
+    return (
+        _DEPOSIT_HEAD
+        + keccak256(SOURCE_DOMAIN.to_bytes(32, "big") + inner)
+        + _DEPOSIT_TAIL
+        + part_ms.to_bytes(2, "big")
+    )
 
 
-def part_ms_of(transactions: Sequence[bytes]) -> int | None:
+def read_millis_part(transactions: Sequence[bytes]) -> int | None:
     """The milliseconds that a block's transactions tell; None for a block of whole seconds.
 
     Whether they are those of this block's number and of the schedule is for whoever executes it to say.
@@ -53,24 +58,28 @@ def part_ms_of(transactions: Sequence[bytes]) -> int | None:
     if len(transactions) < 2:
         return None
     second = transactions[1]
-    if len(second) != _LENGTH or second[: len(_HEAD)] != _HEAD or second[_SOURCE_END:-2] != _TAIL:
+    if (
+        len(second) != _DEPOSIT_LENGTH
+        or second[: len(_DEPOSIT_HEAD)] != _DEPOSIT_HEAD
+        or second[_SOURCE_HASH_END:-2] != _DEPOSIT_TAIL
+    ):
         return None
     return int.from_bytes(second[-2:], "big")
 
 
-def time_ms_of(timestamp: int, transactions: Sequence[bytes]) -> int:
+def block_timestamp_ms(timestamp: int, transactions: Sequence[bytes]) -> int:
     """A block's time in milliseconds since 1970, from its header's second and its transactions."""
-    return timestamp * 1000 + (part_ms_of(transactions) or 0)
+    return timestamp * 1000 + (read_millis_part(transactions) or 0)
 
 
-def is_one_of_many(number: int, transactions: Sequence[bytes]) -> bool:
+def is_muted_empty_block(number: int, transactions: Sequence[bytes]) -> bool:
     """Whether logs and traces pass over this block: it holds nothing of users, and one in two seconds is told."""
-    if not number % BLOCKS_IN_TWO_SECONDS or part_ms_of(transactions) is None:
+    if not number % BLOCKS_IN_TWO_SECONDS or read_millis_part(transactions) is None:
         return False
     return all(raw[:1] == DEPOSIT_PREFIX for raw in transactions)
 
 
-class Schedule(msgspec.Struct, frozen=True, kw_only=True):
+class BlockSchedule(msgspec.Struct, frozen=True, kw_only=True):
     """When every block of a chain is due; times in seconds since 1970, `denim_time` None for never.
 
     No slot is ever skipped, so a block's time follows from its number.
@@ -82,7 +91,7 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True):
     genesis_number: int = 0
 
     @property
-    def first_number(self) -> int | None:
+    def first_denim_number(self) -> int | None:
         """The first block that is followed after 200 ms; genesis itself where it is one. None where there is none."""
         if self.denim_time is None:
             return None
@@ -90,7 +99,7 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True):
 
     def time_ms(self, number: int) -> int:
         """When block `number` is due, in milliseconds since 1970."""
-        first = self.first_number
-        whole = number if first is None else min(number, first)
-        began_ms = 1000 * (self.genesis_time + (whole - self.genesis_number) * self.block_time_s)
-        return began_ms + BLOCK_TIME_MS * (number - whole)
+        first = self.first_denim_number
+        last_full_second_number = number if first is None else min(number, first)
+        start_ms = 1000 * (self.genesis_time + (last_full_second_number - self.genesis_number) * self.block_time_s)
+        return start_ms + BLOCK_TIME_MS * (number - last_full_second_number)

@@ -11,7 +11,7 @@ from typing import Any
 import msgpack
 import msgspec
 
-from flashblocks.wire.base_time import part_ms_of, time_ms_of
+from flashblocks.wire.base_time import block_timestamp_ms, read_millis_part
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int, to_object
 
 PAYLOAD_ID_BYTES = 8
@@ -49,17 +49,17 @@ class PayloadAttributes(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def time_s(self) -> float:
         """When the block is due, with the milliseconds that its second transaction tells."""
-        return time_ms_of(self.timestamp, self.transactions) / 1000
+        return block_timestamp_ms(self.timestamp, self.transactions) / 1000
 
     @property
-    def whole(self) -> bool:
+    def is_single_flashblock(self) -> bool:
         """Whether the block is one of several to its second: built whole, without flashblocks."""
-        return part_ms_of(self.transactions) is not None
+        return read_millis_part(self.transactions) is not None
 
     @property
-    def derived(self) -> bool:
+    def is_derived(self) -> bool:
         """Whether L1 holds their block already: its transactions are forced, and not deposits alone."""
-        return self.no_tx_pool and not holds_only_deposits(self.transactions)
+        return self.no_tx_pool and not has_only_deposits(self.transactions)
 
     def to_json(self) -> dict[str, Any]:
         """Spell the attributes as engine_forkchoiceUpdatedV3 takes them."""
@@ -91,13 +91,15 @@ class PayloadAttributes(msgspec.Struct, frozen=True, kw_only=True):
             raise WireError("noTxPool: expected a boolean")
         min_base_fee = fields.get("minBaseFee")
         return cls(
-            timestamp=to_int(_field(fields, "timestamp"), "timestamp", 64),
-            prev_randao=to_bytes(_field(fields, "prevRandao"), 32, "prevRandao"),
-            fee_recipient=to_bytes(_field(fields, "suggestedFeeRecipient"), 20, "suggestedFeeRecipient"),
-            parent_beacon_block_root=to_bytes(_field(fields, "parentBeaconBlockRoot"), 32, "parentBeaconBlockRoot"),
-            transactions=_transactions(fields.get("transactions")),
+            timestamp=to_int(_required_field(fields, "timestamp"), "timestamp", 64),
+            prev_randao=to_bytes(_required_field(fields, "prevRandao"), 32, "prevRandao"),
+            fee_recipient=to_bytes(_required_field(fields, "suggestedFeeRecipient"), 20, "suggestedFeeRecipient"),
+            parent_beacon_block_root=to_bytes(
+                _required_field(fields, "parentBeaconBlockRoot"), 32, "parentBeaconBlockRoot"
+            ),
+            transactions=_parse_transactions(fields.get("transactions")),
             no_tx_pool=bool(no_tx_pool),
-            gas_limit=to_int(_field(fields, "gasLimit"), "gasLimit", 64),
+            gas_limit=to_int(_required_field(fields, "gasLimit"), "gasLimit", 64),
             eip1559_params=to_bytes(fields.get("eip1559Params", "0x" + "00" * 8), 8, "eip1559Params"),
             min_base_fee=None if min_base_fee is None else to_int(min_base_fee, "minBaseFee", 64),
             era=to_int(fields.get("era", 0), "era", 5),
@@ -158,10 +160,10 @@ class ExecutionPayload(msgspec.Struct, frozen=True, kw_only=True):
             raise WireError("withdrawals: must be empty on an OP chain")
 
         def fixed(name: str, length: int) -> bytes:
-            return to_bytes(_field(fields, name), length, name)
+            return to_bytes(_required_field(fields, name), length, name)
 
         def number(name: str) -> int:
-            return to_int(_field(fields, name), name, 64)
+            return to_int(_required_field(fields, name), name, 64)
 
         root = fields.get("withdrawalsRoot")
         return cls(
@@ -175,10 +177,10 @@ class ExecutionPayload(msgspec.Struct, frozen=True, kw_only=True):
             gas_limit=number("gasLimit"),
             gas_used=number("gasUsed"),
             timestamp=number("timestamp"),
-            extra_data=to_bytes(_field(fields, "extraData"), None, "extraData"),
-            base_fee_per_gas=to_int(_field(fields, "baseFeePerGas"), "baseFeePerGas"),
+            extra_data=to_bytes(_required_field(fields, "extraData"), None, "extraData"),
+            base_fee_per_gas=to_int(_required_field(fields, "baseFeePerGas"), "baseFeePerGas"),
             block_hash=fixed("blockHash", 32),
-            transactions=_transactions(_field(fields, "transactions")),
+            transactions=_parse_transactions(_required_field(fields, "transactions")),
             blob_gas_used=to_int(fields.get("blobGasUsed", 0), "blobGasUsed", 64),
             excess_blob_gas=to_int(fields.get("excessBlobGas", 0), "excessBlobGas", 64),
             withdrawals_root=None if root is None else to_bytes(root, 32, "withdrawalsRoot"),
@@ -199,17 +201,17 @@ class Envelope(msgspec.Struct, frozen=True):
             "executionPayload": self.payload.to_json(),
         }
 
-    def to_answer(self, version: int) -> dict[str, Any]:
+    def to_get_payload_response(self, version: int) -> dict[str, Any]:
         """Spell the payload as this version of engine_getPayload answers it: on OP, everything else is empty."""
-        answer: dict[str, Any] = {
+        response: dict[str, Any] = {
             **self.to_json(),
             "blockValue": quantity(self.block_value),
             "blobsBundle": {"commitments": [], "proofs": [], "blobs": []},
             "shouldOverrideBuilder": False,
         }
         if version >= 4:
-            answer["executionRequests"] = []
-        return answer
+            response["executionRequests"] = []
+        return response
 
     @classmethod
     def from_json(cls, obj: Any) -> Envelope:
@@ -218,7 +220,7 @@ class Envelope(msgspec.Struct, frozen=True):
         root = fields.get("parentBeaconBlockRoot")
         return cls(
             parent_beacon_block_root=b"\0" * 32 if root is None else to_bytes(root, 32, "parentBeaconBlockRoot"),
-            payload=ExecutionPayload.from_json(_field(fields, "executionPayload")),
+            payload=ExecutionPayload.from_json(_required_field(fields, "executionPayload")),
         )
 
 
@@ -242,9 +244,9 @@ class ForkchoiceState(msgspec.Struct, frozen=True):
         """Read the state; raises WireError naming the field."""
         fields = to_object(obj, "forkchoiceState")
         return cls(
-            head=to_bytes(_field(fields, "headBlockHash"), 32, "headBlockHash"),
-            safe=to_bytes(_field(fields, "safeBlockHash"), 32, "safeBlockHash"),
-            finalized=to_bytes(_field(fields, "finalizedBlockHash"), 32, "finalizedBlockHash"),
+            head=to_bytes(_required_field(fields, "headBlockHash"), 32, "headBlockHash"),
+            safe=to_bytes(_required_field(fields, "safeBlockHash"), 32, "safeBlockHash"),
+            finalized=to_bytes(_required_field(fields, "finalizedBlockHash"), 32, "finalizedBlockHash"),
         )
 
 
@@ -267,7 +269,7 @@ class PayloadStatus(msgspec.Struct, frozen=True):
     def from_json(cls, obj: Any) -> PayloadStatus:
         """Read a status; raises WireError."""
         fields = to_object(obj, "payloadStatus")
-        status = _field(fields, "status")
+        status = _required_field(fields, "status")
         if status not in (VALID, INVALID, SYNCING, ACCEPTED, "INVALID_BLOCK_HASH"):
             raise WireError(f"status: unknown payload status {status!r}")
         latest, error = fields.get("latestValidHash"), fields.get("validationError")
@@ -278,7 +280,7 @@ class PayloadStatus(msgspec.Struct, frozen=True):
         )
 
 
-def holds_only_deposits(transactions: Sequence[bytes]) -> bool:
+def has_only_deposits(transactions: Sequence[bytes]) -> bool:
     """Whether a block of these takes nothing from the pool, as the first of a fork: nobody streams such a one."""
     return all(raw[:1] == DEPOSIT_PREFIX for raw in transactions)
 
@@ -311,13 +313,13 @@ def envelope_from_bytes(raw: bytes) -> Envelope:
         raise WireError(f"envelope: {error}") from error
 
 
-def _field(fields: Mapping[str, Any], name: str) -> Any:
+def _required_field(fields: Mapping[str, Any], name: str) -> Any:
     if name not in fields:
         raise WireError(f"missing field {name}")
     return fields[name]
 
 
-def _transactions(value: Any) -> tuple[bytes, ...]:
+def _parse_transactions(value: Any) -> tuple[bytes, ...]:
     if value is None:
         return ()
     if not isinstance(value, list) or len(value) > TRANSACTIONS_PER_BLOCK_MAX:

@@ -11,7 +11,7 @@ from hashlib import sha256
 
 import msgspec
 
-from flashblocks.wire.base_time import part_ms_of
+from flashblocks.wire.base_time import read_millis_part
 from flashblocks.wire.hexadecimal import WireError
 
 BODY_VERSION = 1
@@ -97,12 +97,12 @@ class Flashblock(msgspec.Struct, frozen=True):
     @property
     def whole(self) -> bool:
         """Whether it is all of its block: one of several to a second."""
-        return self.index == 0 and part_ms_of(self.diff.transactions) is not None
+        return self.index == 0 and read_millis_part(self.diff.transactions) is not None
 
 
 _PackedBase = tuple[bytes, bytes, bytes, bytes, int, int, int, bytes, bytes]
 _PackedMetadata = tuple[int, tuple[tuple[bytes, bytes], ...], tuple[tuple[bytes, FlashblockReceipt], ...]]
-_PACKED = msgspec.msgpack.Decoder(tuple[int, bytes, int, _PackedBase | None, FlashblockDiff, _PackedMetadata])
+_BODY_DECODER = msgspec.msgpack.Decoder(tuple[int, bytes, int, _PackedBase | None, FlashblockDiff, _PackedMetadata])
 
 
 def body_digest(body: bytes) -> bytes:
@@ -118,11 +118,14 @@ def encode_body(flashblock: Flashblock) -> bytes:
             BODY_VERSION,
             flashblock.payload_id,
             flashblock.index,
-            None if base is None else (*msgspec.structs.astuple(base)[:-1], _wide(base.base_fee_per_gas)),
+            None if base is None else (*msgspec.structs.astuple(base)[:-1], _uint_to_bytes(base.base_fee_per_gas)),
             msgspec.structs.astuple(diff)[: None if diff.post_exec_tx else -1],
             (
                 metadata.block_number,
-                [(address, _wide(balance)) for address, balance in sorted(metadata.new_account_balances.items())],
+                [
+                    (address, _uint_to_bytes(balance))
+                    for address, balance in sorted(metadata.new_account_balances.items())
+                ],
                 list(metadata.receipts.items()),
             ),
         )
@@ -134,7 +137,7 @@ def decode_body(body: bytes) -> Flashblock:
     if len(body) > BODY_SIZE_BYTES_MAX:
         raise WireError(f"flashblock body: {len(body)} bytes, at most {BODY_SIZE_BYTES_MAX}")
     try:
-        version, payload_id, index, base, diff, (number, balances, receipts) = _PACKED.decode(body)
+        version, payload_id, index, base, diff, (number, balances, receipts) = _BODY_DECODER.decode(body)
     except msgspec.MsgspecError as error:
         raise WireError(f"flashblock body: {error}") from error
     if version != BODY_VERSION:
@@ -148,11 +151,11 @@ def decode_body(body: bytes) -> Flashblock:
             number, {address: int.from_bytes(balance, "big") for address, balance in balances}, dict(receipts)
         ),
     )
-    check_shape(flashblock)
+    validate_shape(flashblock)
     return flashblock
 
 
-def is_whole(body: bytes) -> bool:
+def is_single_flashblock_body(body: bytes) -> bool:
     """Whether these bytes are all of a block; not so where they cannot be read."""
     try:
         return decode_body(body).whole
@@ -160,7 +163,7 @@ def is_whole(body: bytes) -> bool:
         return False
 
 
-def check_shape(flashblock: Flashblock) -> None:
+def validate_shape(flashblock: Flashblock) -> None:
     """Raise WireError unless lengths are right and `base` is present exactly at index 0."""
     diff, base = flashblock.diff, flashblock.base
     lengths: list[tuple[str, bytes, int]] = [
@@ -189,5 +192,5 @@ def check_shape(flashblock: Flashblock) -> None:
         raise WireError("flashblock block_number: base and metadata differ")
 
 
-def _wide(amount: int) -> bytes:
+def _uint_to_bytes(amount: int) -> bytes:
     return amount.to_bytes((amount.bit_length() + 7) // 8, "big")

@@ -10,7 +10,7 @@ from typing import Any
 
 import orjson
 
-from flashblocks.wire.dialects import Place, place_text
+from flashblocks.wire.dialects import FlashblockPosition, format_position
 from flashblocks.wire.flashblock import (
     Flashblock,
     FlashblockBase,
@@ -18,7 +18,7 @@ from flashblocks.wire.flashblock import (
     FlashblockLog,
     FlashblockMetadata,
     FlashblockReceipt,
-    check_shape,
+    validate_shape,
 )
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int, to_object
 
@@ -26,7 +26,7 @@ DEPOSIT_TYPE = 0x7E
 RECEIPT_TYPES_BY_TAG = {"Legacy": 0, "Eip2930": 1, "Eip1559": 2, "Eip7702": 4, "Deposit": DEPOSIT_TYPE}
 
 
-def encode_json(flashblock: Flashblock, traceparent: str = "", previous: Place | None = None) -> bytes:
+def encode_json(flashblock: Flashblock, traceparent: str = "", previous: FlashblockPosition | None = None) -> bytes:
     """Return the compact JSON text; maps sorted by key, so that equal flashblocks give equal bytes.
 
     The metadata tells `previous`, the place of the flashblock before this one, as Base's does, and a W3C `traceparent`,
@@ -66,7 +66,7 @@ def encode_json(flashblock: Flashblock, traceparent: str = "", previous: Place |
         "receipts": {data(tx_hash): _receipt_json(receipt) for tx_hash, receipt in sorted(metadata.receipts.items())},
     }
     if previous is not None:
-        obj["metadata"]["prev_flashblock_id"] = place_text(previous)
+        obj["metadata"]["prev_flashblock_id"] = format_position(previous)
     if traceparent:
         obj["metadata"]["traceparent"] = traceparent
     return orjson.dumps(obj)
@@ -90,15 +90,15 @@ def decode_json(text: bytes | str) -> Flashblock:
     flashblock = Flashblock(
         to_bytes(top.get("payload_id"), 8, "payload_id"),
         index,
-        None if top.get("base") is None else _base(to_object(top["base"], "base")),
-        _diff(to_object(top.get("diff"), "diff")),
-        _metadata(to_object(top.get("metadata"), "metadata")),
+        None if top.get("base") is None else _parse_base(to_object(top["base"], "base")),
+        _parse_diff(to_object(top.get("diff"), "diff")),
+        _parse_metadata(to_object(top.get("metadata"), "metadata")),
     )
-    check_shape(flashblock)
+    validate_shape(flashblock)
     return flashblock
 
 
-def _base(obj: Mapping[str, Any]) -> FlashblockBase:
+def _parse_base(obj: Mapping[str, Any]) -> FlashblockBase:
     return FlashblockBase(
         to_bytes(obj.get("parent_beacon_block_root"), 32, "parent_beacon_block_root"),
         to_bytes(obj.get("parent_hash"), 32, "parent_hash"),
@@ -112,7 +112,7 @@ def _base(obj: Mapping[str, Any]) -> FlashblockBase:
     )
 
 
-def _diff(obj: Mapping[str, Any]) -> FlashblockDiff:
+def _parse_diff(obj: Mapping[str, Any]) -> FlashblockDiff:
     if obj.get("withdrawals"):
         raise WireError("diff withdrawals: must be empty on an OP chain")
     transactions = obj.get("transactions")
@@ -132,7 +132,7 @@ def _diff(obj: Mapping[str, Any]) -> FlashblockDiff:
     )
 
 
-def _metadata(obj: Mapping[str, Any]) -> FlashblockMetadata:
+def _parse_metadata(obj: Mapping[str, Any]) -> FlashblockMetadata:
     number = obj.get("block_number")
     if not isinstance(number, int) or isinstance(number, bool) or number < 0:
         raise WireError("metadata block_number: expected a JSON integer")
@@ -141,7 +141,7 @@ def _metadata(obj: Mapping[str, Any]) -> FlashblockMetadata:
     return FlashblockMetadata(
         number,
         {to_bytes(a, 20, "new_account_balances"): to_int(v, "new_account_balances") for a, v in balances.items()},
-        {to_bytes(h, 32, "receipts"): _receipt(to_object(r, "receipt")) for h, r in receipts.items()},
+        {to_bytes(h, 32, "receipts"): _parse_receipt(to_object(r, "receipt")) for h, r in receipts.items()},
     )
 
 
@@ -162,7 +162,7 @@ def _receipt_json(receipt: FlashblockReceipt) -> dict[str, Any]:
     return obj
 
 
-def _receipt(obj: Mapping[str, Any]) -> FlashblockReceipt:
+def _parse_receipt(obj: Mapping[str, Any]) -> FlashblockReceipt:
     kind = obj.get("type")
     if kind is None and len(obj) == 1:  # the older form: {"Eip1559": {…}}
         tag, inner = next(iter(obj.items()))
@@ -177,13 +177,13 @@ def _receipt(obj: Mapping[str, Any]) -> FlashblockReceipt:
         to_int(kind, "receipt type"),
         to_int(obj.get("status"), "receipt status"),
         to_int(obj.get("cumulativeGasUsed"), "cumulativeGasUsed"),
-        tuple(_log(to_object(log, "log")) for log in logs),
+        tuple(_parse_log(to_object(log, "log")) for log in logs),
         None if nonce is None else to_int(nonce, "depositNonce"),
         None if version is None else to_int(version, "depositReceiptVersion"),
     )
 
 
-def _log(obj: Mapping[str, Any]) -> FlashblockLog:
+def _parse_log(obj: Mapping[str, Any]) -> FlashblockLog:
     topics = obj.get("topics")
     if not isinstance(topics, list) or len(topics) > 4:
         raise WireError("log topics: expected an array of at most four")

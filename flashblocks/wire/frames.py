@@ -20,7 +20,7 @@ REWINDS_KEPT_MAX = 32
 # on the Engine port of our execution clients: execute a flashblock frame; a payload as flashblock frames
 APPLY_PATH = "/flashblocks/v1/apply"
 PAYLOAD_PATH = "/flashblocks/v1/payload"
-STAND_IN_PATH = "/flashblocks/v1/stand-in"
+FALLBACK_BUILD_PATH = "/flashblocks/v1/stand-in"
 
 
 class FlashblockFrame(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -41,7 +41,7 @@ class FlashblockFrame(msgspec.Struct, frozen=True, array_like=True, forbid_unkno
     traceparent: str
     body: bytes
     previous: tuple[int, int] | None = None
-    whole: bool = False
+    single_flashblock: bool = False
 
     @property
     def key(self) -> tuple[int, int]:
@@ -56,10 +56,10 @@ class CommittedFrame(msgspec.Struct, frozen=True, array_like=True, forbid_unknow
     """
 
     frame: FlashblockFrame
-    found: bytes = b""
+    execution_result: bytes = b""
 
 
-class RefusedFrame(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class RejectedFrame(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """Conductor to rollup-boost: an offered flashblock was not committed; `reason` is the ledger's."""
 
     number: int
@@ -103,7 +103,7 @@ class HealthFrame(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
 
     status: int
     detail: str
-    silent: bool = False
+    stream_idle: bool = False
 
 
 class AnnounceGapFrame(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -117,7 +117,7 @@ class AnnounceGapFrame(msgspec.Struct, frozen=True, array_like=True, forbid_unkn
 Frame = (
     FlashblockFrame
     | CommittedFrame
-    | RefusedFrame
+    | RejectedFrame
     | SealedFrame
     | LeadershipFrame
     | RewindFrame
@@ -125,22 +125,22 @@ Frame = (
     | AnnounceGapFrame
 )
 
-KINDS: dict[str, type[Frame]] = {
+FRAME_TYPES: dict[str, type[Frame]] = {
     "flashblock": FlashblockFrame,
     "committed": CommittedFrame,
-    "refused": RefusedFrame,
+    "refused": RejectedFrame,
     "sealed": SealedFrame,
     "leadership": LeadershipFrame,
     "rewind": RewindFrame,
     "health": HealthFrame,
     "gap": AnnounceGapFrame,
 }
-NAMES = {kind: name for name, kind in KINDS.items()}
-SELDOM: dict[type[Frame], int] = {FlashblockFrame: 2, CommittedFrame: 1, HealthFrame: 1}
+FRAME_TAGS = {kind: name for name, kind in FRAME_TYPES.items()}
+OPTIONAL_FIELD_COUNTS: dict[type[Frame], int] = {FlashblockFrame: 2, CommittedFrame: 1, HealthFrame: 1}
 """How many of the last fields are seldom told."""
 
 
-def with_rewind(rewinds: Sequence[RewindFrame], new: RewindFrame) -> tuple[RewindFrame, ...]:
+def merge_rewind(rewinds: Sequence[RewindFrame], new: RewindFrame) -> tuple[RewindFrame, ...]:
     """What to tell those who were away, with one rewind more: epochs and heights ascend.
 
     An earlier one that went back no further says nothing more, and too many become fewer that go back further.
@@ -151,7 +151,7 @@ def with_rewind(rewinds: Sequence[RewindFrame], new: RewindFrame) -> tuple[Rewin
     return tuple(kept)
 
 
-def frame_of(
+def build_frame(
     flashblock: Flashblock, body: bytes, parent_hash: bytes, epoch: int = 0, traceparent: str = ""
 ) -> FlashblockFrame:
     """Put the frame around a flashblock whose body was just encoded."""
@@ -165,23 +165,23 @@ def frame_of(
         body_digest(body),
         traceparent,
         body,
-        whole=flashblock.whole,
+        single_flashblock=flashblock.whole,
     )
 
 
 def encode_frame(frame: Frame) -> bytes:
     """Pack a frame: (kind, field, field, …)."""
-    fields = _fields(frame)
+    fields = _wire_fields(frame)
     if isinstance(frame, CommittedFrame):
-        fields = (_fields(frame.frame), *fields[1:])
-    packed: bytes = msgpack.packb((NAMES[type(frame)], *fields))
+        fields = (_wire_fields(frame.frame), *fields[1:])
+    packed: bytes = msgpack.packb((FRAME_TAGS[type(frame)], *fields))
     return packed
 
 
-def _fields(frame: Frame) -> tuple[object, ...]:
+def _wire_fields(frame: Frame) -> tuple[object, ...]:
     """What is seldom told is left out, so that a process of an earlier version understands the rest."""
     fields: tuple[object, ...] = msgspec.structs.astuple(frame)
-    for _ in range(SELDOM.get(type(frame), 0)):
+    for _ in range(OPTIONAL_FIELD_COUNTS.get(type(frame), 0)):
         if fields[-1]:
             break
         fields = fields[:-1]
@@ -194,7 +194,7 @@ def decode_frame(raw: bytes) -> Frame:
         raise WireError(f"frame: {len(raw)} bytes, at most {FRAME_SIZE_BYTES_MAX}")
     try:
         kind, *fields = msgpack.unpackb(raw, use_list=True)
-        frame: Frame = msgspec.convert(fields, KINDS[kind])
+        frame: Frame = msgspec.convert(fields, FRAME_TYPES[kind])
     except Exception as error:  # whatever msgpack or msgspec found, the peer's bytes are at fault
         raise WireError(f"frame: {error!r}") from error
     flashblock = frame.frame if isinstance(frame, CommittedFrame) else frame

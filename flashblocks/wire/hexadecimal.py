@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-UNREADABLE = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
+DECODE_ERRORS = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
 """What msgspec raises for bytes that are not the format asked for; text that is no UTF-8 and deep nests are apart."""
 
 
@@ -40,22 +40,22 @@ def to_int(value: Any, name: str = "quantity", bits: int = 256) -> int:
         except ValueError:
             pass
     if number < 0:
-        raise WireError(f"{name}: expected a hex quantity, got {shown(value)}")
+        raise WireError(f"{name}: expected a hex quantity, got {short_repr(value)}")
     if number >> bits:
-        raise WireError(f"{name}: more than {bits} bits: {shown(value)}")
+        raise WireError(f"{name}: more than {bits} bits: {short_repr(value)}")
     return number
 
 
 def to_bytes(value: Any, length: int | None = None, name: str = "data") -> bytes:
     """Read DATA of exactly `length` bytes (any length when None); raises WireError."""
     if not isinstance(value, str) or value[:2] not in ("0x", "0X"):
-        raise WireError(f"{name}: expected hex data, got {shown(value)}")
+        raise WireError(f"{name}: expected hex data, got {short_repr(value)}")
     try:
         raw = bytes.fromhex(value[2:])
     except ValueError:
-        raise WireError(f"{name}: not hex data: {shown(value)}") from None
+        raise WireError(f"{name}: not hex data: {short_repr(value)}") from None
     if 2 * len(raw) != len(value) - 2:  # bytes.fromhex skips white space, the format does not allow any
-        raise WireError(f"{name}: not hex data: {shown(value)}")
+        raise WireError(f"{name}: not hex data: {short_repr(value)}")
     if length is not None and len(raw) != length:
         raise WireError(f"{name}: expected {length} bytes, got {len(raw)}")
     return raw
@@ -68,7 +68,7 @@ def to_object(value: Any, name: str) -> Mapping[str, Any]:
     return value
 
 
-def shown(value: Any) -> str:
+def short_repr(value: Any) -> str:
     """A peer's value as an error may say it back: short, whatever was sent."""
     text = repr(value[:80]) if isinstance(value, str) else reprlib.repr(value)
     return text if len(text) <= 80 else text[:77] + "…"

@@ -57,11 +57,11 @@ def read_request(obj: Any) -> Request:
     return Request(obj["method"], params, identifier, "id" not in obj)
 
 
-def answer(identifier: Any, result: Any) -> dict[str, Any]:
+def result_response(identifier: Any, result: Any) -> dict[str, Any]:
     """Return a response that carries a result."""
     return {"jsonrpc": "2.0", "id": identifier, "result": result}
 
 
-def refusal(identifier: Any, error: RpcError) -> dict[str, Any]:
+def error_response(identifier: Any, error: RpcError) -> dict[str, Any]:
     """Return a response that carries an error."""
     return {"jsonrpc": "2.0", "id": identifier, "error": error.to_json()}

@@ -11,8 +11,8 @@ from jwt.types import Options
 
 SECRET_BYTES = 32
 IAT_TOLERANCE_S = 60
-SAME_TOKEN_S = 5  # who asks many times a second signs, and has checked, one token in so long
-TOKENS_KNOWN_MAX = 64
+TOKEN_REUSE_S = 5  # who asks many times a second signs, and has checked, one token in so long
+TOKEN_CACHE_SIZE = 64
 
 
 class TokenError(ValueError):
@@ -31,13 +31,13 @@ def read_secret(text: str) -> bytes:
     return secret
 
 
-@lru_cache(TOKENS_KNOWN_MAX)
-def make_token(secret: bytes, now: float) -> str:
+@lru_cache(TOKEN_CACHE_SIZE)
+def create_token(secret: bytes, now: float) -> str:
     """Sign a token issued at `now` (Unix seconds)."""
     return pyjwt.encode({"iat": int(now)}, secret, algorithm="HS256")
 
 
-def place_secret(secret: bytes | None) -> bytes | None:
+def derive_stream_secret(secret: bytes | None) -> bytes | None:
     """The secret by which a stream knows the cluster's own: made of the JWT's, but its tokens command nobody.
 
     So they may be shown to whatever stream is followed.
@@ -45,7 +45,7 @@ def place_secret(secret: bytes | None) -> bytes | None:
     return None if secret is None else sha256(b"a place at a stream of flashblocks" + secret).digest()
 
 
-def shows_token(secret: bytes | None, header: str | None, now: float) -> bool:
+def has_valid_token(secret: bytes | None, header: str | None, now: float) -> bool:
     """Whether an Authorization header has a token of this secret; nobody's has, where there is none."""
     try:
         if secret is not None:
@@ -55,10 +55,12 @@ def shows_token(secret: bytes | None, header: str | None, now: float) -> bool:
     return secret is not None
 
 
-def bearer(secret: bytes | None, now: float) -> dict[str, str]:
+def bearer_header(secret: bytes | None, now: float) -> dict[str, str]:
     """The request header that shows a token issued at `now` or a moment before; none without a secret."""
     return (
-        {} if secret is None else {"Authorization": f"Bearer {make_token(secret, now // SAME_TOKEN_S * SAME_TOKEN_S)}"}
+        {}
+        if secret is None
+        else {"Authorization": f"Bearer {create_token(secret, now // TOKEN_REUSE_S * TOKEN_REUSE_S)}"}
     )
 
 
@@ -66,7 +68,7 @@ def check_token(secret: bytes, header: str | None, now: float) -> None:
     """Check an Authorization header; raises TokenError with geth's words. `exp` is honoured when present."""
     if not header or not header.startswith("Bearer "):
         raise TokenError("missing token")
-    claims = _claims(secret, header.removeprefix("Bearer ").strip())
+    claims = _decode_claims(secret, header.removeprefix("Bearer ").strip())
     issued_at = claims.get("iat")
     if not isinstance(issued_at, int | float):
         raise TokenError("missing issued-at")
@@ -79,8 +81,8 @@ def check_token(secret: bytes, header: str | None, now: float) -> None:
         raise TokenError("token is expired")
 
 
-@lru_cache(TOKENS_KNOWN_MAX)
-def _claims(secret: bytes, token: str) -> dict[str, Any]:
+@lru_cache(TOKEN_CACHE_SIZE)
+def _decode_claims(secret: bytes, token: str) -> dict[str, Any]:
     """What a token of this secret says, whenever; raises TokenError."""
     # the caller's clock decides, not the library's
     options: Options = {"verify_iat": False, "verify_exp": False, "verify_nbf": False, "verify_aud": False}

@@ -14,12 +14,12 @@ ERAS = 31
 RLP_EMPTY_LIST = b"\xc0"
 
 
-def era_after(rewinds: int) -> int:
+def era_for_rewind_count(rewinds: int) -> int:
     """The era of a chain that went back so many times."""
     return 1 + (rewinds - 1) % ERAS if rewinds else 0
 
 
-def era_of(payload_id: bytes) -> int:
+def payload_era(payload_id: bytes) -> int:
     """The era in which a build began; 0 for the ids of other people's clients."""
     return payload_id[0] >> ERA_SHIFT
 

@@ -61,7 +61,7 @@ from flashblocks.replicated_state.commands import (
     RejectionReason,
     UnknownOutcome,
 )
-from flashblocks.wire.frames import CommittedFrame, LeadershipFrame, RefusedFrame
+from flashblocks.wire.frames import CommittedFrame, LeadershipFrame, RejectedFrame
 from tests.conductor.chain_builder import NODE, ChainBuilder
 
 OTHER = "sequencer-1"
@@ -219,7 +219,7 @@ def test_only_leader_accepts_submissions_and_publishes_only_commits() -> None:
     harness.chain.add_flashblocks(1)
     frame = open_block_frames(harness.chain.state_machine.state)[0]
     assert harness.dispatch(FlashblockSubmittedEvent(frame)) == [
-        SendToRollupBoostAction(RefusedFrame(2, 0, frame.payload_id, "not_leader"))
+        SendToRollupBoostAction(RejectedFrame(2, 0, frame.payload_id, "not_leader"))
     ]
     harness.become_leader()
     harness.dispatch(FlashblockSubmittedEvent(frame))
@@ -231,7 +231,7 @@ def test_only_leader_accepts_submissions_and_publishes_only_commits() -> None:
         SendToRollupBoostAction(CommittedFrame(repeated))
     ]
     assert harness.dispatch(ProposalResultEvent(proposal, UnknownOutcome("timeout"))) == []
-    rejection = SendToRollupBoostAction(RefusedFrame(2, 0, frame.payload_id, "index_gap"))
+    rejection = SendToRollupBoostAction(RejectedFrame(2, 0, frame.payload_id, "index_gap"))
     assert harness.dispatch(ProposalResultEvent(proposal, Rejected(RejectionReason.INDEX_GAP))) == [rejection]
 
 

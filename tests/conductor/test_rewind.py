@@ -15,7 +15,7 @@ from flashblocks.conductor.events import (
 )
 from flashblocks.conductor.publishing import open_block_frames
 from flashblocks.replicated_state.commands import Accepted, ChainRewound, Rewind
-from flashblocks.wire.frames import LeadershipFrame, RefusedFrame
+from flashblocks.wire.frames import LeadershipFrame, RejectedFrame
 from tests.conductor.chain_builder import NODE
 from tests.conductor.test_core import CoreHarness
 
@@ -49,7 +49,7 @@ def test_leader_announces_rewind_and_rejects_submissions_until_op_node_rewinds()
     assert (harness.core.epoch, harness.core.sealing_epoch) == (rewind_frame.epoch, None)
     request = harness.last_action(QueryOpNodeAction)
     assert harness.dispatch(FlashblockSubmittedEvent(frame)) == [
-        SendToRollupBoostAction(RefusedFrame(5, 0, frame.payload_id, "rewinding"))
+        SendToRollupBoostAction(RejectedFrame(5, 0, frame.payload_id, "rewinding"))
     ]
     harness.report_op_node_status(request, before, active=True)
     op_node_rewind = harness.last_action(RewindOpNodeAction)

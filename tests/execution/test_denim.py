@@ -15,7 +15,7 @@ from flashblocks.execution.primitives.header import Header
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.execution.primitives.transaction import encode_deposit
 from flashblocks.execution.rpc.calls import call
-from flashblocks.wire.base_time import PREDEPLOY, SET_PART_SELECTOR, encode_base_time
+from flashblocks.wire.base_time import BASE_TIME_PREDEPLOY, SET_MILLIS_PART_SELECTOR, encode_base_time
 
 # The second and third such block of Base mainnet, 53556128 and 53556129, as a third party read them from the chain.
 SECOND_HEADER = (
@@ -103,7 +103,9 @@ class DenimChain:
         return sealed
 
     def contract_time_ms(self):
-        result = call(self.chain.spec, self.chain.head, self.chain.state, to=PREDEPLOY, data=bytes.fromhex("5745a677"))
+        result = call(
+            self.chain.spec, self.chain.head, self.chain.state, to=BASE_TIME_PREDEPLOY, data=bytes.fromhex("5745a677")
+        )
         return int.from_bytes(result.output, "big")
 
 
@@ -123,12 +125,12 @@ def test_five_blocks_share_a_second(denim):
 
 def test_activates_on_running_chain(chain):
     denim = DenimChain(chain, denim_time=chain.head.timestamp + 3)
-    assert not denim.chain.state.storage(PREDEPLOY, IMPLEMENTATION_SLOT)
+    assert not denim.chain.state.storage(BASE_TIME_PREDEPLOY, IMPLEMENTATION_SLOT)
     denim.add_block(2000, second=b"")
     with pytest.raises(InvalidTransaction, match="due at"):
         denim.open_block(denim.time_ms + 2200)  # the first one begins with a full second
     first = denim.add_block(2000)
-    assert denim.chain.state.storage(PREDEPLOY, IMPLEMENTATION_SLOT) == int.from_bytes(IMPLEMENTATION, "big")
+    assert denim.chain.state.storage(BASE_TIME_PREDEPLOY, IMPLEMENTATION_SLOT) == int.from_bytes(IMPLEMENTATION, "big")
     assert first.receipts[1].status == 1
     assert denim.add_block().header.timestamp == first.header.timestamp
     assert denim.contract_time_ms() == denim.time_ms
@@ -175,7 +177,13 @@ INVALID_TIME_DEPOSITS = {
     "padding": with_byte_changed(100, 1),
     "no slot": lambda number: encode_base_time(number, 300),
     "no deposit": lambda number: sign_transaction(
-        b"\1" * 32, chain_id=901, nonce=0, to=PREDEPLOY, value=0, max_fee_per_gas=1, max_priority_fee_per_gas=1
+        b"\1" * 32,
+        chain_id=901,
+        nonce=0,
+        to=BASE_TIME_PREDEPLOY,
+        value=0,
+        max_fee_per_gas=1,
+        max_priority_fee_per_gas=1,
     ),
 }
 
@@ -194,9 +202,9 @@ def test_block_without_base_time_deposit_is_invalid(denim):
 
 
 def setter_deposit(sender):
-    data = SET_PART_SELECTOR + (600).to_bytes(32, "big")
+    data = SET_MILLIS_PART_SELECTOR + (600).to_bytes(32, "big")
     return encode_deposit(
-        source_hash=bytes(32), sender=sender, to=PREDEPLOY, mint=0, value=0, gas_limit=100_000, data=data
+        source_hash=bytes(32), sender=sender, to=BASE_TIME_PREDEPLOY, mint=0, value=0, gas_limit=100_000, data=data
     )
 
 
@@ -216,7 +224,7 @@ def test_a_users_call_of_the_setter_is_valid_and_reverts(denim):
 
 def test_activation_requires_base_time_proxy(chain):
     genesis = default_genesis(timestamp=chain.head.timestamp, jovian_time=0, karst_time=0)
-    del genesis["alloc"]["0x" + PREDEPLOY.hex()]
+    del genesis["alloc"]["0x" + BASE_TIME_PREDEPLOY.hex()]
     with pytest.raises(ValueError, match="proxy of BaseTime"):
         with_upgrades(genesis, {"denim": chain.head.timestamp + 1})
     genesis["config"]["base"] = {"denim": chain.head.timestamp + 1}
@@ -228,7 +236,7 @@ def test_activation_requires_base_time_proxy(chain):
 
 def test_activation_rejects_proxy_with_wrong_admin(chain):
     genesis = default_genesis(timestamp=chain.head.timestamp, jovian_time=0, denim_time=chain.head.timestamp + 1)
-    account = genesis["alloc"]["0x" + PREDEPLOY.hex()]
+    account = genesis["alloc"]["0x" + BASE_TIME_PREDEPLOY.hex()]
     account["storage"] = {
         slot: value.replace(PROXY_ADMIN.hex(), "11" * 20) for slot, value in account["storage"].items()
     }

@@ -19,8 +19,8 @@ from flashblocks.raft.channel import Channel, ChannelError
 from flashblocks.wire.flashblock import body_digest
 from flashblocks.wire.frames import (
     APPLY_PATH,
+    FALLBACK_BUILD_PATH,
     PAYLOAD_PATH,
-    STAND_IN_PATH,
     SUBPROTOCOL,
     AnnounceGapFrame,
     CommittedFrame,
@@ -31,14 +31,14 @@ from flashblocks.wire.frames import (
     encode_frame,
 )
 from flashblocks.wire.jsonrpc import INTERNAL_ERROR
-from flashblocks.wire.jwt import bearer
-from flashblocks.wire.transactions import PATH, Handed, encode
+from flashblocks.wire.jwt import bearer_header
+from flashblocks.wire.transactions import PATH, ForwardedTransaction, encode
 from tests.fuzz import nonsense
 from tests.fuzz.whole_group import Parameters, RpcPort
 
 ANSWER_S_MAX = 30.0
 PAUSE_S = 0.05  # for an answer that need not come
-ROUTES = (APPLY_PATH, PAYLOAD_PATH, STAND_IN_PATH)
+ROUTES = (APPLY_PATH, PAYLOAD_PATH, FALLBACK_BUILD_PATH)
 OBEYED = frozenset(
     {  # what these ask for is done, and ends the chain that the others are tried on: they get what means nothing
         "conductor_overrideLeader",
@@ -73,7 +73,7 @@ class Attacker:
         """Status and body of the answer; 0 where the connection was closed instead."""
         try:
             async with self._session.post(
-                f"http://127.0.0.1:{port}{path}", data=BytesIO(body), headers=bearer(self._secret, time.time())
+                f"http://127.0.0.1:{port}{path}", data=BytesIO(body), headers=bearer_header(self._secret, time.time())
             ) as answer:
                 return answer.status, await answer.read()
         except aiohttp.ClientError:
@@ -84,7 +84,7 @@ class Attacker:
         """An open WebSocket of one who holds the token."""
         async with self._session.ws_connect(
             f"http://127.0.0.1:{port}{path}",
-            headers=bearer(self._secret, time.time()),
+            headers=bearer_header(self._secret, time.time()),
             protocols=protocols,
             timeout=aiohttp.ClientWSTimeout(ws_close=1.0),
             max_msg_size=0,
@@ -269,7 +269,7 @@ async def handing_over(attacker: Attacker, port: RpcPort, random: Random, count:
                         b"\x02" * 50_000,
                     )
                     handed = [
-                        Handed(
+                        ForwardedTransaction(
                             random.choice((0, 1, -1, 2**63)), random.choice(raws), random.choice((b"", b"\1" * 20)), "x"
                         )
                         for _ in range(random.choice((0, 1, 10, 10, 513)))

@@ -63,7 +63,7 @@ def test_denim_at_genesis_gives_200_ms_attributes() -> None:
         origin = select_origin(config, L1, head, GENESIS_TIME + 100.0)
         attributes = next_attributes(config, L1, head, origin)
         assert attributes.transactions[1] == encode_base_time(head.number + 1, config.next_time_ms(head) % 1000)
-        assert (attributes.whole, attributes.gas_limit, attributes.eip1559_params) == (
+        assert (attributes.is_single_flashblock, attributes.gas_limit, attributes.eip1559_params) == (
             True,
             config.system_config.gas_limit,
             config.system_config.eip1559_params,

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from flashblocks.actors.cluster.run_directory import run_root
-from flashblocks.wire.jwt import make_token, read_secret
+from flashblocks.wire.jwt import create_token, read_secret
 from tests.promises.survey import keys, known_methods, missing, released, servers
 from tests.system.running import flashblocks
 from tests.waiting import wait_until
@@ -99,7 +99,7 @@ def test_every_rpc_method_of_an_earlier_release_is_known(opened: Opened) -> None
     secret = read_secret(Path(opened.endpoints["jwt_secret"]).read_text())
 
     async def ask() -> dict[str, list[str]]:
-        urls, token = servers(opened.endpoints), make_token(secret, time.time())
+        urls, token = servers(opened.endpoints), create_token(secret, time.time())
         return {name: await known_methods(urls[name], names.split(), token) for name, names in released("rpc").items()}
 
     assert missing("rpc", asyncio.run(ask())) == {}

@@ -9,7 +9,7 @@ import pytest
 
 from flashblocks.wire.engine import PayloadAttributes
 from flashblocks.wire.flashblock import Flashblock, FlashblockBase, FlashblockDiff, FlashblockMetadata, encode_body
-from flashblocks.wire.frames import FlashblockFrame, frame_of
+from flashblocks.wire.frames import FlashblockFrame, build_frame
 from flashblocks.wire.payload_id import payload_id
 from tests.rollup_boost.core_harness import CoreHarness
 
@@ -68,7 +68,7 @@ def flashblock(
 
 
 def frame(sample: Flashblock, epoch: int = 0, parent: bytes = HEAD) -> FlashblockFrame:
-    return frame_of(sample, encode_body(sample), parent, epoch)
+    return build_frame(sample, encode_body(sample), parent, epoch)
 
 
 @pytest.fixture

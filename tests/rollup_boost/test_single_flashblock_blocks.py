@@ -53,9 +53,9 @@ def denim_harness(samples: SimpleNamespace) -> CoreHarness:
 
 def test_single_flashblock_is_returned_as_the_block(denim_harness: CoreHarness) -> None:
     denim_harness.receive(0)
-    assert [submission.frame.whole for submission in of_type(denim_harness.validate(0), SubmitFlashblockAction)] == [
-        True
-    ]
+    assert [
+        submission.frame.single_flashblock for submission in of_type(denim_harness.validate(0), SubmitFlashblockAction)
+    ] == [True]
     denim_harness.commit(0)
     responses = denim_harness.get_payload()
     assert of_type(responses, ReturnEnvelopeAction) == [ReturnEnvelopeAction(9, denim_harness.envelope(""), 1)]
@@ -114,7 +114,7 @@ def test_follower_applies_burst_of_blocks_in_order(samples: SimpleNamespace) -> 
 
 def test_rejects_frame_whose_single_flashblock_flag_differs_from_body(denim_harness: CoreHarness) -> None:
     sample = denim_harness.samples.flashblock(0)
-    frame = msgspec.structs.replace(denim_harness.samples.frame(sample), whole=False)
+    frame = msgspec.structs.replace(denim_harness.samples.frame(sample), single_flashblock=False)
     assert counted_reasons(denim_harness.dispatch(FlashblockReceivedEvent(frame, sample))) == [
         ("extend_payload_errors", "frame_mismatch")
     ]

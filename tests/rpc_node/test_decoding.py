@@ -8,7 +8,8 @@ import pytest
 
 from flashblocks.rpc_node.actions import FlashblockEvent
 from flashblocks.rpc_node.decoding import event_from_foreign, event_from_frame, payload_id_matches_attributes
-from flashblocks.wire.assembly import attributes_of
+from flashblocks.wire.assembly import attributes_from_flashblock
+from flashblocks.wire.external_stream import ExternalStreamDecoder
 from flashblocks.wire.flashblock import (
     Flashblock,
     FlashblockBase,
@@ -18,8 +19,7 @@ from flashblocks.wire.flashblock import (
     encode_body,
 )
 from flashblocks.wire.flashblock_json import encode_json
-from flashblocks.wire.foreign import ForeignStream
-from flashblocks.wire.frames import frame_of
+from flashblocks.wire.frames import build_frame
 from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.keccak import keccak256
 from flashblocks.wire.payload_id import payload_id
@@ -34,7 +34,7 @@ def flashblock(index: int, *, no_tx_pool: bool = False, zero_params: bool = Fals
     transactions = (b"\x7e\x01",) if index == 0 else (b"\x02\x01", b"\x02\x02")
     diff = FlashblockDiff(bytes(32), bytes(32), bytes(256), 1, b"\x77" * 32, transactions, bytes(32))
     first = Flashblock(bytes(8), 0, BASE, msgspec.structs.replace(diff, transactions=(b"\x7e\x01",)), _metadata())
-    attributes = msgspec.structs.replace(attributes_of(first), no_tx_pool=no_tx_pool)
+    attributes = msgspec.structs.replace(attributes_from_flashblock(first), no_tx_pool=no_tx_pool)
     if zero_params:
         attributes = msgspec.structs.replace(attributes, eip1559_params=bytes(8))
     return Flashblock(payload_id(PARENT, attributes), index, BASE if index == 0 else None, diff, _metadata())
@@ -46,7 +46,7 @@ def _metadata() -> FlashblockMetadata:
 
 def test_consistent_frame_becomes_an_event() -> None:
     built = flashblock(1)
-    frame = frame_of(built, encode_body(built), PARENT, epoch=3, traceparent="00-1-2-01")
+    frame = build_frame(built, encode_body(built), PARENT, epoch=3, traceparent="00-1-2-01")
     arrival = event_from_frame(frame)
     assert (arrival.epoch, arrival.number, arrival.index, arrival.parent_hash) == (3, 7, 1, PARENT)
     assert arrival.transactions == (keccak256(b"\x02\x01"), keccak256(b"\x02\x02"))
@@ -60,7 +60,7 @@ def test_consistent_frame_becomes_an_event() -> None:
 )
 def test_rejects_frame_that_contradicts_its_body(lie: dict[str, object]) -> None:
     built = flashblock(0)
-    frame = frame_of(built, encode_body(built), PARENT)
+    frame = build_frame(built, encode_body(built), PARENT)
     assert event_from_frame(frame).index == 0
     with pytest.raises(WireError, match="frame: "):
         event_from_frame(msgspec.structs.replace(frame, **lie))
@@ -78,12 +78,12 @@ def test_payload_id_matches_attributes(no_tx_pool: bool, zero_params: bool, vers
 def test_rejects_payload_id_of_other_attributes() -> None:
     built = msgspec.structs.replace(flashblock(0), payload_id=b"\x04" + b"\x99" * 7)
     with pytest.raises(WireError, match="payload id is not that of the attributes"):
-        event_from_frame(frame_of(built, encode_body(built), PARENT))
+        event_from_frame(build_frame(built, encode_body(built), PARENT))
 
 
 @pytest.mark.parametrize("pack", [bytes.decode, brotli.compress])
 def test_foreign_json_needs_index_0_first(pack: Callable[[bytes], str | bytes]) -> None:
-    stream = ForeignStream()
+    stream = ExternalStreamDecoder()
 
     def arrived(index: int) -> FlashblockEvent:
         return event_from_foreign(stream.read(pack(encode_json(flashblock(index)))))

@@ -9,7 +9,7 @@ from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.evm.assembler import assemble
 from flashblocks.rpc_node.simulate import parse_simulation, simulate
-from flashblocks.wire.base_time import PREDEPLOY
+from flashblocks.wire.base_time import BASE_TIME_PREDEPLOY
 from flashblocks.wire.hexadecimal import WireError, data, to_bytes
 from flashblocks.wire.jsonrpc import RpcError
 
@@ -79,7 +79,7 @@ def test_skipped_numbers_become_empty_blocks() -> None:
 
 def test_denim_blocks_are_200_ms_apart() -> None:
     spec, genesis, state = load_genesis(default_genesis(jovian_time=0, karst_time=0, denim_time=0))
-    timestamp_call = call(ALICE, PREDEPLOY, calldata=bytes.fromhex("5745a677"))  # timestampMs()
+    timestamp_call = call(ALICE, BASE_TIME_PREDEPLOY, calldata=bytes.fromhex("5745a677"))  # timestampMs()
     begins_ms = 1000 * genesis.header.timestamp
     later = {"blockOverrides": {"time": hex(genesis.header.timestamp + 1)}, "calls": [timestamp_call]}
     request = parse_simulation({"blockStateCalls": [{"calls": [timestamp_call]}] * 6 + [later] * 2})

@@ -3,6 +3,7 @@ import msgspec
 from flashblocks.websocket_proxy.conversion import event_from_foreign, event_from_frame
 from flashblocks.websocket_proxy.ordering import AnnounceGapAction, DeliverAction, StreamMerger
 from flashblocks.wire.dialects import as_subblock
+from flashblocks.wire.external_stream import ExternalStreamDecoder
 from flashblocks.wire.flashblock import (
     Flashblock,
     FlashblockBase,
@@ -12,8 +13,7 @@ from flashblocks.wire.flashblock import (
     encode_body,
 )
 from flashblocks.wire.flashblock_json import encode_json
-from flashblocks.wire.foreign import ForeignStream
-from flashblocks.wire.frames import frame_of
+from flashblocks.wire.frames import build_frame
 from flashblocks.wire.keccak import keccak256
 
 root, parent, address = b"\x05" * 32, b"\x06" * 32, b"\x01" * 20
@@ -28,7 +28,7 @@ def flashblock(index, *, payload_id=b"\x04" * 8, state_root=root):
 
 
 def arrival(built):
-    return event_from_foreign(3, ForeignStream().read(encode_json(built)))
+    return event_from_foreign(3, ExternalStreamDecoder().read(encode_json(built)))
 
 
 def test_a_foreign_flashblock_has_no_epoch_and_perhaps_no_parent():
@@ -44,15 +44,15 @@ def test_block_hash_is_ignored_without_state_root():
 
 def test_an_uncommitted_frame_has_no_epoch_to_compare():
     own = flashblock(0)
-    assert event_from_frame(0, frame_of(own, encode_body(own), parent, epoch=0)).epoch is None
-    assert event_from_frame(0, frame_of(own, encode_body(own), parent, epoch=4), replay=True).epoch == 4
+    assert event_from_frame(0, build_frame(own, encode_body(own), parent, epoch=0)).epoch is None
+    assert event_from_frame(0, build_frame(own, encode_body(own), parent, epoch=4), replay=True).epoch == 4
 
 
 def test_detects_duplicates_and_equivocations_across_dialects():
     own, text = flashblock(0), encode_json(flashblock(0))
     merger = StreamMerger()
-    frame = event_from_frame(0, frame_of(own, encode_body(own), parent, epoch=1))
-    same = [event_from_foreign(1, ForeignStream().read(each)) for each in (text, as_subblock(text))]
+    frame = event_from_frame(0, build_frame(own, encode_body(own), parent, epoch=1))
+    same = [event_from_foreign(1, ExternalStreamDecoder().read(each)) for each in (text, as_subblock(text))]
     for arrivals in ([frame, *same], [*reversed(same), frame]):
         merger = StreamMerger()
         assert [len(merger.on_flashblock(each, 0.0)) for each in arrivals] == [1, 0, 0]
@@ -67,7 +67,7 @@ def test_predecessor_field_reveals_missing_block_tail():
     def subblock(number, index, previous):
         base = FlashblockBase(root, parent, address, root, number, 1, 14, b"", 7) if index == 0 else None
         built = Flashblock(number.to_bytes(8, "big"), index, base, flashblock(1).diff, FlashblockMetadata(number))
-        return event_from_foreign(0, ForeignStream().read(as_subblock(encode_json(built, previous=previous))))
+        return event_from_foreign(0, ExternalStreamDecoder().read(as_subblock(encode_json(built, previous=previous))))
 
     merger = StreamMerger()
     merger.on_upstream_up(0, False)

@@ -1,7 +1,13 @@
 import pytest
 
 from flashblocks.execution.primitives.transaction import decode_transaction
-from flashblocks.wire.base_time import Schedule, encode_base_time, is_one_of_many, part_ms_of, time_ms_of
+from flashblocks.wire.base_time import (
+    BlockSchedule,
+    block_timestamp_ms,
+    encode_base_time,
+    is_muted_empty_block,
+    read_millis_part,
+)
 from flashblocks.wire.keccak import keccak256
 
 # A recorded proof fixture of base/base, chain 999999999: block, part, source hash, transaction hash.
@@ -25,56 +31,56 @@ BLOCK_3 = (
     "0000000000"
     "0000c8"
 )
-BASE_MAINNET = Schedule(genesis_time=1_686_789_347, block_time_s=2, denim_time=1_793_901_600)
+BASE_MAINNET = BlockSchedule(genesis_time=1_686_789_347, block_time_s=2, denim_time=1_793_901_600)
 
 
 @pytest.mark.parametrize(("number", "part_ms", "source", "tx_hash"), OFFICIAL)
-def test_the_deposit_is_that_of_the_official_vectors(number, part_ms, source, tx_hash):
+def test_deposit_matches_official_vectors(number, part_ms, source, tx_hash):
     raw = encode_base_time(number, part_ms)
     assert keccak256(raw).hex() == tx_hash
     assert decode_transaction(raw).is_deposit
     assert raw[4:36].hex() == source
 
 
-def test_the_whole_deposit_of_block_3():
+def test_block_3_deposit_matches_golden_bytes():
     assert encode_base_time(3, 200).hex() == BLOCK_3
 
 
-def test_the_deposit_of_base_mainnets_second_block_of_this_kind():
+def test_deposit_matches_second_denim_block_of_base_mainnet():
     assert keccak256(encode_base_time(53_556_128, 200)).hex() == (
         "307d72aaea9895b2516bea6bff3a96dfe1e579e38670dd4ccf55a25ba6fe158a"
     )
 
 
-def test_a_blocks_time_is_read_from_its_transactions():
+def test_block_time_is_read_from_transactions():
     first = b"\x7e" + bytes(100)
-    assert part_ms_of([first]) is None
-    assert part_ms_of([first, first]) is None
-    assert part_ms_of([first, encode_base_time(9, 0)]) == 0
-    assert time_ms_of(42, [first, encode_base_time(9, 200)]) == 42_200
-    assert time_ms_of(42, [first]) == 42_000
+    assert read_millis_part([first]) is None
+    assert read_millis_part([first, first]) is None
+    assert read_millis_part([first, encode_base_time(9, 0)]) == 0
+    assert block_timestamp_ms(42, [first, encode_base_time(9, 200)]) == 42_200
+    assert block_timestamp_ms(42, [first]) == 42_000
 
 
-def test_of_blocks_with_nothing_of_users_one_in_two_seconds_is_told():
+def test_one_empty_block_per_two_seconds_is_not_muted():
     first, of_a_user = b"\x7e" + bytes(100), b"\x02" + bytes(100)
     empty = [first, encode_base_time(9, 200)]
-    assert [number for number in range(25) if not is_one_of_many(number, empty)] == [0, 10, 20]
-    assert not is_one_of_many(9, [*empty, of_a_user])
-    assert not is_one_of_many(9, [first])
+    assert [number for number in range(25) if not is_muted_empty_block(number, empty)] == [0, 10, 20]
+    assert not is_muted_empty_block(9, [*empty, of_a_user])
+    assert not is_muted_empty_block(9, [first])
 
 
 @pytest.mark.parametrize("genesis_number", [0, 100])
-def test_the_first_block_lies_one_old_block_time_after_its_parent(genesis_number):
-    schedule = Schedule(genesis_time=10, block_time_s=2, denim_time=15, genesis_number=genesis_number)
-    assert schedule.first_number == genesis_number + 3
+def test_first_denim_block_follows_parent_by_old_block_time(genesis_number):
+    schedule = BlockSchedule(genesis_time=10, block_time_s=2, denim_time=15, genesis_number=genesis_number)
+    assert schedule.first_denim_number == genesis_number + 3
     times_ms = [schedule.time_ms(genesis_number + number) for number in range(13)]
     assert times_ms[:5] == [10_000, 12_000, 14_000, 16_000, 16_200]
     in_second = {s: [n for n, time_ms in enumerate(times_ms) if time_ms // 1000 == s] for s in range(12, 18)}
     assert in_second == {12: [1], 13: [], 14: [2], 15: [], 16: [3, 4, 5, 6, 7], 17: [8, 9, 10, 11, 12]}
 
 
-def test_base_mainnets_schedule():
-    assert BASE_MAINNET.first_number == 53_556_127
+def test_schedule_matches_base_mainnet():
+    assert BASE_MAINNET.first_denim_number == 53_556_127
     due_ms = {
         53_556_126: 1_793_901_599_000,
         53_556_127: 1_793_901_601_000,
@@ -87,19 +93,19 @@ def test_base_mainnets_schedule():
     assert {number: BASE_MAINNET.time_ms(number) for number in due_ms} == due_ms
 
 
-def test_base_sepolias_schedule():
-    sepolia = Schedule(genesis_time=1_695_768_288, block_time_s=2, denim_time=1_792_605_600)
+def test_schedule_matches_base_sepolia():
+    sepolia = BlockSchedule(genesis_time=1_695_768_288, block_time_s=2, denim_time=1_792_605_600)
     assert sepolia.time_ms(56_060_011) == 0x1A1BAB64998
 
 
-def test_a_chain_that_begins_so_has_200_ms_from_its_first_block_on():
+def test_denim_at_genesis_gives_200_ms_blocks_from_the_start():
     for denim_time in (0, 7, 10):
-        schedule = Schedule(genesis_time=10, block_time_s=2, denim_time=denim_time)
-        assert schedule.first_number == 0
+        schedule = BlockSchedule(genesis_time=10, block_time_s=2, denim_time=denim_time)
+        assert schedule.first_denim_number == 0
         assert [schedule.time_ms(number) for number in (0, 1, 5)] == [10_000, 10_200, 11_000]
 
 
-def test_a_chain_of_whole_seconds_stays_one():
-    schedule = Schedule(genesis_time=10, block_time_s=2, denim_time=None)
-    assert schedule.first_number is None
+def test_chain_without_denim_keeps_its_block_time():
+    schedule = BlockSchedule(genesis_time=10, block_time_s=2, denim_time=None)
+    assert schedule.first_denim_number is None
     assert schedule.time_ms(1_000_000) == 2_000_010_000

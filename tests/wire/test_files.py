@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from flashblocks.wire import files
-from flashblocks.wire.files import FileError, json_of, number_of, read_json, seconds_of, text_of
+from flashblocks.wire.files import FileError, decode_text, parse_json, parse_uint, parse_unix_seconds, read_json
 
 if sys.version_info >= (3, 14):
     from compression import zstd
@@ -18,7 +18,7 @@ else:
     from backports import zstd
 
 VALUE = {"a": [1, 10**22, 1.5, -3], "text": 'http://x,] \\" // é'}
-SAVED: dict[str, Callable[[str], bytes]] = {
+ENCODERS: dict[str, Callable[[str], bytes]] = {
     "clean": str.encode,
     "byte order mark": lambda text: text.encode("utf-8-sig"),
     "CRLF": lambda text: text.replace("\n", "\r\n").encode(),
@@ -31,14 +31,14 @@ SAVED: dict[str, Callable[[str], bytes]] = {
 }
 
 
-def clean(value: Any) -> str:
+def to_plain_json(value: Any) -> str:
     return json.dumps(value, indent=1, ensure_ascii=False)
 
 
-@pytest.mark.parametrize("saved", SAVED)
-def test_how_it_was_saved_changes_nothing(saved: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("saved", ENCODERS)
+def test_file_encoding_does_not_change_the_value(saved: str, tmp_path: Path) -> None:
     path = tmp_path / "file.json"
-    path.write_bytes(SAVED[saved](clean(VALUE)))
+    path.write_bytes(ENCODERS[saved](to_plain_json(VALUE)))
     assert read_json(path) == VALUE
     assert all(isinstance(number, int) for number in (read_json(path)["a"][1], read_json(path)["a"][3]))
 
@@ -57,33 +57,33 @@ def test_how_it_was_saved_changes_nothing(saved: str, tmp_path: Path) -> None:
         (b"9" * 5000, "f: no JSON: Exceeds the limit"),
     ],
 )
-def test_what_is_no_json_is_named_with_its_place(content: bytes, text: str) -> None:
-    with pytest.raises(FileError) as refused:
-        json_of(content, "f")
-    assert str(refused.value).startswith(text)
-    assert "\n" not in str(refused.value)
+def test_invalid_json_error_names_the_location(content: bytes, text: str) -> None:
+    with pytest.raises(FileError) as rejected:
+        parse_json(content, "f")
+    assert str(rejected.value).startswith(text)
+    assert "\n" not in str(rejected.value)
 
 
-def test_what_unpacks_without_end_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rejects_oversized_decompressed_content(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(files, "CONTENT_BYTES_MAX", 1 << 20)
     with pytest.raises(FileError, match="more than 1 MiB when unpacked"):
-        text_of(gzip.compress(bytes((1 << 20) + 1)), "f")
+        decode_text(gzip.compress(bytes((1 << 20) + 1)), "f")
 
 
 @pytest.mark.parametrize(
     ("value", "number"), [(901, 901), ("901", 901), ("0x385", 901), (" 0X385\n", 901), (10**30, 10**30), (901.0, 901)]
 )
-def test_a_number_may_be_written_in_every_usual_way(value: object, number: int) -> None:
-    assert number_of(value, "chainId") == number
+def test_parses_hex_decimal_and_plain_numbers(value: object, number: int) -> None:
+    assert parse_uint(value, "chainId") == number
 
 
-def test_milliseconds_are_no_seconds() -> None:
-    assert seconds_of("1768323747", "l2_time") == 1_768_323_747
+def test_rejects_milliseconds_as_seconds() -> None:
+    assert parse_unix_seconds("1768323747", "l2_time") == 1_768_323_747
     with pytest.raises(ValueError, match="l2_time: seconds are needed, 1768323747000 looks like milliseconds"):
-        seconds_of(1_768_323_747_000, "l2_time")
+        parse_unix_seconds(1_768_323_747_000, "l2_time")
 
 
 @pytest.mark.parametrize("value", [-1, True, 1.5, "soon", "", "0x", "1_000", "١", None, [1], 1 << 256, "9" * 5000])
-def test_another_value_is_refused_by_its_place(value: object) -> None:
+def test_invalid_number_error_names_the_field(value: object) -> None:
     with pytest.raises(ValueError, match=r"^config\.chainId: "):
-        number_of(value, "config.chainId")
+        parse_uint(value, "config.chainId")

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flashblocks.wire.assembly import assemble, attributes_of
+from flashblocks.wire.assembly import assemble, attributes_from_flashblock
 from flashblocks.wire.engine import Envelope, envelope_from_bytes, envelope_to_bytes
 from flashblocks.wire.flashblock import (
     Flashblock,
@@ -27,7 +27,7 @@ from flashblocks.wire.frames import (
     FlashblockFrame,
     HealthFrame,
     LeadershipFrame,
-    RefusedFrame,
+    RejectedFrame,
     SealedFrame,
     decode_frame,
     encode_frame,
@@ -36,22 +36,22 @@ from flashblocks.wire.hexadecimal import WireError
 
 hashes = st.binary(min_size=32, max_size=32)
 addresses = st.binary(min_size=20, max_size=20)
-wide = st.integers(0, 2**256 - 1)
-narrow = st.integers(0, 2**63 - 1)
+uint256s = st.integers(0, 2**256 - 1)
+uint63s = st.integers(0, 2**63 - 1)
 logs = st.builds(FlashblockLog, addresses, st.lists(hashes, max_size=4).map(tuple), st.binary(max_size=40))
-optional = st.none() | narrow
+optional = st.none() | uint63s
 receipts = st.builds(
-    FlashblockReceipt, narrow, narrow, narrow, st.lists(logs, max_size=2).map(tuple), optional, optional
+    FlashblockReceipt, uint63s, uint63s, uint63s, st.lists(logs, max_size=2).map(tuple), optional, optional
 )
 bases = st.builds(
-    FlashblockBase, hashes, hashes, addresses, hashes, st.just(7), narrow, narrow, st.binary(max_size=32), wide
+    FlashblockBase, hashes, hashes, addresses, hashes, st.just(7), uint63s, uint63s, st.binary(max_size=32), uint256s
 )
 diffs = st.builds(
     FlashblockDiff,
     hashes,
     hashes,
     st.binary(min_size=256, max_size=256),
-    narrow,
+    uint63s,
     hashes,
     st.lists(st.binary(max_size=60), max_size=3).map(tuple),
     hashes,
@@ -60,7 +60,7 @@ diffs = st.builds(
 metadatas = st.builds(
     FlashblockMetadata,
     st.just(7),
-    st.dictionaries(addresses, wide, max_size=3),
+    st.dictionaries(addresses, uint256s, max_size=3),
     st.dictionaries(hashes, receipts, max_size=3),
 )
 identifiers = st.binary(min_size=8, max_size=8)
@@ -69,13 +69,13 @@ flashblocks = st.builds(Flashblock, identifiers, st.just(0), bases, diffs, metad
 )
 
 
-def test_the_golden_bytes_survive_both_ways(first_text, third_text):
+def test_golden_json_round_trips(first_text, third_text):
     for text in (first_text, third_text):
         assert encode_json(decode_json(text)) == text
 
 
 @given(flashblocks)
-def test_any_flashblock_survives_body_and_text(flashblock):
+def test_any_flashblock_round_trips_as_body_and_json(flashblock):
     assert decode_body(encode_body(flashblock)) == flashblock
     assert decode_json(encode_json(flashblock)) == flashblock
 
@@ -87,7 +87,7 @@ def test_a_body_is_plain_messagepack(flashblock):
 
 
 @given(flashblocks, st.data())
-def test_a_damaged_body_is_refused_or_another_flashblock_never_a_crash(flashblock, draw):
+def test_corrupt_body_decodes_or_raises_wire_error(flashblock, draw):
     body = bytearray(encode_body(flashblock))
     position = draw.draw(st.integers(0, len(body) - 1))
     body[position] ^= draw.draw(st.integers(1, 255))
@@ -97,7 +97,7 @@ def test_a_damaged_body_is_refused_or_another_flashblock_never_a_crash(flashbloc
         pass
 
 
-def test_older_receipts_and_metadata_are_read(third_text):
+def test_decodes_legacy_receipts_and_metadata(third_text):
     obj = orjson.loads(third_text)
     receipts = obj["metadata"]["receipts"]
     tx_hash, receipt = next(iter(receipts.items()))
@@ -128,7 +128,7 @@ def test_older_receipts_and_metadata_are_read(third_text):
         (("metadata", "receipts"), {"0x11": {}}),
     ],
 )
-def test_every_deviation_is_refused(first_text, path, value):
+def test_rejects_malformed_json_fields(first_text, path, value):
     obj = orjson.loads(first_text)
     target = obj
     for name in path[:-1]:
@@ -147,19 +147,19 @@ FRAME = FlashblockFrame(3, 100, 0, b"\1" * 8, b"\2" * 32, b"\3" * 32, body_diges
         FRAME,
         CommittedFrame(FRAME),
         CommittedFrame(msgspec.structs.replace(FRAME, previous=(98, 10))),
-        RefusedFrame(100, 4, b"\1" * 8, "stale_epoch"),
+        RejectedFrame(100, 4, b"\1" * 8, "stale_epoch"),
         SealedFrame(100, b"\3" * 32),
         LeadershipFrame(3, True),
         HealthFrame(206, "builder down"),
-        HealthFrame(200, "", silent=True),
+        HealthFrame(200, "", stream_idle=True),
         AnnounceGapFrame(100, 3, 5),
     ],
 )
-def test_frames_survive_the_wire(frame):
+def test_frames_round_trip(frame):
     assert decode_frame(encode_frame(frame)) == frame
 
 
-def test_what_is_seldom_told_leaves_the_other_frames_as_they_were():
+def test_unset_optional_fields_are_not_encoded():
     assert encode_frame(HealthFrame(200, "")) == msgpack.packb(["health", 200, ""])
     assert len(msgpack.unpackb(encode_frame(FRAME))) == 10
 
@@ -167,17 +167,17 @@ def test_what_is_seldom_told_leaves_the_other_frames_as_they_were():
 @pytest.mark.parametrize(
     "raw", [b"", b"\xff", msgpack.packb(["no such kind", 1]), msgpack.packb(["sealed", 1]), msgpack.packb("health")]
 )
-def test_garbage_frames_are_refused(raw):
+def test_rejects_malformed_frames(raw):
     with pytest.raises(WireError):
         decode_frame(raw)
 
 
-def test_a_frame_whose_digest_is_not_its_bodys_is_refused():
+def test_rejects_frame_with_wrong_digest():
     with pytest.raises(WireError, match="digest"):
         decode_frame(encode_frame(msgspec.structs.replace(FRAME, body=b"another")))
 
 
-def test_a_block_is_its_base_its_last_roots_and_all_its_transactions(first_text, third_text):
+def test_assemble_uses_base_last_roots_and_all_transactions(first_text, third_text):
     first = decode_json(first_text)
     second = msgspec.structs.replace(decode_json(third_text), index=1)
     envelope = assemble([first, second])
@@ -189,7 +189,7 @@ def test_a_block_is_its_base_its_last_roots_and_all_its_transactions(first_text,
     assert envelope_from_bytes(envelope_to_bytes(envelope)) == envelope
 
 
-def test_a_gap_or_a_mixture_assembles_to_nothing(first_text, third_text):
+def test_assemble_rejects_gaps_and_mixed_payloads(first_text, third_text):
     first, third = decode_json(first_text), decode_json(third_text)
     other = msgspec.structs.replace(third, index=1, payload_id=b"\0" * 8)
     for sequence in ([], [third], [first, third], [first, other], [first, first]):
@@ -204,17 +204,17 @@ def test_a_gap_or_a_mixture_assembles_to_nothing(first_text, third_text):
         ("01000000fa0000000600000000000003e8", "000000fa00000006", 1000),
     ],
 )
-def test_the_attributes_of_an_open_block_come_out_of_its_first_flashblock(first_text, extra, params, minimum):
+def test_attributes_are_recovered_from_first_flashblock(first_text, extra, params, minimum):
     first = decode_json(first_text)
     base = msgspec.structs.replace(first.base, extra_data=bytes.fromhex(extra))
-    attributes = attributes_of(msgspec.structs.replace(first, base=base))
+    attributes = attributes_from_flashblock(msgspec.structs.replace(first, base=base))
     assert attributes.eip1559_params == bytes.fromhex(params)
     assert attributes.min_base_fee == minimum
     assert attributes.transactions == first.diff.transactions
     assert (attributes.timestamp, attributes.gas_limit) == (base.timestamp, base.gas_limit)
 
 
-def test_attributes_of_a_later_flashblock_or_strange_extra_data_are_refused(first_text, third_text):
+def test_attribute_recovery_rejects_later_index_and_unknown_extra_data(first_text, third_text):
     for text in (first_text, third_text):
         with pytest.raises(WireError):
-            attributes_of(decode_json(text))
+            attributes_from_flashblock(decode_json(text))

@@ -4,7 +4,7 @@ import signal
 
 import pytest
 
-from flashblocks.wire.files import FileError, json_of
+from flashblocks.wire.files import FileError, parse_json
 
 CPU_TIME_S_MAX = 2
 
@@ -37,4 +37,4 @@ def cpu_time_limit():
     ],
 )
 def test_comments_are_ignored(text, cpu_time_limit):
-    assert json_of(text.encode(), "file") == {"a": 1, "b": 2}
+    assert parse_json(text.encode(), "file") == {"a": 1, "b": 2}

@@ -27,15 +27,15 @@ def attributes(**changes):
     return PayloadAttributes(**{**fields, **changes})
 
 
-def test_the_id_of_op_geth_before_jovian():
+def test_id_matches_op_geth_before_jovian():
     assert payload_id(PARENT, attributes(), version=3).hex() == "03d2dae446d2a86a"
 
 
-def test_the_id_of_op_geth_in_jovian():
+def test_id_matches_op_geth_in_jovian():
     assert payload_id(PARENT, attributes(min_base_fee=100), version=4).hex() == "046c65ffc4d659ec"
 
 
-def test_every_field_names_another_build():
+def test_every_attribute_changes_the_id():
     changes = [
         {"timestamp": 1},
         {"prev_randao": b"\1" * 32},

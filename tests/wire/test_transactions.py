@@ -6,28 +6,31 @@ import pytest
 from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.transactions import (
     MESSAGE_TRANSACTIONS_MAX,
-    Handed,
-    Outcome,
-    decode_handed,
-    decode_outcomes,
+    ForwardedTransaction,
+    ForwardResult,
+    decode_forwarded,
+    decode_results,
     encode,
 )
 
 
-def test_what_is_handed_over_comes_out_as_it_went_in() -> None:
-    handed = (Handed(7, b"\x02raw", b"\x11" * 20, "10.0.0.1", True), Handed(8, b"\x02other"))
-    assert decode_handed(encode(handed)) == handed
+def test_forwarded_transactions_round_trip() -> None:
+    forwarded = (
+        ForwardedTransaction(7, b"\x02raw", b"\x11" * 20, "10.0.0.1", True),
+        ForwardedTransaction(8, b"\x02other"),
+    )
+    assert decode_forwarded(encode(forwarded)) == forwarded
 
 
-def test_the_bytes_on_the_wire() -> None:
+def test_encoding_matches_golden_bytes() -> None:
     expected = "919507c4020102c400a0c2"
-    assert encode((Handed(7, b"\x01\x02"),)).hex() == expected
-    assert encode((Outcome(7), Outcome(8, -32000, "no"))).hex() == "92940700a0c4009408d18300a26e6fc400"
+    assert encode((ForwardedTransaction(7, b"\x01\x02"),)).hex() == expected
+    assert encode((ForwardResult(7), ForwardResult(8, -32000, "no"))).hex() == "92940700a0c4009408d18300a26e6fc400"
 
 
-def test_answers_come_out_as_they_went_in() -> None:
-    outcomes = (Outcome(1), Outcome(2, -32000, "nonce too low"))
-    assert decode_outcomes(encode(outcomes)) == outcomes
+def test_results_round_trip() -> None:
+    outcomes = (ForwardResult(1), ForwardResult(2, -32000, "nonce too low"))
+    assert decode_results(encode(outcomes)) == outcomes
 
 
 @pytest.mark.parametrize(
@@ -38,15 +41,15 @@ def test_answers_come_out_as_they_went_in() -> None:
         msgspec.msgpack.encode({"number": 1}),
         msgspec.msgpack.encode([[1]]),
         msgspec.msgpack.encode([[1, b"raw", b"short"]]),
-        encode([Handed(1, b"", b"", "x")]).replace(b"\xa1x", b"\xa1\xff"),  # no UTF-8
-        encode([Handed(n, b"") for n in range(MESSAGE_TRANSACTIONS_MAX + 1)]),
+        encode([ForwardedTransaction(1, b"", b"", "x")]).replace(b"\xa1x", b"\xa1\xff"),  # no UTF-8
+        encode([ForwardedTransaction(n, b"") for n in range(MESSAGE_TRANSACTIONS_MAX + 1)]),
     ],
 )
-def test_what_is_none_is_refused(message: bytes) -> None:
+def test_rejects_malformed_transaction_message(message: bytes) -> None:
     with pytest.raises(WireError, match="transactions"):
-        decode_handed(message)
+        decode_forwarded(message)
 
 
-def test_answers_that_are_none_are_refused() -> None:
+def test_rejects_malformed_result_message() -> None:
     with pytest.raises(WireError, match="outcomes"):
-        decode_outcomes(b"\x91\x01")
+        decode_results(b"\x91\x01")

@@ -20,13 +20,13 @@ from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.execution.state.block_state import BlockState
 from flashblocks.execution.state.world import WorldState
 from flashblocks.wire.base_time import (
+    BASE_TIME_PREDEPLOY,
     BLOCK_TIME_MS,
-    PARTS_MS,
-    PREDEPLOY,
-    SET_PART_SELECTOR,
+    MILLIS_PARTS,
+    SET_MILLIS_PART_SELECTOR,
     encode_base_time,
-    part_ms_of,
 )
+from flashblocks.wire.base_time import read_millis_part as part_ms_of
 
 PROXY_ADMIN: Final = predeploy_address(0x18)
 IMPLEMENTATION: Final = bytes.fromhex("c0d3c0d3c0d3c0d3c0d3c0d3c0d3c0d3c0d30030")
@@ -82,7 +82,7 @@ def implementation_code() -> bytes:
 
 def read_millis_part(state: WorldState) -> int:
     """The milliseconds of the block after which the state is this one; 0 for a block of whole seconds."""
-    return state.storage(PREDEPLOY, MILLIS_PART_SLOT) & MILLIS_PART_MASK
+    return state.storage(BASE_TIME_PREDEPLOY, MILLIS_PART_SLOT) & MILLIS_PART_MASK
 
 
 class ExpectedBlockTime(msgspec.Struct, frozen=True):
@@ -106,7 +106,7 @@ class ExpectedBlockTime(msgspec.Struct, frozen=True):
     def find_error(self, timestamp: int, transactions: Sequence[bytes]) -> str | None:
         """What is wrong with the second transaction of a block of this second; None when it is the right one."""
         part_ms = part_ms_of(transactions[:2])
-        if part_ms is None or part_ms not in PARTS_MS:
+        if part_ms is None or part_ms not in MILLIS_PARTS:
             return "transactions[1] must be the BaseTime deposit"
         time_ms = timestamp * 1000 + part_ms
         if time_ms != self.time_ms and not (self.may_be_later and time_ms > self.time_ms):
@@ -118,24 +118,26 @@ class ExpectedBlockTime(msgspec.Struct, frozen=True):
 
 def install_implementation(state: BlockState) -> None:
     """Give the proxy its implementation, in the first block of 200 ms; raises InvalidBlock where there is no proxy."""
-    if state.get_storage(PREDEPLOY, IMPLEMENTATION_SLOT):
+    if state.get_storage(BASE_TIME_PREDEPLOY, IMPLEMENTATION_SLOT):
         return
-    if not state.get_code(PREDEPLOY) or state.get_storage(PREDEPLOY, ADMIN_SLOT) != int.from_bytes(PROXY_ADMIN, "big"):
-        raise InvalidBlock(f"Denim needs the proxy of BaseTime at 0x{PREDEPLOY.hex()}: this chain has none")
+    if not state.get_code(BASE_TIME_PREDEPLOY) or state.get_storage(BASE_TIME_PREDEPLOY, ADMIN_SLOT) != int.from_bytes(
+        PROXY_ADMIN, "big"
+    ):
+        raise InvalidBlock(f"Denim needs the proxy of BaseTime at 0x{BASE_TIME_PREDEPLOY.hex()}: this chain has none")
     state.set_code(IMPLEMENTATION, implementation_code())
     state.set_nonce(IMPLEMENTATION, 1)
-    state.set_storage(PREDEPLOY, IMPLEMENTATION_SLOT, int.from_bytes(IMPLEMENTATION, "big"))
+    state.set_storage(BASE_TIME_PREDEPLOY, IMPLEMENTATION_SLOT, int.from_bytes(IMPLEMENTATION, "big"))
     state.end_transaction()
 
 
 def is_base_time_deposit(tx: Transaction) -> bool:
     """Whether a deposit sets the milliseconds, as the protocol alone may; a user's call is valid, and reverts."""
-    return tx.to == PREDEPLOY and tx.sender == DEPOSITOR and tx.data[:4] == SET_PART_SELECTOR
+    return tx.to == BASE_TIME_PREDEPLOY and tx.sender == DEPOSITOR and tx.data[:4] == SET_MILLIS_PART_SELECTOR
 
 
 def check_millis_stored(state: BlockState, tx: Transaction, *, succeeded: bool) -> None:
     """Raise InvalidTransaction unless the contract has the milliseconds that this deposit has just told it."""
-    if not succeeded or state.get_storage(PREDEPLOY, MILLIS_PART_SLOT) & MILLIS_PART_MASK != int.from_bytes(
+    if not succeeded or state.get_storage(BASE_TIME_PREDEPLOY, MILLIS_PART_SLOT) & MILLIS_PART_MASK != int.from_bytes(
         tx.data[-2:], "big"
     ):
         raise InvalidTransaction("the BaseTime contract has not taken the block's milliseconds")

@@ -9,7 +9,7 @@ from flashblocks.execution.errors import ExecutionError
 from flashblocks.execution.primitives.header import Header
 from flashblocks.execution.primitives.post_exec import POST_EXEC_TYPE
 from flashblocks.execution.primitives.receipt import Receipt
-from flashblocks.wire.dialects import with_untold
+from flashblocks.wire.dialects import fill_omitted_hashes
 from flashblocks.wire.flashblock import (
     Flashblock,
     FlashblockBase,
@@ -90,7 +90,7 @@ def validate_claimed_results(
     if claimed.base != computed.base:
         _reject_first_mismatch("base", claimed.base, computed.base)
     if claimed.diff != computed.diff:
-        diff = with_untold(claimed.diff, computed.diff) if allow_missing_hashes else claimed.diff
+        diff = fill_omitted_hashes(claimed.diff, computed.diff) if allow_missing_hashes else claimed.diff
         if diff.blob_gas_used is None:
             diff = msgspec.structs.replace(diff, blob_gas_used=0)
         _reject_first_mismatch("diff", diff, computed.diff)

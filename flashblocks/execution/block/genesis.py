@@ -35,7 +35,7 @@ from flashblocks.execution.state.block_state import HISTORY_ADDRESS
 from flashblocks.execution.state.code import Code
 from flashblocks.execution.state.fork_markers import unfetched_storage, write_slots
 from flashblocks.execution.state.world import Account, WorldState
-from flashblocks.wire.base_time import PREDEPLOY as BASE_TIME
+from flashblocks.wire.base_time import BASE_TIME_PREDEPLOY as BASE_TIME
 
 DEFAULT_CHAIN_ID = 901
 DEFAULT_GAS_LIMIT = 140_000_000

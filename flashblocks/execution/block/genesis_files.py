@@ -8,8 +8,8 @@ from typing import Any, Final
 import msgspec
 
 from flashblocks.execution.chain_spec import ChainSpec
-from flashblocks.wire.base_time import PREDEPLOY as BASE_TIME
-from flashblocks.wire.files import json_of, number_of, read_json, seconds_of
+from flashblocks.wire.base_time import BASE_TIME_PREDEPLOY as BASE_TIME
+from flashblocks.wire.files import parse_json, parse_uint, parse_unix_seconds, read_json
 
 UPGRADES: Final = ("jovian", "karst", "lagoon", "denim")
 """The rules that a running chain can still change to; one begins before the next, but a chain has Lagoon or Denim."""
@@ -54,7 +54,7 @@ def check_genesis(genesis: Any, *, with_state: bool = True) -> dict[str, Any]:
     normalized = {
         name: _normalize_quantity(genesis[name], name) for name in _HEADER_NUMBERS if genesis.get(name) is not None
     }
-    seconds_of(genesis.get("timestamp") or 0, "timestamp")
+    parse_unix_seconds(genesis.get("timestamp") or 0, "timestamp")
     for name, length in _HEADER_BYTES.items():
         if genesis.get(name) is not None:
             normalized[name] = _check_hex_bytes(genesis[name], name, length)
@@ -75,7 +75,7 @@ def read_alloc(document: Any) -> dict[str, dict[str, Any]]:
     if isinstance(document, dict) and "result" in document:
         document = document["result"]
     if isinstance(document, str) and (packed := re.fullmatch("0x((?:[0-9a-fA-F]{2})+)", document.strip())):
-        document = json_of(bytes.fromhex(packed[1]), "the state in it")
+        document = parse_json(bytes.fromhex(packed[1]), "the state in it")
     if isinstance(document, dict):
         for name in ("accounts", "alloc"):
             if isinstance(document.get(name), dict):
@@ -145,14 +145,14 @@ def _normalize_config(config: Any) -> dict[str, Any]:
     if not isinstance(config, dict):
         raise ValueError("config: an object is needed")
     numbers: dict[str, Any] = {
-        name: number_of(value, f"config.{name}")
+        name: parse_uint(value, f"config.{name}")
         for name, value in config.items()
         if value is not None and _CONFIG_NUMBER.fullmatch(name)
     }
     if config.get("optimism"):
         numbers["optimism"] = _normalize_config(config["optimism"])
     if config.get("base"):
-        numbers["base"] = {name: number_of(value, f"config.base.{name}") for name, value in config["base"].items()}
+        numbers["base"] = {name: parse_uint(value, f"config.base.{name}") for name, value in config["base"].items()}
     return {**config, **numbers}
 
 
@@ -196,7 +196,7 @@ def _normalize_word(value: Any, json_path: str) -> str:
 
 def _normalize_quantity(value: Any, json_path: str) -> str:
     """As it is where it is hexadecimal already."""
-    number = number_of(value, json_path)
+    number = parse_uint(value, json_path)
     return value if isinstance(value, str) and value[:2] == "0x" else hex(number)
 
 

@@ -14,7 +14,7 @@ from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.execution.primitives.receipt import Receipt, pack_receipt, unpack_receipt
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction, set_trusted_sender
 from flashblocks.execution.state.world import WorldState
-from flashblocks.wire.base_time import part_ms_of
+from flashblocks.wire.base_time import read_millis_part
 
 HASH_BYTES, ADDRESS_BYTES = 32, 20
 
@@ -159,7 +159,7 @@ class ChainBlock:
 
 
 def _summarize(block: Block, hashes: Iterable[bytes]) -> BlockSummary:
-    return BlockSummary(b"".join(hashes), len(block.rlp()), part_ms_of(block.transactions))
+    return BlockSummary(b"".join(hashes), len(block.rlp()), read_millis_part(block.transactions))
 
 
 def _split_fixed(joined: bytes, size: int) -> list[bytes]:

@@ -28,11 +28,11 @@ from flashblocks.execution.primitives.post_exec import block_refunds, decode_pos
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction
 from flashblocks.execution.state.fork_import import is_import_deposit
 from flashblocks.execution.state.world import WorldState
-from flashblocks.wire.assembly import attributes_of
+from flashblocks.wire.assembly import attributes_from_flashblock
 from flashblocks.wire.engine import ExecutionPayload
 from flashblocks.wire.flashblock import Flashblock
 from flashblocks.wire.hexadecimal import WireError
-from flashblocks.wire.payload_id import era_of
+from flashblocks.wire.payload_id import payload_era
 
 __all__ = ["FlashblockStep", "FollowedBlock", "PayloadFollower", "ValidationResult", "build_flashblock"]
 
@@ -307,7 +307,7 @@ class PayloadFollower:
         if parent is None:
             return None
         header, state = parent
-        attributes = attributes_of(flashblock)
+        attributes = attributes_from_flashblock(flashblock)
         hashes = self.ancestor_hashes(base.parent_hash)
 
         def start() -> OpenBlock:
@@ -369,8 +369,8 @@ class PayloadFollower:
 
     def _drop_rewound_blocks(self, started: FollowedBlock) -> None:
         """A block of another era is begun: the chain went back, and what an earlier era had there or above is gone."""
-        era = era_of(started.payload_id)
-        for other in [each for each in self._followed.values() if era_of(each.payload_id) != era]:
+        era = payload_era(started.payload_id)
+        for other in [each for each in self._followed.values() if payload_era(each.payload_id) != era]:
             if other.number >= started.number:
                 del self._followed[other.payload_id]
 

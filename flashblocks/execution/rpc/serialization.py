@@ -22,7 +22,7 @@ from flashblocks.execution.primitives.transaction import (
 )
 from flashblocks.execution.rpc.arguments import LogFilter
 from flashblocks.execution.state.world import WorldState
-from flashblocks.wire.base_time import part_ms_of
+from flashblocks.wire.base_time import read_millis_part
 from flashblocks.wire.hexadecimal import data, quantity
 
 Json = dict[str, Any]
@@ -66,7 +66,7 @@ class RpcBlock(Protocol):
 
 def block_time_ms(block: RpcBlock) -> int | None:
     """When the block was due, in milliseconds since 1970; None where whole seconds are all that there is."""
-    return _time_ms(block.header, part_ms_of([tx.raw for tx in block.transactions[:2]]))
+    return _time_ms(block.header, read_millis_part([tx.raw for tx in block.transactions[:2]]))
 
 
 def _time_ms(header: Header, part_ms: int | None) -> int | None:

@@ -26,7 +26,7 @@ from flashblocks.wire.assembly import assemble
 from flashblocks.wire.engine import ForkchoiceState, PayloadAttributes
 from flashblocks.wire.flashblock import Flashblock, decode_body, encode_body
 from flashblocks.wire.flashblock_json import decode_json
-from flashblocks.wire.frames import FlashblockFrame, Frame, encode_frame, frame_of
+from flashblocks.wire.frames import FlashblockFrame, Frame, build_frame, encode_frame
 from flashblocks.wire.payload_id import payload_id
 from tests.actors.rollup_boost.boost_rig import Files, quiet_log
 from tests.waiting import until
@@ -130,7 +130,7 @@ class Driver:
             for raw in piece:
                 block.append(raw)
             made = build_flashblock(identifier, index, block.seal(), block.new_account_balances(), before)
-            frames.append(frame_of(made, encode_body(made), self.head.hash, epoch=3))
+            frames.append(build_frame(made, encode_body(made), self.head.hash, epoch=3))
         return frames
 
     async def apply(self, frame: FlashblockFrame) -> None:

@@ -13,7 +13,7 @@ from flashblocks.actors.cluster.plan import ClusterOptions, OptionsError
 from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE, claim
 from flashblocks.actors.cluster.start import start, write_state
 from flashblocks.execution.block.genesis import default_genesis
-from tests.wire.test_files import clean
+from tests.wire.test_files import to_plain_json
 
 GENESIS = default_genesis(timestamp=1_800_000_000)
 
@@ -80,7 +80,7 @@ def test_a_start_that_cannot_work_leaves_nothing(
 )
 def test_a_refused_genesis_leaves_nothing(name: str, value: object, text: str, tmp_path: Path) -> None:
     file = tmp_path / "own.json"
-    file.write_text(clean({**GENESIS, name: value}))
+    file.write_text(to_plain_json({**GENESIS, name: value}))
     with pytest.raises((OptionsError, ChainMismatch), match=text):
         prepare(tmp_path / "data", ClusterOptions(), 1_800_000_000, read_own(file, None))
     assert not (tmp_path / "data").exists()

@@ -16,7 +16,7 @@ from flashblocks.actors.fallback_el.actor import FallbackEl, Settings
 from flashblocks.actors.links.rpc_client import RpcClient
 from flashblocks.wire.engine import Envelope, ExecutionPayload, ForkchoiceState, PayloadAttributes
 from flashblocks.wire.flashblock import Flashblock, encode_body
-from flashblocks.wire.frames import CommittedFrame, encode_frame, frame_of
+from flashblocks.wire.frames import CommittedFrame, build_frame, encode_frame
 from flashblocks.wire.hexadecimal import data, to_bytes
 from tests.execution.block_factory import BlockFactory
 
@@ -83,7 +83,7 @@ class Driver:
         self, flashblock: Flashblock, parent_hash: bytes, epoch: int = 0, found: bytes = b""
     ) -> dict[str, Any]:
         """POST /flashblocks/v1/apply."""
-        frame = frame_of(flashblock, encode_body(flashblock), parent_hash, epoch)
+        frame = build_frame(flashblock, encode_body(flashblock), parent_hash, epoch)
         told = encode_frame(CommittedFrame(frame, found) if found else frame)
         answer: dict[str, Any] = msgpack.unpackb(await self.engine.post_binary("/flashblocks/v1/apply", told))
         return answer

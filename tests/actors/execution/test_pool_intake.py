@@ -12,7 +12,7 @@ from flashblocks.execution.pool.pool import TransactionPool
 from flashblocks.execution.pool.validation import PoolHead
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction, recover_sender
 from flashblocks.wire.hexadecimal import to_bytes
-from flashblocks.wire.transactions import Handed, Outcome
+from flashblocks.wire.transactions import ForwardedTransaction, ForwardResult
 from tests.actors.execution.small_client import raw
 
 ALICE, BOB = (account.address for account in TEST_ACCOUNTS[:2])
@@ -36,8 +36,8 @@ class Pool:
     def _on_submitted(self, tx_hash: bytes) -> None:
         self.submitted.append((tx_hash, bool(CALLER.get().traceparent)))
 
-    async def take(self, *handed: Handed, trusted: bool = True) -> list[Outcome]:
-        answers: list[Outcome] = []
+    async def take(self, *handed: ForwardedTransaction, trusted: bool = True) -> list[ForwardResult]:
+        answers: list[ForwardResult] = []
         await self._intake.take(handed, trusted, answers.extend)
         return answers
 
@@ -47,7 +47,7 @@ class Pool:
 )
 async def test_a_claimed_sender_counts_where_both_sides_agree(believes: bool, trusted: bool, sender: bytes) -> None:
     pool = Pool(believes=believes)
-    assert await pool.take(Handed(1, to_bytes(raw()), BOB), trusted=trusted) == [Outcome(1)]
+    assert await pool.take(ForwardedTransaction(1, to_bytes(raw()), BOB), trusted=trusted) == [ForwardResult(1)]
     assert [tx.sender for tx in pool.pool.transactions()] == [sender]
 
 
@@ -57,7 +57,7 @@ async def test_many_strangers_are_recovered_together_and_the_bad_one_answers_for
     bad = bytearray(good[0])
     bad[-32:] = b"\xff" * 32  # s beyond the curve's order
     handed = [*good[:2], bytes(bad), b"\x02rubbish", *good[2:]]
-    outcomes = await pool.take(*(Handed(number, each) for number, each in enumerate(handed)))
+    outcomes = await pool.take(*(ForwardedTransaction(number, each) for number, each in enumerate(handed)))
     assert [outcome.number for outcome in outcomes] == list(range(len(handed)))
     assert [outcome.code for outcome in outcomes] == [0, 0, -32000, -32000, 0, 0]
     assert "invalid transaction v, r, s values" in outcomes[2].message
@@ -68,7 +68,7 @@ async def test_many_strangers_are_recovered_together_and_the_bad_one_answers_for
 
 async def test_what_is_there_already_says_so_and_is_not_recovered_again() -> None:
     pool = Pool()
-    many = [Handed(number, to_bytes(raw(number))) for number in range(4)]
+    many = [ForwardedTransaction(number, to_bytes(raw(number))) for number in range(4)]
     await pool.take(*many)
     before = pool.recovered
     outcomes = await pool.take(*many)
@@ -78,7 +78,9 @@ async def test_what_is_there_already_says_so_and_is_not_recovered_again() -> Non
 
 async def test_hooks_hear_of_each_and_whether_it_is_traced() -> None:
     pool = Pool()
-    await pool.take(Handed(1, to_bytes(raw(0)), traced=True), Handed(2, to_bytes(raw(1)), traced=True))
-    await pool.take(Handed(3, to_bytes(raw(2))))
+    await pool.take(
+        ForwardedTransaction(1, to_bytes(raw(0)), traced=True), ForwardedTransaction(2, to_bytes(raw(1)), traced=True)
+    )
+    await pool.take(ForwardedTransaction(3, to_bytes(raw(2))))
     hashes = [decode_transaction(to_bytes(raw(nonce))).hash for nonce in range(3)]
     assert pool.submitted == list(zip(hashes, [True, True, False], strict=True))

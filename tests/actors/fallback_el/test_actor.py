@@ -22,7 +22,7 @@ from flashblocks.execution.primitives.transaction import decode_transaction
 from flashblocks.tracing import names
 from flashblocks.tracing.context import parse_frame_context, transaction_root
 from flashblocks.tracing.reading import read_files
-from flashblocks.wire.assembly import assemble, attributes_of
+from flashblocks.wire.assembly import assemble, attributes_from_flashblock
 from flashblocks.wire.engine import Envelope
 from flashblocks.wire.flashblock import decode_body
 from flashblocks.wire.frames import PAYLOAD_PATH, decode_frame
@@ -71,7 +71,7 @@ async def test_a_payload_can_be_had_as_flashblocks(tmp_path: Path, transfers: in
         frames = [decode_frame(frame) for frame in msgpack.unpackb(raw)]
         made = [decode_body(frame.body) for frame in frames]
         assert [one.index for one in made] == indices
-        assert payload_id(head, attributes_of(made[0])) == identifier, "a new leader can go on from here"
+        assert payload_id(head, attributes_from_flashblock(made[0])) == identifier, "a new leader can go on from here"
         assert assemble(made) == await driver.payload(begun["payloadId"])
         assert len(made[-1].metadata.receipts) == (transfers or 1)
         with pytest.raises(RpcRefused) as caught:

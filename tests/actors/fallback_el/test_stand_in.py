@@ -13,9 +13,9 @@ from flashblocks.execution.chain.chain import Chain
 from flashblocks.execution.chain.follower import PayloadFollower
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.execution.primitives.transaction import decode_transaction
-from flashblocks.wire.assembly import assemble, attributes_of
+from flashblocks.wire.assembly import assemble, attributes_from_flashblock
 from flashblocks.wire.flashblock import Flashblock, decode_body
-from flashblocks.wire.frames import PAYLOAD_PATH, STAND_IN_PATH, FlashblockFrame, decode_frame
+from flashblocks.wire.frames import FALLBACK_BUILD_PATH, PAYLOAD_PATH, FlashblockFrame, decode_frame
 from flashblocks.wire.hexadecimal import to_bytes
 from flashblocks.wire.payload_id import payload_id
 from tests.actors.execution.execution_driver import Driver, running
@@ -29,7 +29,9 @@ SPIN = "5b6120005f20505f56"  # 8 KiB hashed again and again: what takes the engi
 async def make(driver: Driver, identifier: bytes, index: int) -> Flashblock:
     while True:
         try:
-            frame = decode_frame(await driver.engine.post_binary(STAND_IN_PATH, msgpack.packb((identifier, index))))
+            frame = decode_frame(
+                await driver.engine.post_binary(FALLBACK_BUILD_PATH, msgpack.packb((identifier, index)))
+            )
             break
         except RpcRefused as refused:
             if refused.code != 202:  # it is still at it
@@ -51,7 +53,7 @@ async def test_a_whole_block_flashblock_by_flashblock(tmp_path: Path) -> None:
         identifier = to_bytes(begun["payloadId"])
         made = [await make(driver, identifier, 0)]
         assert made[0].diff.transactions == attributes.transactions, "the forced ones and nothing else"
-        assert payload_id(head, attributes_of(made[0])) == identifier
+        assert payload_id(head, attributes_from_flashblock(made[0])) == identifier
         await driver.send(FORGE.transfer(0, 0), FORGE.transfer(1, 0, tip=5 * 10**6))
         made.append(await make(driver, identifier, 1))
         tips = [decode_transaction(raw).max_priority_fee_per_gas for raw in made[1].diff.transactions]
@@ -99,7 +101,7 @@ async def test_what_cannot_be_made_is_refused_and_changes_nothing(tmp_path: Path
             "nonsense": b"\xc1",
         }[why]
         with pytest.raises(RpcRefused) as caught:
-            await driver.engine.post_binary(STAND_IN_PATH, body)
+            await driver.engine.post_binary(FALLBACK_BUILD_PATH, body)
         assert caught.value.code == 404
         followed = component.client.live.follower.followed_block(identifier)
         assert followed is not None

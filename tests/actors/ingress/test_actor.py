@@ -22,7 +22,7 @@ from flashblocks.wire.flashblock import (
     FlashblockReceipt,
     encode_body,
 )
-from flashblocks.wire.frames import frame_of
+from flashblocks.wire.frames import build_frame
 from flashblocks.wire.hexadecimal import data, to_bytes
 from tests.actors.execution.small_client import SmallClient, raw
 from tests.waiting import until
@@ -190,7 +190,7 @@ async def test_shown_by_the_stream_it_is_sent_no_more_and_sealed_it_is_forgotten
         1, {TEST_ACCOUNTS[0].address: 7}, {to_bytes(tx_hash): FlashblockReceipt(2, 1, 21_000)}
     )
     flashblock = Flashblock(bytes(8), 1, None, diff, metadata)
-    stream.publish(frame_of(flashblock, encode_body(flashblock), bytes(32), epoch=1))
+    stream.publish(build_frame(flashblock, encode_body(flashblock), bytes(32), epoch=1))
     await until(lambda: ingress.status()["number"] == 1, "the flashblock is seen")
     with pytest.raises(RpcRefused, match="nonce too low: next nonce 1, tx nonce 0"):
         await wallet.call("eth_sendRawTransaction", raw(value=6))

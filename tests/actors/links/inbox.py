@@ -9,7 +9,7 @@ from flashblocks.wire.flashblock import (
     FlashblockMetadata,
     encode_body,
 )
-from flashblocks.wire.frames import FlashblockFrame, frame_of
+from flashblocks.wire.frames import FlashblockFrame, build_frame
 
 hash_a, hash_b = b"\xaa" * 32, b"\xbb" * 32
 
@@ -18,7 +18,7 @@ def flashblock_frame(number: int = 7, index: int = 0, transaction: bytes = b"\x0
     base = FlashblockBase(hash_a, hash_a, b"\x01" * 20, hash_a, number, 30_000_000, 1, b"", 7) if index == 0 else None
     diff = FlashblockDiff(hash_a, hash_a, bytes(256), 21_000, hash_b, (transaction,), hash_a)
     flashblock = Flashblock(b"\x04" * 8, index, base, diff, FlashblockMetadata(number))
-    return frame_of(flashblock, encode_body(flashblock), hash_a, epoch=3)
+    return build_frame(flashblock, encode_body(flashblock), hash_a, epoch=3)
 
 
 class Inbox:

@@ -21,7 +21,7 @@ from flashblocks.wire.flashblock import (
 )
 from flashblocks.wire.flashblock_json import decode_json, encode_json
 from flashblocks.wire.frames import FRAME_SIZE_BYTES_MAX, HealthFrame, LeadershipFrame, decode_frame, encode_frame
-from flashblocks.wire.jwt import bearer
+from flashblocks.wire.jwt import bearer_header
 from tests.actors.links.inbox import Inbox, flashblock_frame, started
 
 
@@ -189,7 +189,7 @@ async def test_plain_http_on_the_same_port():
 
 async def test_strangers_cannot_take_the_places_of_the_clusters_own():
     server = FrameServer("127.0.0.1", 0, peers_max=1, own_secret=bytes(32))
-    url, token = await started(server), bearer(bytes(32), time.time())
+    url, token = await started(server), bearer_header(bytes(32), time.time())
     async with connect(url), connect(url, additional_headers=token):
         for headers in ({}, token):
             with pytest.raises(InvalidStatus):
@@ -259,7 +259,7 @@ async def test_frames_are_spoken_only_with_those_who_know_the_secret():
     secret, taken = secrets.token_bytes(32), Inbox()
     server = FrameServer("127.0.0.1", 0, on_frame=lambda peer, frame: taken(frame), secret=secret)
     url = await started(server)
-    for headers in ({}, bearer(secrets.token_bytes(32), time.time()), bearer(secret, time.time() - 61)):
+    for headers in ({}, bearer_header(secrets.token_bytes(32), time.time()), bearer_header(secret, time.time() - 61)):
         with pytest.raises(InvalidStatus) as refused:
             await connect(url, subprotocols=["flashblocks.frame.v1"], additional_headers=headers)
         assert refused.value.response.status_code == 401

@@ -10,7 +10,7 @@ import structlog
 from flashblocks.actors.links.operator_methods import commands_guarded
 from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused
 from flashblocks.actors.links.rpc_server import RpcServer
-from flashblocks.wire.jwt import bearer
+from flashblocks.wire.jwt import bearer_header
 
 SECRET = bytes(range(32))
 ELSEWHERE = {"X-Forwarded-For": "198.51.100.7"}
@@ -58,11 +58,11 @@ async def test_others_read_and_command_with_a_fresh_token_only() -> None:
         for method in ("conductor_leader", "eth_chainId"):
             assert await client.call(method, headers=ELSEWHERE) == "done"
         now = time.time()
-        for shown in ({}, bearer(bytes(32), now), bearer(SECRET, now - 3600)):
+        for shown in ({}, bearer_header(bytes(32), now), bearer_header(SECRET, now - 3600)):
             for method in ("conductor_pause", "admin_new"):  # what nobody has looked at yet commands
                 with pytest.raises(RpcRefused, match="is for operators"):
                     await client.call(method, headers=ELSEWHERE | shown)
-        assert await client.call("conductor_pause", headers=ELSEWHERE | bearer(SECRET, now)) == "done"
+        assert await client.call("conductor_pause", headers=ELSEWHERE | bearer_header(SECRET, now)) == "done"
 
 
 async def test_without_a_secret_others_command_only_by_the_operators_word() -> None:

@@ -19,7 +19,7 @@ from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused, RpcUnknow
 from flashblocks.actors.links.rpc_server import Probes, RpcServer
 from flashblocks.wire.hexadecimal import to_int
 from flashblocks.wire.jsonrpc import RpcError
-from flashblocks.wire.jwt import make_token
+from flashblocks.wire.jwt import create_token
 
 LOG = structlog.get_logger()
 
@@ -299,7 +299,7 @@ async def test_a_token_is_asked_for_and_checked():
                 await client.call("add", 1, 2)
             assert caught.value.code == 401
         async with aiohttp.ClientSession() as session:
-            stale = {"Authorization": f"Bearer {make_token(secret, time.time() - 61)}"}
+            stale = {"Authorization": f"Bearer {create_token(secret, time.time() - 61)}"}
             async with session.post(server.url, data=b"{}", headers=stale) as response:
                 assert (response.status, await response.text()) == (401, "stale token")
             async with session.get(server.url + "/healthz") as response:

@@ -18,7 +18,7 @@ from flashblocks.wire.flashblock import (
     encode_body,
 )
 from flashblocks.wire.flashblock_json import encode_json
-from flashblocks.wire.frames import AnnounceGapFrame, frame_of
+from flashblocks.wire.frames import AnnounceGapFrame, build_frame
 from flashblocks.wire.keccak import keccak256
 
 root = b"\x05" * 32
@@ -34,7 +34,7 @@ def frame(number, index, *, epoch=1, transactions=(), receipts=True):
     diff = FlashblockDiff(root, root, bytes(256), 1, block_hash(number, index), tuple(transactions), root)
     made = {keccak256(raw): FlashblockReceipt(2, 1, 1) for raw in transactions} if receipts else {}
     flashblock = Flashblock(number.to_bytes(8, "big"), index, base, diff, FlashblockMetadata(number, {}, made))
-    return frame_of(flashblock, encode_body(flashblock), parent, epoch)
+    return build_frame(flashblock, encode_body(flashblock), parent, epoch)
 
 
 class Proxy:

@@ -11,7 +11,7 @@ import structlog
 from flashblocks.actors.links.rpc_client import RpcUnknown
 from flashblocks.actors.links.rpc_server import RpcServer
 from flashblocks.actors.links.transaction_link import UNANSWERED_MAX, HandoverClient, HandoverPort, Transfer
-from flashblocks.wire.transactions import MESSAGE_BYTES_MAX, PATH, Handed, Outcome
+from flashblocks.wire.transactions import MESSAGE_BYTES_MAX, PATH, ForwardedTransaction, ForwardResult
 
 LOG = structlog.get_logger()
 SECRET = secrets.token_bytes(32)
@@ -25,18 +25,19 @@ class Taker:
     """Takes what is handed over; answers at once, or when told to."""
 
     def __init__(self, *, at_once: bool = True) -> None:
-        self.messages: list[tuple[Handed, ...]] = []
+        self.messages: list[tuple[ForwardedTransaction, ...]] = []
         self.trusted: list[bool] = []
         self.late: list[Callable[[], None]] = []
         self._at_once = at_once
 
     async def take(
-        self, handed: tuple[Handed, ...], trusted: bool, answer: Callable[[Sequence[Outcome]], None]
+        self, handed: tuple[ForwardedTransaction, ...], trusted: bool, answer: Callable[[Sequence[ForwardResult]], None]
     ) -> None:
         self.messages.append(handed)
         self.trusted.append(trusted)
         outcomes = [
-            Outcome(each.number, -32000, "bad") if each.raw == b"bad" else Outcome(each.number) for each in handed
+            ForwardResult(each.number, -32000, "bad") if each.raw == b"bad" else ForwardResult(each.number)
+            for each in handed
         ]
         if self._at_once:
             answer(outcomes)

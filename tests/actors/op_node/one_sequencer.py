@@ -27,7 +27,7 @@ from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.primitives.header import Header
 from flashblocks.execution.state.world import WorldState
 from flashblocks.wire.flashblock import encode_body
-from flashblocks.wire.frames import FlashblockFrame, frame_of
+from flashblocks.wire.frames import FlashblockFrame, build_frame
 from flashblocks.wire.payload_id import payload_id
 from tests.execution.block_factory import BlockFactory
 from tests.waiting import until
@@ -110,7 +110,7 @@ class OneSequencer:
         self._index += 1
         sealed = working.seal()
         made = build_flashblock(self._payload_id, self._index, sealed, working.new_account_balances(), before)
-        frame = frame_of(made, encode_body(made), working.parent_hash, epoch=self.epoch)
+        frame = build_frame(made, encode_body(made), working.parent_hash, epoch=self.epoch)
         self.frames.append(frame)
         del self.frames[:-200]
         if frame.key not in self.withheld:

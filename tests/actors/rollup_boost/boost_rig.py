@@ -50,9 +50,9 @@ from flashblocks.wire.frames import (
     Frame,
     HealthFrame,
     LeadershipFrame,
-    RefusedFrame,
+    RejectedFrame,
     SealedFrame,
-    frame_of,
+    build_frame,
 )
 from tests.waiting import until
 
@@ -72,7 +72,7 @@ def quiet_log() -> Any:
 def redone(frame: FlashblockFrame, change: Callable[[Flashblock], Flashblock]) -> FlashblockFrame:
     """The frame of a changed flashblock, consistent in itself."""
     changed = change(decode_body(frame.body))
-    return frame_of(changed, encode_body(changed), frame.parent_hash)
+    return build_frame(changed, encode_body(changed), frame.parent_hash)
 
 
 class OneNodeLedger:
@@ -126,7 +126,7 @@ class OneNodeLedger:
             elif frame.index == len(self.open) and (not self.open or frame.payload_id == self.open[0].payload_id):
                 self.commit(frame)
             else:
-                self.link.send(RefusedFrame(frame.number, frame.index, frame.payload_id, "out of order"))
+                self.link.send(RejectedFrame(frame.number, frame.index, frame.payload_id, "out of order"))
 
 
 class ScriptedSource:
@@ -154,7 +154,7 @@ class ScriptedSource:
             building.refresh_candidates()
             building.run(float("inf"), float("inf"))
             made.append(building.seal())
-        self.made = [frame_of(one.flashblock, encode_body(one.flashblock), parent.hash) for one in made]
+        self.made = [build_frame(one.flashblock, encode_body(one.flashblock), parent.hash) for one in made]
         for frame in self.script(self.made):
             self.stream.publish(frame)
 

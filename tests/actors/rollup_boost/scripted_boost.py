@@ -29,9 +29,9 @@ from flashblocks.wire.frames import (
     Frame,
     HealthFrame,
     LeadershipFrame,
-    RefusedFrame,
+    RejectedFrame,
     SealedFrame,
-    frame_of,
+    build_frame,
 )
 from flashblocks.wire.hexadecimal import data, quantity, to_bytes
 from flashblocks.wire.jsonrpc import RpcError
@@ -114,7 +114,7 @@ class ScriptedBoost:
         self.builds: dict[bytes, Build] = {}
         self.current: Build | None = None
         self.committed_frames: list[FlashblockFrame] = []
-        self.refused: list[RefusedFrame] = []
+        self.refused: list[RejectedFrame] = []
         self.sealed: list[SealedFrame] = []
         self.leaderships: list[LeadershipFrame] = []
         self.fail_new_payload = False
@@ -243,7 +243,7 @@ class ScriptedBoost:
             if self.leading and self.builder:
                 flashblock = build.next()
                 self._turn.clear()
-                self.stream.publish(frame_of(flashblock, encode_body(flashblock), build.parent_hash))
+                self.stream.publish(build_frame(flashblock, encode_body(flashblock), build.parent_hash))
                 await self._turn.wait()
             await asyncio.sleep(self.flashblock_time_s)
 
@@ -263,7 +263,7 @@ class ScriptedBoost:
         elif isinstance(frame, LeadershipFrame):
             self.leaderships.append(frame)
             self.leading, self.epoch = frame.leading, frame.epoch
-        elif isinstance(frame, RefusedFrame):
+        elif isinstance(frame, RejectedFrame):
             self.refused.append(frame)
         elif isinstance(frame, SealedFrame):
             self.sealed.append(frame)

@@ -18,7 +18,7 @@ from flashblocks.wire.flashblock import decode_body
 from flashblocks.wire.frames import (
     FlashblockFrame,
 )
-from flashblocks.wire.jwt import make_token
+from flashblocks.wire.jwt import create_token
 from tests.actors.rollup_boost.boost_rig import Files, quiet_log, running
 from tests.waiting import until
 
@@ -225,9 +225,9 @@ async def test_the_engine_port_asks_for_the_token(tmp_path: Path) -> None:
             assert response.status == 200  # an op-conductor asks without
         for headers, status in (
             ({}, 401),
-            ({"Authorization": f"Bearer {make_token(b'x' * 32, time.time())}"}, 401),
-            ({"Authorization": f"Bearer {make_token(rig.files.secret, time.time() - 120)}"}, 401),
-            ({"Authorization": f"Bearer {make_token(rig.files.secret, time.time())}"}, 200),
+            ({"Authorization": f"Bearer {create_token(b'x' * 32, time.time())}"}, 401),
+            ({"Authorization": f"Bearer {create_token(rig.files.secret, time.time() - 120)}"}, 401),
+            ({"Authorization": f"Bearer {create_token(rig.files.secret, time.time())}"}, 200),
         ):
             async with session.post(url, json=call, headers=headers) as response:
                 assert response.status == status
@@ -313,7 +313,7 @@ async def test_an_execution_client_that_cannot_store_a_block_is_ill(
 async def test_what_can_be_passed_to_nobody_ends_nothing(tmp_path: Path) -> None:
     """The builder is told in a task of its own; what could not be sent to it once ended the process."""
     async with running(tmp_path) as rig:
-        token = make_token(rig.files.secret, time.time()).encode()
+        token = create_token(rig.files.secret, time.time()).encode()
         for params, traceparent in ((b"[" * 300 + b"]" * 300, b""), (b"[1]", b"\xff")):
             body = b'{"id":1,"method":"engine_newPayloadV4","params":' + params + b"}"
             reader, writer = await asyncio.open_connection("127.0.0.1", rig.boost.engine_server.port)

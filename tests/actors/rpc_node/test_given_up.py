@@ -18,7 +18,7 @@ from flashblocks.execution.pool import load_shedding
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED
 from flashblocks.wire.keccak import keccak256
-from flashblocks.wire.transactions import PATH, Handed, Outcome
+from flashblocks.wire.transactions import PATH, ForwardedTransaction, ForwardResult
 from tests.actors.op_node.one_sequencer import OneSequencer, node_behind
 from tests.waiting import until
 
@@ -35,10 +35,13 @@ class Giver:
         self.server = RpcServer("127.0.0.1", 0, {}, name="ingress", log=structlog.get_logger(), links=links)
 
     async def _take(
-        self, handed: tuple[Handed, ...], _trusted: bool, answer: Callable[[Sequence[Outcome]], None]
+        self,
+        handed: tuple[ForwardedTransaction, ...],
+        _trusted: bool,
+        answer: Callable[[Sequence[ForwardResult]], None],
     ) -> None:
         self.taken += [keccak256(each.raw) for each in handed]
-        answer([Outcome(each.number) for each in handed])
+        answer([ForwardResult(each.number) for each in handed])
 
     def give_up(self, why: str) -> None:
         for tx_hash in self.taken:

@@ -16,14 +16,14 @@ from flashblocks.actors.websocket_proxy.actor import WebsocketProxy
 from flashblocks.actors.websocket_proxy.settings import Settings
 from flashblocks.tracing.context import TraceRoot
 from flashblocks.tracing.durations import METRIC
+from flashblocks.wire.external_stream import ExternalStreamDecoder
 from flashblocks.wire.flashblock import (
     FlashblockLog,
     decode_body,
 )
 from flashblocks.wire.flashblock_json import encode_json
-from flashblocks.wire.foreign import ForeignStream
 from flashblocks.wire.frames import AnnounceGapFrame, decode_frame
-from flashblocks.wire.jwt import bearer, place_secret
+from flashblocks.wire.jwt import bearer_header, derive_stream_secret
 from tests.actors.websocket_proxy.upstreams import (
     UNTOLD_NAMES,
     ZERO,
@@ -75,7 +75,7 @@ async def test_subblocks_are_made_for_those_who_read_json_and_frames_keep_the_ha
     ids = [message["metadata"].get("prev_flashblock_id") for message in messages]
     assert ids == [None, "7-0", "7-1", "7-2", "8-0", "8-1"]
     for text, frame in zip(texts, frames, strict=True):
-        assert ForeignStream().read(text).flashblock.metadata == decode_body(frame.body).metadata
+        assert ExternalStreamDecoder().read(text).flashblock.metadata == decode_body(frame.body).metadata
 
 
 async def test_every_format_by_subprotocol_and_by_query():
@@ -314,10 +314,14 @@ async def test_limits_answer_before_the_upgrade_and_free_their_slots():
 async def test_no_stranger_takes_the_places_of_the_clusters_own(tmp_path):
     secret = bytes(range(32))
     (tmp_path / "jwt.hex").write_text(secret.hex())
-    token = bearer(place_secret(secret), time.time())
+    token = bearer_header(derive_stream_secret(secret), time.time())
     settings = {"instance_connection_limit": 1, "jwt_secret_path": str(tmp_path / "jwt.hex")}
     async with Cluster(**settings) as cluster, connect(cluster.url):
-        for headers in ({}, bearer(secret, time.time()), bearer(place_secret(bytes(32)), time.time())):
+        for headers in (
+            {},
+            bearer_header(secret, time.time()),
+            bearer_header(derive_stream_secret(bytes(32)), time.time()),
+        ):
             with pytest.raises(InvalidStatus):
                 await connect(cluster.url, additional_headers=headers)
         async with connect(cluster.url, additional_headers=token):

@@ -20,7 +20,7 @@ from flashblocks.wire.flashblock import (
     encode_body,
 )
 from flashblocks.wire.flashblock_json import encode_json
-from flashblocks.wire.frames import FlashblockFrame, frame_of
+from flashblocks.wire.frames import FlashblockFrame, build_frame
 from flashblocks.wire.keccak import keccak256
 
 alice, token, topic = b"\xa1" * 20, b"\x70" * 20, b"\x01" * 32
@@ -41,7 +41,7 @@ def flashblock_frame(number, index, *, epoch=1, transaction=None, logs=(), size=
     diff = FlashblockDiff(root, root, bytes(256), 21_000, block_hash(number, index), (transaction,), root)
     metadata = FlashblockMetadata(number, {}, {keccak256(transaction): receipt})
     flashblock = Flashblock(b"\x04" + number.to_bytes(7, "big"), index, base, diff, metadata)
-    return frame_of(flashblock, encode_body(flashblock), parent, epoch)
+    return build_frame(flashblock, encode_body(flashblock), parent, epoch)
 
 
 def text_of(frame, previous=None):

@@ -10,7 +10,7 @@ import msgspec
 
 from flashblocks.execution.rpc.tracers.size_budget import TraceSizeBudget
 from flashblocks.wire.duration import to_seconds
-from flashblocks.wire.hexadecimal import WireError, shown, to_int, to_object
+from flashblocks.wire.hexadecimal import WireError, short_repr, to_int, to_object
 
 if TYPE_CHECKING:
     from flashblocks.execution.evm.traced_frame import Tracer
@@ -40,7 +40,7 @@ def parse_trace_options(value: Any) -> TraceOptions:
     }
     if not isinstance(name, str) or name not in factories:
         raise WireError(
-            f"tracer {shown(name)} is not here: callTracer, prestateTracer, noopTracer, or none for every step"
+            f"tracer {short_repr(name)} is not here: callTracer, prestateTracer, noopTracer, or none for every step"
         )
     return TraceOptions(factories[name](tracer_config if name else config), _parse_timeout(config.get("timeout")))
 
@@ -116,6 +116,6 @@ def _parse_limit(value: Any) -> int:
 def _parse_timeout(value: Any) -> float | None:
     """Seconds from Go's notation."""
     try:
-        return None if value is None else to_seconds(value if isinstance(value, str) else shown(value))
+        return None if value is None else to_seconds(value if isinstance(value, str) else short_repr(value))
     except ValueError as error:
         raise WireError(f"timeout: {error}") from None

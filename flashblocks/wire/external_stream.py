@@ -14,15 +14,15 @@ import brotli
 import msgspec
 import orjson
 
-from flashblocks.wire.dialects import Place, read_place, tells_hashes
+from flashblocks.wire.dialects import FlashblockPosition, has_hashes, parse_position
 from flashblocks.wire.flashblock import Flashblock, encode_body
 from flashblocks.wire.flashblock_json import decode_json
-from flashblocks.wire.frames import FRAME_SIZE_BYTES_MAX, FlashblockFrame, frame_of
-from flashblocks.wire.hexadecimal import UNREADABLE, WireError, to_bytes, to_int
+from flashblocks.wire.frames import FRAME_SIZE_BYTES_MAX, FlashblockFrame, build_frame
+from flashblocks.wire.hexadecimal import DECODE_ERRORS, WireError, to_bytes, to_int
 from flashblocks.wire.keccak import keccak256
 
 JSON_BYTES_MAX = 2 * FRAME_SIZE_BYTES_MAX + 1024 * 1024
-PAYLOADS_REMEMBERED_MAX = 64
+PAYLOADS_TRACKED_MAX = 64
 UNKNOWN_HASH = bytes(32)
 
 
@@ -43,7 +43,7 @@ class _Metadata(msgspec.Struct):
     prev_flashblock_id: object = None
 
 
-class _Head(msgspec.Struct):
+class _PartialFlashblock(msgspec.Struct):
     payload_id: str
     index: int
     diff: _Diff
@@ -51,10 +51,10 @@ class _Head(msgspec.Struct):
     base: _Base | None = None
 
 
-_head = msgspec.json.Decoder(_Head)
+_partial_decoder = msgspec.json.Decoder(_PartialFlashblock)
 
 
-class Foreign:
+class ExternalFlashblock:
     """A foreign flashblock: what a hop must know, the JSON text exactly as it came, and the rest on demand.
 
     `parent_hash` is `UNKNOWN_HASH` if index 0 was not seen, `block_hash` empty where the stream tells none that is a
@@ -62,21 +62,21 @@ class Foreign:
     that of the block so far.
     """
 
-    def __init__(self, text: bytes, head: _Head, parent_hash: bytes) -> None:
+    def __init__(self, text: bytes, partial: _PartialFlashblock, parent_hash: bytes) -> None:
         self.text = text
-        self.number, self.index = head.metadata.block_number, head.index
-        self.payload_id = to_bytes(head.payload_id, 8, "payload_id")
+        self.number, self.index = partial.metadata.block_number, partial.index
+        self.payload_id = to_bytes(partial.payload_id, 8, "payload_id")
         self.parent_hash = parent_hash
-        state_root, block_hash = to_bytes(head.diff.state_root, 32), to_bytes(head.diff.block_hash, 32)
-        self.block_hash = block_hash if tells_hashes(state_root) else b""
-        self.gas_used = to_int(head.diff.gas_used, "gas_used")
-        post_exec_tx = head.diff.post_exec_tx
+        state_root, block_hash = to_bytes(partial.diff.state_root, 32), to_bytes(partial.diff.block_hash, 32)
+        self.block_hash = block_hash if has_hashes(state_root) else b""
+        self.gas_used = to_int(partial.diff.gas_used, "gas_used")
+        post_exec_tx = partial.diff.post_exec_tx
         self.post_exec_tx = None if post_exec_tx is None else to_bytes(post_exec_tx, None, "post_exec_tx")
-        self._transactions = memoryview(head.diff.transactions)  # of the text
+        self._transactions = memoryview(partial.diff.transactions)  # of the text
         if self._transactions[0] != ord("["):
             raise WireError("diff transactions: expected an array")
         self.digest = sha256(b"%b%d:" % (self.payload_id, self.index) + self._transactions).digest()
-        self.previous: Place | None = read_place(head.metadata.prev_flashblock_id)
+        self.previous: FlashblockPosition | None = parse_position(partial.metadata.prev_flashblock_id)
 
     @cached_property
     def transactions(self) -> tuple[bytes, ...]:
@@ -86,15 +86,15 @@ class Foreign:
     @cached_property
     def flashblock(self) -> Flashblock:
         """All of it; raises WireError where what was not looked at before is no part of a flashblock."""
-        return _in_block_order(decode_json(self.text))
+        return _sort_receipts(decode_json(self.text))
 
     @cached_property
     def frame(self) -> FlashblockFrame:
         """Our frame of it, of epoch 0; raises WireError as `flashblock` does."""
-        return frame_of(self.flashblock, encode_body(self.flashblock), self.parent_hash)
+        return build_frame(self.flashblock, encode_body(self.flashblock), self.parent_hash)
 
 
-def plain_json(message: str | bytes) -> bytes:
+def decompress_message(message: str | bytes) -> bytes:
     """Return the JSON text of a message; what does not begin with a brace is taken for brotli.
 
     Raises WireError for what is neither, and for a text that would grow beyond `JSON_BYTES_MAX`.
@@ -114,32 +114,32 @@ def plain_json(message: str | bytes) -> bytes:
     return text
 
 
-class ForeignStream:
+class ExternalStreamDecoder:
     """Reads a stream's messages. It remembers the parents of the last payloads, because only index 0 names them."""
 
     def __init__(self) -> None:
         self._parents: OrderedDict[bytes, bytes] = OrderedDict()
 
-    def read(self, message: str | bytes) -> Foreign:
+    def read(self, message: str | bytes) -> ExternalFlashblock:
         """Read what a hop must know; raises WireError for what is no flashblock."""
-        text = plain_json(message)
+        text = decompress_message(message)
         try:
-            head = _head.decode(text)
-        except UNREADABLE as error:
+            partial = _partial_decoder.decode(text)
+        except DECODE_ERRORS as error:
             raise WireError(f"flashblock: {error}") from None
-        if head.index < 0 or head.metadata.block_number < 0:
+        if partial.index < 0 or partial.metadata.block_number < 0:
             raise WireError("flashblock: a negative index or number")
-        if (head.index == 0) != (head.base is not None):
+        if (partial.index == 0) != (partial.base is not None):
             raise WireError("flashblock base: must be present exactly at index 0")
-        payload_id = to_bytes(head.payload_id, 8, "payload_id")
-        if head.base is not None:
-            self._parents[payload_id] = to_bytes(head.base.parent_hash, 32, "parent_hash")
-            if len(self._parents) > PAYLOADS_REMEMBERED_MAX:
+        payload_id = to_bytes(partial.payload_id, 8, "payload_id")
+        if partial.base is not None:
+            self._parents[payload_id] = to_bytes(partial.base.parent_hash, 32, "parent_hash")
+            if len(self._parents) > PAYLOADS_TRACKED_MAX:
                 self._parents.popitem(last=False)
-        return Foreign(text, head, self._parents.get(payload_id, UNKNOWN_HASH))
+        return ExternalFlashblock(text, partial, self._parents.get(payload_id, UNKNOWN_HASH))
 
 
-def _in_block_order(flashblock: Flashblock) -> Flashblock:
+def _sort_receipts(flashblock: Flashblock) -> Flashblock:
     """Put the receipts in the order of the transactions.
 
     JSON maps have no order of their own, bodies do: without this the same flashblock from a stream of ours and from a

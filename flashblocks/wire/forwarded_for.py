@@ -7,74 +7,80 @@ from collections.abc import Callable, Container, Iterable
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
 
-EVERYBODY = "*"
+ANY_ADDRESS = "*"
 IPV6_PREFIX_BITS = 64
 """What one customer has at least: its addresses count as one, or each of them would have a rate of its own."""
-PARSED_MAX = 4096
-DOUBTED_MAX = 8
-HOPS_REMEMBERED_MAX = 64
+PARSE_CACHE_SIZE = 4096
+UNTRUSTED_REPORTS_MAX = 8
+LOOKUP_CACHE_SIZE = 64
 
 
-class Addresses(Container[str]):
+class AddressAllowlist(Container[str]):
     """Addresses and networks as an operator names them: `10.0.0.9`, `10.1.0.0/16`, `*`; raises ValueError.
 
     `on_doubt` is told of an address, once, that says whom it speaks for and is none of them.
     """
 
-    def __init__(self, named: Iterable[str], on_doubt: Callable[[str], None] | None = None) -> None:
-        self._on_doubt, self._doubted = on_doubt, set[str]()
-        names = set(named)
-        self._everybody = EVERYBODY in names
-        self._networks = tuple(ip_network(name) for name in sorted(names - {EVERYBODY}))
-        self._has = lru_cache(HOPS_REMEMBERED_MAX)(self._look_up)
+    def __init__(self, entries: Iterable[str], on_untrusted: Callable[[str], None] | None = None) -> None:
+        self._on_untrusted, self._reported = on_untrusted, set[str]()
+        names = set(entries)
+        self._allows_any = ANY_ADDRESS in names
+        self._networks = tuple(ip_network(name) for name in sorted(names - {ANY_ADDRESS}))
+        self._cached_lookup = lru_cache(LOOKUP_CACHE_SIZE)(self._lookup)
 
     def __contains__(self, address: object) -> bool:
-        return self._has(str(address))
+        return self._cached_lookup(str(address))
 
-    def _look_up(self, address: str) -> bool:
-        found = _parsed(address)
-        return found is not None and (self._everybody or any(_within(found, network) for network in self._networks))
+    def _lookup(self, address: str) -> bool:
+        found = _parse_address(address)
+        return found is not None and (
+            self._allows_any or any(_in_network(found, network) for network in self._networks)
+        )
 
-    def doubt(self, address: str) -> None:
+    def report_untrusted(self, address: str) -> None:
         """This one says whom it speaks for, and is not believed."""
-        if self._on_doubt is not None and address not in self._doubted and len(self._doubted) < DOUBTED_MAX:
-            self._doubted.add(address)
-            self._on_doubt(address)
+        if (
+            self._on_untrusted is not None
+            and address not in self._reported
+            and len(self._reported) < UNTRUSTED_REPORTS_MAX
+        ):
+            self._reported.add(address)
+            self._on_untrusted(address)
 
 
 def client_address(socket_address: str, forwarded_for: str, trusted: Container[str]) -> str:
     """The last address that no trusted hop has; what is no address there is not believed, nor anything before it."""
     if not forwarded_for:
-        return counted(socket_address)
+        return rate_limit_key(socket_address)
     address = socket_address
-    if isinstance(trusted, Addresses) and socket_address not in trusted:
-        trusted.doubt(socket_address)
-    for stated in reversed(forwarded_for.split(",")):
-        heard = _parsed(stated.strip())
-        if address not in trusted or heard is None:
+    if isinstance(trusted, AddressAllowlist) and socket_address not in trusted:
+        trusted.report_untrusted(socket_address)
+    for entry in reversed(forwarded_for.split(",")):
+        hop = _parse_address(entry.strip())
+        if address not in trusted or hop is None:
             break
-        address = str(heard)
-    return counted(address)
+        address = str(hop)
+    return rate_limit_key(address)
 
 
-@lru_cache(PARSED_MAX)
-def counted(address: str) -> str:
+@lru_cache(PARSE_CACHE_SIZE)
+def rate_limit_key(address: str) -> str:
     """The name under which an address is counted: that of its network for IPv6, in which everybody has many."""
-    found = _parsed(address)
+    found = _parse_address(address)
     if isinstance(found, IPv6Address) and not found.is_loopback:
         return str(IPv6Address(int(found) >> IPV6_PREFIX_BITS << IPV6_PREFIX_BITS))
     return address if found is None else str(found)
 
 
-@lru_cache(PARSED_MAX)
+@lru_cache(PARSE_CACHE_SIZE)
 def is_loopback(address: str) -> bool:
     """Whether only programs of this machine have that address, or name."""
-    found = _parsed(address)
+    found = _parse_address(address)
     return address == "localhost" if found is None else found.is_loopback
 
 
-@lru_cache(PARSED_MAX)
-def _parsed(text: str) -> IPv4Address | IPv6Address | None:
+@lru_cache(PARSE_CACHE_SIZE)
+def _parse_address(text: str) -> IPv4Address | IPv6Address | None:
     """An address; an IPv4 one in IPv6 clothes is IPv4."""
     try:
         address = ip_address(text.partition("%")[0])
@@ -84,5 +90,5 @@ def _parsed(text: str) -> IPv4Address | IPv6Address | None:
     return mapped or address
 
 
-def _within(address: IPv4Address | IPv6Address, network: IPv4Network | IPv6Network) -> bool:
+def _in_network(address: IPv4Address | IPv6Address, network: IPv4Network | IPv6Network) -> bool:
     return address.version == network.version and address in network

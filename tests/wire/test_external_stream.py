@@ -2,8 +2,9 @@ import brotli
 import orjson
 import pytest
 
-from flashblocks.wire import foreign
+from flashblocks.wire import external_stream
 from flashblocks.wire.dialects import as_subblock
+from flashblocks.wire.external_stream import UNKNOWN_HASH, ExternalStreamDecoder, decompress_message
 from flashblocks.wire.flashblock import (
     Flashblock,
     FlashblockBase,
@@ -13,8 +14,7 @@ from flashblocks.wire.flashblock import (
     encode_body,
 )
 from flashblocks.wire.flashblock_json import encode_json
-from flashblocks.wire.foreign import UNKNOWN_HASH, ForeignStream, plain_json
-from flashblocks.wire.frames import frame_of
+from flashblocks.wire.frames import build_frame
 from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.keccak import keccak256
 
@@ -32,23 +32,23 @@ def flashblock(index, *, payload_id=b"\x04" * 8, state_root=root):
 @pytest.mark.parametrize(
     "pack", [bytes.decode, bytes, lambda text: b" \n" + text, lambda text: brotli.compress(text, quality=5, lgwin=22)]
 )
-def test_text_binary_and_brotli_say_the_same(pack):
+def test_text_binary_and_brotli_decode_identically(pack):
     text = encode_json(flashblock(0))
-    read = ForeignStream().read(pack(text))
+    read = ExternalStreamDecoder().read(pack(text))
     assert (read.frame.epoch, read.frame.number, read.frame.index) == (0, 7, 0)
     assert read.flashblock == flashblock(0)
     assert read.text.strip() == text
 
 
-def test_the_digest_is_that_of_our_own_frame_of_it_although_json_maps_have_no_order():
+def test_digest_matches_native_frame_despite_unordered_json_maps():
     own = flashblock(0)
-    frame = frame_of(own, encode_body(own), parent)
+    frame = build_frame(own, encode_body(own), parent)
     assert [*own.metadata.receipts] != sorted(own.metadata.receipts)
-    assert ForeignStream().read(encode_json(own)).frame == frame
+    assert ExternalStreamDecoder().read(encode_json(own)).frame == frame
 
 
 def test_the_parent_of_later_flashblocks_is_remembered_from_index_0():
-    stream = ForeignStream()
+    stream = ExternalStreamDecoder()
     assert stream.read(encode_json(flashblock(1))).frame.parent_hash == UNKNOWN_HASH
     assert stream.read(encode_json(flashblock(0))).frame.parent_hash == parent
     assert stream.read(encode_json(flashblock(1))).frame.parent_hash == parent
@@ -56,32 +56,36 @@ def test_the_parent_of_later_flashblocks_is_remembered_from_index_0():
 
 
 @pytest.mark.parametrize("message", ["", "ping", b"ping", b"\x00", b"{", "[]", brotli.compress(b"[]"), "{}"])
-def test_anything_else_is_the_upstreams_fault(message):
+def test_rejects_non_flashblock_messages(message):
     with pytest.raises(WireError):
-        ForeignStream().read(message)
+        ExternalStreamDecoder().read(message)
 
 
-def test_a_small_message_cannot_grow_without_bound(monkeypatch):
-    monkeypatch.setattr(foreign, "JSON_BYTES_MAX", 1000)
+def test_decompressed_size_is_bounded(monkeypatch):
+    monkeypatch.setattr(external_stream, "JSON_BYTES_MAX", 1000)
     with pytest.raises(WireError, match="more than 1000 bytes"):
-        plain_json(brotli.compress(orjson.dumps({"x": "y" * 1_000_000})))
+        decompress_message(brotli.compress(orjson.dumps({"x": "y" * 1_000_000})))
 
 
-def test_it_is_read_only_as_far_as_somebody_asks():
+def test_fields_are_decoded_lazily():
     message = orjson.loads(encode_json(flashblock(1)))
     message["metadata"] |= {"receipts": "none of these", "prev_flashblock_id": "7-0"}
-    read = ForeignStream().read(orjson.dumps(message))
+    read = ExternalStreamDecoder().read(orjson.dumps(message))
     assert (read.number, read.index, read.block_hash, read.previous) == (7, 1, root, (7, 0))
     assert (read.gas_used, read.transactions) == (21_000, transactions)
     with pytest.raises(WireError, match="receipts"):
         read.flashblock  # noqa: B018
 
 
-def test_one_name_in_every_dialect_and_no_hash_where_none_is_told():
+def test_digest_is_equal_across_dialects_and_omitted_hash_is_empty():
     text = encode_json(flashblock(0))
     slim = orjson.loads(as_subblock(text))
     slim["metadata"] = {"block_number": 7, "access_list": None}
-    told, subblock, base = [ForeignStream().read(each) for each in (text, as_subblock(text), orjson.dumps(slim))]
-    assert told.digest == subblock.digest == base.digest != ForeignStream().read(encode_json(flashblock(1))).digest
-    assert (told.block_hash, subblock.block_hash, base.block_hash) == (root, b"", b"")
-    assert subblock.flashblock.metadata == told.flashblock.metadata
+    full, subblock, base = [
+        ExternalStreamDecoder().read(each) for each in (text, as_subblock(text), orjson.dumps(slim))
+    ]
+    assert (
+        full.digest == subblock.digest == base.digest != ExternalStreamDecoder().read(encode_json(flashblock(1))).digest
+    )
+    assert (full.block_hash, subblock.block_hash, base.block_hash) == (root, b"", b"")
+    assert subblock.flashblock.metadata == full.flashblock.metadata

@@ -2,9 +2,9 @@
 
 import pytest
 
-from flashblocks.wire.forwarded import Addresses, client_address
+from flashblocks.wire.forwarded_for import AddressAllowlist, client_address
 
-TRUSTED = Addresses(("127.0.0.1", "10.1.0.0/16", "2001:db8:1::/48"))
+TRUSTED = AddressAllowlist(("127.0.0.1", "10.1.0.0/16", "2001:db8:1::/48"))
 
 
 @pytest.mark.parametrize(
@@ -24,22 +24,22 @@ TRUSTED = Addresses(("127.0.0.1", "10.1.0.0/16", "2001:db8:1::/48"))
         ("", "8.8.8.8", ""),
     ],
 )
-def test_limits_count_the_last_address_that_no_trusted_hop_has(socket: str, said: str, counted: str) -> None:
+def test_client_address_is_last_untrusted_hop(socket: str, said: str, counted: str) -> None:
     assert client_address(socket, said, TRUSTED) == counted
 
 
-def test_everybody_may_be_believed_and_what_is_no_address_is_refused_at_once() -> None:
-    assert client_address("9.9.9.9", "8.8.8.8", Addresses("*")) == "8.8.8.8"
+def test_wildcard_trusts_all_and_invalid_entry_is_rejected() -> None:
+    assert client_address("9.9.9.9", "8.8.8.8", AddressAllowlist("*")) == "8.8.8.8"
     with pytest.raises(ValueError, match="balancer"):
-        Addresses(["balancer"])
+        AddressAllowlist(["balancer"])
 
 
-def test_who_speaks_for_others_and_is_not_believed_is_told_of_once() -> None:
-    told: list[str] = []
-    trusted = Addresses(["10.0.0.9"], told.append)
-    for socket, said in (("10.0.0.7", ""), ("10.0.0.9", "8.8.8.8"), ("10.0.0.7", "8.8.8.8"), ("10.0.0.7", "9.9.9.9")):
-        client_address(socket, said, trusted)
-    assert told == ["10.0.0.7"]
+def test_untrusted_forwarder_is_reported_once() -> None:
+    reported: list[str] = []
+    trusted = AddressAllowlist(["10.0.0.9"], reported.append)
+    for socket, header in (("10.0.0.7", ""), ("10.0.0.9", "8.8.8.8"), ("10.0.0.7", "8.8.8.8"), ("10.0.0.7", "9.9.9.9")):
+        client_address(socket, header, trusted)
+    assert reported == ["10.0.0.7"]
     for number in range(100):
         client_address(f"10.1.0.{number}", "8.8.8.8", trusted)
-    assert len(told) == 8
+    assert len(reported) == 8
