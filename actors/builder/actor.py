@@ -77,13 +77,13 @@ class Builder:
     def __init__(self, settings: Settings, log: Any) -> None:
         self.settings, self._log = settings, log
         self.bundles = BundlePool()
-        self.metrics = builder_metrics(flags_of(settings))
+        self.metrics = builder_metrics(metric_flags(settings))
         self._tasks = Tasks()
         self.stream = FrameServer(
             settings.engine_host or settings.host,
             settings.ws_port,
             None,
-            on_peer=self._peer_changed,
+            on_peer=self._on_peer_changed,
             peers_max=settings.ws_subscriber_limit,
             tasks=self._tasks,
         )
@@ -105,9 +105,9 @@ class Builder:
                 rewindable=settings.rewindable,
             ),
             log,
-            self._make_source,
-            Hears(self._applied, self._judged, self._head_changed),
-            rpc_methods={"eth_sendBundle": self._send_bundle, "eth_sendBackrunBundle": _no_backruns},
+            self._create_source,
+            Hears(self._on_flashblock_applied, self._on_flashblock_validated, self._on_head_changed),
+            rpc_methods={"eth_sendBundle": self._send_bundle, "eth_sendBackrunBundle": _reject_backrun_bundle},
             status=self._status,
         )
         self.client.registry.register(self.metrics)
@@ -122,7 +122,7 @@ class Builder:
 
         self.client.rpc_server.methods["eth_getTransactionReceipt"] = receipt_or_dropped
 
-    def _make_source(self, live: LiveChain) -> FlashblockSource:
+    def _create_source(self, live: LiveChain) -> FlashblockSource:
         settings = self.settings
         self.source = FlashblockSource(
             live,
@@ -139,11 +139,11 @@ class Builder:
             gas_per_transaction=settings.max_gas_per_txn or None,
             uncompressed_bytes_per_block=settings.max_uncompressed_block_size or None,
             extra_deadline_s=settings.extra_block_deadline_secs,
-            on_begun=self._begun,
+            on_build_started=self._on_build_started,
         )
         return self.source
 
-    def _begun(self) -> None:
+    def _on_build_started(self) -> None:
         self.client.handover.tell_building()  # there is a client when the first block is begun
 
     async def start(self) -> None:
@@ -168,32 +168,32 @@ class Builder:
         return self.client.status()
 
     def _status(self) -> dict[str, Any]:
-        job = self.source.job
+        job = self.source.core
         return {"job": job.phase.value, "building_index": job.index, "bundles": len(self.bundles)}
 
-    def _peer_changed(self, peer: Peer, joined: bool) -> None:
+    def _on_peer_changed(self, peer: Peer, joined: bool) -> None:
         self.metrics.gauge("ws_connections_active", len(self.stream.peers))
         self.metrics.set_count("ws_publish_lagged", self.stream.counters.shed)
-        self.source.greet(peer, joined)
+        self.source.replay_to_subscriber(peer, joined)
 
-    def _applied(self, flashblock: Flashblock, committed: bool) -> None:
-        self.source.applied(flashblock, committed)
+    def _on_flashblock_applied(self, flashblock: Flashblock, committed: bool) -> None:
+        self.source.on_flashblock_applied(flashblock, committed)
 
-    def _judged(self, verdict: ValidationResult, took_s: float) -> None:
+    def _on_flashblock_validated(self, result: ValidationResult, took_s: float) -> None:
         """A flashblock of another builder was executed here."""
-        if verdict.status == "VALID":
+        if result.status == "VALID":
             self.metrics.count("block_synced_success")
             self.metrics.observe("flashblock_sync_duration", took_s)
-        elif verdict.status == "INVALID":
+        elif result.status == "INVALID":
             self.metrics.count("invalid_synced_blocks_count")
 
-    def _head_changed(self, change: HeadChange) -> None:
+    def _on_head_changed(self, change: HeadChange) -> None:
         for block in change.added:
             for tx_hash in block.transaction_hashes() if len(self.bundles) else ():
                 self.bundles.remove_included(tx_hash)
         head = self.client.live.chain.head
         self.bundles.expire(head.number)
-        self.source.head_moved(head.number, head.hash)
+        self.source.on_head_changed(head.number, head.hash)
 
     async def _send_bundle(self, obj: Any) -> dict[str, str]:
         if not self.settings.enable_revert_protection:
@@ -211,13 +211,13 @@ class Builder:
         return {"bundleHash": data(tx_hash)}
 
 
-def flags_of(settings: Settings) -> dict[str, float]:
+def metric_flags(settings: Settings) -> dict[str, float]:
     """The settings that op-rbuilder shows as ``op_rbuilder_flags_…``: numbers and switches."""
     named = {name: getattr(settings, name) for name in settings.__struct_fields__}
     return {name: float(value) for name, value in named.items() if isinstance(value, bool | int | float)}
 
 
-async def _no_backruns(*_: Any) -> NoReturn:
+async def _reject_backrun_bundle(*_: Any) -> NoReturn:
     raise RpcError(
         SERVER_ERROR, "eth_sendBackrunBundle: there are no backruns here; eth_sendBundle keeps an order, too"
     )

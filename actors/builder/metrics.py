@@ -55,7 +55,7 @@ SUMMARIES = (
     "tx_simulation_duration",
 )
 GAUGES = ("payload_reverted_tx_gas_used", "reduced_flashblocks_number", "ws_connections_active")
-WITH_GAUGE = (
+SUMMARIES_WITH_GAUGE = (
     "backrun_transaction_processing_duration",
     "payload_byte_size",
     "payload_num_backruns_considered",
@@ -79,32 +79,36 @@ WITH_GAUGE = (
 def builder_metrics(flags: Mapping[str, float]) -> UpstreamMetrics:
     """Metrics with every name declared; ``flags`` are shown as ``op_rbuilder_flags_…``."""
     metrics = UpstreamMetrics(METRICS_PREFIX)
-    gauges = (*GAUGES, *(f"{name}_gauge" for name in WITH_GAUGE))
-    metrics.declare(counters=COUNTERS, gauges=gauges, summaries=(*SUMMARIES, *WITH_GAUGE))
+    gauges = (*GAUGES, *(f"{name}_gauge" for name in SUMMARIES_WITH_GAUGE))
+    metrics.declare(counters=COUNTERS, gauges=gauges, summaries=(*SUMMARIES, *SUMMARIES_WITH_GAUGE))
     for name, value in flags.items():
         metrics.gauge(f"flags_{name}", value)
     return metrics
 
 
-def note(metrics: UpstreamMetrics, name: str, value: float) -> None:
+def observe_with_gauge(metrics: UpstreamMetrics, name: str, value: float) -> None:
     """Observe a value of a summary that has a gauge."""
     metrics.observe(name, value)
     metrics.gauge(f"{name}_gauge", value)
 
 
-def note_flashblock(
-    metrics: UpstreamMetrics, made: BuiltFlashblock, ran: list[ExecutionStats], took_s: float, execution_s: float
+def record_flashblock(
+    metrics: UpstreamMetrics,
+    built: BuiltFlashblock,
+    executions: list[ExecutionStats],
+    took_s: float,
+    execution_s: float,
 ) -> None:
     """A flashblock that was published: what was tried for it, and what it took (seconds)."""
     metrics.observe("flashblock_build_duration", took_s)
-    note(metrics, "payload_transaction_simulation_duration", execution_s)
-    for name, amount in made.counts.items():
-        if name in WITH_GAUGE:
-            note(metrics, name, amount)
+    observe_with_gauge(metrics, "payload_transaction_simulation_duration", execution_s)
+    for name, amount in built.counts.items():
+        if name in SUMMARIES_WITH_GAUGE:
+            observe_with_gauge(metrics, name, amount)
         else:
             metrics.count(name, amount)
     reverted = 0
-    for one in ran:
+    for one in executions:
         reverted += one.gas_used if one.reverted else 0
         metrics.observe("reverted_tx_gas_used" if one.reverted else "successful_tx_gas_used", one.gas_used)
         metrics.observe("tx_simulation_duration", one.took_s)
@@ -112,7 +116,7 @@ def note_flashblock(
     metrics.gauge("payload_reverted_tx_gas_used", reverted)
 
 
-def note_block(
+def record_block(
     metrics: UpstreamMetrics,
     transactions: tuple[bytes, ...],
     flashblocks: int,
@@ -123,10 +127,10 @@ def note_block(
     """A block that was taken: its flashblocks beyond index 0, of how many scheduled, and how many there usually are."""
     size = sum(len(raw) for raw in transactions)
     metrics.count("block_built_success")
-    note(metrics, "total_block_built_duration", took_s)
+    observe_with_gauge(metrics, "total_block_built_duration", took_s)
     metrics.observe("flashblock_count", flashblocks)
     metrics.gauge("reduced_flashblocks_number", usual - scheduled)
     metrics.count("missing_flashblocks_count", max(0, scheduled - flashblocks))
-    note(metrics, "payload_num_tx", len(transactions))
-    note(metrics, "payload_byte_size", size)
+    observe_with_gauge(metrics, "payload_num_tx", len(transactions))
+    observe_with_gauge(metrics, "payload_byte_size", size)
     metrics.observe("block_uncompressed_size", size)

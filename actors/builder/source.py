@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from flashblocks.actors.builder.metrics import note, note_block, note_flashblock
+from flashblocks.actors.builder.metrics import observe_with_gauge, record_block, record_flashblock
 from flashblocks.actors.component import fault_points
 from flashblocks.actors.component.clock import beat_time
 from flashblocks.actors.execution.chain import LiveChain
@@ -66,14 +66,14 @@ from flashblocks.wire.engine import Envelope, PayloadAttributes
 from flashblocks.wire.flashblock import Flashblock, encode_body
 from flashblocks.wire.frames import FlashblockFrame, Frame, HealthFrame, build_frame
 
-REST_S_MIN = 0.040
+FILL_AFTER_LONG_RUNNING_S_MIN = 0.040
 """What is left of a flashblock after a transaction that took long: the others that came meanwhile are in it, too."""
 
 
-class _Ready(msgspec.Struct, frozen=True):
+class _EncodedCandidate(msgspec.Struct, frozen=True):
     """A candidate, encoded; when it was sealed (Unix seconds), and how much work it took."""
 
-    made: BuiltFlashblock
+    built: BuiltFlashblock
     body: bytes
     sealed_s: float
     took_s: float
@@ -96,10 +96,10 @@ class FlashblockSource:
         gas_per_transaction: int | None = None,
         uncompressed_bytes_per_block: int | None = None,
         extra_deadline_s: float = EXTRA_DEADLINE_S_DEFAULT,
-        on_begun: Callable[[], None] = lambda: None,
+        on_build_started: Callable[[], None] = lambda: None,
     ) -> None:
         """`on_begun` hears that a block is made here, unless the last one was taken from somebody else."""
-        self.job = BuilderCore(timing, extra_deadline_s)
+        self.core = BuilderCore(timing, extra_deadline_s)
         self.published: list[FlashblockFrame] = []
         self._live, self._timing, self._stream = live, timing, stream
         self._bundles, self._metrics, self._log = bundles, metrics, live.log
@@ -107,48 +107,48 @@ class FlashblockSource:
         self._uncompressed_bytes_per_block = uncompressed_bytes_per_block
         self._parent: Header | None = None
         self._attributes: PayloadAttributes | None = None
-        self._ready: _Ready | None = None
-        self._begun: tuple[OpenBlock, tuple[Transaction, ...]] | None = None
+        self._candidate: _EncodedCandidate | None = None
+        self._block_after_forced: tuple[OpenBlock, tuple[Transaction, ...]] | None = None
         """A block that is made whole, after its forced transactions."""
-        self._building: FlashblockBuilder | None = None
-        self._build: asyncio.Task[None] | None = None
+        self._flashblock_builder: FlashblockBuilder | None = None
+        self._build_task: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._costs, self._allowance = CostEstimates(), ExecutionAllowance(timing)
         self._began_s = 0.0
         self._fees = 0  # of the candidate, in wei
-        self._is_used = True  # the last block of a row of ours was made of what was published here
-        self._ground: dict[int, bytes] = {}  # block hash after each index of the job's payload
-        self._trace, self._on_bug, self._on_begun = live.building, on_bug, on_begun
+        self._last_block_was_ours = True  # the last block of a row of ours was made of what was published here
+        self._block_hashes: dict[int, bytes] = {}  # block hash after each index of the job's payload
+        self._trace, self._on_bug, self._on_build_started = live.building, on_bug, on_build_started
 
     def start(self, payload_id: bytes, parent: Header, attributes: PayloadAttributes) -> None:
         """Begin a build, or go on behind what was followed of it; raises InvalidAttributes."""
         followed = self._live.follower.followed_block(payload_id)
         last = None if followed is None or followed.last_index < 0 else followed.last_index
-        if self.job.payload_id != payload_id:
-            goes_on = self._parent is not None and parent.number == self._parent.number + 1
-            self._is_used = self._is_used or not goes_on
+        if self.core.payload_id != payload_id:
+            is_consecutive = self._parent is not None and parent.number == self._parent.number + 1
+            self._last_block_was_ours = self._last_block_was_ours or not is_consecutive
             self._parent, self._attributes, self.published = parent, attributes, []
             steps = [] if followed is None else followed.flashblocks()
-            self._ground = {step.index: step.diff.block_hash for step in steps}
+            self._block_hashes = {step.index: step.diff.block_hash for step in steps}
             self._began_s = beat_time()
             if last is not None:
                 self._trace.took_over()
             block_time_ms = BLOCK_TIME_MS if attributes.is_single_flashblock else self._timing.block_time_ms
             slot_began_s = attributes.time_s - block_time_ms / 1000
             self._metrics.observe("fcu_arrival_delay", (beat_time() - slot_began_s) * 1000)
-        self._tell(
+        self._dispatch(
             PayloadAttributesEvent(
                 payload_id, attributes.time_s, attributes.no_tx_pool, last, attributes.is_single_flashblock
             )
         )
-        if self._is_used:
-            self._on_begun()
+        if self._last_block_was_ours:
+            self._on_build_started()
 
     async def get(self, payload_id: bytes) -> Envelope:
         """The block of what was published, after which nothing more is; raises UnknownPayload."""
-        ending = self.job.payload_id == payload_id
-        scheduled, began_s = len(self.job.triggers), self._began_s
-        self._tell(GetPayloadEvent(payload_id))
+        ending = self.core.payload_id == payload_id
+        scheduled, began_s = len(self.core.triggers), self._began_s
+        self._dispatch(GetPayloadEvent(payload_id))
         followed = self._live.follower.followed_block(payload_id)
         if followed is None or followed.last_index < 0:
             raise UnknownPayload(payload_id.hex())
@@ -157,39 +157,39 @@ class FlashblockSource:
         if ending:
             flashblocks = sum(1 for frame in self.published if frame.index)
             usual, took_s = self._timing.flashblocks_per_block, beat_time() - began_s
-            note_block(self._metrics, envelope.payload.transactions, flashblocks, scheduled, usual, took_s)
+            record_block(self._metrics, envelope.payload.transactions, flashblocks, scheduled, usual, took_s)
         return envelope
 
     async def close(self) -> None:
         """Stop building."""
         if self._timer is not None:
             self._timer.cancel()
-        if self._build is not None:
-            self._build.cancel()
-            await asyncio.wait([self._build])
+        if self._build_task is not None:
+            self._build_task.cancel()
+            await asyncio.wait([self._build_task])
 
-    def applied(self, flashblock: Flashblock, committed: bool) -> None:
+    def on_flashblock_applied(self, flashblock: Flashblock, committed: bool) -> None:
         """A flashblock came back from the ledger and was executed: if it is new here, go on behind it."""
         index, block_hash = flashblock.index, flashblock.diff.block_hash
-        if flashblock.payload_id != self.job.payload_id or self._ground.get(index) == block_hash:
+        if flashblock.payload_id != self.core.payload_id or self._block_hashes.get(index) == block_hash:
             return
-        self._ground = {each: ground for each, ground in self._ground.items() if each < index}
-        self._ground[index] = block_hash
+        self._block_hashes = {each: known_hash for each, known_hash in self._block_hashes.items() if each < index}
+        self._block_hashes[index] = block_hash
         self.published = [frame for frame in self.published if frame.index < index]
-        self._tell(FlashblockCommittedEvent(flashblock.payload_id, index, foreign=True))
+        self._dispatch(FlashblockCommittedEvent(flashblock.payload_id, index, foreign=True))
 
-    def head_moved(self, number: int, block_hash: bytes) -> None:
+    def on_head_changed(self, number: int, block_hash: bytes) -> None:
         """The head reached the height of the job's block: whoever made it, building on is pointless."""
         if self._parent is None or number != self._parent.number + 1:
             return
-        self._is_used = block_hash in self._ground.values()
-        if self._is_used:
-            taken = max(index for index, ground in self._ground.items() if ground == block_hash)
-            self._allowance.on_block_sealed(missing=max(self._ground) - taken)
-        if self.job.payload_id:
-            self._tell(GetPayloadEvent(self.job.payload_id))
+        self._last_block_was_ours = block_hash in self._block_hashes.values()
+        if self._last_block_was_ours:
+            taken = max(index for index, known_hash in self._block_hashes.items() if known_hash == block_hash)
+            self._allowance.on_block_sealed(missing=max(self._block_hashes) - taken)
+        if self.core.payload_id:
+            self._dispatch(GetPayloadEvent(self.core.payload_id))
 
-    def greet(self, peer: Peer, joined: bool) -> None:
+    def replay_to_subscriber(self, peer: Peer, joined: bool) -> None:
         """Give a new subscriber of ours the flashblocks of the open block that it has missed."""
         if joined and peer.frames:
             for frame in self.published:
@@ -197,139 +197,141 @@ class FlashblockSource:
 
     # The job's door
 
-    def _tell(self, fact: Event) -> None:
+    def _dispatch(self, event: Event) -> None:
         try:
-            for decision in self.job.step(fact, beat_time()):
-                self._carry_out(decision)
+            for action in self.core.step(event, beat_time()):
+                self._perform(action)
         except ExecutionError:
             raise  # what the attributes ask for cannot be built
         except Exception as bug:
             self._on_bug(bug)
             raise
 
-    def _carry_out(self, decision: Action) -> None:
-        match decision:
+    def _perform(self, action: Action) -> None:
+        match action:
             case BuildBaseFlashblockAction():
-                self._build_opening(decision)
+                self._build_base_flashblock(action)
             case BuildFlashblockAction():
                 self._cancel_build()
-                self._ready = None
-                self._build = asyncio.create_task(self._build_one(decision), name=f"flashblock {decision.index}")
-                self._build.add_done_callback(self._build_done)
+                self._candidate = None
+                self._build_task = asyncio.create_task(
+                    self._build_flashblock(action), name=f"flashblock {action.index}"
+                )
+                self._build_task.add_done_callback(self._on_build_task_done)
             case PublishAction():
-                self._publish(decision)
+                self._publish(action)
             case ScheduleTickAction(at_s):
-                self._wake_at(at_s)
+                self._schedule_tick(at_s)
             case CancelJobAction():
-                self._cancel(decision)
+                self._cancel_job(action)
 
-    def _wake_at(self, at_s: float) -> None:
+    def _schedule_tick(self, at_s: float) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = asyncio.get_running_loop().call_later(max(0.0, at_s - beat_time()), self._tell, TickEvent())
+        self._timer = asyncio.get_running_loop().call_later(max(0.0, at_s - beat_time()), self._dispatch, TickEvent())
 
     def _cancel_build(self) -> None:
-        if self._build is not None and self._build is not asyncio.current_task():
-            self._build.cancel()
-        self._build = self._building = None
+        if self._build_task is not None and self._build_task is not asyncio.current_task():
+            self._build_task.cancel()
+        self._build_task = self._flashblock_builder = None
 
-    def _build_done(self, task: asyncio.Task[None]) -> None:
+    def _on_build_task_done(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled() and (error := task.exception()) is not None:
             self._on_bug(error)
 
-    def _cancel(self, cancel: CancelJobAction) -> None:
+    def _cancel_job(self, cancel: CancelJobAction) -> None:
         self._cancel_build()
-        self._ready = None
+        self._candidate = None
         self._metrics.count(f"payload_job_cancellation_{cancel.reason.value}")
         if cancel.unpublished:
             self._metrics.count("flashblock_publish_suppressed_total")
 
     # Building
 
-    def _build_opening(self, opening: BuildBaseFlashblockAction) -> None:
+    def _build_base_flashblock(self, action: BuildBaseFlashblockAction) -> None:
         began = time.perf_counter()
         assert self._parent is not None and self._attributes is not None
         found = self._live.follower.header_and_state(self._parent.hash)
         if found is None:
-            self._tell(BuildFailedEvent(opening.payload_id, 0))
+            self._dispatch(BuildFailedEvent(action.payload_id, 0))
             raise InvalidAttributes("the parent's state is not here")
         header, state = found
         hashes = self._live.follower.ancestor_hashes(header.hash)
         try:
             block = OpenBlock.start(self._live.spec, header, state, self._attributes, block_hashes=hashes)
             forced = self._attributes.transactions
-            made = None
-            if self.job.single_flashblock and not self._attributes.no_tx_pool:
-                self._begun = block, execute_forced(block, forced)
+            built = None
+            if self.core.single_flashblock and not self._attributes.no_tx_pool:
+                self._block_after_forced = block, execute_forced(block, forced)
             else:
-                made = build_base_flashblock(block, opening.payload_id, forced)
+                built = build_base_flashblock(block, action.payload_id, forced)
         except ExecutionError:
             self._metrics.count("invalid_built_blocks_count")
-            self._tell(BuildFailedEvent(opening.payload_id, 0))
+            self._dispatch(BuildFailedEvent(action.payload_id, 0))
             raise
         took_s = time.perf_counter() - began
-        note(self._metrics, "sequencer_tx_duration", took_s)
-        if made is not None:
-            self._ready = _Ready(made, encode_body(made.flashblock), beat_time(), took_s)
+        observe_with_gauge(self._metrics, "sequencer_tx_duration", took_s)
+        if built is not None:
+            self._candidate = _EncodedCandidate(built, encode_body(built.flashblock), beat_time(), took_s)
             if self._attributes.no_tx_pool:
-                self._adopt(made)
-        self._tell(CandidateBuiltEvent(opening.payload_id, 0))
+                self._adopt(built)
+        self._dispatch(CandidateBuiltEvent(action.payload_id, 0))
 
-    async def _build_one(self, build: BuildFlashblockAction) -> None:
+    async def _build_flashblock(self, build: BuildFlashblockAction) -> None:
         """Grow a candidate until its trigger; ends early when another flashblock is begun instead."""
-        building = self._begin_building(build)
-        if building is None:
-            self._tell(BuildFailedEvent(build.payload_id, build.index))
+        builder = self._create_flashblock_builder(build)
+        if builder is None:
+            self._dispatch(BuildFailedEvent(build.payload_id, build.index))
             return
         pool, bundles = self._live.pool, self._bundles
-        due_s = await self._give_time(building, build.due_s) if build.may_be_late else build.due_s
-        pace = BuildPacer(beat_time(), due_s, self._allowance.seconds(last=build.last), self._costs, last=build.last)
-        while self._building is building:
+        due_s = await self._run_long_running(builder, build.due_s) if build.may_be_late else build.due_s
+        pacer = BuildPacer(beat_time(), due_s, self._allowance.seconds(last=build.last), self._costs, last=build.last)
+        while self._flashblock_builder is builder:
             began_s, revision = beat_time(), pool.revision + bundles.revision
-            match pace.next_step(began_s, revision):
-                case FillStep(until_s, deadline_s, renew):
-                    if renew:
-                        building.refresh_candidates()
-                        looked_s = beat_time()
-                        pace.record_scan(began_s, looked_s, revision)
-                        note(self._metrics, "transaction_pool_fetch_duration", looked_s - began_s)
+            match pacer.next_step(began_s, revision):
+                case FillStep(until_s, deadline_s, rescan):
+                    if rescan:
+                        builder.refresh_candidates()
+                        scanned_s = beat_time()
+                        pacer.record_scan(began_s, scanned_s, revision)
+                        observe_with_gauge(self._metrics, "transaction_pool_fetch_duration", scanned_s - began_s)
                     filling = time.thread_time()  # a machine that is busy with others is no reason for fewer
-                    exhausted = building.run(until_s, deadline_s)
+                    exhausted = builder.run(until_s, deadline_s)
                     took_s = time.thread_time() - filling
-                    pace.record_fill(took_s, exhausted=exhausted, unsealed=building.has_unsealed_changes)
+                    pacer.record_fill(took_s, exhausted=exhausted, unsealed=builder.has_unsealed_changes)
                     await asyncio.sleep(0)
                 case SealStep():
-                    self._seal(building, build, pace)
+                    self._seal(builder, build, pacer)
                 case SleepStep(until_s):
                     await asyncio.sleep(max(0.0, until_s - began_s))
                 case DoneStep():
                     return
 
-    async def _give_time(self, building: FlashblockBuilder, due_s: float) -> float:
+    async def _run_long_running(self, builder: FlashblockBuilder, due_s: float) -> float:
         """Execute what takes longer than a flashblock, if there is such a thing; when the flashblock is due now.
 
         In a thread, so that the loop hears and answers; rollup-boost is told that this builder is at work.
         """
-        while self._building is building and (longest := building.next_long_running()) is not None:
-            self._log.info("a transaction needs longer than a flashblock", tx="0x" + longest.hash.hex())
-            running = asyncio.create_task(asyncio.to_thread(building.run_long_running, longest))
+        while self._flashblock_builder is builder and (long_running := builder.next_long_running()) is not None:
+            self._log.info("a transaction needs longer than a flashblock", tx="0x" + long_running.hash.hex())
+            running = asyncio.create_task(asyncio.to_thread(builder.run_long_running, long_running))
             while not running.done():
-                self._tell_frames(
+                self._broadcast_frame(
                     HealthFrame(HEALTHY, "a transaction needs longer than a flashblock", stream_idle=True)
                 )
                 await asyncio.wait((running,), timeout=self._timing.flashblock_time_ms / 1000)
             await running
-            building.report_to_pool()
-            self._log.info("it had its time", tx="0x" + longest.hash.hex(), included=len(building.packer.included))
-            due_s = max(due_s, beat_time() + REST_S_MIN)
+            builder.report_to_pool()
+            self._log.info("it had its time", tx="0x" + long_running.hash.hex(), included=len(builder.packer.included))
+            due_s = max(due_s, beat_time() + FILL_AFTER_LONG_RUNNING_S_MIN)
         return due_s
 
-    def _tell_frames(self, frame: Frame) -> None:
+    def _broadcast_frame(self, frame: Frame) -> None:
         for peer in self._stream.peers:
             if peer.frames:
                 self._stream.send(peer, frame)
 
-    def _begin_building(self, build: BuildFlashblockAction) -> FlashblockBuilder | None:
+    def _create_flashblock_builder(self, build: BuildFlashblockAction) -> FlashblockBuilder | None:
         followed, forced = self._live.follower.followed_block(build.payload_id), tuple[Transaction, ...]()
         if (-1 if followed is None else followed.last_index) != build.index - 1:
             self._log.error("the block is not where the job is", index=build.index)
@@ -338,12 +340,12 @@ class FlashblockSource:
             assert followed is not None
             block = followed.fork_open_block()
         else:
-            assert self._begun is not None, "its forced transactions were executed"
-            block, forced = self._begun
-            self._begun = None
+            assert self._block_after_forced is not None, "its forced transactions were executed"
+            block, forced = self._block_after_forced
+            self._block_after_forced = None
         fault_points.diverge(block.state.delta_balance)
         share = flashblock_budget(self._limits(block), build.share, build.shares)
-        self._building = FlashblockBuilder(
+        self._flashblock_builder = FlashblockBuilder(
             build.payload_id,
             build.index,
             block,
@@ -354,24 +356,26 @@ class FlashblockSource:
             prefetcher=self._live.ahead,
             forced=forced,
         )
-        return self._building
+        return self._flashblock_builder
 
-    def _seal(self, building: FlashblockBuilder, build: BuildFlashblockAction, pace: BuildPacer) -> None:
+    def _seal(self, builder: FlashblockBuilder, build: BuildFlashblockAction, pacer: BuildPacer) -> None:
         began_s = beat_time()
-        made = building.seal()
-        note(self._metrics, "state_root_calculation_duration", beat_time() - began_s)
-        body = encode_body(made.flashblock)
+        built = builder.seal()
+        observe_with_gauge(self._metrics, "state_root_calculation_duration", beat_time() - began_s)
+        body = encode_body(built.flashblock)
         ended_s = beat_time()
-        pace.record_seal(began_s, ended_s)
-        self._note_candidate(building, pace.executed_s + pace.sealing_s)
-        self._ready = _Ready(made, body, ended_s, pace.executed_s + pace.sealing_s, pace.executed_s, build.last)
-        self._tell(CandidateBuiltEvent(build.payload_id, build.index))
+        pacer.record_seal(began_s, ended_s)
+        self._record_candidate(builder, pacer.executed_s + pacer.sealing_s)
+        self._candidate = _EncodedCandidate(
+            built, body, ended_s, pacer.executed_s + pacer.sealing_s, pacer.executed_s, build.last
+        )
+        self._dispatch(CandidateBuiltEvent(build.payload_id, build.index))
 
-    def _note_candidate(self, building: FlashblockBuilder, worked_s: float) -> None:
-        metrics, fees = self._metrics, building.packer.fees
+    def _record_candidate(self, builder: FlashblockBuilder, worked_s: float) -> None:
+        metrics, fees = self._metrics, builder.packer.fees
         metrics.observe("continuous_build_duration", worked_s)
         metrics.count("continuous_candidates_evaluated")
-        if self._ready is not None:
+        if self._candidate is not None:
             metrics.count("continuous_candidates_improved")
             metrics.observe("continuous_fee_improvement", fees - self._fees)
         self._fees = fees
@@ -387,73 +391,73 @@ class FlashblockSource:
         )
         return limits.with_da_size(*self._live.max_da_size).with_gas_limit(self._live.gas_limit_override)
 
-    def _framed(self, ready: _Ready) -> FlashblockFrame:
+    def _to_traced_frame(self, ready: _EncodedCandidate) -> FlashblockFrame:
         assert self._parent is not None
-        made = ready.made
-        flashblock, began_s = made.flashblock, ready.sealed_s - ready.took_s
-        hashes = [transaction.hash for transaction in made.transactions]
-        quiet = flashblock.whole and not any(transaction.is_signed for transaction in made.transactions)
+        built = ready.built
+        flashblock, began_s = built.flashblock, ready.sealed_s - ready.took_s
+        hashes = [transaction.hash for transaction in built.transactions]
+        quiet = flashblock.whole and not any(transaction.is_signed for transaction in built.transactions)
         trace = self._trace.built(
             flashblock.payload_id, flashblock.number, flashblock.index, began_s, ready.sealed_s, hashes, quiet=quiet
         )
         return build_frame(flashblock, ready.body, self._parent.hash, traceparent=trace)
 
-    def _note_build(self, ready: _Ready, building: FlashblockBuilder) -> None:
+    def _record_build(self, ready: _EncodedCandidate, builder: FlashblockBuilder) -> None:
         """Count what was done for a published flashblock, and give up what cannot be had."""
-        made = ready.made
-        note_flashblock(self._metrics, made, building.executor.stats, ready.took_s, ready.execution_s)
-        for candidate, reason in building.packer.dropped:
+        built = ready.built
+        record_flashblock(self._metrics, built, builder.executor.stats, ready.took_s, ready.execution_s)
+        for candidate, reason in builder.packer.dropped:
             self._log.info("transaction dropped", tx="0x" + candidate.hash.hex(), reason=reason)
 
     # Publishing
 
     def _publish(self, publish: PublishAction) -> None:
-        ready, self._ready = self._ready, None
-        building, self._building = self._building, None
-        assert ready is not None and ready.made.flashblock.index == publish.index
+        ready, self._candidate = self._candidate, None
+        builder, self._flashblock_builder = self._flashblock_builder, None
+        assert ready is not None and ready.built.flashblock.index == publish.index
         began = time.perf_counter()
-        made = ready.made if building is None else building.freeze()
-        if made is None or not self._adopt(made):
+        built = ready.built if builder is None else builder.freeze()
+        if built is None or not self._adopt(built):
             return
-        frame, metrics = self._framed(ready), self._metrics
-        note(metrics, "state_transition_merge_duration", time.perf_counter() - began)
+        frame, metrics = self._to_traced_frame(ready), self._metrics
+        observe_with_gauge(metrics, "state_transition_merge_duration", time.perf_counter() - began)
         self._stream.publish(frame)
         self.published.append(frame)
-        self._trace_published(made)
+        self._trace_published(built)
         metrics.count("messages_sent_count")
         metrics.count("fanout_no_subscribers", 0 if self._stream.peers else 1)
         metrics.observe("flashblock_byte_size_histogram", len(frame.body))
-        metrics.observe("flashblock_num_tx_histogram", len(made.transactions))
-        if building is not None:
-            self._note_build(ready, building)
-        if building is not None:
+        metrics.observe("flashblock_num_tx_histogram", len(built.transactions))
+        if builder is not None:
+            self._record_build(ready, builder)
+        if builder is not None:
             metrics.count("continuous_trigger_miss_total" if publish.waited else "continuous_trigger_ready_total")
             if publish.waited:
                 metrics.observe("continuous_trigger_fallback_wait_duration", publish.late_s)
             metrics.observe(
                 "flashblock_publish_timing_milliseconds", publish.late_s * 1000, flashblock_index=str(publish.index)
             )
-        for transaction in made.transactions:
+        for transaction in built.transactions:
             self._bundles.remove_included(transaction.hash)
         self._log.debug(
             "flashblock",
-            number=made.flashblock.number,
+            number=built.flashblock.number,
             index=publish.index,
-            transactions=len(made.transactions),
+            transactions=len(built.transactions),
             late_ms=round(publish.late_s * 1000, 1),
         )
 
-    def _trace_published(self, made: BuiltFlashblock) -> None:
-        flashblock, hashes = made.flashblock, [transaction.hash for transaction in made.transactions]
+    def _trace_published(self, built: BuiltFlashblock) -> None:
+        flashblock, hashes = built.flashblock, [transaction.hash for transaction in built.transactions]
         self._trace.published(flashblock.payload_id, flashblock.number, flashblock.index, hashes, time.time())
 
-    def _adopt(self, made: BuiltFlashblock) -> bool:
-        flashblock = made.flashblock
+    def _adopt(self, built: BuiltFlashblock) -> bool:
+        flashblock = built.flashblock
         known = self._live.follower.followed_block(flashblock.payload_id)
         if flashblock.index != (0 if known is None else known.last_index + 1):
             return False  # no_tx_pool adopts at once; a chain that is past this block has forgotten it
         self._live.follower.adopt(
-            flashblock.payload_id, flashblock, made.sealed, made.working, transactions=made.transactions
+            flashblock.payload_id, flashblock, built.sealed, built.working, transactions=built.transactions
         )
-        self._ground[flashblock.index] = flashblock.diff.block_hash
+        self._block_hashes[flashblock.index] = flashblock.diff.block_hash
         return True

@@ -31,7 +31,7 @@ from flashblocks.wire.payload_id import payload_id
 from tests.actors.rollup_boost.boost_rig import Files, quiet_log
 from tests.waiting import until
 
-NOWHERE = bytes(32)
+ZERO_HASH = bytes(32)
 
 
 class Driver:
@@ -91,10 +91,10 @@ class Driver:
         return PayloadAttributes(**fields)
 
     async def build(self, attributes: PayloadAttributes | None = None) -> bytes:
-        state = ForkchoiceState(self.head.hash, NOWHERE, NOWHERE)
+        state = ForkchoiceState(self.head.hash, ZERO_HASH, ZERO_HASH)
         return await self.engine.start_build(state, attributes or self.attributes())
 
-    async def on_time(self) -> PayloadAttributes:
+    async def on_time_attributes(self) -> PayloadAttributes:
         """Attributes of a block that begins now."""
         now = time.time()
         await asyncio.sleep(int(now) + 1 - now)
@@ -118,10 +118,10 @@ class Driver:
         await self.rpc.call("eth_sendRawTransaction", "0x" + raw.hex())
         return raw
 
-    def judge(self) -> PayloadFollower:
+    def validator(self) -> PayloadFollower:
         return PayloadFollower(Chain(self.spec, ChainBlock(self.head, (), (), self.state)))
 
-    def elsewhere(self, attributes: PayloadAttributes, *pieces: list[bytes]) -> list[FlashblockFrame]:
+    def foreign_frames(self, attributes: PayloadAttributes, *pieces: list[bytes]) -> list[FlashblockFrame]:
         """Committed frames of the same payload as another leader's builder made them."""
         block = OpenBlock.start(self.spec, self.head, self.state, attributes)
         identifier, frames = payload_id(self.head.hash, attributes), []
@@ -129,8 +129,8 @@ class Driver:
             before = block.transaction_count
             for raw in piece:
                 block.append(raw)
-            made = build_flashblock(identifier, index, block.seal(), block.new_account_balances(), before)
-            frames.append(build_frame(made, encode_body(made), self.head.hash, epoch=3))
+            built = build_flashblock(identifier, index, block.seal(), block.new_account_balances(), before)
+            frames.append(build_frame(built, encode_body(built), self.head.hash, epoch=3))
         return frames
 
     async def apply(self, frame: FlashblockFrame) -> None:
@@ -138,7 +138,7 @@ class Driver:
 
 
 @asynccontextmanager
-async def driving(directory: Path, **settings: Any) -> AsyncIterator[Driver]:
+async def running_builder(directory: Path, **settings: Any) -> AsyncIterator[Driver]:
     driver = Driver(Files(directory), **settings)
     await driver.start()
     try:
@@ -147,10 +147,10 @@ async def driving(directory: Path, **settings: Any) -> AsyncIterator[Driver]:
         await driver.close()
 
 
-async def test_a_block_in_flashblocks_every_prefix_valid(tmp_path: Path) -> None:
-    async with driving(tmp_path) as driver:
+async def test_every_streamed_prefix_is_a_valid_block(tmp_path: Path) -> None:
+    async with running_builder(tmp_path) as driver:
         raw = await driver.send(0)
-        identifier = await driver.build(await driver.on_time())
+        identifier = await driver.build(await driver.on_time_attributes())
         await until(lambda: len(driver.frames) >= 3, "three flashblocks are streamed")
         late = await driver.send(1)
         await until(
@@ -161,8 +161,8 @@ async def test_a_block_in_flashblocks_every_prefix_valid(tmp_path: Path) -> None
         assert driver.text == driver.frames
         assert driver.frames[0].diff.transactions == ()
         assert raw in driver.frames[1].diff.transactions
-        judge = driver.judge()
-        assert {judge.apply(one).status for one in driver.frames} == {"VALID"}
+        validator = driver.validator()
+        assert {validator.apply(one).status for one in driver.frames} == {"VALID"}
         assert envelope == assemble(driver.frames), "getPayload is what was streamed"
 
 
@@ -170,20 +170,20 @@ async def test_a_block_in_flashblocks_every_prefix_valid(tmp_path: Path) -> None
 async def test_an_on_time_block_has_its_full_number_of_flashblocks(
     tmp_path: Path, flashblock_time_ms: int, expected: int
 ) -> None:
-    async with driving(tmp_path, flashblock_time_ms=flashblock_time_ms) as driver:
-        await driver.build(await driver.on_time())
-        await until(lambda: driver.builder.source.job.phase.value == "complete", "the last trigger has passed")
-        job = driver.builder.source.job
+    async with running_builder(tmp_path, flashblock_time_ms=flashblock_time_ms) as driver:
+        await driver.build(await driver.on_time_attributes())
+        await until(lambda: driver.builder.source.core.phase.value == "complete", "the last trigger has passed")
+        job = driver.builder.source.core
         # A busy machine may skip triggers; none may be added, and the last share is always used.
         assert len(job.triggers) == job.used_triggers == expected
         assert 1 < len(driver.frames) <= expected + 1
         assert [one.index for one in driver.frames] == list(range(len(driver.frames)))
 
 
-async def test_flashblocks_go_on_when_the_wall_clock_jumps_back(
+async def test_flashblocks_continue_when_the_wall_clock_jumps_back(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with driving(tmp_path, block_time_s=2) as driver:
+    async with running_builder(tmp_path, block_time_s=2) as driver:
         await driver.build(driver.attributes(timestamp=round(time.time()) + 2))
         await until(lambda: len(driver.frames) >= 3, "some are streamed")
         wall = time.time
@@ -193,23 +193,23 @@ async def test_flashblocks_go_on_when_the_wall_clock_jumps_back(
         await until(lambda: len(driver.frames) > streamed + 1, "two more, long before the clock is there again")
 
 
-async def test_get_payload_ends_the_stream_and_a_repeated_update_does_not_begin_it_again(tmp_path: Path) -> None:
-    async with driving(tmp_path) as driver:
-        attributes = await driver.on_time()
+async def test_get_payload_ends_the_stream_and_repeated_update_does_not_restart_it(tmp_path: Path) -> None:
+    async with running_builder(tmp_path) as driver:
+        attributes = await driver.on_time_attributes()
         identifier = await driver.build(attributes)
         await until(lambda: len(driver.frames) >= 2, "two are streamed")
         assert await driver.build(attributes) == identifier
         envelope = await driver.engine.get_payload(identifier)
         streamed = len(driver.frames)
         assert await driver.build(attributes) == identifier
-        assert driver.builder.source.job.phase.value == "idle"
+        assert driver.builder.source.core.phase.value == "idle"
         assert await driver.engine.get_payload(identifier) == envelope
         assert len(driver.frames) == streamed
 
 
 async def test_a_new_update_cancels_the_old_job(tmp_path: Path) -> None:
-    async with driving(tmp_path) as driver:
-        attributes = await driver.on_time()
+    async with running_builder(tmp_path) as driver:
+        attributes = await driver.on_time_attributes()
         first = await driver.build(attributes)
         other = driver.attributes(timestamp=attributes.timestamp, prev_randao=b"\1" * 32)
         second = await driver.build(other)
@@ -222,8 +222,8 @@ async def test_a_new_update_cancels_the_old_job(tmp_path: Path) -> None:
         assert driver.builder.metrics.value("payload_job_cancellation_new_fcu") == 1
 
 
-async def test_no_tx_pool_streams_nothing_and_takes_nothing(tmp_path: Path) -> None:
-    async with driving(tmp_path) as driver:
+async def test_no_tx_pool_streams_nothing_and_ignores_the_pool(tmp_path: Path) -> None:
+    async with running_builder(tmp_path) as driver:
         await driver.send(0)
         identifier = await driver.build(driver.attributes(no_tx_pool=True))
         envelope = await driver.engine.get_payload(identifier)
@@ -231,19 +231,19 @@ async def test_no_tx_pool_streams_nothing_and_takes_nothing(tmp_path: Path) -> N
         assert driver.frames == []
 
 
-async def test_bad_attributes_are_refused_and_change_nothing(tmp_path: Path) -> None:
-    async with driving(tmp_path) as driver:
+async def test_rejects_invalid_attributes_without_changing_state(tmp_path: Path) -> None:
+    async with running_builder(tmp_path) as driver:
         with pytest.raises(EngineRefused, match="-38003"):
             await driver.build(driver.attributes(transactions=(b"\x05\x05",)))
-        assert driver.builder.source.job.phase.value == "idle"
+        assert driver.builder.source.core.phase.value == "idle"
         await driver.build()
         await until(lambda: driver.frames, "the next build works")
 
 
 async def test_committed_flashblocks_of_another_builder_are_continued_not_repeated(tmp_path: Path) -> None:
-    async with driving(tmp_path, block_time_s=30) as driver:  # a block that outlasts any stall of this process
+    async with running_builder(tmp_path, block_time_s=30) as driver:  # a block that outlasts any stall of this process
         attributes = driver.attributes(timestamp=int(time.time()) + 30)
-        frames = driver.elsewhere(attributes, [driver.transfer(0)], [driver.transfer(1)])
+        frames = driver.foreign_frames(attributes, [driver.transfer(0)], [driver.transfer(1)])
         for frame in frames:
             await driver.apply(frame)
         ours = await driver.send(2)
@@ -256,11 +256,11 @@ async def test_committed_flashblocks_of_another_builder_are_continued_not_repeat
         assert envelope == assemble([*(decode_body(frame.body) for frame in frames), *driver.frames])
 
 
-async def test_a_commit_from_elsewhere_moves_a_running_job_behind_it(tmp_path: Path) -> None:
-    async with driving(tmp_path) as driver:
-        attributes = await driver.on_time()
+async def test_running_job_continues_after_foreign_commit(tmp_path: Path) -> None:
+    async with running_builder(tmp_path) as driver:
+        attributes = await driver.on_time_attributes()
         identifier = await driver.build(attributes)
-        frames = driver.elsewhere(attributes, [driver.transfer(0)], [driver.transfer(1)])
+        frames = driver.foreign_frames(attributes, [driver.transfer(0)], [driver.transfer(1)])
         for frame in frames:
             await driver.apply(frame)
         before = len(driver.frames)
@@ -271,46 +271,46 @@ async def test_a_commit_from_elsewhere_moves_a_running_job_behind_it(tmp_path: P
         assert envelope == assemble([*committed, *driver.frames[before:]])
 
 
-async def test_a_block_of_the_same_height_from_elsewhere_ends_the_job(tmp_path: Path) -> None:
-    async with driving(tmp_path) as driver:
-        attributes = await driver.on_time()
+async def test_foreign_block_at_the_same_height_ends_the_job(tmp_path: Path) -> None:
+    async with running_builder(tmp_path) as driver:
+        attributes = await driver.on_time_attributes()
         await driver.build(attributes)
-        frames = driver.elsewhere(driver.attributes(timestamp=attributes.timestamp, prev_randao=b"\5" * 32))
+        frames = driver.foreign_frames(driver.attributes(timestamp=attributes.timestamp, prev_randao=b"\5" * 32))
         envelope = assemble([decode_body(frame.body) for frame in frames])
         await driver.engine.new_payload(envelope)
-        await driver.engine.set_head(ForkchoiceState(envelope.payload.block_hash, NOWHERE, NOWHERE))
-        assert driver.builder.source.job.phase.value == "idle"
+        await driver.engine.set_head(ForkchoiceState(envelope.payload.block_hash, ZERO_HASH, ZERO_HASH))
+        assert driver.builder.source.core.phase.value == "idle"
         assert driver.builder.client.live.chain.head.hash == envelope.payload.block_hash
 
 
-async def test_who_makes_the_blocks_says_so_but_not_after_one_that_was_taken_from_elsewhere(
+async def test_announces_building_unless_the_previous_block_was_foreign(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with driving(tmp_path) as driver:
-        said: list[bytes] = []
+    async with running_builder(tmp_path) as driver:
+        announced: list[bytes] = []
         source = driver.builder.source
-        door = driver.builder.client.handover
-        monkeypatch.setattr(door, "tell_building", lambda: said.append(source.job.payload_id))
-        attributes = await driver.on_time()
+        port = driver.builder.client.handover
+        monkeypatch.setattr(port, "tell_building", lambda: announced.append(source.core.payload_id))
+        attributes = await driver.on_time_attributes()
         first = await driver.build(attributes)
-        frames = driver.elsewhere(driver.attributes(timestamp=attributes.timestamp, prev_randao=b"\5" * 32))
+        frames = driver.foreign_frames(driver.attributes(timestamp=attributes.timestamp, prev_randao=b"\5" * 32))
         envelope = assemble([decode_body(frame.body) for frame in frames])
         await driver.engine.new_payload(envelope)
-        state = ForkchoiceState(envelope.payload.block_hash, NOWHERE, NOWHERE)
+        state = ForkchoiceState(envelope.payload.block_hash, ZERO_HASH, ZERO_HASH)
         await driver.engine.start_build(state, driver.attributes(timestamp=attributes.timestamp + 1))
-        assert said == [first]
+        assert announced == [first]
 
 
-async def test_a_chain_that_goes_past_the_block_being_built_ends_the_job_and_nothing_else(
+async def test_builder_survives_the_chain_passing_the_block_being_built(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with driving(tmp_path) as driver:
-        attributes = await driver.on_time()
+    async with running_builder(tmp_path) as driver:
+        attributes = await driver.on_time_attributes()
         first = await driver.build(attributes)
         await until(lambda: [one.index for one in driver.frames] >= [0, 1], "the job runs")
         source, adopted = driver.builder.source, list[bool]()
         adopt = source._adopt
-        monkeypatch.setattr(source, "_adopt", lambda made: adopted.append(adopt(made)) or adopted[-1])
+        monkeypatch.setattr(source, "_adopt", lambda built: adopted.append(adopt(built)) or adopted[-1])
         driver.builder.client.live.follower.prune_below(100)  # as when blocks derived from L1 are chosen
         streamed = len(source.published)
         await until(lambda: adopted, "another one is made")
@@ -320,9 +320,9 @@ async def test_a_chain_that_goes_past_the_block_being_built_ends_the_job_and_not
         assert not driver.running.done()
 
 
-async def test_a_subscriber_that_comes_late_is_greeted_with_the_open_block(tmp_path: Path) -> None:
-    async with driving(tmp_path) as driver:
-        await driver.build(await driver.on_time())
+async def test_late_subscriber_receives_the_open_block(tmp_path: Path) -> None:
+    async with running_builder(tmp_path) as driver:
+        await driver.build(await driver.on_time_attributes())
         await until(lambda: len(driver.frames) >= 2, "two are streamed")
         missed: list[int] = []
         link = FrameClient(driver.ws_url, lambda frame: missed.append(frame.index))  # type: ignore[union-attr]
@@ -333,12 +333,12 @@ async def test_a_subscriber_that_comes_late_is_greeted_with_the_open_block(tmp_p
 
 
 async def test_operator_limits_throttle_filling(tmp_path: Path) -> None:
-    async with driving(tmp_path) as driver:
+    async with running_builder(tmp_path) as driver:
         await driver.authenticated.call("miner_setGasLimit", hex(5 * 21_000))
         for account in range(8):
             await driver.send(account)
-        await driver.build(await driver.on_time())
-        await until(lambda: driver.builder.source.job.phase.value == "complete", "the block is full")
+        await driver.build(await driver.on_time_attributes())
+        await until(lambda: driver.builder.source.core.phase.value == "complete", "the block is full")
         included = [len(one.diff.transactions) for one in driver.frames]
         # On a busy machine a flashblock may be cut short; more than its share it never gets.
         assert 1 <= sum(included) <= 5
@@ -348,16 +348,16 @@ async def test_operator_limits_throttle_filling(tmp_path: Path) -> None:
 
 
 async def test_max_gas_per_transaction_and_block_size(tmp_path: Path) -> None:
-    async with driving(tmp_path, max_gas_per_txn=20_000) as driver:
+    async with running_builder(tmp_path, max_gas_per_txn=20_000) as driver:
         await driver.send(0)
-        await driver.build(await driver.on_time())
-        await until(lambda: driver.builder.source.job.phase.value == "complete", "the block is over")
+        await driver.build(await driver.on_time_attributes())
+        await until(lambda: driver.builder.source.core.phase.value == "complete", "the block is over")
         assert sum(len(one.diff.transactions) for one in driver.frames) == 0
         assert len(driver.builder.client.live.pool) == 0
 
 
-async def test_bundles_land_in_their_flashblocks_or_are_dropped_with_a_word(tmp_path: Path) -> None:
-    async with driving(tmp_path) as driver:
+async def test_bundles_are_included_in_their_range_or_reported_as_dropped(tmp_path: Path) -> None:
+    async with running_builder(tmp_path) as driver:
         lands, never = driver.transfer(0), driver.transfer(1)
         answer = await driver.rpc.call("eth_sendBundle", {"txs": ["0x" + lands.hex()], "minFlashblockNumber": "0x2"})
         hash_of_never = (
@@ -366,14 +366,14 @@ async def test_bundles_land_in_their_flashblocks_or_are_dropped_with_a_word(tmp_
             )
         )["bundleHash"]
         assert set(answer) == {"bundleHash"}
-        with pytest.raises(RpcRefused) as refused:
+        with pytest.raises(RpcRefused) as rejected:
             await driver.rpc.call("eth_sendBundle", {"txs": []})
-        assert refused.value.code == -32602
-        identifier = await driver.build(await driver.on_time())
+        assert rejected.value.code == -32602
+        identifier = await driver.build(await driver.on_time_attributes())
         await until(lambda: any(lands in one.diff.transactions for one in driver.frames), "it landed")
         assert min(one.index for one in driver.frames if lands in one.diff.transactions) >= 2
         await driver.engine.new_payload(envelope := await driver.engine.get_payload(identifier))
-        await driver.engine.set_head(ForkchoiceState(envelope.payload.block_hash, NOWHERE, NOWHERE))
+        await driver.engine.set_head(ForkchoiceState(envelope.payload.block_hash, ZERO_HASH, ZERO_HASH))
         assert len(driver.builder.bundles) == 1
         assert await driver.rpc.call("eth_getTransactionReceipt", hash_of_never) is None
         assert driver.builder.bundles.expire(2) == [bytes.fromhex(hash_of_never[2:])]
@@ -381,9 +381,9 @@ async def test_bundles_land_in_their_flashblocks_or_are_dropped_with_a_word(tmp_
             await driver.rpc.call("eth_getTransactionReceipt", hash_of_never)
 
 
-async def test_metrics_carry_the_names_of_the_original(tmp_path: Path) -> None:
-    async with driving(tmp_path) as driver:
-        await driver.build(await driver.on_time())
+async def test_metrics_use_op_rbuilder_names(tmp_path: Path) -> None:
+    async with running_builder(tmp_path) as driver:
+        await driver.build(await driver.on_time_attributes())
         await until(lambda: len(driver.frames) >= 2, "two are streamed")
         text = (await driver.rpc.get("/metrics"))[1] + (await driver.authenticated.get("/metrics"))[1]
         for name in (
