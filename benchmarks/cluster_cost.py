@@ -27,7 +27,7 @@ from typing import Any
 
 from beside import cpu_s
 
-from flashblocks.actors.cluster.progress import Followed
+from flashblocks.actors.cluster.progress import ProgressReader
 from flashblocks.actors.cluster.reaper import marked_processes
 from flashblocks.actors.cluster.run_directory import MARKER_VARIABLE
 from flashblocks.execution.primitives.secp256k1 import recover, sign
@@ -80,7 +80,7 @@ class Cluster:
 
     def start_s(self) -> list[tuple[float, str]]:
         """How long after the command each phase of the start was over."""
-        events = Followed(self._place / "progress.jsonl").new()
+        events = ProgressReader(self._place / "progress.jsonl").read_new()
         phases = [(each["after_s"], PHASES[each["event"]]) for each in events if each["event"] in PHASES]
         return sorted([*phases, (float(re.search(r"first flashblock (\S+) s", self._said)[1]), "first flashblock")])
 

@@ -14,7 +14,7 @@ from typing import Any
 
 import msgspec
 
-from flashblocks.actors.cluster.plan import ClusterOptions, OptionsError, read_block_time
+from flashblocks.actors.cluster.plan import ClusterOptions, OptionsError, parse_block_time
 from flashblocks.actors.cluster.ports import NoFreePorts
 from flashblocks.actors.cluster.run_directory import AlreadyRunning, RunDirectory, running_clusters
 from flashblocks.actors.component.help import Help
@@ -95,7 +95,7 @@ def parser() -> argparse.ArgumentParser:
             actors = (*ACTORS, WHOLE_GROUP)
             drill.add_argument("--actor", choices=actors, default="conductor", help="which; group: all five at once")
         _add_run_options(drill, count=Options().count)
-        _add_block_time(drill, read_block_time, ClusterOptions().block_time_s)
+        _add_block_time(drill, parse_block_time, ClusterOptions().block_time_s)
         drill.add_argument("--history", type=Path, default=None, help="keep the history here, whatever the verdict")
     return made
 
@@ -124,7 +124,7 @@ def _add_block_time(parser: argparse.ArgumentParser, read: Callable[[str], Any],
 
 
 def _read_block_times(text: str) -> tuple[int | float, ...]:
-    return tuple(map(read_block_time, text.split(",")))
+    return tuple(map(parse_block_time, text.split(",")))
 
 
 def _list(options: argparse.Namespace, say: Say) -> int:

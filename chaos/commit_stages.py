@@ -7,7 +7,7 @@ import os
 from pathlib import Path
 from typing import Any
 
-from flashblocks.actors.cluster.supervisor import process_end
+from flashblocks.actors.cluster.supervisor import wait_for_exit
 from flashblocks.actors.component.fault_points import DIVERGES, PLACES, VARIABLE, arm
 from flashblocks.chaos.faults import HANG_S, Fault, Victim, all_back, victims
 from flashblocks.chaos.history import Event
@@ -33,7 +33,7 @@ class DiesAt(Fault):
         self._armed = arm(directory, victim.pid, self.kind)
         try:
             async with asyncio.timeout(FIRES_S_MAX):
-                await process_end(victim.pid)
+                await wait_for_exit(victim.pid)
         except TimeoutError:
             raise DrillError(f"{victim.group}/{victim.actor} did not come to {self.kind}") from None
 

@@ -59,8 +59,8 @@ def _own(say: Callable[[str], None], block_time_s: float, fork: str) -> Iterator
         try:
             deadline = time.monotonic() + START_S_MAX
             while not started.directory.endpoints.exists():
-                why = [event["error"] for event in started.progress.new() if event["event"] == "failed"]
-                if why or started.has_ended() or time.monotonic() > deadline:
+                why = [event["error"] for event in started.progress.read_new() if event["event"] == "failed"]
+                if why or started.has_exited() or time.monotonic() > deadline:
                     raise DrillError(f"the cluster did not start: {' '.join(why) or with_troubles('no answer', data)}")
                 time.sleep(0.1)
             yield started.directory

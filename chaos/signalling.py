@@ -28,7 +28,7 @@ def signal_process(pid: int, number: signal.Signals) -> None:
 @contextlib.contextmanager
 def reaching(directory: RunDirectory) -> Iterator[RunDirectory]:
     """The same cluster with the processes of its other hosts in reach; raises `DrillError` when they are not."""
-    if not directory.is_joined():
+    if not directory.is_multi_host():
         yield directory
         return
     try:

@@ -11,7 +11,7 @@ from typing import Any
 
 import orjson
 
-from flashblocks.actors.cluster.data_directory import upgrade
+from flashblocks.actors.cluster.data_directory import schedule_upgrades
 from flashblocks.actors.links.rpc_client import RpcRefused, RpcUnknown
 from flashblocks.chaos.commit_stages import somebody_elses
 from flashblocks.chaos.faults import (
@@ -110,7 +110,7 @@ class UpgradeDay(Fault):
         head_time = int(head["timestamp"], 16)
         blocks = int(time.time() + BEGINS_IN_S - head_time) // block_time_s
         self._first, begins = int(head["number"], 16) + blocks, head_time + blocks * block_time_s
-        upgrade(Path(endpoints["data_dir"]), {self._rules: begins}, block_time_s, int(time.time()))
+        schedule_upgrades(Path(endpoints["data_dir"]), {self._rules: begins}, block_time_s, int(time.time()))
         for group in self._told:  # the leader last: by then a majority knows, and it has handed on
             await self._start_again(group)
         for node in endpoints["rpc_nodes"]:

@@ -39,7 +39,7 @@ def run(options: argparse.Namespace) -> int:
         if guarded_addresses():
             say("a system on many hosts whose files this host has lost: flashblocks down --address auto [--name NAME]")
     for directory in runs:
-        if directory.is_joined():
+        if directory.is_multi_host():
             _leave(directory)
             continue
         existed = directory.path.exists()

@@ -12,7 +12,7 @@ from string import hexdigits
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
-from flashblocks.actors.cluster.plan import WHOLE_BLOCKS_S
+from flashblocks.actors.cluster.plan import SINGLE_FLASHBLOCK_BLOCK_TIME_S
 from flashblocks.cli.output import CommandError, note
 from flashblocks.execution.accounts import FundedAccount
 from flashblocks.wire.forwarded_for import is_loopback
@@ -33,12 +33,12 @@ class Fork(NamedTuple):
 
     def bring(self, data_dir: Path) -> None:
         """Put it into the cluster's data directory. Raises OSError, ChainMismatch."""
-        from flashblocks.actors.cluster.forked_chain import ask_others, bring_fork
+        from flashblocks.actors.cluster.forked_chain import install_fork, set_fork_endpoints
 
         if self.forked is None:
-            ask_others(data_dir, self.urls, self.calls_per_s)
+            set_fork_endpoints(data_dir, self.urls, self.calls_per_s)
         else:
-            bring_fork(data_dir, self.forked, self.accounts)
+            install_fork(data_dir, self.forked, self.accounts)
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -75,14 +75,14 @@ def fork_of(options: argparse.Namespace) -> Fork | None:
             raise CommandError("--fork-block: of which chain? Say --fork URL too")
         return None
     _refuse_together(options)
-    from flashblocks.actors.cluster.forked_chain import fresh_accounts, there
+    from flashblocks.actors.cluster.forked_chain import generate_accounts, read_existing_genesis
     from flashblocks.actors.fork.endpoints import NoAnswer, shown
     from flashblocks.actors.fork.pinning import ForkOptions, fork
     from flashblocks.actors.fork.store import default_directory
     from flashblocks.fork.pinned_block import CannotFork
 
     urls = () if options.fork_offline else tuple(options.fork)
-    known = there(options.data_dir)
+    known = read_existing_genesis(options.data_dir)
     if known is not None:
         if options.address is not None:
             raise CommandError(f"--fork: the chain in {options.data_dir} goes on as it is; start it without --fork")
@@ -93,14 +93,14 @@ def fork_of(options: argparse.Namespace) -> Fork | None:
         chain_id=options.chain_id,
         calls_per_s=options.fork_rate,
         offline=options.fork_offline,
-        whole_blocks=options.block_time == WHOLE_BLOCKS_S,
+        whole_blocks=options.block_time == SINGLE_FLASHBLOCK_BLOCK_TIME_S,
         directory=(options.fork_cache or default_directory()).absolute(),
     )
     if options.address is not None and any(is_loopback(urlsplit(url).hostname or "") for url in urls):
         note("--fork: every host asks the endpoint itself; a loopback address is another one on each of them")
     block = f"block {options.fork_block}" if options.fork_block else "the newest block"
     note(f"reading {block} of {', '.join(shown(urls)) or str(wanted.directory)} …")
-    fresh = fresh_accounts()
+    fresh = generate_accounts()
     try:
         forked = asyncio.run(fork(wanted, int(time.time()), [account.address for account in fresh]))
     except (NoAnswer, CannotFork) as error:

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping
 from typing import Any
 
-from flashblocks.actors.cluster.start import Started
+from flashblocks.actors.cluster.start import LocalClusterHandle
 from flashblocks.actors.component.machine import with_troubles
 from flashblocks.actors.hosts.start import Joined
 from flashblocks.cli.output import CommandError
@@ -69,11 +69,11 @@ class StartProgress:
         return f"{len(self._up)} of {self._total} components serve"
 
 
-async def events(started: Started | Joined) -> AsyncIterator[Mapping[str, Any]]:
+async def events(started: LocalClusterHandle | Joined) -> AsyncIterator[Mapping[str, Any]]:
     """The supervisor's events as they are written; raises `CommandError` when it ends."""
     while True:
-        ended = started.has_ended()
-        for event in started.progress.new():
+        ended = started.has_exited()
+        for event in started.progress.read_new():
             yield event
         if ended:
             raise CommandError(with_troubles("the cluster ended while starting"))

@@ -16,12 +16,12 @@ from typing import Any
 import msgspec
 import orjson
 
-from flashblocks.actors.cluster.before_start import DirectoryInUse
-from flashblocks.actors.cluster.data_directory import ChainMismatch, OwnChain, read_own
-from flashblocks.actors.cluster.plan import GENESIS_FILE, ClusterOptions, OptionsError, read_block_time
+from flashblocks.actors.cluster.data_directory import ChainMismatch, CustomGenesis, read_custom_genesis
+from flashblocks.actors.cluster.plan import GENESIS_FILE, ClusterOptions, OptionsError, parse_block_time
 from flashblocks.actors.cluster.ports import NoFreePorts
+from flashblocks.actors.cluster.preflight import DirectoryInUse
 from flashblocks.actors.cluster.run_directory import AlreadyRunning, RunDirectory
-from flashblocks.actors.cluster.start import Started, start
+from flashblocks.actors.cluster.start import LocalClusterHandle, start
 from flashblocks.actors.component.aliases import ALWAYS_ON_DISK, seconds_of
 from flashblocks.actors.component.chain_files import CHAIN_FILE, chain_id_of, read_chain_id
 from flashblocks.actors.component.log_levels import LOG_LEVELS, level_of
@@ -67,7 +67,7 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
     parser.add_argument("--ingresses", type=int, default=defaults.ingresses, help="transaction ingresses")
     parser.add_argument(
         "--block-time",
-        type=read_block_time,
+        type=parse_block_time,
         default=defaults.block_time_s,
         metavar="S",
         help="seconds per block; 0.2: whole blocks every 200 ms, without flashblocks",
@@ -201,7 +201,7 @@ def run(options: argparse.Namespace) -> int:
         note(f"--raft-fsync has no effect: {ALWAYS_ON_DISK}")
     fork = forking.fork_of(options)
     try:
-        own = read_own(options.genesis, options.alloc)
+        own = read_custom_genesis(options.genesis, options.alloc)
     except OptionsError as error:
         raise CommandError(str(error)) from None
     wanted = ClusterOptions(
@@ -247,9 +247,9 @@ def _start(
     wanted: ClusterOptions,
     options: argparse.Namespace,
     command_at: float,
-    own: OwnChain | None,
+    own: CustomGenesis | None,
     fork: forking.Fork | None,
-) -> Started | Joined:
+) -> LocalClusterHandle | Joined:
     if options.address is None:
         return start(wanted, options.data_dir, command_at, own, None if fork is None else fork.bring)
     if own is not None:
@@ -266,7 +266,7 @@ def _start(
     )
 
 
-def _chain_id(options: argparse.Namespace, own: OwnChain | None) -> int:
+def _chain_id(options: argparse.Namespace, own: CustomGenesis | None) -> int:
     """The one that was asked for, else that of the chain there is, else ours."""
     if options.chain_id is not None:
         return int(options.chain_id)
@@ -300,7 +300,9 @@ def _process_started_at() -> float:
     return time.time() - (uptime_s - ticks / os.sysconf("SC_CLK_TCK"))
 
 
-async def _live(started: Started | Joined, options: argparse.Namespace, command_at: float, goes_on: bool) -> int:
+async def _live(
+    started: LocalClusterHandle | Joined, options: argparse.Namespace, command_at: float, goes_on: bool
+) -> int:
     from flashblocks.cli.stream import follow
     from flashblocks.cli.view import StreamView
 
@@ -332,7 +334,7 @@ async def _live(started: Started | Joined, options: argparse.Namespace, command_
 
 
 async def _until_first_flashblock(
-    started: Started | Joined, stream: Any, show: Any, wait_s: int, goes_on: bool
+    started: LocalClusterHandle | Joined, stream: Any, show: Any, wait_s: int, goes_on: bool
 ) -> float:
     """Show the progress until every component serves and a flashblock was seen; returns when that was."""
     from flashblocks.cli.stream import SeenFlashblock, follow
@@ -379,7 +381,7 @@ async def _until_first_flashblock(
 
 
 def _stream_urls(directory: RunDirectory) -> list[str]:
-    if directory.is_joined():
+    if directory.is_multi_host():
         order = msgspec.json.decode((directory.path / ORDER_FILE).read_bytes(), type=JoinOrder)
         return [each.addresses["ws"] for each in order.plan() if each.component == "websocket-proxy"]
     plan = orjson.loads(directory.options.read_bytes())["plan"]
@@ -440,7 +442,9 @@ async def _follow(events: AsyncIterator[Any], stream: Any) -> None:
         stream.add(event)
 
 
-async def _show_until_the_end(started: Started | Joined, stream: Any, command_at: float, *, plainly: bool) -> int:
+async def _show_until_the_end(
+    started: LocalClusterHandle | Joined, stream: Any, command_at: float, *, plainly: bool
+) -> int:
     """The live view on a terminal, a line now and then elsewhere; returns when the cluster has ended by itself."""
     from flashblocks.chaos.target import Target
     from flashblocks.cli.snapshot import look
@@ -466,7 +470,7 @@ async def _show_until_the_end(started: Started | Joined, stream: Any, command_at
     try:
         if plainly or not sys.stdout.isatty():
             next_line_at = time.monotonic() + PLAIN_EVERY_S
-            while not started.has_ended():
+            while not started.has_exited():
                 await asyncio.sleep(DRAW_EVERY_S)
                 if time.monotonic() >= next_line_at:
                     next_line_at += PLAIN_EVERY_S
@@ -475,7 +479,7 @@ async def _show_until_the_end(started: Started | Joined, stream: Any, command_at
             from rich.live import Live
 
             with Live(auto_refresh=False, screen=False) as screen:
-                while not started.has_ended():
+                while not started.has_exited():
                     view = live(looked.get("snapshot"), stream, command_at, time.time(), screen.console.width)
                     screen.update(view, refresh=True)
                     await asyncio.sleep(DRAW_EVERY_S)

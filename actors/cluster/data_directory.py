@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 import orjson
 
-from flashblocks.actors.cluster.endpoints import own_accounts
+from flashblocks.actors.cluster.endpoints import read_generated_accounts
 from flashblocks.actors.cluster.plan import (
     GENESIS_FILE,
     JWT_FILE,
@@ -40,7 +40,7 @@ SECRET_BYTES = 32
 PRIVATE_MODE = 0o600
 
 
-class OwnChain(msgspec.Struct, frozen=True):
+class CustomGenesis(msgspec.Struct, frozen=True):
     """What the operator brings: a whole genesis, and accounts to put into it or into ours."""
 
     genesis: dict[str, Any] | None = None
@@ -51,14 +51,16 @@ class ChainMismatch(Exception):
     """The data directory holds another chain than the options ask for."""
 
 
-def read_own(genesis: Path | None, alloc: Path | None) -> OwnChain | None:
+def read_custom_genesis(genesis: Path | None, alloc: Path | None) -> CustomGenesis | None:
     """The files of `--genesis` and `--alloc`; None without any. Raises `OptionsError` for one that is none."""
     if genesis is None and alloc is None:
         return None
-    return OwnChain(_read("--genesis", genesis, check_genesis), _read("--alloc", alloc, read_alloc))
+    return CustomGenesis(
+        _read_option_file("--genesis", genesis, check_genesis), _read_option_file("--alloc", alloc, read_alloc)
+    )
 
 
-def _read(option: str, path: Path | None, check: Callable[[Any], dict[str, Any]]) -> dict[str, Any] | None:
+def _read_option_file(option: str, path: Path | None, check: Callable[[Any], dict[str, Any]]) -> dict[str, Any] | None:
     try:
         return None if path is None else check(read_json(path))
     except OSError as error:
@@ -69,7 +71,9 @@ def _read(option: str, path: Path | None, check: Callable[[Any], dict[str, Any]]
         raise OptionsError(f"{option} {path}: {error}") from None
 
 
-def prepare(data_dir: Path, options: ClusterOptions, now: int, own: OwnChain | None = None) -> dict[str, Any]:
+def prepare_data_directory(
+    data_dir: Path, options: ClusterOptions, now: int, custom: CustomGenesis | None = None
+) -> dict[str, Any]:
     """Fill *data_dir* with what it lacks; returns what ``chain.json`` says of its chain: id, genesis hash, ….
 
     The genesis is the one that lies there, else the operator's *own*, else one made with the time *now* (whole
@@ -77,11 +81,11 @@ def prepare(data_dir: Path, options: ClusterOptions, now: int, own: OwnChain | N
     Raises `ChainMismatch` when the directory holds another chain, `OptionsError` for a genesis that is none; then
     nothing was written.
     """
-    chain, files = _chain_there(data_dir, options, now, own) or _new_chain(data_dir, options, now, own)
+    chain, files = _existing_chain(data_dir, options, now, custom) or _new_chain(data_dir, options, now, custom)
     (data_dir / LOG_DIRECTORY).mkdir(parents=True, exist_ok=True)
     write_secret(data_dir / JWT_FILE)
     write_secret(data_dir / RAFT_PASSWORD_FILE)
-    _write(data_dir, files)
+    _write_json_files(data_dir, files)
     return chain
 
 
@@ -100,43 +104,47 @@ def check_chain(data_dir: Path, options: ClusterOptions) -> bool:
     return (data_dir / ROLLUP_FILE).exists()
 
 
-_Decided = tuple[dict[str, Any], dict[str, Any]]
+_ChainFiles = tuple[dict[str, Any], dict[str, Any]]
 """What chain.json says, and the files to write, chain.json last: name → JSON value."""
 
 
-def _chain_there(data_dir: Path, options: ClusterOptions, now: int, own: OwnChain | None) -> _Decided | None:
+def _existing_chain(
+    data_dir: Path, options: ClusterOptions, now: int, custom: CustomGenesis | None
+) -> _ChainFiles | None:
     """The chain that the directory holds, which may only get a day for newer rules; None where it holds none."""
     if not (data_dir / CHAIN_FILE).exists():
         return None
     check_chain(data_dir, options)
     genesis = read_genesis(data_dir / GENESIS_FILE)
-    if own is not None:
-        _check_same(data_dir, genesis, _wanted(own, options, int(genesis["timestamp"], 0)))
-    changed = _rewindable(_upgraded(data_dir, genesis, options.upgrades, now), options)
+    if custom is not None:
+        _check_same_genesis(data_dir, genesis, _requested_genesis(custom, options, int(genesis["timestamp"], 0)))
+    changed = _with_rewind_config(_with_rescheduled_upgrades(data_dir, genesis, options.upgrades, now), options)
     block_time_s = options.slow_block_time_s
-    files = {GENESIS_FILE: changed, ROLLUP_FILE: rollup_of(changed, block_time_s)} if changed != genesis else {}
+    files = (
+        {GENESIS_FILE: changed, ROLLUP_FILE: build_rollup_config(changed, block_time_s)} if changed != genesis else {}
+    )
     if not (data_dir / ROLLUP_FILE).exists():  # an earlier release did not write it
-        files |= _for_programs(changed, block_time_s)
+        files |= _external_config_files(changed, block_time_s)
     return read_json(data_dir / CHAIN_FILE), files
 
 
-def _new_chain(data_dir: Path, options: ClusterOptions, now: int, own: OwnChain | None) -> _Decided:
+def _new_chain(data_dir: Path, options: ClusterOptions, now: int, custom: CustomGenesis | None) -> _ChainFiles:
     path = data_dir / GENESIS_FILE
-    there = read_genesis(path) if path.exists() else None  # the operator's own
-    if there is None:
-        genesis = _wanted(own or OwnChain(), options, now)
+    existing = read_genesis(path) if path.exists() else None  # the operator's own
+    if existing is None:
+        genesis = _requested_genesis(custom or CustomGenesis(), options, now)
     else:
-        genesis = there
-        if own is not None:
-            _check_same(data_dir, there, _wanted(own, options, int(there["timestamp"], 0)))
-    if options.whole_blocks:
+        genesis = existing
+        if custom is not None:
+            _check_same_genesis(data_dir, existing, _requested_genesis(custom, options, int(existing["timestamp"], 0)))
+    if options.single_flashblock_blocks:
         genesis = _with_upgrades(genesis, {"denim": 0})
-    genesis = _rewindable(_with_upgrades(genesis, options.upgrades), options)
+    genesis = _with_rewind_config(_with_upgrades(genesis, options.upgrades), options)
     first = plan_chain_start(genesis, now, options.slow_block_time_s)
-    spec, block, state = _loaded(first.genesis)
+    spec, block, state = _load_genesis(first.genesis)
     if spec.chain_id != options.chain_id:
         raise ChainMismatch(f"the genesis has chain_id {spec.chain_id}, not {options.chain_id}")
-    accounts = own_accounts(data_dir) or TEST_ACCOUNTS
+    accounts = read_generated_accounts(data_dir) or TEST_ACCOUNTS
     chain = {
         "chain_id": spec.chain_id,
         "block_time_s": options.block_time_s,
@@ -144,14 +152,16 @@ def _new_chain(data_dir: Path, options: ClusterOptions, now: int, own: OwnChain 
         "genesis_hash": "0x" + block.header.hash.hex(),
         "run": secrets.token_hex(RUN_BYTES),  # the same genesis may begin two chains
         **({"genesis_number": block.header.number} if block.header.number else {}),
-        "funded": ["0x" + account.address.hex() for account in accounts if _is_ours(state.account(account.address))],
-        **_forked(path, first.genesis),
+        "funded": [
+            "0x" + account.address.hex() for account in accounts if _is_funded_eoa(state.account(account.address))
+        ],
+        **_fork_metadata(path, first.genesis),
     }
-    files = {GENESIS_FILE: first.genesis} if first.genesis != there else {}
-    return chain, files | _for_programs(first.genesis, options.slow_block_time_s) | {CHAIN_FILE: chain}
+    files = {GENESIS_FILE: first.genesis} if first.genesis != existing else {}
+    return chain, files | _external_config_files(first.genesis, options.slow_block_time_s) | {CHAIN_FILE: chain}
 
 
-def _forked(path: Path, genesis: dict[str, Any]) -> dict[str, Any]:
+def _fork_metadata(path: Path, genesis: dict[str, Any]) -> dict[str, Any]:
     """Which block the chain goes on from, and where what was read of it is kept."""
     if "forked" not in genesis:
         return {}
@@ -164,12 +174,12 @@ def _forked(path: Path, genesis: dict[str, Any]) -> dict[str, Any]:
     return {"forked": {**genesis["forked"], "endpoints": shown(file.urls), "directory": file.directory}}
 
 
-def _is_ours(account: Account | None) -> bool:
+def _is_funded_eoa(account: Account | None) -> bool:
     """Whether it has money, and does what its key says: on a live chain strangers may have put code on it."""
     return account is not None and account.balance > 0 and not account.code.raw
 
 
-def _own_genesis(options: ClusterOptions, timestamp: int) -> dict[str, Any]:
+def _development_genesis(options: ClusterOptions, timestamp: int) -> dict[str, Any]:
     """One whose blocks can hold the largest transaction, also after they have become ten times as many."""
     from flashblocks.execution.block.genesis import DENIM_GAS_LIMIT, default_genesis
     from flashblocks.wire.base_time import GAS_LIMIT_DIVISOR
@@ -181,26 +191,28 @@ def _own_genesis(options: ClusterOptions, timestamp: int) -> dict[str, Any]:
         gas_limit=gas_limit,
         jovian_time=0,
         karst_time=0,
-        denim_time=0 if options.whole_blocks else None,
+        denim_time=0 if options.single_flashblock_blocks else None,
     )
 
 
-def upgrade(data_dir: Path, upgrades: Mapping[str, int], block_time_s: int, now: int) -> None:
+def schedule_upgrades(data_dir: Path, upgrades: Mapping[str, int], block_time_s: int, now: int) -> None:
     """Have the chain there change its rules at these times; what is started from now on knows of it.
 
     Raises `ChainMismatch` where that was decided before, and the chain has changed already.
     """
     genesis = read_genesis(data_dir / GENESIS_FILE)
-    changed = _upgraded(data_dir, genesis, upgrades, now)
+    changed = _with_rescheduled_upgrades(data_dir, genesis, upgrades, now)
     if changed != genesis:
-        _write(data_dir, {GENESIS_FILE: changed, ROLLUP_FILE: rollup_of(changed, block_time_s)})
+        _write_json_files(data_dir, {GENESIS_FILE: changed, ROLLUP_FILE: build_rollup_config(changed, block_time_s)})
 
 
-def _upgraded(data_dir: Path, genesis: dict[str, Any], upgrades: Mapping[str, int], now: int) -> dict[str, Any]:
+def _with_rescheduled_upgrades(
+    data_dir: Path, genesis: dict[str, Any], upgrades: Mapping[str, int], now: int
+) -> dict[str, Any]:
     for fork, wanted in upgrades.items():
-        there = activation_time(genesis, fork)
-        if there is not None and there != wanted and there <= now:
-            since = f"{now - there} s ago" if there else "with its first block"
+        existing = activation_time(genesis, fork)
+        if existing is not None and existing != wanted and existing <= now:
+            since = f"{now - existing} s ago" if existing else "with its first block"
             raise ChainMismatch(f"--upgrade {fork}: {data_dir} holds a chain that changed to {fork} {since}")
     return _with_upgrades(genesis, upgrades)
 
@@ -212,18 +224,18 @@ def _with_upgrades(genesis: dict[str, Any], upgrades: Mapping[str, int]) -> dict
         raise ChainMismatch(f"--upgrade: {error}") from None
 
 
-def _rewindable(genesis: dict[str, Any], options: ClusterOptions) -> dict[str, Any]:
+def _with_rewind_config(genesis: dict[str, Any], options: ClusterOptions) -> dict[str, Any]:
     """A chain that is taken back goes on at today's time; where blocks share a second, everybody has to know that."""
     return {**genesis, "config": {**genesis["config"], "skipsLostTime": True}} if options.rewindable else genesis
 
 
-def _wanted(own: OwnChain, options: ClusterOptions, made_at: int) -> dict[str, Any]:
+def _requested_genesis(custom: CustomGenesis, options: ClusterOptions, timestamp: int) -> dict[str, Any]:
     """The genesis that the options describe."""
-    genesis = own.genesis or _own_genesis(options, made_at)
-    return genesis if own.alloc is None else with_alloc(genesis, own.alloc)
+    genesis = custom.genesis or _development_genesis(options, timestamp)
+    return genesis if custom.alloc is None else with_alloc(genesis, custom.alloc)
 
 
-def _loaded(genesis: dict[str, Any]) -> Any:
+def _load_genesis(genesis: dict[str, Any]) -> Any:
     from flashblocks.execution.block.genesis import load_genesis
 
     try:
@@ -232,23 +244,23 @@ def _loaded(genesis: dict[str, Any]) -> Any:
         raise OptionsError(f"the genesis: {error}") from None
 
 
-def _check_same(data_dir: Path, there: dict[str, Any], wanted: dict[str, Any]) -> None:
-    found, named = (_loaded(genesis)[1].header.hash.hex() for genesis in (there, wanted))
-    if found != named:
-        raise ChainMismatch(f"{data_dir} holds a chain of genesis 0x{found}, not 0x{named}")
+def _check_same_genesis(data_dir: Path, existing: dict[str, Any], wanted: dict[str, Any]) -> None:
+    found, expected = (_load_genesis(genesis)[1].header.hash.hex() for genesis in (existing, wanted))
+    if found != expected:
+        raise ChainMismatch(f"{data_dir} holds a chain of genesis 0x{found}, not 0x{expected}")
 
 
-def _for_programs(genesis: dict[str, Any], block_time_s: int) -> dict[str, Any]:
+def _external_config_files(genesis: dict[str, Any], block_time_s: int) -> dict[str, Any]:
     """What programs that are not ours want to be told of the chain."""
-    return {L1_CHAIN_FILE: chain_config(), ROLLUP_FILE: rollup_of(genesis, block_time_s)}
+    return {L1_CHAIN_FILE: chain_config(), ROLLUP_FILE: build_rollup_config(genesis, block_time_s)}
 
 
-def _write(data_dir: Path, files: Mapping[str, Any]) -> None:
+def _write_json_files(data_dir: Path, files: Mapping[str, Any]) -> None:
     for name, content in files.items():
         write_atomically(data_dir / name, orjson.dumps(content, option=orjson.OPT_INDENT_2))
 
 
-def rollup_of(genesis: dict[str, Any], block_time_s: int) -> dict[str, Any]:
+def build_rollup_config(genesis: dict[str, Any], block_time_s: int) -> dict[str, Any]:
     """The chain's rollup.json: what an op-node that is not ours wants to be told of it."""
     from flashblocks.execution.block.genesis import load_genesis
     from flashblocks.l1.headers import SEED
@@ -272,15 +284,15 @@ def write_secret(path: Path) -> None:
 
 def write_atomically(path: Path, content: bytes) -> None:
     """Readers see the old file or the new one, never half of either."""
-    fresh = path.with_name(f".{path.name}.{os.getpid()}")
-    fresh.write_bytes(content)
-    os.replace(fresh, path)
+    temporary = path.with_name(f".{path.name}.{os.getpid()}")
+    temporary.write_bytes(content)
+    os.replace(temporary, path)
 
 
 def write_private(path: Path, content: bytes) -> None:
     """Put *content* at *path* at once, never readable by anybody else."""
-    fresh = path.with_name(f".{path.name}.{os.getpid()}.{secrets.token_hex(4)}")
-    descriptor = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL, PRIVATE_MODE)
+    temporary = path.with_name(f".{path.name}.{os.getpid()}.{secrets.token_hex(4)}")
+    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, PRIVATE_MODE)
     with os.fdopen(descriptor, "wb") as file:
         file.write(content)
-    os.replace(fresh, path)
+    os.replace(temporary, path)

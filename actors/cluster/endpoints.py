@@ -17,7 +17,7 @@ ACCOUNTS_FILE = "accounts.json"
 GROUP_COMPONENTS = ("op-node", "conductor", "rollup-boost", "builder", "fallback-el")
 
 
-def describe(
+def describe_endpoints(
     options: ClusterOptions,
     plan: Sequence[ComponentPlan],
     *,
@@ -27,21 +27,21 @@ def describe(
     chain: Mapping[str, Any],
 ) -> dict[str, Any]:
     """The content of ``endpoints.json``; *pids* and *restarts* are by actor name."""
-    entries = {each.actor_name: _entry(each, pids, restarts) for each in plan}
-    of_kind = {
+    entries = {each.actor_name: _component_entry(each, pids, restarts) for each in plan}
+    by_component = {
         component: [entries[each.actor_name] for each in plan if each.component == component]
         for component in ("websocket-proxy", "rpc-node", "ingress")
     }
-    first_rpc = of_kind["rpc-node"][:1]
+    first_rpc = by_component["rpc-node"][:1]
     return {
         "name": options.name,
         "chain_id": options.chain_id,
         "rpc": {"http": first_rpc[0]["http"], "ws": first_rpc[0]["ws"]} if first_rpc else None,
-        "stream": [proxy["ws"] for proxy in of_kind["websocket-proxy"]],
+        "stream": [proxy["ws"] for proxy in by_component["websocket-proxy"]],
         "page": next((each.addresses["http"] for each in plan if each.component == "page"), None),
         "accounts": [
-            {"address": checksummed(funded.address), "private_key": "0x" + funded.private_key.hex()}
-            for funded in own_accounts(data_dir) or TEST_ACCOUNTS
+            {"address": checksum_address(funded.address), "private_key": "0x" + funded.private_key.hex()}
+            for funded in read_generated_accounts(data_dir) or TEST_ACCOUNTS
             if "funded" not in chain or "0x" + funded.address.hex() in chain["funded"]
         ],
         **({"forked": chain["forked"]} if "forked" in chain else {}),
@@ -56,13 +56,13 @@ def describe(
             }
             for instance in dict.fromkeys(each.instance for each in plan if each.component in GROUP_COMPONENTS)
         ],
-        "proxies": of_kind["websocket-proxy"],
-        "rpc_nodes": of_kind["rpc-node"],
-        "ingress": of_kind["ingress"],
+        "proxies": by_component["websocket-proxy"],
+        "rpc_nodes": by_component["rpc-node"],
+        "ingress": by_component["ingress"],
         "others": [
             entries[each.actor_name]
             for each in plan
-            if each.component not in GROUP_COMPONENTS and each.component not in of_kind
+            if each.component not in GROUP_COMPONENTS and each.component not in by_component
         ],
         "block_time_s": options.block_time_s,
         "flashblock_time_ms": options.flashblock_time_ms,
@@ -74,7 +74,7 @@ def describe(
     }
 
 
-def own_accounts(data_dir: Path) -> tuple[FundedAccount, ...]:
+def read_generated_accounts(data_dir: Path) -> tuple[FundedAccount, ...]:
     """Those whose keys were made for the chain in this directory."""
     try:
         found = orjson.loads((data_dir / ACCOUNTS_FILE).read_bytes())
@@ -83,14 +83,14 @@ def own_accounts(data_dir: Path) -> tuple[FundedAccount, ...]:
     return tuple(FundedAccount(bytes.fromhex(one["address"]), bytes.fromhex(one["private_key"])) for one in found)
 
 
-def _entry(plan: ComponentPlan, pids: Mapping[str, int], restarts: Mapping[str, int]) -> dict[str, Any]:
+def _component_entry(plan: ComponentPlan, pids: Mapping[str, int], restarts: Mapping[str, int]) -> dict[str, Any]:
     name = {} if plan.component in GROUP_COMPONENTS else {"name": plan.instance}
     host = {"host": plan.host} if plan.host else {}
-    counted = restarts.get(plan.actor_name, 0)
-    return {**name, **host, "pid": pids.get(plan.actor_name, 0), **plan.addresses, "restarts": counted}
+    restart_count = restarts.get(plan.actor_name, 0)
+    return {**name, **host, "pid": pids.get(plan.actor_name, 0), **plan.addresses, "restarts": restart_count}
 
 
-def checksummed(address: bytes) -> str:
+def checksum_address(address: bytes) -> str:
     """The mixed-case form of a 20-byte address (EIP-55), which web3.py insists on."""
     digits = address.hex()
     mask = keccak256(digits.encode()).hex()

@@ -14,7 +14,7 @@ import os
 import sys
 
 SOCKET_VARIABLE = "FLASHBLOCKS_FORK_SOCKET"
-WHOLE_RAY_VARIABLE = "FLASHBLOCKS_WHOLE_RAY"
+FULL_RAY_VARIABLE = "FLASHBLOCKS_WHOLE_RAY"
 """Set where Ray gets its helpers after all."""
 WORKER_PROGRAM = "default_worker.py"
 AGENTS = {
@@ -24,7 +24,7 @@ AGENTS = {
 """Ray's agents, and the ports that each of them tells Ray by a file."""
 NO_PORT = "-1"
 PARENT_POLL_S = 1.0
-ANSWER_S_MAX = 20.0
+RESPONSE_S_MAX = 20.0
 LENGTH_BYTES = 4
 DESCRIPTORS = (0, 1, 2)
 FORKED = b"f"
@@ -33,17 +33,17 @@ FORKED = b"f"
 def main(python: str, arguments: list[str]) -> None:
     """Have *arguments* run by a copy of the fork server, else by *python*; or take its place where nobody needs it."""
     path = os.environ.get(SOCKET_VARIABLE)
-    if path and arguments and os.path.basename(arguments[0]) == WORKER_PROGRAM and _is_forked(path, arguments):
+    if path and arguments and os.path.basename(arguments[0]) == WORKER_PROGRAM and _request_fork(path, arguments):
         return
     program = next((argument for argument in arguments if argument.endswith(".py")), "")
-    if WHOLE_RAY_VARIABLE not in os.environ:
+    if FULL_RAY_VARIABLE not in os.environ:
         for agent, ports in AGENTS.items():
             if program.endswith(agent):
-                return _take_the_place(ports, arguments)
+                return _run_agent_stub(ports, arguments)
     os.execv(python, [python, *arguments])
 
 
-def _take_the_place(ports: tuple[str, ...], arguments: list[str]) -> None:
+def _run_agent_stub(ports: tuple[str, ...], arguments: list[str]) -> None:
     """Tell Ray that this agent serves nothing, and live until Ray's raylet, our parent, has ended."""
     import time
 
@@ -58,7 +58,7 @@ def _take_the_place(ports: tuple[str, ...], arguments: list[str]) -> None:
         time.sleep(PARENT_POLL_S)
 
 
-def _is_forked(path: str, arguments: list[str]) -> bool:
+def _request_fork(path: str, arguments: list[str]) -> bool:
     """Have a worker forked. The request: its length; directory, number of arguments, these, and the environment."""
     parts = [os.getcwd(), str(len(arguments)), *arguments, *(f"{name}={value}" for name, value in os.environ.items())]
     content = os.fsencode("\0".join(parts))
@@ -66,7 +66,7 @@ def _is_forked(path: str, arguments: list[str]) -> bool:
     descriptors = b"".join(number.to_bytes(4, sys.byteorder) for number in DESCRIPTORS)
     server = _socket.socket(_socket.AF_UNIX, _socket.SOCK_STREAM)
     try:
-        server.settimeout(ANSWER_S_MAX)
+        server.settimeout(RESPONSE_S_MAX)
         server.connect(path)
         server.sendmsg([head], [(_socket.SOL_SOCKET, _socket.SCM_RIGHTS, descriptors)])
         server.sendall(content)

@@ -29,8 +29,8 @@ from types import CodeType, ModuleType
 
 import msgspec
 
-from flashblocks.actors.cluster.ray_actor import spare_imports
-from flashblocks.actors.cluster.ray_environment import spare_additions
+from flashblocks.actors.cluster.ray_actor import skip_unneeded_imports
+from flashblocks.actors.cluster.ray_environment import disable_serialization_addons
 
 WAITING_CLIENTS_MAX = 128
 LENGTH_BYTES = 4
@@ -44,7 +44,7 @@ GAP_BYTES_EACH = 128 * 1024
 # A worker that is started ahead of any job carries the nil job and is given one later; ours are all of one job.
 RAY_NAMES_THAT_MAY_DIFFER = frozenset({"RAY_JOB_ID"})
 
-BELOW_RAY = ("google.protobuf.json_format", "filelock", "jsonschema", "requests", "yaml")
+RAY_DEPENDENCIES = ("google.protobuf.json_format", "filelock", "jsonschema", "requests", "yaml")
 """What Ray imports of others: a good half of the time that its own import would take at the first request."""
 RAY_MODULES = (
     "ray",
@@ -57,7 +57,7 @@ RAY_MODULES = (
 )
 
 
-class Request(msgspec.Struct, frozen=True):
+class ForkRequest(msgspec.Struct, frozen=True):
     """What a worker's process would have been started with."""
 
     arguments: list[str]
@@ -83,25 +83,25 @@ class ForkServer:
             with client:
                 client.settimeout(REQUEST_S_MAX)
                 try:
-                    request, descriptors = _receive(client)
-                    self.program(request.arguments[0])
+                    request, descriptors = _receive_request(client)
+                    self.compiled_program(request.arguments[0])
                 except (OSError, ValueError):
                     continue
-                if self._accepts(request.environment) and _is_waiting(client) and os.fork() == 0:
+                if self._accepts_environment(request.environment) and _is_waiting(client) and os.fork() == 0:
                     self._listener.close()
-                    _become(request, descriptors)
+                    _become_worker(request, descriptors)
                     client.sendall(FORKED)
                     return request.arguments
                 for descriptor in descriptors:
                     os.close(descriptor)
 
-    def program(self, path: str) -> CodeType:
+    def compiled_program(self, path: str) -> CodeType:
         """Ray's worker program, compiled before its first copy is made."""
         if path not in self._programs:
             self._programs[path] = compile(Path(path).read_bytes(), path, "exec")
         return self._programs[path]
 
-    def _accepts(self, environment: Mapping[str, str]) -> bool:
+    def _accepts_environment(self, environment: Mapping[str, str]) -> bool:
         """Whether a worker with this environment can be a copy of us; the first one decides what Ray reads."""
         wanted = {
             name: value
@@ -116,7 +116,7 @@ class ForkServer:
         return wanted == self._ray_environment
 
 
-def _receive(client: socket.socket) -> tuple[Request, list[int]]:
+def _receive_request(client: socket.socket) -> tuple[ForkRequest, list[int]]:
     """One request and its descriptors; raises OSError or ValueError for a client that is cut off or not ours."""
     head, ancillary, _, _ = client.recvmsg(LENGTH_BYTES, socket.CMSG_SPACE(DESCRIPTORS * array.array("i").itemsize))
     descriptors = array.array("i")
@@ -132,14 +132,14 @@ def _receive(client: socket.socket) -> tuple[Request, list[int]]:
         if not part:
             raise ValueError("cut off")
         content += part
-    return _read(content), list(descriptors)
+    return _parse_request(content), list(descriptors)
 
 
-def _read(content: bytes) -> Request:
+def _parse_request(content: bytes) -> ForkRequest:
     """The request as `fork_client` writes it; raises ValueError for what is none."""
     directory, number, *rest = os.fsdecode(content).split("\0")
     environment = dict(each.split("=", 1) for each in rest[int(number) :])
-    return Request(rest[: int(number)], environment, directory)
+    return ForkRequest(rest[: int(number)], environment, directory)
 
 
 def _is_waiting(client: socket.socket) -> bool:
@@ -155,7 +155,7 @@ def _is_waiting(client: socket.socket) -> bool:
         client.settimeout(REQUEST_S_MAX)
 
 
-def _become(request: Request, descriptors: Sequence[int]) -> None:
+def _become_worker(request: ForkRequest, descriptors: Sequence[int]) -> None:
     """In the child: take the place of the process Ray started."""
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     for target, descriptor in enumerate(descriptors):
@@ -166,7 +166,7 @@ def _become(request: Request, descriptors: Sequence[int]) -> None:
     os.chdir(request.directory)
 
 
-def _prepare(name: str) -> None:
+def _preload(name: str) -> None:
     """Import ``module``, or call ``module:function``."""
     module, _, function = name.partition(":")
     imported = importlib.import_module(module)
@@ -178,18 +178,18 @@ def _import_ray() -> None:
     """What Ray's default worker imports before it has connected."""
     for name in RAY_MODULES:
         importlib.import_module(name)
-    spare_additions()
-    _keep()
-    _fill_gaps()
+    disable_serialization_addons()
+    _freeze_gc()
+    _fill_heap_gaps()
 
 
-def _keep() -> None:
+def _freeze_gc() -> None:
     """Put all that exists out of the collector's reach, so that collections in children do not copy its pages."""
     gc.collect()
     gc.freeze()
 
 
-def _fill_gaps() -> None:
+def _fill_heap_gaps() -> None:
     """Use up the small gaps that the imports left in the heaps, for good.
 
     A child would put its first objects there, and copy a whole shared page for each: 1 MB in each of thirty.
@@ -206,20 +206,20 @@ def _fill_gaps() -> None:
 def main(arguments: Sequence[str]) -> None:
     """Import, serve, and – in a child – run the worker's program."""
     path, modules = Path(arguments[0]), arguments[1:]
-    spare_imports()
+    skip_unneeded_imports()
     server = ForkServer(path)  # clients may come while we import: they wait
     for name in modules:
-        _prepare(name)
+        _preload(name)
     with suppress(ImportError):
-        for name in BELOW_RAY:
+        for name in RAY_DEPENDENCIES:
             importlib.import_module(name)
-    _keep()
+    _freeze_gc()
     worker = list(server.serve())
     sys.argv = worker
     sys.path.insert(0, os.path.dirname(worker[0]))  # as the interpreter does for a script
     module = sys.modules["__main__"] = ModuleType("__main__")
     module.__file__ = worker[0]
-    exec(server.program(worker[0]), module.__dict__)  # as `runpy` does, but compiled once for all
+    exec(server.compiled_program(worker[0]), module.__dict__)  # as `runpy` does, but compiled once for all
 
 
 if __name__ == "__main__":

@@ -17,7 +17,7 @@ from flashblocks.actors.component.components import PROGRAM, SEAT, place_of
 SOCKET_FILE = "f"
 LAUNCHER_FILE = "python"
 STARTED_FILE = "started"
-TAKE_OVER_S = 0.3
+RESTART_DELAY_S = 0.3
 """How long after a death its successor begins: by then another group leads."""
 EVM_COMPONENTS = frozenset({"builder", "fallback-el", "rpc-node"})
 WARM_UP = "flashblocks.actors.execution.warm_up:warm_up_process"
@@ -33,7 +33,7 @@ class ForkedWorkers:
         self._launcher = directory / LAUNCHER_FILE
         self._started = directory / STARTED_FILE
         self._launcher.write_text(
-            f"#!/bin/sh\n[ -e {shlex.quote(str(self._started))} ] && sleep {TAKE_OVER_S}\n"
+            f"#!/bin/sh\n[ -e {shlex.quote(str(self._started))} ] && sleep {RESTART_DELAY_S}\n"
             f"exec {shlex.quote(sys.executable)} -I -S {shlex.quote(fork_client.__file__)} "
             f'{shlex.quote(sys.executable)} "$@"\n'
         )
@@ -47,26 +47,26 @@ class ForkedWorkers:
         self._process = subprocess.Popen([*command, *modules], stdin=subprocess.DEVNULL)
 
     @contextlib.contextmanager
-    def in_place_of_the_interpreter(self, *, whole_ray: bool) -> Iterator[None]:
+    def as_interpreter(self, *, full_ray: bool) -> Iterator[None]:
         """While Ray starts: the interpreter it will start its workers with, and its helpers, is our launcher."""
-        usual = sys.executable
-        if whole_ray:
-            os.environ[fork_client.WHOLE_RAY_VARIABLE] = "1"
+        original = sys.executable
+        if full_ray:
+            os.environ[fork_client.FULL_RAY_VARIABLE] = "1"
         os.environ[fork_client.SOCKET_VARIABLE] = str(self._socket)
         sys.executable = str(self._launcher)
         try:
             yield
         finally:
-            sys.executable = usual
+            sys.executable = original
 
-    def all_started(self) -> None:
+    def mark_started(self) -> None:
         """Whoever is asked for from now on takes a dead one's place, and waits a moment before any Python starts.
 
         Another group takes over just then, and five new processes would take 0.5 s of the processor from it.
         """
         self._started.touch()
 
-    def end(self) -> None:
+    def stop(self) -> None:
         """Stop forking; workers that live go on."""
         self._process.kill()
         self._process.wait()

@@ -19,32 +19,32 @@ from flashblocks.execution.accounts import FundedAccount
 from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.execution.primitives.secp256k1 import public_key
 
-ACCOUNTS: Final = 10
+ACCOUNT_COUNT: Final = 10
 
 
-def fresh_accounts() -> tuple[FundedAccount, ...]:
+def generate_accounts() -> tuple[FundedAccount, ...]:
     """Ten accounts that nobody has used: their keys are made here."""
-    keys = [token_bytes(32) for _ in range(ACCOUNTS)]
+    keys = [token_bytes(32) for _ in range(ACCOUNT_COUNT)]
     return tuple(FundedAccount(keccak256(public_key(key))[12:], key) for key in keys)
 
 
-def there(data_dir: Path | None) -> dict[str, Any] | None:
+def read_existing_genesis(data_dir: Path | None) -> dict[str, Any] | None:
     """The genesis of the chain in this directory; None where there is none."""
     path = None if data_dir is None else data_dir / GENESIS_FILE
     return None if path is None or not path.exists() else orjson.loads(path.read_bytes())
 
 
-def bring_fork(data_dir: Path, forked: Forked, fresh: tuple[FundedAccount, ...]) -> None:
+def install_fork(data_dir: Path, forked: Forked, generated: tuple[FundedAccount, ...]) -> None:
     """Put a forked chain into an empty *data_dir*. `fresh` accounts are shown in the place of anvil's."""
     data_dir.mkdir(parents=True, exist_ok=True)
     write_private(data_dir / FORK_FILE, msgspec.json.encode(forked.file))
-    if fresh:
-        accounts = [{"address": one.address.hex(), "private_key": one.private_key.hex()} for one in fresh]
+    if generated:
+        accounts = [{"address": one.address.hex(), "private_key": one.private_key.hex()} for one in generated]
         write_private(data_dir / ACCOUNTS_FILE, orjson.dumps(accounts))
     write_atomically(data_dir / GENESIS_FILE, orjson.dumps(forked.genesis))
 
 
-def ask_others(data_dir: Path, urls: tuple[str, ...], calls_per_s: float) -> None:
+def set_fork_endpoints(data_dir: Path, urls: tuple[str, ...], calls_per_s: float) -> None:
     """Read the chain that is there from these endpoints from now on; none: from the disk alone."""
     path = data_dir / FORK_FILE
     try:

@@ -20,13 +20,16 @@ def operator_config(endpoints: Mapping[str, Any]) -> str:
     names = [group["name"] for group in groups]
     return "\n".join(
         [
-            _table(f"networks.{_text(endpoints['name'])}", {"sequencers": names}),
-            *(_table(f"sequencers.{_text(group['name'])}", _sequencer(group["actors"])) for group in groups),
+            _toml_table(f"networks.{_toml_value(endpoints['name'])}", {"sequencers": names}),
+            *(
+                _toml_table(f"sequencers.{_toml_value(group['name'])}", _sequencer_entry(group["actors"]))
+                for group in groups
+            ),
         ]
     )
 
 
-def _sequencer(actors: Mapping[str, Mapping[str, Any]]) -> dict[str, Any]:
+def _sequencer_entry(actors: Mapping[str, Mapping[str, Any]]) -> dict[str, Any]:
     return {
         "raft_addr": actors["conductor"]["raft"],
         "conductor_rpc_url": actors["conductor"]["rpc"],
@@ -36,10 +39,10 @@ def _sequencer(actors: Mapping[str, Mapping[str, Any]]) -> dict[str, Any]:
     }
 
 
-def _table(name: str, values: Mapping[str, Any]) -> str:
-    return "\n".join([f"[{name}]", *(f"{key} = {_text(value)}" for key, value in values.items()), ""])
+def _toml_table(name: str, values: Mapping[str, Any]) -> str:
+    return "\n".join([f"[{name}]", *(f"{key} = {_toml_value(value)}" for key, value in values.items()), ""])
 
 
-def _text(value: Any) -> str:
+def _toml_value(value: Any) -> str:
     """A TOML value; strings, booleans and lists of strings are spelled as in JSON."""
     return orjson.dumps(value).decode()

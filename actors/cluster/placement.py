@@ -34,7 +34,7 @@ class Host(msgspec.Struct, frozen=True, kw_only=True):
     head: bool = False
 
     @property
-    def order(self) -> tuple[int, str]:
+    def sort_key(self) -> tuple[int, str]:
         """By number where the address is one, so that .9 comes before .10."""
         try:
             return int(ipaddress.ip_address(self.address)), self.address
@@ -60,7 +60,7 @@ class Placement(msgspec.Struct, frozen=True, kw_only=True):
         """Every host that has something of ours, sequencers first, each once."""
         return tuple(dict.fromkeys((*self.groups, *self.proxies, *self.rpc_nodes, *self.ingresses, *self.keepers)))
 
-    def moved(self, old: str, new: str) -> Placement:
+    def with_host_replaced(self, old: str, new: str) -> Placement:
         """The same placement with the host *new* in the place of *old*; raises `PlacementError`."""
         if old not in self.hosts():
             raise PlacementError(f"{old} has nothing of this cluster; its hosts: {', '.join(self.hosts())}")
@@ -80,7 +80,7 @@ class Placement(msgspec.Struct, frozen=True, kw_only=True):
         )
 
 
-def on_one_machine(host: str, *, groups: int, proxies: int, rpc_nodes: int, ingresses: int) -> Placement:
+def local_placement(host: str, *, groups: int, proxies: int, rpc_nodes: int, ingresses: int) -> Placement:
     """The doors for users on *host*; the groups, which no user needs, on loopback."""
     return Placement(
         groups=(LOOPBACK,) * groups,
@@ -104,10 +104,10 @@ def read_hosts(nodes: Iterable[Mapping[str, object]]) -> list[Host]:
                 head=HEAD_RESOURCE in resources,
             )
             found.append(host)
-    return sorted(found, key=lambda host: host.order)
+    return sorted(found, key=lambda host: host.sort_key)
 
 
-def place(hosts: Sequence[Host], *, groups: int, proxies: int, rpc_nodes: int, ingresses: int) -> Placement:
+def place_components(hosts: Sequence[Host], *, groups: int, proxies: int, rpc_nodes: int, ingresses: int) -> Placement:
     """Lay the cluster out over *hosts*; raises `PlacementError` when none of them is for sequencers."""
     sequencers = [host.address for host in hosts if host.sequencer]
     edges = [host.address for host in hosts if host.edge]
@@ -117,20 +117,20 @@ def place(hosts: Sequence[Host], *, groups: int, proxies: int, rpc_nodes: int, i
             "flashblocks ray start --head-address HEAD  (or ray start --resources '{\"sequencer\": 1}')"
         )
     # Without an edge host the doors start on the hosts that carry the fewest groups: the last ones.
-    doors = edges or list(reversed(sequencers))
+    edge_addresses = edges or list(reversed(sequencers))
     placed = Placement(
-        groups=_in_turn(sequencers, groups),
-        proxies=_in_turn(doors, proxies),
-        rpc_nodes=_in_turn(doors, rpc_nodes),
-        ingresses=_in_turn(doors, ingresses),
-        keepers=tuple(doors),
+        groups=_round_robin(sequencers, groups),
+        proxies=_round_robin(edge_addresses, proxies),
+        rpc_nodes=_round_robin(edge_addresses, rpc_nodes),
+        ingresses=_round_robin(edge_addresses, ingresses),
+        keepers=tuple(edge_addresses),
         keeper_kind=EDGE if edges else SEQUENCER,
     )
-    remarks = tuple(_remarks(placed, hosts, edges, groups))
+    remarks = tuple(_placement_warnings(placed, hosts, edges, groups))
     return msgspec.structs.replace(placed, remarks=remarks)
 
 
-def missing(hosts: Sequence[Host], *, groups: int) -> str:
+def describe_missing_hosts(hosts: Sequence[Host], *, groups: int) -> str:
     """Which hosts a cluster still lacks to have one per group and one for the edge; empty when it lacks none."""
     sequencers = sum(1 for host in hosts if host.sequencer)
     lacking = [f"{groups - sequencers} sequencer hosts"] if sequencers < groups else []
@@ -139,15 +139,15 @@ def missing(hosts: Sequence[Host], *, groups: int) -> str:
     return " and ".join(lacking)
 
 
-def _in_turn(addresses: Sequence[str], count: int) -> tuple[str, ...]:
+def _round_robin(addresses: Sequence[str], count: int) -> tuple[str, ...]:
     return tuple(addresses[index % len(addresses)] for index in range(count))
 
 
-def _remarks(placed: Placement, hosts: Sequence[Host], edges: Sequence[str], groups: int) -> Iterable[str]:
+def _placement_warnings(placed: Placement, hosts: Sequence[Host], edges: Sequence[str], groups: int) -> Iterable[str]:
     load = Counter(placed.groups)
     if max(load.values()) > 1:
-        shown = ", ".join(f"{count} on {address}" for address, count in load.items())
-        yield f"packed: {groups} groups on {len(load)} sequencer hosts ({shown})"
+        summary = ", ".join(f"{count} on {address}" for address, count in load.items())
+        yield f"packed: {groups} groups on {len(load)} sequencer hosts ({summary})"
     spare = groups - (groups // 2 + 1)
     fatal = [address for address, count in load.items() if count > spare]
     if fatal:
@@ -160,7 +160,7 @@ def _remarks(placed: Placement, hosts: Sequence[Host], edges: Sequence[str], gro
             yield f"Ray's head {host.address} has components of ours: its loss is theirs too"
 
 
-def slots(addresses: Sequence[str]) -> tuple[int, ...]:
+def port_slots(addresses: Sequence[str]) -> tuple[int, ...]:
     """For each address how often it occurred before: the k-th of a kind on a host takes the k-th ports."""
     seen: Counter[str] = Counter()
     found = []
@@ -172,15 +172,15 @@ def slots(addresses: Sequence[str]) -> tuple[int, ...]:
 
 def http_url(host: str, port: int) -> str:
     """Where a component that listens there is called."""
-    return f"http://{_reached_at(host)}:{port}"
+    return f"http://{_connect_address(host)}:{port}"
 
 
 def ws_url(host: str, port: int, path: str = "") -> str:
     """Where its stream is."""
-    return f"ws://{_reached_at(host)}:{port}{path}"
+    return f"ws://{_connect_address(host)}:{port}{path}"
 
 
-def _reached_at(host: str) -> str:
+def _connect_address(host: str) -> str:
     """Where this machine finds a server that listens on *host*, which may be all of its addresses."""
     if host in ANY_ADDRESS:
         return LOOPBACK

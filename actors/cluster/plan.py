@@ -14,7 +14,7 @@ from typing import Any
 
 import msgspec
 
-from flashblocks.actors.cluster.placement import ANY_ADDRESS, LOOPBACK, Placement, http_url, on_one_machine, ws_url
+from flashblocks.actors.cluster.placement import ANY_ADDRESS, LOOPBACK, Placement, http_url, local_placement, ws_url
 from flashblocks.actors.cluster.ports import (
     GROUPS_MAX,
     INGRESSES_MAX,
@@ -32,7 +32,7 @@ from flashblocks.wire.forwarded_for import is_loopback
 NAME_LENGTH_MAX = 16  # Ray's socket paths hold the name and end at 107 bytes
 NAME_PATTERN = re.compile(rf"[a-z0-9][a-z0-9-]{{0,{NAME_LENGTH_MAX - 1}}}")
 PROXY_CONNECTIONS_MAX = 2_000
-WHOLE_BLOCKS_S = 0.2
+SINGLE_FLASHBLOCK_BLOCK_TIME_S = 0.2
 SLOW_BLOCK_TIME_S = 2
 PROXY_CONNECTIONS_PER_IP_MAX = 500
 """More than for others: on a development machine, and for a drill on an edge host, every subscriber has one address."""
@@ -43,7 +43,7 @@ RAFT_PASSWORD_FILE = "raft-password"
 LOG_DIRECTORY = "logs"
 
 
-def read_block_time(text: str) -> int | float:
+def parse_block_time(text: str) -> int | float:
     """The option as it is said: `2`, `0.2`. Raises ValueError."""
     return int(text) if text.isdecimal() else float(text)
 
@@ -94,8 +94,10 @@ class ClusterOptions(msgspec.Struct, frozen=True, kw_only=True):
             ("--round-trip", self.round_trip_ms, 0, 1000),
             ("--flashblock-time", self.flashblock_time_ms, 50, self.slow_block_time_s * 1000),
         )
-        if not self.whole_blocks and self.block_time_s not in range(1, 61):
-            raise OptionsError(f"--block-time {self.block_time_s}: must be whole seconds, 1 to 60, or {WHOLE_BLOCKS_S}")
+        if not self.single_flashblock_blocks and self.block_time_s not in range(1, 61):
+            raise OptionsError(
+                f"--block-time {self.block_time_s}: must be whole seconds, 1 to 60, or {SINGLE_FLASHBLOCK_BLOCK_TIME_S}"
+            )
         for flag, value, low, high in ranges:
             if not low <= value <= high:
                 raise OptionsError(f"{flag} {value}: must be between {low} and {high}")
@@ -103,35 +105,35 @@ class ClusterOptions(msgspec.Struct, frozen=True, kw_only=True):
             raise OptionsError(
                 "--ingresses 0: an rpc-node needs an ingress to send transactions to; use --rpc-nodes 0 too"
             )
-        if self.seats.get("batcher") and not self._seated_everywhere("op-node"):
+        if self.seats.get("batcher") and not self._is_external_in_all_groups("op-node"):
             raise OptionsError("--batcher: also say --op-node, for every group: ours read no batches from L1")
-        if self.seats.get("conductor") and not self._seated_everywhere("conductor"):
+        if self.seats.get("conductor") and not self._is_external_in_all_groups("conductor"):
             raise OptionsError("--conductor: say one for every group: ours and others share no Raft log")
-        for seat, wishes in self.seats.items():
-            for wish in wishes:
-                self._check_seat(seat, wish)
+        for component, choices in self.seats.items():
+            for choice in choices:
+                self._check_external_groups(component, choice)
         if self.log_level not in LOG_LEVELS:
             raise OptionsError(f"--log-level {self.log_level}: must be one of {', '.join(LOG_LEVELS)}")
 
-    def _check_seat(self, seat: str, wish: str) -> None:
-        named = groups_of(wish)
+    def _check_external_groups(self, component: str, choice: str) -> None:
+        named = groups_of(choice)
         beyond = [group for group in named if group >= self.groups]
         if beyond:
             has = "there is only group 0" if self.groups == 1 else f"there are groups 0 to {self.groups - 1}"
-            raise OptionsError(f"--{seat} {wish}: {has} (--groups {self.groups})")
+            raise OptionsError(f"--{component} {choice}: {has} (--groups {self.groups})")
 
     @property
-    def whole_blocks(self) -> bool:
+    def single_flashblock_blocks(self) -> bool:
         """Whether the chain has no flashblocks from its first block on, but whole blocks every 200 ms."""
-        return self.block_time_s == WHOLE_BLOCKS_S
+        return self.block_time_s == SINGLE_FLASHBLOCK_BLOCK_TIME_S
 
     @property
     def slow_block_time_s(self) -> int:
         """The time of a block that is made of flashblocks."""
-        return SLOW_BLOCK_TIME_S if self.whole_blocks else int(self.block_time_s)
+        return SLOW_BLOCK_TIME_S if self.single_flashblock_blocks else int(self.block_time_s)
 
-    def _seated_everywhere(self, seat: str) -> bool:
-        return all(chosen(self.seats.get(seat, []), group) for group in range(self.groups))
+    def _is_external_in_all_groups(self, component: str) -> bool:
+        return all(chosen(self.seats.get(component, []), group) for group in range(self.groups))
 
 
 class ComponentPlan(msgspec.Struct, frozen=True, kw_only=True):
@@ -150,7 +152,7 @@ class ComponentPlan(msgspec.Struct, frozen=True, kw_only=True):
         return f"{self.instance}/{self.component}"
 
     @property
-    def note_name(self) -> str:
+    def pid_file_name(self) -> str:
         """The file name of the actor's note in the run directory."""
         return f"{self.instance}.{self.component}"
 
@@ -163,41 +165,41 @@ def build_plan(
     With a *placement* each component gets its host, listens there on the host's own address with what other hosts
     must reach, and on loopback with the rest.
     """
-    wiring = _Wiring(options, ports, data_dir, placement)
+    planner = _PlanBuilder(options, ports, data_dir, placement)
     groups = range(options.groups)
-    conductors = [wiring.conductor(group) for group in groups]
-    proxies = [wiring.proxy(index) for index in range(options.proxies)]
+    conductors = [planner.conductor(group) for group in groups]
+    proxies = [planner.proxy(index) for index in range(options.proxies)]
     others = [
-        [wiring.fallback_el(group), wiring.builder(group), wiring.rollup_boost(group), wiring.op_node(group)]
+        [planner.fallback_el(group), planner.builder(group), planner.rollup_boost(group), planner.op_node(group)]
         for group in groups
     ]
     # The first block needs every conductor (raft/rejoining.py), one whole group, a second op-node (without a peer the
     # first one counts as sick), and a proxy that shows it; the rest follows.
     second = [group.pop() for group in others[1:2]]
-    page = [wiring.page()] if options.page and placement is None else []
-    l1 = [wiring.l1()] if options.seats.get("op-node") and not options.l1 else []
-    batcher = [wiring.batcher()] if options.seats.get("batcher") else []
+    page = [planner.page()] if options.page and placement is None else []
+    l1 = [planner.l1()] if options.seats.get("op-node") and not options.l1 else []
+    batcher = [planner.batcher()] if options.seats.get("batcher") else []
     plan = [
         *l1,
         *conductors,
         *others[0],
         *second,
         *proxies,
-        *(wiring.ingress(index) for index in range(options.ingresses)),
-        *(wiring.rpc_node(index) for index in range(options.rpc_nodes)),
+        *(planner.ingress(index) for index in range(options.ingresses)),
+        *(planner.rpc_node(index) for index in range(options.rpc_nodes)),
         *(plan for group in others[1:] for plan in group),
         *batcher,
         *page,
     ]
-    return [wiring.seated(each) for each in plan]
+    return [planner.with_external_binary(each) for each in plan]
 
 
-def needed_first(plan: Sequence[ComponentPlan]) -> int:
+def count_needed_for_first_block(plan: Sequence[ComponentPlan]) -> int:
     """How many of a plan's components, from its beginning, make a block and show it; all where there is no proxy."""
     return next((i for i in range(len(plan), 0, -1) if plan[i - 1].component == "websocket-proxy"), len(plan))
 
 
-class _Wiring:
+class _PlanBuilder:
     """Turns ports into the URLs and settings of each component (names: the components' own Settings)."""
 
     def __init__(
@@ -207,7 +209,7 @@ class _Wiring:
         self.ports = ports
         self.data_dir = data_dir
         self.is_placed = placement is not None
-        self.at = placement or on_one_machine(
+        self.placement = placement or local_placement(
             options.host,
             groups=options.groups,
             proxies=options.proxies,
@@ -216,23 +218,25 @@ class _Wiring:
         )
 
     @property
-    def _foreign_conductors(self) -> bool:
+    def _has_external_conductors(self) -> bool:
         """Upstream's op-conductor commits blocks, not flashblocks, and leaves it to the op-nodes to hand them on."""
         return bool(self.options.seats.get("conductor"))
 
     def _execution_urls(self, *, without_group: int | None = None) -> list[str]:
         return [
-            http_url(self.at.groups[index], port)
+            http_url(self.placement.groups[index], port)
             for index, group in enumerate(self.ports.groups)
             if index != without_group
             for port in (group.fallback_el_rpc, group.builder_rpc)
         ]
 
     def _stream_urls(self) -> list[str]:
-        return [ws_url(host, port, "/ws") for host, port in zip(self.at.proxies, self.ports.proxies, strict=True)]
+        return [
+            ws_url(host, port, "/ws") for host, port in zip(self.placement.proxies, self.ports.proxies, strict=True)
+        ]
 
     def _ingress_urls(self) -> list[str]:
-        return [http_url(host, port) for host, port in zip(self.at.ingresses, self.ports.ingresses, strict=True)]
+        return [http_url(host, port) for host, port in zip(self.placement.ingresses, self.ports.ingresses, strict=True)]
 
     def _plan(
         self,
@@ -260,40 +264,40 @@ class _Wiring:
             host=host if self.is_placed else "",
         )
 
-    def _jwt(self) -> dict[str, str]:
+    def _jwt_settings(self) -> dict[str, str]:
         return {"jwt_secret_path": str(self.data_dir / JWT_FILE)}
 
-    def _commanded(self) -> dict[str, Any]:
-        return {**self._jwt(), "operator_addresses": list(self.options.operator_addresses)}
+    def _admin_settings(self) -> dict[str, Any]:
+        return {**self._jwt_settings(), "operator_addresses": list(self.options.operator_addresses)}
 
-    def _believing(self, *others: str) -> dict[str, Any]:
+    def _trusted_proxy_settings(self, *others: str) -> dict[str, Any]:
         """Whose word counts for who a user is: this machine's, the operator's load balancers', and *others*."""
         own = {"127.0.0.1", "::1", *others} - set(ANY_ADDRESS)
         return {"trusted_proxy_addresses": sorted({*own, *self.options.trusted_proxy_addresses})}
 
-    def _genesis(self) -> dict[str, str]:
+    def _genesis_settings(self) -> dict[str, str]:
         return {"genesis_path": str(self.data_dir / GENESIS_FILE)}
 
     def _group(self, group: int) -> tuple[str, str, GroupPorts]:
-        return f"sequencer-{group}", self.at.groups[group], self.ports.groups[group]
+        return f"sequencer-{group}", self.placement.groups[group], self.ports.groups[group]
 
     def op_node(self, group: int) -> ComponentPlan:
         instance, host, own = self._group(group)
         settings = {
-            **self._commanded(),
-            **self._genesis(),
+            **self._admin_settings(),
+            **self._genesis_settings(),
             "rpc_port": own.op_node_rpc,
-            "engine_url": http_url(self.at.inner, own.rollup_boost_engine),
+            "engine_url": http_url(self.placement.inner, own.rollup_boost_engine),
             "conductor_url": http_url(host, own.conductor_rpc),
             "block_time_s": self.options.slow_block_time_s,
             "peer_urls": self._execution_urls(without_group=group),
             "peer_op_node_urls": [
-                http_url(self.at.groups[index], ports.op_node_rpc)
+                http_url(self.placement.groups[index], ports.op_node_rpc)
                 for index, ports in enumerate(self.ports.groups)
                 if index != group
             ],
-            **self._rewindable(),
-            "gossip": self._foreign_conductors,
+            **self._rewind_settings(),
+            "gossip": self._has_external_conductors,
             "sequencer_stopped": True,
             "conductor_enabled": True,
         }
@@ -302,11 +306,11 @@ class _Wiring:
     def conductor(self, group: int) -> ComponentPlan:
         instance, host, own = self._group(group)
         members = [
-            (f"sequencer-{index}", self.at.groups[index], ports) for index, ports in enumerate(self.ports.groups)
+            (f"sequencer-{index}", self.placement.groups[index], ports) for index, ports in enumerate(self.ports.groups)
         ]
         settings = {
-            **self._genesis(),
-            **self._commanded(),
+            **self._genesis_settings(),
+            **self._admin_settings(),
             "rpc_port": own.conductor_rpc,
             "ws_port": own.conductor_ws,
             "raft_port": own.conductor_raft,
@@ -314,15 +318,15 @@ class _Wiring:
             "raft_password_path": str(self.data_dir / RAFT_PASSWORD_FILE),
             "peer_urls": {name: http_url(address, ports.conductor_rpc) for name, address, ports in members},
             "op_node_url": http_url(host, own.op_node_rpc),
-            "rollup_boost_url": http_url(self.at.inner, own.rollup_boost_engine),
-            "rollup_boost_ws_url": ws_url(self.at.inner, own.rollup_boost_ws),
+            "rollup_boost_url": http_url(self.placement.inner, own.rollup_boost_engine),
+            "rollup_boost_ws_url": ws_url(self.placement.inner, own.rollup_boost_ws),
             "execution_url": http_url(host, own.fallback_el_rpc),
             "peer_execution_urls": self._execution_urls(without_group=group),
             "reorg_recovery_enabled": "op-node" in self.options.seats,  # ours do not derive from L1
             "round_trip_ms": self.options.round_trip_ms,
             "block_time_s": self.options.slow_block_time_s,
             "flashblock_time_ms": self.options.flashblock_time_ms,
-            **self._rewindable(),
+            **self._rewind_settings(),
         }
         addresses = {
             "rpc": http_url(host, own.conductor_rpc),
@@ -333,9 +337,9 @@ class _Wiring:
 
     def rollup_boost(self, group: int) -> ComponentPlan:
         instance, host, own = self._group(group)
-        inner = self.at.inner
+        inner = self.placement.inner
         settings = {
-            **self._commanded(),
+            **self._admin_settings(),
             "host": inner,
             "engine_port": own.rollup_boost_engine,
             "debug_port": own.rollup_boost_debug,
@@ -343,7 +347,7 @@ class _Wiring:
             "l2_url": http_url(inner, own.fallback_el_engine),
             "builder_url": http_url(inner, own.builder_engine),
             "builder_ws_url": ws_url(inner, own.builder_ws),
-            "commit_required": not self._foreign_conductors,
+            "commit_required": not self._has_external_conductors,
             "flashblock_time_ms": self.options.flashblock_time_ms,
         }
         engine = http_url(inner, own.rollup_boost_engine)
@@ -361,10 +365,10 @@ class _Wiring:
     def builder(self, group: int) -> ComponentPlan:
         instance, host, own = self._group(group)
         settings = {
-            **self._commanded(),
-            **self._genesis(),
-            **self._engine_host(),
-            **self._rewindable(),
+            **self._admin_settings(),
+            **self._genesis_settings(),
+            **self._engine_host_settings(),
+            **self._rewind_settings(),
             "engine_port": own.builder_engine,
             "rpc_port": own.builder_rpc,
             "ws_port": own.builder_ws,
@@ -373,46 +377,46 @@ class _Wiring:
             "peer_urls": self._execution_urls(without_group=group),
         }
         addresses = {
-            "engine": http_url(self.at.inner, own.builder_engine),
+            "engine": http_url(self.placement.inner, own.builder_engine),
             "rpc": http_url(host, own.builder_rpc),
-            "ws": ws_url(self.at.inner, own.builder_ws),
+            "ws": ws_url(self.placement.inner, own.builder_ws),
         }
         return self._plan("builder", instance, group, host, addresses, settings)
 
     def fallback_el(self, group: int) -> ComponentPlan:
         instance, host, own = self._group(group)
         settings = {
-            **self._commanded(),
-            **self._genesis(),
-            **self._engine_host(),
-            **self._rewindable(),
+            **self._admin_settings(),
+            **self._genesis_settings(),
+            **self._engine_host_settings(),
+            **self._rewind_settings(),
             "engine_port": own.fallback_el_engine,
             "rpc_port": own.fallback_el_rpc,
-            **({"second_opinions": False} if host in self.at.groups[:group] else {}),
+            **({"second_opinions": False} if host in self.placement.groups[:group] else {}),
             "peer_urls": self._execution_urls(without_group=group),
         }
         addresses = {
-            "engine": http_url(self.at.inner, own.fallback_el_engine),
+            "engine": http_url(self.placement.inner, own.fallback_el_engine),
             "rpc": http_url(host, own.fallback_el_rpc),
         }
         return self._plan("fallback-el", instance, group, host, addresses, settings)
 
-    def _rewindable(self) -> dict[str, bool]:
+    def _rewind_settings(self) -> dict[str, bool]:
         return {"rewindable": True} if self.options.rewindable else {}
 
-    def _engine_host(self) -> dict[str, str]:
-        return {"engine_host": self.at.inner} if self.is_placed else {}
+    def _engine_host_settings(self) -> dict[str, str]:
+        return {"engine_host": self.placement.inner} if self.is_placed else {}
 
     def proxy(self, index: int) -> ComponentPlan:
-        host, port = self.at.proxies[index], self.ports.proxies[index]
+        host, port = self.placement.proxies[index], self.ports.proxies[index]
         upstream = [
             ws_url(address, group.conductor_ws, "/ws")
-            for address, group in zip(self.at.groups, self.ports.groups, strict=True)
+            for address, group in zip(self.placement.groups, self.ports.groups, strict=True)
         ]
         addresses = {"ws": ws_url(host, port, "/ws"), "http": http_url(host, port)}
         settings = {
-            **self._believing(),
-            **self._jwt(),
+            **self._trusted_proxy_settings(),
+            **self._jwt_settings(),
             "port": port,
             "upstream_ws": upstream,
             "per_ip_connection_limit": PROXY_CONNECTIONS_PER_IP_MAX,
@@ -421,80 +425,85 @@ class _Wiring:
         return self._plan("websocket-proxy", f"proxy-{index}", index, host, addresses, settings)
 
     def rpc_node(self, index: int) -> ComponentPlan:
-        host, port = self.at.rpc_nodes[index], self.ports.rpc_nodes[index]
+        host, port = self.placement.rpc_nodes[index], self.ports.rpc_nodes[index]
         settings = {
-            **self._genesis(),
-            **self._jwt(),
+            **self._genesis_settings(),
+            **self._jwt_settings(),
             "port": port,
             "stream_urls": self._stream_urls(),
             "execution_urls": self._execution_urls(),
             "ingress_urls": self._ingress_urls(),
             "flashblock_time_ms": self.options.flashblock_time_ms,
-            **self._believing(),
+            **self._trusted_proxy_settings(),
         }
         if not self.is_placed and is_loopback(host):
             settings |= {"op_node_urls": [http_url(host, own.op_node_rpc) for own in self.ports.groups]}
         if self.options.rewindable:
-            doors = zip(self.at.groups, self.ports.groups, strict=True)
-            settings |= {**self._commanded(), "conductor_urls": [http_url(at, own.conductor_rpc) for at, own in doors]}
+            groups = zip(self.placement.groups, self.ports.groups, strict=True)
+            settings |= {
+                **self._admin_settings(),
+                "conductor_urls": [http_url(at, own.conductor_rpc) for at, own in groups],
+            }
         addresses = {"http": http_url(host, port), "ws": ws_url(host, port)}
         return self._plan("rpc-node", f"rpc-{index}", index, host, addresses, settings)
 
     def ingress(self, index: int) -> ComponentPlan:
-        host, port = self.at.ingresses[index], self.ports.ingresses[index]
+        host, port = self.placement.ingresses[index], self.ports.ingresses[index]
         settings = {
-            **self._jwt(),
-            **self._rewindable(),
+            **self._jwt_settings(),
+            **self._rewind_settings(),
             "port": port,
             "target_urls": self._execution_urls(),
             "stream_urls": self._stream_urls(),
             "execution_urls": self._execution_urls(),
-            **self._believing(*self.at.rpc_nodes),  # they say which wallet a transaction is from
+            **self._trusted_proxy_settings(*self.placement.rpc_nodes),  # they say which wallet a transaction is from
         }
         return self._plan("ingress", f"ingress-{index}", index, host, {"http": http_url(host, port)}, settings)
 
     def l1(self) -> ComponentPlan:
-        host, port = self.at.proxies[0], self.ports.l1
-        settings = {**self._genesis(), "port": port}
+        host, port = self.placement.proxies[0], self.ports.l1
+        settings = {**self._genesis_settings(), "port": port}
         return self._plan("l1", "l1", 0, host, {"http": http_url(host, port)}, settings)
 
     def batcher(self) -> ComponentPlan:
         """Only ever somebody else's: ours take for granted that the chain is on L1."""
-        host, port = self.at.proxies[0], self.ports.batcher
-        doors = list(zip(self.at.groups, self.ports.groups, strict=True))
+        host, port = self.placement.proxies[0], self.ports.batcher
+        groups = list(zip(self.placement.groups, self.ports.groups, strict=True))
         settings = {
             "rpc_port": port,
-            "execution_urls": ",".join(http_url(at, own.fallback_el_rpc) for at, own in doors),
-            "op_node_urls": ",".join(http_url(at, own.op_node_rpc) for at, own in doors),
+            "execution_urls": ",".join(http_url(at, own.fallback_el_rpc) for at, own in groups),
+            "op_node_urls": ",".join(http_url(at, own.op_node_rpc) for at, own in groups),
             "private_key": BATCHER.private_key.hex(),
         }
         return self._plan("batcher", "batcher", 0, host, {"rpc": http_url(host, port)}, settings)
 
-    def seated(self, plan: ComponentPlan) -> ComponentPlan:
+    def with_external_binary(self, plan: ComponentPlan) -> ComponentPlan:
         """The same component, or whose program sits in its place."""
-        wish = chosen(self.options.seats.get(plan.component, []), plan.group)
-        if not wish:
+        choice = chosen(self.options.seats.get(plan.component, []), plan.group)
+        if not choice:
             return plan
         chain = {
             "engine_host": plan.settings.get("engine_host") or plan.settings["host"],
             "chain_id": self.options.chain_id,
             "rollup_config": str(self.data_dir / ROLLUP_FILE),
             "l1_chain_config": str(self.data_dir / L1_CHAIN_FILE),
-            "l1_url": self.options.l1 or http_url(self.at.proxies[0], self.ports.l1),
+            "l1_url": self.options.l1 or http_url(self.placement.proxies[0], self.ports.l1),
         }
         if plan.component == "op-node":
             from flashblocks.actors.seats.gossip import gossip_flags
 
-            listening = [(at, own.op_node_p2p) for at, own in zip(self.at.groups, self.ports.groups, strict=True)]
-            chain |= gossip_flags(listening, plan.group, disabled=not self._foreign_conductors)
+            listening = [
+                (at, own.op_node_p2p) for at, own in zip(self.placement.groups, self.ports.groups, strict=True)
+            ]
+            chain |= gossip_flags(listening, plan.group, disabled=not self._has_external_conductors)
         log_path = str(self.data_dir / LOG_DIRECTORY / f"{plan.component}-{plan.group}.log")
         try:
-            settings = seat_settings(plan.component, wish, plan.settings, chain, log_path)
+            settings = seat_settings(plan.component, choice, plan.settings, chain, log_path)
         except SeatError as error:
             raise OptionsError(str(error)) from None
         return msgspec.structs.replace(plan, settings=settings)
 
     def page(self) -> ComponentPlan:
         host, port = LOOPBACK, self.ports.page
-        settings = {**self._jwt(), "port": port, "endpoints_path": str(self.data_dir / ENDPOINTS_FILE)}
+        settings = {**self._jwt_settings(), "port": port, "endpoints_path": str(self.data_dir / ENDPOINTS_FILE)}
         return self._plan("page", "page-0", 0, host, {"http": http_url(host, port)}, settings)

@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection
 
 import msgspec
 
-from flashblocks.actors.cluster.placement import Placement, slots
+from flashblocks.actors.cluster.placement import Placement, port_slots
 
 GROUP_STEP = 100
 INSTANCE_STEP = 10
@@ -21,7 +21,7 @@ RPC_NODES_MAX = 9
 INGRESSES_MAX = 9
 OFFSET_STEP = 1000
 OFFSET_MAX = 21_000  # above it ports would enter Linux's ephemeral range (32768…): see RAFT_PORT
-KEEPER_PORT = 8070
+CONTROLLER_PORT = 8070
 PAGE_PORT = 8090
 L1_PORT = 8500
 BATCHER_PORT = 8501
@@ -63,7 +63,7 @@ class ClusterPorts(msgspec.Struct, frozen=True, kw_only=True):
     l1: int
     batcher: int
 
-    def every(self) -> tuple[int, ...]:
+    def all_ports(self) -> tuple[int, ...]:
         """All ports of the cluster, in no promised order."""
         of_groups = [port for group in self.groups for port in msgspec.structs.astuple(group)]
         return (*of_groups, *self.rpc_nodes, *self.proxies, *self.ingresses, self.page, self.l1, self.batcher)
@@ -87,10 +87,10 @@ def placed_ports(placement: Placement, offset: int = 0) -> ClusterPorts:
     """The ports on many hosts: the k-th group or instance on a host takes the k-th ports, so hosts look alike."""
     return ClusterPorts(
         offset=offset,
-        groups=tuple(_group_ports(offset + GROUP_STEP * slot) for slot in slots(placement.groups)),
-        rpc_nodes=tuple(8545 + offset + INSTANCE_STEP * slot for slot in slots(placement.rpc_nodes)),
-        proxies=tuple(8550 + offset + INSTANCE_STEP * slot for slot in slots(placement.proxies)),
-        ingresses=tuple(8080 + offset - slot for slot in slots(placement.ingresses)),
+        groups=tuple(_group_ports(offset + GROUP_STEP * slot) for slot in port_slots(placement.groups)),
+        rpc_nodes=tuple(8545 + offset + INSTANCE_STEP * slot for slot in port_slots(placement.rpc_nodes)),
+        proxies=tuple(8550 + offset + INSTANCE_STEP * slot for slot in port_slots(placement.proxies)),
+        ingresses=tuple(8080 + offset - slot for slot in port_slots(placement.ingresses)),
         page=PAGE_PORT + offset,
         l1=L1_PORT + offset,
         batcher=BATCHER_PORT + offset,
@@ -122,8 +122,8 @@ def choose_ports(
     proxies: int,
     rpc_nodes: int,
     ingresses: int,
-    usual_first: bool,
-    taken: Collection[int],
+    standard_first: bool,
+    reserved: Collection[int],
     is_free: Callable[[int], bool],
 ) -> ClusterPorts:
     """The first block of ports that is free as a whole.
@@ -132,9 +132,9 @@ def choose_ports(
     them to the default one.  *taken* are ports promised to clusters that may still be binding them.
     Raises `NoFreePorts`.
     """
-    for offset in range(0 if usual_first else OFFSET_STEP, OFFSET_MAX + 1, OFFSET_STEP):
+    for offset in range(0 if standard_first else OFFSET_STEP, OFFSET_MAX + 1, OFFSET_STEP):
         ports = cluster_ports(groups=groups, proxies=proxies, rpc_nodes=rpc_nodes, ingresses=ingresses, offset=offset)
-        if all(port not in taken and is_free(port) for port in ports.every()):
+        if all(port not in reserved and is_free(port) for port in ports.all_ports()):
             return ports
     raise NoFreePorts(f"no free block of ports up to offset {OFFSET_MAX}")
 

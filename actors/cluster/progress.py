@@ -13,37 +13,37 @@ import orjson
 READ_BYTES = 1 << 16
 
 
-class Progress:
+class ProgressWriter:
     """A file of one JSON object per line, seconds counted from the user's command."""
 
     def __init__(self, path: Path, command_at: float) -> None:
         self._file: BinaryIO = open(path, "ab", buffering=0)  # noqa: SIM115 – open as long as the process
         self._command_at = command_at
 
-    def tell(self, event: str, **details: Any) -> None:
+    def emit(self, event: str, **details: Any) -> None:
         """Append one event."""
         after_s = round(time.time() - self._command_at, 3)
-        self.pass_on({"event": event, "after_s": after_s, **details})
+        self.forward({"event": event, "after_s": after_s, **details})
 
-    def pass_on(self, event: Mapping[str, Any]) -> None:
+    def forward(self, event: Mapping[str, Any]) -> None:
         """Append an event that somebody else told."""
         self._file.write(orjson.dumps(event) + b"\n")
 
 
-class Followed:
+class ProgressReader:
     """The events in such a file, as they are written; those that are there can be read also once the file is gone."""
 
     def __init__(self, path: Path) -> None:
         path.touch()
         self._file = os.open(path, os.O_RDONLY)
-        self._begun = b""
+        self._buffer = b""
 
     def __del__(self) -> None:
         os.close(self._file)
 
-    def new(self) -> list[dict[str, Any]]:
+    def read_new(self) -> list[dict[str, Any]]:
         """What was told since the last call."""
         while part := os.read(self._file, READ_BYTES):
-            self._begun += part
-        *lines, self._begun = self._begun.split(b"\n")
+            self._buffer += part
+        *lines, self._buffer = self._buffer.split(b"\n")
         return [orjson.loads(line) for line in lines]

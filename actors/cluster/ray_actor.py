@@ -28,7 +28,7 @@ PROGRAM = "program"  # in the settings of a seat
 STATUS_S_MAX = 1.0
 STOP_S_MAX = 5.0
 DELIVERY_POLL_S = 0.1
-END_PIPE = "end"  # beside the notes
+SHUTDOWN_PIPE = "end"  # beside the notes
 RESTART_PAUSE_S = 1.0  # a component that cannot even start is not tried more often than this
 
 
@@ -44,23 +44,23 @@ class ComponentActor:
         settings: dict[str, Any],
         log_dir: str,
         log_level: str,
-        note: str,
+        pid_file: str,
         wait_for: str = "",
     ) -> None:
         self._component_name = component
-        self._note = Path(note)
+        self._pid_file = Path(pid_file)
         self._settings = settings
         self._log_dir = log_dir
         self._log_level = log_level
         self._wait_for = wait_for
         self._started = threading.Event()
-        self._ended = threading.Event()
+        self._stopped = threading.Event()
         self._component: Any = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._stopping: asyncio.Event | None = None
         if PROGRAM not in settings:  # a seat's process is its program's: it is noted when there is one
-            self._write_note()
-        threading.Thread(target=self._main, name=component, daemon=True).start()
+            self._write_pid_file()
+        threading.Thread(target=self._run_thread, name=component, daemon=True).start()
 
     def info(self) -> dict[str, Any]:
         """``{pid, serving, settings, status}``: settings as a digest, status None where there is none (yet)."""
@@ -75,22 +75,22 @@ class ComponentActor:
         """End the component cleanly; whether it ended in time."""
         if self._loop is not None and self._stopping is not None:
             self._loop.call_soon_threadsafe(self._stopping.set)
-        return self._ended.wait(STOP_S_MAX)
+        return self._stopped.wait(STOP_S_MAX)
 
-    def stay(self) -> None:
+    def block_until_stopped(self) -> None:
         """Occupy the calling thread until the component has ended."""
-        self._ended.wait()
+        self._stopped.wait()
 
-    def _write_note(self) -> None:
+    def _write_pid_file(self) -> None:
         """Tell the supervisor who we are; it learns it two seconds sooner than by a call after a restart."""
         pid = getattr(self._component, "pid", None) or os.getpid()
-        self._put(self._note, note_text(pid, self._started.is_set()))
+        self._write_atomically(self._pid_file, format_pid_file(pid, self._started.is_set()))
 
-    def _put(self, path: Path, text: str) -> None:
-        fresh = path.with_name(f".{path.name}.{os.getpid()}")
+    def _write_atomically(self, path: Path, text: str) -> None:
+        temporary = path.with_name(f".{path.name}.{os.getpid()}")
         try:
-            fresh.write_text(text)
-            os.replace(fresh, path)
+            temporary.write_text(text)
+            os.replace(temporary, path)
         except OSError:
             pass  # the run directory is being removed: so are we
 
@@ -102,11 +102,11 @@ class ComponentActor:
         except (TimeoutError, RuntimeError):
             return None
 
-    def _main(self) -> None:
+    def _run_thread(self) -> None:
         # On a host that is back its files may have to be delivered again, and Ray may be quicker.
         while self._wait_for and not os.path.exists(self._wait_for):
             time.sleep(DELIVERY_POLL_S)
-        spare_imports()
+        skip_unneeded_imports()
         from flashblocks.actors.component.fault_points import fit_dials
         from flashblocks.actors.component.open_files import raise_limit
         from flashblocks.actors.component.process import display_name
@@ -119,18 +119,24 @@ class ComponentActor:
         log = get_logger(name, group, log_dir=Path(self._log_dir), level=self._log_level)
         forward_standard_library(log)
         try:
-            asyncio.run(_host(lambda: self._make(log), lambda: self._on_started(log), self._note.with_name(END_PIPE)))
+            asyncio.run(
+                _host_component(
+                    lambda: self._create_component(log),
+                    lambda: self._on_started(log),
+                    self._pid_file.with_name(SHUTDOWN_PIPE),
+                )
+            )
         except BaseException as error:
             if not self._started.is_set():
-                self._put(why_path(self._note), str(error) if str(error) else repr(error))
+                self._write_atomically(start_error_path(self._pid_file), str(error) if str(error) else repr(error))
             log.error("the component failed; its process ends and is started again", exc_info=True, pid=os.getpid())
             if not self._started.is_set():
                 time.sleep(RESTART_PAUSE_S)
             os._exit(1)
         log.info("ended", pid=os.getpid())
-        self._ended.set()
+        self._stopped.set()
 
-    def _make(self, log: Any) -> tuple[Any, asyncio.Event]:
+    def _create_component(self, log: Any) -> tuple[Any, asyncio.Event]:
         from flashblocks.actors.component.process import make_component
 
         self._loop, self._stopping = asyncio.get_running_loop(), asyncio.Event()
@@ -142,18 +148,20 @@ class ComponentActor:
         gc.collect()
         gc.freeze()
         self._started.set()
-        self._write_note()
+        self._write_pid_file()
         log.info("serving", pid=os.getpid(), cpu_s=round(time.process_time(), 3))
 
 
 # Coroutines stand outside of the class: one method that is one, and Ray calls all of them on a loop of its own.
 
 
-async def _host(make: Callable[[], tuple[Any, asyncio.Event]], on_started: Callable[[], None], end_pipe: Path) -> None:
+async def _host_component(
+    create: Callable[[], tuple[Any, asyncio.Event]], on_started: Callable[[], None], shutdown_pipe: Path
+) -> None:
     from flashblocks.actors.component.process import host
 
-    component, stopping = make()
-    with told_of_the_end(end_pipe, stopping.set):
+    component, stopping = create()
+    with watch_shutdown_pipe(shutdown_pipe, stopping.set):
         await host(component, stopping, on_started)
 
 
@@ -162,11 +170,11 @@ async def _status_of(component: Any) -> dict[str, Any]:
     return found
 
 
-class EndPipe:
+class ShutdownPipe:
     """Held open by the supervisor: when it closes it, every component that `told_of_the_end` watches ends cleanly."""
 
-    def __init__(self, notes: Path) -> None:
-        path = notes / END_PIPE
+    def __init__(self, pid_dir: Path) -> None:
+        path = pid_dir / SHUTDOWN_PIPE
         path.unlink(missing_ok=True)  # an earlier try's
         os.mkfifo(path, 0o600)
         self._descriptor: int | None = os.open(path, os.O_RDWR)  # for writing only it would wait for a reader
@@ -179,7 +187,7 @@ class EndPipe:
 
 
 @contextlib.contextmanager
-def told_of_the_end(pipe: Path, on_end: Callable[[], None]) -> Iterator[None]:
+def watch_shutdown_pipe(pipe: Path, on_shutdown: Callable[[], None]) -> Iterator[None]:
     """Call *on_end*, on the running loop, when the other end of *pipe* is closed; without a pipe never."""
     if not pipe.exists():
         yield
@@ -189,7 +197,7 @@ def told_of_the_end(pipe: Path, on_end: Callable[[], None]) -> Iterator[None]:
 
     def read() -> None:
         loop.remove_reader(descriptor)
-        on_end()
+        on_shutdown()
 
     loop.add_reader(descriptor, read)
     try:
@@ -204,17 +212,17 @@ def settings_digest(settings: dict[str, Any]) -> str:
     return hashlib.sha256(json.dumps(settings, sort_keys=True, default=str).encode()).hexdigest()
 
 
-def note_text(pid: int, serving: bool) -> str:
+def format_pid_file(pid: int, serving: bool) -> str:
     """What an actor notes about itself: its pid, and whether its component serves."""
     return f"{pid} {'serving' if serving else 'starting'}"
 
 
-def why_path(note: Path) -> Path:
+def start_error_path(pid_file: Path) -> Path:
     """Where an actor says why its component cannot start."""
-    return note.with_name(f"{note.name}.why")
+    return pid_file.with_name(f"{pid_file.name}.why")
 
 
-def read_note(path: Path) -> tuple[int, bool] | None:
+def read_pid_file(path: Path) -> tuple[int, bool] | None:
     """The (pid, serving) an actor noted, None when there is no note yet."""
     try:
         pid, state = path.read_text().split()
@@ -223,6 +231,6 @@ def read_note(path: Path) -> tuple[int, bool] | None:
     return int(pid), state == "serving"
 
 
-def spare_imports() -> None:
+def skip_unneeded_imports() -> None:
     """Keep structlog from importing rich for coloured tracebacks nobody sees here: 0.1 s in each of 29 workers."""
     sys.modules.setdefault("rich", None)  # type: ignore[arg-type]

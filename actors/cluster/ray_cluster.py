@@ -13,39 +13,39 @@ from typing import Any
 import ray
 
 from flashblocks.actors.cluster.plan import LOG_DIRECTORY, ComponentPlan
-from flashblocks.actors.cluster.ray_actor import ComponentActor, EndPipe
-from flashblocks.actors.cluster.ray_environment import OBJECT_STORE_BYTES, spare_additions
+from flashblocks.actors.cluster.ray_actor import ComponentActor, ShutdownPipe
+from flashblocks.actors.cluster.ray_environment import OBJECT_STORE_BYTES, disable_serialization_addons
 
 NAMESPACE = "flashblocks"
-FOR_EVER = -1
-CREATED_AT_ONCE = 8
+UNLIMITED = -1
+CREATE_CONCURRENCY = 8
 REGISTER_S_MAX = 30.0  # as long as Ray waits
 REGISTER_POLL_S = 0.01
 
 
-class Cluster:
+class LocalRayCluster:
     """A Ray of our own on this machine, and the components that live in it."""
 
-    def __init__(self, temporary: Path, notes: Path, data_dir: Path, log_level: str) -> None:
-        self._temporary = temporary
-        self._notes = notes
+    def __init__(self, temp_dir: Path, pid_dir: Path, data_dir: Path, log_level: str) -> None:
+        self._temp_dir = temp_dir
+        self._pid_dir = pid_dir
         self._log_dir = data_dir / LOG_DIRECTORY
         self._log_level = log_level
-        self._end_pipe: EndPipe | None = None
+        self._shutdown_pipe: ShutdownPipe | None = None
         self._actor_class: Any = ray.remote(ComponentActor)
         self._actors: list[Any] = []  # Ray ends an actor that nobody refers to
-        self._stays: list[Any] = []
+        self._blocking_calls: list[Any] = []
 
-    def start(self, workers: int, *, whole_ray: bool) -> None:
+    def start(self, workers: int, *, full_ray: bool) -> None:
         """Start Ray (blocking, 1–2 s); its processes share this process's fate.
 
         May be tried again when it raised; what it had started by then is the caller's to end.
         """
-        spare_additions()
+        disable_serialization_addons()
         ray.shutdown()  # what an earlier try left in this process
-        if whole_ray:
+        if full_ray:
             return self._init(workers)
-        with _lean_start():
+        with _patch_ray_startup():
             self._init(workers)
 
     def _init(self, workers: int) -> None:
@@ -59,40 +59,46 @@ class Cluster:
             log_to_driver=False,
             namespace=NAMESPACE,
             _node_ip_address="127.0.0.1",
-            _temp_dir=str(self._temporary),
+            _temp_dir=str(self._temp_dir),
         )
 
-    def create(self, plan: Sequence[ComponentPlan]) -> None:
+    def create_actors(self, plan: Sequence[ComponentPlan]) -> None:
         """Ask for these actors at once; Ray restarts each of them for ever."""
-        self._end_pipe = self._end_pipe or EndPipe(self._notes)
+        self._shutdown_pipe = self._shutdown_pipe or ShutdownPipe(self._pid_dir)
 
         def create_one(each: ComponentPlan) -> None:
             actor: Any = self._actor_class.options(
                 name=each.actor_name,
                 num_cpus=0,
-                max_restarts=FOR_EVER,
-                max_task_retries=FOR_EVER,  # so that `stay` occupies every successor as well
+                max_restarts=UNLIMITED,
+                max_task_retries=UNLIMITED,  # so that `stay` occupies every successor as well
             ).remote(
-                each.component, each.settings, str(self._log_dir), self._log_level, str(self._notes / each.note_name)
+                each.component,
+                each.settings,
+                str(self._log_dir),
+                self._log_level,
+                str(self._pid_dir / each.pid_file_name),
             )
             self._actors.append(actor)
-            self._stays.append(actor.stay.remote())
+            self._blocking_calls.append(actor.block_until_stopped.remote())
 
         others = list(plan)
         if not self._actors:
             create_one(others.pop(0))  # with it Ray exports the class
-        with ThreadPoolExecutor(CREATED_AT_ONCE) as pool:  # a named actor takes two calls to Ray's GCS
+        with ThreadPoolExecutor(CREATE_CONCURRENCY) as pool:  # a named actor takes two calls to Ray's GCS
             list(pool.map(create_one, others))
 
     async def stop_components(self, timeout_s: float) -> int:
         """Have every component end cleanly; how many did in time."""
-        if self._end_pipe is None:
+        if self._shutdown_pipe is None:
             return 0
-        self._end_pipe.close()
-        done, _ = await asyncio.wait([asyncio.wrap_future(stay.future()) for stay in self._stays], timeout=timeout_s)
+        self._shutdown_pipe.close()
+        done, _ = await asyncio.wait(
+            [asyncio.wrap_future(call.future()) for call in self._blocking_calls], timeout=timeout_s
+        )
         return sum(1 for each in done if each.exception() is None)
 
-    def let_go_of_gcs(self) -> None:
+    def stop_polling_gcs(self) -> None:
         """Ray's GCS is dead: stop the thread that asks it for errors and never pauses (half a core and more)."""
         ray._private.worker.global_worker.threads_stopped.set()
 
@@ -102,7 +108,7 @@ class Cluster:
 
 
 @contextmanager
-def _lean_start() -> Iterator[None]:
+def _patch_ray_startup() -> Iterator[None]:
     """Ray's start without what nobody uses on one machine, and without its longest pause; it has no options for it.
 
     Its autoscaler, dashboard and log monitor take 2 s of processor time each.
@@ -110,7 +116,7 @@ def _lean_start() -> Iterator[None]:
     node, services, state = ray._private.node.Node, ray._private.services, ray._private.state.GlobalState
     get_node = state.get_node
 
-    def get_node_at_once(self: Any, node_id: str) -> Any:
+    def get_node_when_registered(self: Any, node_id: str) -> Any:
         # Ray's own function asks once, and then again after a second.
         deadline = time.monotonic() + REGISTER_S_MAX
         while time.monotonic() < deadline and all(each["NodeID"] != node_id for each in self.node_table()):
@@ -121,13 +127,13 @@ def _lean_start() -> Iterator[None]:
         (node, "start_monitor", lambda self: None),
         (node, "start_log_monitor", lambda self: None),
         (services, "start_api_server", lambda *_, **__: (None, None)),
-        (state, "get_node", get_node_at_once),
+        (state, "get_node", get_node_when_registered),
     ]
-    usual = [(where, name, getattr(where, name)) for where, name, _ in replaced]
+    originals = [(where, name, getattr(where, name)) for where, name, _ in replaced]
     try:
         for where, name, function in replaced:
             setattr(where, name, function)
         yield
     finally:
-        for where, name, function in usual:
+        for where, name, function in originals:
             setattr(where, name, function)

@@ -14,10 +14,10 @@ GCS = "gcs_server"
 RAY_PROCESSES = ("raylet", GCS)
 """The programs without which Ray does not work."""
 
-CLIENT = {"RAY_AUTH_MODE": "token", "RAY_USAGE_STATS_ENABLED": "0"}
+CLIENT_ENVIRONMENT = {"RAY_AUTH_MODE": "token", "RAY_USAGE_STATS_ENABLED": "0"}
 """Only holders of the token may speak to Ray, and it tells nobody about us."""
-SERVER = {
-    **CLIENT,
+SERVER_ENVIRONMENT = {
+    **CLIENT_ENVIRONMENT,
     # For so long actors go on without Ray's head, which is not on the data path; Ray's own 60 s would end them all.
     "RAY_gcs_rpc_server_reconnect_timeout_s": str(HEAD_ABSENT_S_MAX),
     # Ray runs workers at nice 15; a sequencer that yields to every other process misses its slots.
@@ -26,21 +26,21 @@ SERVER = {
 }
 
 # Hosts and pods differ in the last number of their Python (3.11.2, 3.11.9); Ray would refuse them for that.
-PYTHON_MATCH = {"RAY_DEFAULT_PYTHON_VERSION_MATCH_LEVEL": "minor"}
+PYTHON_MATCH_ENVIRONMENT = {"RAY_DEFAULT_PYTHON_VERSION_MATCH_LEVEL": "minor"}
 
 
-def joining_environment(environment: Mapping[str, str]) -> dict[str, str]:
+def driver_environment(environment: Mapping[str, str]) -> dict[str, str]:
     """The environment of a program that joins a running Ray: what is set, and token authentication unless refused."""
-    return {**CLIENT, **PYTHON_MATCH, **environment}
+    return {**CLIENT_ENVIRONMENT, **PYTHON_MATCH_ENVIRONMENT, **environment}
 
 
-def ray_environment(workers: int, token_path: Path) -> dict[str, str]:
+def local_ray_environment(workers: int, token_path: Path) -> dict[str, str]:
     """The environment for a Ray on this machine alone, for the supervisor's process.
 
     Workers are started as soon as they are asked for, all at once; the first ones before (`ray.init`).
     """
     return {
-        **SERVER,
+        **SERVER_ENVIRONMENT,
         "RAY_AUTH_TOKEN_PATH": str(token_path),
         "RAY_worker_maximum_startup_concurrency": str(workers),
         "RAY_enable_worker_prestart": "1",
@@ -56,10 +56,10 @@ def ray_environment(workers: int, token_path: Path) -> dict[str, str]:
     }
 
 
-def spare_additions() -> None:
+def disable_serialization_addons() -> None:
     """Where Ray is imported already: keep it from loading pydantic and arrow in every process.
 
     It would only be to send their objects, of which we have none: 0.15 s of processor time and 15 MB each.
     """
-    additions: Any = importlib.import_module("ray.util.serialization_addons")
-    additions.apply = lambda context: None
+    addons: Any = importlib.import_module("ray.util.serialization_addons")
+    addons.apply = lambda context: None

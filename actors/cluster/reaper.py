@@ -45,7 +45,7 @@ def main(arguments: list[str]) -> int:
     )
     os.close(options.alive)
     status = _wait_for(supervisor.pid)
-    end_descendants()
+    kill_descendants()
     for path in options.remove:
         remove_path(path)
     return status
@@ -67,7 +67,7 @@ def _wait_for(pid: int) -> int:
             return status if status >= 0 else 128 - status
 
 
-def end_descendants() -> None:
+def kill_descendants() -> None:
     """SIGKILL every process below this one until there is none.
 
     A killed process hands its children to us (we are the subreaper), so the walk ends; it is bounded all the same.
@@ -75,12 +75,12 @@ def end_descendants() -> None:
     for _ in range(KILL_ROUNDS_MAX):
         for pid in descendants(os.getpid()):
             _kill(pid)
-        if not _collect_children():
+        if not _reap_children():
             return
         time.sleep(KILL_PAUSE_S)
 
 
-def _collect_children() -> bool:
+def _reap_children() -> bool:
     """Reap the dead; whether any child is left."""
     while True:
         try:
@@ -104,13 +104,13 @@ def descendants(root: int) -> list[int]:
     found: list[int] = []
     waiting = [root]
     while waiting:
-        below = children.get(waiting.pop(), [])
-        found.extend(below)
-        waiting.extend(below)
+        direct = children.get(waiting.pop(), [])
+        found.extend(direct)
+        waiting.extend(direct)
     return found
 
 
-def programs_below(root: int, names: tuple[str, ...]) -> dict[int, str]:
+def find_descendants_by_name(root: int, names: tuple[str, ...]) -> dict[int, str]:
     """The processes below *root* that run one of the programs *names*: which, by pid."""
     found = {}
     for pid in descendants(root):
@@ -138,7 +138,7 @@ def marked_processes(marker: str) -> list[int]:
     return [pid for pid in found if pid != os.getpid()]
 
 
-def end_marked_processes(marker: str) -> int:
+def kill_marked_processes(marker: str) -> int:
     """SIGKILL what still carries *marker*: for a cluster whose reaper died too.  Returns how many were ended."""
     ended: set[int] = set()
     for _ in range(KILL_ROUNDS_MAX):
@@ -164,10 +164,10 @@ def remove_path(path: str) -> None:
             pass
         return
     root, name = os.path.split(path)
-    leaving = os.path.join(root, f".{name}.{os.getpid()}")
+    renamed = os.path.join(root, f".{name}.{os.getpid()}")
     try:
-        os.rename(path, leaving)
-        shutil.rmtree(leaving, ignore_errors=True)
+        os.rename(path, renamed)
+        shutil.rmtree(renamed, ignore_errors=True)
         os.rmdir(root)
     except OSError:
         pass

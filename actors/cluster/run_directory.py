@@ -18,13 +18,13 @@ from pathlib import Path
 
 import msgspec
 
-from flashblocks.actors.cluster.reaper import end_marked_processes, remove_path
+from flashblocks.actors.cluster.reaper import kill_marked_processes, remove_path
 
 ROOT_VARIABLE = "FLASHBLOCKS_RUN_ROOT"  # for tests, and for machines without /tmp
 MARKER_VARIABLE = "FLASHBLOCKS_RUN"  # in the environment of every process of a cluster
 STATE_FILE = "state.json"
 ENDPOINTS_FILE = "endpoints.json"
-NOTES_DIRECTORY = "notes"
+PID_FILES_DIRECTORY = "notes"
 RAY_SOCKET_PATH_BYTES_MAX = 107
 RAY_SOCKET_SUFFIX_BYTES = 68  # /session_<date>_<time>_<us>_<pid>/sockets/plasma_store
 CLAIM_TRIES_MAX = 20
@@ -64,7 +64,7 @@ class RunDirectory:
         self.progress = self.path / "progress.jsonl"
         self.endpoints = self.path / ENDPOINTS_FILE
         self.supervisor_log = self.path / "supervisor.log"
-        self.notes = self.path / NOTES_DIRECTORY
+        self.pid_dir = self.path / PID_FILES_DIRECTORY
         self.ray = self.path / "r"
         self.temporary_data = self.path / "data"
 
@@ -75,7 +75,7 @@ class RunDirectory:
         except (OSError, msgspec.DecodeError):
             return None
 
-    def is_joined(self) -> bool:
+    def is_multi_host(self) -> bool:
         """Whether the cluster lives on many hosts, in a Ray that is not its own."""
         state = self.read_state()
         return state is not None and bool(state.ray_address)
@@ -85,7 +85,7 @@ class RunDirectory:
 
         A cluster on many hosts runs until it is ended by command: no process of this machine stands for it.
         """
-        if self.is_joined():
+        if self.is_multi_host():
             return True
         return is_locked(self.lock)
 
@@ -109,7 +109,7 @@ def is_locked(path: Path) -> bool:
     return False
 
 
-class Claim:
+class NameClaim:
     """The right to run a cluster of one name: an open, locked file that is handed to the supervisor."""
 
     def __init__(self, directory: RunDirectory, descriptor: int) -> None:
@@ -127,7 +127,7 @@ def run_root() -> Path:
     return Path(os.environ.get(ROOT_VARIABLE) or f"/tmp/flashblocks-{os.getuid()}")
 
 
-def claim(name: str) -> Claim:
+def claim_name(name: str) -> NameClaim:
     """Take the name for a new cluster, cleaning up after one that crashed.
 
     Raises `AlreadyRunning`, and `PermissionError` when the root directory is somebody else's.
@@ -138,21 +138,21 @@ def claim(name: str) -> Claim:
         try:
             _make_private(directory.path.parent)
             _make_private(directory.path)
-            descriptor = _lock(directory.lock)
+            descriptor = _try_lock(directory.lock)
         except FileNotFoundError:  # the last cluster's reaper is removing the root just now
             continue
         if descriptor is not None:
-            if directory.is_joined():
+            if directory.is_multi_host():
                 os.close(descriptor)
                 break
-            _end_processes(directory)
-            _empty(directory)
-            return Claim(directory, descriptor)
+            _kill_processes(directory)
+            _clear_directory(directory)
+            return NameClaim(directory, descriptor)
         time.sleep(CLAIM_PAUSE_S)  # it may only be ending, or somebody only asks whether it runs
     raise AlreadyRunning(name)
 
 
-def _lock(path: Path) -> int | None:
+def _try_lock(path: Path) -> int | None:
     """An exclusively locked descriptor of *path*, or None when it is held or was just removed."""
     try:
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
@@ -174,23 +174,23 @@ def clean_after_crash(directory: RunDirectory) -> int:
 
     Returns how many processes were ended.
     """
-    descriptor = _lock(directory.lock) if directory.path.is_dir() and not directory.is_joined() else None
+    descriptor = _try_lock(directory.lock) if directory.path.is_dir() and not directory.is_multi_host() else None
     if descriptor is None:
         return 0
     try:
-        ended = _end_processes(directory)
+        ended = _kill_processes(directory)
         directory.remove()
         return ended
     finally:
         os.close(descriptor)
 
 
-def _end_processes(directory: RunDirectory) -> int:
+def _kill_processes(directory: RunDirectory) -> int:
     state = directory.read_state()
-    return end_marked_processes(f"{MARKER_VARIABLE}={state.marker}") if state is not None else 0
+    return kill_marked_processes(f"{MARKER_VARIABLE}={state.marker}") if state is not None else 0
 
 
-def _empty(directory: RunDirectory) -> None:
+def _clear_directory(directory: RunDirectory) -> None:
     """Remove everything but the lock, which the caller holds."""
     for entry in directory.path.iterdir():
         if entry == directory.lock:

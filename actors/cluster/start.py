@@ -20,33 +20,38 @@ from pathlib import Path
 import msgspec
 
 from flashblocks.actors.cluster import reaper
-from flashblocks.actors.cluster.before_start import check_host, check_programs, check_space, hold_directory
-from flashblocks.actors.cluster.data_directory import OwnChain, check_chain, prepare, write_secret
+from flashblocks.actors.cluster.data_directory import CustomGenesis, check_chain, prepare_data_directory, write_secret
 from flashblocks.actors.cluster.placement import LOOPBACK
 from flashblocks.actors.cluster.plan import ClusterOptions, ComponentPlan, build_plan
 from flashblocks.actors.cluster.ports import ClusterPorts, can_listen, choose_ports
-from flashblocks.actors.cluster.progress import Followed
-from flashblocks.actors.cluster.ray_environment import ray_environment
+from flashblocks.actors.cluster.preflight import (
+    check_disk_space,
+    check_external_binaries,
+    check_host,
+    lock_data_directory,
+)
+from flashblocks.actors.cluster.progress import ProgressReader
+from flashblocks.actors.cluster.ray_environment import local_ray_environment
 from flashblocks.actors.cluster.run_directory import (
     ENDPOINTS_FILE,
     MARKER_VARIABLE,
-    Claim,
+    NameClaim,
     RunDirectory,
     RunState,
-    claim,
+    claim_name,
     clean_after_crash,
     ports_of_running_clusters,
     run_root,
 )
 
-DETACH_WORD = b"detach"
+DETACH_MESSAGE = b"detach"
 STOP_S_MAX = 20.0
 KILL_S_MAX = 10.0
 STOP_POLL_S = 0.05
 RAY_TOKEN_FILE = "ray-token"
 
 
-class StartOrder(msgspec.Struct, frozen=True, kw_only=True):
+class LaunchSpec(msgspec.Struct, frozen=True, kw_only=True):
     """Everything the supervisor needs to know (``options.json``)."""
 
     options: ClusterOptions
@@ -56,26 +61,26 @@ class StartOrder(msgspec.Struct, frozen=True, kw_only=True):
     prepare_chain: bool = True
 
 
-class Started:
+class LocalClusterHandle:
     """A launched cluster, seen from its starter."""
 
     def __init__(self, directory: RunDirectory, process: subprocess.Popen[bytes], alive: int) -> None:
         self.directory = directory
-        self.progress = Followed(directory.progress)
+        self.progress = ProgressReader(directory.progress)
         self._process = process
-        self._alive: int | None = alive
+        self._liveness_pipe: int | None = alive
 
     @property
     def detached(self) -> bool:
         """Whether the cluster was told to live on without us."""
-        return self._alive is None
+        return self._liveness_pipe is None
 
     def detach(self) -> None:
         """Let the cluster live on after us."""
-        if self._alive is not None:
-            os.write(self._alive, DETACH_WORD)
-            os.close(self._alive)
-            self._alive = None
+        if self._liveness_pipe is not None:
+            os.write(self._liveness_pipe, DETACH_MESSAGE)
+            os.close(self._liveness_pipe)
+            self._liveness_pipe = None
 
     @property
     def pid(self) -> int:
@@ -86,13 +91,13 @@ class Started:
         """Wait for the end; returns the supervisor's exit status."""
         return self._process.wait(timeout_s)
 
-    def has_ended(self) -> bool:
+    def has_exited(self) -> bool:
         """Whether supervisor and reaper are gone and everything is cleaned up."""
         return self._process.poll() is not None
 
     def stop(self) -> None:
         """End the cluster and wait until nothing of it is left."""
-        if self.has_ended():  # another cluster may have the name by now
+        if self.has_exited():  # another cluster may have the name by now
             return
         stop(self.directory)
         self._process.wait(KILL_S_MAX)
@@ -102,9 +107,9 @@ def start(
     options: ClusterOptions,
     data_dir: Path | None,
     command_at: float,
-    own: OwnChain | None = None,
-    bring: Callable[[Path], None] | None = None,
-) -> Started:
+    custom: CustomGenesis | None = None,
+    install_chain: Callable[[Path], None] | None = None,
+) -> LocalClusterHandle:
     """Launch a cluster and return at once; its progress is in ``RunDirectory.progress``.
 
     What can be wrong is looked for first: nothing is written to *data_dir* before. `bring` puts another kind of chain
@@ -113,36 +118,36 @@ def start(
     """
     options.check()
     check_host(options.host)
-    check_programs(options)
-    held = None if data_dir is None else hold_directory(data_dir)
+    check_external_binaries(options)
+    data_lock = None if data_dir is None else lock_data_directory(data_dir)
     try:
-        taken = claim(options.name)
+        claim = claim_name(options.name)
         temporary = data_dir is None
-        data = (data_dir or taken.directory.temporary_data).absolute()
+        data = (data_dir or claim.directory.temporary_data).absolute()
         try:
-            check_space(data, taken.directory.path)
-            ports = _promise_ports(taken, options, data, temporary)
+            check_disk_space(data, claim.directory.path)
+            ports = _reserve_ports(claim, options, data, temporary)
             plan = build_plan(options, ports, data)
-            if bring is not None:
-                bring(data)
-            if own is not None or options.upgrades or not check_chain(data, options):
-                prepare(data, options, int(command_at), own)
-            order = StartOrder(options=options, plan=plan, data_dir=str(data), command_at=command_at)
-            if held is None and not temporary:
+            if install_chain is not None:
+                install_chain(data)
+            if custom is not None or options.upgrades or not check_chain(data, options):
+                prepare_data_directory(data, options, int(command_at), custom)
+            spec = LaunchSpec(options=options, plan=plan, data_dir=str(data), command_at=command_at)
+            if data_lock is None and not temporary:
                 data.mkdir(parents=True, exist_ok=True)
-                held = hold_directory(data)
-            return launch(taken, order, [] if temporary else [data / ENDPOINTS_FILE], held)
+                data_lock = lock_data_directory(data)
+            return launch(claim, spec, [] if temporary else [data / ENDPOINTS_FILE], data_lock)
         except BaseException:
-            taken.directory.remove()
+            claim.directory.remove()
             raise
         finally:
-            taken.release()
+            claim.release()
     finally:
-        if held is not None:
-            os.close(held)
+        if data_lock is not None:
+            os.close(data_lock)
 
 
-def _promise_ports(taken: Claim, options: ClusterOptions, data_dir: Path, temporary: bool) -> ClusterPorts:
+def _reserve_ports(claim: NameClaim, options: ClusterOptions, data_dir: Path, temporary: bool) -> ClusterPorts:
     """Choose free ports and write them down before another starter can choose the same."""
     with _ports_lock():
         ports = choose_ports(
@@ -150,49 +155,51 @@ def _promise_ports(taken: Claim, options: ClusterOptions, data_dir: Path, tempor
             proxies=options.proxies,
             rpc_nodes=options.rpc_nodes,
             ingresses=options.ingresses,
-            usual_first=options.name == ClusterOptions().name,
-            taken=ports_of_running_clusters(),
+            standard_first=options.name == ClusterOptions().name,
+            reserved=ports_of_running_clusters(),
             is_free=lambda port: all(can_listen(host, port) for host in {LOOPBACK, options.host}),
         )
-        write_state(taken, data_dir, temporary, ports.every())
+        write_state(claim, data_dir, temporary, ports.all_ports())
     return ports
 
 
-def write_state(taken: Claim, data_dir: Path, temporary: bool, ports: Sequence[int]) -> None:
+def write_state(claim: NameClaim, data_dir: Path, temporary: bool, ports: Sequence[int]) -> None:
     """Write the run's first ``state.json``; the supervisor adds its pid."""
     state = RunState(
-        name=taken.directory.name,
-        marker=taken.marker,
+        name=claim.directory.name,
+        marker=claim.marker,
         supervisor_pid=0,
         started_at=time.time(),
         data_dir=str(data_dir),
         temporary_data=temporary,
         ports=tuple(ports),
     )
-    taken.directory.state.write_bytes(msgspec.json.encode(state))
+    claim.directory.state.write_bytes(msgspec.json.encode(state))
 
 
-def launch(taken: Claim, order: StartOrder, remove_at_end: Sequence[Path] = (), held: int | None = None) -> Started:
+def launch(
+    claim: NameClaim, spec: LaunchSpec, remove_at_exit: Sequence[Path] = (), data_lock: int | None = None
+) -> LocalClusterHandle:
     """Start the reaper, which starts the supervisor, for a claimed name whose state is written.
 
     The reaper keeps *held* open, the descriptor that makes the data directory the cluster's.
     """
-    directory = taken.directory
-    directory.options.write_bytes(msgspec.json.encode(order))
+    directory = claim.directory
+    directory.options.write_bytes(msgspec.json.encode(spec))
     token = directory.path / RAY_TOKEN_FILE
     write_secret(token)
     environment = {
         **os.environ,
-        **ray_environment(len(order.plan), token),
-        MARKER_VARIABLE: taken.marker,
+        **local_ray_environment(len(spec.plan), token),
+        MARKER_VARIABLE: claim.marker,
     }
     read_end, write_end = os.pipe()
-    removed = [str(path) for path in (*remove_at_end, directory.path)]
+    removed = [str(path) for path in (*remove_at_exit, directory.path)]
     command = [
-        *(sys.executable, "-I", "-S", reaper.__file__, "--lock", str(taken.descriptor), "--alive", str(read_end)),
+        *(sys.executable, "-I", "-S", reaper.__file__, "--lock", str(claim.descriptor), "--alive", str(read_end)),
         *(part for path in removed for part in ("--remove", path)),
         *("--", sys.executable, "-P", "-m", "flashblocks.actors.cluster.supervisor"),
-        *(directory.name, str(taken.descriptor), str(read_end)),
+        *(directory.name, str(claim.descriptor), str(read_end)),
     ]
     with open(directory.supervisor_log, "ab") as log:
         process = subprocess.Popen(
@@ -202,10 +209,10 @@ def launch(taken: Claim, order: StartOrder, remove_at_end: Sequence[Path] = (), 
             stdout=log,
             stderr=log,
             start_new_session=True,
-            pass_fds=(taken.descriptor, read_end, *(() if held is None else (held,))),
+            pass_fds=(claim.descriptor, read_end, *(() if data_lock is None else (data_lock,))),
         )
     os.close(read_end)
-    return Started(directory, process, write_end)
+    return LocalClusterHandle(directory, process, write_end)
 
 
 def stop(directory: RunDirectory) -> bool:
@@ -218,8 +225,8 @@ def stop(directory: RunDirectory) -> bool:
         return False
     state = directory.read_state()
     marker = f"{MARKER_VARIABLE}={state.marker}" if state is not None else ""
-    for number, patience_s in ((signal.SIGTERM, STOP_S_MAX), (signal.SIGKILL, KILL_S_MAX)):
-        deadline = time.monotonic() + patience_s
+    for number, timeout_s in ((signal.SIGTERM, STOP_S_MAX), (signal.SIGKILL, KILL_S_MAX)):
+        deadline = time.monotonic() + timeout_s
         signalled = False
         while directory.is_running() and time.monotonic() < deadline:
             signalled = signalled or _signal_supervisor(directory, number)

@@ -22,9 +22,9 @@ import msgspec
 from flashblocks.actors.cluster.data_directory import write_private
 from flashblocks.actors.cluster.plan import GENESIS_FILE, JWT_FILE, LOG_DIRECTORY
 from flashblocks.actors.cluster.ports import can_listen
-from flashblocks.actors.cluster.ray_actor import read_note
+from flashblocks.actors.cluster.ray_actor import read_pid_file
 from flashblocks.actors.cluster.reaper import remove_path
-from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, NOTES_DIRECTORY, STATE_FILE, RunState
+from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, PID_FILES_DIRECTORY, STATE_FILE, RunState
 from flashblocks.actors.component.chain_files import CHAIN_FILE
 from flashblocks.actors.hosts.book import HostReport
 from flashblocks.actors.hosts.order import DATA_FILES, FORK_FILES, ORDER_FILE, JoinOrder, newest
@@ -56,7 +56,7 @@ class HostAgent:
                 return f"a cluster named {state.name!r} runs on this host by itself; end it there: flashblocks down"
             if state is not None and state.marker != self._marker:
                 remove_path(str(self._run_dir))
-            own = (self._run_dir.parent, self._run_dir, self._run_dir / NOTES_DIRECTORY, self._data_dir)
+            own = (self._run_dir.parent, self._run_dir, self._run_dir / PID_FILES_DIRECTORY, self._data_dir)
             for path in own:
                 path.mkdir(parents=True, exist_ok=True)
                 if path.lstat().st_uid != os.getuid() or not stat.S_ISDIR(path.lstat().st_mode):
@@ -136,8 +136,8 @@ class HostAgent:
 
     def _report(self) -> HostReport:
         actors = {}
-        for path in sorted((self._run_dir / NOTES_DIRECTORY).glob("[!.]*")):
-            note = read_note(path)
+        for path in sorted((self._run_dir / PID_FILES_DIRECTORY).glob("[!.]*")):
+            note = read_pid_file(path)
             if note is not None:
                 pid, serving = note
                 alive = is_alive(pid)

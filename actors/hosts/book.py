@@ -59,7 +59,7 @@ class HostBook:
         self.answering.add(address)
         for each in self._plan:
             if each.host == address:
-                told += self._component(each, *report.actors.get(each.note_name, (0, False)))
+                told += self._component(each, *report.actors.get(each.pid_file_name, (0, False)))
         return told
 
     def _component(self, each: ComponentPlan, pid: int, serving: bool) -> list[Told]:

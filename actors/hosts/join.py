@@ -16,9 +16,15 @@ from typing import Any
 import msgspec
 
 from flashblocks.actors.cluster.data_directory import write_atomically, write_private
-from flashblocks.actors.cluster.placement import Host, PlacementError, missing, place, read_hosts
+from flashblocks.actors.cluster.placement import (
+    Host,
+    PlacementError,
+    describe_missing_hosts,
+    place_components,
+    read_hosts,
+)
 from flashblocks.actors.cluster.plan import JWT_FILE
-from flashblocks.actors.cluster.progress import Progress
+from flashblocks.actors.cluster.progress import ProgressWriter
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.hosts import ray_cluster
 from flashblocks.actors.hosts.order import BROUGHT, ORDER_FILE, REQUEST_FILE, JoinOrder, JoinRequest
@@ -32,25 +38,25 @@ class AlreadyThere(Exception):
     """Ray already holds actors of a cluster of that name."""
 
 
-def hosts_for(request: JoinRequest, progress: Progress) -> list[Host]:
+def hosts_for(request: JoinRequest, progress: ProgressWriter) -> list[Host]:
     """The hosts there are – once none is missing any more, or patience has ended."""
     deadline = time.monotonic() + request.wait_s
     told = ""
     while True:
         hosts = read_hosts(ray_cluster.nodes())
-        lacking = missing(hosts, groups=request.options.groups)
+        lacking = describe_missing_hosts(hosts, groups=request.options.groups)
         if not lacking or time.monotonic() >= deadline:
             return hosts
         if lacking != told:
             told = lacking
-            progress.tell("waiting", lacking=lacking)
+            progress.emit("waiting", lacking=lacking)
         time.sleep(HOSTS_POLL_S)
 
 
 def order_for(request: JoinRequest, directory: RunDirectory, hosts: Sequence[Host]) -> JoinOrder:
     """The order that carries out *request* on *hosts*; raises `PlacementError`."""
     options = request.options
-    placement = place(
+    placement = place_components(
         hosts,
         groups=options.groups,
         proxies=options.proxies,
@@ -71,7 +77,7 @@ def order_for(request: JoinRequest, directory: RunDirectory, hosts: Sequence[Hos
     )
 
 
-def join(request: JoinRequest, directory: RunDirectory, progress: Progress) -> bool:
+def join(request: JoinRequest, directory: RunDirectory, progress: ProgressWriter) -> bool:
     """Do it; whether the whole cluster serves."""
     if ray_cluster.actors_of(request.options.name):
         raise AlreadyThere(
@@ -80,7 +86,7 @@ def join(request: JoinRequest, directory: RunDirectory, progress: Progress) -> b
         )
     order = order_for(request, directory, hosts_for(request, progress))
     placement = order.placement
-    progress.tell("placed", hosts=list(placement.hosts()), remarks=list(placement.remarks))
+    progress.emit("placed", hosts=list(placement.hosts()), remarks=list(placement.remarks))
     write_private(directory.path / ORDER_FILE, msgspec.json.encode(order))
     write_atomically(directory.state, msgspec.json.encode(order.state()))
     settings = {
@@ -102,14 +108,14 @@ def take_secret(order: JoinOrder, directory: RunDirectory) -> None:
         write_private(directory.path / JWT_FILE, secret)
 
 
-def follow(keeper: Any, order: JoinOrder, directory: RunDirectory, progress: Progress) -> bool:
+def follow(keeper: Any, order: JoinOrder, directory: RunDirectory, progress: ProgressWriter) -> bool:
     """Pass the keeper's events on until it is ready, or has failed; raises TimeoutError when it says nothing."""
     for status, events in ray_cluster.news(keeper, order.version, KEEPER_SILENT_S_MAX):
         for event in events:
             if event["event"] == "ready":
                 write_private(directory.endpoints, status["endpoints"].encode())
                 take_secret(order, directory)
-            progress.pass_on(event)
+            progress.forward(event)
             if event["event"] in ("ready", "failed"):
                 return bool(event["event"] == "ready")
     raise TimeoutError(f"the keeper does not answer for {KEEPER_SILENT_S_MAX:.0f} s")
@@ -119,16 +125,16 @@ def main(arguments: list[str]) -> int:
     """Join for the cluster NAME; see the module."""
     directory = RunDirectory(arguments[0])
     request = msgspec.json.decode((directory.path / REQUEST_FILE).read_bytes(), type=JoinRequest)
-    progress = Progress(directory.progress, request.command_at)
+    progress = ProgressWriter(directory.progress, request.command_at)
     try:
-        progress.tell("joining", address=request.address)
+        progress.emit("joining", address=request.address)
         with ray_cluster.joined(request.address, request.options.name):
             return 0 if join(request, directory, progress) else 1
     except (AlreadyThere, PlacementError) as error:
-        progress.tell("failed", error=str(error))
+        progress.emit("failed", error=str(error))
         return 1
     except Exception as error:
-        progress.tell("failed", error=f"{type(error).__name__}: {error}")
+        progress.emit("failed", error=f"{type(error).__name__}: {error}")
         raise
 
 

@@ -21,7 +21,7 @@ from aiohttp import web
 
 from flashblocks.actors.cluster import data_directory
 from flashblocks.actors.cluster.plan import GENESIS_FILE, RAFT_PASSWORD_FILE, ComponentPlan
-from flashblocks.actors.cluster.ports import KEEPER_PORT
+from flashblocks.actors.cluster.ports import CONTROLLER_PORT
 from flashblocks.actors.cluster.ray_actor import settings_digest
 from flashblocks.actors.cluster.run_directory import STATE_FILE
 from flashblocks.actors.hosts.book import HostBook, HostReport, Told
@@ -85,7 +85,7 @@ class Keeper:
         self._brought = {name: text.encode() for name, text in settings.brought.items()}
         self._events: list[dict[str, Any]] = []
         self._address = ray_cluster.own_address()
-        port = KEEPER_PORT + self._order.port_offset
+        port = CONTROLLER_PORT + self._order.port_offset
         self._server = endpoints_server(self._address, port, self._answer_endpoints, log)
         self._agents: dict[str, Any] = {}
         self._handles: dict[str, Any] = {}
@@ -379,6 +379,6 @@ def complete_files(held: list[Mapping[str, bytes]], order: JoinOrder) -> tuple[d
                 raise data_directory.ChainMismatch(f"the hosts hold different versions of {file} in {order.data_dir}")
             for content in contents:
                 (directory / file).write_bytes(content)
-        chain = data_directory.prepare(directory, order.options, int(time.time()))
+        chain = data_directory.prepare_data_directory(directory, order.options, int(time.time()))
         there = (*DATA_FILES, *(file for file in FORK_FILES if (directory / file).exists()))
         return {file: (directory / file).read_bytes() for file in there}, chain

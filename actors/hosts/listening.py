@@ -8,10 +8,10 @@ from typing import Any
 
 import msgspec
 
-from flashblocks.actors.cluster.endpoints import describe
+from flashblocks.actors.cluster.endpoints import describe_endpoints
 from flashblocks.actors.cluster.placement import EDGE, LOOPBACK, SEQUENCER
 from flashblocks.actors.cluster.plan import ComponentPlan
-from flashblocks.actors.cluster.ports import KEEPER_PORT
+from flashblocks.actors.cluster.ports import CONTROLLER_PORT
 from flashblocks.actors.hosts.order import KEEPER, JoinOrder
 
 # Who needs which server of which component; a server that stands here and not on loopback must be let through.
@@ -60,7 +60,7 @@ def listens(order: JoinOrder, plan: Sequence[ComponentPlan]) -> list[Listening]:
             if host != LOOPBACK and (host, port) not in found:
                 found[host, port] = _entry(host, port, each.component, server)
     for address in order.placement.keepers:
-        port = KEEPER_PORT + order.port_offset
+        port = CONTROLLER_PORT + order.port_offset
         found[address, port] = _entry(address, port, KEEPER, "http")
     return [found[key] for key in sorted(found)]
 
@@ -81,7 +81,9 @@ def describe_hosts(
 ) -> dict[str, Any]:
     """``endpoints.json`` of a cluster on many hosts: pids are each host's own, 0 where a host does not answer."""
     placement = order.placement
-    found = describe(order.options, plan, pids=pids, restarts=restarts, data_dir=Path(order.data_dir), chain=chain)
+    found = describe_endpoints(
+        order.options, plan, pids=pids, restarts=restarts, data_dir=Path(order.data_dir), chain=chain
+    )
     return {
         **found,
         "hosts": [

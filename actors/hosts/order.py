@@ -22,7 +22,7 @@ from flashblocks.actors.cluster.plan import (
     ComponentPlan,
     build_plan,
 )
-from flashblocks.actors.cluster.ports import KEEPER_PORT, ClusterPorts, placed_ports
+from flashblocks.actors.cluster.ports import CONTROLLER_PORT, ClusterPorts, placed_ports
 from flashblocks.actors.cluster.run_directory import RunState
 from flashblocks.actors.component.chain_files import CHAIN_FILE, FORK_FILE
 
@@ -87,7 +87,7 @@ class JoinOrder(msgspec.Struct, frozen=True, kw_only=True):
 
     def keeper_urls(self) -> list[str]:
         """Where the keeper may be asked for ``endpoints.json``; it lives at one of these."""
-        return [f"http://{address}:{KEEPER_PORT + self.port_offset}" for address in self.placement.keepers]
+        return [f"http://{address}:{CONTROLLER_PORT + self.port_offset}" for address in self.placement.keepers]
 
     def state(self) -> RunState:
         """The ``state.json`` of this cluster on each of its hosts."""
@@ -105,7 +105,7 @@ class JoinOrder(msgspec.Struct, frozen=True, kw_only=True):
 
     def replacing(self, old: str, new: str) -> JoinOrder:
         """The next version, with the host *new* in the place of *old*; raises `PlacementError`."""
-        placement = self.placement.moved(old, new)
+        placement = self.placement.with_host_replaced(old, new)
         return msgspec.structs.replace(self, version=self.version + 1, placement=placement)
 
 

@@ -22,7 +22,7 @@ from flashblocks.actors.cluster.endpoints import GROUP_COMPONENTS
 from flashblocks.actors.cluster.placement import NODE_PREFIX, SEQUENCER
 from flashblocks.actors.cluster.plan import LOG_DIRECTORY, ComponentPlan
 from flashblocks.actors.cluster.ray_actor import ComponentActor
-from flashblocks.actors.cluster.run_directory import NOTES_DIRECTORY
+from flashblocks.actors.cluster.run_directory import PID_FILES_DIRECTORY
 from flashblocks.actors.hosts.agent import HostAgent, delivered_name
 from flashblocks.actors.hosts.order import KEEPER, JoinOrder, namespace_of
 
@@ -111,7 +111,7 @@ class JoinedCluster:
                 each.actor_name,
                 each.component,
                 each.settings,
-                each.note_name,
+                each.pid_file_name,
                 wait_for=str(self._run_dir / delivered_name(self._order.marker)),
                 **where,
             )
@@ -158,7 +158,7 @@ class JoinedCluster:
                 settings,
                 str(Path(order.data_dir) / LOG_DIRECTORY),
                 order.options.log_level,
-                str(self._run_dir / NOTES_DIRECTORY / note),
+                str(self._run_dir / PID_FILES_DIRECTORY / note),
                 wait_for,
             )
         )

@@ -27,7 +27,7 @@ import msgspec
 
 from flashblocks.actors.cluster.data_directory import write_private
 from flashblocks.actors.cluster.ray_environment import RAY_PROCESSES
-from flashblocks.actors.cluster.reaper import PR_SET_CHILD_SUBREAPER, end_descendants, programs_below
+from flashblocks.actors.cluster.reaper import PR_SET_CHILD_SUBREAPER, find_descendants_by_name, kill_descendants
 from flashblocks.actors.cluster.run_directory import is_locked
 from flashblocks.actors.component.open_files import raise_limit
 from flashblocks.actors.hosts.ray_options import shown
@@ -123,7 +123,7 @@ class Guard:
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, self._stop)
         while not self._stopping:
-            end_descendants()
+            kill_descendants()
             if self._start() and self._wait_for_end():
                 break
             if not self._order.again:
@@ -181,13 +181,13 @@ class Guard:
             for _ in _collected():
                 pass
             time.sleep(POLL_S)
-        end_descendants()
+        kill_descendants()
         _say("Ray was ended")
 
 
 def essential_children() -> dict[int, str]:
     """The processes below this one without which Ray does not work, by pid."""
-    return programs_below(os.getpid(), RAY_PROCESSES)
+    return find_descendants_by_name(os.getpid(), RAY_PROCESSES)
 
 
 def _collected() -> list[tuple[int, int]]:

@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from flashblocks.actors.cluster.placement import EDGE, SEQUENCER
-from flashblocks.actors.cluster.ray_environment import OBJECT_STORE_BYTES, PYTHON_MATCH, SERVER
+from flashblocks.actors.cluster.ray_environment import OBJECT_STORE_BYTES, PYTHON_MATCH_ENVIRONMENT, SERVER_ENVIRONMENT
 
 GCS_PORT = 6379
 NODE_MANAGER_PORT = 6380
@@ -148,7 +148,7 @@ def gcs_address(head_address: str, offset: int = 0) -> str:
 def environment(options: RayOptions) -> dict[str, str]:
     """What Ray reads from the environment, for `command`."""
     found = {
-        **SERVER,
+        **SERVER_ENVIRONMENT,
         # The second version, which ray up asks for, takes the head for one of the workers it has to start.
         "RAY_enable_autoscaler_v2": "0",
         "RAY_health_check_initial_delay_ms": str(HEALTH_CHECK_INITIAL_DELAY_MS),
@@ -158,7 +158,7 @@ def environment(options: RayOptions) -> dict[str, str]:
         # Ray's own logs, per process: it keeps the last 150 MB of each instead of 3 GB.
         "RAY_ROTATION_MAX_BYTES": str(LOG_BYTES_MAX),
         "RAY_ROTATION_BACKUP_COUNT": str(LOG_BACKUPS),
-        **PYTHON_MATCH,
+        **PYTHON_MATCH_ENVIRONMENT,
     }
     kind, _, rest = options.gcs_storage.partition(":")
     if kind == "rocksdb":

@@ -57,7 +57,7 @@ def replace(name: str, old: str, new: str) -> None:
     delivered = ray_cluster.ask(agents, "deliver", files, timeout_s=DELIVER_S_MAX)
     print(orjson.dumps({"event": "ordered", "version": order.version, "hosts": len(delivered)}).decode(), flush=True)
     directory = RunDirectory(name)
-    if directory.is_joined():  # this host may not be one of the cluster's own
+    if directory.is_multi_host():  # this host may not be one of the cluster's own
         write_atomically(directory.state, msgspec.json.encode(order.state()))
     ray_cluster.restart_actor(keeper)  # it takes the newest order that a host holds
     follow(keeper, order.version)

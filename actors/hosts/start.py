@@ -17,9 +17,9 @@ import orjson
 
 from flashblocks.actors.cluster.data_directory import write_atomically
 from flashblocks.actors.cluster.plan import ClusterOptions
-from flashblocks.actors.cluster.progress import Followed
-from flashblocks.actors.cluster.ray_environment import TOKEN_PATH_DEFAULT, joining_environment
-from flashblocks.actors.cluster.run_directory import RunDirectory, RunState, claim
+from flashblocks.actors.cluster.progress import ProgressReader
+from flashblocks.actors.cluster.ray_environment import TOKEN_PATH_DEFAULT, driver_environment
+from flashblocks.actors.cluster.run_directory import RunDirectory, RunState, claim_name
 from flashblocks.actors.hosts.order import BROUGHT, REQUEST_FILE, JoinRequest
 
 LEAVE_S_MAX = 120.0
@@ -34,7 +34,7 @@ class Joined:
 
     def __init__(self, directory: RunDirectory, process: subprocess.Popen[bytes]) -> None:
         self.directory = directory
-        self.progress = Followed(directory.progress)
+        self.progress = ProgressReader(directory.progress)
         self.detached = False
         self._process = process
 
@@ -42,7 +42,7 @@ class Joined:
         """Let the cluster live on after us."""
         self.detached = True
 
-    def has_ended(self) -> bool:
+    def has_exited(self) -> bool:
         """Whether its start failed, or somebody has ended it."""
         return self._process.poll() not in (None, 0) or not self.directory.state.exists()
 
@@ -73,7 +73,7 @@ def start(
     """
     options.check()
     environment = environment_for_joining()
-    taken = claim(options.name)
+    taken = claim_name(options.name)
     try:
         directory = taken.directory
         data = (data_dir or directory.temporary_data).absolute()
@@ -161,7 +161,7 @@ def environment_for_joining(environment: Mapping[str, str] = os.environ) -> dict
 
     A client without the token is refused by Ray too, but only after a minute of trying.
     """
-    found = joining_environment(environment)
+    found = driver_environment(environment)
     if found.get("RAY_AUTH_MODE") == "token" and "RAY_AUTH_TOKEN" not in found:
         path = Path(found.get("RAY_AUTH_TOKEN_PATH") or TOKEN_PATH_DEFAULT).expanduser()
         if not path.is_file():

@@ -11,13 +11,13 @@ import pytest
 from aiohttp import web
 
 import flashblocks.cli.up
-from flashblocks.actors.cluster.placement import Host, place
+from flashblocks.actors.cluster.placement import Host, place_components
 from flashblocks.actors.cluster.plan import ClusterOptions
 from flashblocks.actors.cluster.run_directory import (
     ROOT_VARIABLE,
     AlreadyRunning,
     RunDirectory,
-    claim,
+    claim_name,
     clean_after_crash,
 )
 from flashblocks.actors.hosts.keeper_client import fetch_first
@@ -78,7 +78,7 @@ async def test_a_system_that_serves_is_not_ended_because_this_host_cannot_reach_
     directory: RunDirectory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     here = [Host(address="127.0.0.9", sequencer=True, edge=True)]  # where nobody listens
-    placement = place(here, groups=5, proxies=1, rpc_nodes=1, ingresses=1)
+    placement = place_components(here, groups=5, proxies=1, rpc_nodes=1, ingresses=1)
     one = order(placement=placement, options=ClusterOptions(name="x", proxies=1))
     (directory.path / ORDER_FILE).write_bytes(msgspec.json.encode(one))
     happened = [{"event": event, "after_s": 0.1} for event in ("actors-created", "going-on-without", "ready")]
@@ -95,12 +95,12 @@ async def test_a_system_that_serves_is_not_ended_because_this_host_cannot_reach_
 
 
 def test_it_runs_until_it_is_ended_by_command(directory: RunDirectory) -> None:
-    assert directory.is_joined()
+    assert directory.is_multi_host()
     assert find("x").name == "x"
     assert clean_after_crash(directory) == 0
     assert directory.state.exists()
     with pytest.raises(AlreadyRunning):
-        claim("x")
+        claim_name("x")
 
 
 def test_a_missing_token_is_said_at_once(tmp_path: Path) -> None:

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from flashblocks.actors.cluster.endpoints import describe
+from flashblocks.actors.cluster.endpoints import describe_endpoints
 from flashblocks.actors.cluster.plan import ClusterOptions, build_plan
 from flashblocks.actors.cluster.ports import cluster_ports
 from flashblocks.cli import snippets
@@ -16,7 +16,7 @@ def endpoints() -> dict[str, Any]:
     options = ClusterOptions(name="two", groups=2)
     plan = build_plan(options, cluster_ports(groups=2, proxies=2, rpc_nodes=1, ingresses=1, offset=1000), Path("/d"))
     pids = {each.actor_name: 1 for each in plan}
-    return describe(options, plan, pids=pids, restarts={}, data_dir=Path("/d"), chain={})
+    return describe_endpoints(options, plan, pids=pids, restarts={}, data_dir=Path("/d"), chain={})
 
 
 def test_the_web3_script_is_python_and_says_where_to(endpoints: dict[str, Any]) -> None:

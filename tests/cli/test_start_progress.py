@@ -10,8 +10,8 @@ from typing import Any
 import orjson
 import pytest
 
-from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE, RunDirectory, claim
-from flashblocks.actors.cluster.start import Started
+from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE, RunDirectory, claim_name
+from flashblocks.actors.cluster.start import LocalClusterHandle
 from flashblocks.cli.output import CommandError
 from flashblocks.cli.start_progress import FirstFlashblock, StartProgress, events
 
@@ -19,18 +19,18 @@ from flashblocks.cli.start_progress import FirstFlashblock, StartProgress, event
 @pytest.fixture
 def directory(monkeypatch: pytest.MonkeyPatch) -> Iterator[RunDirectory]:
     monkeypatch.setenv(ROOT_VARIABLE, f"/tmp/fbp{os.getpid()}")
-    taken = claim("one")
+    taken = claim_name("one")
     taken.release()
     yield taken.directory
     taken.directory.remove()
     assert not Path(f"/tmp/fbp{os.getpid()}").exists()
 
 
-def started_with(directory: RunDirectory, program: list[str]) -> Started:
+def started_with(directory: RunDirectory, program: list[str]) -> LocalClusterHandle:
     """A start whose supervisor is some small program."""
     read_end, write_end = os.pipe()
     os.close(read_end)
-    return Started(directory, subprocess.Popen(program), write_end)
+    return LocalClusterHandle(directory, subprocess.Popen(program), write_end)
 
 
 def write(directory: RunDirectory, content: bytes) -> None:

@@ -10,7 +10,7 @@ from typing import Any
 
 import structlog
 
-from flashblocks.actors.cluster.data_directory import prepare
+from flashblocks.actors.cluster.data_directory import prepare_data_directory
 from flashblocks.actors.cluster.plan import ClusterOptions, build_plan
 from flashblocks.actors.cluster.ports import ClusterPorts, cluster_ports
 from flashblocks.actors.component.chain_files import read_chain_id
@@ -55,7 +55,7 @@ async def in_process_cluster(data_dir: Path, now: int, **options: Any) -> AsyncI
             **options,
         }
     )
-    prepare(data_dir, chosen, now)
+    prepare_data_directory(data_dir, chosen, now)
     shape = {name: getattr(chosen, name) for name in ("groups", "proxies", "rpc_nodes", "ingresses")}
     components: dict[str, Any] = {}
     tasks: dict[str, asyncio.Task[None]] = {}
@@ -79,7 +79,7 @@ def _free_ports(shape: dict[str, int], stack: AsyncExitStack) -> ClusterPorts:
     for _ in range(PORT_ATTEMPTS):
         ports = cluster_ports(**shape, offset=random.randrange(11_000, 22_000))
         with suppress(OSError):
-            for holder in hold(ports.every()):
+            for holder in hold(ports.all_ports()):
                 stack.callback(holder.close)
             return ports
     raise AssertionError("no free block of ports")

@@ -10,8 +10,8 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from flashblocks.actors.cluster.forked_chain import bring_fork
-from flashblocks.actors.cluster.plan import WHOLE_BLOCKS_S
+from flashblocks.actors.cluster.forked_chain import install_fork
+from flashblocks.actors.cluster.plan import SINGLE_FLASHBLOCK_BLOCK_TIME_S
 from flashblocks.actors.fork.pinning import ForkOptions, fork
 from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused
 from flashblocks.execution.accounts import TEST_ACCOUNTS
@@ -74,13 +74,13 @@ async def forked_cluster(
 ) -> AsyncIterator[User]:
     """A system on a fork of `live`, with a first block."""
     now = int(time.time())
-    single_flashblock = options.get("block_time_s") == WHOLE_BLOCKS_S
+    single_flashblock = options.get("block_time_s") == SINGLE_FLASHBLOCK_BLOCK_TIME_S
     wanted = ForkOptions(
         urls=(live.url,), directory=directory / "cache", offline=offline, whole_blocks=single_flashblock
     )
     prepared = await fork(wanted, now)
     data_dir = directory / f"data-{now}"
-    bring_fork(data_dir, prepared, ())
+    install_fork(data_dir, prepared, ())
     async with in_process_cluster(data_dir, now, **options) as system:
         user, first = User(system), int(prepared.genesis["number"], 16)
 
@@ -125,7 +125,10 @@ async def test_swap_on_a_forked_exchange(tmp_path: Path):
 async def test_swap_with_single_flashblock_blocks(tmp_path: Path):
     """Five blocks a second: what is read comes into the block before the transaction that wants it."""
     exchange = live_exchange()
-    async with exchange.live as live, forked_cluster(live, tmp_path, block_time_s=WHOLE_BLOCKS_S) as user:
+    async with (
+        exchange.live as live,
+        forked_cluster(live, tmp_path, block_time_s=SINGLE_FLASHBLOCK_BLOCK_TIME_S) as user,
+    ):
         token, balance_call = exchange.balance_of(1, address_of(BOB))
         receipt = await user.send_and_wait(BOB, *exchange.swap(10**18, address_of(BOB)))
         assert receipt["status"] == "0x1"
@@ -140,10 +143,13 @@ async def test_swap_with_single_flashblock_blocks(tmp_path: Path):
 async def test_fork_of_single_flashblock_chain_keeps_gas_per_second(tmp_path: Path):
     """As Base is one: its fork has the same gas in a second, in blocks of either kind."""
     exchange = live_exchange()
-    async with exchange.live as live, forked_cluster(live, tmp_path / "source", block_time_s=WHOLE_BLOCKS_S) as source:
+    async with (
+        exchange.live as live,
+        forked_cluster(live, tmp_path / "source", block_time_s=SINGLE_FLASHBLOCK_BLOCK_TIME_S) as source,
+    ):
         there = await source.call("eth_getBlockByNumber", "latest", False)
         endpoint = Endpoint(source.system.rpc_url)
-        for block_time_s, shares in ((WHOLE_BLOCKS_S, 1), (2, 10)):
+        for block_time_s, shares in ((SINGLE_FLASHBLOCK_BLOCK_TIME_S, 1), (2, 10)):
             async with forked_cluster(endpoint, tmp_path / str(shares), block_time_s=block_time_s) as user:
                 receipt = await user.send_and_wait(BOB, *exchange.swap(10**18, address_of(BOB)))
                 assert receipt["status"] == "0x1"
@@ -155,10 +161,10 @@ async def test_offline_fork_uses_only_the_cache(tmp_path: Path):
     """As in CI: everything is on the disk that the first time needed, and the rest is refused with the reason."""
     exchange = live_exchange()
     async with exchange.live as live:
-        async with forked_cluster(live, tmp_path, block_time_s=WHOLE_BLOCKS_S) as user:
+        async with forked_cluster(live, tmp_path, block_time_s=SINGLE_FLASHBLOCK_BLOCK_TIME_S) as user:
             assert (await user.send_and_wait(BOB, *exchange.swap(10**18, address_of(BOB))))["status"] == "0x1"
         asked = live.requests
-        async with forked_cluster(live, tmp_path, offline=True, block_time_s=WHOLE_BLOCKS_S) as user:
+        async with forked_cluster(live, tmp_path, offline=True, block_time_s=SINGLE_FLASHBLOCK_BLOCK_TIME_S) as user:
             assert (await user.send_and_wait(BOB, *exchange.swap(10**18, address_of(BOB))))["status"] == "0x1"
             assert await user.call("eth_getTransactionReceipt", data(b"\x01" * 32)) is None
             with pytest.raises(RpcRefused, match="--fork-offline"):
@@ -200,7 +206,10 @@ async def test_contracts_of_a_recorded_block_of_op_sepolia(block_vectors: list[P
 async def test_dev_methods_work_on_untouched_accounts(tmp_path: Path):
     """Being a rich holder nobody has the key of, and money out of nothing, for accounts that were never touched."""
     exchange = live_exchange()
-    async with exchange.live as live, forked_cluster(live, tmp_path, block_time_s=WHOLE_BLOCKS_S) as user:
+    async with (
+        exchange.live as live,
+        forked_cluster(live, tmp_path, block_time_s=SINGLE_FLASHBLOCK_BLOCK_TIME_S) as user,
+    ):
         pool = data(exchange.pool)
         await user.call("anvil_setBalance", pool, hex(10**18))
         assert await user.call_int("eth_getBalance", pool, "pending") == 10**18
@@ -218,7 +227,10 @@ async def test_dev_methods_work_on_untouched_accounts(tmp_path: Path):
 
 async def test_pre_fork_queries_are_forwarded_and_unimported_state_has_no_proof(tmp_path: Path):
     exchange = live_exchange()
-    async with exchange.live as live, forked_cluster(live, tmp_path, block_time_s=WHOLE_BLOCKS_S) as user:
+    async with (
+        exchange.live as live,
+        forked_cluster(live, tmp_path, block_time_s=SINGLE_FLASHBLOCK_BLOCK_TIME_S) as user,
+    ):
         pinned = hex(live.header.number)
         assert (await user.call("eth_getBlockByNumber", pinned, False))["hash"] == data(live.header.hash)
         assert (await user.call("eth_getBlockByNumber", "earliest", False))["parentHash"] == data(live.header.hash)
@@ -240,7 +252,10 @@ async def test_pre_fork_queries_are_forwarded_and_unimported_state_has_no_proof(
 
 async def test_failed_endpoint_does_not_block_other_transactions(tmp_path: Path):
     exchange = live_exchange()
-    async with exchange.live as live, forked_cluster(live, tmp_path, block_time_s=WHOLE_BLOCKS_S) as user:
+    async with (
+        exchange.live as live,
+        forked_cluster(live, tmp_path, block_time_s=SINGLE_FLASHBLOCK_BLOCK_TIME_S) as user,
+    ):
         assert (await user.send_and_wait(ALICE, RECIPIENT, value=1))["status"] == "0x1"
         live.error_for = lambda method: (-32000, "missing trie node ab (path )")
         with pytest.raises(RpcRefused, match="archive"):
@@ -301,7 +316,7 @@ async def test_snapshots_and_deposits_work_and_the_api_key_stays_private(tmp_pat
     exchange = live_exchange()
     async with (
         exchange.live as live,
-        forked_cluster(live, tmp_path, rewindable=True, block_time_s=WHOLE_BLOCKS_S) as user,
+        forked_cluster(live, tmp_path, rewindable=True, block_time_s=SINGLE_FLASHBLOCK_BLOCK_TIME_S) as user,
     ):
         token, balance_call = exchange.balance_of(1, address_of(BOB))
         snapshot = await user.call("evm_snapshot")

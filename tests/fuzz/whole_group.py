@@ -111,7 +111,7 @@ async def main(directory: Path, numbers: list[int]) -> None:
         l1=0,
         batcher=0,
     )
-    data_directory.prepare(directory, OPTIONS, int(time.time()))
+    data_directory.prepare_data_directory(directory, OPTIONS, int(time.time()))
     more = {
         "rollup-boost": {"metrics_port": of_group.rollup_boost_metrics},
         "websocket-proxy": {"metrics_addr": f"127.0.0.1:{at['proxy_metrics']}"},

@@ -7,8 +7,8 @@ import pytest
 
 from flashblocks.actors.cluster.data_directory import (
     ChainMismatch,
-    prepare,
-    read_own,
+    prepare_data_directory,
+    read_custom_genesis,
     write_atomically,
     write_secret,
 )
@@ -17,29 +17,29 @@ from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.block.genesis_files import read_genesis
 
 
-def test_the_first_start_makes_a_chain_and_the_second_keeps_it(tmp_path: Path) -> None:
-    first = prepare(tmp_path, ClusterOptions(), 1_800_000_000)
+def test_first_start_creates_chain_and_second_reuses_it(tmp_path: Path) -> None:
+    first = prepare_data_directory(tmp_path, ClusterOptions(), 1_800_000_000)
     genesis = orjson.loads((tmp_path / "genesis.json").read_bytes())
     spec, block, _ = load_genesis(genesis)
     assert spec.rules(block.header.timestamp).name == "karst"
     assert first["chain_id"] == 901 and first["genesis_hash"] == "0x" + block.header.hash.hex()
     assert first["begins_at"] == 1_800_000_000 and len(first["funded"]) == 10
     assert block.header.timestamp == 1_800_000_000
-    assert prepare(tmp_path, ClusterOptions(), 1_900_000_000) == first
+    assert prepare_data_directory(tmp_path, ClusterOptions(), 1_900_000_000) == first
     assert orjson.loads((tmp_path / "genesis.json").read_bytes()) == genesis
 
 
-def test_a_genesis_that_lies_there_is_the_chain_s(tmp_path: Path) -> None:
-    own = default_genesis(timestamp=1_800_000_000, jovian_time=1_800_000_060)
-    (tmp_path / "genesis.json").write_bytes(orjson.dumps(own))
-    chain = prepare(tmp_path, ClusterOptions(), 1_900_000_000)
-    assert chain["genesis_hash"] == "0x" + load_genesis(own)[1].header.hash.hex()
-    assert orjson.loads((tmp_path / "genesis.json").read_bytes()) == own
+def test_uses_existing_genesis_file(tmp_path: Path) -> None:
+    custom = default_genesis(timestamp=1_800_000_000, jovian_time=1_800_000_060)
+    (tmp_path / "genesis.json").write_bytes(orjson.dumps(custom))
+    chain = prepare_data_directory(tmp_path, ClusterOptions(), 1_900_000_000)
+    assert chain["genesis_hash"] == "0x" + load_genesis(custom)[1].header.hash.hex()
+    assert orjson.loads((tmp_path / "genesis.json").read_bytes()) == custom
     with pytest.raises(ChainMismatch, match="chain_id 901, not 902"):
-        prepare(tmp_path, ClusterOptions(chain_id=902), 1_900_000_000)
+        prepare_data_directory(tmp_path, ClusterOptions(chain_id=902), 1_900_000_000)
 
 
-def test_an_old_genesis_keeps_its_hash_and_begins_today(tmp_path: Path) -> None:
+def test_old_genesis_keeps_its_hash_and_starts_at_current_time(tmp_path: Path) -> None:
     """As the files of superchain-registry are: from before Isthmus, addresses without 0x, nobody of ours funded."""
     document = default_genesis(chain_id=4242, timestamp=1_700_000_001, funded=())
     del document["config"]["isthmusTime"], document["config"]["pragueTime"]
@@ -47,20 +47,20 @@ def test_an_old_genesis_keeps_its_hash_and_begins_today(tmp_path: Path) -> None:
     official = "0x" + load_genesis(document)[1].header.hash.hex()
     file, options = tmp_path / "official.json", ClusterOptions(chain_id=4242)
     file.write_bytes(orjson.dumps(document))
-    prepare(tmp_path / "data", options, 1_800_000_000, read_own(file, None))
-    chain = prepare(tmp_path / "data", options, 1_800_000_000)
+    prepare_data_directory(tmp_path / "data", options, 1_800_000_000, read_custom_genesis(file, None))
+    chain = prepare_data_directory(tmp_path / "data", options, 1_800_000_000)
     assert chain["genesis_hash"] == official
     assert chain["begins_at"] == 1_799_999_999 and chain["funded"] == []
-    prepare(tmp_path / "data", options, 1_900_000_000, read_own(file, None))
-    assert prepare(tmp_path / "data", options, 1_900_000_000) == chain
+    prepare_data_directory(tmp_path / "data", options, 1_900_000_000, read_custom_genesis(file, None))
+    assert prepare_data_directory(tmp_path / "data", options, 1_900_000_000) == chain
     with pytest.raises(ChainMismatch, match="chain_id 4242, not 901"):
-        prepare(tmp_path / "other", ClusterOptions(), 1_800_000_000, read_own(file, None))
+        prepare_data_directory(tmp_path / "other", ClusterOptions(), 1_800_000_000, read_custom_genesis(file, None))
     file.write_bytes(orjson.dumps({**document, "gasLimit": "0x1000000"}))
     with pytest.raises(ChainMismatch, match=official):
-        prepare(tmp_path / "data", options, 1_800_000_000, read_own(file, None))
+        prepare_data_directory(tmp_path / "data", options, 1_800_000_000, read_custom_genesis(file, None))
 
 
-def test_accounts_come_along_from_other_tools(tmp_path: Path) -> None:
+def test_imports_alloc_from_foundry_and_anvil_dumps(tmp_path: Path) -> None:
     account = {"nonce": 7, "balance": "0x5", "code": "0x6000", "storage": {"0x0": "0x2"}}
     address = bytes.fromhex("aB" * 20)
     for name, document in (
@@ -69,19 +69,19 @@ def test_accounts_come_along_from_other_tools(tmp_path: Path) -> None:
     ):
         file, directory = tmp_path / f"{name}.json", tmp_path / name
         file.write_bytes(orjson.dumps(document))
-        prepare(directory, ClusterOptions(), 1_800_000_000, read_own(None, file))
-        assert len(prepare(directory, ClusterOptions(), 1_800_000_001)["funded"]) == 10
+        prepare_data_directory(directory, ClusterOptions(), 1_800_000_000, read_custom_genesis(None, file))
+        assert len(prepare_data_directory(directory, ClusterOptions(), 1_800_000_001)["funded"]) == 10
         state = load_genesis(orjson.loads((directory / "genesis.json").read_bytes()))[2]
         assert state.balance(address) == 5
-        prepare(directory, ClusterOptions(), 1_900_000_000, read_own(None, file))
+        prepare_data_directory(directory, ClusterOptions(), 1_900_000_000, read_custom_genesis(None, file))
 
 
 @pytest.mark.parametrize(("content", "text"), [("{}", "config and alloc and gasLimit missing"), ("[", "own.json")])
-def test_a_file_that_is_no_genesis_is_refused_by_name(tmp_path: Path, content: str, text: str) -> None:
+def test_rejects_invalid_genesis_file(tmp_path: Path, content: str, text: str) -> None:
     file = tmp_path / "own.json"
     file.write_text(content)
     with pytest.raises(OptionsError, match=text):
-        prepare(tmp_path / "data", ClusterOptions(), 1_800_000_000, read_own(file, None))
+        prepare_data_directory(tmp_path / "data", ClusterOptions(), 1_800_000_000, read_custom_genesis(file, None))
 
 
 @pytest.mark.parametrize(
@@ -91,13 +91,13 @@ def test_a_file_that_is_no_genesis_is_refused_by_name(tmp_path: Path, content: s
         (ClusterOptions(block_time_s=1), "block_time_s 2, not 1"),
     ],
 )
-def test_a_directory_of_another_chain_is_refused(tmp_path: Path, other: ClusterOptions, text: str) -> None:
-    prepare(tmp_path, ClusterOptions(), 1_800_000_000)
+def test_rejects_directory_of_another_chain(tmp_path: Path, other: ClusterOptions, text: str) -> None:
+    prepare_data_directory(tmp_path, ClusterOptions(), 1_800_000_000)
     with pytest.raises(ChainMismatch, match=text):
-        prepare(tmp_path, other, 1_800_000_000)
+        prepare_data_directory(tmp_path, other, 1_800_000_000)
 
 
-def test_secrets_are_private_long_and_kept(tmp_path: Path) -> None:
+def test_secrets_are_private_random_and_never_overwritten(tmp_path: Path) -> None:
     path = tmp_path / "secret"
     write_secret(path)
     assert path.stat().st_mode & 0o777 == 0o600
@@ -109,7 +109,7 @@ def test_secrets_are_private_long_and_kept(tmp_path: Path) -> None:
     assert (tmp_path / "other").read_text() != content
 
 
-def test_an_atomic_write_replaces_and_leaves_no_other_file(tmp_path: Path) -> None:
+def test_atomic_write_leaves_no_temporary_file(tmp_path: Path) -> None:
     path = tmp_path / "file"
     write_atomically(path, b"one")
     write_atomically(path, b"two")
@@ -117,11 +117,11 @@ def test_an_atomic_write_replaces_and_leaves_no_other_file(tmp_path: Path) -> No
     assert list(tmp_path.iterdir()) == [path]
 
 
-def test_a_chain_s_rules_may_be_given_a_day_until_it_has_come(tmp_path: Path) -> None:
-    first = prepare(tmp_path, ClusterOptions(upgrades={"karst": 1_800_000_060}), 1_800_000_000)
+def test_upgrade_can_be_rescheduled_until_it_activates(tmp_path: Path) -> None:
+    first = prepare_data_directory(tmp_path, ClusterOptions(upgrades={"karst": 1_800_000_060}), 1_800_000_000)
     options = ClusterOptions(upgrades={"karst": 1_800_000_090, "lagoon": 1_800_000_100})
     for now in (1_800_000_050, 1_800_000_200):  # started again with the same words
-        assert prepare(tmp_path, options, now) == first
+        assert prepare_data_directory(tmp_path, options, now) == first
     genesis, rollup = (orjson.loads((tmp_path / name).read_bytes()) for name in ("genesis.json", "rollup.json"))
     assert rollup["karst_time"] == 1_800_000_090 and rollup["lagoon_time"] == 1_800_000_100
     assert [load_genesis(genesis)[0].rules(1_800_000_000 + s).name for s in (89, 90, 100)] == [
@@ -130,15 +130,15 @@ def test_a_chain_s_rules_may_be_given_a_day_until_it_has_come(tmp_path: Path) ->
         "lagoon",
     ]
     with pytest.raises(ChainMismatch, match="changed to karst 110 s ago"):
-        prepare(tmp_path, ClusterOptions(upgrades={"karst": 1_800_000_300}), 1_800_000_200)
+        prepare_data_directory(tmp_path, ClusterOptions(upgrades={"karst": 1_800_000_300}), 1_800_000_200)
     with pytest.raises(ChainMismatch, match="Lagoon cannot begin before Karst"):
-        prepare(tmp_path / "new", ClusterOptions(upgrades={"karst": 9, "lagoon": 8}), 1)
+        prepare_data_directory(tmp_path / "new", ClusterOptions(upgrades={"karst": 9, "lagoon": 8}), 1)
 
 
 @pytest.mark.parametrize(
     "options", [ClusterOptions(), ClusterOptions(rewindable=True), ClusterOptions(block_time_s=0.2)]
 )
-def test_every_component_reads_what_a_start_has_written(tmp_path: Path, options: ClusterOptions) -> None:
-    prepare(tmp_path, options, 1_800_000_000)
+def test_written_genesis_loads_with_matching_rewind_config(tmp_path: Path, options: ClusterOptions) -> None:
+    prepare_data_directory(tmp_path, options, 1_800_000_000)
     spec, _, _ = load_genesis(read_genesis(tmp_path / "genesis.json"))
     assert spec.skips_lost_time is options.rewindable

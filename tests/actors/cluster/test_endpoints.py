@@ -3,7 +3,7 @@
 from pathlib import Path
 from typing import Any
 
-from flashblocks.actors.cluster.endpoints import checksummed, describe
+from flashblocks.actors.cluster.endpoints import checksum_address, describe_endpoints
 from flashblocks.actors.cluster.plan import ClusterOptions, build_plan
 from flashblocks.actors.cluster.ports import cluster_ports
 
@@ -12,7 +12,7 @@ def default_endpoints() -> dict[str, Any]:
     options = ClusterOptions()
     plan = build_plan(options, cluster_ports(groups=5, proxies=2, rpc_nodes=1, ingresses=1), Path("/data"))
     pids = {each.actor_name: 1000 + number for number, each in enumerate(plan)}
-    return describe(
+    return describe_endpoints(
         options,
         plan,
         pids=pids,
@@ -22,7 +22,7 @@ def default_endpoints() -> dict[str, Any]:
     )
 
 
-def test_the_keys_the_contract_names() -> None:
+def test_default_endpoints_have_documented_keys() -> None:
     found = default_endpoints()
     assert (found["name"], found["chain_id"]) == ("default", 901)
     assert found["rpc"] == {"http": "http://127.0.0.1:8545", "ws": "ws://127.0.0.1:8545"}
@@ -41,7 +41,7 @@ def test_the_keys_the_contract_names() -> None:
     assert [proxy["name"] for proxy in found["proxies"]] == ["proxy-0", "proxy-1"]
 
 
-def test_the_accounts_are_those_of_the_public_mnemonic_with_checksums() -> None:
+def test_accounts_are_checksummed_development_accounts() -> None:
     accounts = default_endpoints()["accounts"]
     assert len(accounts) == 10
     assert accounts[0] == {
@@ -50,18 +50,18 @@ def test_the_accounts_are_those_of_the_public_mnemonic_with_checksums() -> None:
     }
 
 
-def test_checksums_of_the_eip_55_examples() -> None:
+def test_checksums_match_eip_55_examples() -> None:
     for text in (
         "0x5aAeb6053F3E94C9b9A09f33669435E7Ef1BeAed",
         "0xfB6916095ca1df60bB79Ce92cE3Ea74c37c5d359",
         "0xdbF03B407c01E7cD3CBea99509d93f8DDDC8C6FB",
         "0xD1220A0cf47c7B9Be7A2E6BA89F429762e7b9aDb",
     ):
-        assert checksummed(bytes.fromhex(text[2:])) == text
+        assert checksum_address(bytes.fromhex(text[2:])) == text
 
 
-def test_without_an_rpc_node_there_is_no_rpc() -> None:
+def test_rpc_is_null_without_rpc_node() -> None:
     options = ClusterOptions(rpc_nodes=0)
     plan = build_plan(options, cluster_ports(groups=5, proxies=2, rpc_nodes=0, ingresses=1), Path("/data"))
     pids = {each.actor_name: 1 for each in plan}
-    assert describe(options, plan, pids=pids, restarts={}, data_dir=Path("/data"), chain={})["rpc"] is None
+    assert describe_endpoints(options, plan, pids=pids, restarts={}, data_dir=Path("/data"), chain={})["rpc"] is None

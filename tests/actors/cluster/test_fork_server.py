@@ -11,7 +11,7 @@ import pytest
 
 from flashblocks.actors.cluster import fork_client
 from flashblocks.actors.cluster.fork_server import RAY_MODULES
-from flashblocks.actors.cluster.fork_workers import LAUNCHER_FILE, TAKE_OVER_S, ForkedWorkers
+from flashblocks.actors.cluster.fork_workers import LAUNCHER_FILE, RESTART_DELAY_S, ForkedWorkers
 from tests.waiting import wait_until
 
 WORKER = """
@@ -47,7 +47,7 @@ def socket_path(tmp_path: Path) -> Iterator[Path]:
         server.kill()
 
 
-def run(program: Path, socket_path: Path, **environment: str) -> dict[str, object]:
+def run_worker(program: Path, socket_path: Path, **environment: str) -> dict[str, object]:
     """Start the worker program through the client, as Ray does; what it said."""
     import orjson
 
@@ -58,8 +58,8 @@ def run(program: Path, socket_path: Path, **environment: str) -> dict[str, objec
     return found
 
 
-def test_a_worker_is_a_copy_of_the_server_with_its_own_arguments(program: Path, socket_path: Path) -> None:
-    first, second = run(program, socket_path, RAY_X="1"), run(program, socket_path, RAY_X="1", SECRET="t")
+def test_forked_worker_gets_its_own_arguments_and_environment(program: Path, socket_path: Path) -> None:
+    first, second = run_worker(program, socket_path, RAY_X="1"), run_worker(program, socket_path, RAY_X="1", SECRET="t")
     assert first["warm"] is second["warm"] is True
     assert first["arguments"] == [str(program), "--id", "7"]
     assert first["directory"] == str(program.parent)
@@ -67,30 +67,30 @@ def test_a_worker_is_a_copy_of_the_server_with_its_own_arguments(program: Path, 
     assert first["pid"] != second["pid"]
 
 
-def test_another_environment_of_ray_is_declined_and_started_the_usual_way(program: Path, socket_path: Path) -> None:
-    assert run(program, socket_path, RAY_X="1")["warm"] is True
-    assert run(program, socket_path, RAY_X="2")["warm"] is False
-    assert run(program, socket_path, RAY_X="1", RAY_JOB_ID="01000000")["warm"] is True
+def test_different_ray_environment_falls_back_to_normal_start(program: Path, socket_path: Path) -> None:
+    assert run_worker(program, socket_path, RAY_X="1")["warm"] is True
+    assert run_worker(program, socket_path, RAY_X="2")["warm"] is False
+    assert run_worker(program, socket_path, RAY_X="1", RAY_JOB_ID="01000000")["warm"] is True
 
 
-def test_who_takes_a_dead_ones_place_waits_until_others_have_taken_over(tmp_path: Path) -> None:
+def test_restarted_worker_is_delayed_for_failover(tmp_path: Path) -> None:
     workers = ForkedWorkers(tmp_path, [])
-    workers.end()
+    workers.stop()
     command = ["/bin/sh", "-x", tmp_path / LAUNCHER_FILE, "-c", "print('runs')"]
     first = subprocess.run(command, capture_output=True, text=True, check=True)
-    workers.all_started()
-    began = time.monotonic()
+    workers.mark_started()
+    started_at = time.monotonic()
     later = subprocess.run(command, capture_output=True, text=True, check=True)
-    assert time.monotonic() - began >= TAKE_OVER_S
+    assert time.monotonic() - started_at >= RESTART_DELAY_S
     assert "+ sleep" not in first.stderr and "+ sleep" in later.stderr
     assert first.stdout == later.stdout == "runs\n"
 
 
-def test_without_a_server_workers_start_the_usual_way(program: Path, tmp_path: Path) -> None:
-    assert run(program, tmp_path / "nobody")["warm"] is False
+def test_workers_start_normally_without_fork_server(program: Path, tmp_path: Path) -> None:
+    assert run_worker(program, tmp_path / "nobody")["warm"] is False
 
 
-def start_helper(path: str, tmp_path: Path, **environment: str) -> subprocess.Popen[bytes]:
+def start_ray_agent(path: str, tmp_path: Path, **environment: str) -> subprocess.Popen[bytes]:
     """Start one of Ray's own programs as Ray does, as a child of ours."""
     program = tmp_path / path
     program.parent.mkdir(parents=True, exist_ok=True)
@@ -100,7 +100,7 @@ def start_helper(path: str, tmp_path: Path, **environment: str) -> subprocess.Po
     return subprocess.Popen(command, env={**os.environ, **environment}, stdout=subprocess.PIPE)
 
 
-def test_an_agents_stand_in_says_that_nothing_is_served_and_lives_as_long_as_ray(tmp_path: Path) -> None:
+def test_agent_stub_reports_no_ports_and_keeps_running(tmp_path: Path) -> None:
     files = {
         "dashboard/agent.py": {
             "metrics_agent_port_ab12",
@@ -110,15 +110,15 @@ def test_an_agents_stand_in_says_that_nothing_is_served_and_lives_as_long_as_ray
         "runtime_env/agent/main.py": {"runtime_env_agent_port_ab12"},
     }
     for path, names in files.items():
-        with start_helper(path, tmp_path) as agent:
+        with start_ray_agent(path, tmp_path) as agent:
             wait_until(lambda names=names: all((tmp_path / name).exists() for name in names))
             assert {(tmp_path / name).read_text() for name in names} == {"-1"}
             assert agent.poll() is None
             agent.kill()
-    assert start_helper("dashboard/agent.py", tmp_path, FLASHBLOCKS_WHOLE_RAY="1").communicate()[0] == b"runs\n"
+    assert start_ray_agent("dashboard/agent.py", tmp_path, FLASHBLOCKS_WHOLE_RAY="1").communicate()[0] == b"runs\n"
 
 
-def test_an_agents_stand_in_ends_with_its_parent(tmp_path: Path) -> None:
+def test_agent_stub_exits_with_its_parent(tmp_path: Path) -> None:
     agent = [sys.executable, "-I", "-S", fork_client.__file__, sys.executable, "/dashboard/agent.py"]
     agent += [f"--session-dir={tmp_path}", "--node-id=ab12"]
     start = f"import subprocess, sys; print(subprocess.Popen({agent}, stdout=2).pid, flush=True); sys.stdin.read()"

@@ -3,18 +3,18 @@
 import tomllib
 from pathlib import Path
 
-from flashblocks.actors.cluster.endpoints import describe
+from flashblocks.actors.cluster.endpoints import describe_endpoints
 from flashblocks.actors.cluster.operator_config import operator_config
 from flashblocks.actors.cluster.plan import ClusterOptions, build_plan
 from flashblocks.actors.cluster.ports import cluster_ports
 
 
-def test_every_sequencer_is_described_as_the_tool_wants_it() -> None:
+def test_config_lists_every_sequencer_in_op_conductor_ops_format() -> None:
     options = ClusterOptions(name="my.net", groups=2, proxies=1)
     plan = build_plan(options, cluster_ports(groups=2, proxies=1, rpc_nodes=1, ingresses=1), Path("/data"))
     pids = {each.actor_name: 1 for each in plan}
     found = tomllib.loads(
-        operator_config(describe(options, plan, pids=pids, restarts={}, data_dir=Path("/data"), chain={}))
+        operator_config(describe_endpoints(options, plan, pids=pids, restarts={}, data_dir=Path("/data"), chain={}))
     )
     assert found == {
         "networks": {"my.net": {"sequencers": ["sequencer-0", "sequencer-1"]}},

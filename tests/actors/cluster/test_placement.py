@@ -6,7 +6,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flashblocks.actors.cluster.placement import Host, Placement, PlacementError, missing, place, read_hosts, slots
+from flashblocks.actors.cluster.placement import (
+    Host,
+    Placement,
+    PlacementError,
+    describe_missing_hosts,
+    place_components,
+    port_slots,
+    read_hosts,
+)
 
 
 def sequencers(*addresses: str) -> list[Host]:
@@ -14,58 +22,58 @@ def sequencers(*addresses: str) -> list[Host]:
 
 
 HEAD = Host(address="10.0.0.1", head=True)
-FIVE = sequencers(*(f"10.0.0.1{index}" for index in range(5)))
+SEQUENCER_HOSTS = sequencers(*(f"10.0.0.1{index}" for index in range(5)))
 EDGE = Host(address="10.0.0.21", edge=True)
 
 
-def lay_out(hosts: list[Host], groups: int = 5) -> Placement:
-    return place(hosts, groups=groups, proxies=2, rpc_nodes=1, ingresses=1)
+def place_on(hosts: list[Host], groups: int = 5) -> Placement:
+    return place_components(hosts, groups=groups, proxies=2, rpc_nodes=1, ingresses=1)
 
 
-def test_one_group_per_sequencer_host_and_the_doors_on_the_edge() -> None:
-    placed = lay_out([HEAD, *FIVE, EDGE])
-    assert placed.groups == tuple(host.address for host in FIVE)
+def test_places_one_group_per_sequencer_host_and_services_on_edge() -> None:
+    placed = place_on([HEAD, *SEQUENCER_HOSTS, EDGE])
+    assert placed.groups == tuple(host.address for host in SEQUENCER_HOSTS)
     assert set(placed.proxies + placed.rpc_nodes + placed.ingresses + placed.keepers) == {EDGE.address}
     assert HEAD.address not in placed.hosts()
     assert placed.remarks == ()
     assert placed.inner == "127.0.0.1"
 
 
-def test_fewer_hosts_are_packed_evenly_and_the_operator_is_told() -> None:
-    placed = lay_out([HEAD, *FIVE[:2], EDGE])
+def test_packs_groups_evenly_and_warns_when_hosts_are_few() -> None:
+    placed = place_on([HEAD, *SEQUENCER_HOSTS[:2], EDGE])
     assert Counter(placed.groups) == {"10.0.0.10": 3, "10.0.0.11": 2}
     packed, fatal = placed.remarks
     assert "5 groups on 2 sequencer hosts (3 on 10.0.0.10, 2 on 10.0.0.11)" in packed
     assert "the loss of 10.0.0.10 alone" in fatal
 
 
-def test_without_an_edge_host_the_doors_share_the_least_loaded_sequencer_hosts() -> None:
-    placed = lay_out(FIVE[:3])
+def test_services_use_least_loaded_sequencers_without_edge_host() -> None:
+    placed = place_on(SEQUENCER_HOSTS[:3])
     assert placed.proxies == ("10.0.0.12", "10.0.0.11")
     assert placed.keeper_kind == "sequencer"
     assert any("no host is for the edge" in remark for remark in placed.remarks)
 
 
-def test_a_head_that_asks_for_components_gets_them_with_a_warning() -> None:
-    placed = lay_out([Host(address="10.0.0.1", sequencer=True, edge=True, head=True)], groups=3)
+def test_warns_when_head_runs_components() -> None:
+    placed = place_on([Host(address="10.0.0.1", sequencer=True, edge=True, head=True)], groups=3)
     assert set(placed.hosts()) == {"10.0.0.1"}
     assert any("Ray's head 10.0.0.1" in remark for remark in placed.remarks)
 
 
-def test_no_sequencer_host_is_an_error_that_says_how_to_get_one() -> None:
+def test_error_without_sequencer_host_explains_fix() -> None:
     with pytest.raises(PlacementError, match="flashblocks ray start"):
-        lay_out([HEAD, EDGE])
+        place_on([HEAD, EDGE])
 
 
 @given(hosts=st.integers(1, 12), groups=st.integers(1, 9))
-def test_groups_are_spread_as_evenly_as_they_can_be(hosts: int, groups: int) -> None:
-    placed = lay_out(sequencers(*(f"10.0.0.{index}" for index in range(hosts))), groups=groups)
+def test_groups_are_spread_evenly(hosts: int, groups: int) -> None:
+    placed = place_on(sequencers(*(f"10.0.0.{index}" for index in range(hosts))), groups=groups)
     load = Counter(placed.groups)
     assert len(load) == min(hosts, groups)
     assert max(load.values()) - min(load.values()) <= 1
 
 
-def test_hosts_are_read_from_ray_in_the_order_of_their_addresses() -> None:
+def test_read_hosts_sorts_live_nodes_by_address() -> None:
     nodes = [
         {"Alive": True, "NodeManagerAddress": "10.0.0.10", "Resources": {"sequencer": 1.0, "CPU": 1.0}},
         {"Alive": True, "NodeManagerAddress": "10.0.0.9", "Resources": {"edge": 1.0}},
@@ -78,22 +86,22 @@ def test_hosts_are_read_from_ray_in_the_order_of_their_addresses() -> None:
     assert (sequencer.address, sequencer.sequencer) == ("10.0.0.10", True)
 
 
-def test_a_replaced_host_leaves_everything_else_where_it_is() -> None:
-    placed = lay_out([HEAD, *FIVE, EDGE])
-    moved = placed.moved("10.0.0.12", "10.0.0.99")
+def test_replacing_host_keeps_other_placements() -> None:
+    placed = place_on([HEAD, *SEQUENCER_HOSTS, EDGE])
+    moved = placed.with_host_replaced("10.0.0.12", "10.0.0.99")
     assert moved.groups == ("10.0.0.10", "10.0.0.11", "10.0.0.99", "10.0.0.13", "10.0.0.14")
     assert moved.proxies == placed.proxies
     with pytest.raises(PlacementError, match="has nothing of this cluster"):
-        placed.moved("10.0.0.1", "10.0.0.99")
+        placed.with_host_replaced("10.0.0.1", "10.0.0.99")
     with pytest.raises(PlacementError, match="already"):
-        placed.moved("10.0.0.12", "10.0.0.13")
+        placed.with_host_replaced("10.0.0.12", "10.0.0.13")
 
 
-def test_the_slots_of_a_host_are_counted_from_zero() -> None:
-    assert slots(("a", "b", "a", "a", "b")) == (0, 0, 1, 2, 1)
+def test_port_slots_count_from_zero_per_host() -> None:
+    assert port_slots(("a", "b", "a", "a", "b")) == (0, 0, 1, 2, 1)
 
 
-def test_what_is_still_missing_is_said() -> None:
-    assert missing([HEAD, *FIVE, EDGE], groups=5) == ""
-    assert missing([HEAD, *FIVE[:3]], groups=5) == "2 sequencer hosts and an edge host"
-    assert missing([HEAD, *FIVE], groups=3) == "an edge host"
+def test_describes_missing_hosts() -> None:
+    assert describe_missing_hosts([HEAD, *SEQUENCER_HOSTS, EDGE], groups=5) == ""
+    assert describe_missing_hosts([HEAD, *SEQUENCER_HOSTS[:3]], groups=5) == "2 sequencer hosts and an edge host"
+    assert describe_missing_hosts([HEAD, *SEQUENCER_HOSTS], groups=3) == "an edge host"

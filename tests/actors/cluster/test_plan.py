@@ -5,14 +5,20 @@ from pathlib import Path
 
 import pytest
 
-from flashblocks.actors.cluster.placement import Host, place
-from flashblocks.actors.cluster.plan import ClusterOptions, ComponentPlan, OptionsError, build_plan, needed_first
+from flashblocks.actors.cluster.placement import Host, place_components
+from flashblocks.actors.cluster.plan import (
+    ClusterOptions,
+    ComponentPlan,
+    OptionsError,
+    build_plan,
+    count_needed_for_first_block,
+)
 from flashblocks.actors.cluster.ports import cluster_ports, placed_ports
 
 DATA_DIR = Path("/data")
 
 
-def plan_of(**changes: int) -> list[ComponentPlan]:
+def local_plan(**changes: int) -> list[ComponentPlan]:
     options = ClusterOptions(**changes)
     ports = cluster_ports(
         groups=options.groups, proxies=options.proxies, rpc_nodes=options.rpc_nodes, ingresses=options.ingresses
@@ -24,8 +30,8 @@ def find(plan: list[ComponentPlan], actor_name: str) -> ComponentPlan:
     return next(each for each in plan if each.actor_name == actor_name)
 
 
-def test_the_default_cluster_has_thirty_components_each_once() -> None:
-    plan = plan_of()
+def test_default_cluster_has_thirty_unique_components() -> None:
+    plan = local_plan()
     names = [each.actor_name for each in plan]
     assert len(names) == len(set(names)) == 30
     assert sum(each.component == "conductor" for each in plan) == 5
@@ -38,9 +44,9 @@ def test_the_default_cluster_has_thirty_components_each_once() -> None:
     }
 
 
-def test_what_the_first_flashblock_needs_comes_first() -> None:
-    plan = plan_of()
-    first = [each.actor_name for each in plan[: needed_first(plan)]]
+def test_components_for_first_flashblock_come_first() -> None:
+    plan = local_plan()
+    first = [each.actor_name for each in plan[: count_needed_for_first_block(plan)]]
     assert len(first) == 12
     assert [name for name in first if name.endswith("conductor")] == [f"sequencer-{i}/conductor" for i in range(5)]
     assert {
@@ -55,7 +61,7 @@ def test_what_the_first_flashblock_needs_comes_first() -> None:
 
 @pytest.mark.parametrize("groups", [1, 3, 5, 9])
 def test_every_url_in_the_settings_is_served_by_some_component(groups: int) -> None:
-    plan = plan_of(groups=groups, rpc_nodes=2, ingresses=2)
+    plan = local_plan(groups=groups, rpc_nodes=2, ingresses=2)
     served = {
         int(value) for each in plan for key, value in each.settings.items() if key == "port" or key.endswith("_port")
     }
@@ -65,15 +71,15 @@ def test_every_url_in_the_settings_is_served_by_some_component(groups: int) -> N
 
 
 def test_no_two_components_listen_on_one_port_or_share_a_directory() -> None:
-    plan = plan_of(groups=9, proxies=9, rpc_nodes=9, ingresses=9)
+    plan = local_plan(groups=9, proxies=9, rpc_nodes=9, ingresses=9)
     served = [value for each in plan for key, value in each.settings.items() if key == "port" or key.endswith("_port")]
     assert len(served) == len(set(served))
     directories = [each.settings["data_dir"] for each in plan]
     assert len(directories) == len(set(directories))
 
 
-def test_a_group_talks_to_its_own_members_and_backfills_from_the_others() -> None:
-    op_node = find(plan_of(), "sequencer-1/op-node").settings
+def test_group_uses_own_members_and_backfills_from_other_groups() -> None:
+    op_node = find(local_plan(), "sequencer-1/op-node").settings
     assert op_node["engine_url"] == "http://127.0.0.1:8181"
     assert op_node["conductor_url"] == "http://127.0.0.1:8647"
     assert "http://127.0.0.1:8644" not in op_node["peer_urls"]
@@ -82,15 +88,15 @@ def test_a_group_talks_to_its_own_members_and_backfills_from_the_others() -> Non
 
 
 def test_every_conductor_names_the_same_raft_members() -> None:
-    conductors = [each for each in plan_of() if each.component == "conductor"]
+    conductors = [each for each in local_plan() if each.component == "conductor"]
     members = conductors[0].settings["raft_peers"]
     assert members["sequencer-4"] == "127.0.0.1:5450"
     assert all(each.settings["raft_peers"] == members for each in conductors)
     assert all(members[each.instance] == f"127.0.0.1:{each.settings['raft_port']}" for each in conductors)
 
 
-def test_proxies_listen_to_every_conductor() -> None:
-    proxy = find(plan_of(groups=3), "proxy-1/websocket-proxy")
+def test_proxies_subscribe_to_every_conductor() -> None:
+    proxy = find(local_plan(groups=3), "proxy-1/websocket-proxy")
     assert proxy.settings["upstream_ws"] == [f"ws://127.0.0.1:{8546 + 100 * g}/ws" for g in range(3)]
     assert proxy.addresses["ws"] == "ws://127.0.0.1:8560/ws"
 
@@ -107,7 +113,7 @@ def test_proxies_listen_to_every_conductor() -> None:
         ({"log_level": "loud"}, "--log-level loud"),
     ],
 )
-def test_options_out_of_range_are_refused_with_the_flag_named(changes: dict[str, int], text: str) -> None:
+def test_rejects_out_of_range_option_by_flag_name(changes: dict[str, int], text: str) -> None:
     with pytest.raises(OptionsError, match=text):
         ClusterOptions(**changes).check()
 
@@ -124,11 +130,11 @@ HOSTS = [
 
 
 def placed_plan(hosts: list[Host], groups: int = 5) -> list[ComponentPlan]:
-    placement = place(hosts, groups=groups, proxies=2, rpc_nodes=1, ingresses=1)
+    placement = place_components(hosts, groups=groups, proxies=2, rpc_nodes=1, ingresses=1)
     return build_plan(ClusterOptions(groups=groups), placed_ports(placement), DATA_DIR, placement)
 
 
-def test_on_many_hosts_all_groups_use_the_usual_ports_of_their_own_host() -> None:
+def test_multi_host_groups_use_standard_ports() -> None:
     plan = placed_plan(HOSTS)
     conductors = [each for each in plan if each.component == "conductor"]
     assert [each.host for each in conductors] == [f"10.0.0.1{index}" for index in range(5)]
@@ -138,7 +144,7 @@ def test_on_many_hosts_all_groups_use_the_usual_ports_of_their_own_host() -> Non
     assert find(plan, "rpc-0/rpc-node").addresses == {"http": "http://10.0.0.21:8545", "ws": "ws://10.0.0.21:8545"}
 
 
-def test_what_only_the_group_talks_to_stays_on_loopback() -> None:
+def test_group_internal_servers_bind_to_loopback() -> None:
     plan = placed_plan(HOSTS)
     for group in range(5):
         boost = find(plan, f"sequencer-{group}/rollup-boost")
@@ -150,7 +156,7 @@ def test_what_only_the_group_talks_to_stays_on_loopback() -> None:
             assert client.addresses["rpc"].startswith(f"http://10.0.0.1{group}:")
 
 
-def test_a_component_names_loopback_only_for_what_its_own_host_serves_there() -> None:
+def test_loopback_urls_refer_only_to_own_group() -> None:
     for plan in (placed_plan(HOSTS), placed_plan(HOSTS[1:3])):
         for each in plan:
             for port in re.findall(r"127\.0\.0\.1:(\d+)", repr(each.settings)):
@@ -174,17 +180,17 @@ def test_no_two_components_of_one_host_share_a_port(hosts: int) -> None:
     assert len(taken) == len(set(taken))
 
 
-def test_a_host_of_its_own_opens_what_users_need_and_nothing_else() -> None:
+def test_host_option_exposes_only_user_facing_components() -> None:
     options = ClusterOptions(host="0.0.0.0", trusted_proxy_addresses=("10.0.0.0/8",))
     ports = cluster_ports(groups=5, proxies=2, rpc_nodes=1, ingresses=1)
     plan = build_plan(options, ports, DATA_DIR)
     opened = {each.component for each in plan if each.settings["host"] != "127.0.0.1"}
     assert opened == {"websocket-proxy", "rpc-node", "ingress"}
     assert "0.0.0.0:" not in repr(plan), "nobody connects to that"
-    believing = [each.settings["trusted_proxy_addresses"] for each in plan if each.component in opened]
-    assert believing == [["10.0.0.0/8", "127.0.0.1", "::1"]] * 4
+    trusted = [each.settings["trusted_proxy_addresses"] for each in plan if each.component in opened]
+    assert trusted == [["10.0.0.0/8", "127.0.0.1", "::1"]] * 4
 
 
-def test_one_client_of_a_machine_gives_second_opinions() -> None:
-    judges = [each for each in plan_of() if each.component == "fallback-el"]
-    assert [each.settings.get("second_opinions", True) for each in judges] == [True, False, False, False, False]
+def test_one_fallback_el_per_machine_serves_cross_checks() -> None:
+    fallback_els = [each for each in local_plan() if each.component == "fallback-el"]
+    assert [each.settings.get("second_opinions", True) for each in fallback_els] == [True, False, False, False, False]

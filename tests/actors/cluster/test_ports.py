@@ -16,7 +16,7 @@ from flashblocks.actors.cluster.ports import (
 )
 
 
-def test_group_zero_uses_the_ports_the_field_knows() -> None:
+def test_group_zero_uses_standard_ports() -> None:
     ports = cluster_ports(groups=2, proxies=2, rpc_nodes=2, ingresses=2)
     first, second = ports.groups
     assert (first.op_node_rpc, first.conductor_rpc, first.conductor_ws, first.conductor_raft) == (
@@ -35,49 +35,49 @@ def test_group_zero_uses_the_ports_the_field_knows() -> None:
 
 
 @pytest.mark.parametrize("offset", range(0, OFFSET_MAX + 1, OFFSET_STEP))
-def test_the_largest_cluster_has_no_port_twice_and_none_out_of_range(offset: int) -> None:
+def test_largest_cluster_has_unique_ports_in_range(offset: int) -> None:
     every = cluster_ports(
         groups=GROUPS_MAX, proxies=PROXIES_MAX, rpc_nodes=RPC_NODES_MAX, ingresses=INGRESSES_MAX, offset=offset
-    ).every()
+    ).all_ports()
     assert len(every) == len(set(every))
     assert min(every) > 1023
     assert max(every) < 32768, "in the ephemeral range an outgoing connection may already hold the port"
 
 
 def choose(
-    *, usual_first: bool = True, taken: frozenset[int] = frozenset(), busy: frozenset[int] = frozenset()
+    *, standard_first: bool = True, reserved: frozenset[int] = frozenset(), busy: frozenset[int] = frozenset()
 ) -> ClusterPorts:
     return choose_ports(
         groups=5,
         proxies=2,
         rpc_nodes=1,
         ingresses=1,
-        usual_first=usual_first,
-        taken=taken,
+        standard_first=standard_first,
+        reserved=reserved,
         is_free=lambda port: port not in busy,
     )
 
 
-def test_the_usual_ports_are_taken_when_free() -> None:
+def test_chooses_standard_ports_when_free() -> None:
     assert choose().offset == 0
 
 
-def test_a_named_cluster_leaves_the_usual_ports_to_the_default_one() -> None:
-    assert choose(usual_first=False).offset == OFFSET_STEP
+def test_named_cluster_skips_standard_ports() -> None:
+    assert choose(standard_first=False).offset == OFFSET_STEP
 
 
 def test_one_busy_port_moves_the_whole_block() -> None:
     assert choose(busy=frozenset({8545})).offset == OFFSET_STEP
 
 
-def test_ports_promised_to_another_cluster_are_left_alone() -> None:
+def test_skips_ports_reserved_by_another_cluster() -> None:
     first = choose()
-    second = choose(taken=frozenset(first.every()))
-    assert not set(first.every()) & set(second.every())
+    second = choose(reserved=frozenset(first.all_ports()))
+    assert not set(first.all_ports()) & set(second.all_ports())
 
 
-def test_no_free_block_is_said() -> None:
+def test_raises_when_no_port_block_is_free() -> None:
     with pytest.raises(NoFreePorts, match="no free block"):
         choose_ports(
-            groups=1, proxies=1, rpc_nodes=1, ingresses=1, usual_first=True, taken=(), is_free=lambda port: False
+            groups=1, proxies=1, rpc_nodes=1, ingresses=1, standard_first=True, reserved=(), is_free=lambda port: False
         )

@@ -20,10 +20,10 @@ from flashblocks.actors.cluster.run_directory import (
     ROOT_VARIABLE,
     AlreadyRunning,
     RunDirectory,
-    claim,
+    claim_name,
     ports_of_running_clusters,
 )
-from flashblocks.actors.cluster.start import Started, StartOrder, launch, stop, write_state
+from flashblocks.actors.cluster.start import LaunchSpec, LocalClusterHandle, launch, stop, write_state
 from tests.ports import free_ports
 from tests.waiting import wait_until
 
@@ -44,9 +44,9 @@ def run_root(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     assert not root.exists(), list(root.iterdir())
 
 
-def start_tiny(name: str, count: int = 2) -> Started:
-    taken = claim(name)
-    data = taken.directory.temporary_data
+def start_tiny_cluster(name: str, count: int = 2) -> LocalClusterHandle:
+    claim = claim_name(name)
+    data = claim.directory.temporary_data
     data.mkdir()
     ports = free_ports(count)
     plan = [
@@ -59,12 +59,12 @@ def start_tiny(name: str, count: int = 2) -> Started:
         )
         for index, port in enumerate(ports)
     ]
-    write_state(taken, data, True, ports)
-    order = StartOrder(
+    write_state(claim, data, True, ports)
+    spec = LaunchSpec(
         options=ClusterOptions(name=name), plan=plan, data_dir=str(data), command_at=time.time(), prepare_chain=False
     )
-    started = launch(taken, order)
-    taken.release()
+    started = launch(claim, spec)
+    claim.release()
     return started
 
 
@@ -75,13 +75,13 @@ def events(directory: RunDirectory) -> list[dict[str, Any]]:
         return []
 
 
-def wait_ready(started: Started) -> None:
-    def over() -> bool:
+def wait_ready(started: LocalClusterHandle) -> None:
+    def is_ready() -> bool:
         names = [event["event"] for event in events(started.directory)]
         assert "failed" not in names, events(started.directory)
         return "ready" in names
 
-    wait_until(over)
+    wait_until(is_ready)
 
 
 def entries(directory: RunDirectory) -> list[dict[str, Any]]:
@@ -89,11 +89,11 @@ def entries(directory: RunDirectory) -> list[dict[str, Any]]:
     return found
 
 
-def ask(entry: dict[str, Any], word: bytes = b"HI") -> int | None:
+def query_pid(entry: dict[str, Any], request: bytes = b"HI") -> int | None:
     """The pid the component at the entry's address answers with."""
     try:
         with socket.create_connection(("127.0.0.1", int(entry["rpc"].rpartition(":")[2])), timeout=2) as connection:
-            connection.sendall(word + b"\n")
+            connection.sendall(request + b"\n")
             return int(connection.makefile().readline() or 0) or None
     except OSError:
         return None
@@ -105,7 +105,7 @@ def marker_of(directory: RunDirectory) -> str:
     return f"{MARKER_VARIABLE}={state.marker}"
 
 
-def supervisor_of(directory: RunDirectory) -> int:
+def supervisor_pid(directory: RunDirectory) -> int:
     state = directory.read_state()
     assert state is not None
     return state.supervisor_pid
@@ -116,63 +116,63 @@ def assert_nothing_is_left(directory: RunDirectory, marker: str) -> None:
 
 
 def kill_fork_server(directory: RunDirectory) -> None:
-    for pid in reaper.descendants(supervisor_of(directory)):
+    for pid in reaper.descendants(supervisor_pid(directory)):
         if b"flashblocks.actors.cluster.fork_server" in Path(f"/proc/{pid}/cmdline").read_bytes():
             os.kill(pid, signal.SIGKILL)
             return
     raise AssertionError("no fork server")
 
 
-def test_a_cluster_starts_heals_and_ends() -> None:
-    started = start_tiny("heals")
+def test_cluster_starts_restarts_actors_and_stops() -> None:
+    started = start_tiny_cluster("heals")
     directory = started.directory
     wait_ready(started)
     marker = marker_of(directory)
     first, second = entries(directory)
-    assert ask(first) == first["pid"]
+    assert query_pid(first) == first["pid"]
     assert first["pid"] != second["pid"]
 
     with pytest.raises(AlreadyRunning, match="flashblocks down --name heals"):
-        claim("heals")
+        claim_name("heals")
 
     os.kill(first["pid"], signal.SIGKILL)  # a killed actor comes back on its port, and endpoints.json follows
     wait_until(lambda: entries(directory)[0]["restarts"] == 1)
-    wait_until(lambda: ask(first) == entries(directory)[0]["pid"])
+    wait_until(lambda: query_pid(first) == entries(directory)[0]["pid"])
 
-    ask(second, b"BUG")  # a bug ends the process loudly, and it comes back as well
+    query_pid(second, b"BUG")  # a bug ends the process loudly, and it comes back as well
     wait_until(lambda: entries(directory)[1]["restarts"] == 1)
-    wait_until(lambda: ask(second) == entries(directory)[1]["pid"])
+    wait_until(lambda: query_pid(second) == entries(directory)[1]["pid"])
     kill_fork_server(directory)  # then workers start the ordinary way, if more slowly
     third = entries(directory)[0]
     os.kill(third["pid"], signal.SIGKILL)
     wait_until(lambda: entries(directory)[0]["restarts"] == 2)
-    wait_until(lambda: ask(third) == entries(directory)[0]["pid"])
+    wait_until(lambda: query_pid(third) == entries(directory)[0]["pid"])
     assert "this is our own bug" in (directory.temporary_data / "logs" / "Tiny-1.jsonl").read_text()
 
     assert stop(directory)
-    assert started.has_ended() or started.wait(WAIT_S_MAX) == 0
+    assert started.has_exited() or started.wait(WAIT_S_MAX) == 0
     assert_nothing_is_left(directory, marker)
 
 
 @pytest.mark.long
 def test_two_clusters_coexist_and_a_name_can_be_used_again() -> None:
-    one, two = start_tiny("one", 1), start_tiny("two", 1)
+    one, two = start_tiny_cluster("one", 1), start_tiny_cluster("two", 1)
     wait_ready(one)
     wait_ready(two)
     assert len(ports_of_running_clusters()) == 2
     one.stop()
     assert not one.directory.path.exists()
     (entry,) = entries(two.directory)
-    assert ask(entry) == entry["pid"]
-    again = start_tiny("one", 1)
+    assert query_pid(entry) == entry["pid"]
+    again = start_tiny_cluster("one", 1)
     wait_ready(again)
     again.stop()
     two.stop()
 
 
 @pytest.mark.long
-def test_components_are_closed_before_the_end(tmp_path: Path) -> None:
-    started = start_tiny("closes", 1)
+def test_components_close_cleanly_on_stop(tmp_path: Path) -> None:
+    started = start_tiny_cluster("closes", 1)
     wait_ready(started)
     data = started.directory.temporary_data
     kept = tmp_path / "kept"
@@ -187,15 +187,15 @@ def kill_ray(supervisor: int, process: str) -> None:
 
 
 @pytest.mark.long
-def test_without_its_gcs_a_cluster_goes_on_and_ends_as_any() -> None:
-    started = start_tiny("headless", 1)
+def test_cluster_survives_gcs_loss_and_stops_cleanly() -> None:
+    started = start_tiny_cluster("headless", 1)
     directory = started.directory
     wait_ready(started)
     marker = marker_of(directory)
     (entry,) = entries(directory)
-    kill_ray(supervisor_of(directory), "gcs_server")
+    kill_ray(supervisor_pid(directory), "gcs_server")
     wait_until(lambda: any(event["event"] == "ray-lost" for event in events(directory)))
-    assert ask(entry) == entry["pid"]
+    assert query_pid(entry) == entry["pid"]
     assert directory.is_running()
     started.stop()
     assert_nothing_is_left(directory, marker)
@@ -203,12 +203,12 @@ def test_without_its_gcs_a_cluster_goes_on_and_ends_as_any() -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("victim", ["supervisor", "reaper", "raylet"])
-def test_whoever_is_killed_nothing_is_left(victim: str) -> None:
-    started = start_tiny("killed", 1)
+def test_nothing_is_left_after_infrastructure_process_is_killed(victim: str) -> None:
+    started = start_tiny_cluster("killed", 1)
     directory = started.directory
     wait_ready(started)
     marker = marker_of(directory)
-    supervisor = supervisor_of(directory)
+    supervisor = supervisor_pid(directory)
     if victim == "supervisor":
         os.kill(supervisor, signal.SIGKILL)
     elif victim == "reaper":
@@ -222,8 +222,8 @@ def test_whoever_is_killed_nothing_is_left(victim: str) -> None:
 
 STARTER = """
 import sys, time
-from tests.actors.cluster.test_ray_cluster import start_tiny
-started = start_tiny("orphan", 1)
+from tests.actors.cluster.test_ray_cluster import start_tiny_cluster
+started = start_tiny_cluster("orphan", 1)
 print("launched", flush=True)
 time.sleep(600)
 """
@@ -231,7 +231,7 @@ time.sleep(600)
 
 @pytest.mark.long
 @pytest.mark.parametrize("moment", ["while starting", "when ready"])
-def test_a_starter_that_dies_takes_its_cluster_with_it(moment: str) -> None:
+def test_cluster_stops_when_launching_process_dies(moment: str) -> None:
     with subprocess.Popen([sys.executable, "-c", STARTER], stdout=subprocess.PIPE) as starter:
         assert starter.stdout is not None
         starter.stdout.readline()
@@ -244,7 +244,7 @@ def test_a_starter_that_dies_takes_its_cluster_with_it(moment: str) -> None:
 
 
 @pytest.mark.long
-def test_a_detached_cluster_outlives_its_starter_and_a_crash_of_everything_is_cleaned_up() -> None:
+def test_detached_cluster_outlives_launcher_and_crash_is_cleaned_up() -> None:
     script = STARTER.replace("time.sleep(600)", "started.detach()")
     subprocess.run([sys.executable, "-c", script], check=True, stdout=subprocess.DEVNULL)
     directory = RunDirectory("orphan")
@@ -252,7 +252,7 @@ def test_a_detached_cluster_outlives_its_starter_and_a_crash_of_everything_is_cl
     wait_until(lambda: any(event["event"] == "ready" for event in events(directory)))
 
     # Kill reaper and supervisor in one breath: nobody is left to clean up, so the next claim of the name does.
-    supervisor = supervisor_of(directory)
+    supervisor = supervisor_pid(directory)
     with open(f"/proc/{supervisor}/stat", "rb") as file:
         parent = int(file.read().rpartition(b")")[2].split()[1])
     os.kill(parent, signal.SIGSTOP)
@@ -260,8 +260,8 @@ def test_a_detached_cluster_outlives_its_starter_and_a_crash_of_everything_is_cl
     os.kill(parent, signal.SIGKILL)
     wait_until(lambda: not directory.is_running())
     assert directory.path.exists()
-    taken = claim("orphan")
+    claim = claim_name("orphan")
     assert not reaper.marked_processes(marker)
     assert not directory.state.exists()
     directory.remove()
-    taken.release()
+    claim.release()

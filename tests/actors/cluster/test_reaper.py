@@ -13,7 +13,7 @@ from flashblocks.actors.cluster import reaper
 MARKER = "FLASHBLOCKS_RUN=reaper-test"
 
 # Leaves a process in a session of its own whose parent is gone, and says its pid.
-ESCAPES = """
+ORPHAN_SCRIPT = """
 import os, subprocess, sys
 middle = "import subprocess, sys; print(subprocess.Popen(['sleep', '600'], start_new_session=True).pid, flush=True)"
 subprocess.run([sys.executable, "-c", middle], check=True)
@@ -26,7 +26,7 @@ def start_reaper(tmp_path: Path, last: str, removed: list[Path]) -> "subprocess.
     command = [sys.executable, "-I", "-S", reaper.__file__, "--lock", str(lock), "--alive", str(alive)]
     for path in removed:
         command += ["--remove", str(path)]
-    command += ["--", sys.executable, "-c", ESCAPES.format(last=last)]
+    command += ["--", sys.executable, "-c", ORPHAN_SCRIPT.format(last=last)]
     name, _, value = MARKER.partition("=")
     process = subprocess.Popen(command, pass_fds=(lock, alive), stdout=subprocess.PIPE, env={**os.environ, name: value})
     os.close(lock)
@@ -37,7 +37,7 @@ def start_reaper(tmp_path: Path, last: str, removed: list[Path]) -> "subprocess.
 @pytest.mark.parametrize(
     ("last", "status"), [("sys.exit(7)", 7), ("os.kill(os.getpid(), 9)", 128 + 9)], ids=["exits", "is killed"]
 )
-def test_whatever_the_command_leaves_is_ended_and_removed(tmp_path: Path, last: str, status: int) -> None:
+def test_kills_orphans_and_removes_paths_after_command_exits(tmp_path: Path, last: str, status: int) -> None:
     root = tmp_path / "root"
     run = root / "run"
     run.mkdir(parents=True)
@@ -53,18 +53,18 @@ def test_whatever_the_command_leaves_is_ended_and_removed(tmp_path: Path, last: 
     assert not extra.exists()
 
 
-def test_marked_processes_are_found_and_ended() -> None:
+def test_finds_and_kills_marked_processes() -> None:
     name, _, value = MARKER.partition("=")
     with subprocess.Popen(["sleep", "600"], env={**os.environ, name: value}) as process:
         deadline = time.monotonic() + 5
         while process.pid not in reaper.marked_processes(MARKER):  # between fork and exec it has our environment
             assert time.monotonic() < deadline
-        assert reaper.end_marked_processes(MARKER) == 1
+        assert reaper.kill_marked_processes(MARKER) == 1
         assert process.wait() == -9
     assert reaper.marked_processes(MARKER) == []
 
 
-def test_a_root_with_another_run_in_it_stays(tmp_path: Path) -> None:
+def test_keeps_root_that_contains_another_run(tmp_path: Path) -> None:
     root = tmp_path / "root"
     (root / "one").mkdir(parents=True)
     (root / "two").mkdir()
@@ -74,5 +74,5 @@ def test_a_root_with_another_run_in_it_stays(tmp_path: Path) -> None:
     assert not root.exists()
 
 
-def test_removing_what_is_not_there_is_fine(tmp_path: Path) -> None:
+def test_removing_missing_path_succeeds(tmp_path: Path) -> None:
     reaper.remove_path(str(tmp_path / "nothing"))

@@ -16,7 +16,7 @@ from flashblocks.actors.cluster.run_directory import (
     RunDirectory,
     RunState,
     all_runs,
-    claim,
+    claim_name,
     clean_after_crash,
     ports_of_running_clusters,
 )
@@ -46,71 +46,71 @@ def write_state(directory: RunDirectory, marker: str = "m", ports: tuple[int, ..
 
 
 def test_a_claim_is_held_until_it_is_released() -> None:
-    first = claim("one")
+    first = claim_name("one")
     assert first.directory.is_running()
     with pytest.raises(AlreadyRunning, match="flashblocks down --name one"):
-        claim("one")
+        claim_name("one")
     first.release()
     assert not first.directory.is_running()
-    claim("one").release()
+    claim_name("one").release()
 
 
-def test_the_directory_is_private_and_goes_with_its_root(root: Path) -> None:
-    taken = claim("one")
+def test_directory_is_private_and_removed_with_its_root(root: Path) -> None:
+    claim = claim_name("one")
     assert root.stat().st_mode & 0o777 == 0o700
-    assert taken.directory.path.stat().st_mode & 0o777 == 0o700
-    taken.directory.remove()
-    taken.release()
+    assert claim.directory.path.stat().st_mode & 0o777 == 0o700
+    claim.directory.remove()
+    claim.release()
     assert not root.exists()
 
 
-def test_a_root_others_can_write_to_is_refused(root: Path) -> None:
+def test_rejects_world_writable_root(root: Path) -> None:
     root.mkdir(mode=0o700)
     root.chmod(0o777)
     with pytest.raises(PermissionError, match="mode 0700"):
-        claim("one")
+        claim_name("one")
     root.chmod(0o700)
     root.rmdir()
 
 
-def test_a_name_whose_sockets_would_be_too_long_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rejects_path_too_long_for_sockets(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(ROOT_VARIABLE, "/tmp/" + "x" * 60)
     with pytest.raises(PermissionError, match=f"set {ROOT_VARIABLE} to a shorter directory"):
-        claim("one")
+        claim_name("one")
 
 
-def test_what_a_crash_left_is_ended_and_removed_by_the_next_claim() -> None:
-    first = claim("one")
+def test_next_claim_cleans_up_after_crash() -> None:
+    first = claim_name("one")
     write_state(first.directory, marker="left-behind")
     (first.directory.path / "r").mkdir()
     (first.directory.path / "r" / "file").write_text("x")
     environment = {**os.environ, MARKER_VARIABLE: "left-behind"}
     with subprocess.Popen([sys.executable, "-c", "input()"], env=environment, stdin=subprocess.PIPE) as orphan:
         first.release()  # as the kernel does for a dead supervisor
-        second = claim("one")
+        second = claim_name("one")
         assert orphan.wait() == -9
     assert sorted(path.name for path in second.directory.path.iterdir()) == ["lock"]
     second.release()
 
 
-def test_cleaning_up_leaves_a_living_cluster_alone() -> None:
-    taken = claim("one")
-    write_state(taken.directory)
-    assert clean_after_crash(taken.directory) == 0
-    assert taken.directory.state.exists()
-    taken.release()
+def test_cleanup_ignores_running_cluster() -> None:
+    claim = claim_name("one")
+    write_state(claim.directory)
+    assert clean_after_crash(claim.directory) == 0
+    assert claim.directory.state.exists()
+    claim.release()
 
 
-def test_cleaning_up_removes_a_dead_one_and_knows_nothing_of_one_that_never_was() -> None:
-    taken = claim("one")
-    taken.release()
-    clean_after_crash(taken.directory)
-    assert not taken.directory.path.exists()
+def test_cleanup_removes_dead_cluster_and_ignores_unknown_one() -> None:
+    claim = claim_name("one")
+    claim.release()
+    clean_after_crash(claim.directory)
+    assert not claim.directory.path.exists()
     assert clean_after_crash(RunDirectory("never")) == 0
 
 
-def test_ports_are_those_of_the_living() -> None:
-    one, two = claim("one"), claim("two")
+def test_only_running_clusters_reserve_ports() -> None:
+    one, two = claim_name("one"), claim_name("two")
     write_state(one.directory, ports=(1, 2))
     write_state(two.directory, ports=(3,))
     assert ports_of_running_clusters() == {1, 2, 3}
@@ -119,8 +119,8 @@ def test_ports_are_those_of_the_living() -> None:
     one.release()
 
 
-def test_half_a_state_file_is_no_state() -> None:
-    taken = claim("one")
-    taken.directory.state.write_bytes(b'{"name":')
-    assert taken.directory.read_state() is None
-    taken.release()
+def test_truncated_state_file_reads_as_none() -> None:
+    claim = claim_name("one")
+    claim.directory.state.write_bytes(b'{"name":')
+    assert claim.directory.read_state() is None
+    claim.release()

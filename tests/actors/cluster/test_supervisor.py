@@ -6,22 +6,22 @@ import subprocess
 
 import pytest
 
-from flashblocks.actors.cluster.supervisor import process_end
+from flashblocks.actors.cluster.supervisor import wait_for_exit
 
 
-def no_system_call(_: int) -> int:
+def raise_enosys(_: int) -> int:
     raise OSError(38, "Function not implemented")
 
 
 @pytest.mark.parametrize("has", ["pidfd", "no function", "no system call"])
-async def test_the_end_of_a_process_is_noticed(has: str, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_detects_process_exit_with_and_without_pidfd(has: str, monkeypatch: pytest.MonkeyPatch) -> None:
     if has == "no function":
         monkeypatch.delattr(os, "pidfd_open", raising=False)
     elif has == "no system call":
-        monkeypatch.setattr(os, "pidfd_open", no_system_call, raising=False)
+        monkeypatch.setattr(os, "pidfd_open", raise_enosys, raising=False)
     with subprocess.Popen(["sleep", "600"]) as process:  # noqa: ASYNC220
-        waiting = asyncio.create_task(process_end(process.pid))
+        waiting = asyncio.create_task(wait_for_exit(process.pid))
         assert not (await asyncio.wait([waiting], timeout=0.3))[0]
         process.kill()  # and nobody has asked for its exit status yet
         await asyncio.wait_for(waiting, 10)
-    await asyncio.wait_for(process_end(process.pid), 10)
+    await asyncio.wait_for(wait_for_exit(process.pid), 10)

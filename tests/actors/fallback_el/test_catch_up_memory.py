@@ -10,7 +10,7 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from flashblocks.actors.cluster.data_directory import prepare
+from flashblocks.actors.cluster.data_directory import prepare_data_directory
 from flashblocks.actors.cluster.plan import ClusterOptions
 from flashblocks.actors.execution.opening import open_chain
 from flashblocks.actors.op_node.actor import chain_of
@@ -32,7 +32,7 @@ ZERO_HASH = "0x" + "00" * 32
 
 def write_empty_blocks(directory):
     """Write a chain to `directory/full`, and return the hash of its head."""
-    prepare(directory, ClusterOptions(), int(time.time()) - 2 * BLOCKS)
+    prepare_data_directory(directory, ClusterOptions(), int(time.time()) - 2 * BLOCKS)
     genesis = str(directory / "genesis.json")
     config, l1 = chain_of(Settings(name="writer", genesis_path=genesis, engine_url=""))
     persistence, chain = open_chain(load_genesis(read_genesis(genesis)), directory / "full", None)

@@ -11,7 +11,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from flashblocks.actors.cluster.ray_actor import note_text
+from flashblocks.actors.cluster.ray_actor import format_pid_file
 from flashblocks.actors.cluster.run_directory import RunState
 from flashblocks.actors.hosts.agent import HostAgent, delivered_name
 from flashblocks.actors.hosts.book import HostReport
@@ -91,7 +91,7 @@ async def test_the_report_follows_the_processes(agent: HostAgent, tmp_path: Path
     process = subprocess.Popen(["/bin/sleep", "1000"])  # noqa: ASYNC220
     try:
         note = tmp_path / "run" / "notes" / "sequencer-0.conductor"
-        note.write_text(note_text(process.pid, True))
+        note.write_text(format_pid_file(process.pid, True))
         digest, content = await agent.look("", 10.0)
         report = msgspec.json.decode(content, type=HostReport)
         assert report == HostReport(

@@ -5,7 +5,7 @@ import math
 import msgspec
 import pytest
 
-from flashblocks.actors.cluster.placement import Host, place
+from flashblocks.actors.cluster.placement import Host, place_components
 from flashblocks.actors.cluster.plan import ClusterOptions
 from flashblocks.actors.hosts.order import (
     DATA_FILES,
@@ -25,7 +25,7 @@ HOSTS = [
 
 
 def order(**changes: object) -> JoinOrder:
-    placement = place(HOSTS, groups=5, proxies=2, rpc_nodes=1, ingresses=1)
+    placement = place_components(HOSTS, groups=5, proxies=2, rpc_nodes=1, ingresses=1)
     values = {
         "marker": "00ff",
         "options": ClusterOptions(name="x"),

@@ -2,7 +2,7 @@
 
 import pytest
 
-from flashblocks.actors.cluster.ray_environment import joining_environment
+from flashblocks.actors.cluster.ray_environment import driver_environment
 from flashblocks.actors.hosts.ray_options import (
     RayOptions,
     RayOptionsError,
@@ -63,7 +63,7 @@ def test_hosts_may_differ_in_the_last_number_of_their_python(monkeypatch: pytest
     there = {"ray_version": ray_version, "python_version": python.rpartition(".")[0] + ".99"}
     with pytest.raises(RuntimeError, match="Version mismatch"):
         check_version_info(there, "here", raise_on_mismatch=True)
-    for found in (environment(options()), joining_environment({})):
+    for found in (environment(options()), driver_environment({})):
         with monkeypatch.context() as patch:
             patch.setenv("RAY_DEFAULT_PYTHON_VERSION_MATCH_LEVEL", found["RAY_DEFAULT_PYTHON_VERSION_MATCH_LEVEL"])
             check_version_info(there, "here", raise_on_mismatch=True)

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 import structlog
 
-from flashblocks.actors.cluster.data_directory import prepare
+from flashblocks.actors.cluster.data_directory import prepare_data_directory
 from flashblocks.actors.cluster.placement import LOOPBACK
 from flashblocks.actors.cluster.plan import ClusterOptions, build_plan
 from flashblocks.actors.cluster.ports import can_listen, choose_ports
@@ -55,14 +55,14 @@ async def test_an_execution_client_in_a_seat_is_reached_from_this_machine_alone(
     if path is None:
         pytest.skip("no op-geth on the PATH")
     options = ClusterOptions(groups=1, proxies=1, seats={"fallback-el": [path]})
-    prepare(tmp_path, options, int(time.time()))
+    prepare_data_directory(tmp_path, options, int(time.time()))
     ports = choose_ports(
         groups=1,
         proxies=1,
         rpc_nodes=1,
         ingresses=1,
-        usual_first=False,
-        taken=frozenset(),
+        standard_first=False,
+        reserved=frozenset(),
         is_free=lambda port: can_listen(LOOPBACK, port),
     )
     plan = next(each for each in build_plan(options, ports, tmp_path) if each.component == "fallback-el")

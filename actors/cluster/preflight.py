@@ -20,7 +20,7 @@ class DirectoryInUse(Exception):
     """Another cluster keeps its chain in the data directory."""
 
 
-def hold_directory(data_dir: Path) -> int | None:
+def lock_data_directory(data_dir: Path) -> int | None:
     """A descriptor that makes the directory its holder's until it is closed; None where there is no directory yet.
 
     The lock is on the directory itself: no file is written, and no crash outlives it. Raises `DirectoryInUse`,
@@ -36,7 +36,7 @@ def hold_directory(data_dir: Path) -> int | None:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
         os.close(descriptor)
-        raise DirectoryInUse(f"{data_dir} is in use by {_user_of(data_dir)}") from None
+        raise DirectoryInUse(f"{data_dir} is in use by {_describe_lock_holder(data_dir)}") from None
     except OSError:  # a file system without locks
         pass
     if not os.access(data_dir, os.W_OK | os.X_OK):
@@ -45,7 +45,7 @@ def hold_directory(data_dir: Path) -> int | None:
     return descriptor
 
 
-def _user_of(data_dir: Path) -> str:
+def _describe_lock_holder(data_dir: Path) -> str:
     for name, run in running_clusters().items():
         state = run.read_state()
         if state is not None and os.path.realpath(state.data_dir) == os.path.realpath(data_dir):
@@ -53,22 +53,22 @@ def _user_of(data_dir: Path) -> str:
     return "a cluster of somebody else's"
 
 
-def check_space(*directories: Path) -> None:
+def check_disk_space(*directories: Path) -> None:
     """Raise `OptionsError` where a disk that the cluster writes to is all but full."""
     for directory in directories:
-        there = next(path for path in (directory, *directory.absolute().parents) if path.exists())
-        free = shutil.disk_usage(there).free
+        existing = next(path for path in (directory, *directory.absolute().parents) if path.exists())
+        free = shutil.disk_usage(existing).free
         if free < FREE_BYTES_MIN:
             megabytes = f"{free / 1e6:.0f} MB are free, {FREE_BYTES_MIN / 1e6:.0f} MB are needed"
             raise OptionsError(f"no room on the disk of {directory}: {megabytes}")
 
 
-def check_programs(options: ClusterOptions) -> None:
+def check_external_binaries(options: ClusterOptions) -> None:
     """Raise `OptionsError` for a program that is to sit here and is not there, or may not be run."""
-    for seat, wishes in options.seats.items():
-        for program in map(executable_of, wishes):
+    for component, choices in options.seats.items():
+        for program in map(executable_of, choices):
             if program and shutil.which(program) is None:
-                raise OptionsError(f"--{seat} {program}: there is no such program here, or it may not be run")
+                raise OptionsError(f"--{component} {program}: there is no such program here, or it may not be run")
 
 
 def check_host(host: str) -> None:

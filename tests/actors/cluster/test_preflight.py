@@ -7,10 +7,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from flashblocks.actors.cluster.before_start import DirectoryInUse, check_host, check_space, hold_directory
-from flashblocks.actors.cluster.data_directory import ChainMismatch, prepare, read_own
+from flashblocks.actors.cluster.data_directory import ChainMismatch, prepare_data_directory, read_custom_genesis
 from flashblocks.actors.cluster.plan import ClusterOptions, OptionsError
-from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE, claim
+from flashblocks.actors.cluster.preflight import DirectoryInUse, check_disk_space, check_host, lock_data_directory
+from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE, claim_name
 from flashblocks.actors.cluster.start import start, write_state
 from flashblocks.execution.block.genesis import default_genesis
 from tests.wire.test_files import to_plain_json
@@ -25,31 +25,31 @@ def run_root(monkeypatch: pytest.MonkeyPatch) -> Path:
     return root
 
 
-def begin(data_dir: Path, **options: object) -> None:
+def start_second_cluster(data_dir: Path, **options: object) -> None:
     start(ClusterOptions(name="second", groups=1, **options), data_dir, 1_800_000_000)  # type: ignore[arg-type]
 
 
-def test_a_data_directory_in_use_is_refused_by_the_name_of_who_uses_it(tmp_path: Path) -> None:
+def test_rejects_locked_data_directory_and_names_its_cluster(tmp_path: Path) -> None:
     (tmp_path / "link").symlink_to(tmp_path / "data")
     (tmp_path / "data").mkdir()
-    taken = claim("first")
-    held = hold_directory(tmp_path / "data")
-    assert held is not None
+    claim = claim_name("first")
+    data_lock = lock_data_directory(tmp_path / "data")
+    assert data_lock is not None
     try:
-        write_state(taken, tmp_path / "data", False, [])
+        write_state(claim, tmp_path / "data", False, [])
         for path in (tmp_path / "data", tmp_path / "link"):
             with pytest.raises(DirectoryInUse, match="is in use by the cluster first: flashblocks down --name first"):
-                begin(path)
-        taken.directory.remove()  # its files are gone, it lives: somebody with another run root
+                start_second_cluster(path)
+        claim.directory.remove()  # its files are gone, it lives: somebody with another run root
         with pytest.raises(DirectoryInUse, match="is in use by a cluster of somebody else's"):
-            begin(tmp_path / "data")
+            start_second_cluster(tmp_path / "data")
     finally:
-        taken.release()
-        os.close(held)
+        claim.release()
+        os.close(data_lock)
     assert list((tmp_path / "data").iterdir()) == []
-    held = hold_directory(tmp_path / "data")
-    assert held is not None
-    os.close(held)
+    data_lock = lock_data_directory(tmp_path / "data")
+    assert data_lock is not None
+    os.close(data_lock)
 
 
 @pytest.mark.parametrize(
@@ -61,11 +61,9 @@ def test_a_data_directory_in_use_is_refused_by_the_name_of_who_uses_it(tmp_path:
         ({"upgrades": {"lagoon": 5, "karst": 9}}, "Lagoon cannot begin before Karst"),
     ],
 )
-def test_a_start_that_cannot_work_leaves_nothing(
-    options: dict[str, object], text: str, tmp_path: Path, run_root: Path
-) -> None:
+def test_invalid_options_leave_no_files(options: dict[str, object], text: str, tmp_path: Path, run_root: Path) -> None:
     with pytest.raises((OptionsError, ChainMismatch), match=text):
-        begin(tmp_path / "data", **options)
+        start_second_cluster(tmp_path / "data", **options)
     assert not (tmp_path / "data").exists() and not run_root.exists()
 
 
@@ -78,21 +76,21 @@ def test_a_start_that_cannot_work_leaves_nothing(
         ("extraData", "0xno", "extraData: hexadecimal digits are needed"),
     ],
 )
-def test_a_refused_genesis_leaves_nothing(name: str, value: object, text: str, tmp_path: Path) -> None:
+def test_rejected_genesis_leaves_no_files(name: str, value: object, text: str, tmp_path: Path) -> None:
     file = tmp_path / "own.json"
     file.write_text(to_plain_json({**GENESIS, name: value}))
     with pytest.raises((OptionsError, ChainMismatch), match=text):
-        prepare(tmp_path / "data", ClusterOptions(), 1_800_000_000, read_own(file, None))
+        prepare_data_directory(tmp_path / "data", ClusterOptions(), 1_800_000_000, read_custom_genesis(file, None))
     assert not (tmp_path / "data").exists()
 
 
-def test_a_full_disk_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    check_space(tmp_path / "not" / "there")
+def test_rejects_full_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    check_disk_space(tmp_path / "not" / "there")
     monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=12_000_000))
     with pytest.raises(OptionsError, match="12 MB are free, 500 MB are needed"):
-        check_space(tmp_path / "not" / "there")
+        check_disk_space(tmp_path / "not" / "there")
 
 
-def test_every_address_of_this_machine_will_do() -> None:
+def test_accepts_every_local_address() -> None:
     for host in ("127.0.0.1", "0.0.0.0", "localhost"):
         check_host(host)
