@@ -19,7 +19,7 @@ from flashblock_path import free_ports
 from proxy_fanout import Audience, make_frames
 from websockets.asyncio.server import broadcast, serve
 
-from flashblocks.actors.component.open_files import raise_limit
+from flashblocks.actors.component.open_files import raise_open_files_limit
 from flashblocks.wire.flashblock import decode_body
 from flashblocks.wire.flashblock_json import encode_json
 
@@ -89,5 +89,5 @@ if __name__ == "__main__":
     parser.add_argument("--cases", default="100x19,1000x19,5000x19,1000x189", help="subscribers x kilobytes")
     parser.add_argument("--rounds", type=int, default=33, help="flashblocks in a turn")
     parser.add_argument("--turns", type=int, default=3, help="of each proxy")
-    raise_limit()
+    raise_open_files_limit()
     asyncio.run(main(parser.parse_args()))

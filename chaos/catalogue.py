@@ -280,11 +280,11 @@ def _stages() -> list[Drill]:
     return moments + [
         Drill(
             name=f"dies-{place}",
-            title=f"the leader's {fault_points.PLACES[place]} dies {text}",
+            title=f"the leader's {fault_points.FAULT_POINTS[place]} dies {text}",
             row="kill at every stage of a commit",
             fault=fault(place),
             bound=BOUND_MEMBER,
-            needs=(partial(commit_stages.missing, actor=fault_points.PLACES[place]),),
+            needs=(partial(commit_stages.missing, actor=fault_points.FAULT_POINTS[place]),),
         )
         for place, text in when.items()
     ]

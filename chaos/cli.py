@@ -17,8 +17,8 @@ import msgspec
 from flashblocks.actors.cluster.plan import ClusterOptions, OptionsError, parse_block_time
 from flashblocks.actors.cluster.ports import NoFreePorts
 from flashblocks.actors.cluster.run_directory import AlreadyRunning, RunDirectory, running_clusters
-from flashblocks.actors.component.help import Help
-from flashblocks.actors.component.machine import with_troubles
+from flashblocks.actors.component.help import HelpFormatter
+from flashblocks.actors.component.host_health import with_host_problems
 from flashblocks.chaos import history as histories
 from flashblocks.chaos import soak
 from flashblocks.chaos.bad_days import upgrade_day
@@ -72,24 +72,24 @@ def parser() -> argparse.ArgumentParser:
     listing.add_argument("--json", action="store_true", help="print them as JSON")
     listing.set_defaults(run=_list)
     text = "run drills, one after the other on one cluster, and judge each"
-    running = words.add_parser("run", help=text, description=text, formatter_class=Help)
+    running = words.add_parser("run", help=text, description=text, formatter_class=HelpFormatter)
     running.add_argument("drills", nargs="+", metavar="NAME", help=f"see `list`; patterns, or {ALL}: all but the slow")
     running.add_argument("--fork", choices=UPGRADES, default="", help="upgrade-day: the rules that begin (the next)")
     _add_run_options(running, count=1)
     _add_block_time(running, _read_block_times, str(ClusterOptions().block_time_s), "; 2,0.2 for one after the other")
     running.set_defaults(run=_run)
     text = "judge kept histories again, without any cluster, and write the report"
-    report = words.add_parser("report", help=text, description=text, formatter_class=Help)
+    report = words.add_parser("report", help=text, description=text, formatter_class=HelpFormatter)
     report.add_argument("path", type=Path, metavar="DIR|HISTORY", help="what --report or a failed drill has kept")
     report.add_argument("--output", type=Path, default=None, help="the page to write; default: report.html beside it")
     report.add_argument("--json", action="store_true", help="print the results as JSON")
     report.set_defaults(run=_report)
     for word, part in (("simulate", simulation), ("soak", soak)):
-        whole = words.add_parser(word, help=part.TITLE, description=part.TITLE, formatter_class=Help)
+        whole = words.add_parser(word, help=part.TITLE, description=part.TITLE, formatter_class=HelpFormatter)
         part.configure(whole)
         whole.set_defaults(run=part.run)
     for kind, text in LEADER_DRILLS.items():
-        drill = words.add_parser(f"{kind}-leader", help=text, description=text, formatter_class=Help)
+        drill = words.add_parser(f"{kind}-leader", help=text, description=text, formatter_class=HelpFormatter)
         drill.set_defaults(run=_run_on_leader, kind=kind, actor="conductor")
         if kind != TRANSFER:
             actors = (*ACTORS, WHOLE_GROUP)
@@ -237,7 +237,7 @@ def _one(
         asyncio.run(_drill(runner, target, wanted))
         finished = True
     except DrillError as error:
-        say(with_troubles(f"given up: {error}"))
+        say(with_host_problems(f"given up: {error}"))
     finally:
         result = judge(runner.history)
         if history_path is not None:

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from flashblocks.actors.cluster.supervisor import wait_for_exit
-from flashblocks.actors.component.fault_points import DIVERGES, PLACES, VARIABLE, arm
+from flashblocks.actors.component.fault_points import DIVERGES, FAULT_POINTS, FAULT_POINTS_VARIABLE, arm
 from flashblocks.chaos.faults import HANG_S, Fault, Victim, all_back, victims
 from flashblocks.chaos.history import Event
 from flashblocks.chaos.target import DrillError, Target
@@ -76,7 +76,7 @@ class Diverges(Fault):
 
 def dies_at(target: Target, group: dict[str, Any], place: str) -> DiesAt:
     """The death of the actor that passes this place, in a group of endpoints.json."""
-    (victim,) = victims([group], [PLACES[place]])
+    (victim,) = victims([group], [FAULT_POINTS[place]])
     return DiesAt(target, victim, place)
 
 
@@ -86,7 +86,7 @@ def fault_point_directory(pid: int) -> Path | None:
         environment = Path(f"/proc/{pid}/environ").read_bytes().split(b"\0")
     except OSError:
         return None
-    prefix = f"{VARIABLE}=".encode()
+    prefix = f"{FAULT_POINTS_VARIABLE}=".encode()
     return next((Path(os.fsdecode(one.removeprefix(prefix))) for one in environment if one.startswith(prefix)), None)
 
 
@@ -95,9 +95,7 @@ def missing(target: Target, actor: str = "conductor") -> str | None:
     if somebody_elses(target, actor):
         return f"a program of somebody else is the {actor} of a group: it has no fault points"
     if fault_point_directory(int(target.groups()[0]["actors"][actor]["pid"] or 0)) is None:
-        return (
-            f"its processes have no fault points; the drill's own cluster has, or start one with {VARIABLE}=DIRECTORY"
-        )
+        return f"its processes have no fault points; the drill's own cluster has, or start one with {FAULT_POINTS_VARIABLE}=DIRECTORY"
     return None
 
 

@@ -12,8 +12,8 @@ from pathlib import Path
 from flashblocks.actors.cluster.plan import ClusterOptions
 from flashblocks.actors.cluster.run_directory import RunDirectory, running_clusters
 from flashblocks.actors.cluster.start import start
-from flashblocks.actors.component.fault_points import VARIABLE
-from flashblocks.actors.component.machine import with_troubles
+from flashblocks.actors.component.fault_points import FAULT_POINTS_VARIABLE
+from flashblocks.actors.component.host_health import with_host_problems
 from flashblocks.chaos.disk import disks_of_their_own
 from flashblocks.chaos.signalling import reaching
 from flashblocks.chaos.target import DrillError
@@ -54,14 +54,16 @@ def _own(say: Callable[[str], None], block_time_s: float, fork: str) -> Iterator
         points, data = place / "points", place / "data"
         points.mkdir()
         stack.enter_context(disks_of_their_own(data, options.groups))
-        stack.enter_context(_environment(VARIABLE, str(points)))
+        stack.enter_context(_environment(FAULT_POINTS_VARIABLE, str(points)))
         started = start(options, data, time.time())
         try:
             deadline = time.monotonic() + START_S_MAX
             while not started.directory.endpoints.exists():
                 why = [event["error"] for event in started.progress.read_new() if event["event"] == "failed"]
                 if why or started.has_exited() or time.monotonic() > deadline:
-                    raise DrillError(f"the cluster did not start: {' '.join(why) or with_troubles('no answer', data)}")
+                    raise DrillError(
+                        f"the cluster did not start: {' '.join(why) or with_host_problems('no answer', data)}"
+                    )
                 time.sleep(0.1)
             yield started.directory
         finally:

@@ -13,7 +13,7 @@ import shlex
 import sys
 from collections.abc import Sequence
 
-from flashblocks.actors.component.help import Help
+from flashblocks.actors.component.help import HelpFormatter
 from flashblocks.cli.output import CommandError, leave_reader
 
 INTERRUPTED_STATUS = 130
@@ -114,7 +114,7 @@ def _run(command: str, arguments: list[str]) -> int:
     module = importlib.import_module(module_name)
     if hasattr(module, "app"):  # a room with sub-commands of its own
         return int(module.app(arguments) or 0)
-    parser = argparse.ArgumentParser(prog=f"flashblocks {command}", description=summary, formatter_class=Help)
+    parser = argparse.ArgumentParser(prog=f"flashblocks {command}", description=summary, formatter_class=HelpFormatter)
     module.configure(parser, arguments)
     return int(module.run(parser.parse_args(arguments)))
 

@@ -12,8 +12,8 @@ from collections.abc import Mapping
 from itertools import pairwise
 from typing import Any
 
-from flashblocks.actors.component.aliases import aliases_of, without_effect
-from flashblocks.actors.component.components import COMPONENTS
+from flashblocks.actors.component.aliases import flag_aliases, ignored_flags
+from flashblocks.actors.component.registry import COMPONENTS
 from flashblocks.cli.output import CommandError, note
 
 NO_SETTINGS = ("component", "command")
@@ -36,21 +36,21 @@ def _add_flags(parser: argparse.ArgumentParser, component: str) -> None:
     import msgspec
 
     from flashblocks.actors.component.process import settings_type
-    from flashblocks.actors.component.settings import flag_of
+    from flashblocks.actors.component.settings import flag_name
 
     upstream: dict[str, list[str]] = {}
-    for flag, alias in aliases_of(component).items():
+    for flag, alias in flag_aliases(component).items():
         upstream.setdefault(alias.field, []).append(flag)
     texts = _field_texts(settings_type(component))
     for field in msgspec.structs.fields(settings_type(component)):
-        own = flag_of(field.name)
+        own = flag_name(field.name)
         # A switch is set by naming it, as in the originals.
         bare: dict[str, Any] = {"nargs": "?", "const": "true"} if isinstance(field.default, bool) else {}
         parser.add_argument(own, dest=field.name, default=None, metavar="VALUE", help=_help(field, texts), **bare)
         for flag in upstream.get(field.name, []):
             if f"--{flag}" != own:
                 parser.add_argument(f"--{flag}", dest=f"upstream {flag}", default=None, help=argparse.SUPPRESS, **bare)
-    for flag in without_effect(component):
+    for flag in ignored_flags(component):
         parser.add_argument(f"--{flag}", dest=f"ignored {flag}", nargs="?", const="true", help=argparse.SUPPRESS)
 
 
@@ -91,7 +91,7 @@ def run(options: argparse.Namespace) -> int:
     from flashblocks.actors.component.settings import SettingsError, from_environment
 
     component = options.component
-    aliases = aliases_of(component)
+    aliases = flag_aliases(component)
     try:
         values = from_environment(component, settings_type(component), os.environ, note)
     except SettingsError as error:
@@ -100,7 +100,7 @@ def run(options: argparse.Namespace) -> int:
     for key in [key for key in given if key.startswith("ignored ")]:
         del given[key]
         flag = key.removeprefix("ignored ")
-        note(f"--{flag} has no effect: {without_effect(component)[flag]}")
+        note(f"--{flag} has no effect: {ignored_flags(component)[flag]}")
     for key, value in given.items():
         if key.startswith("upstream "):
             flag = key.removeprefix("upstream ")

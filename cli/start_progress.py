@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from typing import Any
 
 from flashblocks.actors.cluster.start import LocalClusterHandle
-from flashblocks.actors.component.machine import with_troubles
+from flashblocks.actors.component.host_health import with_host_problems
 from flashblocks.actors.hosts.start import Joined
 from flashblocks.cli.output import CommandError
 
@@ -76,7 +76,7 @@ async def events(started: LocalClusterHandle | Joined) -> AsyncIterator[Mapping[
         for event in started.progress.read_new():
             yield event
         if ended:
-            raise CommandError(with_troubles("the cluster ended while starting"))
+            raise CommandError(with_host_problems("the cluster ended while starting"))
         await asyncio.sleep(PROGRESS_POLL_S)
 
 

@@ -7,7 +7,7 @@ import asyncio
 import sys
 import time
 
-from flashblocks.actors.component.machine import with_troubles
+from flashblocks.actors.component.host_health import with_host_problems
 from flashblocks.cli.output import note, say_json
 from flashblocks.cli.running import add_name, endpoints, find
 
@@ -48,6 +48,6 @@ def run(options: argparse.Namespace) -> int:
         if not host["alive"]:
             note(f"host {host['address']} does not answer: {', '.join(host['instances']) or 'nothing runs there'}")
     if silent:
-        note(with_troubles(f"no answer from: {', '.join(silent)}", snapshot["data_dir"]))
+        note(with_host_problems(f"no answer from: {', '.join(silent)}", snapshot["data_dir"]))
     healthy = not silent and snapshot["leader"] is not None and snapshot["leader"]["active"]
     return 0 if healthy else NOT_ALL_ANSWER_STATUS

@@ -69,10 +69,10 @@ def _jaeger(options: argparse.Namespace) -> Jaeger:
 
 
 def _meant(directory: Path) -> None:
-    from flashblocks.actors.component.chain_files import run_of
+    from flashblocks.actors.component.chain_files import read_cluster_run_id
     from flashblocks.tracing.context import begin_run
 
-    begin_run(run_of(directory))
+    begin_run(read_cluster_run_id(directory))
 
 
 def _directory(options: argparse.Namespace) -> Path:

@@ -22,10 +22,10 @@ from flashblocks.actors.cluster.ports import NoFreePorts
 from flashblocks.actors.cluster.preflight import DirectoryInUse
 from flashblocks.actors.cluster.run_directory import AlreadyRunning, RunDirectory
 from flashblocks.actors.cluster.start import LocalClusterHandle, start
-from flashblocks.actors.component.aliases import ALWAYS_ON_DISK, seconds_of
-from flashblocks.actors.component.chain_files import CHAIN_FILE, chain_id_of, read_chain_id
-from flashblocks.actors.component.log_levels import LOG_LEVELS, level_of
-from flashblocks.actors.component.machine import with_troubles
+from flashblocks.actors.component.aliases import RAFT_ALWAYS_SYNCS, parse_duration_s
+from flashblocks.actors.component.chain_files import CHAIN_FILE, parse_chain_id, read_chain_id
+from flashblocks.actors.component.host_health import with_host_problems
+from flashblocks.actors.component.log_levels import LOG_LEVELS, parse_log_level
 from flashblocks.actors.hosts import start as joined_starter
 from flashblocks.actors.hosts.order import ORDER_FILE, JoinOrder
 from flashblocks.actors.hosts.start import Joined, NoToken
@@ -176,14 +176,14 @@ def _upgrade(text: str) -> tuple[str, int]:
     if fork not in UPGRADES:
         raise argparse.ArgumentTypeError(f"expected {UPGRADES[0]}@+60s say, got {text!r}")
     try:
-        return fork, round(time.time() + seconds_of(after, "s"))
+        return fork, round(time.time() + parse_duration_s(after, "s"))
     except ValueError as error:
         raise argparse.ArgumentTypeError(str(error)) from None
 
 
 def _level(text: str) -> str:
     try:
-        return level_of(text)
+        return parse_log_level(text)
     except ValueError as error:
         raise argparse.ArgumentTypeError(str(error)) from None
 
@@ -198,7 +198,7 @@ def run(options: argparse.Namespace) -> int:
     """Start, show, and – unless detached – end the cluster."""
     command_at = _process_started_at()
     if options.raft_fsync:
-        note(f"--raft-fsync has no effect: {ALWAYS_ON_DISK}")
+        note(f"--raft-fsync has no effect: {RAFT_ALWAYS_SYNCS}")
     fork = forking.fork_of(options)
     try:
         own = read_custom_genesis(options.genesis, options.alloc)
@@ -270,7 +270,7 @@ def _chain_id(options: argparse.Namespace, own: CustomGenesis | None) -> int:
     """The one that was asked for, else that of the chain there is, else ours."""
     if options.chain_id is not None:
         return int(options.chain_id)
-    brought = chain_id_of(own.genesis) if own is not None and own.genesis is not None else 0
+    brought = parse_chain_id(own.genesis) if own is not None and own.genesis is not None else 0
     there = read_chain_id(str(options.data_dir / GENESIS_FILE)) if options.data_dir is not None else 0
     return brought or there or ClusterOptions().chain_id
 
@@ -374,7 +374,7 @@ async def _until_first_flashblock(
             started.detach()  # whole as its own hosts see it: what this one cannot reach is no reason to end it
             raise CommandError(unreached_words(directory.name, _stream_urls(directory))) from None
         text = f"no flashblock in time; {progress.summary()}; logs: {_log_dir(directory)}"
-        raise CommandError(with_troubles(text, _log_dir(directory))) from None
+        raise CommandError(with_host_problems(text, _log_dir(directory))) from None
     finally:
         if first is not None:
             first.cancel()

@@ -14,7 +14,7 @@ import msgspec
 
 from flashblocks.actors.builder.metrics import observe_with_gauge, record_block, record_flashblock
 from flashblocks.actors.component import fault_points
-from flashblocks.actors.component.clock import beat_time
+from flashblocks.actors.component.clock import schedule_time
 from flashblocks.actors.execution.chain import LiveChain
 from flashblocks.actors.execution.payload_source import UnknownPayload
 from flashblocks.actors.links.frame_server import FrameServer, Peer
@@ -130,12 +130,12 @@ class FlashblockSource:
             self._parent, self._attributes, self.published = parent, attributes, []
             steps = [] if followed is None else followed.flashblocks()
             self._block_hashes = {step.index: step.diff.block_hash for step in steps}
-            self._began_s = beat_time()
+            self._began_s = schedule_time()
             if last is not None:
                 self._trace.took_over()
             block_time_ms = BLOCK_TIME_MS if attributes.is_single_flashblock else self._timing.block_time_ms
             slot_began_s = attributes.time_s - block_time_ms / 1000
-            self._metrics.observe("fcu_arrival_delay", (beat_time() - slot_began_s) * 1000)
+            self._metrics.observe("fcu_arrival_delay", (schedule_time() - slot_began_s) * 1000)
         self._dispatch(
             PayloadAttributesEvent(
                 payload_id, attributes.time_s, attributes.no_tx_pool, last, attributes.is_single_flashblock
@@ -156,7 +156,7 @@ class FlashblockSource:
         envelope = envelope_from_block(sealed.block, sealed.receipts)
         if ending:
             flashblocks = sum(1 for frame in self.published if frame.index)
-            usual, took_s = self._timing.flashblocks_per_block, beat_time() - began_s
+            usual, took_s = self._timing.flashblocks_per_block, schedule_time() - began_s
             record_block(self._metrics, envelope.payload.transactions, flashblocks, scheduled, usual, took_s)
         return envelope
 
@@ -199,7 +199,7 @@ class FlashblockSource:
 
     def _dispatch(self, event: Event) -> None:
         try:
-            for action in self.core.step(event, beat_time()):
+            for action in self.core.step(event, schedule_time()):
                 self._perform(action)
         except ExecutionError:
             raise  # what the attributes ask for cannot be built
@@ -228,7 +228,9 @@ class FlashblockSource:
     def _schedule_tick(self, at_s: float) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = asyncio.get_running_loop().call_later(max(0.0, at_s - beat_time()), self._dispatch, TickEvent())
+        self._timer = asyncio.get_running_loop().call_later(
+            max(0.0, at_s - schedule_time()), self._dispatch, TickEvent()
+        )
 
     def _cancel_build(self) -> None:
         if self._build_task is not None and self._build_task is not asyncio.current_task():
@@ -272,7 +274,7 @@ class FlashblockSource:
         took_s = time.perf_counter() - began
         observe_with_gauge(self._metrics, "sequencer_tx_duration", took_s)
         if built is not None:
-            self._candidate = _EncodedCandidate(built, encode_body(built.flashblock), beat_time(), took_s)
+            self._candidate = _EncodedCandidate(built, encode_body(built.flashblock), schedule_time(), took_s)
             if self._attributes.no_tx_pool:
                 self._adopt(built)
         self._dispatch(CandidateBuiltEvent(action.payload_id, 0))
@@ -285,14 +287,16 @@ class FlashblockSource:
             return
         pool, bundles = self._live.pool, self._bundles
         due_s = await self._run_long_running(builder, build.due_s) if build.may_be_late else build.due_s
-        pacer = BuildPacer(beat_time(), due_s, self._allowance.seconds(last=build.last), self._costs, last=build.last)
+        pacer = BuildPacer(
+            schedule_time(), due_s, self._allowance.seconds(last=build.last), self._costs, last=build.last
+        )
         while self._flashblock_builder is builder:
-            began_s, revision = beat_time(), pool.revision + bundles.revision
+            began_s, revision = schedule_time(), pool.revision + bundles.revision
             match pacer.next_step(began_s, revision):
                 case FillStep(until_s, deadline_s, rescan):
                     if rescan:
                         builder.refresh_candidates()
-                        scanned_s = beat_time()
+                        scanned_s = schedule_time()
                         pacer.record_scan(began_s, scanned_s, revision)
                         observe_with_gauge(self._metrics, "transaction_pool_fetch_duration", scanned_s - began_s)
                     filling = time.thread_time()  # a machine that is busy with others is no reason for fewer
@@ -323,7 +327,7 @@ class FlashblockSource:
             await running
             builder.report_to_pool()
             self._log.info("it had its time", tx="0x" + long_running.hash.hex(), included=len(builder.packer.included))
-            due_s = max(due_s, beat_time() + FILL_AFTER_LONG_RUNNING_S_MIN)
+            due_s = max(due_s, schedule_time() + FILL_AFTER_LONG_RUNNING_S_MIN)
         return due_s
 
     def _broadcast_frame(self, frame: Frame) -> None:
@@ -343,7 +347,7 @@ class FlashblockSource:
             assert self._block_after_forced is not None, "its forced transactions were executed"
             block, forced = self._block_after_forced
             self._block_after_forced = None
-        fault_points.diverge(block.state.delta_balance)
+        fault_points.diverge_if_armed(block.state.delta_balance)
         share = flashblock_budget(self._limits(block), build.share, build.shares)
         self._flashblock_builder = FlashblockBuilder(
             build.payload_id,
@@ -352,18 +356,18 @@ class FlashblockSource:
             self._live.pool,
             self._bundles,
             share,
-            clock=beat_time,
+            clock=schedule_time,
             prefetcher=self._live.ahead,
             forced=forced,
         )
         return self._flashblock_builder
 
     def _seal(self, builder: FlashblockBuilder, build: BuildFlashblockAction, pacer: BuildPacer) -> None:
-        began_s = beat_time()
+        began_s = schedule_time()
         built = builder.seal()
-        observe_with_gauge(self._metrics, "state_root_calculation_duration", beat_time() - began_s)
+        observe_with_gauge(self._metrics, "state_root_calculation_duration", schedule_time() - began_s)
         body = encode_body(built.flashblock)
-        ended_s = beat_time()
+        ended_s = schedule_time()
         pacer.record_seal(began_s, ended_s)
         self._record_candidate(builder, pacer.executed_s + pacer.sealing_s)
         self._candidate = _EncodedCandidate(

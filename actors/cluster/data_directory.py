@@ -20,7 +20,7 @@ from flashblocks.actors.cluster.plan import (
     ClusterOptions,
     OptionsError,
 )
-from flashblocks.actors.component.chain_files import CHAIN_FILE, RUN_BYTES
+from flashblocks.actors.component.chain_files import CHAIN_FILE, RUN_ID_BYTES
 from flashblocks.actors.seats.programs import L1_CHAIN_FILE, ROLLUP_FILE
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis_files import (
@@ -150,7 +150,7 @@ def _new_chain(data_dir: Path, options: ClusterOptions, now: int, custom: Custom
         "block_time_s": options.block_time_s,
         "begins_at": first.begins_at,
         "genesis_hash": "0x" + block.header.hash.hex(),
-        "run": secrets.token_hex(RUN_BYTES),  # the same genesis may begin two chains
+        "run": secrets.token_hex(RUN_ID_BYTES),  # the same genesis may begin two chains
         **({"genesis_number": block.header.number} if block.header.number else {}),
         "funded": [
             "0x" + account.address.hex() for account in accounts if _is_funded_eoa(state.account(account.address))

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from flashblocks.actors.cluster import fork_client
 from flashblocks.actors.cluster.plan import ComponentPlan
-from flashblocks.actors.component.components import PROGRAM, SEAT, place_of
+from flashblocks.actors.component.registry import EXTERNAL_COMPONENT, PROGRAM_KEY, locate_component
 
 SOCKET_FILE = "f"
 LAUNCHER_FILE = "python"
@@ -38,7 +38,12 @@ class ForkedWorkers:
             f'{shlex.quote(sys.executable)} "$@"\n'
         )
         self._launcher.chmod(0o700)
-        modules = sorted({place_of(SEAT if PROGRAM in each.settings else each.component)[0] for each in plan})
+        modules = sorted(
+            {
+                locate_component(EXTERNAL_COMPONENT if PROGRAM_KEY in each.settings else each.component)[0]
+                for each in plan
+            }
+        )
         if EVM_COMPONENTS & {each.component for each in plan}:
             modules.append(WARM_UP)
         if OTLP_VARIABLES & os.environ.keys():

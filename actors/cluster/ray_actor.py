@@ -107,13 +107,13 @@ class ComponentActor:
         while self._wait_for and not os.path.exists(self._wait_for):
             time.sleep(DELIVERY_POLL_S)
         skip_unneeded_imports()
-        from flashblocks.actors.component.fault_points import fit_dials
-        from flashblocks.actors.component.open_files import raise_limit
+        from flashblocks.actors.component.fault_points import install_fault_hooks
+        from flashblocks.actors.component.open_files import raise_open_files_limit
         from flashblocks.actors.component.process import display_name
         from flashblocks.tracing.logs import forward_standard_library, get_logger
 
-        fit_dials()
-        raise_limit()
+        install_fault_hooks()
+        raise_open_files_limit()
         group = int(self._settings.get("group", 0))
         name = display_name(self._component_name)
         log = get_logger(name, group, log_dir=Path(self._log_dir), level=self._log_level)
@@ -137,10 +137,10 @@ class ComponentActor:
         self._stopped.set()
 
     def _create_component(self, log: Any) -> tuple[Any, asyncio.Event]:
-        from flashblocks.actors.component.process import make_component
+        from flashblocks.actors.component.process import create_component
 
         self._loop, self._stopping = asyncio.get_running_loop(), asyncio.Event()
-        self._component = make_component(self._component_name, self._settings, log)
+        self._component = create_component(self._component_name, self._settings, log)
         return self._component, self._stopping
 
     def _on_started(self, log: Any) -> None:
@@ -158,11 +158,11 @@ class ComponentActor:
 async def _host_component(
     create: Callable[[], tuple[Any, asyncio.Event]], on_started: Callable[[], None], shutdown_pipe: Path
 ) -> None:
-    from flashblocks.actors.component.process import host
+    from flashblocks.actors.component.process import run_until_stopped
 
     component, stopping = create()
     with watch_shutdown_pipe(shutdown_pipe, stopping.set):
-        await host(component, stopping, on_started)
+        await run_until_stopped(component, stopping, on_started)
 
 
 async def _status_of(component: Any) -> dict[str, Any]:

@@ -35,7 +35,7 @@ from flashblocks.actors.cluster.ray_environment import GCS, RAY_PROCESSES
 from flashblocks.actors.cluster.reaper import descendants, find_descendants_by_name
 from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, RunDirectory, clean_after_crash
 from flashblocks.actors.cluster.start import DETACH_MESSAGE, LaunchSpec
-from flashblocks.actors.component.machine import with_troubles
+from flashblocks.actors.component.host_health import with_host_problems
 
 STOP_COMPONENTS_S_MAX = 4.0
 START_S_MAX = 180.0
@@ -95,7 +95,7 @@ class Supervisor:
             return str(error) or type(error).__name__
         silent = [each.actor_name for each in self._spec.plan if each.actor_name not in self._serving]
         what = f"no sign of life from {', '.join(silent)}" if self._is_ray_up else "Ray did not come up"
-        return with_troubles(f"{what} within {START_S_MAX:.0f} s", self._data_dir, self._directory.path)
+        return with_host_problems(f"{what} within {START_S_MAX:.0f} s", self._data_dir, self._directory.path)
 
     def _record_own_pid(self) -> None:
         state = self._directory.read_state()

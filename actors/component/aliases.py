@@ -15,7 +15,7 @@ import msgspec
 from flashblocks.wire.duration import to_seconds
 
 
-def _same(text: str) -> Any:
+def _identity(text: str) -> Any:
     return text
 
 
@@ -27,24 +27,24 @@ def _seconds_to_milliseconds(text: str) -> Any:
     return str(round(float(text) * 1000))
 
 
-def seconds_of(text: str, unit: str) -> float:
+def parse_duration_s(text: str, unit: str) -> float:
     """Go's ``1m30s``, ``5s`` or ``500ms``, or a plain number of *unit*; raises ValueError."""
     return to_seconds(text + unit if re.fullmatch(r"\d+(\.\d+)?", text) else text)
 
 
 def _duration_to_milliseconds(text: str) -> Any:
-    return str(round(seconds_of(text, "ms") * 1000))
+    return str(round(parse_duration_s(text, "ms") * 1000))
 
 
 def _duration_to_seconds(text: str) -> Any:
-    return f"{seconds_of(text, 's'):g}"
+    return f"{parse_duration_s(text, 's'):g}"
 
 
-def _port_of(text: str) -> Any:
+def _parse_port(text: str) -> Any:
     return text.rpartition(":")[2]
 
 
-def _host_of(text: str) -> Any:
+def _parse_host(text: str) -> Any:
     return text.rpartition(":")[0].removeprefix("[").removesuffix("]") or "0.0.0.0"
 
 
@@ -52,7 +52,7 @@ class Alias(msgspec.Struct, frozen=True):
     """One of our fields, and how an upstream value becomes its value; `also` another that the same value sets."""
 
     field: str
-    convert: Callable[[str], Any] = _same
+    convert: Callable[[str], Any] = _identity
     also: Alias | None = None
 
     def values(self, text: str) -> dict[str, Any]:
@@ -173,7 +173,7 @@ _ALIASES: Mapping[str, Mapping[str, Alias]] = {
     },
     "fallback-el": _EXECUTION_CLIENT,
     "websocket-proxy": {
-        "listen-addr": Alias("port", _port_of, Alias("host", _host_of)),
+        "listen-addr": Alias("port", _parse_port, Alias("host", _parse_host)),
         "upstream-ws": Alias("upstream_ws"),
         "message-buffer-size": Alias("message_buffer_size"),
         "instance-connection-limit": Alias("instance_connection_limit"),
@@ -217,12 +217,12 @@ _ALIASES: Mapping[str, Mapping[str, Alias]] = {
 }
 
 
-ALWAYS_ON_DISK = "what Raft has acknowledged is always on the disk"
+RAFT_ALWAYS_SYNCS = "what Raft has acknowledged is always on the disk"
 _RAFT_LOG = "the journal is compacted by its own rules, by entries, bytes and time"
-_RAFT_TIME = "Raft's time-outs were measured for neighbours, and grow with --round-trip-ms"
+_RAFT_TIMEOUTS = "Raft's time-outs were measured for neighbours, and grow with --round-trip-ms"
 _EXECUTION_PEERS = "execution clients have no peers here: blocks come through the conductors"
 _ALWAYS_CHECKED = "rollup-boost is always checked, at --rollup-boost-url"
-_METRICS_PLACE = "metrics are always served, at /metrics of the RPC port"
+_METRICS_ALWAYS_SERVED = "metrics are always served, at /metrics of the RPC port"
 _NO_PPROF = "a Python process has no pprof"
 _CHAIN = "the chain is that of the genesis file or rollup.json"
 _NO_BACKRUNS = "there are no backruns here"
@@ -247,9 +247,9 @@ _FORKS = "canyon delta ecotone fjord granite holocene pectrablobschedule isthmus
 _OVERRIDES = {f"override.{name}": _CHAIN for name in (*_FORKS.split(), "keep-karst-upgrade-gas")}
 _SERVERS = {
     **_OVERRIDES,
-    "metrics.enabled": _METRICS_PLACE,
-    "metrics.addr": _METRICS_PLACE,
-    "metrics.port": _METRICS_PLACE,
+    "metrics.enabled": _METRICS_ALWAYS_SERVED,
+    "metrics.addr": _METRICS_ALWAYS_SERVED,
+    "metrics.port": _METRICS_ALWAYS_SERVED,
     "pprof.enabled": _NO_PPROF,
     "pprof.addr": _NO_PPROF,
     "pprof.port": _NO_PPROF,
@@ -267,7 +267,7 @@ _EXECUTION_FLAGS = {
     "networkid syncmode gcmode state.scheme rollup.disabletxpoolgossip": _CHAIN,
     "rollup.sequencerhttp rollup.sequencer-http": "transactions come from an ingress",
     "log.stdout.format log.file.directory color": "logs are JSON",
-    "metrics": _METRICS_PLACE,
+    "metrics": _METRICS_ALWAYS_SERVED,
 }
 _EXECUTION_SERVERS = _OVERRIDES | {flag: why for flags, why in _EXECUTION_FLAGS.items() for flag in flags.split()}
 
@@ -276,7 +276,7 @@ _BACKRUNS = "enabled max-considered-per-block max-considered-per-target max-land
 _GAS_LIMITER = "enabled max-gas-per-address refill-rate-per-block cleanup-interval"
 _COMPUTE_LIMITER = "enabled max-time-us-per-address refill-rate-us-per-block cleanup-interval"
 
-_WITHOUT_EFFECT: Mapping[str, Mapping[str, str]] = {
+_IGNORED_FLAGS: Mapping[str, Mapping[str, str]] = {
     "op-node": {
         **{f"p2p.{name}": _NO_P2P for name in _OP_NODE_P2P.split()},
         **dict.fromkeys(_OP_NODE_L1.split(), _L1),
@@ -290,14 +290,14 @@ _WITHOUT_EFFECT: Mapping[str, Mapping[str, str]] = {
     },
     "fallback-el": _EXECUTION_SERVERS,
     "conductor": {
-        "raft-fsync": ALWAYS_ON_DISK,
+        "raft-fsync": RAFT_ALWAYS_SYNCS,
         "consensus.advertised": "the others find this node by its entry in --raft-peers",
         "raft.bootstrap": "the members are those of --raft-peers; there is nothing to bootstrap",
         "raft.snapshot-interval": _RAFT_LOG,
         "raft.snapshot-threshold": _RAFT_LOG,
         "raft.trailing-logs": _RAFT_LOG,
-        "raft.heartbeat-timeout": _RAFT_TIME,
-        "raft.lease-timeout": _RAFT_TIME,
+        "raft.heartbeat-timeout": _RAFT_TIMEOUTS,
+        "raft.lease-timeout": _RAFT_TIMEOUTS,
         "raft.round-robin-leader-transfer": "leadership is handed to the fittest voter",
         "supervisor.rpc": "there is no interop here, so there is no supervisor to ask",
         "healthcheck.execution-p2p-enabled": _EXECUTION_PEERS,
@@ -373,11 +373,11 @@ _WITHOUT_EFFECT: Mapping[str, Mapping[str, str]] = {
 """Flags of the originals that people have in their scripts, and why they need not be said here."""
 
 
-def without_effect(component: str) -> Mapping[str, str]:
+def ignored_flags(component: str) -> Mapping[str, str]:
     """The upstream flags of *component* that are accepted and change nothing: flag → why."""
-    return _WITHOUT_EFFECT.get(component, {})
+    return _IGNORED_FLAGS.get(component, {})
 
 
-def aliases_of(component: str) -> Mapping[str, Alias]:
+def flag_aliases(component: str) -> Mapping[str, Alias]:
     """The upstream flags of *component* that mean one of our settings."""
     return _ALIASES.get(component, {})

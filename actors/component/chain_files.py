@@ -16,7 +16,7 @@ from flashblocks.wire.hexadecimal import to_bytes
 CHAIN_FILE = "chain.json"
 FORK_FILE = "fork.json"
 """What a process needs to read the live chain that this one goes on from."""
-RUN_BYTES = 8
+RUN_ID_BYTES = 8
 
 
 def read_genesis_hash(given: str, genesis_path: str) -> bytes:
@@ -26,7 +26,7 @@ def read_genesis_hash(given: str, genesis_path: str) -> bytes:
     """
     if given:
         return to_bytes(given, 32, "genesis_hash")
-    for path in _says_chain(genesis_path):
+    for path in _chain_file_candidates(genesis_path):
         try:
             chain = read_json(path)
             found = chain["genesis_hash"] if path.name == CHAIN_FILE else chain["genesis"]["l2"]["hash"]
@@ -40,16 +40,16 @@ def read_genesis_hash(given: str, genesis_path: str) -> bytes:
 
 def read_chain_id(genesis_path: str) -> int:
     """The chain's id out of `chain.json` beside the genesis file, else of the file itself; 0 where neither says."""
-    for path in _says_chain(genesis_path):
+    for path in _chain_file_candidates(genesis_path):
         try:
-            if found := chain_id_of(read_json(path)):
+            if found := parse_chain_id(read_json(path)):
                 return found
         except (OSError, ValueError):
             continue
     return 0
 
 
-def chain_id_of(document: Any) -> int:
+def parse_chain_id(document: Any) -> int:
     """The chain's id in a `chain.json`, a rollup.json or a genesis; 0 where none is told. Raises ValueError."""
     config = document.get("config") if isinstance(document, dict) else None
     for table, name in ((document, "chain_id"), (document, "l2_chain_id"), (config, "chainId")):
@@ -58,7 +58,7 @@ def chain_id_of(document: Any) -> int:
     return 0
 
 
-def _says_chain(genesis_path: str) -> tuple[Path, ...]:
+def _chain_file_candidates(genesis_path: str) -> tuple[Path, ...]:
     return (Path(genesis_path).with_name(CHAIN_FILE), Path(genesis_path)) if genesis_path else ()
 
 
@@ -70,7 +70,7 @@ def read_genesis_number(genesis_path: str) -> int:
         return 0
 
 
-def read_begin(genesis_path: str) -> int:
+def read_start_time(genesis_path: str) -> int:
     """The time from which the chain's blocks are counted, out of `chain.json`; 0 where it says none."""
     try:
         return parse_uint(read_json(Path(genesis_path).with_name(CHAIN_FILE))["begins_at"], "begins_at")
@@ -78,7 +78,7 @@ def read_begin(genesis_path: str) -> int:
         return 0
 
 
-def read_run(settings: Mapping[str, Any]) -> bytes:
+def read_run_id(settings: Mapping[str, Any]) -> bytes:
     """What tells the run of a chain from all others, out of the `chain.json` of a component with these settings.
 
     It lies beside the genesis file, and two folders above the data of a cluster's components. Empty without one.
@@ -86,14 +86,14 @@ def read_run(settings: Mapping[str, Any]) -> bytes:
     data_dir, genesis_path = settings.get("data_dir"), settings.get("genesis_path")
     places = [Path(genesis_path).parent] if genesis_path else []
     places += [Path(data_dir).parent.parent] if data_dir else []
-    return next((run for place in places if (run := run_of(place))), b"")
+    return next((run for place in places if (run := read_cluster_run_id(place))), b"")
 
 
-def run_of(directory: Path) -> bytes:
+def read_cluster_run_id(directory: Path) -> bytes:
     """The same for a cluster's data directory."""
     try:
         chain = read_json(directory / CHAIN_FILE)
-        return sha256(f"{chain['genesis_hash']} {chain.get('run', '')}".encode()).digest()[:RUN_BYTES]
+        return sha256(f"{chain['genesis_hash']} {chain.get('run', '')}".encode()).digest()[:RUN_ID_BYTES]
     except (OSError, ValueError, KeyError, TypeError):
         return b""
 

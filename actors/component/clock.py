@@ -10,36 +10,36 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-SLEW: Final = 0.05
+SLEW_RATE: Final = 0.05
 """Seconds gained or lost in a second while there is a difference: a flashblock every 190 to 210 ms."""
-AGREE_S: Final = 1e-5  # two looks at clocks that agree differ by less
+TOLERANCE_S: Final = 1e-5  # two looks at clocks that agree differ by less
 JUMP_S_MAX: Final = 10.0
 """A larger difference is taken over at once: the machine slept, or the clock was never right."""
-UNWATCHED_S_MAX: Final = 1.0
+SLEW_INTERVAL_S_MAX: Final = 1.0
 """Nobody knows when between two looks further apart the wall clock jumped."""
 
 
-class SteadyClock:
+class SlewingClock:
     """Unix seconds, from a wall clock that may jump and a monotonic one that does not."""
 
     def __init__(self, wall: Callable[[], float], monotonic: Callable[[], float]) -> None:
         self._wall, self._monotonic = wall, monotonic
-        self._looked_at = monotonic()
-        self._ahead_s = wall() - self._looked_at  # of the monotonic clock
+        self._read_at = monotonic()
+        self._offset_s = wall() - self._read_at  # of the monotonic clock
 
     def __call__(self) -> float:
         """The time now."""
         now = self._monotonic()
-        wrong_s = self._wall() - now - self._ahead_s
-        if -AGREE_S < wrong_s < AGREE_S:
-            wrong_s = 0.0
-        elif abs(wrong_s) <= JUMP_S_MAX:
-            slewed_s = SLEW * min(now - self._looked_at, UNWATCHED_S_MAX)
-            wrong_s = max(-slewed_s, min(slewed_s, wrong_s))
-        self._ahead_s += wrong_s
-        self._looked_at = now
-        return now + self._ahead_s
+        error_s = self._wall() - now - self._offset_s
+        if -TOLERANCE_S < error_s < TOLERANCE_S:
+            error_s = 0.0
+        elif abs(error_s) <= JUMP_S_MAX:
+            slewed_s = SLEW_RATE * min(now - self._read_at, SLEW_INTERVAL_S_MAX)
+            error_s = max(-slewed_s, min(slewed_s, error_s))
+        self._offset_s += error_s
+        self._read_at = now
+        return now + self._offset_s
 
 
-beat_time: Final = SteadyClock(lambda: time.time(), time.monotonic)  # noqa: PLW0108  a drill replaces `time.time`
+schedule_time: Final = SlewingClock(lambda: time.time(), time.monotonic)  # noqa: PLW0108  a drill replaces `time.time`
 """This process's."""

@@ -17,12 +17,12 @@ from pathlib import Path
 from typing import ParamSpec
 
 P = ParamSpec("P")
-VARIABLE = "FLASHBLOCKS_FAULT_POINTS"
+FAULT_POINTS_VARIABLE = "FLASHBLOCKS_FAULT_POINTS"
 CLOCK = "clock"
 DIVERGES = "diverges"
 DIVERGED_ACCOUNT, DIVERGED_WEI = b"\xdd" * 20, 1
 SLOW_DISK = "slow-disk"
-DIAL_READ_PERIOD_S = 0.02
+PARAMETER_READ_PERIOD_S = 0.02
 
 BEFORE_APPEND = "before-append"
 BEFORE_PUBLISH = "before-publish"
@@ -30,7 +30,7 @@ AFTER_PUBLISH = "after-publish"
 BEFORE_SEAL = "before-seal"
 DURING_SEAL = "during-seal"
 BEFORE_INSERT = "before-insert"
-PLACES = {
+FAULT_POINTS = {
     BEFORE_APPEND: "conductor",
     BEFORE_PUBLISH: "conductor",
     AFTER_PUBLISH: "conductor",
@@ -41,32 +41,32 @@ PLACES = {
 """Place → the actor that passes it: a flashblock is offered, committed, published; a block is sealed by the builder,
 committed as the ledger's, and not yet inserted."""
 
-_directory = os.environ.get(VARIABLE, "")
+_directory = os.environ.get(FAULT_POINTS_VARIABLE, "")
 
 
-def reach(place: str) -> None:
+def crash_if_armed(point: str) -> None:
     """The process is at a place: it dies here, as by SIGKILL, if a drill has armed it."""
     if _directory:
-        armed = Path(_directory) / f"{os.getpid()}.{place}"
+        armed = Path(_directory) / f"{os.getpid()}.{point}"
         if armed.exists():
             armed.unlink()
             os.kill(os.getpid(), signal.SIGKILL)
 
 
-def diverge(mint: Callable[[bytes, int], None]) -> None:
+def diverge_if_armed(mint: Callable[[bytes, int], None]) -> None:
     """While it is armed, what is built next is built on a state in which one account has a wei too much."""
     if _directory and (Path(_directory) / f"{os.getpid()}.{DIVERGES}").exists():
         mint(DIVERGED_ACCOUNT, DIVERGED_WEI)
 
 
-def arm(directory: Path, pid: int, place: str) -> Path:
+def arm(directory: Path, pid: int, point: str) -> Path:
     """Arm a place for one process; returns the file to remove if it should not fire after all."""
-    armed = directory / f"{pid}.{place}"
+    armed = directory / f"{pid}.{point}"
     armed.touch()
     return armed
 
 
-class Dial:
+class FaultParameter:
     """A number that a drill writes into a file; read at most every 20 ms, 0.0 where there is none."""
 
     def __init__(self, path: Path, monotonic: Callable[[], float] = time.monotonic) -> None:
@@ -77,7 +77,7 @@ class Dial:
     def read(self) -> float:
         """The number as it was not long ago."""
         now = self._monotonic()
-        if now - self._read_at > DIAL_READ_PERIOD_S:
+        if now - self._read_at > PARAMETER_READ_PERIOD_S:
             self._read_at = now
             try:
                 self._value = float(self._path.read_text())
@@ -86,21 +86,21 @@ class Dial:
         return self._value
 
 
-def fit_dials() -> None:
+def install_fault_hooks() -> None:
     """Let drills move this process's wall clock and slow its writes to disk down; nothing outside a drill's cluster."""
     if _directory:
         own = Path(_directory) / str(os.getpid())
-        time.time = shifted(time.time, Dial(own.with_suffix(f".{CLOCK}")))
-        slow = Dial(own.with_suffix(f".{SLOW_DISK}"))
-        os.pwrite, os.pwritev = slowed(os.pwrite, slow), slowed(os.pwritev, slow)
+        time.time = with_clock_offset(time.time, FaultParameter(own.with_suffix(f".{CLOCK}")))
+        slow = FaultParameter(own.with_suffix(f".{SLOW_DISK}"))
+        os.pwrite, os.pwritev = with_write_delay(os.pwrite, slow), with_write_delay(os.pwritev, slow)
 
 
-def shifted(clock: Callable[[], float], offset_s: Dial) -> Callable[[], float]:
+def with_clock_offset(clock: Callable[[], float], offset_s: FaultParameter) -> Callable[[], float]:
     """A clock that is so many seconds off."""
     return lambda: clock() + offset_s.read()
 
 
-def slowed(write: Callable[P, int], delay_s: Dial) -> Callable[P, int]:
+def with_write_delay(write: Callable[P, int], delay_s: FaultParameter) -> Callable[P, int]:
     """A write that takes so many seconds longer, as one to a disk that is busy with something else."""
 
     def write_slowly(*args: P.args, **kwargs: P.kwargs) -> int:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 LOG_LEVELS: Final = ("debug", "info", "warning", "error")
-_OTHERS: Final = {
+_LEVEL_ALIASES: Final = {
     "trace": "debug",
     "warn": "warning",
     "eror": "error",  # as geth shows it
@@ -17,10 +17,10 @@ _OTHERS: Final = {
 }
 
 
-def level_of(text: str) -> str:
+def parse_log_level(text: str) -> str:
     """Our name of a level; raises ValueError that names those there are."""
     word = text.strip().lower()
-    level = _OTHERS.get(word, word)
+    level = _LEVEL_ALIASES.get(word, word)
     if level not in LOG_LEVELS:
         raise ValueError(f"unknown level: {text}; there are {', '.join(LOG_LEVELS)}")
     return level

@@ -10,7 +10,7 @@ import resource
 OPEN_FILES_MAX = 1 << 20  # more helps nobody, and some programs walk over all that could be open
 
 
-def raise_limit() -> int:
+def raise_open_files_limit() -> int:
     """Raise this process's soft limit to the hard one, and so that of its children; returns the limit now."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = OPEN_FILES_MAX if hard == resource.RLIM_INFINITY else min(hard, OPEN_FILES_MAX)

@@ -14,9 +14,9 @@ from typing import Any, Protocol
 import msgspec
 
 from flashblocks.actors.component import settings as settings_loader
-from flashblocks.actors.component.chain_files import read_run
-from flashblocks.actors.component.components import PROGRAM, SEAT, place_of
-from flashblocks.actors.component.log_levels import level_of
+from flashblocks.actors.component.chain_files import read_run_id
+from flashblocks.actors.component.log_levels import parse_log_level
+from flashblocks.actors.component.registry import EXTERNAL_COMPONENT, PROGRAM_KEY, locate_component
 from flashblocks.tracing.context import begin_run
 from flashblocks.tracing.logs import Logger, forward_standard_library, get_logger
 
@@ -44,30 +44,30 @@ class CannotStart(RuntimeError):
     """What the component needs does not work, and will not by itself; the text is for the operator."""
 
 
-class ComponentEnded(RuntimeError):
+class ComponentExited(RuntimeError):
     """``run()`` returned although nobody asked it to."""
 
 
 def settings_type(component: str) -> type[msgspec.Struct]:
     """The Settings struct of *component*; raises `KeyError` for an unknown component."""
-    module, _ = place_of(component)
+    module, _ = locate_component(component)
     found: type[msgspec.Struct] = importlib.import_module(module).Settings
     return found
 
 
-def make_component(component: str, values: Mapping[str, Any], log: Logger) -> Component:
+def create_component(component: str, values: Mapping[str, Any], log: Logger) -> Component:
     """Build *component* from its settings table; raises `flashblocks.actors.component.settings.SettingsError`.
 
     A table that names a program is that of a seat, whose program stands for the component.
     """
-    if PROGRAM in values:
-        component = SEAT
-    if run := read_run(values):
+    if PROGRAM_KEY in values:
+        component = EXTERNAL_COMPONENT
+    if run := read_run_id(values):
         begin_run(run)
-    module, name = place_of(component)
+    module, name = locate_component(component)
     settings = settings_loader.load(settings_type(component), values)
-    made: Component = getattr(importlib.import_module(module), name)(settings, log)
-    return made
+    instance: Component = getattr(importlib.import_module(module), name)(settings, log)
+    return instance
 
 
 def display_name(component: str) -> str:
@@ -75,7 +75,7 @@ def display_name(component: str) -> str:
     return component.rpartition(":")[2]
 
 
-async def host(component: Component, stopping: asyncio.Event, on_started: Callable[[], None]) -> None:
+async def run_until_stopped(component: Component, stopping: asyncio.Event, on_started: Callable[[], None]) -> None:
     """Start *component*, run it until *stopping* is set, and close it.
 
     Whatever ``start`` or ``run`` raises comes out after ``close``.
@@ -89,7 +89,7 @@ async def host(component: Component, stopping: asyncio.Event, on_started: Callab
         await asyncio.wait({runner, waiter}, return_when=asyncio.FIRST_COMPLETED)
         if runner.done():
             runner.result()
-            raise ComponentEnded("run() returned")
+            raise ComponentExited("run() returned")
     finally:
         waiter.cancel()
         if runner is not None:
@@ -106,7 +106,7 @@ def run_component(component: str, values: Mapping[str, Any]) -> int:
     """
     data_dir = values.get("data_dir")
     try:
-        level = level_of(values.get("log_level", "info"))
+        level = parse_log_level(values.get("log_level", "info"))
     except ValueError as error:
         raise settings_loader.SettingsError(f"--log-level: {error}") from None
     log = get_logger(
@@ -116,12 +116,12 @@ def run_component(component: str, values: Mapping[str, Any]) -> int:
         level=level,
         stderr=True,
     )
-    made = make_component(component, values, log)
+    instance = create_component(component, values, log)
     forward_standard_library(log)
-    return asyncio.run(_run_until_signal(made, log))
+    return asyncio.run(_run_until_signal(instance, log))
 
 
-def _serving(log: Logger) -> None:
+def _on_started(log: Logger) -> None:
     # What is alive now (the modules) stays: without this every full collection would walk it, in the middle of a call.
     gc.collect()
     gc.freeze()
@@ -134,7 +134,7 @@ async def _run_until_signal(component: Component, log: Logger) -> int:
     for number in (signal.SIGINT, signal.SIGTERM):
         loop.add_signal_handler(number, stopping.set)
     try:
-        await host(component, stopping, lambda: _serving(log))
+        await run_until_stopped(component, stopping, lambda: _on_started(log))
     except OSError as error:
         log.error(f"the component failed: {error}")  # a port that is taken, a disk that is full
         return 1

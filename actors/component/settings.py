@@ -15,12 +15,12 @@ from typing import Any, TypeVar, Union, get_args, get_origin, get_type_hints
 
 import msgspec
 
-from flashblocks.actors.component.aliases import ENVIRONMENT_PREFIXES, Alias, aliases_of, without_effect
-from flashblocks.actors.component.log_levels import level_of
+from flashblocks.actors.component.aliases import ENVIRONMENT_PREFIXES, Alias, flag_aliases, ignored_flags
+from flashblocks.actors.component.log_levels import parse_log_level
 
 T = TypeVar("T", bound=msgspec.Struct)
 
-OWN_PREFIX = "FLASHBLOCKS_"
+ENVIRONMENT_PREFIX = "FLASHBLOCKS_"
 _SECRET = re.compile("key|secret|password|token")
 
 
@@ -37,17 +37,17 @@ def load(settings_type: type[T], values: Mapping[str, Any]) -> T:
     converted: dict[str, Any] = {}
     for key, value in values.items():
         if key not in known:
-            raise SettingsError(_unknown(key, known))
+            raise SettingsError(_unknown_setting_message(key, known))
         converted[key] = parse_text(key, value, known[key]) if isinstance(value, str) else value
     if isinstance(level := converted.get("log_level"), str):
         try:
-            converted["log_level"] = level_of(level)
+            converted["log_level"] = parse_log_level(level)
         except ValueError as error:
             raise SettingsError(f"--log-level: {error}") from None
     missing = [field.name for field in msgspec.structs.fields(settings_type) if field.required]
     missing = [name for name in missing if name not in converted]
     if missing:
-        raise SettingsError("missing: " + ", ".join(flag_of(name) for name in missing))
+        raise SettingsError("missing: " + ", ".join(flag_name(name) for name in missing))
     try:
         return msgspec.convert(converted, settings_type, strict=False)
     except msgspec.ValidationError as error:
@@ -60,7 +60,7 @@ def field_types(settings_type: type[msgspec.Struct]) -> dict[str, Any]:
     return {field.name: hints[field.name] for field in msgspec.structs.fields(settings_type)}
 
 
-def flag_of(field: str) -> str:
+def flag_name(field: str) -> str:
     """``rpc_port`` → ``--rpc-port``."""
     return "--" + field.replace("_", "-")
 
@@ -74,17 +74,21 @@ def parse_text(key: str, text: str, wanted: Any) -> Any:
     if dict in origins:
         pairs = [pair.partition("=") for pair in _split(text)]
         if not all(separator for _, separator, _ in pairs):
-            raise SettingsError(f"{flag_of(key)}: expected key=value pairs separated by commas{_got(key, text)}")
+            raise SettingsError(
+                f"{flag_name(key)}: expected key=value pairs separated by commas{_describe_value(key, text)}"
+            )
         return {name.strip(): value.strip() for name, _, value in pairs}
     if origins & {list, tuple}:
         return _split(text)
     try:
         return msgspec.convert(text, wanted, strict=False)
     except msgspec.ValidationError as error:
-        raise SettingsError(f"{flag_of(key)}: {str(error)[0].lower()}{str(error)[1:]}{_got(key, text)}") from error
+        raise SettingsError(
+            f"{flag_name(key)}: {str(error)[0].lower()}{str(error)[1:]}{_describe_value(key, text)}"
+        ) from error
 
 
-def _got(key: str, text: str) -> str:
+def _describe_value(key: str, text: str) -> str:
     """What was given, unless it may be a secret."""
     return "" if _SECRET.search(key) else f", got {text!r}"
 
@@ -93,10 +97,10 @@ def _split(text: str) -> list[str]:
     return [part.strip() for part in text.split(",") if part.strip()]
 
 
-def _unknown(key: str, known: Iterable[str]) -> str:
+def _unknown_setting_message(key: str, known: Iterable[str]) -> str:
     near = difflib.get_close_matches(key, list(known), n=1)
-    hint = f"did you mean {flag_of(near[0])}?" if near else "known: " + ", ".join(flag_of(name) for name in known)
-    return f"unknown setting {flag_of(key)}; {hint}"
+    hint = f"did you mean {flag_name(near[0])}?" if near else "known: " + ", ".join(flag_name(name) for name in known)
+    return f"unknown setting {flag_name(key)}; {hint}"
 
 
 def from_environment(
@@ -108,34 +112,34 @@ def from_environment(
     the meaning exists here.  A name that begins like one of these and is not known is *warned* about, never silent.
     """
     known = field_types(settings_type)
-    own_prefix = f"{OWN_PREFIX}{component.upper().replace('-', '_')}_"
+    own_prefix = f"{ENVIRONMENT_PREFIX}{component.upper().replace('-', '_')}_"
     by_name = {own_prefix + field.upper(): Alias(field) for field in known}
-    for alias_name, alias in aliases_of(component).items():
+    for alias_name, alias in flag_aliases(component).items():
         if alias.field in known:
             by_name.setdefault(environment_name(component, alias_name), alias)
-    ignored = {environment_name(component, flag): why for flag, why in without_effect(component).items()}
-    ignored |= {own_prefix + environment_name("", flag): why for flag, why in without_effect(component).items()}
+    ignored = {environment_name(component, flag): why for flag, why in ignored_flags(component).items()}
+    ignored |= {own_prefix + environment_name("", flag): why for flag, why in ignored_flags(component).items()}
     values: dict[str, Any] = {}
     for name, raw in environment.items():
-        text = _unquoted(raw)
-        meant = by_name.get(name)
-        if meant is not None:
+        text = _strip_quotes(raw)
+        matched = by_name.get(name)
+        if matched is not None:
             own = name.startswith(own_prefix)
             try:
-                given = meant.values(text)
+                given = matched.values(text)
             except ValueError as error:
                 raise SettingsError(f"{name}: {error}") from None
             for field, value in given.items():
                 if field in known and (own or field not in values):
                     values[field] = value
-        elif name in ignored and (name.startswith(own_prefix) or _looks_like(component, name)):
+        elif name in ignored and (name.startswith(own_prefix) or _has_upstream_prefix(component, name)):
             warn(f"{name} has no effect: {ignored[name]}")
-        elif name.startswith(own_prefix) or _looks_like(component, name):
+        elif name.startswith(own_prefix) or _has_upstream_prefix(component, name):
             warn(f"{name} is not a setting of {component}; it is ignored")
     return values
 
 
-def _unquoted(text: str) -> str:
+def _strip_quotes(text: str) -> str:
     """`docker --env-file` hands on the quotes, and the line ends of Windows, that a shell would take away."""
     text = text.strip()
     return text[1:-1] if len(text) > 1 and text[0] == text[-1] and text[0] in "\"'" else text
@@ -146,6 +150,6 @@ def environment_name(component: str, flag: str) -> str:
     return ENVIRONMENT_PREFIXES.get(component, "") + flag.upper().replace(".", "_").replace("-", "_")
 
 
-def _looks_like(component: str, name: str) -> bool:
+def _has_upstream_prefix(component: str, name: str) -> bool:
     prefix = ENVIRONMENT_PREFIXES.get(component, "")
     return bool(prefix) and name.startswith(prefix)

@@ -12,11 +12,11 @@ class Tasks:
 
     def __init__(self) -> None:
         self._tasks: set[asyncio.Task[Any]] = set()
-        self._bug: BaseException | None = None
+        self._error: BaseException | None = None
         self._failed = asyncio.Event()
         self._closed = False
 
-    def begin(self, coroutine: Coroutine[Any, Any, Any], name: str | None = None) -> asyncio.Task[Any] | None:
+    def spawn(self, coroutine: Coroutine[Any, Any, Any], name: str | None = None) -> asyncio.Task[Any] | None:
         """Run `coroutine` in a task; None, and nothing is run, once the actor is ending."""
         if self._closed:
             coroutine.close()
@@ -26,18 +26,18 @@ class Tasks:
         task.add_done_callback(self._on_done)
         return task
 
-    def fail(self, bug: BaseException) -> None:
+    def fail(self, failure: BaseException) -> None:
         """End the actor for a bug that came out of a callback: whoever called that would only log it, or not even."""
-        asyncio.get_running_loop().call_exception_handler({"message": "our own bug", "exception": bug})
-        if self._bug is None:
-            self._bug = bug
+        asyncio.get_running_loop().call_exception_handler({"message": "our own bug", "exception": failure})
+        if self._error is None:
+            self._error = failure
             self._failed.set()
 
     async def wait(self) -> None:
         """Wait for ever; raise the first bug of a task or callback, if there is one."""
         await self._failed.wait()
-        assert self._bug is not None
-        raise self._bug
+        assert self._error is not None
+        raise self._error
 
     async def close(self) -> None:
         """Cancel what is under way and wait for it; nothing begins any more. Idempotent."""

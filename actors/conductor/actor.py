@@ -159,7 +159,7 @@ class Conductor:
             "link to rollup-boost": self.boost.run(),
             "public stream": self.public.run(),
         }.items():
-            self.control.tasks.begin(loop, name)
+            self.control.tasks.spawn(loop, name)
         self.control.tell(RunningChangedEvent(True))
         try:
             await self.control.tasks.wait()

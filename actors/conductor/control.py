@@ -152,30 +152,30 @@ class ControlLoop:
             case AnnounceRewindAction(frame):
                 self._stream.announce(frame)
             case ProposeAction():
-                self.tasks.begin(self._propose(decision), "propose")
+                self.tasks.spawn(self._propose(decision), "propose")
             case StartSequencerAction():
-                self.tasks.begin(self._start_sequencer(decision), "start sequencer")
+                self.tasks.spawn(self._start_sequencer(decision), "start sequencer")
             case StopSequencerAction():
-                self._stopping = self.tasks.begin(self._stop_sequencer(decision), "stop sequencer")
+                self._stopping = self.tasks.spawn(self._stop_sequencer(decision), "stop sequencer")
             case CancelStopSequencerAction():
                 if self._stopping is not None:
                     self._stopping.cancel()
             case TransferLeadershipAction():
-                self.tasks.begin(self._hand_over(decision), "hand leadership over")
+                self.tasks.spawn(self._hand_over(decision), "hand leadership over")
             case PushBlockAction():
-                self.tasks.begin(self._push(decision), "push a block")
+                self.tasks.spawn(self._push(decision), "push a block")
             case BackfillOpNodeAction():
-                self.tasks.begin(self._fill_up(decision), "fill the op-node up")
+                self.tasks.spawn(self._fill_up(decision), "fill the op-node up")
             case RewindOpNodeAction():
-                self.tasks.begin(self._go_back(decision), "go back")
+                self.tasks.spawn(self._go_back(decision), "go back")
             case FindCommonAncestorAction():
-                self.tasks.begin(self._find_fork(decision), "find the fork")
+                self.tasks.spawn(self._find_fork(decision), "find the fork")
             case AdoptBlocksAction():
-                self.tasks.begin(self._adopt(decision), "adopt blocks")
+                self.tasks.spawn(self._adopt(decision), "adopt blocks")
             case QueryOpNodeAction():
-                self.tasks.begin(self._ask_op_node(decision), "ask the op-node")
+                self.tasks.spawn(self._ask_op_node(decision), "ask the op-node")
             case QueryRollupBoostAction():
-                self.tasks.begin(self._ask_rollup_boost(decision), "ask rollup-boost")
+                self.tasks.spawn(self._ask_rollup_boost(decision), "ask rollup-boost")
             case SetElectionPriorityAction(reluctant):
                 self._raft.stand_back(reluctant)
             case ScheduleTickAction(at_s):

@@ -108,7 +108,7 @@ class Override:
             self._ledgers.tell(event, replayed)
         elif isinstance(event, EpochClaimed) and event.node == self._node:
             if event.epoch > self._ledgers.alone.epoch and not replayed:
-                self._control.tasks.begin(self._return(event, self._ledgers.alone), "end the override")
+                self._control.tasks.spawn(self._return(event, self._ledgers.alone), "end the override")
         elif event.node == self._node and self.returning:
             pass  # what is taken in here was published long ago
         elif not self._ledgers.alone.is_consistent_with(event):

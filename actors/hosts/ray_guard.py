@@ -29,7 +29,7 @@ from flashblocks.actors.cluster.data_directory import write_private
 from flashblocks.actors.cluster.ray_environment import RAY_PROCESSES
 from flashblocks.actors.cluster.reaper import PR_SET_CHILD_SUBREAPER, find_descendants_by_name, kill_descendants
 from flashblocks.actors.cluster.run_directory import is_locked
-from flashblocks.actors.component.open_files import raise_limit
+from flashblocks.actors.component.open_files import raise_open_files_limit
 from flashblocks.actors.hosts.ray_options import shown
 
 ROOT = "~/.flashblocks"
@@ -119,7 +119,7 @@ class Guard:
     def run(self) -> None:
         """Start Ray, for ever."""
         ctypes.CDLL(None, use_errno=True).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
-        raise_limit()
+        raise_open_files_limit()
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, self._stop)
         while not self._stopping:

@@ -333,11 +333,11 @@ class Ingress:
         for decision in decisions:
             match decision:
                 case ForwardAction():
-                    self._tasks.begin(self._send(decision), "send")
+                    self._tasks.spawn(self._send(decision), "send")
                 case ReplyAction(tx_hash, refusal):
                     self._door.settled(tx_hash, refusal)
                 case LookUpReceiptAction(tx_hash):
-                    self._tasks.begin(self._look_up(tx_hash), "look up")
+                    self._tasks.spawn(self._look_up(tx_hash), "look up")
                 case ReportRemovalAction(tx_hash, reason, why):
                     self._done_for(reason).inc()
                     if why:

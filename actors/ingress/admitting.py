@@ -14,7 +14,7 @@ import msgspec
 from prometheus_client import CollectorRegistry, Counter
 
 from flashblocks.actors.component.tasks import Tasks
-from flashblocks.actors.component.trusted import trusted_proxies
+from flashblocks.actors.component.trusted_proxies import trusted_proxies
 from flashblocks.actors.ingress.chain import IngressChain
 from flashblocks.actors.ingress.settings import Settings
 from flashblocks.actors.links.caller import Caller
@@ -89,7 +89,7 @@ class Admitting:
         call = _Call(transaction, began, OURS if traced else caller.traceparent, tell)
         terms, account = self._chain.terms, self._chain.known_account(transaction.sender)
         if terms is None or account is None:
-            self._tasks.begin(self._ask_first(call), "take")
+            self._tasks.spawn(self._ask_first(call), "take")
         else:
             self._judge(call, terms, account)
 

@@ -40,7 +40,7 @@ class GivingUp:
             to_drop.append(data(forgotten.hash))
             if target not in self._busy:
                 self._busy.add(target)
-                self._tasks.begin(self._drop(target, to_drop), "drop")
+                self._tasks.spawn(self._drop(target, to_drop), "drop")
 
     async def _drop(self, target: PoolTarget, to_drop: deque[str]) -> None:
         tries = 0

@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 import orjson
 
-from flashblocks.actors.component.clock import beat_time
+from flashblocks.actors.component.clock import schedule_time
 from flashblocks.actors.links.rpc_server import Method, RpcServer
 from flashblocks.execution.block.genesis_files import read_genesis
 from flashblocks.execution.rpc.arguments import parse_proof_keys
@@ -69,7 +69,7 @@ class L1:
         await self.server.close()
 
     def _advance(self) -> None:
-        for block in self.chain.advance(beat_time()):
+        for block in self.chain.advance(schedule_time()):
             if self._file is not None:
                 self._file.parent.mkdir(parents=True, exist_ok=True)
                 with open(self._file, "ab") as file:

@@ -83,7 +83,7 @@ class FrameClient:
     async def start(self) -> None:
         """Begin connecting; returns at once, the peer may come later."""
         if self._task is None:
-            self._task = self._tasks.begin(self._keep_connected(), f"frame-client {self.url}")
+            self._task = self._tasks.spawn(self._keep_connected(), f"frame-client {self.url}")
 
     async def run(self) -> None:
         """Wait for ever; raise what a callback raised, if one does."""

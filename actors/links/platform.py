@@ -14,7 +14,7 @@ from typing import Final
 from prometheus_client import CollectorRegistry
 
 from flashblocks.actors.component import fault_points
-from flashblocks.actors.component.clock import beat_time
+from flashblocks.actors.component.clock import schedule_time
 from flashblocks.actors.links.execution_peers import PayloadBackfill
 from flashblocks.actors.links.frame_client import FrameClient
 from flashblocks.actors.links.frame_server import FrameServer
@@ -40,7 +40,7 @@ class Platform:
     """A number from 0 to 1."""
     stages: Callable[[str, str, str, CollectorRegistry], Stages] = component_stages
     """Traces: of this component, this instance, in this data directory, counted in this registry."""
-    reach: Callable[[str], None] = fault_points.reach
+    reach: Callable[[str], None] = fault_points.crash_if_armed
     """The component is at a place where a drill may end it."""
 
 

@@ -12,7 +12,7 @@ from typing import Any
 
 from prometheus_client import CollectorRegistry
 
-from flashblocks.actors.component.chain_files import read_begin, read_genesis_hash, read_jwt_secret
+from flashblocks.actors.component.chain_files import read_genesis_hash, read_jwt_secret, read_start_time
 from flashblocks.actors.links.engine_client import EngineClient
 from flashblocks.actors.links.operator_methods import commands_guarded
 from flashblocks.actors.links.platform import THIS_MACHINE, Platform
@@ -154,7 +154,7 @@ def _chain_in(file: Any, settings: Settings) -> tuple[RollupConfig, SimulatedL1]
     made_at = (
         parse_uint(file["genesis"]["l2_time"], "l2_time") if rollup else to_int(file.get("timestamp"), "timestamp")
     )
-    begins_at = read_begin(settings.genesis_path) or made_at
+    begins_at = read_start_time(settings.genesis_path) or made_at
     l1 = SimulatedL1(settings.l1_seed.encode(), begins_at, origin=read_origin(file))
     if rollup:
         return read_rollup_json(file, l1.first_block.id, begins_at), l1

@@ -175,9 +175,9 @@ class OpNodeDriver:
                 | CommitPayloadAction()
                 | InsertPayloadAction()
             ):
-                self._step = self.tasks.begin(self._take_step(decision), type(decision).__name__)
+                self._step = self.tasks.spawn(self._take_step(decision), type(decision).__name__)
             case _:
-                self.tasks.begin(self._call(decision), type(decision).__name__)
+                self.tasks.spawn(self._call(decision), type(decision).__name__)
 
     async def _take_step(self, step: SequencerStep) -> None:
         began = time.perf_counter()
@@ -216,7 +216,7 @@ class OpNodeDriver:
                 if self._conductor is not None:
                     self._reach(fault_points.BEFORE_SEAL)
                     await self._conductor.call("conductor_commitUnsafePayload", envelope.to_json(), headers=headers)
-                self.tasks.begin(self._gossip.send(envelope), "gossip")
+                self.tasks.spawn(self._gossip.send(envelope), "gossip")
             case InsertPayloadAction(_, envelope):
                 self._reach(fault_points.BEFORE_INSERT)
                 head = await self._insert(envelope, headers)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from flashblocks.actors.component.log_levels import level_of
+from flashblocks.actors.component.log_levels import parse_log_level
 from flashblocks.actors.links.engine_client import EngineClient, EngineRefused, EngineUnknown
 from flashblocks.actors.links.rpc_server import Method
 from flashblocks.actors.links.stories import story_lines
@@ -140,7 +140,7 @@ class OpNodeRpc:
     async def set_log_level(self, level: str) -> None:
         """Change what this op-node logs, by geth's names of levels; at once, until it is started again."""
         try:
-            set_level(self._driver.log, level_of(str(level)))
+            set_level(self._driver.log, parse_log_level(str(level)))
         except ValueError as error:
             raise RpcError(SERVER_ERROR, str(error)) from None
 

@@ -105,7 +105,7 @@ class RollupBoost:
             self.clients[EngineTarget.FALLBACK_EL],
             self.clients[EngineTarget.BUILDER],
             self.tell,
-            self._tasks.begin,
+            self._tasks.spawn,
             self.stages.call,
             log,
             self.metrics,
@@ -249,9 +249,9 @@ class RollupBoost:
     def _carry_out(self, decision: Action) -> None:
         match decision:
             case ApplyFlashblockAction():
-                self._tasks.begin(self.calls.apply(decision))
+                self._tasks.spawn(self.calls.apply(decision))
             case BuildFallbackFlashblockAction(payload_id, index):
-                self._tasks.begin(self.calls.stand_in(payload_id, index))
+                self._tasks.spawn(self.calls.stand_in(payload_id, index))
             case SubmitFlashblockAction(frame):
                 self._to_conductor(frame)
             case PublishFlashblockAction(frame):
@@ -266,11 +266,11 @@ class RollupBoost:
                     self._missing.note(decision.flashblocks)
                 self.engine.carry_out(decision)
             case StopBuilderJobAction(builder_id):
-                self._tasks.begin(self.calls.end_builder_job(builder_id, self.engine.payload_version))
+                self._tasks.spawn(self.calls.end_builder_job(builder_id, self.engine.payload_version))
             case ResumeBuilderAction(payload_id):
                 self.engine.resume_builder(payload_id)
             case RequestResendAction():
-                self._tasks.begin(self._builder_stream.ask_again())
+                self._tasks.spawn(self._builder_stream.ask_again())
             case SetHealthAction(health):
                 if health != self._told:
                     self._log.info("health", status=health.status, detail=health.detail, silent=health.stream_idle)

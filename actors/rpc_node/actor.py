@@ -16,7 +16,7 @@ from typing import Any
 from prometheus_client import CollectorRegistry
 
 from flashblocks.actors.component.chain_files import read_jwt_secret
-from flashblocks.actors.component.trusted import trusted_proxies
+from flashblocks.actors.component.trusted_proxies import trusted_proxies
 from flashblocks.actors.execution.beside import Beside
 from flashblocks.actors.execution.calls import RpcCalls
 from flashblocks.actors.execution.forked import ForkedAnswers

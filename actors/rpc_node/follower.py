@@ -343,10 +343,10 @@ class PreconfFollower:
                     self._log.warning("flashblock dropped", reason=reason, block=number, index=index)
             case RequestResendAction(number, index):
                 if self._resending is None or self._resending.done():
-                    self._resending = self._tasks.begin(self._resend(number, index), "resend")
+                    self._resending = self._tasks.spawn(self._resend(number, index), "resend")
             case BackfillAction():
                 if self._backfilling is None or self._backfilling.done():
-                    self._backfilling = self._tasks.begin(self._blocks.fetch(decision), "backfill")
+                    self._backfilling = self._tasks.spawn(self._blocks.fetch(decision), "backfill")
 
     async def _execute(self, arrival: FlashblockEvent) -> None:
         assert arrival.flashblock is not None

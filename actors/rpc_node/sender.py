@@ -259,7 +259,7 @@ class RpcSender:
         if up and self._unheld:
             unheld, self._unheld = self._unheld, OrderedDict()
             waiting = [tx for tx_hash, tx in unheld.items() if self._sent.get(tx_hash) is not None]
-            self._tasks.begin(self._hand_again(self._links[url], waiting), "hand again")
+            self._tasks.spawn(self._hand_again(self._links[url], waiting), "hand again")
 
     async def _hand_again(self, link: HandoverClient, transactions: Sequence[Transaction]) -> None:
         for transaction in transactions:

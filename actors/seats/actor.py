@@ -104,7 +104,7 @@ class Seat:
         """Watch the program; its end is the actor's."""
         assert self._process is not None
         if self._hosted.founding is not None:
-            self._tasks.begin(found(self._hosted.founding, self._log), "found")
+            self._tasks.spawn(found(self._hosted.founding, self._log), "found")
         while self._process.poll() is None:  # noqa: ASYNC110 – the kernel tells it to nobody's loop
             await asyncio.sleep(POLL_S)
         raise CannotStart(self._words(self._hosted.command))

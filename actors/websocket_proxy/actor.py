@@ -17,7 +17,7 @@ from prometheus_client import CollectorRegistry
 
 from flashblocks.actors.component.chain_files import read_jwt_secret
 from flashblocks.actors.component.tasks import Tasks
-from flashblocks.actors.component.trusted import trusted_proxies
+from flashblocks.actors.component.trusted_proxies import trusted_proxies
 from flashblocks.actors.links.fanout import ACCEPT, AUTHORIZATION, HttpReply, Query, json_reply
 from flashblocks.actors.links.frame_client import FrameClient
 from flashblocks.actors.links.platform import THIS_MACHINE, Platform
@@ -344,7 +344,7 @@ class WebsocketProxy:
         self._log.info("gap", upstream=upstream.url, block=start[0], index=start[1])
         self._end_replay(upstream)
         upstream.replay = self._link(number, upstream, start)
-        self._tasks.begin(upstream.replay.start())
+        self._tasks.spawn(upstream.replay.start())
 
     def _end_replays(self) -> None:
         for upstream in self._upstreams:
@@ -353,7 +353,7 @@ class WebsocketProxy:
     def _end_replay(self, upstream: _Upstream) -> None:
         replay, upstream.replay = upstream.replay, None
         if replay is not None:
-            self._tasks.begin(replay.close())
+            self._tasks.spawn(replay.close())
 
     def _set_timer(self) -> None:
         if self._timer is not None:

@@ -85,7 +85,7 @@ class HistorySearch:
         start = history.start
         take, own = partial(self._take, number, history), self._own_secret
         self._link = self._frame_client(url, take, start=lambda: start, tasks=self._tasks, secret=own)
-        self._tasks.begin(self._link.start())
+        self._tasks.spawn(self._link.start())
 
     def _preference(self, candidate: tuple[int, str]) -> tuple[int, bool]:
         # In turn; and a follower before the busy leader, who sent the first flashblock.
@@ -108,4 +108,4 @@ class HistorySearch:
             self._timer.cancel()
         link, self._link, self._timer = self._link, None, None
         if link is not None:
-            self._tasks.begin(link.close())
+            self._tasks.spawn(link.close())

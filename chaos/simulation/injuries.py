@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import msgspec
 
-from flashblocks.actors.component.fault_points import PLACES
+from flashblocks.actors.component.fault_points import FAULT_POINTS
 from flashblocks.actors.conductor.actor import Conductor
 from flashblocks.chaos.history import Event, Fault, Restored
 from flashblocks.chaos.simulation import schedule as faults
@@ -249,7 +249,7 @@ class Injuries:
     def _stage(self, plan: FaultPlan, group: str) -> Undo:
         """The next time the group comes to this stage it dies there."""
         stage = faults.STAGES[int(plan.draw * len(faults.STAGES))]
-        slot = self._network.slots[f"{group}/{PLACES[stage]}"]
+        slot = self._network.slots[f"{group}/{FAULT_POINTS[stage]}"]
         living = slot.process
 
         def reached(place: str) -> None:

@@ -8,7 +8,7 @@ from typing import Final
 
 import msgspec
 
-from flashblocks.actors.component.fault_points import PLACES
+from flashblocks.actors.component.fault_points import FAULT_POINTS
 
 COMPONENTS: Final = ("conductor", "op-node", "rollup-boost", "builder", "fallback-el")
 EDGE_COMPONENTS: Final = ("proxy-0", "proxy-1", "rpc-node")
@@ -36,7 +36,7 @@ NO_BUILDERS = "no-builders"
 LIE = "lie"
 OUTDATED = "outdated"
 
-STAGES: Final = tuple(PLACES)
+STAGES: Final = tuple(FAULT_POINTS)
 """Where a commit can be cut short."""
 
 KINDS: Final = {

@@ -124,7 +124,7 @@ class Page:
         self._followers.add(session)
         session.on_close.append(lambda: self._left(session))
         if self._watching is None:
-            self._watching = self._tasks.begin(self._watch())
+            self._watching = self._tasks.spawn(self._watch())
         return {
             "cluster": shape(endpoints),
             "buttons": self._hands.offered(),

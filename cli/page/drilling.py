@@ -63,7 +63,7 @@ class Drilling:
         if name not in [drill["name"] for drill in self.offered()]:
             raise DrillError(f"no drill named {name} can be run on this cluster")
         self._running = True
-        self._tasks.begin(self._run(name))
+        self._tasks.spawn(self._run(name))
 
     async def load(self) -> None:
         """Send some transactions, so that there is something to see; raises DrillError while others are being sent."""

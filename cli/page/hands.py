@@ -99,7 +99,7 @@ class Hands:
         self._tell(
             FaultEvent(at, next(self._numbers), f"{kind} {who}", hurt, at + fault.hold_s if fault.hold_s else 0.0)
         )
-        self._tasks.begin(self._lift(fault))
+        self._tasks.spawn(self._lift(fault))
 
     async def close(self) -> None:
         """Undo whatever is still to be undone."""

@@ -12,7 +12,7 @@ from pathlib import Path
 import orjson
 import pytest
 
-from flashblocks.actors.component.fault_points import BEFORE_PUBLISH, VARIABLE
+from flashblocks.actors.component.fault_points import BEFORE_PUBLISH, FAULT_POINTS_VARIABLE
 from flashblocks.chaos import commit_stages, disk
 from flashblocks.chaos.commit_stages import DiesAt, fault_point_directory
 from flashblocks.chaos.damage import TORN_BYTES, alter, newest_log, tear, wipe
@@ -111,10 +111,10 @@ async def test_an_ordinary_directory_is_never_filled(target, tmp_path):
 def process_with_fault_points(directory: Path):
     program = (
         "import time; from flashblocks.actors.component import fault_points as f\n"
-        "f.fit_dials(); print('up', flush=True)\n"
-        "while True:\n time.sleep(0.01); f.reach('before-publish'); print(time.time(), flush=True)"
+        "f.install_fault_hooks(); print('up', flush=True)\n"
+        "while True:\n time.sleep(0.01); f.crash_if_armed('before-publish'); print(time.time(), flush=True)"
     )
-    environment = {**os.environ, VARIABLE: str(directory)}
+    environment = {**os.environ, FAULT_POINTS_VARIABLE: str(directory)}
     process = subprocess.Popen([sys.executable, "-c", program], env=environment, stdout=subprocess.PIPE)
     try:
         assert process.stdout.readline() == b"up\n"
@@ -155,7 +155,7 @@ def test_dials_are_named_in_the_history(target):
 
 async def test_without_fault_points_it_is_said(target):
     assert fault_point_directory(2**22 + 1) is None
-    assert VARIABLE in commit_stages.missing(target)
+    assert FAULT_POINTS_VARIABLE in commit_stages.missing(target)
     with pytest.raises(DrillError, match="no fault points"):
         await DiesAt(target, Victim("sequencer-0", "conductor", 2**22 + 1), BEFORE_PUBLISH).prepare()
 

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from flashblocks.actors.component import process
-from flashblocks.actors.component.components import COMPONENTS
+from flashblocks.actors.component.registry import COMPONENTS
 from flashblocks.cli import run
 from flashblocks.cli.main import main
 

@@ -14,7 +14,7 @@ from flashblocks.actors.cluster.data_directory import prepare_data_directory
 from flashblocks.actors.cluster.plan import ClusterOptions, build_plan
 from flashblocks.actors.cluster.ports import ClusterPorts, cluster_ports
 from flashblocks.actors.component.chain_files import read_chain_id
-from flashblocks.actors.component.process import make_component
+from flashblocks.actors.component.process import create_component
 from flashblocks.actors.links.rpc_client import RpcClient
 from tests.ports import hold
 from tests.waiting import POLL_S, WAIT_S_MAX
@@ -62,7 +62,7 @@ async def in_process_cluster(data_dir: Path, now: int, **options: Any) -> AsyncI
     async with AsyncExitStack() as stack:
         ports = _free_ports(shape, stack)
         for plan in build_plan(chosen, ports, data_dir):
-            component = make_component(plan.component, plan.settings, structlog.get_logger())
+            component = create_component(plan.component, plan.settings, structlog.get_logger())
             components[plan.actor_name] = component
             await component.start()
             stack.push_async_callback(component.close)

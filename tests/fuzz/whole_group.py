@@ -23,7 +23,7 @@ from aiohttp import web
 from flashblocks.actors.cluster import data_directory
 from flashblocks.actors.cluster.plan import GENESIS_FILE, ClusterOptions, build_plan
 from flashblocks.actors.cluster.ports import ClusterPorts, GroupPorts
-from flashblocks.actors.component.process import host, make_component
+from flashblocks.actors.component.process import create_component, run_until_stopped
 from flashblocks.actors.hosts.keeper import endpoints_server
 from flashblocks.actors.links.rpc_server import Method, RpcServer
 from flashblocks.actors.links.stream_server import StreamServer
@@ -133,9 +133,13 @@ async def main(directory: Path, numbers: list[int]) -> None:
     planned["l1"] = {"genesis_path": str(begins_now), "port": at["l1"]}
     planned["page"] = {"name": "page", "port": at["page"], "endpoints_path": str(directory / "endpoints.json")}
     for name, settings in planned.items():
-        component = make_component(name, {**settings, **more.get(name, {})}, log.bind(component=name))
+        component = create_component(name, {**settings, **more.get(name, {})}, log.bind(component=name))
         waiting.add(name)
-        running.append(asyncio.create_task(host(component, asyncio.Event(), lambda name=name: serves(name)), name=name))
+        running.append(
+            asyncio.create_task(
+                run_until_stopped(component, asyncio.Event(), lambda name=name: serves(name)), name=name
+            )
+        )
     keeper = endpoints_server("127.0.0.1", 0, _nothing_yet, log)  # a keeper itself needs Ray
     await keeper.start()
     started = asyncio.create_task(all_serve.wait())

@@ -11,7 +11,7 @@ from unittest.mock import patch
 import aiohttp
 
 from flashblocks import client
-from flashblocks.actors.component.components import COMPONENTS
+from flashblocks.actors.component.registry import COMPONENTS
 from flashblocks.cli import pytest_plugin
 from flashblocks.cli.main import COMMANDS, main
 from flashblocks.wire import flashblock

@@ -2,17 +2,19 @@
 
 import pytest
 
-from flashblocks.actors.component.aliases import aliases_of
-from flashblocks.actors.component.components import COMPONENTS
+from flashblocks.actors.component.aliases import flag_aliases
 from flashblocks.actors.component.process import settings_type
+from flashblocks.actors.component.registry import COMPONENTS
 from flashblocks.actors.component.settings import environment_name, field_types, from_environment, load
 
-EVERY = [(component, flag) for component in sorted(COMPONENTS) for flag in aliases_of(component)]
+ALL_ALIASES = [(component, flag) for component in sorted(COMPONENTS) for flag in flag_aliases(component)]
 
 
-@pytest.mark.parametrize(("component", "flag"), EVERY, ids=[f"{component} --{flag}" for component, flag in EVERY])
-def test_every_alias_means_a_setting_that_exists(component: str, flag: str) -> None:
-    assert aliases_of(component)[flag].field in field_types(settings_type(component))
+@pytest.mark.parametrize(
+    ("component", "flag"), ALL_ALIASES, ids=[f"{component} --{flag}" for component, flag in ALL_ALIASES]
+)
+def test_every_alias_maps_to_an_existing_setting(component: str, flag: str) -> None:
+    assert flag_aliases(component)[flag].field in field_types(settings_type(component))
 
 
 @pytest.mark.parametrize(
@@ -60,7 +62,7 @@ def test_units_are_converted(component: str, environment: dict[str, str], field:
     assert warnings == []
 
 
-def test_a_proxy_can_be_set_up_by_the_original_names_alone() -> None:
+def test_proxy_is_configurable_with_upstream_names_only() -> None:
     environment = {
         "UPSTREAM_WS": "ws://a/ws,ws://b/ws",
         "PER_IP_CONNECTION_LIMIT": "0",

@@ -8,16 +8,16 @@ from flashblocks.actors.component.chain_files import read_chain_id, read_genesis
 HASH = "0x" + "ab" * 32
 
 
-def test_a_given_hash_is_taken(tmp_path: Path) -> None:
+def test_explicit_genesis_hash_is_used(tmp_path: Path) -> None:
     assert read_genesis_hash(HASH, str(tmp_path / "genesis.json")) == b"\xab" * 32
 
 
-def test_the_cluster_wrote_it_beside_the_genesis_file(tmp_path: Path) -> None:
+def test_reads_genesis_hash_from_chain_json(tmp_path: Path) -> None:
     (tmp_path / "chain.json").write_text(json.dumps({"genesis_hash": HASH}))
     assert read_genesis_hash("", str(tmp_path / "genesis.json")) == b"\xab" * 32
 
 
-def test_a_rollup_json_tells_hash_and_chain_id(tmp_path: Path) -> None:
+def test_reads_hash_and_chain_id_from_rollup_json(tmp_path: Path) -> None:
     rollup = tmp_path / "rollup.json"
     rollup.write_text(json.dumps({"genesis": {"l2": {"hash": HASH, "number": 0}}, "l2_chain_id": 901}))
     assert read_genesis_hash("", str(rollup)) == b"\xab" * 32
@@ -25,7 +25,7 @@ def test_a_rollup_json_tells_hash_and_chain_id(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("content", [None, "{", "{}", '{"genesis_hash": "0x12"}'])
-def test_what_is_missing_or_broken_is_named(tmp_path: Path, content: str | None) -> None:
+def test_missing_or_invalid_hash_error_names_the_option(tmp_path: Path, content: str | None) -> None:
     if content is not None:
         (tmp_path / "chain.json").write_text(content)
     with pytest.raises(ValueError, match=r"genesis_hash|--genesis-hash"):
@@ -39,7 +39,7 @@ def test_a_jwt_secret_with_and_without_prefix(tmp_path: Path, prefix: str) -> No
     assert read_jwt_secret("") is None
 
 
-def test_a_short_jwt_secret_is_refused(tmp_path: Path) -> None:
+def test_rejects_short_jwt_secret(tmp_path: Path) -> None:
     (tmp_path / "jwt").write_text("cd" * 31)
     with pytest.raises(ValueError, match="32 bytes"):
         read_jwt_secret(str(tmp_path / "jwt"))

@@ -15,7 +15,7 @@ from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused
 from flashblocks.cli.main import main
 from tests.actors.group_under_test import Cluster
 
-MEANS: dict[str, tuple[str, Any]] = {
+EFFECTIVE_FLAGS: dict[str, tuple[str, Any]] = {
     "rpc.addr=0.0.0.0": ("host", "0.0.0.0"),
     "rpc.port=8547": ("rpc_port", 8547),
     "rpc.enable-proxy=false": ("rpc_enable_proxy", False),
@@ -46,7 +46,7 @@ MEANS: dict[str, tuple[str, Any]] = {
     "rollup.config=/r.json": ("genesis_path", "/r.json"),
     "log.level=debug": ("log_level", "debug"),
 }
-CHANGES_NOTHING = [
+IGNORED_FLAGS = [
     "consensus.advertised=a:1",
     "raft.bootstrap=true",
     "raft.snapshot-interval=120s",
@@ -80,7 +80,7 @@ CHANGES_NOTHING = [
     "override.karst=1783526401",
     "override.lagoon=1799683201",
 ]
-EVERYTHING_ELSE = {
+REQUIRED_SETTINGS = {
     "data_dir": "/d",
     "name": "sequencer-1",
     "raft_peers": "sequencer-1=127.0.0.1:1",
@@ -104,44 +104,44 @@ def started(monkeypatch: pytest.MonkeyPatch) -> list[dict[str, Any]]:
     return calls
 
 
-def value_of(values: dict[str, Any], field: str) -> Any:
-    return getattr(load(settings_type("conductor"), {**EVERYTHING_ELSE, **values}), field)
+def loaded_value(values: dict[str, Any], field: str) -> Any:
+    return getattr(load(settings_type("conductor"), {**REQUIRED_SETTINGS, **values}), field)
 
 
-def environment_of(flag: str) -> dict[str, str]:
+def flag_as_environment(flag: str) -> dict[str, str]:
     name, _, value = flag.partition("=")
     return {"OP_CONDUCTOR_" + name.upper().replace(".", "_").replace("-", "_"): value}
 
 
-@pytest.mark.parametrize("flag", MEANS)
-def test_a_flag_sets_what_it_means(flag: str, started: list[dict[str, Any]]) -> None:
+@pytest.mark.parametrize("flag", EFFECTIVE_FLAGS)
+def test_flag_sets_its_setting(flag: str, started: list[dict[str, Any]]) -> None:
     assert main(["run", "conductor", f"--{flag}"]) == 0
-    field, value = MEANS[flag]
-    assert value_of(started[0], field) == value
+    field, value = EFFECTIVE_FLAGS[flag]
+    assert loaded_value(started[0], field) == value
 
 
-@pytest.mark.parametrize("flag", MEANS)
-def test_so_does_the_environment(flag: str) -> None:
+@pytest.mark.parametrize("flag", EFFECTIVE_FLAGS)
+def test_environment_variable_sets_its_setting(flag: str) -> None:
     warnings: list[str] = []
-    values = from_environment("conductor", settings_type("conductor"), environment_of(flag), warnings.append)
-    field, value = MEANS[flag]
-    assert value_of(values, field) == value
+    values = from_environment("conductor", settings_type("conductor"), flag_as_environment(flag), warnings.append)
+    field, value = EFFECTIVE_FLAGS[flag]
+    assert loaded_value(values, field) == value
     assert warnings == []
 
 
-@pytest.mark.parametrize("flag", CHANGES_NOTHING)
-def test_a_flag_that_changes_nothing_here_is_accepted_and_told(
+@pytest.mark.parametrize("flag", IGNORED_FLAGS)
+def test_ignored_flag_is_accepted_with_a_warning(
     flag: str, started: list[dict[str, Any]], capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["run", "conductor", f"--{flag}"]) == 0
     assert started == [{"name": "conductor"}]
     assert f"--{flag.partition('=')[0]} has no effect: " in capsys.readouterr().err
     warnings: list[str] = []
-    assert from_environment("conductor", settings_type("conductor"), environment_of(flag), warnings.append) == {}
+    assert from_environment("conductor", settings_type("conductor"), flag_as_environment(flag), warnings.append) == {}
     assert [" has no effect: " in warning for warning in warnings] == [True]
 
 
-async def test_without_its_proxies_a_conductor_serves_its_own_methods_only(tmp_path: Path) -> None:
+async def test_disabling_the_rpc_proxy_leaves_only_conductor_methods(tmp_path: Path) -> None:
     group = Cluster(tmp_path, 1).groups[0]
     conductor = Conductor(msgspec.structs.replace(group.settings, rpc_enable_proxy=False), group.log)
     await conductor.server.start()
@@ -157,8 +157,8 @@ async def test_without_its_proxies_a_conductor_serves_its_own_methods_only(tmp_p
         await conductor.close()
 
 
-def test_looks_once_a_second_are_no_silence() -> None:
+def test_silence_timeout_scales_with_healthcheck_interval() -> None:
     """op-conductor's shortest interval: with it, three looks in vain are silence, as with ours."""
-    settings = load(settings_type("conductor"), {**EVERYTHING_ELSE, "healthcheck_interval_s": "1"})
+    settings = load(settings_type("conductor"), {**REQUIRED_SETTINGS, "healthcheck_interval_s": "1"})
     assert health_limits(settings).silence_s_max == 3.0
-    assert health_limits(load(settings_type("conductor"), EVERYTHING_ELSE)).silence_s_max == 0.75
+    assert health_limits(load(settings_type("conductor"), REQUIRED_SETTINGS)).silence_s_max == 0.75

@@ -7,10 +7,10 @@ import pytest
 
 SCRIPT = """
 import resource, subprocess, sys
-from flashblocks.actors.component.open_files import raise_limit
+from flashblocks.actors.component.open_files import raise_open_files_limit
 resource.setrlimit(resource.RLIMIT_NOFILE, ({soft}, {hard}))
-print(raise_limit(), flush=True)
-print(raise_limit(), flush=True)
+print(raise_open_files_limit(), flush=True)
+print(raise_open_files_limit(), flush=True)
 subprocess.run(["sh", "-c", "ulimit -Sn; ulimit -Hn"], check=True)
 """
 

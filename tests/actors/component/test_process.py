@@ -11,78 +11,75 @@ from typing import Any
 import orjson
 import pytest
 
-from flashblocks.actors.component.components import COMPONENTS, place_of
-from flashblocks.actors.component.process import (
-    ComponentEnded,
-    display_name,
-    host,
-    settings_type,
-)
+from flashblocks.actors.component.process import ComponentExited, display_name, run_until_stopped, settings_type
+from flashblocks.actors.component.registry import COMPONENTS, locate_component
 
 
-class Recorded:
+class RecordingComponent:
     """A component that writes its life down."""
 
     def __init__(self, *, start_fails: bool = False, run: str = "waits") -> None:
-        self.life: list[str] = []
+        self.calls: list[str] = []
         self._start_fails = start_fails
         self._run = run
 
     async def start(self) -> None:
-        self.life.append("start")
+        self.calls.append("start")
         if self._start_fails:
             raise OSError("port taken")
 
     async def run(self) -> None:
-        self.life.append("run")
+        self.calls.append("run")
         if self._run == "fails":
             raise ValueError("bug")
         if self._run == "waits":
             await asyncio.Event().wait()
 
     async def close(self) -> None:
-        self.life.append("close")
+        self.calls.append("close")
 
     def status(self) -> dict[str, Any]:
         return {}
 
 
 async def test_a_component_is_started_run_and_closed() -> None:
-    component, stopping = Recorded(), asyncio.Event()
+    component, stopping = RecordingComponent(), asyncio.Event()
 
     def started() -> None:
-        component.life.append("started")
+        component.calls.append("started")
         stopping.set()
 
-    await host(component, stopping, started)
-    assert component.life in (["start", "started", "run", "close"], ["start", "started", "close"])
+    await run_until_stopped(component, stopping, started)
+    assert component.calls in (["start", "started", "run", "close"], ["start", "started", "close"])
 
 
 @pytest.mark.parametrize(
     ("component", "error", "life"),
     [
-        (Recorded(start_fails=True), OSError, ["start", "close"]),
-        (Recorded(run="fails"), ValueError, ["start", "run", "close"]),
-        (Recorded(run="returns"), ComponentEnded, ["start", "run", "close"]),
+        (RecordingComponent(start_fails=True), OSError, ["start", "close"]),
+        (RecordingComponent(run="fails"), ValueError, ["start", "run", "close"]),
+        (RecordingComponent(run="returns"), ComponentExited, ["start", "run", "close"]),
     ],
     ids=["start fails", "run fails", "run returns"],
 )
-async def test_a_failure_comes_out_after_closing(component: Recorded, error: type[Exception], life: list[str]) -> None:
+async def test_failure_is_raised_after_close(
+    component: RecordingComponent, error: type[Exception], life: list[str]
+) -> None:
     with pytest.raises(error):
-        await host(component, asyncio.Event(), lambda: None)
-    assert component.life == life
+        await run_until_stopped(component, asyncio.Event(), lambda: None)
+    assert component.calls == life
 
 
-def test_names_of_components() -> None:
-    assert place_of("op-node") == ("flashblocks.actors.op_node.actor", "OpNode")
+def test_component_lookup_and_display_names() -> None:
+    assert locate_component("op-node") == ("flashblocks.actors.op_node.actor", "OpNode")
     assert display_name("op-node") == "op-node"
     assert display_name("some.module:Tiny") == "Tiny"
     with pytest.raises(KeyError):
-        place_of("op-nod")
+        locate_component("op-nod")
 
 
 @pytest.mark.parametrize("component", sorted(COMPONENTS))
-def test_every_component_has_the_settings_all_share(component: str) -> None:
+def test_every_component_has_the_common_settings(component: str) -> None:
     fields = set(settings_type(component).__struct_fields__)
     assert {"name", "group", "host", "data_dir", "log_level"} <= fields
 
@@ -95,7 +92,7 @@ sys.exit(run_component("tiny_component:Tiny", {"port": "0", "data_dir": sys.argv
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_a_plain_process_ends_cleanly_on_a_signal(tmp_path: Path, number: signal.Signals) -> None:
+def test_standalone_process_exits_cleanly_on_signal(tmp_path: Path, number: signal.Signals) -> None:
     environment = {**os.environ, "PYTHONPATH": str(Path(__file__).parent)}
     command = [sys.executable, "-c", RUN, str(tmp_path)]
     with subprocess.Popen(command, env=environment, stderr=subprocess.PIPE) as process:

@@ -46,7 +46,7 @@ def test_text_becomes_the_type_of_the_field() -> None:
     )
 
 
-def test_values_that_are_not_text_are_taken_as_they_are() -> None:
+def test_non_string_values_are_not_converted() -> None:
     assert load(Settings, {"port": 1, "upstream_ws": ["x"]}).upstream_ws == ["x"]
 
 
@@ -63,7 +63,7 @@ def test_values_that_are_not_text_are_taken_as_they_are() -> None:
         ({"port": 1, "upstream_ws": [2]}, r"upstream_ws"),
     ],
 )
-def test_what_cannot_be_used_is_refused_with_its_name(values: dict[str, Any], text: str) -> None:
+def test_invalid_settings_error_names_the_option(values: dict[str, Any], text: str) -> None:
     with pytest.raises(SettingsError, match=text):
         load(Settings, values)
 
@@ -81,18 +81,18 @@ def test_upstream_environment_names_are_understood() -> None:
     assert warnings == []
 
 
-def test_our_own_name_wins_over_the_upstream_one_in_either_order() -> None:
+def test_native_variable_overrides_upstream_alias_in_either_order() -> None:
     own, upstream = {"FLASHBLOCKS_WEBSOCKET_PROXY_PORT": "1"}, {"LISTEN_ADDR": ":2"}
     assert environment({**own, **upstream})[0] == environment({**upstream, **own})[0] == {"port": "1"}
 
 
-def test_an_unknown_name_with_our_prefix_is_warned_about() -> None:
+def test_warns_about_unknown_variable_with_native_prefix() -> None:
     values, warnings = environment({"FLASHBLOCKS_WEBSOCKET_PROXY_PROT": "1"})
     assert values == {}
     assert warnings == ["FLASHBLOCKS_WEBSOCKET_PROXY_PROT is not a setting of websocket-proxy; it is ignored"]
 
 
-def test_an_unknown_name_with_the_upstream_prefix_is_warned_about_and_units_are_converted() -> None:
+def test_warns_about_unknown_upstream_variable_and_converts_units() -> None:
     class OpNode(msgspec.Struct, frozen=True, kw_only=True):
         sealing_duration_ms: int = 50
 
@@ -113,22 +113,22 @@ def test_values_of_an_env_file_may_be_quoted() -> None:
     }
 
 
-def test_a_secret_is_not_said_back() -> None:
+def test_errors_do_not_echo_secrets() -> None:
     class Secrets(msgspec.Struct, frozen=True, kw_only=True):
         api_keys: dict[str, str] = {}
         jwt_token: int = 0
 
     for name in ("api_keys", "jwt_token"):
-        with pytest.raises(SettingsError) as refused:
+        with pytest.raises(SettingsError) as rejected:
             load(Secrets, {name: "hunter2"})
-        assert "hunter2" not in str(refused.value)
+        assert "hunter2" not in str(rejected.value)
 
 
 @pytest.mark.parametrize(
     ("written", "ours"),
     [("INFO", "info"), ("warn", "warning"), ("Trace", "debug"), ("crit", "error"), ("ERROR", "error")],
 )
-def test_log_levels_have_many_names(written: str, ours: str) -> None:
+def test_log_level_aliases(written: str, ours: str) -> None:
     class Logging(msgspec.Struct, frozen=True, kw_only=True):
         log_level: str = "info"
 

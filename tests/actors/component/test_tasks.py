@@ -5,26 +5,26 @@ import pytest
 from flashblocks.actors.component.tasks import Tasks
 
 
-async def test_a_bug_in_a_task_comes_out_of_wait() -> None:
+async def test_wait_raises_task_exception() -> None:
     tasks = Tasks()
 
     async def buggy() -> None:
         raise ZeroDivisionError("ours")
 
-    tasks.begin(buggy(), "buggy")
+    tasks.spawn(buggy(), "buggy")
     with pytest.raises(ZeroDivisionError, match="ours"):
         await tasks.wait()
     await tasks.close()
 
 
-async def test_a_task_that_ends_or_is_cancelled_is_no_bug() -> None:
+async def test_finished_or_cancelled_task_is_not_a_failure() -> None:
     tasks = Tasks()
 
     async def short() -> int:
         return 1
 
-    task = tasks.begin(short(), "short")
-    other = tasks.begin(asyncio.sleep(60), "other")
+    task = tasks.spawn(short(), "short")
+    other = tasks.spawn(asyncio.sleep(60), "other")
     assert task is not None and other is not None
     other.cancel()
     waiting = asyncio.create_task(tasks.wait())
@@ -36,7 +36,7 @@ async def test_a_task_that_ends_or_is_cancelled_is_no_bug() -> None:
     await tasks.close()
 
 
-async def test_close_ends_everything_and_nothing_begins_after_it() -> None:
+async def test_close_cancels_tasks_and_prevents_new_ones() -> None:
     tasks, ended = Tasks(), []
 
     async def long() -> None:
@@ -45,16 +45,16 @@ async def test_close_ends_everything_and_nothing_begins_after_it() -> None:
         finally:
             ended.append("long")
 
-    tasks.begin(long(), "long")
+    tasks.spawn(long(), "long")
     await asyncio.sleep(0)
     await tasks.close()
     await tasks.close()
     assert ended == ["long"]
-    assert tasks.begin(long(), "late") is None
+    assert tasks.spawn(long(), "late") is None
     assert ended == ["long"]
 
 
-async def test_the_first_bug_of_a_callback_comes_out_of_wait_also_when_it_was_told_before() -> None:
+async def test_wait_raises_the_first_reported_failure() -> None:
     tasks, logged = Tasks(), []
     asyncio.get_running_loop().set_exception_handler(lambda loop, context: logged.append(context["exception"]))
     bugs = [ZeroDivisionError("first"), KeyError("second")]

@@ -26,7 +26,7 @@ class Tiny:
         self.server: asyncio.Server | None = None
 
     async def start(self) -> None:
-        self.server = await asyncio.start_server(self._answer, self.settings.host, self.settings.port)
+        self.server = await asyncio.start_server(self._handle_connection, self.settings.host, self.settings.port)
 
     async def run(self) -> None:
         await self.bug.wait()
@@ -39,7 +39,7 @@ class Tiny:
     def status(self) -> dict[str, Any]:
         return {"component": "tiny", "pid": os.getpid()}
 
-    async def _answer(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _handle_connection(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         line = await reader.readline()
         if line.strip() == b"BUG":
             self.bug.set()

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 import structlog
 
-from flashblocks.actors.component.process import CannotStart, make_component
+from flashblocks.actors.component.process import CannotStart, create_component
 from flashblocks.actors.links.rpc_server import RpcServer
 from flashblocks.actors.seats import relay
 from flashblocks.actors.seats.waiting import until_answered
@@ -26,7 +26,7 @@ def seat(directory: Path, port: int, code: str, prepare: str = "") -> Any:
         "log_path": str(directory / "program.log"),
     }
     values = {"name": "sequencer-0", "data_dir": str(directory / "op-node"), "program": hosted}
-    return make_component("op-node", values, structlog.get_logger())
+    return create_component("op-node", values, structlog.get_logger())
 
 
 async def test_the_program_serves_and_its_end_is_the_seat_s(tmp_path: Path) -> None:

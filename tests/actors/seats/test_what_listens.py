@@ -17,7 +17,7 @@ from flashblocks.actors.cluster.data_directory import prepare_data_directory
 from flashblocks.actors.cluster.placement import LOOPBACK
 from flashblocks.actors.cluster.plan import ClusterOptions, build_plan
 from flashblocks.actors.cluster.ports import can_listen, choose_ports
-from flashblocks.actors.component.process import make_component
+from flashblocks.actors.component.process import create_component
 from tests.ports import free_ports
 
 LISTENING, UDP_OPEN = "0A", "07"  # Linux, include/net/tcp_states.h
@@ -66,7 +66,7 @@ async def test_an_execution_client_in_a_seat_is_reached_from_this_machine_alone(
         is_free=lambda port: can_listen(LOOPBACK, port),
     )
     plan = next(each for each in build_plan(options, ports, tmp_path) if each.component == "fallback-el")
-    seat = make_component(plan.component, plan.settings, structlog.get_logger())
+    seat = create_component(plan.component, plan.settings, structlog.get_logger())
     await seat.start()
     try:
         found = set(addresses_of(seat.pid))

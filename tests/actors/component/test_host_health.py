@@ -6,14 +6,14 @@ from types import SimpleNamespace
 
 import pytest
 
-from flashblocks.actors.component.machine import troubles, with_troubles
+from flashblocks.actors.component.host_health import describe_host_problems, with_host_problems
 
 
-def test_a_machine_in_trouble_is_named_beside_what_went_wrong(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_overload_and_full_disk_are_appended_to_the_message(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "sched_getaffinity", lambda _: {0, 1})
     monkeypatch.setattr(os, "getloadavg", lambda: (1.5, 0.0, 0.0))
-    assert troubles("/") == "" and with_troubles("no answer", "/nowhere") == "no answer"
+    assert describe_host_problems("/") == "" and with_host_problems("no answer", "/nowhere") == "no answer"
     monkeypatch.setattr(os, "getloadavg", lambda: (23.4, 0.0, 0.0))
     monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=4096))
     overloaded = "this machine is overloaded: 23 processes want its 2 cores"
-    assert with_troubles("no answer", "/data") == f"no answer; {overloaded}; the disk of /data is full"
+    assert with_host_problems("no answer", "/data") == f"no answer; {overloaded}; the disk of /data is full"

@@ -6,26 +6,26 @@ import os
 import shutil
 from pathlib import Path
 
-FULL_BELOW_BYTES = 20 * 1000 * 1000
-RUNNING_PER_CORE_MAX = 3.0
+DISK_FREE_BYTES_MIN = 20 * 1000 * 1000
+LOAD_PER_CORE_MAX = 3.0
 
 
-def troubles(*directories: Path | str) -> str:
+def describe_host_problems(*directories: Path | str) -> str:
     """``this machine is overloaded …; the disk of … is full``; empty where nothing is wrong with it."""
     found = []
-    waiting, cores = os.getloadavg()[0], len(os.sched_getaffinity(0))
-    if waiting > RUNNING_PER_CORE_MAX * cores:
-        found.append(f"this machine is overloaded: {waiting:.0f} processes want its {cores} cores")
+    load, cores = os.getloadavg()[0], len(os.sched_getaffinity(0))
+    if load > LOAD_PER_CORE_MAX * cores:
+        found.append(f"this machine is overloaded: {load:.0f} processes want its {cores} cores")
     for directory in directories:
         try:
             free = shutil.disk_usage(directory).free
         except OSError:
             continue
-        if free < FULL_BELOW_BYTES:
+        if free < DISK_FREE_BYTES_MIN:
             found.append(f"the disk of {directory} is full")
     return "; ".join(found)
 
 
-def with_troubles(text: str, *directories: Path | str) -> str:
+def with_host_problems(text: str, *directories: Path | str) -> str:
     """The text, and what is wrong with the machine."""
-    return "; ".join(filter(None, (text, troubles(*directories))))
+    return "; ".join(filter(None, (text, describe_host_problems(*directories))))

@@ -8,14 +8,14 @@ from flashblocks.tracing.logs import Logger
 from flashblocks.wire.forwarded_for import AddressAllowlist
 
 
-def trusted_proxies(named: Iterable[str], log: Logger) -> AddressAllowlist:
+def trusted_proxies(addresses: Iterable[str], log: Logger) -> AddressAllowlist:
     """The addresses that the operator named; another one that sends X-Forwarded-For is logged once."""
 
-    def tell(address: str) -> None:
+    def warn_untrusted(address: str) -> None:
         log.warning(
             "X-Forwarded-For is not believed: all who come from this address count as one user",
             address=address,
             remark=f"if it is a load balancer of yours: --trusted-proxy-addresses {address}",
         )
 
-    return AddressAllowlist(named, tell)
+    return AddressAllowlist(addresses, warn_untrusted)

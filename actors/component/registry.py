@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-PROGRAM = "program"
-SEAT = "flashblocks.actors.seats.actor:Seat"
+PROGRAM_KEY = "program"
+EXTERNAL_COMPONENT = "flashblocks.actors.seats.actor:Seat"
 # What each component is made of; "module:Class", imported only where it runs.
 COMPONENTS: Mapping[str, str] = {
     "op-node": "flashblocks.actors.op_node.actor:OpNode",
@@ -21,7 +21,7 @@ COMPONENTS: Mapping[str, str] = {
 }
 
 
-def place_of(component: str) -> tuple[str, str]:
+def locate_component(component: str) -> tuple[str, str]:
     """The module and class of a component name; ``module:Class`` names one that is not in the table."""
     target = component if ":" in component else COMPONENTS[component]
     module, _, name = target.partition(":")
