@@ -14,21 +14,21 @@ from typing import Any
 from prometheus_client import CollectorRegistry
 
 from flashblocks.actors.component.chain_files import read_genesis_hash, read_genesis_number, read_jwt_secret
-from flashblocks.actors.conductor.adoption import Adoption
+from flashblocks.actors.conductor.adoption import BlockAdopter
 from flashblocks.actors.conductor.control import ControlLoop
-from flashblocks.actors.conductor.disk import ConductorJournal
-from flashblocks.actors.conductor.ledger import Ledgers
 from flashblocks.actors.conductor.metrics import ConductorMetrics
-from flashblocks.actors.conductor.override import Override
-from flashblocks.actors.conductor.peers import ASK_S_MAX as PEER_S_MAX
-from flashblocks.actors.conductor.peers import ConductorPeers
+from flashblocks.actors.conductor.op_node_client import QUERY_S_MAX, OpNodeClient
+from flashblocks.actors.conductor.op_node_repair import OpNodeRepair
+from flashblocks.actors.conductor.override import LeaderOverride
+from flashblocks.actors.conductor.peers import QUERY_S_MAX as PEER_S_MAX
+from flashblocks.actors.conductor.peers import PeerPoller
+from flashblocks.actors.conductor.raft_supervisor import RaftSupervisor
 from flashblocks.actors.conductor.rewinds import RewindRpc
 from flashblocks.actors.conductor.rpc import ConductorRpc
-from flashblocks.actors.conductor.sequencer import ASK_S_MAX, OpNodeClient
 from flashblocks.actors.conductor.settings import Settings
-from flashblocks.actors.conductor.stream import Stream
+from flashblocks.actors.conductor.state_selector import StateSelector
+from flashblocks.actors.conductor.stream import StreamOutput
 from flashblocks.actors.conductor.trace import ConductorTrace
-from flashblocks.actors.conductor.upkeep import Upkeep
 from flashblocks.actors.links.engine_client import EngineClient
 from flashblocks.actors.links.operator_methods import behind_token, commands_guarded
 from flashblocks.actors.links.platform import THIS_MACHINE, Platform
@@ -40,7 +40,7 @@ from flashblocks.wire.frames import Frame
 from flashblocks.wire.jwt import derive_stream_secret
 
 EXECUTION_S_MAX = 0.5
-LEAVE_S_MAX = 1.0
+SHUTDOWN_TRANSFER_S_MAX = 1.0
 RAFT_DIRECTORY = "raft"
 
 
@@ -48,75 +48,77 @@ class Conductor:
     """One conductor; `start` serves at once, everybody else may come later and in any order."""
 
     def __init__(
-        self, settings: Settings, log: Any, platform: Platform = THIS_MACHINE, journal: ConductorJournal | None = None
+        self, settings: Settings, log: Any, platform: Platform = THIS_MACHINE, journal: RaftSupervisor | None = None
     ) -> None:
         self.settings, self.log = settings, log
-        self.journal = journal or raft_journal(settings, log)
+        self.journal = journal or create_raft_supervisor(settings, log)
         self.raft = self.journal.raft
-        self.ledgers = Ledgers(self.raft)
+        self.state_selector = StateSelector(self.raft)
         registry = CollectorRegistry()
         stages = platform.stages("conductor", settings.name, settings.data_dir, registry)
         self.trace = ConductorTrace(self.raft, stages, settings.name, settings.genesis_path, settings.block_time_s)
         secret = read_jwt_secret(settings.jwt_secret_path)
-        self.boost = platform.frame_client(
+        self.rollup_boost = platform.frame_client(
             settings.rollup_boost_ws_url,
-            self._on_boost_frame,
-            self._on_boost,
+            self._on_rollup_boost_frame,
+            self._on_rollup_boost_connection,
             secret=secret,
         )
-        self.public = platform.frame_server(
+        self.stream_server = platform.frame_server(
             settings.host,
             settings.ws_port,
             "/ws",
-            greet=lambda query: self.control.core.router.initial_frames(self.ledgers.view, query.start),
+            greet=lambda query: self.control.core.router.initial_frames(
+                self.state_selector.replicated_state, query.start
+            ),
             traceparent_in_metadata=settings.traceparent_in_metadata,
             own_secret=derive_stream_secret(secret),
         )
-        self.stream = Stream(self.public, self.boost, platform.reach, self.trace, log)
+        self.stream = StreamOutput(self.stream_server, self.rollup_boost, platform.reach, self.trace, log)
         self.metrics = ConductorMetrics(
             registry,
-            self.boost,
-            self.public,
+            self.rollup_boost,
+            self.stream_server,
             self.raft,
-            published=lambda: self.stream.published,
+            published=lambda: self.stream.published_count,
             publishing=lambda: self.control.core.epoch is not None,
-            overridden=lambda: self.override.wanted,
+            overridden=lambda: self.override.requested,
         )
-        op_node = platform.rpc_client(settings.op_node_url, jwt_secret=secret, timeout_s=ASK_S_MAX)
-        self.op_node = OpNodeClient(op_node, self.trace.headers, platform.beat_time, log, self.trace.took)
+        op_node = platform.rpc_client(settings.op_node_url, jwt_secret=secret, timeout_s=QUERY_S_MAX)
+        self.op_node = OpNodeClient(op_node, self.trace.headers, platform.beat_time, log, self.trace.on_imported)
         self.engine = EngineClient(platform.rpc_client(settings.rollup_boost_url, jwt_secret=secret))
         self.execution = platform.rpc_client(settings.execution_url, jwt_secret=secret, timeout_s=EXECUTION_S_MAX)
         own_blocks = platform.backfill([settings.execution_url] if settings.execution_url else [], log)
-        others_blocks = platform.backfill(settings.peer_execution_urls, log)
-        self.upkeep = Upkeep(self.op_node, self.engine, self.execution, others_blocks, log)
+        peer_blocks = platform.backfill(settings.peer_execution_urls, log)
+        self.op_node_repair = OpNodeRepair(self.op_node, self.engine, self.execution, peer_blocks, log)
         self.control = ControlLoop(
             settings,
-            self.ledgers,
+            self.state_selector,
             self.op_node,
-            self.upkeep,
+            self.op_node_repair,
             self.stream,
             platform.rpc_client(settings.rollup_boost_url, timeout_s=settings.rollup_boost_healthcheck_timeout_s),
-            Adoption(self.raft, settings.name, own_blocks, log),
+            BlockAdopter(self.raft, settings.name, own_blocks, log),
             platform.draw,
             self.trace,
             self.metrics,
             log,
         )
-        self.override = Override(self.ledgers, self.control, log)
+        self.override = LeaderOverride(self.state_selector, self.control, log)
         others = {node: url for node, url in settings.peer_urls.items() if node != settings.name}
-        self.peers = ConductorPeers(
+        self.peers = PeerPoller(
             {node: platform.rpc_client(url, timeout_s=PEER_S_MAX) for node, url in others.items()},
-            self.control.tell,
+            self.control.dispatch,
             log,
             self.trace.blocks.imported,
         )
-        self._lifeline = platform.lifeline(settings.op_node_url, self.control.on_op_node)
-        for hears_events in (self.trace.on_event, self.control.on_event):
-            self.ledgers.on_event(hears_events)
+        self._lifeline = platform.lifeline(settings.op_node_url, self.control.on_op_node_connection)
+        for callback in (self.trace.on_state_change, self.control.on_state_change):
+            self.state_selector.on_state_change(callback)
         self.raft.on_leadership(self._on_leadership)
         self.rpc = ConductorRpc(
             settings,
-            self.ledgers,
+            self.state_selector,
             self.control,
             self.override,
             self.op_node,
@@ -125,7 +127,7 @@ class Conductor:
             self.trace,
             log,
         )
-        self.rewinds = RewindRpc(settings.name, self.ledgers, self.control, log)
+        self.rewinds = RewindRpc(settings.name, self.state_selector, self.control, log)
         self.server = platform.rpc_server(
             settings.host,
             settings.rpc_port,
@@ -143,41 +145,41 @@ class Conductor:
     async def start(self) -> None:
         """Open the journal, join the group, bind the ports."""
         await self.journal.open()
-        await self.public.start()
+        await self.stream_server.start()
         await self.server.start()
-        self.log.info("conductor serves", rpc=self.server.url, ws=self.public.port)
+        self.log.info("conductor serves", rpc=self.server.url, ws=self.stream_server.port)
 
     async def run(self) -> None:
         """Conduct until cancelled; a bug in the Raft node ends the process, which is then restarted."""
         self._lifeline.start()
-        await self.boost.start()
+        await self.rollup_boost.start()
         for name, loop in {
-            "ask the peers": self.peers.keep_asking(),
-            "tick": self.control.keep_ticking(),
-            "remind of the override": self.override.keep_reminding(),
-            "keep raft": self.journal.keep(),
-            "link to rollup-boost": self.boost.run(),
-            "public stream": self.public.run(),
+            "ask the peers": self.peers.run(),
+            "tick": self.control.run_ticker(),
+            "remind of the override": self.override.run_reminder(),
+            "keep raft": self.journal.supervise(),
+            "link to rollup-boost": self.rollup_boost.run(),
+            "public stream": self.stream_server.run(),
         }.items():
             self.control.tasks.spawn(loop, name)
-        self.control.tell(RunningChangedEvent(True))
+        self.control.dispatch(RunningChangedEvent(True))
         try:
             await self.control.tasks.wait()
         finally:
-            self.control.tell(RunningChangedEvent(False))
+            self.control.dispatch(RunningChangedEvent(False))
 
     async def close(self) -> None:
         """Leave: a leader hands on first, so that nobody has to notice its death. Bounded, idempotent."""
         if self.raft.is_leader:
             with contextlib.suppress(Exception):
-                async with asyncio.timeout(LEAVE_S_MAX):
+                async with asyncio.timeout(SHUTDOWN_TRANSFER_S_MAX):
                     await self.control.transfer(None)
         await self.control.close()
         await self._lifeline.close()
-        await self.boost.close()
+        await self.rollup_boost.close()
         await self.server.close()
-        await self.public.close()
-        clients = (self.op_node, self.peers, self.execution, self.engine, self.upkeep)
+        await self.stream_server.close()
+        clients = (self.op_node, self.peers, self.execution, self.engine, self.op_node_repair)
         await asyncio.gather(*(client.close() for client in clients))
         await self.raft.close()
         await asyncio.to_thread(self.trace.stages.close)
@@ -185,16 +187,16 @@ class Conductor:
     # Links
 
     def _on_leadership(self, leading: bool, term: int) -> None:
-        if not self.ledgers.in_force:
+        if not self.state_selector.override_active:
             self.trace.on_leadership(leading, term)
         self.control.on_leadership(leading, term)
         self.peers.on_leadership(leading)
 
-    def _on_boost(self, up: bool) -> None:
-        self.control.on_boost(up)
+    def _on_rollup_boost_connection(self, up: bool) -> None:
+        self.control.on_rollup_boost_connection(up)
 
-    def _on_boost_frame(self, frame: Frame) -> None:
-        self.control.on_boost_frame(frame)
+    def _on_rollup_boost_frame(self, frame: Frame) -> None:
+        self.control.on_rollup_boost_frame(frame)
 
     # What others see
 
@@ -203,29 +205,33 @@ class Conductor:
 
     def status(self) -> dict[str, Any]:
         """Role, health, epoch and position."""
-        view, core, control = self.ledgers.view, self.control.core, self.control.core.control
-        open_block = view.open_block
+        state, core, control = self.state_selector.replicated_state, self.control.core, self.control.core.control
+        open_block = state.open_block
         return {
             "component": "conductor",
             "name": self.settings.name,
             "group": self.settings.group,
             "pid": os.getpid(),
-            "role": "overridden" if self.ledgers.in_force else "leader" if self.raft.is_leader else "follower",
+            "role": "overridden"
+            if self.state_selector.override_active
+            else "leader"
+            if self.raft.is_leader
+            else "follower",
             "leader": self.raft.leader(),
             "health": control.health.unhealthy_reason.name.lower() if not control.health.healthy else "healthy",
             "readiness": control.readiness.name.lower(),
             "active": control.active,
             "paused": control.paused,
-            "epoch": view.epoch,
-            "owner": view.owner,
+            "epoch": state.epoch,
+            "owner": state.owner,
             "publishing": core.epoch is not None,
-            "number": open_block.number if open_block is not None else view.head_number,
+            "number": open_block.number if open_block is not None else state.head_number,
             "index": open_block.last_index if open_block is not None else None,
-            "sealed": view.head_number,
+            "sealed": state.head_number,
             "forks": core.fork_schedule,
             "rollup_boost": core.health.rollup_boost_status,
-            "published": self.stream.published,
-            "subscribers": len(self.public.peers),
+            "published": self.stream.published_count,
+            "subscribers": len(self.stream_server.peers),
             "raft": self.raft.status(),
         }
 
@@ -234,15 +240,15 @@ class Conductor:
         self.control.core.check_invariants()
 
     def _probes(self) -> Probes:
-        verdict = self.control.core.control.health
-        health = (200, "OK") if verdict.healthy else (503, verdict.unhealthy_reason.value)
+        group_health = self.control.core.control.health
+        health = (200, "OK") if group_health.healthy else (503, group_health.unhealthy_reason.value)
         ready = (200, "OK") if self.raft.leader() is not None else (503, "no raft leader")
         return Probes(health, ready)
 
 
-def raft_journal(settings: Settings, log: Any) -> ConductorJournal:
+def create_raft_supervisor(settings: Settings, log: Any) -> RaftSupervisor:
     """The Raft node of these settings, over its directory."""
-    wanted = RaftSettings(
+    base_settings = RaftSettings(
         node_id=settings.name,
         peers=settings.raft_peers,
         data_dir=Path(settings.data_dir) / RAFT_DIRECTORY,
@@ -251,5 +257,5 @@ def raft_journal(settings: Settings, log: Any) -> ConductorJournal:
         genesis_hash=read_genesis_hash(settings.genesis_hash, settings.genesis_path),
         listen=f"{settings.raft_host or settings.host}:{settings.raft_port}",
     )
-    raft_settings = for_distance(wanted, settings.round_trip_ms)
-    return ConductorJournal(RaftNode(raft_settings), raft_settings.data_dir, raft_settings.room_bytes, log)
+    raft_settings = for_distance(base_settings, settings.round_trip_ms)
+    return RaftSupervisor(RaftNode(raft_settings), raft_settings.data_dir, raft_settings.room_bytes, log)

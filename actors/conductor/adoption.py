@@ -25,18 +25,22 @@ READMITTED_WITH_FLASHBLOCKS_MAX = 16
 older ones whole, but for the first one, whose beginning is committed already."""
 
 
-async def readmission(
-    alone: StandaloneStateMachine, first: int, epoch: int, node: str, fetch: Callable[[int], Awaitable[Envelope | None]]
+async def readmission_commands(
+    standalone: StandaloneStateMachine,
+    first: int,
+    epoch: int,
+    node: str,
+    fetch: Callable[[int], Awaitable[Envelope | None]],
 ) -> AsyncIterator[tuple[int, Command | None]]:
     """What a majority has to commit to have the chain of a ledger that went on alone, from block `first` on.
 
     Block number and command, in order; None where a block is kept nowhere. `fetch` has the blocks of the execution
     client, for those that the ledger's window has lost.
     """
-    last = alone.state.head_number
+    last = standalone.state.head_number
     for number in range(first, last + 1):
-        block = alone.sealed_block(number)
-        in_full = number == alone.base_number + 1 or number > last - READMITTED_WITH_FLASHBLOCKS_MAX
+        block = standalone.sealed_block(number)
+        in_full = number == standalone.base_number + 1 or number > last - READMITTED_WITH_FLASHBLOCKS_MAX
         if block is not None and not block.fallback and in_full:
             for command in append_commands_for(block, epoch, node):
                 yield number, command
@@ -44,12 +48,12 @@ async def readmission(
             continue
         envelope = await fetch(number) if block is None else envelope_of(block)
         yield number, None if envelope is None else seal_with_payload_command(envelope, epoch, node)
-    if alone.state.open_block is not None:
-        for command in append_commands_for(alone.state.open_block, epoch, node):
+    if standalone.state.open_block is not None:
+        for command in append_commands_for(standalone.state.open_block, epoch, node):
             yield command.number, command
 
 
-class Adoption:
+class BlockAdopter:
     """Takes blocks into the ledger that the own execution client has beyond it.
 
     They can only be there because an operator overrode the leader while there was no majority. Once this node leads
@@ -60,20 +64,22 @@ class Adoption:
     def __init__(self, raft: RaftNode, node: str, blocks: PayloadBackfill, log: Any) -> None:
         self._raft, self._node, self._blocks, self._log = raft, node, blocks, log
 
-    async def adopt(self, asked: AdoptBlocksAction) -> AdoptBlocksResultEvent:
+    async def adopt(self, request: AdoptBlocksAction) -> AdoptBlocksResultEvent:
         """Seal everything up to that block under our epoch."""
         first = self._raft.ledger.head_number + 1
-        for number in range(first, min(asked.number, first + ADOPTED_BLOCKS_MAX - 1) + 1):
+        for number in range(first, min(request.number, first + ADOPTED_BLOCKS_MAX - 1) + 1):
             envelope = await self._blocks.fetch(number)
-            command = None if envelope is None else seal_command(self._raft.ledger, asked.epoch, self._node, envelope)
+            command = None if envelope is None else seal_command(self._raft.ledger, request.epoch, self._node, envelope)
             outcome = None if command is None else await self._raft.propose(command, COMMIT_S_MAX)
             if not isinstance(outcome, Accepted):
                 self._log.error("a block beyond the ledger is not adopted", block=number, outcome=str(outcome))
                 return AdoptBlocksResultEvent(
-                    asked, ok=False, permanent=outcome is None or is_permanent_rejection(outcome)
+                    request, ok=False, permanent=outcome is None or is_permanent_rejection(outcome)
                 )
-        self._log.error("blocks made without a majority are adopted", first=first, last=asked.number, epoch=asked.epoch)
-        return AdoptBlocksResultEvent(asked, ok=True)
+        self._log.error(
+            "blocks made without a majority are adopted", first=first, last=request.number, epoch=request.epoch
+        )
+        return AdoptBlocksResultEvent(request, ok=True)
 
     async def fetch(self, number: int) -> Envelope | None:
         """A block of the own execution client."""

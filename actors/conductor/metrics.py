@@ -25,23 +25,23 @@ class ConductorMetrics(Collector):
     def __init__(
         self,
         registry: CollectorRegistry,
-        boost: FrameClient,
-        public: FrameServer,
+        rollup_boost: FrameClient,
+        stream_server: FrameServer,
         raft: RaftNode,
         published: Callable[[], int],
         publishing: Callable[[], bool],
         overridden: Callable[[], bool],
     ) -> None:
-        self._boost, self._public = boost, public
+        self._rollup_boost, self._stream_server = rollup_boost, stream_server
         self._state: tuple[bool, bool, bool] | None = None
         self._upstream = UpstreamMetrics(PREFIX)
         self._upstream.gauge("info", 1, version=our_version())
         self._upstream.gauge("up", 1)
         for name in ("leader_transfers_count", "sequencer_starts_count", "sequencer_stops_count"):
             for success in (True, False):
-                self._upstream.count(name, 0, success=_text(success))
+                self._upstream.count(name, 0, success=_bool_label(success))
         self._upstream.count("healthchecks_count", 0, success="true", error="")
-        self._loop = Histogram(
+        self._loop_duration = Histogram(
             f"{PREFIX}loop_execution_time",
             "Seconds that an action of the control loop took, from the decision to its end",
             buckets=LOOP_BUCKETS_S,
@@ -64,43 +64,45 @@ class ConductorMetrics(Collector):
         ):
             Gauge(name, text, registry=registry).set_function(value)
 
-    def transferred(self, ok: bool) -> None:
+    def record_transfer(self, ok: bool) -> None:
         """Leadership was to be handed on."""
-        self._upstream.count("leader_transfers_count", success=_text(ok))
+        self._upstream.count("leader_transfers_count", success=_bool_label(ok))
 
-    def started(self, ok: bool) -> None:
+    def record_sequencer_start(self, ok: bool) -> None:
         """The sequencer was to be started."""
-        self._upstream.count("sequencer_starts_count", success=_text(ok))
+        self._upstream.count("sequencer_starts_count", success=_bool_label(ok))
 
-    def stopped(self, ok: bool) -> None:
+    def record_sequencer_stop(self, ok: bool) -> None:
         """The sequencer was to be stopped."""
-        self._upstream.count("sequencer_stops_count", success=_text(ok))
+        self._upstream.count("sequencer_stops_count", success=_bool_label(ok))
 
-    def checked(self, health: Health) -> None:
+    def record_health_check(self, health: Health) -> None:
         """One turn of the health check ended with that verdict."""
-        self._upstream.count("healthchecks_count", success=_text(health.healthy), error=health.unhealthy_reason.value)
+        self._upstream.count(
+            "healthchecks_count", success=_bool_label(health.healthy), error=health.unhealthy_reason.value
+        )
 
-    def looked(self, leader: bool, healthy: bool, active: bool) -> None:
+    def record_control_flags(self, leader: bool, healthy: bool, active: bool) -> None:
         """The control loop looked at its three flags; a change of them is counted under what they are now."""
         state = (leader, healthy, active)
         if self._state is not None and state != self._state:
-            flags = _text(leader), _text(healthy), _text(active)
+            flags = _bool_label(leader), _bool_label(healthy), _bool_label(active)
             self._upstream.count("state_changes_count", leader=flags[0], healthy=flags[1], active=flags[2])
         self._state = state
 
-    def acted(self, seconds: float) -> None:
+    def record_operation_duration(self, seconds: float) -> None:
         """One action of the control loop took that long."""
-        self._loop.observe(seconds)
+        self._loop_duration.observe(seconds)
 
     def collect(self) -> Iterable[Metric]:
         """Write everything under op-conductor's names; called by the registry."""
-        links = self._boost.counters
+        links = self._rollup_boost.counters
         for success, number in ((True, links.connects), (False, max(0, links.attempts - links.connects))):
-            labels = {"success": _text(success), "source": self._boost.url}
+            labels = {"success": _bool_label(success), "source": self._rollup_boost.url}
             self._upstream.set_count("rollup_boost_connection_attempts_count", number, **labels)
-        self._upstream.gauge("websocket_clients_connected", len(self._public.peers))
+        self._upstream.gauge("websocket_clients_connected", len(self._stream_server.peers))
         return self._upstream.collect()
 
 
-def _text(flag: bool) -> str:
+def _bool_label(flag: bool) -> str:
     return str(flag).lower()

@@ -12,60 +12,60 @@ from flashblocks.conductor.candidates import PeerReport
 from flashblocks.conductor.events import PeerReportEvent
 from flashblocks.conductor.health import Readiness
 
-ASK_INTERVAL_S = 1.0
-FOLLOWERS_INTERVAL_S = 2.5
+POLL_INTERVAL_S = 1.0
+FOLLOWER_POLL_INTERVAL_S = 2.5
 """A follower hands nothing on: it asks those who answered less often, and all of them when it begins to lead."""
-ASK_S_MAX = 0.4
+QUERY_S_MAX = 0.4
 
 
-class ConductorPeers:
+class PeerPoller:
     """The other conductors by name."""
 
     def __init__(
         self,
         clients: Mapping[str, RpcClient],
-        tell: Callable[[PeerReportEvent], object],
+        dispatch: Callable[[PeerReportEvent], object],
         log: Any,
-        imported: Callable[[int, float], None] = lambda number, at: None,
+        on_imported: Callable[[int, float], None] = lambda number, at: None,
     ) -> None:
-        self._clients, self._tell, self._log, self._imported = clients, tell, log, imported
-        self._leads = asyncio.Event()
+        self._clients, self._dispatch, self._log, self._on_imported = clients, dispatch, log, on_imported
+        self._is_leader = asyncio.Event()
 
     def on_leadership(self, leading: bool) -> None:
         """This node leads, or does not any more."""
         if leading:
-            self._leads.set()
+            self._is_leader.set()
         else:
-            self._leads.clear()
+            self._is_leader.clear()
 
-    async def keep_asking(self) -> None:
+    async def run(self) -> None:
         """Ask everybody in turn, for ever."""
         async with asyncio.TaskGroup() as group:
             for node, client in self._clients.items():
-                group.create_task(self._keep_asking(node, client))
+                group.create_task(self._poll_peer(node, client))
 
-    async def _keep_asking(self, node: str, client: RpcClient) -> None:
+    async def _poll_peer(self, node: str, client: RpcClient) -> None:
         while True:
-            report = await self._ask(node, client)
-            self._tell(PeerReportEvent(node, report))
-            if report is None or self._leads.is_set():
-                await asyncio.sleep(ASK_INTERVAL_S)
+            report = await self._query(node, client)
+            self._dispatch(PeerReportEvent(node, report))
+            if report is None or self._is_leader.is_set():
+                await asyncio.sleep(POLL_INTERVAL_S)
                 continue
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._leads.wait(), FOLLOWERS_INTERVAL_S)
+                await asyncio.wait_for(self._is_leader.wait(), FOLLOWER_POLL_INTERVAL_S)
 
-    async def _ask(self, node: str, client: RpcClient) -> PeerReport | None:
+    async def _query(self, node: str, client: RpcClient) -> PeerReport | None:
         try:
-            answer = await client.call("flashblocks_readiness")
-            number, at = answer.get("taken", (0, 0.0))
-            self._imported(int(number), float(at))
+            response = await client.call("flashblocks_readiness")
+            number, at = response.get("taken", (0, 0.0))
+            self._on_imported(int(number), float(at))
             return PeerReport(
                 node=node,
-                readiness=Readiness(answer["readiness"]),
-                head_number=int(answer["headNumber"]),
-                paused=bool(answer["paused"]),
-                standalone=bool(answer.get("alone", False)),
-                fork_schedule=str(answer.get("forks", "")),
+                readiness=Readiness(response["readiness"]),
+                head_number=int(response["headNumber"]),
+                paused=bool(response["paused"]),
+                standalone=bool(response.get("alone", False)),
+                fork_schedule=str(response.get("forks", "")),
                 received_at=asyncio.get_running_loop().time(),
             )
         except (RpcRefused, RpcUnknown, KeyError, TypeError, ValueError) as error:

@@ -10,10 +10,10 @@ from typing import Any
 import msgspec
 
 from flashblocks.actors.conductor.control import ControlLoop
-from flashblocks.actors.conductor.ledger import Ledgers
-from flashblocks.actors.conductor.override import Override
-from flashblocks.actors.conductor.sequencer import OpNodeClient
+from flashblocks.actors.conductor.op_node_client import OpNodeClient
+from flashblocks.actors.conductor.override import LeaderOverride
 from flashblocks.actors.conductor.settings import Settings
+from flashblocks.actors.conductor.state_selector import StateSelector
 from flashblocks.actors.conductor.trace import ConductorTrace
 from flashblocks.actors.links.caller import CALLER
 from flashblocks.actors.links.engine_client import EngineClient, EngineRefused, EngineUnknown
@@ -42,8 +42,10 @@ DIAL_S_MAX = 5.0
 PAUSE_S_MAX = 5.0
 MEMBERSHIP_S_MAX = 5.0
 NO_NONVOTERS = "this cluster has no members without a vote: PySyncObj replicates to voters only"
-NOBODY_FIT = "no other member is fit to lead, all are paused or sick; conductor_transferLeaderToServer names one anyway"
-REFUSING = "refusing to proxy request to non-leader sequencer"
+NO_ELIGIBLE_TARGET = (
+    "no other member is fit to lead, all are paused or sick; conductor_transferLeaderToServer names one anyway"
+)
+NON_LEADER_PROXY_ERROR = "refusing to proxy request to non-leader sequencer"
 
 
 class ConductorRpc:
@@ -52,9 +54,9 @@ class ConductorRpc:
     def __init__(
         self,
         settings: Settings,
-        ledgers: Ledgers,
+        state_selector: StateSelector,
         control: ControlLoop,
-        override: Override,
+        override: LeaderOverride,
         op_node: OpNodeClient,
         execution: RpcClient,
         engine: EngineClient,
@@ -62,7 +64,7 @@ class ConductorRpc:
         log: Any,
     ) -> None:
         self._settings, self._log, self._trace = settings, log, trace
-        self._ledgers, self._raft = ledgers, ledgers.raft
+        self._state_selector, self._raft = state_selector, state_selector.raft
         self._control, self._override = control, override
         self._op_node, self._execution, self._engine = op_node, execution, engine
 
@@ -100,12 +102,12 @@ class ConductorRpc:
     def _proxies(self) -> dict[str, Method]:
         op_node, execution = self._op_node.client, self._execution
         return {
-            "eth_getBlockByNumber": self._leader_only(execution, "eth_getBlockByNumber"),
-            "optimism_outputAtBlock": self._leader_only(op_node, "optimism_outputAtBlock"),
-            "optimism_syncStatus": self._leader_only(op_node, "optimism_syncStatus"),
-            "optimism_rollupConfig": self._leader_only(op_node, "optimism_rollupConfig"),
-            "admin_sequencerActive": self._leader_only(op_node, "admin_sequencerActive"),
-            "miner_setMaxDASize": self._pass_on(execution, "miner_setMaxDASize"),
+            "eth_getBlockByNumber": self._leader_only_proxy(execution, "eth_getBlockByNumber"),
+            "optimism_outputAtBlock": self._leader_only_proxy(op_node, "optimism_outputAtBlock"),
+            "optimism_syncStatus": self._leader_only_proxy(op_node, "optimism_syncStatus"),
+            "optimism_rollupConfig": self._leader_only_proxy(op_node, "optimism_rollupConfig"),
+            "admin_sequencerActive": self._leader_only_proxy(op_node, "admin_sequencerActive"),
+            "miner_setMaxDASize": self._plain_proxy(execution, "miner_setMaxDASize"),
         }
 
     # Leadership and the loop
@@ -118,11 +120,11 @@ class ConductorRpc:
 
     async def leader_overridden(self) -> bool:
         """Whether an operator has overridden the leader."""
-        return self._override.wanted
+        return self._override.requested
 
     async def pause(self) -> None:
         """Let the control loop act on nothing; returns when what was under way is through."""
-        self._control.tell(ConductorPausedEvent())
+        self._control.dispatch(ConductorPausedEvent())
         now = asyncio.get_running_loop().time
         deadline = now() + PAUSE_S_MAX
         while self._control.core.control.in_progress is not None:
@@ -134,12 +136,12 @@ class ConductorRpc:
         """Let the control loop act again, on what the op-node says now."""
         if self._control.core.control.stopped:
             raise RpcError(SERVER_ERROR, "cannot resume a stopped conductor")
-        self._control.tell(ConductorResumedEvent(await self._op_node.active()))
+        self._control.dispatch(ConductorResumedEvent(await self._op_node.active()))
 
     async def stop(self) -> None:
         """Stop acting for good; a leader hands on first. The node goes on voting and replicating."""
-        self._control.tell(ConductorStoppedEvent())
-        if self._ledgers.in_force:
+        self._control.dispatch(ConductorStoppedEvent())
+        if self._state_selector.override_active:
             await self._override.set(False)
         if self._raft.is_leader:
             await self._control.transfer(None)
@@ -163,11 +165,11 @@ class ConductorRpc:
 
     async def leader(self) -> bool:
         """Whether this node leads, by its own view or by an operator's word."""
-        return self._leads()
+        return self._is_leader()
 
     async def leader_with_id(self) -> dict[str, Any]:
         """The leader as this node sees it."""
-        if self._override.wanted:
+        if self._override.requested:
             return {"id": "N/A (Leader overridden)", "addr": "N/A", "suffrage": 0}
         leader = self._raft.leader()
         if leader is None:
@@ -177,7 +179,7 @@ class ConductorRpc:
     async def transfer_leader(self) -> None:
         """Hand leadership to the fittest voter; nothing to do for a follower."""
         if self._raft.is_leader and self._control.core.transfers.no_eligible_target:
-            raise RpcError(SERVER_ERROR, NOBODY_FIT)
+            raise RpcError(SERVER_ERROR, NO_ELIGIBLE_TARGET)
         await self._transfer(None)
 
     async def transfer_leader_to_server(self, server_id: str, addr: str) -> None:
@@ -206,15 +208,15 @@ class ConductorRpc:
     async def add_server(self, server_id: str, addr: str, version: int = 0) -> None:
         """Add a voter, whose conductor must be up (upstream dials first, too); a member already there is a success."""
         await self._dial(addr)
-        self._check_change(version)
+        self._validate_membership_change(version)
         if self._addresses().get(str(server_id)) != addr:
-            await self._change(MemberChange(str(server_id), str(addr)))
+            await self._change_membership(MemberChange(str(server_id), str(addr)))
 
     async def remove_server(self, server_id: str, version: int = 0) -> None:
         """Remove a member other than the leader; what is no member is a success."""
-        self._check_change(version)
+        self._validate_membership_change(version)
         if str(server_id) in self._addresses():
-            await self._change(MemberChange(server_id, None))
+            await self._change_membership(MemberChange(server_id, None))
 
     async def add_nonvoter(self, server_id: str, addr: str, version: int = 0) -> None:
         """Refused with the reason."""
@@ -224,14 +226,14 @@ class ConductorRpc:
         """Refused with the reason."""
         raise RpcError(SERVER_ERROR, f"cannot demote {server_id}: {NO_NONVOTERS}")
 
-    def _check_change(self, version: int) -> None:
+    def _validate_membership_change(self, version: int) -> None:
         if not self._raft.is_leader:
             raise RpcError(SERVER_ERROR, NOT_LEADER)
         latest = self._raft.membership_version
         if version not in (0, latest):
             raise RpcError(SERVER_ERROR, f"configuration changed since {version} (latest is {latest})")
 
-    async def _change(self, change: MemberChange) -> None:
+    async def _change_membership(self, change: MemberChange) -> None:
         outcome = await self._raft.change_member(change, MEMBERSHIP_S_MAX)
         self._log.warning("membership", node=change.node, address=change.address, outcome=str(outcome))
         if isinstance(outcome, Rejected):
@@ -256,30 +258,30 @@ class ConductorRpc:
     async def commit_unsafe_payload(self, obj: Any) -> None:
         """Have a payload committed; an error text that begins with `prefix mismatch` asks for another seal."""
         envelope = Envelope.from_json(obj)
-        epoch, view = self._control.core.sealing_epoch, self._ledgers.view
+        epoch, state = self._control.core.sealing_epoch, self._state_selector.replicated_state
         if epoch is None:
             raise RpcError(SERVER_ERROR, NOT_LEADER)
-        if is_sealed(view, envelope):
+        if is_sealed(state, envelope):
             return
-        command = seal_command(view, epoch, self._settings.name, envelope)
+        command = seal_command(state, epoch, self._settings.name, envelope)
         if command is None:
-            assert view.open_block is not None
-            committed = f"block {view.open_block.number} must be its flashblocks 0..{view.open_block.last_index}"
+            assert state.open_block is not None
+            committed = f"block {state.open_block.number} must be its flashblocks 0..{state.open_block.last_index}"
             raise RpcError(SERVER_ERROR, f"prefix mismatch: {committed}")
         command = msgspec.structs.replace(command, final=self._control.core.finalized_number)
         payload = envelope.payload
         if isinstance(command, SealWithPayload):
-            await self._judge(envelope)
-        self._trace.sealing(payload.block_number, payload.timestamp - self._settings.block_time_s)
-        outcome = await self._ledgers.propose(command, COMMIT_S_MAX)
-        refusal = commit_error_message(outcome)
+            await self._validate_payload(envelope)
+        self._trace.on_seal_requested(payload.block_number, payload.timestamp - self._settings.block_time_s)
+        outcome = await self._state_selector.propose(command, COMMIT_S_MAX)
+        error_message = commit_error_message(outcome)
         if isinstance(outcome, Rejected):
             reason, traceparent = outcome.reason.value, CALLER.get().traceparent
             self._log.warning("payload refused", block=payload.block_number, reason=reason, traceparent=traceparent)
-        if refusal is not None:
-            raise RpcError(SERVER_ERROR, refusal)
+        if error_message is not None:
+            raise RpcError(SERVER_ERROR, error_message)
 
-    async def _judge(self, envelope: Envelope) -> None:
+    async def _validate_payload(self, envelope: Envelope) -> None:
         """Flashblocks were judged before they were committed; a block without any has to be VALID here first.
 
         Whoever asks: what a majority seals stays, and a block that nobody can execute would be the end of the chain.
@@ -298,7 +300,7 @@ class ConductorRpc:
         """
         if self._control.core.epoch is None:
             raise RpcError(SERVER_ERROR, NOT_LEADER)
-        block, era = self._ledgers.view.open_block, self._ledgers.view.era
+        block, era = self._state_selector.replicated_state.open_block, self._state_selector.replicated_state.era
         if block is None:
             return {"era": quantity(era)} if era else None
         return {
@@ -319,9 +321,9 @@ class ConductorRpc:
             "readiness": core.control.readiness.value,
             "headNumber": core.health.head_number,
             "paused": core.control.paused or core.control.stopped,
-            "alone": self._ledgers.alone is not None,
+            "alone": self._state_selector.standalone is not None,
             "forks": core.fork_schedule,
-            "taken": self._trace.taken,
+            "taken": self._trace.last_imported,
         }
 
     async def story(self) -> list[str]:
@@ -330,22 +332,22 @@ class ConductorRpc:
 
     # Proxies
 
-    def _leads(self) -> bool:
-        return self._override.wanted or self._raft.is_leader
+    def _is_leader(self) -> bool:
+        return self._override.requested or self._raft.is_leader
 
-    def _leader_only(self, client: RpcClient, method: str) -> Callable[..., Awaitable[Any]]:
+    def _leader_only_proxy(self, client: RpcClient, method: str) -> Callable[..., Awaitable[Any]]:
         """Ask the backend first and look at leadership then, so that nothing is served after it is lost."""
 
         async def proxy(*params: Any) -> Any:
-            answer = await _forward(client, method, params)
-            if not self._leads():
-                raise RpcError(SERVER_ERROR, REFUSING)
-            return answer
+            response = await _forward(client, method, params)
+            if not self._is_leader():
+                raise RpcError(SERVER_ERROR, NON_LEADER_PROXY_ERROR)
+            return response
 
         return proxy
 
     @staticmethod
-    def _pass_on(client: RpcClient, method: str) -> Callable[..., Awaitable[Any]]:
+    def _plain_proxy(client: RpcClient, method: str) -> Callable[..., Awaitable[Any]]:
         async def proxy(*params: Any) -> Any:
             return await _forward(client, method, params)
 

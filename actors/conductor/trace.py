@@ -22,7 +22,7 @@ from flashblocks.wire.base_time import is_muted_empty_block
 from flashblocks.wire.engine import ExecutionPayload
 from flashblocks.wire.frames import FlashblockFrame
 
-OFFERS_REMEMBERED_MAX = 1024
+PENDING_PROPOSALS_MAX = 1024
 
 
 class ConductorTrace:
@@ -32,67 +32,67 @@ class ConductorTrace:
         self.stages = stages
         chain_id = read_chain_id(genesis_path)
         self.blocks = BlockTrace(self.stages, chain_id, node, block_time_s)
-        self.taken = (0, 0.0)
+        self.last_imported = (0, 0.0)
         """The newest block that our op-node has taken from us, and when it had it."""
         self.failover = FailoverTrace(self.stages, chain_id)
         self._raft, self._node = raft, node
-        self._offers: dict[tuple[int, int], float] = {}
+        self._proposed_at: dict[tuple[int, int], float] = {}
 
-    def on_event(self, event: StateChange, replayed: bool) -> None:
+    def on_state_change(self, change: StateChange, replayed: bool) -> None:
         """The ledger applied something on this node."""
         if replayed:
             return
-        now, ours = time.time(), event.node == self._node
-        if isinstance(event, FlashblockAppended):
-            self.blocks.began(event.number, now)
-            context = parse_frame_context(event.traceparent)
+        now, is_own = time.time(), change.node == self._node
+        if isinstance(change, FlashblockAppended):
+            self.blocks.began(change.number, now)
+            context = parse_frame_context(change.traceparent)
             if context is not None:
-                self.blocks.told(event.number, context.build.sampled)
-            self.failover.committed(ours, event.number, event.index, now, event.node)
-        elif isinstance(event, BlockSealed):
-            block = self._raft.ledger.sealed_block(event.number)
+                self.blocks.told(change.number, context.build.sampled)
+            self.failover.committed(is_own, change.number, change.index, now, change.node)
+        elif isinstance(change, BlockSealed):
+            block = self._raft.ledger.sealed_block(change.number)
             payload_id = None if block is None else block.payload_id
-            self.blocks.sealed(event.number, event.node, payload_id, event.block_hash, event.epoch, now)
-            self.failover.committed(ours, event.number, 0, now, event.node)
-        elif isinstance(event, EpochClaimed | ChainRewound) and not ours:
-            self.failover.claimed_elsewhere(event.epoch, now, event.node)
-        elif isinstance(event, EpochClaimed | ChainRewound):
-            self.failover.claimed(event.epoch, now, event.node)
+            self.blocks.sealed(change.number, change.node, payload_id, change.block_hash, change.epoch, now)
+            self.failover.committed(is_own, change.number, 0, now, change.node)
+        elif isinstance(change, EpochClaimed | ChainRewound) and not is_own:
+            self.failover.claimed_elsewhere(change.epoch, now, change.node)
+        elif isinstance(change, EpochClaimed | ChainRewound):
+            self.failover.claimed(change.epoch, now, change.node)
 
     def on_leadership(self, leading: bool, term: int) -> None:
         """Raft made this node the leader, or no longer."""
         self.failover.elected(leading, self._raft.leader_lost_at, time.time())
 
-    def offered(self, frame: FlashblockFrame) -> None:
+    def on_proposed(self, frame: FlashblockFrame) -> None:
         """A judged flashblock is proposed now."""
         now = time.time()
         self.blocks.began(frame.number, now)
-        self._offers[frame.key] = now
-        if len(self._offers) > OFFERS_REMEMBERED_MAX:  # of some nobody ever learns what became of them
-            del self._offers[next(iter(self._offers))]
+        self._proposed_at[frame.key] = now
+        if len(self._proposed_at) > PENDING_PROPOSALS_MAX:  # of some nobody ever learns what became of them
+            del self._proposed_at[next(iter(self._proposed_at))]
 
-    def refused(self, frame: FlashblockFrame, reason: str) -> None:
+    def on_rejected(self, frame: FlashblockFrame, reason: str) -> None:
         """It was not committed."""
-        offered = self._offers.pop(frame.key, None)
-        if offered is not None:
-            self.stages.frame(frame, names.COMMIT, time.time() - offered, reason)
+        proposed_at = self._proposed_at.pop(frame.key, None)
+        if proposed_at is not None:
+            self.stages.frame(frame, names.COMMIT, time.time() - proposed_at, reason)
 
-    def published(self, frame: FlashblockFrame, committed: float, ended: float) -> None:
+    def on_published(self, frame: FlashblockFrame, committed: float, ended: float) -> None:
         """It was committed at the one moment, and was published by the other."""
-        offered, more = self._offers.pop(frame.key, None), {names.EPOCH: frame.epoch}
-        if offered is not None:
-            self.stages.frame(frame, names.COMMIT, committed - offered, ended=committed, more=dict(more))
+        proposed_at, more = self._proposed_at.pop(frame.key, None), {names.EPOCH: frame.epoch}
+        if proposed_at is not None:
+            self.stages.frame(frame, names.COMMIT, committed - proposed_at, ended=committed, more=dict(more))
         self.stages.frame(frame, names.PUBLISH, ended - committed, ended=ended, more=dict(more))
 
-    def sealing(self, number: int, slot_start: float) -> None:
+    def on_seal_requested(self, number: int, slot_start: float) -> None:
         """The op-node asks for this block's seal; its call names the block's trace."""
         caller = parse_traceparent(CALLER.get().traceparent)
         self.blocks.sealing(number, None if caller is None else root_of(caller), slot_start, time.time())
 
-    def took(self, number: int) -> None:
+    def on_imported(self, number: int) -> None:
         """Our op-node has this block now."""
-        self.taken = (number, time.time())
-        self.blocks.imported(*self.taken)
+        self.last_imported = (number, time.time())
+        self.blocks.imported(*self.last_imported)
 
     def headers(self, payload_id: bytes | None, payload: ExecutionPayload) -> dict[str, str] | None:
         """What a call about this payload carries."""

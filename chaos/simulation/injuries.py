@@ -369,7 +369,7 @@ def _seals_poison(conductor: Conductor) -> bool:
         payload = msgspec.structs.replace(envelope.payload, block_number=number, parent_hash=parent, block_hash=POISON)
         whole = envelope_to_bytes(msgspec.structs.replace(envelope, payload=payload))
         sealed = SealWithPayload(epoch, conductor.settings.name, number, parent, POISON, whole)
-        asyncio.get_running_loop().create_task(conductor.ledgers.propose(sealed, COMMIT_S_MAX))
+        asyncio.get_running_loop().create_task(conductor.state_selector.propose(sealed, COMMIT_S_MAX))
     return False
 
 

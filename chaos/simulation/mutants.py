@@ -205,7 +205,7 @@ def _seal_carelessly(conductor: Conductor) -> None:
         envelope, epoch = Envelope.from_json(obj), conductor.control.core.epoch
         if epoch is None:
             raise RpcError(SERVER_ERROR, NOT_LEADER)
-        outcome = await conductor.ledgers.propose(
+        outcome = await conductor.state_selector.propose(
             seal_with_payload_command(envelope, epoch, conductor.settings.name), COMMIT_S_MAX
         )
         if not isinstance(outcome, Accepted):

@@ -14,9 +14,9 @@ from tests.actors.group_under_test import Cluster, Group, Listener, cluster
 from tests.waiting import POLL_S, until
 
 
-async def test_one_group_makes_blocks_out_of_flashblocks(tmp_path: Path) -> None:
-    async with cluster(tmp_path) as made:
-        group = made.groups[0]
+async def test_single_group_builds_blocks_from_flashblocks(tmp_path: Path) -> None:
+    async with cluster(tmp_path) as deployment:
+        group = deployment.groups[0]
         raft = group.conductor.component.raft
         await until(
             lambda: any(len(block.entries) > 3 for block in raft.ledger.sealed_blocks), "a block of flashblocks"
@@ -27,94 +27,94 @@ async def test_one_group_makes_blocks_out_of_flashblocks(tmp_path: Path) -> None
         assert group.boost.numbers[block.block_hash] == block.number
 
 
-async def test_the_story_of_a_conductor_is_told_again_alike(tmp_path: Path) -> None:
-    async with cluster(tmp_path) as made:
-        group = made.groups[0]
+async def test_replaying_story_yields_same_actions(tmp_path: Path) -> None:
+    async with cluster(tmp_path) as deployment:
+        group = deployment.groups[0]
         await until(lambda: group.head >= 2, "blocks")
         rpc = group.rpc()
         lines = await rpc.call("flashblocks_story")
         await rpc.close()
-    core, moments, _ = story.read_story(lines)
-    assert transcript.last_claim_time({group.name: moments}) is not None
-    for moment, decided in story.replay(core, moments):
-        assert decided == moment.actions
+    core, steps, _ = story.read_story(lines)
+    assert transcript.last_claim_time({group.name: steps}) is not None
+    for step, actions in story.replay(core, steps):
+        assert actions == step.actions
 
 
-async def level(made: Cluster) -> None:
+async def wait_until_in_sync(deployment: Cluster) -> None:
     """Every op-node has the same head, and it moves."""
-    start = max(group.head for group in made.groups)
-    await until(lambda: all(group.head >= start + 2 for group in made.groups), "every group follows")
+    start = max(group.head for group in deployment.groups)
+    await until(lambda: all(group.head >= start + 2 for group in deployment.groups), "every group follows")
 
 
-async def leader_of(made: Cluster) -> Group:
-    return await until(lambda: made.leader, "a leader")
+async def wait_for_leader(deployment: Cluster) -> Group:
+    return await until(lambda: deployment.leader, "a leader")
 
 
-async def changed(made: Cluster, old: Group) -> Group:
-    return await until(lambda: made.leader if made.leader is not old else None, "another leader")
+async def wait_for_new_leader(deployment: Cluster, old: Group) -> Group:
+    return await until(lambda: deployment.leader if deployment.leader is not old else None, "another leader")
 
 
-async def goes_on(listener: Listener) -> None:
+async def wait_for_stream_progress(listener: Listener) -> None:
     seen = len(listener.order)
     await until(lambda: len(listener.order) > seen + 2, "the stream goes on")
 
 
-async def back(group: Group) -> None:
+async def wait_until_caught_up(group: Group) -> None:
     await until(lambda: group.conductor.component.raft.caught_up, "the killed one is back")
 
 
-async def check(made: Cluster, listener: Listener) -> None:
+async def assert_nothing_lost(deployment: Cluster, listener: Listener) -> None:
     seen = len(listener.order)
     await until(lambda: len(listener.order) > seen + 3, "the stream goes on")
-    await level(made)
+    await wait_until_in_sync(deployment)
     assert listener.violations == []
-    assert listener.lost(made) == []
+    assert listener.lost(deployment) == []
 
 
-async def test_a_planned_transfer_loses_nothing(tmp_path: Path) -> None:
-    async with cluster(tmp_path, 3) as made, Listener(made) as listener:
+async def test_planned_transfer_loses_no_flashblocks(tmp_path: Path) -> None:
+    async with cluster(tmp_path, 3) as deployment, Listener(deployment) as listener:
         await until(lambda: len(listener.order) > 5, "flashblocks")
         for _ in range(2):
-            leader = await leader_of(made)
-            began = time.monotonic()
-            async with operator(leader) as rpc:
-                while made.leader is leader:  # on a busy machine the others are sick for a moment
+            leader = await wait_for_leader(deployment)
+            started_at = time.monotonic()
+            async with operator_client(leader) as rpc:
+                while deployment.leader is leader:  # on a busy machine the others are sick for a moment
                     with suppress(RpcRefused):
                         await rpc.call("conductor_transferLeader")
                     await asyncio.sleep(POLL_S)
-            await changed(made, leader)
-            await goes_on(listener)
-            print("planned transfer, longest gap", round(listener.longest_gap_s(began), 3))
-        await check(made, listener)
+            await wait_for_new_leader(deployment, leader)
+            await wait_for_stream_progress(listener)
+            print("planned transfer, longest gap", round(listener.longest_gap_s(started_at), 3))
+        await assert_nothing_lost(deployment, listener)
 
 
-async def test_the_death_of_the_leaders_conductor_loses_nothing(tmp_path: Path) -> None:
-    async with cluster(tmp_path, 3) as made, Listener(made) as listener:
+async def test_killing_leader_conductor_loses_no_flashblocks(tmp_path: Path) -> None:
+    async with cluster(tmp_path, 3) as deployment, Listener(deployment) as listener:
         await until(lambda: len(listener.order) > 5, "flashblocks")
         for _ in range(2):
-            leader = await leader_of(made)
-            began = time.monotonic()
+            leader = await wait_for_leader(deployment)
+            started_at = time.monotonic()
             await leader.kill_conductor()
-            await changed(made, leader)
-            await goes_on(listener)
-            print("conductor killed, longest gap", round(listener.longest_gap_s(began), 3))
+            await wait_for_new_leader(deployment, leader)
+            await wait_for_stream_progress(listener)
+            print("conductor killed, longest gap", round(listener.longest_gap_s(started_at), 3))
             await leader.start_conductor()
-            await back(leader)
-        await check(made, listener)
+            await wait_until_caught_up(leader)
+        await assert_nothing_lost(deployment, listener)
 
 
-async def test_all_conductors_restart_and_the_chain_goes_on(tmp_path: Path) -> None:
-    async with cluster(tmp_path, 3) as made, Listener(made) as listener:
+async def test_chain_continues_after_all_conductors_restart(tmp_path: Path) -> None:
+    async with cluster(tmp_path, 3) as deployment, Listener(deployment) as listener:
         await until(lambda: len(listener.order) > 15, "flashblocks")
-        for group in made.groups:
+        for group in deployment.groups:
             await group.kill_conductor()
-        for group in made.groups:
+        for group in deployment.groups:
             await group.start_conductor()
-        await check(made, listener)
+        await assert_nothing_lost(deployment, listener)
 
 
 @asynccontextmanager
-async def operator(group: Group) -> AsyncIterator[RpcClient]:
+async def operator_client(group: Group) -> AsyncIterator[RpcClient]:
     """A connection to the group's conductor."""
     rpc = group.rpc()
     try:
@@ -123,23 +123,23 @@ async def operator(group: Group) -> AsyncIterator[RpcClient]:
         await rpc.close()
 
 
-async def with_one_leader(made: Cluster, ask: Callable[[Group], Awaitable[None]]) -> None:
+async def with_stable_leader(deployment: Cluster, scenario: Callable[[Group], Awaitable[None]]) -> None:
     """Ask again where the leader was lost meanwhile, as happens on a busy machine: the answers are others then."""
     for _ in range(5):
-        leader = await leader_of(made)
-        await level(made)
+        leader = await wait_for_leader(deployment)
+        await wait_until_in_sync(deployment)
         raft, epoch = leader.conductor.component.raft, leader.conductor.component.control.core.epoch
         term = raft.term
         try:
-            return await ask(leader)
+            return await scenario(leader)
         except (AssertionError, RpcRefused, pytest.fail.Exception):
             if leader.leads and (term, epoch) == (raft.term, leader.conductor.component.control.core.epoch):
                 raise
     pytest.fail("no leader stayed for as long as the questions take")
 
 
-async def ask_the_operators_rpc(made: Cluster, leader: Group, follower: Group) -> None:
-    async with operator(leader) as at_leader, operator(follower) as at_follower:
+async def exercise_operator_rpc(deployment: Cluster, leader: Group, follower: Group) -> None:
+    async with operator_client(leader) as at_leader, operator_client(follower) as at_follower:
         await at_follower.call("conductor_overrideLeader", False)
         assert await at_leader.call("conductor_leader") is True
         assert await at_follower.call("conductor_leader") is False
@@ -149,7 +149,7 @@ async def ask_the_operators_rpc(made: Cluster, leader: Group, follower: Group) -
             "suffrage": 0,
         }
         membership = await at_follower.call("conductor_clusterMembership")
-        assert [server["id"] for server in membership["servers"]] == [group.name for group in made.groups]
+        assert [server["id"] for server in membership["servers"]] == [group.name for group in deployment.groups]
         assert {server["suffrage"] for server in membership["servers"]} == {0}
         for method, expected in [
             ("conductor_active", True),
@@ -191,36 +191,36 @@ async def ask_the_operators_rpc(made: Cluster, leader: Group, follower: Group) -
         await until(lambda: follower.leads and follower.sequences, "the chosen one leads")
 
 
-async def test_the_operators_rpc_has_upstreams_names_and_shapes(tmp_path: Path) -> None:
-    async with cluster(tmp_path, 3) as made:
+async def test_operator_rpc_matches_op_conductor(tmp_path: Path) -> None:
+    async with cluster(tmp_path, 3) as deployment:
 
-        async def ask(leader: Group) -> None:
-            follower = next(group for group in made.groups if group is not leader)
-            await ask_the_operators_rpc(made, leader, follower)
+        async def scenario(leader: Group) -> None:
+            follower = next(group for group in deployment.groups if group is not leader)
+            await exercise_operator_rpc(deployment, leader, follower)
 
-        await with_one_leader(made, ask)
+        await with_stable_leader(deployment, scenario)
 
 
-async def test_leadership_given_to_a_paused_conductor_is_handed_on(tmp_path: Path) -> None:
-    async with cluster(tmp_path, 3) as made, Listener(made) as listener:
-        leader = await leader_of(made)
-        await level(made)
-        paused = next(group for group in made.groups if group is not leader)
-        async with operator(leader) as at_leader, operator(paused) as at_paused:
+async def test_paused_conductor_transfers_leadership_it_receives(tmp_path: Path) -> None:
+    async with cluster(tmp_path, 3) as deployment, Listener(deployment) as listener:
+        leader = await wait_for_leader(deployment)
+        await wait_until_in_sync(deployment)
+        paused = next(group for group in deployment.groups if group is not leader)
+        async with operator_client(leader) as at_leader, operator_client(paused) as at_paused:
             await at_paused.call("conductor_pause")
             await at_leader.call(
                 "conductor_transferLeaderToServer", paused.name, paused.settings.raft_peers[paused.name]
             )
-            await until(lambda: made.leader not in (None, paused), "somebody who may act leads")
-            await check(made, listener)
+            await until(lambda: deployment.leader not in (None, paused), "somebody who may act leads")
+            await assert_nothing_lost(deployment, listener)
             await at_paused.call("conductor_resume")
 
 
-async def test_no_leadership_is_given_where_everybody_is_paused_and_it_waits_for_who_is_resumed(tmp_path: Path) -> None:
-    async with cluster(tmp_path, 3) as made, Listener(made) as listener, AsyncExitStack() as stack:
-        rpcs = {each.name: await stack.enter_async_context(operator(each)) for each in made.groups}
+async def test_no_transfer_while_all_peers_are_paused_and_resumed_peer_takes_over(tmp_path: Path) -> None:
+    async with cluster(tmp_path, 3) as deployment, Listener(deployment) as listener, AsyncExitStack() as stack:
+        rpcs = {each.name: await stack.enter_async_context(operator_client(each)) for each in deployment.groups}
 
-        async def ask(leader: Group) -> None:
+        async def scenario(leader: Group) -> None:
             core = leader.conductor.component.control.core
             for name, rpc in rpcs.items():
                 await rpc.call("conductor_resume" if name == leader.name else "conductor_pause")
@@ -228,23 +228,23 @@ async def test_no_leadership_is_given_where_everybody_is_paused_and_it_waits_for
             with pytest.raises(RpcRefused, match="no other member is fit to lead"):
                 await rpcs[leader.name].call("conductor_transferLeader")
 
-        await with_one_leader(made, ask)
-        leader = await leader_of(made)
-        others = [group for group in made.groups if group is not leader]
-        await goes_on(listener)
+        await with_stable_leader(deployment, scenario)
+        leader = await wait_for_leader(deployment)
+        others = [group for group in deployment.groups if group is not leader]
+        await wait_for_stream_progress(listener)
         await leader.kill_conductor()
         await until(lambda: any(group.leads for group in others), "one of those that are paused is elected")
         waiting = next(group for group in others if not group.leads)
         await rpcs[waiting.name].call("conductor_resume")
-        await until(lambda: made.leader is waiting, "the resumed one leads")
+        await until(lambda: deployment.leader is waiting, "the resumed one leads")
         await leader.start_conductor()
-        await check(made, listener)
+        await assert_nothing_lost(deployment, listener)
 
 
-async def test_a_paused_conductor_leaves_its_op_node_alone(tmp_path: Path) -> None:
-    async with cluster(tmp_path) as made:
-        group = made.groups[0]
-        await leader_of(made)
+async def test_paused_conductor_does_not_restart_sequencer(tmp_path: Path) -> None:
+    async with cluster(tmp_path) as deployment:
+        group = deployment.groups[0]
+        await wait_for_leader(deployment)
         rpc, op_node = group.rpc(), group.op_node_rpc()
         await rpc.call("conductor_pause")
         await op_node.call("admin_stopSequencer")
@@ -258,9 +258,9 @@ async def test_a_paused_conductor_leaves_its_op_node_alone(tmp_path: Path) -> No
         await op_node.close()
 
 
-async def test_what_is_not_the_open_block_is_refused_as_a_prefix_mismatch(tmp_path: Path) -> None:
-    async with cluster(tmp_path) as made:
-        group = made.groups[0]
+async def test_payload_differing_from_open_block_is_rejected_as_prefix_mismatch(tmp_path: Path) -> None:
+    async with cluster(tmp_path) as deployment:
+        group = deployment.groups[0]
         conductor = group.conductor.component
         await until(lambda: conductor.raft.ledger.open_block is not None, "an open block")
         build = group.boost.builds[conductor.raft.ledger.open_block.payload_id]
@@ -271,14 +271,14 @@ async def test_what_is_not_the_open_block_is_refused_as_a_prefix_mismatch(tmp_pa
         await until(lambda: group.head >= build.number, "the block is sealed all the same")
 
 
-async def test_a_listener_may_ask_for_what_it_missed(tmp_path: Path) -> None:
+async def test_subscriber_can_resume_from_position(tmp_path: Path) -> None:
     from flashblocks.actors.links.frame_client import FrameClient
 
-    async with cluster(tmp_path) as made:
-        group = made.groups[0]
+    async with cluster(tmp_path) as deployment:
+        group = deployment.groups[0]
         await until(lambda: group.head >= 3, "blocks")
         frames = []
-        client = FrameClient(made.url(0, "?from=2.1"), frames.append)
+        client = FrameClient(deployment.url(0, "?from=2.1"), frames.append)
         await client.start()
         await until(lambda: len(frames) > 15, "frames")
         await client.close()
@@ -287,13 +287,13 @@ async def test_a_listener_may_ask_for_what_it_missed(tmp_path: Path) -> None:
         assert keys == sorted(set(keys))
 
 
-async def test_a_block_that_nobody_can_execute_is_not_sealed_whoever_asks(tmp_path: Path) -> None:
-    async with cluster(tmp_path) as made:
-        group = made.groups[0]
+async def test_invalid_payload_is_never_sealed(tmp_path: Path) -> None:
+    async with cluster(tmp_path) as deployment:
+        group = deployment.groups[0]
         group.boost.set_health(206)  # no flashblocks: the ledger takes whole payloads
         await until(lambda: group.head >= 2, "blocks")
-        view, stranger = group.conductor.component.raft.ledger, RpcClient(group.conductor.component.server.url)
-        forged = envelope_of(view.sealed_block(view.head_number)).to_json()
+        state, client = group.conductor.component.raft.ledger, RpcClient(group.conductor.component.server.url)
+        forged = envelope_of(state.sealed_block(state.head_number)).to_json()
         payload = {
             name: "0x" + "00" * ((len(value) - 2) // 2) if isinstance(value, str) else []
             for name, value in forged["executionPayload"].items()
@@ -301,12 +301,12 @@ async def test_a_block_that_nobody_can_execute_is_not_sealed_whoever_asks(tmp_pa
         payload |= dict.fromkeys(("gasLimit", "gasUsed", "timestamp", "baseFeePerGas"), "0x0")
         payload |= {"blockHash": "0x" + "ee" * 32, "blobGasUsed": "0x0", "excessBlobGas": "0x0", "extraData": "0x"}
         while True:
-            view = group.conductor.component.raft.ledger
-            payload |= {"blockNumber": hex(view.head_number + 1), "parentHash": "0x" + view.head_hash.hex()}
-            with pytest.raises(RpcRefused) as refused:
-                await stranger.call("conductor_commitUnsafePayload", forged | {"executionPayload": payload})
-            if "not judged VALID" in str(refused.value):
+            state = group.conductor.component.raft.ledger
+            payload |= {"blockNumber": hex(state.head_number + 1), "parentHash": "0x" + state.head_hash.hex()}
+            with pytest.raises(RpcRefused) as rejected:
+                await client.call("conductor_commitUnsafePayload", forged | {"executionPayload": payload})
+            if "not judged VALID" in str(rejected.value):
                 break  # it came in time, before the next block of the op-node
         sealed = group.head
         await until(lambda: group.head >= sealed + 2, "the chain goes on")
-        await stranger.close()
+        await client.close()

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 import structlog
 
-from flashblocks.actors.conductor.adoption import READMITTED_WITH_FLASHBLOCKS_MAX, Adoption, readmission
+from flashblocks.actors.conductor.adoption import READMITTED_WITH_FLASHBLOCKS_MAX, BlockAdopter, readmission_commands
 from flashblocks.conductor.events import AdoptBlocksAction
 from flashblocks.conductor.proposals import append_command, appended_frame, seal_command
 from flashblocks.conductor.publishing import open_block_frames
@@ -27,33 +27,33 @@ from tests.ports import free_ports
 from tests.waiting import until
 
 
-def open_chain() -> ChainBuilder:
+def chain_with_open_block() -> ChainBuilder:
     chain = ChainBuilder(epoch=3)
     chain.add_blocks(1)
     chain.add_flashblocks(2)
     return chain
 
 
-def test_a_frame_comes_out_of_the_ledger_as_it_went_in() -> None:
-    chain = open_chain()
+def test_frame_round_trips_through_state_machine() -> None:
+    chain = chain_with_open_block()
     frame = open_block_frames(chain.state_machine.state)[1]
     chain = ChainBuilder(epoch=3)
     chain.add_blocks(1)
     chain.add_flashblocks(1)
-    answer, events = chain.state_machine.apply(append_command(3, NODE, frame))
-    assert isinstance(answer, Accepted)
-    assert [appended_frame(event) for event in events if isinstance(event, FlashblockAppended)] == [frame]
+    result, changes = chain.state_machine.apply(append_command(3, NODE, frame))
+    assert isinstance(result, Accepted)
+    assert [appended_frame(change) for change in changes if isinstance(change, FlashblockAppended)] == [frame]
 
 
-def test_a_trace_context_too_long_for_the_ledger_is_left_out() -> None:
-    frame = open_block_frames(open_chain().state_machine.state)[1]
+def test_oversized_trace_context_is_omitted() -> None:
+    frame = open_block_frames(chain_with_open_block().state_machine.state)[1]
     longest = "x" * TRACE_CONTEXT_CHARACTERS_MAX
-    for told, kept in ((longest, longest), (longest + "x", "")):
-        assert append_command(3, NODE, msgspec.structs.replace(frame, traceparent=told)).traceparent == kept
+    for given, kept in ((longest, longest), (longest + "x", "")):
+        assert append_command(3, NODE, msgspec.structs.replace(frame, traceparent=given)).traceparent == kept
 
 
-def test_the_open_blocks_own_payload_is_sealed_by_reference() -> None:
-    chain = open_chain()
+def test_open_block_payload_is_sealed_by_reference() -> None:
+    chain = chain_with_open_block()
     block = chain.state_machine.open_block
     assert seal_command(chain.state_machine.state, 3, NODE, chain.envelopes[2]) == Seal(
         3, NODE, 2, block.payload_id, 1, block.block_hash
@@ -61,14 +61,14 @@ def test_the_open_blocks_own_payload_is_sealed_by_reference() -> None:
 
 
 @pytest.mark.parametrize("change", [{"state_root": b"\x66" * 32}, {"transactions": ()}, {"block_hash": b"\x66" * 32}])
-def test_any_other_payload_of_the_open_block_has_to_be_sealed_again(change: dict) -> None:
-    chain = open_chain()
+def test_payload_differing_from_open_block_has_no_seal_command(change: dict) -> None:
+    chain = chain_with_open_block()
     right = chain.envelopes[2]
     wrong = Envelope(right.parent_beacon_block_root, msgspec.structs.replace(right.payload, **change))
     assert seal_command(chain.state_machine.state, 3, NODE, wrong) is None
 
 
-def test_where_nothing_is_committed_the_payload_goes_in_whole() -> None:
+def test_block_without_flashblocks_is_sealed_with_payload() -> None:
     chain = ChainBuilder(epoch=3)
     chain.add_fallback_block()
     envelope = chain.envelopes[1]
@@ -78,39 +78,39 @@ def test_where_nothing_is_committed_the_payload_goes_in_whole() -> None:
     assert (command.number, command.parent_hash, command.payload) == (1, GENESIS, envelope_to_bytes(envelope))
 
 
-async def test_what_was_made_alone_is_the_majoritys_chain_after_it_is_taken_in() -> None:
+async def test_readmission_reproduces_standalone_chain() -> None:
     blocks = READMITTED_WITH_FLASHBLOCKS_MAX + 5
-    real, made = open_chain(), open_chain()
-    alone = StandaloneStateMachine(real.state_machine.state, [], "b")
-    made.add_blocks(blocks)
-    made.add_fallback_block()
-    made.add_flashblocks(3)
-    for block in made.state_machine.state.sealed_blocks[1:]:
+    quorum, source = chain_with_open_block(), chain_with_open_block()
+    standalone = StandaloneStateMachine(quorum.state_machine.state, [], "b")
+    source.add_blocks(blocks)
+    source.add_fallback_block()
+    source.add_flashblocks(3)
+    for block in source.state_machine.state.sealed_blocks[1:]:
         for command in (
             [*append_commands_for(block, 3, NODE), seal_command_for(block, 3, NODE)]
             if not block.fallback
-            else [whole(block)]
+            else [payload_seal_for(block)]
         ):
-            assert isinstance(alone.apply(command)[0], Accepted), command
-    for command in append_commands_for(made.state_machine.open_block, 3, NODE):
-        alone.apply(command)
-    assert alone.state.head == made.state_machine.head
+            assert isinstance(standalone.apply(command)[0], Accepted), command
+    for command in append_commands_for(source.state_machine.open_block, 3, NODE):
+        standalone.apply(command)
+    assert standalone.state.head == source.state_machine.head
 
     async def fetch(number: int) -> None:
         raise AssertionError(f"block {number} is kept")
 
-    real.state_machine.apply(Claim(9, "b"))
-    asked = [command async for _, command in readmission(alone, 2, 9, "b", fetch)]
-    assert all(isinstance(real.state_machine.apply(command)[0], Accepted) for command in asked)
-    real.state_machine.check_invariants()
-    assert real.state_machine.head == made.state_machine.head
-    assert real.state_machine.open_block.block_hash == made.state_machine.open_block.block_hash
-    by_flashblocks = [block.number for block in real.state_machine.state.sealed_blocks if not block.fallback]
-    last = made.state_machine.head[0]
+    quorum.state_machine.apply(Claim(9, "b"))
+    commands = [command async for _, command in readmission_commands(standalone, 2, 9, "b", fetch)]
+    assert all(isinstance(quorum.state_machine.apply(command)[0], Accepted) for command in commands)
+    quorum.state_machine.check_invariants()
+    assert quorum.state_machine.head == source.state_machine.head
+    assert quorum.state_machine.open_block.block_hash == source.state_machine.open_block.block_hash
+    by_flashblocks = [block.number for block in quorum.state_machine.state.sealed_blocks if not block.fallback]
+    last = source.state_machine.head[0]
     assert by_flashblocks == [1, 2, *range(last - READMITTED_WITH_FLASHBLOCKS_MAX + 1, last)]
 
 
-def whole(block) -> SealWithPayload:
+def payload_seal_for(block) -> SealWithPayload:
     return SealWithPayload(3, NODE, block.number, block.parent_hash, block.block_hash, block.payload)
 
 
@@ -127,7 +127,7 @@ def single_node(directory: Path) -> RaftNode:
     )
 
 
-class Blocks:
+class FakeExecutionBlocks:
     """Stands for the execution client: what it has beyond the ledger."""
 
     def __init__(self, envelopes: dict[int, Envelope]) -> None:
@@ -141,21 +141,21 @@ class Blocks:
 
 
 @pytest.mark.parametrize(("missing", "adopted", "head"), [(None, True, 3), (2, False, 1)])
-async def test_blocks_made_under_an_override_are_adopted_in_order(
+async def test_blocks_built_under_override_are_adopted_in_order(
     tmp_path: Path, missing: int | None, adopted: bool, head: int
 ) -> None:
-    made = ChainBuilder()
+    source = ChainBuilder()
     for _ in range(3):
-        made.add_fallback_block()
-    envelopes = {number: envelope for number, envelope in made.envelopes.items() if number != missing}
+        source.add_fallback_block()
+    envelopes = {number: envelope for number, envelope in source.envelopes.items() if number != missing}
     node = single_node(tmp_path)
     await node.start()
     try:
         await until(lambda: node.is_leader, "the only node leads")
         await node.propose(Claim(5, NODE), 5.0)
-        adoption = Adoption(node, NODE, Blocks(envelopes), structlog.get_logger())
-        assert (await adoption.adopt(AdoptBlocksAction(5, 3, made.state_machine.head[1]))).ok is adopted
+        adopter = BlockAdopter(node, NODE, FakeExecutionBlocks(envelopes), structlog.get_logger())
+        assert (await adopter.adopt(AdoptBlocksAction(5, 3, source.state_machine.head[1]))).ok is adopted
         assert node.ledger.head_number == head
-        await adoption.close()
+        await adopter.close()
     finally:
         await node.close()

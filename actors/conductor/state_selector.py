@@ -12,54 +12,54 @@ from flashblocks.replicated_state.standalone import StandaloneStateMachine
 from flashblocks.replicated_state.state import ReplicatedState
 
 
-class Ledgers:
+class StateSelector:
     """Everything of the conductor that reads the ledger or has something committed goes through here."""
 
     def __init__(self, raft: RaftNode) -> None:
         self.raft = raft
-        self.alone: StandaloneStateMachine | None = None
+        self.standalone: StandaloneStateMachine | None = None
         """What was made without a majority and is not yet taken in by one; kept when the override ends before that."""
-        self.in_force = False
+        self.override_active = False
         """This node leads by the operator's word, and `alone` counts."""
-        self.changing = asyncio.Lock()
+        self.override_lock = asyncio.Lock()
         """Held while an override begins or ends."""
-        self._following: RaftStatus | None = None
+        self._cached_follower_status: RaftStatus | None = None
         """That of an ordinary follower, made once for each ledger: it is asked for at every fact."""
-        self._hears: list[EventCallback] = []
+        self._callbacks: list[EventCallback] = []
 
-    def on_event(self, callback: EventCallback) -> None:
+    def on_state_change(self, callback: EventCallback) -> None:
         """Call back for every event of the ledger that counts."""
-        self._hears.append(callback)
+        self._callbacks.append(callback)
 
-    def tell(self, event: StateChange, replayed: bool = False) -> None:
+    def notify(self, change: StateChange, replayed: bool = False) -> None:
         """Something happened in the ledger that counts."""
-        for callback in self._hears:
-            callback(event, replayed)
+        for callback in self._callbacks:
+            callback(change, replayed)
 
     @property
-    def view(self) -> ReplicatedState:
+    def replicated_state(self) -> ReplicatedState:
         """The ledger that counts here."""
-        return self.alone.state if self.alone is not None and self.in_force else self.raft.ledger
+        return self.standalone.state if self.standalone is not None and self.override_active else self.raft.ledger
 
-    def standing(self) -> RaftStatus:
+    def raft_status(self) -> RaftStatus:
         """Where this node stands now."""
-        raft, alone = self.raft, self.alone
-        elected = raft.is_leader
-        if not elected and alone is None and not raft.disk_slow and not self.changing.locked():
-            if self._following is None or self._following.replicated_state is not raft.ledger:
-                self._following = RaftStatus(
+        raft, standalone = self.raft, self.standalone
+        is_raft_leader = raft.is_leader
+        if not is_raft_leader and standalone is None and not raft.disk_slow and not self.override_lock.locked():
+            if self._cached_follower_status is None or self._cached_follower_status.replicated_state is not raft.ledger:
+                self._cached_follower_status = RaftStatus(
                     replicated_state=raft.ledger, is_raft_leader=False, epoch_min=raft.ledger.epoch + 1
                 )
-            return self._following
+            return self._cached_follower_status
         return RaftStatus(
-            replicated_state=self.view,
-            is_raft_leader=elected,
-            epoch_min=max(raft.ledger.epoch, 0 if alone is None else alone.epoch) + 1,
-            voters=self._voters() if elected else (),
+            replicated_state=self.replicated_state,
+            is_raft_leader=is_raft_leader,
+            epoch_min=max(raft.ledger.epoch, 0 if standalone is None else standalone.epoch) + 1,
+            voters=self._voters() if is_raft_leader else (),
             disk_slow=raft.disk_slow,
-            overridden=self.in_force,
-            standalone=alone is not None,
-            override_changing=self.changing.locked() or (alone is not None and elected),
+            overridden=self.override_active,
+            standalone=standalone is not None,
+            override_changing=self.override_lock.locked() or (standalone is not None and is_raft_leader),
         )
 
     def _voters(self) -> tuple[Voter, ...]:
@@ -72,9 +72,9 @@ class Ledgers:
     async def propose(self, command: Command, timeout_s: float) -> ProposalOutcome:
         """Have a command committed; alone, it is as soon as the ledger's rules accept it. Claims and rewinds are for
         a majority."""
-        if self.alone is None or not self.in_force or isinstance(command, Claim | Rewind):
+        if self.standalone is None or not self.override_active or isinstance(command, Claim | Rewind):
             return await self.raft.propose(command, timeout_s)
-        answer, events = self.alone.apply(command)
-        for event in events:
-            self.tell(event)
-        return answer
+        result, changes = self.standalone.apply(command)
+        for change in changes:
+            self.notify(change)
+        return result

@@ -16,15 +16,15 @@ from typing import Any
 from flashblocks.raft.journal import JournalDamaged, is_disk_full, move_aside
 from flashblocks.raft.node import RaftNode
 
-LOOK_S = 0.5
-TOLD_AGAIN_S = 60.0
+DISK_POLL_S = 0.5
+LOG_REPEAT_S = 60.0
 
 
-class ConductorJournal:
+class RaftSupervisor:
     """Starts the Raft node over its directory, and again after a full disk. `room_bytes` is what it needs free then."""
 
-    def __init__(self, raft: RaftNode, directory: Path, room_bytes: int, log: Any) -> None:
-        self.raft, self._directory, self._room_bytes, self._log = raft, directory, room_bytes, log
+    def __init__(self, raft: RaftNode, directory: Path, required_free_bytes: int, log: Any) -> None:
+        self.raft, self._directory, self._required_free_bytes, self._log = raft, directory, required_free_bytes, log
         self._stopped = asyncio.Event()
         raft.on_fault(self._on_fault)
 
@@ -46,7 +46,7 @@ class ConductorJournal:
             self._log.error("journal damaged, rejoining from the peers", error=str(error), kept=str(aside))
             await self.raft.start()
 
-    async def keep(self) -> None:
+    async def supervise(self) -> None:
         """Wait for room whenever the disk is full; raises RuntimeError when the Raft node stops for another reason."""
         while True:
             await self._stopped.wait()
@@ -54,23 +54,23 @@ class ConductorJournal:
             if self.raft.fault is not None and not self.raft.disk_full:
                 raise RuntimeError(f"the raft node stopped: {self.raft.fault}")
             await self.raft.close()
-            await self._wait_for_room()
+            await self._wait_for_disk_space()
             await self.open()
 
-    async def _wait_for_room(self) -> None:
-        began = time.monotonic()
-        told_at = -TOLD_AGAIN_S
-        while (free := self._free_bytes()) < self._room_bytes:
-            if time.monotonic() - told_at >= TOLD_AGAIN_S:
-                told_at = time.monotonic()
+    async def _wait_for_disk_space(self) -> None:
+        started_at = time.monotonic()
+        logged_at = -LOG_REPEAT_S
+        while (free := self._free_bytes()) < self._required_free_bytes:
+            if time.monotonic() - logged_at >= LOG_REPEAT_S:
+                logged_at = time.monotonic()
                 self._log.error(
                     f"disk full: free some space at {self._directory}; until then Raft is stopped and others lead",
                     free_bytes=free,
-                    needed_bytes=self._room_bytes,
+                    needed_bytes=self._required_free_bytes,
                 )
-            await asyncio.sleep(LOOK_S)
-        await asyncio.sleep(LOOK_S)  # if it is full again at once, this is not repeated without a pause
-        self._log.info("there is room on the disk: Raft starts again", after_s=round(time.monotonic() - began, 1))
+            await asyncio.sleep(DISK_POLL_S)
+        await asyncio.sleep(DISK_POLL_S)  # if it is full again at once, this is not repeated without a pause
+        self._log.info("there is room on the disk: Raft starts again", after_s=round(time.monotonic() - started_at, 1))
 
     def _free_bytes(self) -> int:
         space = os.statvfs(self._directory)

@@ -5,14 +5,14 @@ from typing import Any
 
 import structlog
 
-from flashblocks.actors.conductor.sequencer import OpNodeClient
+from flashblocks.actors.conductor.op_node_client import OpNodeClient
 from flashblocks.actors.links.rpc_client import RpcClient
 from flashblocks.actors.links.rpc_server import RpcServer
 
 HEAD = "0x" + "11" * 32
 
 
-async def test_an_op_node_whose_p2p_is_off_has_no_number_of_peers() -> None:
+async def test_op_node_without_p2p_has_no_peer_count() -> None:
     heads = [HEAD, HEAD, "0x" + "00" * 32]
 
     async def sync_status() -> dict[str, Any]:

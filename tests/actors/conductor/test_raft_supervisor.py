@@ -18,7 +18,7 @@ from tests.waiting import until
 
 DISK_BYTES = 160 * 1024 * 1024  # a segment, what must remain free, and some room
 RAFT_S_MAX = 20.0
-LARGE = Append(1, "nobody", bytes(8), 0, 0, bytes(32), bytes(32), bytes(32), bytes(ENTRY_SIZE_BYTES_MAX - 1024))
+LARGE_APPEND = Append(1, "nobody", bytes(8), 0, 0, bytes(32), bytes(32), bytes(32), bytes(ENTRY_SIZE_BYTES_MAX - 1024))
 
 
 @contextlib.contextmanager
@@ -35,23 +35,23 @@ def small_disk(path: Path) -> Iterator[None]:
         subprocess.run(["umount", "--lazy", str(path)], check=True)
 
 
-async def leads(made: Cluster) -> Group:
-    return await until(lambda: made.leader, "a leader")
+async def wait_for_leader(deployment: Cluster) -> Group:
+    return await until(lambda: deployment.leader, "a leader")
 
 
-def goes_on(listener: Listener) -> Callable[[], bool]:
+def stream_progress_check(listener: Listener) -> Callable[[], bool]:
     published = len(listener.order)
     return lambda: len(listener.order) > published + 5
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(120)
-async def test_a_leader_whose_disk_is_full_lets_others_lead_and_comes_back_when_there_is_room(tmp_path: Path) -> None:
+async def test_leader_with_full_disk_steps_down_and_rejoins_when_space_is_freed(tmp_path: Path) -> None:
     with small_disk(tmp_path / "sequencer-0"):
-        async with cluster(tmp_path, 3) as made, Listener(made) as listener:
-            victim = made.groups[0]
-            await until(lambda: all(group.conductor.component.raft.caught_up for group in made.groups))
-            first = await leads(made)
+        async with cluster(tmp_path, 3) as deployment, Listener(deployment) as listener:
+            victim = deployment.groups[0]
+            await until(lambda: all(group.conductor.component.raft.caught_up for group in deployment.groups))
+            first = await wait_for_leader(deployment)
             if first is not victim:
                 moved = await first.conductor.component.raft.transfer_leadership(victim.name, RAFT_S_MAX)
                 assert isinstance(moved, Transferred)
@@ -60,35 +60,35 @@ async def test_a_leader_whose_disk_is_full_lets_others_lead_and_comes_back_when_
             fill(ballast)
             conductor = victim.conductor.component
             while not conductor.raft.disk_full:  # refused or not, each is in the log, until a new segment is needed
-                await conductor.raft.propose(LARGE, RAFT_S_MAX)
+                await conductor.raft.propose(LARGE_APPEND, RAFT_S_MAX)
                 await asyncio.sleep(0.05)
             await until(lambda: not victim.sequences, "the group whose disk is full does not sequence")
-            await until(lambda: made.leader is not None and made.leader is not victim, "another one leads")
-            await until(goes_on(listener), "the stream goes on")
+            await until(lambda: deployment.leader is not None and deployment.leader is not victim, "another one leads")
+            await until(stream_progress_check(listener), "the stream goes on")
             assert not victim.conductor.task.done()
             assert conductor.status()["raft"]["role"] == "stopped"
             ballast.unlink()
             await until(lambda: conductor.raft.caught_up, "it is back")
             assert conductor.raft.fault is None
-            await until(goes_on(listener), "the stream goes on")
+            await until(stream_progress_check(listener), "the stream goes on")
             assert listener.violations == []
 
 
 @pytest.mark.timeout(60)
-async def test_a_conductor_that_finds_a_full_disk_serves_and_says_what_to_do(tmp_path: Path) -> None:
-    made = Cluster(tmp_path, 1)
+async def test_conductor_starting_on_full_disk_serves_rpc_and_logs_remedy(tmp_path: Path) -> None:
+    deployment = Cluster(tmp_path, 1)
     with small_disk(tmp_path / "sequencer-0"):
         ballast = tmp_path / "sequencer-0" / "ballast"
         fill(ballast)
-        group = made.groups[0]
+        group = deployment.groups[0]
         with structlog.testing.capture_logs() as logged:
             group.log = structlog.get_logger()
             await group.start_conductor()
             try:
                 await until(lambda: any(each["event"].startswith("disk full: free some space") for each in logged))
-                said = next(each for each in logged if each["event"].startswith("disk full"))
-                assert str(tmp_path / "sequencer-0" / "raft") in said["event"]
-                assert said["free_bytes"] < said["needed_bytes"]
+                log_line = next(each for each in logged if each["event"].startswith("disk full"))
+                assert str(tmp_path / "sequencer-0" / "raft") in log_line["event"]
+                assert log_line["free_bytes"] < log_line["needed_bytes"]
                 assert not any("exc_info" in each for each in logged)
                 rpc = group.rpc()
                 assert await rpc.call("conductor_leader") is False

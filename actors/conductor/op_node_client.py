@@ -18,7 +18,7 @@ from flashblocks.wire.jsonrpc import METHOD_NOT_FOUND
 START_S_MAX = 0.5
 """An op-node that is well answers in a few milliseconds; one that does not must not hold the chain for a second."""
 STOP_S_MAX = 1.0
-ASK_S_MAX = 0.5
+QUERY_S_MAX = 0.5
 PUSH_S_MAX = 10.0
 PEERS_METHOD = "opp2p_peerStats"
 STATUS_METHODS = ("optimism_syncStatus", "admin_sequencerActive", "optimism_rollupConfig", PEERS_METHOD)
@@ -32,15 +32,15 @@ class OpNodeClient:
         self,
         client: RpcClient,
         headers: Callable[[bytes | None, ExecutionPayload], dict[str, str] | None],
-        beat_time: Callable[[], float],
+        block_clock: Callable[[], float],
         log: Any,
-        took: Callable[[int], None] = lambda number: None,
+        on_imported: Callable[[int], None] = lambda number: None,
     ) -> None:
-        self.client, self._took = client, took
-        self._headers, self._beat_time, self._log = headers, beat_time, log
+        self.client, self._on_imported = client, on_imported
+        self._headers, self._block_clock, self._log = headers, block_clock, log
         self._methods: tuple[str, ...] = STATUS_METHODS
-        self._rollup: Any = None
-        self._forks = ""
+        self._rollup_config: Any = None
+        self._fork_schedule = ""
         """`forks_of` that configuration, which is the same each time."""
 
     async def close(self) -> None:
@@ -50,8 +50,10 @@ class OpNodeClient:
     async def status(self) -> OpNodeStatus | None:
         """Head, peers and activity in one request; None where it does not answer."""
         try:
-            answers = await call_batch(self.client, [(method, ()) for method in self._methods])
-            status = _read_status(answers, asyncio.get_running_loop().time() - self._beat_time(), self._forks_of)
+            responses = await call_batch(self.client, [(method, ()) for method in self._methods])
+            status = _parse_status(
+                responses, asyncio.get_running_loop().time() - self._block_clock(), self._cached_fork_schedule
+            )
             if status.peers is None:  # op-node logs every question that it does not understand
                 self._methods = STATUS_METHODS[:-1]
             return status
@@ -60,10 +62,10 @@ class OpNodeClient:
             self._log.debug("op-node did not answer", error=str(error))
             return None
 
-    def _forks_of(self, rollup: Any) -> str:
-        if rollup != self._rollup:
-            self._rollup, self._forks = rollup, format_fork_schedule(rollup)
-        return self._forks
+    def _cached_fork_schedule(self, rollup: Any) -> str:
+        if rollup != self._rollup_config:
+            self._rollup_config, self._fork_schedule = rollup, format_fork_schedule(rollup)
+        return self._fork_schedule
 
     async def start(self, block_hash: bytes) -> tuple[str | None, bool]:
         """Start the sequencer on that block: its refusal, or None; and whether it was silent."""
@@ -96,22 +98,24 @@ class OpNodeClient:
         except (RpcRefused, RpcUnknown):
             return None
 
-    async def push(self, envelope: Envelope, payload_id: bytes | None = None, before: Sequence[Envelope] = ()) -> bool:
+    async def push_block(
+        self, envelope: Envelope, payload_id: bytes | None = None, ancestors: Sequence[Envelope] = ()
+    ) -> bool:
         """Hand over a sealed block, and those `before` it that the engine has executed; whether it was taken."""
         payload, headers = envelope.to_json(), self._headers(payload_id, envelope.payload)
-        together = [each.to_json() for each in before]
+        ancestor_payloads = [each.to_json() for each in ancestors]
         try:
-            if together:
-                await self.client.call("flashblocks_postPayloads", [*together, payload], timeout_s=PUSH_S_MAX)
+            if ancestor_payloads:
+                await self.client.call("flashblocks_postPayloads", [*ancestor_payloads, payload], timeout_s=PUSH_S_MAX)
             else:
                 await self.client.call("admin_postUnsafePayload", payload, timeout_s=PUSH_S_MAX, headers=headers)
         except (RpcRefused, RpcUnknown) as error:
-            if together and isinstance(error, RpcRefused) and error.code == METHOD_NOT_FOUND:
-                return all([await self.push(each) for each in (*before, envelope)])
-            told = {"block": envelope.payload.block_number, "error": str(error), **(headers or {})}
-            self._log.warning("payload not taken by the op-node", **told)
+            if ancestor_payloads and isinstance(error, RpcRefused) and error.code == METHOD_NOT_FOUND:
+                return all([await self.push_block(each) for each in (*ancestors, envelope)])
+            fields = {"block": envelope.payload.block_number, "error": str(error), **(headers or {})}
+            self._log.warning("payload not taken by the op-node", **fields)
             return False
-        self._took(envelope.payload.block_number)
+        self._on_imported(envelope.payload.block_number)
         return True
 
     async def reset(self) -> bool:
@@ -123,7 +127,7 @@ class OpNodeClient:
             return False
         return True
 
-    async def go_back(self, number: int, block_hash: bytes) -> bool | None:
+    async def rewind(self, number: int, block_hash: bytes) -> bool | None:
         """Make that block the op-node's head again; whether it is. None where it does not know how."""
         try:
             await self.client.call("flashblocks_goBack", quantity(number), data(block_hash), timeout_s=PUSH_S_MAX)
@@ -135,15 +139,15 @@ class OpNodeClient:
         return True
 
 
-def _read_status(answers: list[Any], ahead_s: float, forks: Callable[[Any], str]) -> OpNodeStatus:
+def _parse_status(responses: list[Any], clock_offset_s: float, fork_schedule_of: Callable[[Any], str]) -> OpNodeStatus:
     """`ahead_s` puts block times on our clock: a jump of the wall clock must not look like silence."""
-    for method, answer in zip(STATUS_METHODS, answers, strict=False):
-        refusal = None if answer is None else answer[1]
-        without_p2p = method == PEERS_METHOD and refusal is not None and refusal.get("code") == METHOD_NOT_FOUND
-        if answer is None or (refusal is not None and not without_p2p):
-            raise WireError(f"{method}: {answer}")
-    given: list[Any] = [None if answer is None else answer[0] for answer in answers]
-    status, active, rollup, peers = (*given, None)[: len(STATUS_METHODS)]
+    for method, response in zip(STATUS_METHODS, responses, strict=False):
+        rpc_error = None if response is None else response[1]
+        without_p2p = method == PEERS_METHOD and rpc_error is not None and rpc_error.get("code") == METHOD_NOT_FOUND
+        if response is None or (rpc_error is not None and not without_p2p):
+            raise WireError(f"{method}: {response}")
+    results: list[Any] = [None if response is None else response[0] for response in responses]
+    status, active, rollup, peers = (*results, None)[: len(STATUS_METHODS)]
     try:
         unsafe = status["unsafe_l2"]
         head_hash = to_bytes(unsafe["hash"], 32, "hash")
@@ -152,14 +156,14 @@ def _read_status(answers: list[Any], ahead_s: float, forks: Callable[[Any], str]
         return OpNodeStatus(
             head_number=int(unsafe["number"]),
             head_hash=head_hash,
-            head_timestamp=float(unsafe["timestamp"]) + ahead_s,
-            safe_timestamp=float(status["safe_l2"]["timestamp"]) + ahead_s,
+            head_timestamp=float(unsafe["timestamp"]) + clock_offset_s,
+            safe_timestamp=float(status["safe_l2"]["timestamp"]) + clock_offset_s,
             safe_number=int(status["safe_l2"].get("number", 0)),
             safe_hash=to_bytes(status["safe_l2"].get("hash", "0x"), None, "hash"),
             finalized_number=int((status.get("finalized_l2") or {}).get("number", 0)),
             peers=None if peers is None else int(peers["connected"]),
             active=bool(active),
-            fork_schedule=forks(rollup),
+            fork_schedule=fork_schedule_of(rollup),
         )
     except (TypeError, KeyError, ValueError) as error:
         raise WireError(f"op-node: {error!r}") from error

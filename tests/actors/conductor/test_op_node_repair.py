@@ -8,8 +8,8 @@ from typing import Any
 import msgspec
 import structlog
 
-from flashblocks.actors.conductor.sequencer import OpNodeClient
-from flashblocks.actors.conductor.upkeep import AT_ONCE_BLOCKS, Upkeep
+from flashblocks.actors.conductor.op_node_client import OpNodeClient
+from flashblocks.actors.conductor.op_node_repair import BACKFILL_BATCH_BLOCKS, OpNodeRepair
 from flashblocks.actors.links.engine_client import EngineClient
 from flashblocks.actors.links.execution_peers import PayloadBackfill
 from flashblocks.actors.links.rpc_client import RpcClient
@@ -20,7 +20,7 @@ from flashblocks.wire.engine import Envelope
 from flashblocks.wire.hexadecimal import data, quantity
 
 
-class OpNode:
+class FakeOpNode:
     """Takes the next block only, believes in its head until it is reset, and then in its engine's."""
 
     def __init__(self, head: int, engine_head: int) -> None:
@@ -55,7 +55,7 @@ class OpNode:
 
 
 @asynccontextmanager
-async def upkeep(op_node: OpNode, top: int = 1000) -> AsyncIterator[Upkeep]:
+async def repair_for(op_node: FakeOpNode, top: int = 1000) -> AsyncIterator[OpNodeRepair]:
     """Its upkeep; the others' execution clients have blocks up to `top`."""
     _, genesis, _ = load_genesis(default_genesis(chain_id=901, timestamp=1_700_000_000))
 
@@ -79,33 +79,33 @@ async def upkeep(op_node: OpNode, top: int = 1000) -> AsyncIterator[Upkeep]:
     log = structlog.get_logger()
     client = OpNodeClient(RpcClient(server.url), lambda *_: None, time.time, structlog.get_logger())
     engine, execution = EngineClient(RpcClient(server.url)), RpcClient(server.url)
-    made = Upkeep(client, engine, execution, PayloadBackfill([server.url], log), log)
-    yield made
-    for each in (made, client, engine, execution, server):
+    repair = OpNodeRepair(client, engine, execution, PayloadBackfill([server.url], log), log)
+    yield repair
+    for each in (repair, client, engine, execution, server):
         await each.close()
 
 
-async def filled(op_node: OpNode, below: int, top: int = 1000) -> int:
-    async with upkeep(op_node, top) as made:
-        await made.fill(below)
+async def head_after_backfill(op_node: FakeOpNode, below: int, top: int = 1000) -> int:
+    async with repair_for(op_node, top) as repair:
+        await repair.backfill(below)
     return op_node.head
 
 
-async def test_an_engine_with_an_empty_disk_is_filled_from_the_first_block() -> None:
-    assert await filled(OpNode(0, 0), AT_ONCE_BLOCKS + 3) == AT_ONCE_BLOCKS + 2
+async def test_backfills_empty_engine_from_first_block() -> None:
+    assert await head_after_backfill(FakeOpNode(0, 0), BACKFILL_BATCH_BLOCKS + 3) == BACKFILL_BATCH_BLOCKS + 2
 
 
-async def test_an_op_node_whose_engine_lost_its_newest_blocks_has_to_look_again() -> None:
-    assert await filled(OpNode(9, 4), 8) == 7
-    assert await filled(OpNode(9, 4), 3) == 4, "what the ledger has comes from the ledger"
+async def test_resets_op_node_whose_engine_lost_blocks() -> None:
+    assert await head_after_backfill(FakeOpNode(9, 4), 8) == 7
+    assert await head_after_backfill(FakeOpNode(9, 4), 3) == 4, "what the ledger has comes from the ledger"
 
 
-async def test_what_nobody_has_ends_it() -> None:
-    assert await filled(OpNode(2, 2), 9, 5) == 5
+async def test_backfill_stops_at_block_no_peer_has() -> None:
+    assert await head_after_backfill(FakeOpNode(2, 2), 9, 5) == 5
 
 
-async def test_one_that_knows_no_way_back_goes_back_with_its_engine() -> None:
-    op_node = OpNode(9, 9)
-    async with upkeep(op_node) as made:
-        assert await made.take_back(7, b"\x07" * 32)
+async def test_rewinds_upstream_op_node_through_its_engine() -> None:
+    op_node = FakeOpNode(9, 9)
+    async with repair_for(op_node) as repair:
+        assert await repair.rewind(7, b"\x07" * 32)
     assert (op_node.head, op_node.engine_head) == (7, 7)
