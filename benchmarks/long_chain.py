@@ -23,7 +23,7 @@ import msgspec
 from beside import quantiles
 
 from flashblocks.actors.execution.reads import RpcReads
-from flashblocks.actors.execution.slices import in_slices
+from flashblocks.actors.execution.time_slicing import run_in_slices
 from flashblocks.actors.execution.view import ChainView
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.block.open_block import OpenBlock
@@ -156,7 +156,7 @@ async def ask(keeper: ChainPersistence, chain: Chain) -> None:
     async def waiting(tx_hash: bytes) -> None:
         return None
 
-    reads = RpcReads(ChainView(chain), in_slices, nonce, waiting)
+    reads = RpcReads(ChainView(chain), run_in_slices, nonce, waiting)
 
     async def next_block(turn: int) -> None:
         extend(chain)

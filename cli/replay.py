@@ -28,8 +28,8 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Replay each file; 0 when every hash matches, 1 when one does not or cannot be replayed."""
-    from flashblocks.actors.execution.garbage import BlockCollector
-    from flashblocks.actors.execution.machine_code import load_engine
+    from flashblocks.actors.execution.engine_cache import load_engine
+    from flashblocks.actors.execution.garbage_collection import ManualCollector
     from flashblocks.execution.replay import ReplayResult
 
     if options.engine is not None:
@@ -40,12 +40,12 @@ def run(options: argparse.Namespace) -> int:
         note("--trace-cache has no effect any more: nothing is compiled from contracts")
     load_engine()
     results: list[ReplayResult] = []
-    with BlockCollector() as collector:  # as in the components: no collector runs within a block
+    with ManualCollector() as collector:  # as in the components: no collector runs within a block
         for file in options.files:
             results.append(_replay(file, options))
             if not options.json:
                 _tell(results[-1])
-            collector.between_blocks()
+            collector.collect()
     if options.json:
         say_json({"files": [_row(result) for result in results]})
     return 0 if all(result.hash_match for result in results) else MISMATCH_STATUS

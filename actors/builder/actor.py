@@ -15,8 +15,8 @@ import msgspec
 from flashblocks.actors.builder.metrics import builder_metrics
 from flashblocks.actors.builder.source import FlashblockSource
 from flashblocks.actors.component.tasks import Tasks
-from flashblocks.actors.execution.chain import Hears, LiveChain
 from flashblocks.actors.execution.client import ClientOptions, ExecutionClient
+from flashblocks.actors.execution.live_chain import ChainCallbacks, LiveChain
 from flashblocks.actors.execution.warm_up import warm_up
 from flashblocks.actors.links.frame_server import FrameServer, Peer
 from flashblocks.builder.bundles import BundlePool, parse_bundle
@@ -101,12 +101,12 @@ class Builder:
                 jwt_secret_path=settings.jwt_secret_path,
                 operator_addresses=settings.operator_addresses,
                 peer_urls=settings.peer_urls,
-                believes_senders=True,  # it only proposes; the fallback EL judges
+                trust_senders=True,  # it only proposes; the fallback EL judges
                 rewindable=settings.rewindable,
             ),
             log,
             self._create_source,
-            Hears(self._on_flashblock_applied, self._on_flashblock_validated, self._on_head_changed),
+            ChainCallbacks(self._on_flashblock_applied, self._on_flashblock_validated, self._on_head_changed),
             rpc_methods={"eth_sendBundle": self._send_bundle, "eth_sendBackrunBundle": _reject_backrun_bundle},
             status=self._status,
         )
@@ -144,7 +144,7 @@ class Builder:
         return self.source
 
     def _on_build_started(self) -> None:
-        self.client.handover.tell_building()  # there is a client when the first block is begun
+        self.client.forwarding.tell_building()  # there is a client when the first block is begun
 
     async def start(self) -> None:
         """Bind the three ports."""

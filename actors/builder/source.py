@@ -15,7 +15,7 @@ import msgspec
 from flashblocks.actors.builder.metrics import observe_with_gauge, record_block, record_flashblock
 from flashblocks.actors.component import fault_points
 from flashblocks.actors.component.clock import schedule_time
-from flashblocks.actors.execution.chain import LiveChain
+from flashblocks.actors.execution.live_chain import LiveChain
 from flashblocks.actors.execution.payload_source import UnknownPayload
 from flashblocks.actors.links.frame_server import FrameServer, Peer
 from flashblocks.builder.budget import BlockLimits, flashblock_budget
@@ -118,7 +118,7 @@ class FlashblockSource:
         self._fees = 0  # of the candidate, in wei
         self._last_block_was_ours = True  # the last block of a row of ours was made of what was published here
         self._block_hashes: dict[int, bytes] = {}  # block hash after each index of the job's payload
-        self._trace, self._on_bug, self._on_build_started = live.building, on_bug, on_build_started
+        self._trace, self._on_bug, self._on_build_started = live.build_trace, on_bug, on_build_started
 
     def start(self, payload_id: bytes, parent: Header, attributes: PayloadAttributes) -> None:
         """Begin a build, or go on behind what was followed of it; raises InvalidAttributes."""
@@ -357,7 +357,7 @@ class FlashblockSource:
             self._bundles,
             share,
             clock=schedule_time,
-            prefetcher=self._live.ahead,
+            prefetcher=self._live.prefetcher,
             forced=forced,
         )
         return self._flashblock_builder

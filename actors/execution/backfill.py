@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 
-from flashblocks.actors.execution.chain import LiveChain
+from flashblocks.actors.execution.live_chain import LiveChain
 from flashblocks.actors.links.execution_peers import ExecutionPeers
 from flashblocks.actors.links.rpc_client import RpcRefused, RpcUnknown
 from flashblocks.execution.chain.chain import UnknownBlock
@@ -17,7 +17,7 @@ from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes
 
 WALK_BACK_BLOCKS_MAX = 64  # by parent hash from the target; a deeper gap is filled by number from our head
 BATCH_BLOCKS = 32
-OFFERED_BLOCKS_MAX = 64
+ORPHAN_BLOCKS_MAX = 64
 RETRY_S = 0.5
 RETRIES_MAX = 20
 
@@ -31,10 +31,10 @@ class ChainBackfill:
         self.target_number: int | None = None
         self._target: bytes | None = None
         self._forkchoice: ForkchoiceState | None = None
-        self._offered: dict[bytes, Block] = {}
+        self._orphans: dict[bytes, Block] = {}
         self._wake = asyncio.Event()
 
-    def want(self, block_hash: bytes, forkchoice: ForkchoiceState | None = None) -> None:
+    def request(self, block_hash: bytes, forkchoice: ForkchoiceState | None = None) -> None:
         """Get this block and its ancestors; with `forkchoice`, make it the head when it is there."""
         if forkchoice is not None:
             self._forkchoice = forkchoice
@@ -42,14 +42,14 @@ class ChainBackfill:
             self._target = block_hash
             self._wake.set()
 
-    def offer(self, block: Block) -> None:
+    def add_orphan(self, block: Block) -> None:
         """A block whose parent is missing: keep it, so that it need not be fetched, and get the parent."""
-        while len(self._offered) >= OFFERED_BLOCKS_MAX:
-            del self._offered[next(iter(self._offered))]
-        self._offered[block.hash] = block
-        self.want(block.hash)
+        while len(self._orphans) >= ORPHAN_BLOCKS_MAX:
+            del self._orphans[next(iter(self._orphans))]
+        self._orphans[block.hash] = block
+        self.request(block.hash)
 
-    def reached(self, block_hash: bytes) -> None:
+    def on_head_set(self, block_hash: bytes) -> None:
         """Forkchoice chose a head that is here: an older wish is void."""
         self._forkchoice = None
         if self._target == block_hash:
@@ -61,7 +61,7 @@ class ChainBackfill:
             await self._wake.wait()
             self._wake.clear()
             for _ in range(RETRIES_MAX):
-                if self._target is None or await self._reach(self._target):
+                if self._target is None or await self._sync_to(self._target):
                     break
                 try:
                     async with asyncio.timeout(RETRY_S):
@@ -77,7 +77,7 @@ class ChainBackfill:
         """Close the connections to the peers."""
         await self.peers.close()
 
-    async def _reach(self, target: bytes) -> bool:
+    async def _sync_to(self, target: bytes) -> bool:
         """Import everything up to `target`; False when it could not be had now."""
         try:
             done = await self._import_up_to(target)
@@ -86,11 +86,11 @@ class ChainBackfill:
             return False
         if done and self._target == target:
             self._target = None
-            self._offered.clear()
-            self._choose_head()
+            self._orphans.clear()
+            self._apply_deferred_forkchoice()
         return done
 
-    def _choose_head(self) -> None:
+    def _apply_deferred_forkchoice(self) -> None:
         """What the op-node chose while the block was missing holds now."""
         forkchoice, self._forkchoice = self._forkchoice, None
         if forkchoice is None or self._live.chain.block_in_memory(forkchoice.head) is None:
@@ -123,8 +123,8 @@ class ChainBackfill:
         while number < end:
             count = min(BATCH_BLOCKS, end - number)
             calls = [("debug_getRawBlock", [quantity(number + offset)]) for offset in range(count)]
-            for answer in await self.peers.call_many(calls):
-                block = Block.from_rlp(to_bytes(answer, None, "raw block"))
+            for response in await self.peers.call_many(calls):
+                block = Block.from_rlp(to_bytes(response, None, "raw block"))
                 if not await self._import(block):
                     raise WireError(f"block {block.header.number} does not continue our chain")
                 number = block.header.number + 1
@@ -134,17 +134,17 @@ class ChainBackfill:
         chain = self._live.chain
         number, stride = min(chain.head.number, end - 1), 1
         while number > chain.first.number:
-            answer = await self.peers.call("debug_getRawHeader", quantity(number))
-            theirs = Header.from_rlp(to_bytes(answer, None, "raw header"))
-            if chain.canonical_hash(number) == theirs.hash:
+            response = await self.peers.call("debug_getRawHeader", quantity(number))
+            peer_header = Header.from_rlp(to_bytes(response, None, "raw header"))
+            if chain.canonical_hash(number) == peer_header.hash:
                 break
             number, stride = max(number - stride, chain.first.number), stride * 2
         return number + 1
 
     async def _fetch(self, block_hash: bytes) -> Block:
-        offered = self._offered.get(block_hash)
-        if offered is not None:
-            return offered
+        orphan = self._orphans.get(block_hash)
+        if orphan is not None:
+            return orphan
         raw = to_bytes(await self.peers.call("debug_getRawBlock", data(block_hash)), None, "raw block")
         block = Block.from_rlp(raw)
         if block.hash != block_hash:

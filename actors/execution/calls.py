@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from flashblocks.actors.execution.beside import Beside
+from flashblocks.actors.execution.call_executor import CallExecutor
 from flashblocks.actors.execution.view import ChainView
 from flashblocks.actors.links.limits import CallLimits
 from flashblocks.actors.links.rpc_server import Method
@@ -37,8 +37,8 @@ T = TypeVar("T")
 class RpcCalls:
     """eth_call, eth_estimateGas and eth_createAccessList over one view, executed beside the loop."""
 
-    def __init__(self, view: ChainView, beside: Beside, limits: CallLimits) -> None:
-        self._view, self._beside, self._limits = view, beside, limits
+    def __init__(self, view: ChainView, executor: CallExecutor, limits: CallLimits) -> None:
+        self._view, self._executor, self._limits = view, executor, limits
 
     def methods(self) -> dict[str, Method]:
         """Name → coroutine, as `RpcServer` takes them."""
@@ -77,9 +77,9 @@ class RpcCalls:
         """eth_createAccessList: what a message touches, and what it costs with that said before."""
         header, state = await self._view.state(block, PENDING)
         await asyncio.to_thread(backend.load_interpreter)  # not in the call's own time
-        made = await self.execute(create_access_list, header, state, message, state_overrides)
-        answer = {"accessList": access_list_json(made.access_list), "gasUsed": quantity(made.gas_used)}
-        return answer if made.error is None else {**answer, "error": made.error}
+        result = await self.execute(create_access_list, header, state, message, state_overrides)
+        response = {"accessList": access_list_json(result.access_list), "gasUsed": quantity(result.gas_used)}
+        return response if result.error is None else {**response, "error": result.error}
 
     async def execute(
         self,
@@ -90,7 +90,7 @@ class RpcCalls:
         state_overrides: Any,
         block_overrides: Any = None,
         *,
-        s_max: float | None = None,
+        timeout_s: float | None = None,
     ) -> Any:
         """What `work` finds when it runs a message on a block, with what the caller pretends about it."""
         hashes = self._view.block_hashes(header)
@@ -98,24 +98,28 @@ class RpcCalls:
         def run(deadline: float, clock: Callable[[], float]) -> Any:
             # Read here, beside the loop: a caller may pretend megabytes.
             arguments, changed = parse_call_arguments(message), parse_state_overrides(state_overrides)
-            pretended = parse_block_override(block_overrides)
-            there = msgspec.structs.replace(header, **pretended.header)
-            arguments["gas"] = min(arguments.get("gas", there.gas_limit), self._limits.call_gas_max)
-            arguments |= {"blob_base_fee": pretended.blob_base_fee} if pretended.blob_base_fee is not None else {}
+            header_override = parse_block_override(block_overrides)
+            call_header = msgspec.structs.replace(header, **header_override.header)
+            arguments["gas"] = min(arguments.get("gas", call_header.gas_limit), self._limits.call_gas_max)
+            arguments |= (
+                {"blob_base_fee": header_override.blob_base_fee} if header_override.blob_base_fee is not None else {}
+            )
             more = {"overrides": changed, "block_hashes": hashes, "deadline": deadline, "clock": clock}
-            return work(self._view.spec, there, state, **arguments, **more)
+            return work(self._view.spec, call_header, state, **arguments, **more)
 
         try:
-            return await run_in_time(self._beside, s_max or self._limits.call_s_max, run)
-        except InvalidTransaction as refused:
-            raise RpcError(SERVER_ERROR, str(refused)) from None
+            return await run_with_timeout(self._executor, timeout_s or self._limits.call_s_max, run)
+        except InvalidTransaction as error:
+            raise RpcError(SERVER_ERROR, str(error)) from None
 
 
-async def run_in_time(beside: Beside, s_max: float, work: Callable[[float, Callable[[], float]], T]) -> T:
+async def run_with_timeout(
+    executor: CallExecutor, timeout_s: float, work: Callable[[float, Callable[[], float]], T]
+) -> T:
     """The result of `work(deadline, clock)` beside the loop; raises RpcError in geth's words when its time is up."""
-    clock = beside.clock
+    clock = executor.clock
     try:
-        return await beside.run(lambda: work(clock() + s_max, clock))
+        return await executor.run(lambda: work(clock() + timeout_s, clock))
     except OutOfTime:
-        shown = f"{s_max:g}s" if s_max >= 1 else f"{s_max * 1000:g}ms"
+        shown = f"{timeout_s:g}s" if timeout_s >= 1 else f"{timeout_s * 1000:g}ms"
         raise RpcError(SERVER_ERROR, f"execution aborted (timeout = {shown})") from None

@@ -17,18 +17,18 @@ from prometheus_client import CollectorRegistry
 
 from flashblocks.actors.component.chain_files import read_jwt_secret
 from flashblocks.actors.execution.backfill import ChainBackfill
-from flashblocks.actors.execution.beside import Beside
-from flashblocks.actors.execution.chain import Hears, LiveChain
+from flashblocks.actors.execution.call_executor import CallExecutor
+from flashblocks.actors.execution.chain_loader import open_chain
 from flashblocks.actors.execution.engine_api import EngineApi
+from flashblocks.actors.execution.engine_cache import load_engine
+from flashblocks.actors.execution.engine_spans import traced_methods
 from flashblocks.actors.execution.eth_rpc import EthRpc
-from flashblocks.actors.execution.garbage import collect_between_blocks
-from flashblocks.actors.execution.machine_code import load_engine
-from flashblocks.actors.execution.opening import open_chain
+from flashblocks.actors.execution.garbage_collection import collect_between_blocks
+from flashblocks.actors.execution.live_chain import ChainCallbacks, LiveChain
 from flashblocks.actors.execution.payload_source import PayloadSource
 from flashblocks.actors.execution.pool_admin import PoolAdmin
 from flashblocks.actors.execution.pool_intake import PoolIntake
-from flashblocks.actors.execution.trace import traced_methods
-from flashblocks.actors.execution.warm_up import load_interpreter
+from flashblocks.actors.execution.warm_up import load_interpreter_when_idle
 from flashblocks.actors.fork.reader import open_reader
 from flashblocks.actors.links.execution_peers import FOUND_METHOD
 from flashblocks.actors.links.limits import ServerLimits
@@ -65,8 +65,8 @@ class ClientOptions(msgspec.Struct, frozen=True, kw_only=True):
     archive: bool = False
     rewindable: bool = False  # a development chain: what is withdrawn does not wait again
     pool: PoolLimits = PoolLimits()
-    gives_second_opinions: bool = False  # on blocks, by the interpreter, which takes 15 MB
-    believes_senders: bool = False  # of transactions that a holder of the JWT hands over
+    cross_check: bool = False  # on blocks, by the interpreter, which takes 15 MB
+    trust_senders: bool = False  # of transactions that a holder of the JWT hands over
 
 
 class ExecutionClient:
@@ -76,27 +76,33 @@ class ExecutionClient:
         self,
         options: ClientOptions,
         log: Any,
-        make_source: Callable[[LiveChain], PayloadSource],
-        hears: Hears = Hears(),  # noqa: B008  it never changes
+        create_source: Callable[[LiveChain], PayloadSource],
+        callbacks: ChainCallbacks = ChainCallbacks(),  # noqa: B008  it never changes
         *,
         rpc_methods: Mapping[str, Method] | None = None,
         status: Callable[[], dict[str, Any]] | None = None,
     ) -> None:
         self.options, self.registry = options, CollectorRegistry()
         self._log, self._status = log, status or (lambda: {})
-        self.live = live = self._open(hears)
-        self.source = make_source(live)
+        self.live = live = self._open(callbacks)
+        self.source = create_source(live)
         self.backfill = ChainBackfill(live, options.peer_urls)
-        self._beside = Beside(working_max=1, rests=True)
+        self._executor = CallExecutor(active_threads_max=1, throttled=True)
         secret = read_jwt_secret(options.jwt_secret_path)
-        intake = PoolIntake(live.pool, live.recover, live.submitted, believes=options.believes_senders, know=live.know)
-        self.handover = port = HandoverPort(intake.take, secret, gone=lambda: live.pool.drop_reasons)
+        intake = PoolIntake(
+            live.pool,
+            live.recover_senders,
+            live.on_submitted,
+            trust_senders=options.trust_senders,
+            fetch_accounts=live.fetch_accounts,
+        )
+        self.forwarding = port = HandoverPort(intake.receive, secret, gone=lambda: live.pool.drop_reasons)
         live.pool.on_dropped = port.tell_gone
         engine = EngineApi(live, self.source, self.backfill)
         public = {
-            **EthRpc(live, self.backfill, self._beside).methods(),
+            **EthRpc(live, self.backfill, self._executor).methods(),
             "flashblocks_status": self._flashblocks_status,
-            FOUND_METHOD: self._found,
+            FOUND_METHOD: self._execution_result,
             **(rpc_methods or {}),
         }
         admin = PoolAdmin(live).methods()
@@ -123,44 +129,44 @@ class ExecutionClient:
             shows=self.registry,
         )
 
-    def _open(self, hears: Hears) -> LiveChain:
+    def _open(self, callbacks: ChainCallbacks) -> LiveChain:
         options, log = self.options, self._log
         genesis = load_genesis(read_genesis(options.genesis_path))
         data_dir = Path(options.data_dir) if options.data_dir else None
         load_engine()  # before the chain, which executes blocks at opening
-        keeper, chain = open_chain(genesis, data_dir, log, archive=options.archive or options.rewindable)
+        persistence, chain = open_chain(genesis, data_dir, log, archive=options.archive or options.rewindable)
         stages = component_stages(options.component, options.name, options.data_dir, self.registry)
         return LiveChain(
             chain,
-            keeper,
+            persistence,
             options.pool,
             stages,
             self.registry,
             log,
-            hears,
-            self._want,
+            callbacks,
+            self._request_block,
             sync_every_block=options.sync_every_block,
             rewindable=options.rewindable,
-            gives_second_opinions=options.gives_second_opinions,
+            cross_check=options.cross_check,
             group=options.group,
             reader=open_reader(options.genesis_path),
         )
 
-    def _want(self, block_hash: bytes) -> None:
-        self.backfill.want(block_hash)
+    def _request_block(self, block_hash: bytes) -> None:
+        self.backfill.request(block_hash)
 
     async def start(self) -> None:
         """Bind both ports."""
         await self.engine_server.start()
         await self.rpc_server.start()
-        head, keeper = self.live.chain.head, self.live.keeper
+        head, persistence = self.live.chain.head, self.live.persistence
         self._log.info(
             "execution client serves",
             engine=self.engine_server.url,
             rpc=self.rpc_server.url,
             head=head.number,
             block_hash=head.hash,
-            dropped_bytes=keeper.store.dropped_bytes if keeper else 0,
+            dropped_bytes=persistence.store.dropped_bytes if persistence else 0,
         )
 
     async def run(self) -> None:
@@ -169,8 +175,8 @@ class ExecutionClient:
             group.create_task(self.live.maintain())
             group.create_task(collect_between_blocks(lambda: self.live.chain.head.number))
             group.create_task(self.backfill.run())
-            if self.options.gives_second_opinions:
-                group.create_task(load_interpreter())
+            if self.options.cross_check:
+                group.create_task(load_interpreter_when_idle())
 
     async def close(self) -> None:
         """Close ports, tasks, threads and the store; idempotent."""
@@ -178,9 +184,9 @@ class ExecutionClient:
         await self.engine_server.close()
         await self.rpc_server.close()
         await self.backfill.close()
-        self._beside.close()
-        if self.live.ahead is not None:
-            await self.live.ahead.close()
+        self._executor.close()
+        if self.live.prefetcher is not None:
+            await self.live.prefetcher.close()
         self.live.close()
         await asyncio.to_thread(self.live.stages.close)
 
@@ -205,7 +211,7 @@ class ExecutionClient:
     async def _flashblocks_status(self) -> dict[str, Any]:
         return self.status()
 
-    async def _found(self, payload_id: str, index: int) -> str | None:
+    async def _execution_result(self, payload_id: str, index: int) -> str | None:
         """What the long code of a flashblock did, for who follows the same block; null where there is none."""
         found = self.live.follower.execution_result(to_bytes(payload_id, 8, "payloadId"), index)
         return data(found.to_bytes()) if found.runs else None

@@ -13,9 +13,14 @@ import msgpack
 from opentelemetry.trace import SpanKind
 
 from flashblocks.actors.execution.backfill import ChainBackfill
-from flashblocks.actors.execution.chain import LiveChain
-from flashblocks.actors.execution.lasting import Lasting
-from flashblocks.actors.execution.payload_source import OutOfStep, PayloadSource, StreamablePayloads, UnknownPayload
+from flashblocks.actors.execution.live_chain import LiveChain
+from flashblocks.actors.execution.long_poll import LongPollTasks
+from flashblocks.actors.execution.payload_source import (
+    PayloadSource,
+    StreamablePayloadSource,
+    UnexpectedIndex,
+    UnknownPayload,
+)
 from flashblocks.actors.links.plain_posts import Said
 from flashblocks.actors.links.rpc_server import Method, Post
 from flashblocks.execution.block.base_time import ExpectedBlockTime
@@ -66,7 +71,7 @@ CAPABILITIES = (
     "engine_newPayloadV4",
 )
 
-ENDED_METHODS = tuple(
+OBSOLETE_METHODS = tuple(
     f"engine_{name}V{version}" for name in ("forkchoiceUpdated", "getPayload", "newPayload") for version in (1, 2)
 )
 WORKING = "WORKING"
@@ -77,8 +82,8 @@ class EngineApi:
 
     def __init__(self, live: LiveChain, source: PayloadSource, backfill: ChainBackfill) -> None:
         self._live, self._source, self._backfill = live, source, backfill
-        self._applying: Lasting[tuple[ValidationResult, float]] = Lasting()
-        self._standing_in: Lasting[Flashblock] = Lasting()
+        self._apply_jobs: LongPollTasks[tuple[ValidationResult, float]] = LongPollTasks()
+        self._fallback_jobs: LongPollTasks[Flashblock] = LongPollTasks()
 
     def methods(self) -> dict[str, Method]:
         """Method name → handler."""
@@ -90,22 +95,26 @@ class EngineApi:
             "engine_getPayloadV5": self.get_payload_v5,
             "engine_newPayloadV3": self.new_payload_v3,
             "engine_newPayloadV4": self.new_payload_v4,
-            **dict.fromkeys(ENDED_METHODS, self.ended),
+            **dict.fromkeys(OBSOLETE_METHODS, self.reject_obsolete_method),
         }
 
     def posts(self) -> dict[str, Post]:
         """Further paths of the same port, behind the same JWT."""
-        return {APPLY_PATH: self.apply, PAYLOAD_PATH: self.payload, FALLBACK_BUILD_PATH: self.stand_in}
+        return {
+            APPLY_PATH: self.apply_flashblock,
+            PAYLOAD_PATH: self.payload_flashblocks,
+            FALLBACK_BUILD_PATH: self.build_fallback_flashblock,
+        }
 
-    async def exchange_capabilities(self, theirs: Any = None) -> list[str]:
+    async def exchange_capabilities(self, peer_capabilities: Any = None) -> list[str]:
         """What this client supports, whatever the other side does."""
         return list(CAPABILITIES)
 
     async def forkchoice_updated(self, state_json: Any, attributes_json: Any = None) -> dict[str, Any]:
         """Choose the head and, with attributes, begin a build on it."""
         state = ForkchoiceState.from_json(state_json)
-        await self._live.revive(state.head)
-        status = self._choose(state)
+        await self._live.restore_state(state.head)
+        status = self._apply_forkchoice(state)
         # The head moves even when the attributes are refused (engine spec, forkchoiceUpdated).
         attributes = self._read_attributes(attributes_json)
         if status.status != VALID or attributes is None:
@@ -113,7 +122,7 @@ class EngineApi:
         head = self._live.chain.head.header
         if not self._live.spec.is_valid_child_timestamp(head.timestamp, attributes.timestamp):
             raise RpcError(INVALID_PAYLOAD_ATTRIBUTES, "Invalid payload attributes", "timestamp not after the head's")
-        self._check_time(head, attributes)
+        self._check_subsecond_time(head, attributes)
         name = payload_id(head.hash, attributes)
         self._live.enter_era(name)
         try:
@@ -122,7 +131,7 @@ class EngineApi:
             raise RpcError(INVALID_PAYLOAD_ATTRIBUTES, "Invalid payload attributes", str(error)) from error
         return {"payloadStatus": status.to_json(), "payloadId": data(name)}
 
-    def _check_time(self, head: Header, attributes: PayloadAttributes) -> None:
+    def _check_subsecond_time(self, head: Header, attributes: PayloadAttributes) -> None:
         """Of several blocks of one second, the second transaction has to tell which one this is."""
         state = self._live.chain.head.state
         assert state is not None, "the head always has its state"
@@ -142,7 +151,7 @@ class EngineApi:
             raise RpcError(INVALID_PAYLOAD_ATTRIBUTES, "Invalid payload attributes", "withdrawals: missing")
         return attributes
 
-    def _choose(self, state: ForkchoiceState) -> PayloadStatus:
+    def _apply_forkchoice(self, state: ForkchoiceState) -> PayloadStatus:
         live = self._live
         bad = live.chain.cached_rejection(state.head)
         if bad is not None:
@@ -154,7 +163,7 @@ class EngineApi:
             if known:
                 self._check_ancestors(state)
                 live.set_head(state.head, state.safe, state.finalized)
-                self._backfill.reached(state.head)
+                self._backfill.on_head_set(state.head)
         except StoreError as error:
             raise RpcError(SERVER_ERROR, f"chain store: {error}") from error
         except UnknownBlock as error:
@@ -164,7 +173,7 @@ class EngineApi:
                 raise RpcError(
                     INVALID_FORKCHOICE_STATE, "Invalid forkchoice state", "the head block is too old to build on"
                 )
-            self._backfill.want(state.head, state)
+            self._backfill.request(state.head, state)
             return PayloadStatus(SYNCING)
         return PayloadStatus(VALID, state.head)
 
@@ -204,7 +213,7 @@ class EngineApi:
             raise RpcError(UNSUPPORTED_FORK, "Unsupported fork")
         return envelope.to_get_payload_response(version)
 
-    async def ended(self, *_: Any) -> NoReturn:
+    async def reject_obsolete_method(self, *_: Any) -> NoReturn:
         """A method of before Ecotone: no chain here is so old, and a client that asks for it fails as it should."""
         raise RpcError(UNSUPPORTED_FORK, "Unsupported fork")
 
@@ -240,18 +249,20 @@ class EngineApi:
         except StoreError as error:
             raise RpcError(SERVER_ERROR, f"chain store: {error}") from error
         if imported.status == SYNCING:
-            self._backfill.offer(block)
-        return _status_of(imported).to_json()
+            self._backfill.add_orphan(block)
+        return _to_payload_status(imported).to_json()
 
-    async def apply(self, body: bytes) -> Said:
+    async def apply_flashblock(self, body: bytes) -> Said:
         """Judge the flashblock frame in the body; the answer is a MessagePack map. 400 for what is no frame.
 
         Its status is WORKING where a transaction takes long: who asks again is told the verdict when it is there.
         """
         try:
-            frame, found = decode_frame(body), EMPTY_RESULT
+            frame, shared_result = decode_frame(body), EMPTY_RESULT
             if isinstance(frame, CommittedFrame):
-                found = ExecutionResult.from_bytes(frame.execution_result) if frame.execution_result else EMPTY_RESULT
+                shared_result = (
+                    ExecutionResult.from_bytes(frame.execution_result) if frame.execution_result else EMPTY_RESULT
+                )
                 frame = frame.frame
             if not isinstance(frame, FlashblockFrame):
                 raise WireError("expected a flashblock frame")
@@ -259,73 +270,74 @@ class EngineApi:
         except (WireError, ExecutionError) as error:
             return Said.text(400, str(error))
         committed = frame.epoch > 0
-        judged = await self._applying.ask(
-            (frame.digest, committed), lambda: self._live.apply(flashblock, committed=committed, found=found)
+        outcome = await self._apply_jobs.poll(
+            (frame.digest, committed),
+            lambda: self._live.apply(flashblock, committed=committed, shared_result=shared_result),
         )
-        if judged is None:
+        if outcome is None:
             return Said(msgpack.packb({"status": WORKING}))
-        verdict, took_s = judged
-        wrong = f"INVALID {verdict.error}" if verdict.status == INVALID else None
-        more: dict[str, Attribute] = {names.VERDICT: verdict.status, names.COMMITTED: committed}
-        self._live.stages.frame(frame, names.APPLY, took_s, wrong, kind=SpanKind.SERVER, more=more)
-        answer = {
-            "status": verdict.status,
-            "expected_index": verdict.expected_index,
-            "block_hash": verdict.block_hash,
-            "error": verdict.error,
+        result, took_s = outcome
+        span_error = f"INVALID {result.error}" if result.status == INVALID else None
+        more: dict[str, Attribute] = {names.VERDICT: result.status, names.COMMITTED: committed}
+        self._live.stages.frame(frame, names.APPLY, took_s, span_error, kind=SpanKind.SERVER, more=more)
+        response = {
+            "status": result.status,
+            "expected_index": result.expected_index,
+            "block_hash": result.block_hash,
+            "error": result.error,
             "execution_us": int(took_s * 1e6),
         }
-        if committed and found == EMPTY_RESULT:  # the group's builder need not find it out again
+        if committed and shared_result == EMPTY_RESULT:  # the group's builder need not find it out again
             follower = self._live.follower
-            tell = follower.full_execution_result if verdict.status == VALID else follower.execution_result
-            answer["found"] = tell(frame.payload_id, frame.index).to_bytes()
-        return Said(msgpack.packb(answer))
+            get_result = follower.full_execution_result if result.status == VALID else follower.execution_result
+            response["found"] = get_result(frame.payload_id, frame.index).to_bytes()
+        return Said(msgpack.packb(response))
 
-    async def payload(self, body: bytes) -> Said:
+    async def payload_flashblocks(self, body: bytes) -> Said:
         """The payload of the id in the body (8 bytes) as a MessagePack list of flashblock frames; 404 where unknown."""
         source = self._source
-        if not isinstance(source, StreamablePayloads):
+        if not isinstance(source, StreamablePayloadSource):
             return Said.text(404, "this client streams its payloads itself")
         began = time.time()
         try:
-            made = source.flashblocks(body)
+            built = source.flashblocks(body)
         except UnknownPayload:
             return Said.text(404, "unknown payload")
-        base = made[0].base
+        base = built[0].base
         assert base is not None, "index 0 has one"
-        frames = [encode_frame(self._framed(one, base.parent_hash, began)) for one in made]
+        frames = [encode_frame(self._to_traced_frame(one, base.parent_hash, began)) for one in built]
         return Said(msgpack.packb(frames))
 
-    async def stand_in(self, body: bytes) -> Said:
+    async def build_fallback_flashblock(self, body: bytes) -> Said:
         """The flashblock of (payload id, index) in the body, made here, as a frame; 404 for what cannot be made.
 
         202 where a transaction takes long: to be asked again.
         """
         source = self._source
-        if not isinstance(source, StreamablePayloads):
+        if not isinstance(source, StreamablePayloadSource):
             return Said.text(404, "this client streams its payloads itself")
         began = time.time()
         try:
             name, index = msgpack.unpackb(body)
-            made = await self._standing_in.ask((name, index), lambda: source.stand_in(name, index))
-        except (UnknownPayload, OutOfStep, ExecutionError, ValueError, TypeError) as error:
+            built = await self._fallback_jobs.poll((name, index), lambda: source.build_fallback_flashblock(name, index))
+        except (UnknownPayload, UnexpectedIndex, ExecutionError, ValueError, TypeError) as error:
             return Said.text(404, str(error))
-        if made is None:
+        if built is None:
             return Said.text(202, "at work")
         followed = self._live.follower.followed_block(name)
         assert followed is not None, "it was just adopted"
-        frame = self._framed(made, followed.parent_hash, began)
+        frame = self._to_traced_frame(built, followed.parent_hash, began)
         return Said(encode_frame(frame))
 
-    def _framed(self, made: Flashblock, parent_hash: bytes, began: float) -> FlashblockFrame:
+    def _to_traced_frame(self, built: Flashblock, parent_hash: bytes, began: float) -> FlashblockFrame:
         """A flashblock made here in a builder's place, traced as a builder's is."""
-        trace, now = self._live.building, time.time()
-        hashes = tuple(made.metadata.receipts)
-        context = trace.built(made.payload_id, made.number, made.index, began, now, hashes)
-        frame = build_frame(made, encode_body(made), parent_hash, traceparent=context)
-        trace.published(made.payload_id, made.number, made.index, hashes, now)
+        trace, now = self._live.build_trace, time.time()
+        hashes = tuple(built.metadata.receipts)
+        context = trace.built(built.payload_id, built.number, built.index, began, now, hashes)
+        frame = build_frame(built, encode_body(built), parent_hash, traceparent=context)
+        trace.published(built.payload_id, built.number, built.index, hashes, now)
         return frame
 
 
-def _status_of(imported: ImportResult) -> PayloadStatus:
+def _to_payload_status(imported: ImportResult) -> PayloadStatus:
     return PayloadStatus(imported.status, imported.latest_valid_hash, imported.error)

@@ -9,15 +9,15 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from flashblocks.actors.execution.backfill import ChainBackfill
-from flashblocks.actors.execution.beside import Beside
+from flashblocks.actors.execution.call_executor import CallExecutor
 from flashblocks.actors.execution.calls import RpcCalls
-from flashblocks.actors.execution.chain import LiveChain
-from flashblocks.actors.execution.forked import ForkedAnswers
-from flashblocks.actors.execution.past import PastReader
-from flashblocks.actors.execution.raw import RpcRaw
+from flashblocks.actors.execution.debug_raw import RpcDebugRaw
+from flashblocks.actors.execution.debug_trace import RpcDebugTrace
+from flashblocks.actors.execution.fork_rpc import ForkStateLoader
+from flashblocks.actors.execution.historical_states import HistoricalStateReader
+from flashblocks.actors.execution.live_chain import LiveChain
 from flashblocks.actors.execution.reads import RpcReads
-from flashblocks.actors.execution.slices import in_slices
-from flashblocks.actors.execution.traces import RpcTraces
+from flashblocks.actors.execution.time_slicing import run_in_slices
 from flashblocks.actors.execution.view import ChainView
 from flashblocks.actors.fork.endpoints import NoAnswer
 from flashblocks.actors.links.limits import CallLimits
@@ -35,25 +35,29 @@ CLIENT_VERSION = "flashblocks/v0.1.0/python"
 class EthRpc:
     """The methods of the public port; the engine port serves them too."""
 
-    def __init__(self, live: LiveChain, backfill: ChainBackfill, beside: Beside) -> None:
-        self._live, self._backfill, self._beside = live, backfill, beside
-        past = None if live.keeper is None else live.keeper.historical_states
-        self._forked = forked = ForkedAnswers(live.reader)
-        past_reader = None if past is None else PastReader(live.chain, past, beside)
-        self._view = ChainView(live.chain, past_reader, forked.seen)
-        self._reads = forked.reading(RpcReads(self._view, in_slices, self._pool_nonce, self._waiting))
+    def __init__(self, live: LiveChain, backfill: ChainBackfill, executor: CallExecutor) -> None:
+        self._live, self._backfill, self._executor = live, backfill, executor
+        historical_states = None if live.persistence is None else live.persistence.historical_states
+        self._fork_loader = fork_loader = ForkStateLoader(live.reader)
+        historical_reader = (
+            None if historical_states is None else HistoricalStateReader(live.chain, historical_states, executor)
+        )
+        self._view = ChainView(live.chain, historical_reader, fork_loader.with_fork_state)
+        self._reads = fork_loader.wrap_methods(
+            RpcReads(self._view, run_in_slices, self._pool_nonce, self._pooled_transaction)
+        )
 
     def methods(self) -> dict[str, Method]:
         """Method name → handler."""
         limits = CallLimits()
-        calls = self._forked.reading(RpcCalls(self._view, self._beside, limits))
+        calls = self._fork_loader.wrap_methods(RpcCalls(self._view, self._executor, limits))
         return {
             **self._reads.methods(),
             **calls.methods(),
-            **self._forked.reading(RpcTraces(self._view, self._beside, limits, calls)).methods(),
-            **RpcRaw(self._view).methods(),
-            "web3_clientVersion": _constant(CLIENT_VERSION),
-            "net_peerCount": _constant(quantity(len(self._backfill.peers.urls))),
+            **self._fork_loader.wrap_methods(RpcDebugTrace(self._view, self._executor, limits, calls)).methods(),
+            **RpcDebugRaw(self._view).methods(),
+            "web3_clientVersion": _constant_method(CLIENT_VERSION),
+            "net_peerCount": _constant_method(quantity(len(self._backfill.peers.urls))),
             "eth_syncing": self.syncing,
             "eth_sendRawTransaction": self.send_raw_transaction,
             "txpool_status": self.pool_status,
@@ -61,17 +65,17 @@ class EthRpc:
             "txpool_contentFrom": self.pool_content_from,
             "txpool_inspect": self.pool_inspect,
             "debug_getBadBlocks": self.bad_blocks,
-            "flashblocks_partsFor": self.parts_for,
+            "flashblocks_partsFor": self.state_deposits_for,
             "miner_setMaxDASize": self.set_max_da_size,
             "miner_setGasLimit": self.set_gas_limit,
-            "miner_setGasPrice": _accept,
-            "miner_setExtra": _accept,
+            "miner_setGasPrice": _accept_and_ignore,
+            "miner_setExtra": _accept_and_ignore,
         }
 
     async def _pool_nonce(self, sender: bytes, nonce: int) -> int:
         return self._live.pool.next_nonce(sender, nonce)
 
-    async def _waiting(self, tx_hash: bytes) -> Transaction | None:
+    async def _pooled_transaction(self, tx_hash: bytes) -> Transaction | None:
         return self._live.pool.get(tx_hash)
 
     async def syncing(self) -> Any:
@@ -112,7 +116,10 @@ class EthRpc:
         """Everything in the pool as one line each, in geth's words."""
         content = await self.pool_content()
         return {
-            kind: {sender: {nonce: _in_words(tx) for nonce, tx in listed.items()} for sender, listed in senders.items()}
+            kind: {
+                sender: {nonce: _inspect_summary(tx) for nonce, tx in listed.items()}
+                for sender, listed in senders.items()
+            }
             for kind, senders in content.items()
         }
 
@@ -131,13 +138,13 @@ class EthRpc:
             for block in reversed(self._live.bad_blocks)
         ]
 
-    async def parts_for(self, transactions: Any) -> list[str]:
+    async def state_deposits_for(self, transactions: Any) -> list[str]:
         """What has to be in a forked chain before these deposits, as deposits of their own; else nothing."""
         if not isinstance(transactions, list):
             raise RpcError(INVALID_PARAMS, "expected an array of raw transactions")
         try:
             decoded = [decode_transaction(to_bytes(raw, None, "transaction")) for raw in transactions]
-            return [data(raw) for raw in await self._live.parts_for(decoded)]
+            return [data(raw) for raw in await self._live.state_deposits_for(decoded)]
         except (InvalidTransaction, NoAnswer) as error:
             raise RpcError(SERVER_ERROR, str(error)) from None
 
@@ -152,17 +159,17 @@ class EthRpc:
         return True
 
 
-def _in_words(tx: dict[str, Any]) -> str:
+def _inspect_summary(tx: dict[str, Any]) -> str:
     price, gas, value = (int(tx[name], 16) for name in ("gasPrice", "gas", "value"))
     return f"{tx['to'] or 'contract creation'}: {value} wei + {gas} gas × {price} wei"
 
 
-def _constant(value: Any) -> Callable[[], Awaitable[Any]]:
-    async def answer() -> Any:
+def _constant_method(value: Any) -> Callable[[], Awaitable[Any]]:
+    async def handler() -> Any:
         return value
 
-    return answer
+    return handler
 
 
-async def _accept(*_: Any) -> bool:
+async def _accept_and_ignore(*_: Any) -> bool:
     return True

@@ -13,7 +13,7 @@ class UnknownPayload(LookupError):
     """No payload was begun under this id, or it was forgotten."""
 
 
-class OutOfStep(LookupError):
+class UnexpectedIndex(LookupError):
     """A flashblock was asked for that is not the next one."""
 
 
@@ -31,11 +31,11 @@ class PayloadSource(Protocol):
 
 
 @runtime_checkable
-class StreamablePayloads(Protocol):
+class StreamablePayloadSource(Protocol):
     """A source whose finished payload can also be had as flashblocks: the stream goes on where there is no builder."""
 
     def flashblocks(self, payload_id: bytes) -> list[Flashblock]:
         """The payload as `PayloadSource.get` answers it, as flashblocks; raises UnknownPayload."""
 
-    async def stand_in(self, payload_id: bytes, index: int) -> Flashblock:
+    async def build_fallback_flashblock(self, payload_id: bytes, index: int) -> Flashblock:
         """The next flashblock of a payload, made here in a builder's place; raises UnknownPayload, OutOfStep."""

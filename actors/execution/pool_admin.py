@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from flashblocks.actors.execution.chain import LiveChain
+from flashblocks.actors.execution.live_chain import LiveChain
 from flashblocks.actors.links.operator_methods import DropMethods
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.execution.rpc.arguments import parse_address
@@ -32,13 +32,13 @@ class PoolAdmin(DropMethods):
 
     def _drop(self, hashes: Iterable[bytes]) -> list[Transaction]:
         live = self._live
-        shown = {
+        preconfirmed = {
             tx.hash
             for followed in live.follower.blocks()
             if followed.number > live.chain.head.number
             for tx in followed.transactions()
         }
-        dropped = live.pool.drop_by_operator(tx_hash for tx_hash in hashes if tx_hash not in shown)
+        dropped = live.pool.drop_by_operator(tx_hash for tx_hash in hashes if tx_hash not in preconfirmed)
         if dropped:
             live.log.warning("dropped for the operator", count=len(dropped), first=data(dropped[0].hash))
         return dropped

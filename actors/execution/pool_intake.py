@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Awaitable, Callable, Sequence
 
-from flashblocks.actors.execution.slices import Steps, in_slices
+from flashblocks.actors.execution.time_slicing import Steps, run_in_slices
 from flashblocks.actors.links.caller import CALLER
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.pool.pool import TransactionPool
@@ -17,7 +17,7 @@ from flashblocks.wire.jsonrpc import SERVER_ERROR
 from flashblocks.wire.transactions import ForwardedTransaction, ForwardResult
 
 
-async def nothing(transactions: Sequence[Transaction]) -> None:
+async def skip_account_fetch(transactions: Sequence[Transaction]) -> None:
     """What has to be known of senders before a pool judges them, where the chain is no fork."""
 
 
@@ -36,59 +36,64 @@ class PoolIntake:
         recover: Callable[[Sequence[Transaction]], Awaitable[None]],
         on_submitted: Callable[[bytes], None],
         *,
-        believes: bool,
-        know: Callable[[Sequence[Transaction]], Awaitable[None]] = nothing,
+        trust_senders: bool,
+        fetch_accounts: Callable[[Sequence[Transaction]], Awaitable[None]] = skip_account_fetch,
     ) -> None:
-        self._know = know
-        self._pool, self._recover, self._on_submitted, self._believes = pool, recover, on_submitted, believes
+        self._fetch_accounts = fetch_accounts
+        self._pool, self._recover, self._on_submitted, self._trust_senders = pool, recover, on_submitted, trust_senders
 
-    async def take(
-        self, handed: tuple[ForwardedTransaction, ...], trusted: bool, answer: Callable[[Sequence[ForwardResult]], None]
+    async def receive(
+        self,
+        forwarded: tuple[ForwardedTransaction, ...],
+        trusted: bool,
+        respond: Callable[[Sequence[ForwardResult]], None],
     ) -> None:
         """Decode, recover, add – in the order in which they were handed over."""
-        decoded = await in_slices(self._decode_all(handed, trusted and self._believes))
-        strangers = [tx for tx in decoded if isinstance(tx, Transaction) and tx.sender_unknown]
-        if strangers:
+        decoded = await run_in_slices(self._decode_all(forwarded, trusted and self._trust_senders))
+        unrecovered = [tx for tx in decoded if isinstance(tx, Transaction) and tx.sender_unknown]
+        if unrecovered:
             try:
-                await self._recover(strangers)
+                await self._recover(unrecovered)
             except InvalidTransaction:
                 pass  # each is asked again below, and the bad one answers for itself
-        await self._know([tx for tx in decoded if isinstance(tx, Transaction)])
+        await self._fetch_accounts([tx for tx in decoded if isinstance(tx, Transaction)])
         # Says to the hooks that these have a trace: each has its own, derived from its hash.
         traced = next((transaction_root(tx.hash) for tx in decoded if isinstance(tx, Transaction)), None)
-        CALLER.set(CALLER.get()._replace(traceparent=traced.traceparent if traced and handed[0].traced else ""))
-        answer(await in_slices(self._add_all(handed, decoded)))
+        CALLER.set(CALLER.get()._replace(traceparent=traced.traceparent if traced and forwarded[0].traced else ""))
+        respond(await run_in_slices(self._add_all(forwarded, decoded)))
 
-    def _decode_all(self, handed: tuple[ForwardedTransaction, ...], believe: bool) -> Steps[list[Transaction | str]]:
+    def _decode_all(
+        self, forwarded: tuple[ForwardedTransaction, ...], trust_sender: bool
+    ) -> Steps[list[Transaction | str]]:
         decoded = []
-        for each in handed:
-            decoded.append(self._decode(each, believe))
+        for each in forwarded:
+            decoded.append(self._decode(each, trust_sender))
             yield None
         return decoded
 
     def _add_all(
-        self, handed: tuple[ForwardedTransaction, ...], decoded: list[Transaction | str]
+        self, forwarded: tuple[ForwardedTransaction, ...], decoded: list[Transaction | str]
     ) -> Steps[list[ForwardResult]]:
         outcomes = []
-        for each, tx in zip(handed, decoded, strict=True):
-            refusal = tx if isinstance(tx, str) else self._add(tx)
+        for each, tx in zip(forwarded, decoded, strict=True):
+            rejection = tx if isinstance(tx, str) else self._add(tx)
             outcomes.append(
-                ForwardResult(each.number) if refusal is None else ForwardResult(each.number, SERVER_ERROR, refusal)
+                ForwardResult(each.number) if rejection is None else ForwardResult(each.number, SERVER_ERROR, rejection)
             )
             yield None
         return outcomes
 
-    def _decode(self, handed: ForwardedTransaction, believe: bool) -> Transaction | str:
+    def _decode(self, forwarded: ForwardedTransaction, trust_sender: bool) -> Transaction | str:
         """The transaction, or why it is none."""
         try:
-            validate_size(handed.raw, self._pool.limits.transaction_size_bytes_max)
+            validate_size(forwarded.raw, self._pool.limits.transaction_size_bytes_max)
             # Sent again because no block has taken it yet: that must cost next to nothing.
-            self._pool.reject_known(keccak256(handed.raw))
-            tx = decode_for_pool(handed.raw, self._pool.limits.transaction_size_bytes_max)
+            self._pool.reject_known(keccak256(forwarded.raw))
+            tx = decode_for_pool(forwarded.raw, self._pool.limits.transaction_size_bytes_max)
         except InvalidTransaction as error:
             return str(error)
-        if believe and handed.sender:
-            set_trusted_sender(tx, handed.sender)
+        if trust_sender and forwarded.sender:
+            set_trusted_sender(tx, forwarded.sender)
         return tx
 
     def _add(self, tx: Transaction) -> str | None:

@@ -9,7 +9,7 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
 
-from flashblocks.actors.execution.slices import Run, Steps, one_step
+from flashblocks.actors.execution.time_slicing import StepRunner, Steps, as_single_step
 from flashblocks.actors.execution.view import ChainView
 from flashblocks.actors.links.rpc_server import Method
 from flashblocks.execution.block.fees import next_base_fee
@@ -50,7 +50,7 @@ from flashblocks.wire.jsonrpc import INVALID_PARAMS, LIMIT_EXCEEDED, SERVER_ERRO
 T = TypeVar("T")
 
 HASHED_BYTES_MAX = 128 * 1024
-SHAPED_AT_ONCE_MAX = 32
+INLINE_FORMAT_TRANSACTIONS_MAX = 32
 LOGS_MAX = 20_000
 LOGS_S_MAX = 5.0
 
@@ -65,12 +65,12 @@ class RpcReads:
     def __init__(
         self,
         view: ChainView,
-        run: Run,
+        run: StepRunner,
         pool_nonce: Callable[[bytes, int], Awaitable[int]],
-        waiting: Callable[[bytes], Awaitable[Transaction | None]],
+        pooled_transaction: Callable[[bytes], Awaitable[Transaction | None]],
     ) -> None:
-        self._view, self._run, self._pool_nonce, self._waiting = view, run, pool_nonce, waiting
-        self._tip_at = (b"", 0)
+        self._view, self._run, self._pool_nonce, self._pooled_transaction = view, run, pool_nonce, pooled_transaction
+        self._cached_tip = (b"", 0)
 
     def methods(self) -> dict[str, Method]:
         """Name → coroutine, as `RpcServer` takes them."""
@@ -95,10 +95,10 @@ class RpcReads:
             "eth_getBlockByHash": self.block_by_hash,
             "eth_getHeaderByNumber": self.header_by_number,
             "eth_getHeaderByHash": self.header_by_hash,
-            "eth_getBlockTransactionCountByNumber": self.count_by_number,
-            "eth_getBlockTransactionCountByHash": self.count_by_hash,
-            "eth_getUncleCountByBlockNumber": self.uncles_by_number,
-            "eth_getUncleCountByBlockHash": self.uncles_by_hash,
+            "eth_getBlockTransactionCountByNumber": self.transaction_count_by_number,
+            "eth_getBlockTransactionCountByHash": self.transaction_count_by_hash,
+            "eth_getUncleCountByBlockNumber": self.uncle_count_by_number,
+            "eth_getUncleCountByBlockHash": self.uncle_count_by_hash,
             "eth_getBlockReceipts": self.block_receipts,
             "eth_getTransactionByHash": self.transaction_by_hash,
             "eth_getRawTransactionByHash": self.raw_transaction_by_hash,
@@ -157,7 +157,7 @@ class RpcReads:
 
     async def block_number(self) -> str:
         """The height of `latest`."""
-        return quantity((await self._view.newest()).number)
+        return quantity((await self._view.latest()).number)
 
     async def coinbase(self) -> str:
         """Where the fees of the newest block went."""
@@ -165,7 +165,7 @@ class RpcReads:
 
     async def capabilities(self) -> dict[str, Any]:
         """eth_capabilities: from which block on what is here; only states go, where there is no archive."""
-        head, kept = await self._view.newest(), self._view.states_kept
+        head, kept = await self._view.latest(), self._view.states_kept
         always: dict[str, Any] = {"disabled": False, "oldestBlock": "0x0"}
         states = always
         if kept is not None:
@@ -198,17 +198,17 @@ class RpcReads:
     def _tip(self) -> int:
         """Looked for once per block: there may be thousands of transactions in it."""
         head = self._view.chain.head
-        if self._tip_at[0] != head.hash:
-            self._tip_at = head.hash, suggested_tip(head)
-        return self._tip_at[1]
+        if self._cached_tip[0] != head.hash:
+            self._cached_tip = head.hash, suggested_tip(head)
+        return self._cached_tip[1]
 
     async def fee_history(self, count: Any, newest: Any = "latest", percentiles: Any = None) -> dict[str, Any]:
         """eth_feeHistory; where the open block is the last one, it is as full as it is by now."""
         wanted = count if isinstance(count, int) and not isinstance(count, bool) else to_int(count)
         values = read_percentiles(percentiles)
-        found = await self._view.find_state(parse_block_id(newest))
+        found = await self._view.find_state_block(parse_block_id(newest))
         if found is None:
-            raise RpcError(SERVER_ERROR, f"request beyond head block: requested {newest}, head {self._head()}")
+            raise RpcError(SERVER_ERROR, f"request beyond head block: requested {newest}, head {self._head_number()}")
         if wanted == 0:
             return {"oldestBlock": "0x0", "gasUsedRatio": None}
         first = max(0, found.number - min(max(wanted, 1), FEE_HISTORY_BLOCKS_MAX) + 1)
@@ -222,10 +222,10 @@ class RpcReads:
                 yield None
             return fee_history(self._view.spec, [*blocks, found], values)
 
-        answer: dict[str, Any] = await self._run(steps())
-        return answer
+        result: dict[str, Any] = await self._run(steps())
+        return result
 
-    def _head(self) -> int:
+    def _head_number(self) -> int:
         return self._view.chain.head.number
 
     # Blocks
@@ -233,12 +233,12 @@ class RpcReads:
     async def block_by_number(self, number: Any, full: bool = False) -> dict[str, Any] | None:
         """eth_getBlockByNumber; the pending block has a hash of zeros."""
         found = await self._view.block(number)
-        return None if found is None else await self._shaped(found, lambda: block_json(found, full=full))
+        return None if found is None else await self._format_block(found, lambda: block_json(found, full=full))
 
     async def block_by_hash(self, block_hash: str, full: bool = False) -> dict[str, Any] | None:
         """eth_getBlockByHash; an open block has none yet."""
         found = self._view.chain.block(to_bytes(block_hash, 32))
-        return None if found is None else await self._shaped(found, lambda: block_json(found, full=full))
+        return None if found is None else await self._format_block(found, lambda: block_json(found, full=full))
 
     async def header_by_number(self, number: Any) -> dict[str, Any] | None:
         """geth's eth_getHeaderByNumber."""
@@ -248,19 +248,19 @@ class RpcReads:
         """geth's eth_getHeaderByHash."""
         return _header(self._view.chain.block(to_bytes(block_hash, 32)))
 
-    async def count_by_number(self, number: Any) -> str | None:
+    async def transaction_count_by_number(self, number: Any) -> str | None:
         """eth_getBlockTransactionCountByNumber."""
         return _count(await self._view.block(number))
 
-    async def count_by_hash(self, block_hash: str) -> str | None:
+    async def transaction_count_by_hash(self, block_hash: str) -> str | None:
         """eth_getBlockTransactionCountByHash."""
         return _count(self._view.chain.block(to_bytes(block_hash, 32)))
 
-    async def uncles_by_number(self, number: Any) -> str | None:
+    async def uncle_count_by_number(self, number: Any) -> str | None:
         """None ever."""
         return None if await self._view.block(number) is None else "0x0"
 
-    async def uncles_by_hash(self, block_hash: str) -> str | None:
+    async def uncle_count_by_hash(self, block_hash: str) -> str | None:
         """None ever."""
         return None if self._view.chain.block(to_bytes(block_hash, 32)) is None else "0x0"
 
@@ -268,35 +268,35 @@ class RpcReads:
         """eth_getBlockReceipts, pending included."""
         found = await self._view.block(number)
         if found is not None and found.transactions:
-            self._view.tell(found.transactions[-1].hash)
-        return None if found is None else await self._shaped(found, lambda: receipts_json(found))
+            self._view.find_transaction_for_caller(found.transactions[-1].hash)
+        return None if found is None else await self._format_block(found, lambda: receipts_json(found))
 
-    async def _shaped(self, block: RpcBlock, make: Callable[[], T]) -> T:
+    async def _format_block(self, block: RpcBlock, to_json: Callable[[], T]) -> T:
         """A block with many transactions is written down where its callers take turns, not one after the other here."""
-        if block.transaction_count <= SHAPED_AT_ONCE_MAX:
-            return make()
-        made: T = await self._run(one_step(make))
-        return made
+        if block.transaction_count <= INLINE_FORMAT_TRANSACTIONS_MAX:
+            return to_json()
+        result: T = await self._run(as_single_step(to_json))
+        return result
 
     # Transactions
 
     async def transaction_by_hash(self, tx_hash: str) -> dict[str, Any] | None:
         """eth_getTransactionByHash: sealed, then preconfirmed, then sent and waiting."""
         wanted = to_bytes(tx_hash, 32)
-        place = self._view.tell(wanted)
-        if place is not None:
-            return included_transaction_json(*place)
-        waiting = await self._waiting(wanted)
-        place = self._view.tell(wanted)  # it may have come in while the ingress was asked
-        if place is not None:
-            return included_transaction_json(*place)
-        return None if waiting is None else transaction_json(waiting)
+        location = self._view.find_transaction_for_caller(wanted)
+        if location is not None:
+            return included_transaction_json(*location)
+        pooled = await self._pooled_transaction(wanted)
+        location = self._view.find_transaction_for_caller(wanted)  # it may have come in while the ingress was asked
+        if location is not None:
+            return included_transaction_json(*location)
+        return None if pooled is None else transaction_json(pooled)
 
     async def raw_transaction_by_hash(self, tx_hash: str) -> str | None:
         """The bytes of a transaction."""
         wanted = to_bytes(tx_hash, 32)
-        place = self._view.transaction(wanted)
-        found = await self._waiting(wanted) if place is None else place[0].transactions[place[1]]
+        location = self._view.find_transaction(wanted)
+        found = await self._pooled_transaction(wanted) if location is None else location[0].transactions[location[1]]
         return None if found is None else data(found.raw)
 
     async def transaction_by_number_and_index(self, number: Any, index: str) -> dict[str, Any] | None:
@@ -309,8 +309,8 @@ class RpcReads:
 
     async def receipt(self, tx_hash: str) -> dict[str, Any] | None:
         """eth_getTransactionReceipt: the sealed one first, then the preconfirmed one."""
-        place = self._view.tell(to_bytes(tx_hash, 32))
-        return None if place is None else receipt_json(*place)
+        location = self._view.find_transaction_for_caller(to_bytes(tx_hash, 32))
+        return None if location is None else receipt_json(*location)
 
     # Accounts
 
@@ -321,11 +321,11 @@ class RpcReads:
 
     async def nonce(self, account: str, block: Any = None) -> str:
         """eth_getTransactionCount; `pending` counts what is preconfirmed and what waits in the pool."""
-        who = parse_address(account)
+        owner = parse_address(account)
         _, state = await self._view.state(block)
-        nonce = state.nonce(who)
+        nonce = state.nonce(owner)
         if parse_block_id(block) == PENDING:
-            nonce = await self._pool_nonce(who, nonce)
+            nonce = await self._pool_nonce(owner, nonce)
         return quantity(nonce)
 
     async def code(self, account: str, block: Any = None) -> str:
@@ -340,36 +340,38 @@ class RpcReads:
 
     async def storage_values(self, wanted: Any, block: Any = None) -> dict[str, list[str]]:
         """eth_getStorageValues: slots of several accounts at once."""
-        asked = {who: (parse_address(who), parse_slots(keys)) for who, keys in to_object(wanted, "requests").items()}
-        count = sum(len(positions) for _, positions in asked.values())
+        requested = {
+            owner: (parse_address(owner), parse_slots(keys)) for owner, keys in to_object(wanted, "requests").items()
+        }
+        count = sum(len(positions) for _, positions in requested.values())
         if not count:
             raise RpcError(INVALID_PARAMS, "empty request")
         if count > STORAGE_KEYS_MAX:
             raise RpcError(INVALID_PARAMS, f"too many slots: have {count}, at most {STORAGE_KEYS_MAX}")
         _, state = await self._view.state(block)
         return {
-            who: [data(state.storage(account, position).to_bytes(32, "big")) for position in positions]
-            for who, (account, positions) in asked.items()
+            owner: [data(state.storage(account, position).to_bytes(32, "big")) for position in positions]
+            for owner, (account, positions) in requested.items()
         }
 
     async def account_info(self, account: str, block: Any = None) -> dict[str, str]:
         """eth_getAccountInfo, which Foundry asks for instead of three others."""
-        who = parse_address(account)
+        owner = parse_address(account)
         _, state = await self._view.state(block)
         return {
-            "balance": quantity(state.balance(who)),
-            "nonce": quantity(state.nonce(who)),
-            "code": data(state.code(who)),
+            "balance": quantity(state.balance(owner)),
+            "nonce": quantity(state.nonce(owner)),
+            "code": data(state.code(owner)),
         }
 
     async def proof(self, account: str, keys: Any, block: Any = None) -> dict[str, Any]:
         """Account and slots with the nodes that prove them under the block's state root (EIP-1186), pending too."""
-        who, asked = parse_address(account), parse_proof_keys(keys)
+        owner, requested = parse_address(account), parse_proof_keys(keys)
         found = await self._view.block(block)  # not as other state: a proof is checked against the root of that block
         if found is None:
             raise RpcError(SERVER_ERROR, "header not found")
         state = await self._view.state_after(found)
-        return dict(await self._run(one_step(lambda: account_proof(state, who, asked))))
+        return dict(await self._run(as_single_step(lambda: account_proof(state, owner, requested))))
 
     # Logs
 
@@ -383,20 +385,23 @@ class RpcReads:
             found = self._view.chain.block(wanted.block_hash)
             if found is None:
                 raise RpcError(SERVER_ERROR, "unknown block")
-            return await self._shaped(found, lambda: logs_json(found, wanted))
-        first, last = await self._view.find(wanted.from_block), await self._view.find(wanted.to_block)
-        start, end = _height(first, wanted.from_block, self._head()), _height(last, wanted.to_block, self._head())
+            return await self._format_block(found, lambda: logs_json(found, wanted))
+        first, last = await self._view.find_block(wanted.from_block), await self._view.find_block(wanted.to_block)
+        start, end = (
+            _height(first, wanted.from_block, self._head_number()),
+            _height(last, wanted.to_block, self._head_number()),
+        )
         if start > end and wanted.from_block.number is not None and wanted.to_block.number is None:
             return []
         if start > end:
             raise RpcError(INVALID_PARAMS, "invalid block range params")
         if last is None:
-            text = f"block range extends beyond current head block: requested {end}, head {self._head()}"
+            text = f"block range extends beyond current head block: requested {end}, head {self._head_number()}"
             raise RpcError(INVALID_PARAMS, text)
-        answer: list[dict[str, Any]] = await self._run(self._collect(wanted, start, last))
-        return answer
+        result: list[dict[str, Any]] = await self._run(self._collect_logs(wanted, start, last))
+        return result
 
-    def _collect(self, wanted: LogFilter, start: int, last: RpcBlock) -> Steps[list[dict[str, Any]]]:
+    def _collect_logs(self, wanted: LogFilter, start: int, last: RpcBlock) -> Steps[list[dict[str, Any]]]:
         began, collected = time.monotonic(), list[dict[str, Any]]()
         for number in self._view.chain.heights_with_logs(wanted.addresses, start, last.number):
             block = last if number == last.number else self._view.chain.by_number(number)
@@ -405,14 +410,14 @@ class RpcReads:
             collected += logs_json(block, wanted)
             if len(collected) > LOGS_MAX:
                 text = f"query returned more than {LOGS_MAX} results"
-                raise RpcError(LIMIT_EXCEEDED, text + _what_works(start, number - 1))
+                raise RpcError(LIMIT_EXCEEDED, text + _suggested_range(start, number - 1))
             if time.monotonic() - began > LOGS_S_MAX and number < last.number:
-                raise RpcError(LIMIT_EXCEEDED, "query timeout exceeded" + _what_works(start, number))
+                raise RpcError(LIMIT_EXCEEDED, "query timeout exceeded" + _suggested_range(start, number))
             yield None
         return collected
 
 
-def _what_works(first: int, last: int) -> str:
+def _suggested_range(first: int, last: int) -> str:
     """Indexers (Ponder, for one) look for these words, and ask again in ranges of that length."""
     return f"; this block range should work: [{first:#x}, {last:#x}]" if last >= first else ""
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from flashblocks.actors.execution.past import PastReader
+from flashblocks.actors.execution.historical_states import HistoricalStateReader
 from flashblocks.execution.chain.chain import STATES_IN_MEMORY_MAX, Chain
 from flashblocks.execution.primitives.header import ZERO_HASH, Header
 from flashblocks.execution.primitives.transaction import Transaction
@@ -28,17 +28,22 @@ class ChainView:
     def __init__(
         self,
         chain: Chain,
-        past: PastReader | None = None,
-        seen: Callable[[WorldState], WorldState] = lambda state: state,
+        historical_states: HistoricalStateReader | None = None,
+        wrap_state: Callable[[WorldState], WorldState] = lambda state: state,
     ) -> None:
-        self.chain, self.spec, self._past, self._seen = chain, chain.spec, past, seen
+        self.chain, self.spec, self._historical_states, self._wrap_state = (
+            chain,
+            chain.spec,
+            historical_states,
+            wrap_state,
+        )
 
     @property
     def states_kept(self) -> int | None:
         """Of how many blocks the states are here; None for all."""
-        return None if self._past is not None else STATES_IN_MEMORY_MAX
+        return None if self._historical_states is not None else STATES_IN_MEMORY_MAX
 
-    async def find(self, name: BlockId) -> RpcBlock | None:
+    async def find_block(self, name: BlockId) -> RpcBlock | None:
         """The block of this name; None when there is none. Raises RpcError for a tag that names nothing yet."""
         if name.hash is not None:
             return self.chain.block(name.hash)
@@ -55,19 +60,19 @@ class ChainView:
                 return block
         return self.chain.head
 
-    async def find_state(self, name: BlockId) -> RpcBlock | None:
+    async def find_state_block(self, name: BlockId) -> RpcBlock | None:
         """The block whose state is the one of this name."""
-        return await self.find(name)
+        return await self.find_block(name)
 
-    async def newest(self) -> RpcBlock:
+    async def latest(self) -> RpcBlock:
         """`latest`."""
-        found = await self.find(LATEST)
+        found = await self.find_block(LATEST)
         assert found is not None, "every chain has a head"
         return found
 
     async def block(self, value: Any, default: BlockId = LATEST) -> RpcBlock | None:
         """As `find`, from the JSON parameter."""
-        return await self.find(parse_block_id(value, default))
+        return await self.find_block(parse_block_id(value, default))
 
     async def state(self, value: Any, default: BlockId = LATEST) -> tuple[Header, WorldState]:
         """As `state_of`, from the JSON parameter."""
@@ -75,7 +80,7 @@ class ChainView:
 
     async def state_of(self, name: BlockId) -> tuple[Header, WorldState]:
         """Header and state to read at; raises RpcError when the block or its state is not here."""
-        found = await self.find_state(name)
+        found = await self.find_state_block(name)
         if found is None:
             raise RpcError(SERVER_ERROR, "header not found")
         return found.header, await self.state_after(found)
@@ -83,9 +88,9 @@ class ChainView:
     async def state_after(self, block: RpcBlock) -> WorldState:
         """The state that a block left; raises RpcError when it is not here."""
         if block.state is not None:
-            return self._seen(block.state)
-        if self._past is not None:
-            return self._seen(await self._past.state_after(block))
+            return self._wrap_state(block.state)
+        if self._historical_states is not None:
+            return self._wrap_state(await self._historical_states.state_after(block))
         # geth's words: tools look for "missing trie node" to say that the node is no archive.
         root = block.header.state_root.hex()
         raise RpcError(SERVER_ERROR, f"missing trie node {root} (path ) state 0x{root} is not available")
@@ -94,17 +99,17 @@ class ChainView:
         """The function behind BLOCKHASH for code that runs in the block of `header`."""
         return self.chain.ancestor_hashes(header.parent_hash)
 
-    def transaction(self, tx_hash: bytes) -> tuple[RpcBlock, int] | None:
+    def find_transaction(self, tx_hash: bytes) -> tuple[RpcBlock, int] | None:
         """The block that holds a transaction, and its position there; None when no block does."""
         return self.chain.find_transaction(tx_hash)
 
-    def has(self, transaction: Transaction) -> bool:
+    def is_included(self, transaction: Transaction) -> bool:
         """Whether a block holds it: none does, and none is searched, where its nonce is still to come."""
         state = self.chain.head.state
         if state is not None and not state.is_forked and transaction.nonce >= state.nonce(transaction.sender):
             return False
-        return self.transaction(transaction.hash) is not None
+        return self.find_transaction(transaction.hash) is not None
 
-    def tell(self, tx_hash: bytes) -> tuple[RpcBlock, int] | None:
+    def find_transaction_for_caller(self, tx_hash: bytes) -> tuple[RpcBlock, int] | None:
         """As `transaction`, for an answer to the caller."""
-        return self.transaction(tx_hash)
+        return self.find_transaction(tx_hash)

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import time
 
-from flashblocks.actors.execution.machine_code import load_engine
+from flashblocks.actors.execution.engine_cache import load_engine
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.block.open_block import OpenBlock
@@ -19,8 +19,8 @@ from flashblocks.execution.evm import backend
 from flashblocks.execution.primitives.transaction import encode_deposit
 from flashblocks.wire.engine import PayloadAttributes
 
-INTERPRETER_AFTER_S = 20.0
-QUIET_SHARE = 0.1
+INTERPRETER_LOAD_DELAY_S = 20.0
+IDLE_CPU_SHARE_MAX = 0.1
 """Of a second: a process that computes for less has time to load something."""
 
 
@@ -61,11 +61,11 @@ def warm_up_process() -> None:
     warm_up(Chain(spec, ChainBlock(block.header, (), (), state)))
 
 
-async def load_interpreter() -> None:
+async def load_interpreter_when_idle() -> None:
     """In a quiet moment: no trace shall wait for it, nor the start of a cluster, nor anybody who sends transactions."""
-    await asyncio.sleep(INTERPRETER_AFTER_S)
+    await asyncio.sleep(INTERPRETER_LOAD_DELAY_S)
     used_s = float("-inf")
-    while time.process_time() - used_s > QUIET_SHARE:
+    while time.process_time() - used_s > IDLE_CPU_SHARE_MAX:
         used_s = time.process_time()
         await asyncio.sleep(1.0)
     await asyncio.to_thread(backend.load_interpreter)

@@ -62,7 +62,7 @@ class FallbackEl:
             sync_every_block=settings.sync_every_block,
             archive=settings.archive,
             rewindable=settings.rewindable,
-            gives_second_opinions=settings.second_opinions,
+            cross_check=settings.second_opinions,
         )
         self.client = ExecutionClient(options, log, PlainPayloads)
 

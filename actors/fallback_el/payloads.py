@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 
-from flashblocks.actors.execution.chain import LiveChain
+from flashblocks.actors.execution.live_chain import LiveChain
 from flashblocks.actors.execution.payload_source import UnknownPayload
 from flashblocks.actors.fallback_el.stand_in import filling, give_time, stand_in
 from flashblocks.builder.flashblock_builder import (
@@ -72,7 +72,7 @@ class PlainBuild:
         async with self._giving_time:
             if not self._gave_time:
                 self.stop()
-                if self._live.pool.long_running_hashes() and not self._live.judges:
+                if self._live.pool.long_running_hashes() and not self._live.has_received_flashblocks:
                     await give_time(self._look())
                 self._gave_time = True
 
@@ -193,7 +193,7 @@ class PlainPayloads:
         """The same payload as flashblocks, for a stream without a builder. Raises UnknownPayload."""
         return self._finish(payload_id).flashblocks()
 
-    async def stand_in(self, payload_id: bytes, index: int) -> Flashblock:
+    async def build_fallback_flashblock(self, payload_id: bytes, index: int) -> Flashblock:
         """The next flashblock, made in a builder's place. Raises UnknownPayload, OutOfStep."""
         return await stand_in(self._live, payload_id, index, lambda: self._begun(payload_id).opening)
 

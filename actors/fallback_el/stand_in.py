@@ -6,8 +6,8 @@ import asyncio
 import time
 from collections.abc import Callable
 
-from flashblocks.actors.execution.chain import LiveChain
-from flashblocks.actors.execution.payload_source import OutOfStep
+from flashblocks.actors.execution.live_chain import LiveChain
+from flashblocks.actors.execution.payload_source import UnexpectedIndex
 from flashblocks.builder.budget import BlockLimits, flashblock_budget
 from flashblocks.builder.bundles import BundlePool
 from flashblocks.builder.flashblock_builder import BuiltFlashblock, FlashblockBuilder
@@ -27,11 +27,11 @@ async def stand_in(
     Filled for at most EXECUTION_S_MAX; the first one behind index 0 may have something that takes longer before that.
     Raises OutOfStep when another index is next, and what `opening` raises.
     """
-    async with live.applying:
+    async with live.apply_lock:
         followed = live.follower.followed_block(payload_id)
         expected = 0 if followed is None else followed.last_index + 1
         if index != expected:
-            raise OutOfStep(f"index {index} is not next, {expected} is")
+            raise UnexpectedIndex(f"index {index} is not next, {expected} is")
         if followed is None:
             opened = opening()
             made = opened if isinstance(opened, BuiltFlashblock) else await _fill(opened)
@@ -54,7 +54,7 @@ def filling(
     limits = BlockLimits(gas_limit=block.gas_limit)
     limits = limits.with_da_size(*live.max_da_size).with_gas_limit(live.gas_limit_override)
     room, clock = flashblock_budget(limits, 1, 1), time.monotonic
-    return FlashblockBuilder(payload_id, index, block, live.pool, BundlePool(), room, clock, live.ahead, forced)
+    return FlashblockBuilder(payload_id, index, block, live.pool, BundlePool(), room, clock, live.prefetcher, forced)
 
 
 async def give_time(building: FlashblockBuilder) -> None:

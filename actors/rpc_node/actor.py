@@ -17,15 +17,15 @@ from prometheus_client import CollectorRegistry
 
 from flashblocks.actors.component.chain_files import read_jwt_secret
 from flashblocks.actors.component.trusted_proxies import trusted_proxies
-from flashblocks.actors.execution.beside import Beside
+from flashblocks.actors.execution.call_executor import CallExecutor
 from flashblocks.actors.execution.calls import RpcCalls
-from flashblocks.actors.execution.forked import ForkedAnswers
-from flashblocks.actors.execution.garbage import collect_between_blocks
-from flashblocks.actors.execution.older import OlderBlocks
-from flashblocks.actors.execution.past import PastReader
-from flashblocks.actors.execution.raw import RpcRaw
+from flashblocks.actors.execution.debug_raw import RpcDebugRaw
+from flashblocks.actors.execution.debug_trace import RpcDebugTrace
+from flashblocks.actors.execution.fork_rpc import ForkStateLoader
+from flashblocks.actors.execution.garbage_collection import collect_between_blocks
+from flashblocks.actors.execution.historical_states import HistoricalStateReader
+from flashblocks.actors.execution.pre_fork_proxy import PreForkProxy
 from flashblocks.actors.execution.reads import RpcReads
-from flashblocks.actors.execution.traces import RpcTraces
 from flashblocks.actors.fork.reader import open_reader
 from flashblocks.actors.links.caller import CALLER
 from flashblocks.actors.links.limits import CallLimits
@@ -133,13 +133,13 @@ class RpcNode:
             own_secret=derive_stream_secret(secret),
         )
         self._trusted_proxies = trusted_proxies(settings.trusted_proxy_addresses, log)
-        self._beside = Beside(trusted_proxies=self._trusted_proxies)
+        self._beside = CallExecutor(trusted_proxies=self._trusted_proxies)
         self._per_ip = RateLimiter(settings.per_ip_rate, settings.per_ip_burst)
         follower = self.follower
-        past = None if follower.past is None else PastReader(follower.chain, follower.past, self._beside)
+        past = None if follower.past is None else HistoricalStateReader(follower.chain, follower.past, self._beside)
         self._reader = open_reader(settings.genesis_path)
-        forked = ForkedAnswers(self._reader)
-        view = PreconfView(follower, past, forked.seen, self._trusted_proxies)
+        forked = ForkStateLoader(self._reader)
+        view = PreconfView(follower, past, forked.with_fork_state, self._trusted_proxies)
         self._sender = RpcSender(
             view,
             self.follower,
@@ -154,8 +154,8 @@ class RpcNode:
             secret=secret,
         )
         run = self._beside.run_steps
-        reads = forked.reading(RpcReads(view, run, self._sender.pool_nonce, self._sender.waiting_transaction))
-        calls = forked.reading(RpcCalls(view, self._beside, settings))
+        reads = forked.wrap_methods(RpcReads(view, run, self._sender.pool_nonce, self._sender.waiting_transaction))
+        calls = forked.wrap_methods(RpcCalls(view, self._beside, settings))
         filling = RpcFilling(view.spec.chain_id, reads, calls)
         self._forcing = Forcing(settings.op_node_urls, self._sender, self._parts_for if self._reader else none)
         fork = None if self._reader is None else self._reader.file
@@ -173,18 +173,18 @@ class RpcNode:
             commands |= development.commands()
         looking = {**reads.methods(), **calls.methods()}
         if self._reader is not None:
-            looking = OlderBlocks(self._reader, genesis[1].header.number, self._was_sent).behind(looking)
+            looking = PreForkProxy(self._reader, genesis[1].header.number, self._was_sent).wrap_methods(looking)
         self.server = RpcServer(
             settings.host,
             settings.port,
             {
                 **looking,
-                **forked.reading(RpcTraces(view, self._beside, settings, calls)).methods(),
-                **forked.reading(RpcSimulation(view, self._beside, settings)).methods(),
+                **forked.wrap_methods(RpcDebugTrace(view, self._beside, settings, calls)).methods(),
+                **forked.wrap_methods(RpcSimulation(view, self._beside, settings)).methods(),
                 **self._sender.methods(),
                 **filling.methods(),
                 **keys.methods(),
-                **RpcRaw(view).methods(),
+                **RpcDebugRaw(view).methods(),
                 **self._admin.methods(),
                 **self._rewinding.methods(),
                 **for_operators(commands, secret, settings.operator_addresses),

@@ -56,7 +56,7 @@ class RpcAdmin(DropMethods):
         answers = [outcome for outcome in outcomes if not isinstance(outcome, BaseException)]
         if answers:
             for tx_hash in mine:
-                if self._view.transaction(tx_hash) is None:
+                if self._view.find_transaction(tx_hash) is None:
                     self._sent.discard(tx_hash)
         for outcome in outcomes:
             if isinstance(outcome, RpcRefused):

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from flashblocks.actors.execution.beside import Beside
-from flashblocks.actors.execution.calls import run_in_time
+from flashblocks.actors.execution.call_executor import CallExecutor
+from flashblocks.actors.execution.calls import run_with_timeout
 from flashblocks.actors.execution.view import ChainView
 from flashblocks.actors.links.limits import CallLimits
 from flashblocks.actors.links.rpc_server import Method
@@ -15,7 +15,7 @@ from flashblocks.rpc_node.simulate import parse_simulation, simulate
 class RpcSimulation:
     """eth_simulateV1 of one rpc-node."""
 
-    def __init__(self, view: ChainView, beside: Beside, limits: CallLimits) -> None:
+    def __init__(self, view: ChainView, beside: CallExecutor, limits: CallLimits) -> None:
         self._view, self._beside, self._limits = view, beside, limits
 
     def methods(self) -> dict[str, Method]:
@@ -26,7 +26,7 @@ class RpcSimulation:
         """eth_simulateV1: blocks of calls on top of a block, the pending one included."""
         header, state = await self._view.state(block)
         hashes = self._view.chain.ancestor_hashes(header.parent_hash)
-        return await run_in_time(
+        return await run_with_timeout(
             self._beside,
             self._limits.call_s_max,
             lambda deadline, clock: simulate(

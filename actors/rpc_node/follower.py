@@ -20,8 +20,8 @@ import msgspec
 from prometheus_client import CollectorRegistry
 
 from flashblocks.actors.component.tasks import Tasks
-from flashblocks.actors.execution.opening import Genesis, open_chain
-from flashblocks.actors.execution.warm_up import load_interpreter, warm_up
+from flashblocks.actors.execution.chain_loader import Genesis, open_chain
+from flashblocks.actors.execution.warm_up import load_interpreter_when_idle, warm_up
 from flashblocks.actors.links.execution_peers import BatchAnswer, ExecutionPeers, call_batch
 from flashblocks.actors.links.frame_client import FrameClient
 from flashblocks.actors.links.rpc_client import RpcRefused, RpcUnknown
@@ -156,7 +156,7 @@ class PreconfFollower:
         """Work until cancelled; an exception is our own bug."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self.in_evm(lambda: warm_up(self.chain)))
-            tasks.create_task(load_interpreter())
+            tasks.create_task(load_interpreter_when_idle())
             tasks.create_task(self._carry_out())
             tasks.create_task(self._tick())
             tasks.create_task(self._confirm())

@@ -8,7 +8,7 @@ from typing import Any
 
 import orjson
 
-from flashblocks.actors.execution.slices import Run, one_step
+from flashblocks.actors.execution.time_slicing import StepRunner, as_single_step
 from flashblocks.actors.links.reading import bounded
 from flashblocks.actors.links.rpc_server import Method
 from flashblocks.actors.rpc_node.development import RpcDevelopment
@@ -44,7 +44,7 @@ class RpcKeys:
         accounts: Sequence[FundedAccount],
         filling: RpcFilling,
         sender: RpcSender,
-        run: Run,
+        run: StepRunner,
         development: RpcDevelopment | None = None,
     ) -> None:
         self._keys = {account.address: account.private_key for account in accounts}
@@ -111,7 +111,7 @@ class RpcKeys:
     async def _signature(self, account: Any, message: Any, digest: Callable[[], bytes]) -> str:
         key = self._key(parse_address(account))
         bounded(message, "message", MESSAGE_BYTES_MAX)
-        r, s, parity = sign_digest(await self._run(one_step(digest)), key)
+        r, s, parity = sign_digest(await self._run(as_single_step(digest)), key)
         return data(r.to_bytes(32, "big") + s.to_bytes(32, "big") + bytes((27 + parity,)))
 
     def _key(self, account: bytes) -> bytes:

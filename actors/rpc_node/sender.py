@@ -130,10 +130,10 @@ class RpcSender:
         # Listening begins before the transaction leaves: its flashblock may be back before the ingress has answered.
         with self._counted(client), self._inclusion(transaction.hash) as included:
             await self._send(transaction, raw)
-            place = self._view.tell(transaction.hash)
+            place = self._view.find_transaction_for_caller(transaction.hash)
             if place is None:
                 await asyncio.wait((included,), timeout=timeout_s)
-                place = self._view.tell(transaction.hash)
+                place = self._view.find_transaction_for_caller(transaction.hash)
         if place is None and (why := self._sent.drop_reason(transaction.hash)) is not None:
             raise RpcError(SYNC_NOT_READY, f"The transaction was given up: {why}", data(transaction.hash))
         if place is None:
@@ -150,13 +150,13 @@ class RpcSender:
         sent_at = self._sent.sent_at(wanted)
         if sent_at is not None:
             await self._hold_receipt(wanted, sent_at)
-        place = self._view.tell(wanted)
+        place = self._view.find_transaction_for_caller(wanted)
         return None if place is None else receipt_json(*place)
 
     async def transaction_status(self, tx_hash: str) -> dict[str, str]:
         """base_transactionStatus: whether the pool, a flashblock or the chain knows it."""
         wanted = to_bytes(tx_hash, 32)
-        known = self._view.transaction(wanted) is not None or await self.waiting_transaction(wanted) is not None
+        known = self._view.find_transaction(wanted) is not None or await self.waiting_transaction(wanted) is not None
         return {"status": "Known" if known else "Unknown"}
 
     async def waiting_transaction(self, tx_hash: bytes) -> Transaction | None:
@@ -194,15 +194,15 @@ class RpcSender:
     async def until_shown(self, tx_hash: bytes, seconds: float) -> bool:
         """Whether a transaction that was not sent as others are is shown within that time; its caller then knows it."""
         with self._inclusion(tx_hash) as included:
-            if self._view.transaction(tx_hash) is None:
+            if self._view.find_transaction(tx_hash) is None:
                 await asyncio.wait((included,), timeout=seconds)
-        return self._view.tell(tx_hash) is not None
+        return self._view.find_transaction_for_caller(tx_hash) is not None
 
     # Sending
 
     async def _send(self, transaction: Transaction, raw: str) -> Transaction:
         self._sent.clear_drop_reason(transaction.hash)
-        if not self._view.has(transaction):
+        if not self._view.is_included(transaction):
             began, caller = time.time(), CALLER.get().traceparent
             # Its flashblock may be shown before the ingress has answered: the trace begins first.
             self._trace.took(transaction.hash, began, began, caller)
@@ -325,7 +325,7 @@ class RpcSender:
         if not self._may_wait(client):
             return
         with self._counted(client):
-            if self._view.transaction(tx_hash) is None:
+            if self._view.find_transaction(tx_hash) is None:
                 with self._inclusion(tx_hash) as included:
                     await asyncio.wait((included,), timeout=max(0.0, sent_at + self._receipt_s_max - time.monotonic()))
             if not caller.user_agent:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Container
 
-from flashblocks.actors.execution.past import PastReader
+from flashblocks.actors.execution.historical_states import HistoricalStateReader
 from flashblocks.actors.execution.view import ChainView
 from flashblocks.actors.links.caller import CALLER
 from flashblocks.actors.rpc_node.follower import PreconfFollower
@@ -45,7 +45,7 @@ class PreconfView(ChainView):
     def __init__(
         self,
         follower: PreconfFollower,
-        past: PastReader | None,
+        past: HistoricalStateReader | None,
         seen: Callable[[WorldState], WorldState],
         trusted_proxies: Container[str],
     ) -> None:
@@ -55,15 +55,15 @@ class PreconfView(ChainView):
         self._changed: asyncio.Future[None] | None = None
         follower.listeners.append(self._on_event)
 
-    async def find(self, name: BlockId) -> RpcBlock | None:
+    async def find_block(self, name: BlockId) -> RpcBlock | None:
         """The block of this name, when it is sealed if that is what the caller's receipts ask for."""
         return await self._answer(name, resolve_block)
 
-    async def find_state(self, name: BlockId) -> RpcBlock | None:
+    async def find_state_block(self, name: BlockId) -> RpcBlock | None:
         """The block whose state is the one of this name."""
         return await self._answer(name, resolve_state)
 
-    def transaction(self, tx_hash: bytes) -> tuple[RpcBlock, int] | None:
+    def find_transaction(self, tx_hash: bytes) -> tuple[RpcBlock, int] | None:
         """Where a transaction is: the sealed block first, then the open one."""
         sealed = self.chain.find_transaction(tx_hash)
         if sealed is not None:
@@ -75,21 +75,21 @@ class PreconfView(ChainView):
         # The thread that seals may have done so between the two looks; what was shown must not seem gone.
         return self.chain.find_transaction(tx_hash)
 
-    def has(self, transaction: Transaction) -> bool:
+    def is_included(self, transaction: Transaction) -> bool:
         """Whether the open block or a sealed one holds it. In this order: what is sealed meanwhile is not missed."""
         shown = self._follower.pending()
-        return (shown is not None and shown.find(transaction.hash) is not None) or super().has(transaction)
+        return (shown is not None and shown.find(transaction.hash) is not None) or super().is_included(transaction)
 
-    def tell(self, tx_hash: bytes) -> tuple[RpcBlock, int] | None:
+    def find_transaction_for_caller(self, tx_hash: bytes) -> tuple[RpcBlock, int] | None:
         """The same, for an answer to the caller: nothing that it asks next is older."""
-        place = self.transaction(tx_hash)
+        place = self.find_transaction(tx_hash)
         if place is not None and isinstance(place[0], PendingSnapshot):
             self._told.advance(self._client(), BlockPrefix(place[0].number, place[1] + 1))
         return place
 
     async def _answer(self, name: BlockId, rule: Rule) -> RpcBlock | None:
         if name.hash is not None or name.tag in ("earliest", "safe", "finalized"):
-            return await super().find(name)
+            return await super().find_block(name)
         client, loop = self._client(), asyncio.get_running_loop()
         began = loop.time()
         while True:

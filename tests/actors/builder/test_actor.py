@@ -289,7 +289,7 @@ async def test_announces_building_unless_the_previous_block_was_foreign(
     async with running_builder(tmp_path) as driver:
         announced: list[bytes] = []
         source = driver.builder.source
-        port = driver.builder.client.handover
+        port = driver.builder.client.forwarding
         monkeypatch.setattr(port, "tell_building", lambda: announced.append(source.core.payload_id))
         attributes = await driver.on_time_attributes()
         first = await driver.build(attributes)

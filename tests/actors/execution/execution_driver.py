@@ -38,25 +38,27 @@ class Driver:
         head: dict[str, Any] = await self.rpc.call("eth_getBlockByNumber", "latest", False)
         return head
 
-    async def choose(self, head: bytes, attributes: PayloadAttributes | None = None, safe: bytes = bytes(32)) -> Any:
+    async def forkchoice_updated(
+        self, head: bytes, attributes: PayloadAttributes | None = None, safe: bytes = bytes(32)
+    ) -> Any:
         """engine_forkchoiceUpdatedV3."""
         state = ForkchoiceState(head, safe, bytes(32))
         return await self.engine.call(
             "engine_forkchoiceUpdatedV3", state.to_json(), None if attributes is None else attributes.to_json()
         )
 
-    async def insert(self, envelope: Envelope) -> dict[str, Any]:
+    async def new_payload(self, envelope: Envelope) -> dict[str, Any]:
         """engine_newPayloadV4."""
         status: dict[str, Any] = await self.engine.call(
             "engine_newPayloadV4", envelope.payload.to_json(), [], data(envelope.parent_beacon_block_root), []
         )
         return status
 
-    async def payload(self, payload_id: str) -> Envelope:
+    async def get_payload(self, payload_id: str) -> Envelope:
         """engine_getPayloadV4."""
-        answer = await self.engine.call("engine_getPayloadV4", payload_id)
-        root = to_bytes(answer["parentBeaconBlockRoot"], 32)
-        return Envelope(root, ExecutionPayload.from_json(answer["executionPayload"]))
+        response = await self.engine.call("engine_getPayloadV4", payload_id)
+        root = to_bytes(response["parentBeaconBlockRoot"], 32)
+        return Envelope(root, ExecutionPayload.from_json(response["executionPayload"]))
 
     async def send(self, *raws: bytes) -> list[str]:
         """eth_sendRawTransaction, in order."""
@@ -69,29 +71,29 @@ class Driver:
         attributes = self.forge.attributes_at(number + 1, timestamp + 2, no_tx_pool=no_tx_pool)
         return to_bytes(head["hash"], 32), attributes
 
-    async def make_block(self, *, no_tx_pool: bool = False) -> Envelope:
+    async def build_block(self, *, no_tx_pool: bool = False) -> Envelope:
         """One whole block as an op-node makes it."""
         head, attributes = await self.next_attributes(no_tx_pool=no_tx_pool)
-        begun = await self.choose(head, attributes)
-        assert begun["payloadStatus"]["status"] == "VALID", begun
-        envelope = await self.payload(begun["payloadId"])
-        assert (await self.insert(envelope))["status"] == "VALID"
-        assert (await self.choose(envelope.payload.block_hash))["payloadStatus"]["status"] == "VALID"
+        started = await self.forkchoice_updated(head, attributes)
+        assert started["payloadStatus"]["status"] == "VALID", started
+        envelope = await self.get_payload(started["payloadId"])
+        assert (await self.new_payload(envelope))["status"] == "VALID"
+        assert (await self.forkchoice_updated(envelope.payload.block_hash))["payloadStatus"]["status"] == "VALID"
         return envelope
 
     async def apply(
-        self, flashblock: Flashblock, parent_hash: bytes, epoch: int = 0, found: bytes = b""
+        self, flashblock: Flashblock, parent_hash: bytes, epoch: int = 0, shared_result: bytes = b""
     ) -> dict[str, Any]:
         """POST /flashblocks/v1/apply."""
         frame = build_frame(flashblock, encode_body(flashblock), parent_hash, epoch)
-        told = encode_frame(CommittedFrame(frame, found) if found else frame)
-        answer: dict[str, Any] = msgpack.unpackb(await self.engine.post_binary("/flashblocks/v1/apply", told))
-        return answer
+        encoded = encode_frame(CommittedFrame(frame, shared_result) if shared_result else frame)
+        response: dict[str, Any] = msgpack.unpackb(await self.engine.post_binary("/flashblocks/v1/apply", encoded))
+        return response
 
     async def apply_all(self, flashblocks: Sequence[Flashblock], parent_hash: bytes, epoch: int = 0) -> None:
         for flashblock in flashblocks:
-            answer = await self.apply(flashblock, parent_hash, epoch)
-            assert answer["status"] == "VALID", answer
+            response = await self.apply(flashblock, parent_hash, epoch)
+            assert response["status"] == "VALID", response
 
 
 def write_files(directory: Path, forge: BlockFactory) -> dict[str, str]:
@@ -103,7 +105,7 @@ def write_files(directory: Path, forge: BlockFactory) -> dict[str, str]:
 
 
 @asynccontextmanager
-async def running(
+async def running_fallback_el(
     directory: Path, forge: BlockFactory, *, data_dir: str = "", peers: Sequence[str] = ()
 ) -> AsyncIterator[tuple[FallbackEl, Driver]]:
     """A fallback EL in this process, on free ports."""

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from flashblocks.actors.execution.beside import Beside
+from flashblocks.actors.execution.call_executor import CallExecutor
 from flashblocks.actors.execution.calls import RpcCalls
 from flashblocks.actors.execution.view import ChainView
 from flashblocks.actors.links.limits import CallLimits
@@ -16,37 +16,37 @@ from flashblocks.wire.jsonrpc import RpcError
 from tests.execution.block_factory import BlockFactory
 
 FORGE = BlockFactory()
-PLACE, OTHER = "0x" + "77" * 20, "0x" + "78" * 20
+CONTRACT, OTHER = "0x" + "77" * 20, "0x" + "78" * 20
 LOOP = "0x5b5f56"
 CALLS_IN_A_LOOP = "0x5b5f5f5f5f5f73" + "78" * 20 + "5af1505f56"
 LOOP_IN_A_CALL = "0x5f5f5f5f5f73" + "78" * 20 + "5af100"
 ALL_GAS = hex(2**64 - 1)
 
 
-class Port:
+class CallHarness:
     """The methods of a port that executes, without the port."""
 
     def __init__(self, **limits: Any) -> None:
-        self.beside, view = Beside(), ChainView(FORGE.chain())
+        self.executor, view = CallExecutor(), ChainView(FORGE.chain())
         self.limits = CallLimits(**limits)
-        calls = RpcCalls(view, self.beside, self.limits).methods()
-        self.methods = calls | RpcSimulation(view, self.beside, self.limits).methods()
+        calls = RpcCalls(view, self.executor, self.limits).methods()
+        self.methods = calls | RpcSimulation(view, self.executor, self.limits).methods()
 
     async def run(self, method: str, code: str, callee: str = "0x00") -> Any:
         """Have `code` executed with all the gas that a number may say."""
-        message, accounts = {"to": PLACE, "gas": ALL_GAS}, {PLACE: {"code": code}, OTHER: {"code": callee}}
+        message, accounts = {"to": CONTRACT, "gas": ALL_GAS}, {CONTRACT: {"code": code}, OTHER: {"code": callee}}
         if method == "eth_simulateV1":
-            block = {"stateOverrides": accounts, "calls": [{"to": PLACE}], "blockOverrides": {"gasLimit": ALL_GAS}}
+            block = {"stateOverrides": accounts, "calls": [{"to": CONTRACT}], "blockOverrides": {"gasLimit": ALL_GAS}}
             return await self.methods[method]({"blockStateCalls": [block]})
         return await self.methods[method](message, "latest", accounts)
 
 
 @pytest.fixture
-async def patient() -> AsyncIterator[Port]:
+async def timeout_harness() -> AsyncIterator[CallHarness]:
     """Time ends it, not gas: no machine is through with all the gas of a block so soon."""
-    port = Port(call_gas_max=2**62, call_s_max=0.02)
-    yield port
-    port.beside.close()
+    harness = CallHarness(call_gas_max=2**62, call_s_max=0.02)
+    yield harness
+    harness.executor.close()
 
 
 @pytest.mark.parametrize(
@@ -55,42 +55,42 @@ async def patient() -> AsyncIterator[Port]:
     ids=["loop", "calls in a loop", "loop in a call"],
 )
 @pytest.mark.parametrize("method", ["eth_call", "eth_estimateGas", "eth_createAccessList", "eth_simulateV1"])
-async def test_time_ends_a_loop(patient: Port, method: str, code: str, callee: str) -> None:
+async def test_timeout_aborts_infinite_loop(timeout_harness: CallHarness, method: str, code: str, callee: str) -> None:
     with pytest.raises(RpcError, match=r"^execution aborted \(timeout = 20ms\)$") as aborted:
-        await patient.run(method, code, callee)
+        await timeout_harness.run(method, code, callee)
     assert aborted.value.code == -32000
 
 
-async def test_gas_is_cut_to_the_bound() -> None:
-    port = Port(call_gas_max=100_000)
+async def test_gas_is_capped() -> None:
+    harness = CallHarness(call_gas_max=100_000)
     with pytest.raises(RpcError, match="out of gas"):
-        await port.run("eth_call", LOOP)
-    told = await port.run("eth_call", "0x5a5f5260205ff3")  # GAS
-    assert int(told, 16) == 100_000 - 21_000 - 2
+        await harness.run("eth_call", LOOP)
+    output = await harness.run("eth_call", "0x5a5f5260205ff3")  # GAS
+    assert int(output, 16) == 100_000 - 21_000 - 2
     with pytest.raises(RpcError, match=r"gas required exceeds allowance \(100000\)"):
-        await port.run("eth_estimateGas", LOOP)
-    port.beside.close()
+        await harness.run("eth_estimateGas", LOOP)
+    harness.executor.close()
 
 
-def test_geth_s_bounds_are_the_default() -> None:
+def test_default_limits_match_geth() -> None:
     assert (CallLimits().call_gas_max, CallLimits().call_s_max) == (50_000_000, 5.0)
 
 
-def test_memory_that_no_gas_pays_for_is_not_there() -> None:
+def test_memory_is_not_allocated_before_gas_is_charged() -> None:
     """In a process of its own, which may not have more than a gigabyte."""
-    subprocess.run([sys.executable, "-P", "-c", IN_LITTLE_MEMORY], check=True, timeout=60)
+    subprocess.run([sys.executable, "-P", "-c", LOW_MEMORY_SCRIPT], check=True, timeout=60)
 
 
-IN_LITTLE_MEMORY = """
+LOW_MEMORY_SCRIPT = """
 import asyncio, resource, sys
 sys.path.insert(0, ".")
 CODES = "0x641fffffffe06000f3", "0x637fffffe06000f3"  # RETURN of 128 GiB, and of 2
 from flashblocks.execution.evm import backend
 from flashblocks.wire.jsonrpc import RpcError
-from tests.actors.execution.test_calls import Port
+from tests.actors.execution.test_calls import CallHarness
 
 async def main():
-    port = Port()
+    port = CallHarness()
     backend.load_interpreter()  # which takes over where there is no room for the engine
     resource.setrlimit(resource.RLIMIT_AS, (2**30, 2**30))
     for method, code in ((method, code) for method in ("eth_call", "eth_simulateV1") for code in CODES):
@@ -99,7 +99,7 @@ async def main():
             assert answer[0]["calls"][0]["error"]["message"] == "out of gas", answer
         except RpcError as error:
             assert str(error) == "out of gas", error
-    port.beside.close()
+    port.executor.close()
 
 asyncio.run(main())
 """

@@ -15,7 +15,7 @@ from flashblocks.execution.primitives.post_exec import encode_post_exec
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.wire.engine import PayloadAttributes
 from flashblocks.wire.hexadecimal import data, to_bytes
-from tests.actors.execution.execution_driver import Driver, running
+from tests.actors.execution.execution_driver import Driver, running_fallback_el
 from tests.execution.block_factory import BlockFactory
 
 START_S = 1_735_689_600
@@ -23,7 +23,7 @@ ISTHMUS_S, JOVIAN_S, KARST_S = START_S + 4, START_S + 8, START_S + 14
 MIN_BASE_FEE_WEI = 3_000_000
 
 
-class YoungForge(BlockFactory):
+class PreIsthmusForge(BlockFactory):
     """A chain whose forks lie ahead."""
 
     def __init__(self) -> None:
@@ -37,7 +37,7 @@ class YoungForge(BlockFactory):
         return msgspec.structs.replace(attributes, min_base_fee=minimum, no_tx_pool=timestamp in (JOVIAN_S, KARST_S))
 
 
-async def refused(driver: Driver, code: int, method: str, *arguments: Any) -> None:
+async def assert_rejected(driver: Driver, code: int, method: str, *arguments: Any) -> None:
     with pytest.raises(RpcRefused) as error:
         await driver.engine.call(method, *arguments)
     assert error.value.code == code
@@ -45,34 +45,36 @@ async def refused(driver: Driver, code: int, method: str, *arguments: Any) -> No
 
 async def next_block(driver: Driver, isthmus: bool, karst: bool = False) -> dict[str, Any]:
     """One block through the methods of its fork; those of all other forks are refused."""
-    mine, other = ("V4", "V3") if isthmus else ("V3", "V4")
+    version_in_force, other = ("V4", "V3") if isthmus else ("V3", "V4")
     head, attributes = await driver.next_attributes()
-    begun = await driver.choose(head, attributes)
-    made_by = "V5" if karst else mine
-    for version in {"V1", "V2", "V3", "V4", "V5"} - {made_by}:
-        await refused(driver, -38005, f"engine_getPayload{version}", begun["payloadId"])
-    answer = await driver.engine.call(f"engine_getPayload{made_by}", begun["payloadId"])
-    payload = answer["executionPayload"]
-    assert ("withdrawalsRoot" in payload) == ("executionRequests" in answer) == isthmus
+    started = await driver.forkchoice_updated(head, attributes)
+    get_payload_version = "V5" if karst else version_in_force
+    for version in {"V1", "V2", "V3", "V4", "V5"} - {get_payload_version}:
+        await assert_rejected(driver, -38005, f"engine_getPayload{version}", started["payloadId"])
+    response = await driver.engine.call(f"engine_getPayload{get_payload_version}", started["payloadId"])
+    payload = response["executionPayload"]
+    assert ("withdrawalsRoot" in payload) == ("executionRequests" in response) == isthmus
     requests: dict[str, list[Any]] = {"V3": [], "V4": [[]]}
-    root = answer["parentBeaconBlockRoot"]
-    await refused(driver, -38005, f"engine_newPayload{other}", payload, [], root, *requests[other])
+    root = response["parentBeaconBlockRoot"]
+    await assert_rejected(driver, -38005, f"engine_newPayload{other}", payload, [], root, *requests[other])
     for method in (
         "engine_newPayloadV1",
         "engine_newPayloadV2",
         "engine_forkchoiceUpdatedV1",
         "engine_forkchoiceUpdatedV2",
     ):
-        await refused(driver, -38005, method, payload)
-    status = await driver.engine.call(f"engine_newPayload{mine}", payload, [], root, *requests[mine])
+        await assert_rejected(driver, -38005, method, payload)
+    status = await driver.engine.call(
+        f"engine_newPayload{version_in_force}", payload, [], root, *requests[version_in_force]
+    )
     assert status["status"] == "VALID"
-    await driver.choose(to_bytes(payload["blockHash"], 32))
+    await driver.forkchoice_updated(to_bytes(payload["blockHash"], 32))
     return payload  # type: ignore[no-any-return]
 
 
 async def test_every_fork_has_its_methods_and_fields(tmp_path: Path) -> None:
-    forge = YoungForge()
-    async with running(tmp_path, forge, data_dir=str(tmp_path / "data")) as (_, driver):
+    forge = PreIsthmusForge()
+    async with running_fallback_el(tmp_path, forge, data_dir=str(tmp_path / "data")) as (_, driver):
         payloads = []
         for number in range(1, 7):
             await driver.send(forge.transfer(0, number - 1))
@@ -84,12 +86,12 @@ async def test_every_fork_has_its_methods_and_fields(tmp_path: Path) -> None:
         assert [int(payload["blobGasUsed"], 16) for payload in payloads] == [0, 0, 0, 0, 80_000, 40_000]
         block = await driver.rpc.call("eth_getBlockByNumber", "0x6", False)
         assert block["blobGasUsed"] == data(b"\x9c\x40") == payloads[5]["blobGasUsed"]
-    async with running(tmp_path, forge, data_dir=str(tmp_path / "data")) as (_, driver):
+    async with running_fallback_el(tmp_path, forge, data_dir=str(tmp_path / "data")) as (_, driver):
         assert (await driver.head())["hash"] == payloads[-1]["blockHash"]
 
 
-async def test_karst_has_a_payload_call_of_its_own_and_drops_what_waits_above_its_cap(tmp_path: Path) -> None:
-    forge = YoungForge()
+async def test_karst_uses_get_payload_v5_and_drops_transactions_above_its_gas_cap(tmp_path: Path) -> None:
+    forge = PreIsthmusForge()
     greedy = sign_transaction(
         TEST_ACCOUNTS[1].private_key,
         chain_id=901,
@@ -98,7 +100,7 @@ async def test_karst_has_a_payload_call_of_its_own_and_drops_what_waits_above_it
         gas_limit=(1 << 24) + 1,
         max_fee_per_gas=10**9,
     )
-    async with running(tmp_path, forge) as (_, driver):
+    async with running_fallback_el(tmp_path, forge) as (_, driver):
         for number in range(1, 9):
             if number == 7:
                 await driver.send(greedy)
@@ -109,19 +111,19 @@ async def test_karst_has_a_payload_call_of_its_own_and_drops_what_waits_above_it
             await driver.send(greedy)
 
 
-async def test_the_value_of_a_block_is_its_priority_fees(tmp_path: Path) -> None:
+async def test_block_value_is_the_sum_of_priority_fees(tmp_path: Path) -> None:
     forge = BlockFactory()
-    async with running(tmp_path, forge) as (_, driver):
+    async with running_fallback_el(tmp_path, forge) as (_, driver):
         await driver.send(forge.transfer(0, 0, tip=3_000_000), forge.transfer(1, 0, tip=5_000_000))
         head, attributes = await driver.next_attributes()
-        begun = await driver.choose(head, attributes)
-        answer = await driver.engine.call("engine_getPayloadV4", begun["payloadId"])
-        assert int(answer["blockValue"], 16) == 21_000 * 8_000_000
+        started = await driver.forkchoice_updated(head, attributes)
+        response = await driver.engine.call("engine_getPayloadV4", started["payloadId"])
+        assert int(response["blockValue"], 16) == 21_000 * 8_000_000
 
 
-async def test_attributes_must_be_those_of_the_block_s_fork(tmp_path: Path) -> None:
-    forge = YoungForge()
-    async with running(tmp_path, forge) as (_, driver):
+async def test_attributes_must_match_the_fork_of_the_block(tmp_path: Path) -> None:
+    forge = PreIsthmusForge()
+    async with running_fallback_el(tmp_path, forge) as (_, driver):
         for number in range(1, 6):
             head, attributes = await driver.next_attributes()
             wrong = msgspec.structs.replace(
@@ -132,11 +134,11 @@ async def test_attributes_must_be_those_of_the_block_s_fork(tmp_path: Path) -> N
                 "safeBlockHash": data(bytes(32)),
                 "finalizedBlockHash": data(bytes(32)),
             }
-            await refused(driver, -38003, "engine_forkchoiceUpdatedV3", state, wrong)
+            await assert_rejected(driver, -38003, "engine_forkchoiceUpdatedV3", state, wrong)
             await next_block(driver, isthmus=number >= 2)
 
 
-async def test_a_lagoon_block_with_refunds_is_taken_answered_traced_and_kept(tmp_path: Path) -> None:
+async def test_lagoon_block_with_refunds_is_imported_served_traced_and_persisted(tmp_path: Path) -> None:
     forge = BlockFactory(default_genesis(jovian_time=0, karst_time=0, lagoon_time=0))
     attributes = msgspec.structs.replace(forge.attributes(forge.block.header), min_base_fee=0)
     working = OpenBlock.start(forge.spec, forge.block.header, forge.state, attributes)
@@ -144,16 +146,16 @@ async def test_a_lagoon_block_with_refunds_is_taken_answered_traced_and_kept(tmp
     for raw in (*attributes.transactions, forge.transfer(0, 0), encode_post_exec(1, {1: 1_000})):
         working.append(raw)
     envelope = envelope_from_block(working.seal().block)
-    async with running(tmp_path, forge, data_dir=str(tmp_path / "data")) as (_, driver):
-        assert (await driver.insert(envelope))["status"] == "VALID"
-        await driver.choose(envelope.payload.block_hash)
+    async with running_fallback_el(tmp_path, forge, data_dir=str(tmp_path / "data")) as (_, driver):
+        assert (await driver.new_payload(envelope))["status"] == "VALID"
+        await driver.forkchoice_updated(envelope.payload.block_hash)
         traces = await driver.rpc.call("debug_traceBlockByNumber", "0x1", {"tracer": "callTracer"})
         assert [trace["result"]["gasUsed"] for trace in traces[1:]] == ["0x4e20", "0x0"]
-        answered = await driver.rpc.call("eth_getBlockReceipts", "0x1")
+        receipts = await driver.rpc.call("eth_getBlockReceipts", "0x1")
         with pytest.raises(RpcRefused, match="not supported"):
             await driver.send(envelope.payload.transactions[-1])
-    assert [(each["gasUsed"], each.get("opGasRefund")) for each in answered[1:]] == [("0x4e20", "0x3e8"), ("0x0", None)]
-    async with running(tmp_path, forge, data_dir=str(tmp_path / "data")) as (_, driver):
-        assert await driver.rpc.call("eth_getBlockReceipts", "0x1") == answered
-        shown = await driver.rpc.call("eth_getTransactionByHash", answered[2]["transactionHash"])
+    assert [(each["gasUsed"], each.get("opGasRefund")) for each in receipts[1:]] == [("0x4e20", "0x3e8"), ("0x0", None)]
+    async with running_fallback_el(tmp_path, forge, data_dir=str(tmp_path / "data")) as (_, driver):
+        assert await driver.rpc.call("eth_getBlockReceipts", "0x1") == receipts
+        shown = await driver.rpc.call("eth_getTransactionByHash", receipts[2]["transactionHash"])
         assert (shown["type"], "nonce" in shown) == ("0x7d", False)

@@ -20,7 +20,7 @@ from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.execution.primitives.transaction import LEGACY_TYPE, SET_CODE_TYPE, decode_transaction
 from flashblocks.wire.hexadecimal import data, to_bytes
-from tests.actors.execution.execution_driver import Driver, running
+from tests.actors.execution.execution_driver import Driver, running_fallback_el
 from tests.execution.block_factory import BlockFactory
 
 FORGE = BlockFactory()
@@ -35,22 +35,22 @@ def signed(nonce: int, **fields: Any) -> bytes:
 
 
 @asynccontextmanager
-async def with_token(tmp_path: Path) -> AsyncIterator[tuple[FallbackEl, Driver, str]]:
+async def chain_with_token(tmp_path: Path) -> AsyncIterator[tuple[FallbackEl, Driver, str]]:
     """Block 1 deploys the token, block 2 moves 5 and 7 of it, block 3 is empty."""
-    async with running(tmp_path, FORGE) as (component, driver):
+    async with running_fallback_el(tmp_path, FORGE) as (component, driver):
         (deployed,) = await driver.send(signed(0, data=erc20.deployment_code(), gas_limit=erc20.DEPLOY_GAS))
-        await driver.make_block()
+        await driver.build_block()
         token = (await driver.rpc.call("eth_getTransactionReceipt", deployed))["contractAddress"]
         for nonce, amount in ((1, 5), (2, 7)):
             call = erc20.transfer_data(BOB.address, amount)
             await driver.send(signed(nonce, to=to_bytes(token), data=call, gas_limit=erc20.TRANSFER_GAS))
-        await driver.make_block()
-        await driver.make_block()
+        await driver.build_block()
+        await driver.build_block()
         yield component, driver, token
 
 
 async def test_web3_reads_a_chain(tmp_path: Path) -> None:
-    async with with_token(tmp_path) as (component, _, token):
+    async with chain_with_token(tmp_path) as (component, _, token):
         await asyncio.to_thread(read_with_web3, component.client.rpc_server.url, token)
 
 
@@ -76,8 +76,8 @@ def read_with_web3(url: str, token: str) -> None:
     assert gas == 21_000
 
 
-async def test_blocks_by_every_name(tmp_path: Path) -> None:
-    async with with_token(tmp_path) as (_, driver, _):
+async def test_gets_blocks_by_number_hash_and_tag(tmp_path: Path) -> None:
+    async with chain_with_token(tmp_path) as (_, driver, _):
         call = driver.rpc.call
         latest = await call("eth_getBlockByNumber", "latest", False)
         assert latest == await call("eth_getBlockByHash", latest["hash"], False)
@@ -88,7 +88,7 @@ async def test_blocks_by_every_name(tmp_path: Path) -> None:
         for tag in ("safe", "finalized"):
             with pytest.raises(RpcRefused, match=f"{tag} block not found"):
                 await call("eth_getBlockByNumber", tag, False)
-        assert (await driver.choose(to_bytes(latest["hash"]), safe=FORGE.block.hash))["payloadStatus"][
+        assert (await driver.forkchoice_updated(to_bytes(latest["hash"]), safe=FORGE.block.hash))["payloadStatus"][
             "status"
         ] == "VALID"
         assert (await call("eth_getBlockByNumber", "safe", False))["number"] == "0x0"
@@ -96,8 +96,8 @@ async def test_blocks_by_every_name(tmp_path: Path) -> None:
         assert (await call("eth_getHeaderByNumber", "0x2"))["number"] == "0x2"
 
 
-async def test_raw_forms_decode_to_the_same(tmp_path: Path) -> None:
-    async with with_token(tmp_path) as (component, driver, _):
+async def test_raw_encodings_match_the_json_results(tmp_path: Path) -> None:
+    async with chain_with_token(tmp_path) as (component, driver, _):
         call = driver.rpc.call
         shown = await call("eth_getBlockByNumber", "0x2", False)
         block = Block.from_rlp(to_bytes(await call("debug_getRawBlock", "0x2")))
@@ -108,8 +108,12 @@ async def test_raw_forms_decode_to_the_same(tmp_path: Path) -> None:
         assert await call("debug_getBadBlocks") == []
         bad = Block(msgspec.structs.replace(block.header, gas_used=5), block.transactions)
         assert (await component.client.live.import_block(bad)).status == "INVALID"
-        (told,) = await call("debug_getBadBlocks")
-        assert (told["hash"], told["block"]["gasUsed"], told["rlp"]) == (data(bad.hash), "0x5", data(bad.rlp()))
+        (bad_block,) = await call("debug_getBadBlocks")
+        assert (bad_block["hash"], bad_block["block"]["gasUsed"], bad_block["rlp"]) == (
+            data(bad.hash),
+            "0x5",
+            data(bad.rlp()),
+        )
         assert await call("eth_getRawTransactionByHash", shown["transactions"][1]) == data(block.transactions[1])
         assert int(shown["size"], 16) == len(block.rlp())
         with pytest.raises(RpcRefused, match="block not found"):
@@ -117,7 +121,7 @@ async def test_raw_forms_decode_to_the_same(tmp_path: Path) -> None:
 
 
 async def test_transactions_and_receipts_agree(tmp_path: Path) -> None:
-    async with with_token(tmp_path) as (_, driver, _):
+    async with chain_with_token(tmp_path) as (_, driver, _):
         call = driver.rpc.call
         block = await call("eth_getBlockByNumber", "0x2", True)
         receipts = await call("eth_getBlockReceipts", "0x2")
@@ -140,8 +144,8 @@ async def test_transactions_and_receipts_agree(tmp_path: Path) -> None:
         assert await call("eth_getTransactionByBlockNumberAndIndex", "0x2", "0x9") is None
 
 
-async def test_other_kinds_of_transactions(tmp_path: Path) -> None:
-    async with running(tmp_path, FORGE) as (_, driver):
+async def test_legacy_transaction_is_served_pending_and_mined(tmp_path: Path) -> None:
+    async with running_fallback_el(tmp_path, FORGE) as (_, driver):
         legacy = sign_transaction(
             ALICE.private_key, chain_id=901, nonce=0, to=BOB.address, max_fee_per_gas=10**10, kind=LEGACY_TYPE
         )
@@ -151,13 +155,13 @@ async def test_other_kinds_of_transactions(tmp_path: Path) -> None:
         content = await driver.rpc.call("txpool_contentFrom", data(ALICE.address))
         assert content == {"pending": {"0": waiting}, "queued": {}}
         assert (await driver.rpc.call("txpool_content"))["pending"] == {data(ALICE.address): {"0": waiting}}
-        await driver.make_block()
+        await driver.build_block()
         mined = await driver.rpc.call("eth_getTransactionByHash", sent)
         assert mined["blockNumber"] == "0x1" and int(mined["v"], 16) in (1837, 1838)
 
 
-async def test_sending_is_refused_in_geths_words(tmp_path: Path) -> None:
-    async with running(tmp_path, FORGE) as (_, driver):
+async def test_send_rejections_use_geth_messages(tmp_path: Path) -> None:
+    async with running_fallback_el(tmp_path, FORGE) as (_, driver):
         raw = FORGE.transfer(0, 0)
         await driver.send(raw)
         cases = {
@@ -168,19 +172,19 @@ async def test_sending_is_refused_in_geths_words(tmp_path: Path) -> None:
             "typed transaction too short": b"",
         }
         for text, bad in cases.items():
-            with pytest.raises(RpcRefused, match=text) as refused:
+            with pytest.raises(RpcRefused, match=text) as rejected:
                 await driver.send(bad)
-            assert refused.value.code == -32000
-        await driver.make_block()
+            assert rejected.value.code == -32000
+        await driver.build_block()
         with pytest.raises(RpcRefused, match="nonce too low: next nonce 1, tx nonce 0"):
             await driver.send(FORGE.transfer(0, 0, value=2))
-        with pytest.raises(RpcRefused) as refused:
+        with pytest.raises(RpcRefused) as rejected:
             await driver.rpc.call("eth_sendRawTransaction", "no hex")
-        assert refused.value.code == -32602
+        assert rejected.value.code == -32602
 
 
 async def test_pending_nonce_counts_the_pool(tmp_path: Path) -> None:
-    async with running(tmp_path, FORGE) as (_, driver):
+    async with running_fallback_el(tmp_path, FORGE) as (_, driver):
         await driver.send(FORGE.transfer(0, 0), FORGE.transfer(0, 1), FORGE.transfer(0, 3))
         assert await driver.rpc.call("eth_getTransactionCount", data(ALICE.address), "pending") == "0x2"
         assert await driver.rpc.call("eth_getTransactionCount", data(ALICE.address), "latest") == "0x0"
@@ -188,36 +192,36 @@ async def test_pending_nonce_counts_the_pool(tmp_path: Path) -> None:
 
 
 async def test_calls_with_overrides_and_reverts(tmp_path: Path) -> None:
-    async with with_token(tmp_path) as (_, driver, token):
+    async with chain_with_token(tmp_path) as (_, driver, token):
         call = driver.rpc.call
-        asks = {"to": token, "data": data(erc20.balance_data(BOB.address))}
-        assert int(await call("eth_call", asks, "latest"), 16) == 12
-        assert int(await call("eth_call", asks, "0x1"), 16) == 0
+        balance_call = {"to": token, "data": data(erc20.balance_data(BOB.address))}
+        assert int(await call("eth_call", balance_call, "latest"), 16) == 12
+        assert int(await call("eth_call", balance_call, "0x1"), 16) == 0
         first = (await call("eth_getBlockByNumber", "0x1", False))["hash"]
-        assert int(await call("eth_call", asks, {"blockHash": first}), 16) == 0
+        assert int(await call("eth_call", balance_call, {"blockHash": first}), 16) == 0
         answer = assemble("42 push0 mstore 32 push0 return")
-        assert int(await call("eth_call", asks, "latest", {token: {"code": data(answer)}}), 16) == 42
+        assert int(await call("eth_call", balance_call, "latest", {token: {"code": data(answer)}}), 16) == 42
         broke = {"from": data(BOB.address), "to": token, "data": data(erc20.transfer_data(ALICE.address, 13))}
         for method in ("eth_call", "eth_estimateGas"):
-            with pytest.raises(RpcRefused, match="execution reverted") as refused:
+            with pytest.raises(RpcRefused, match="execution reverted") as rejected:
                 await call(method, broke)
-            assert refused.value.code == 3 and refused.value.data == "0x"
+            assert rejected.value.code == 3 and rejected.value.data == "0x"
         fine = {**broke, "data": data(erc20.transfer_data(ALICE.address, 1))}
         assert 21_000 < int(await call("eth_estimateGas", fine), 16) < 90_000
         assert await call("eth_getStorageAt", token, "0x0", "latest") == data(bytes(32))
         with pytest.raises(RpcRefused, match="header not found"):
-            await call("eth_call", asks, "0x99")
+            await call("eth_call", balance_call, "0x99")
 
 
 async def test_proofs_and_access_lists(tmp_path: Path) -> None:
-    async with with_token(tmp_path) as (component, driver, token):
+    async with chain_with_token(tmp_path) as (component, driver, token):
         call = driver.rpc.call
         transfer = {"from": data(ALICE.address), "to": token, "data": data(erc20.transfer_data(BOB.address, 1))}
-        made = await call("eth_createAccessList", transfer, "latest")
-        (entry,) = made["accessList"]
+        result = await call("eth_createAccessList", transfer, "latest")
+        (entry,) = result["accessList"]
         assert entry["address"] == token.lower() and len(entry["storageKeys"]) == 2
-        listed = {**transfer, "accessList": made["accessList"]}
-        assert int(await call("eth_estimateGas", listed), 16) == int(made["gasUsed"], 16)
+        listed = {**transfer, "accessList": result["accessList"]}
+        assert int(await call("eth_estimateGas", listed), 16) == int(result["gasUsed"], 16)
         keys = [*entry["storageKeys"], "0x7"]
         proof = await call("eth_getProof", token, keys, "latest")
         assert [found["key"] for found in proof["storageProof"]] == keys
@@ -243,19 +247,21 @@ def web3_proof(url: str, token: str, storage_hash: str) -> None:
     assert data(found["storageHash"]) == storage_hash
 
 
-async def test_a_call_may_pretend_another_block(tmp_path: Path) -> None:
-    async with running(tmp_path, FORGE) as (_, driver):
+async def test_call_accepts_block_overrides(tmp_path: Path) -> None:
+    async with running_fallback_el(tmp_path, FORGE) as (_, driver):
         code = assemble("number push0 mstore timestamp 32 mstore coinbase 64 mstore 96 push0 return")
-        place = data(b"\x44" * 20)
-        pretended = {"number": "0x1234", "time": hex(2**33), "feeRecipient": data(BOB.address)}
-        answer = await driver.rpc.call("eth_call", {"to": place}, "latest", {place: {"code": data(code)}}, pretended)
+        contract = data(b"\x44" * 20)
+        block_overrides = {"number": "0x1234", "time": hex(2**33), "feeRecipient": data(BOB.address)}
+        answer = await driver.rpc.call(
+            "eth_call", {"to": contract}, "latest", {contract: {"code": data(code)}}, block_overrides
+        )
         assert to_bytes(answer) == b"".join(n.to_bytes(32, "big") for n in (0x1234, 2**33)) + bytes(12) + BOB.address
         with pytest.raises(RpcRefused, match="withdrawals is not supported"):
-            await driver.rpc.call("eth_call", {"to": place}, "latest", None, {"withdrawals": []})
+            await driver.rpc.call("eth_call", {"to": contract}, "latest", None, {"withdrawals": []})
 
 
-async def test_a_call_that_never_ends_is_cut_off(tmp_path: Path) -> None:
-    async with running(tmp_path, FORGE) as (_, driver):
+async def test_infinite_call_is_aborted(tmp_path: Path) -> None:
+    async with running_fallback_el(tmp_path, FORGE) as (_, driver):
         forever = assemble("again: @again jump")
         target = data(b"\x99" * 20)
         for method in ("eth_call", "eth_estimateGas"):
@@ -266,7 +272,7 @@ async def test_a_call_that_never_ends_is_cut_off(tmp_path: Path) -> None:
 
 
 async def test_logs_by_range_topic_and_hash(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    async with with_token(tmp_path) as (_, driver, _token):
+    async with chain_with_token(tmp_path) as (_, driver, _token):
         call = driver.rpc.call
         everything = await call("eth_getLogs", {"fromBlock": "earliest", "toBlock": "latest"})
         assert [int(log["data"], 16) for log in everything] == [5, 7]
@@ -290,28 +296,28 @@ async def test_logs_by_range_topic_and_hash(tmp_path: Path, monkeypatch: pytest.
             await call("eth_getLogs", {"fromBlock": "0x0"})
 
 
-async def test_limits_of_the_miner_namespace(tmp_path: Path) -> None:
-    async with running(tmp_path, FORGE) as (component, driver):
+async def test_miner_methods_limit_da_size_and_gas(tmp_path: Path) -> None:
+    async with running_fallback_el(tmp_path, FORGE) as (component, driver):
         assert await driver.rpc.call("miner_setMaxDASize", "0x10", "0x0") is True
         assert component.client.live.max_da_size == (16, 0)
         await driver.send(FORGE.transfer(0, 0))
-        assert len((await driver.make_block()).payload.transactions) == 1, "too large for the DA limit"
+        assert len((await driver.build_block()).payload.transactions) == 1, "too large for the DA limit"
         assert await driver.rpc.call("miner_setMaxDASize", "0x0", "0x0") is True
         assert await driver.rpc.call("miner_setGasLimit", hex(40_000)) is True
-        assert len((await driver.make_block()).payload.transactions) == 1, "the deposit has used more"
+        assert len((await driver.build_block()).payload.transactions) == 1, "the deposit has used more"
         assert await driver.rpc.call("miner_setGasLimit", "0x0") is True
-        block = await driver.make_block()
+        block = await driver.build_block()
         assert len(block.payload.transactions) == 2 and block.payload.gas_limit == 140_000_000
 
 
-async def test_a_7702_transaction_is_shown_whole(tmp_path: Path) -> None:
+async def test_eip7702_transaction_is_served_with_its_authorizations(tmp_path: Path) -> None:
     from flashblocks.execution.primitives.signing import sign_authorization
 
-    async with running(tmp_path, FORGE) as (_, driver):
-        wish = sign_authorization(BOB.private_key, 901, b"\x55" * 20, 0)
-        raw = signed(0, to=BOB.address, gas_limit=100_000, authorization_list=[wish], kind=SET_CODE_TYPE)
+    async with running_fallback_el(tmp_path, FORGE) as (_, driver):
+        authorization = sign_authorization(BOB.private_key, 901, b"\x55" * 20, 0)
+        raw = signed(0, to=BOB.address, gas_limit=100_000, authorization_list=[authorization], kind=SET_CODE_TYPE)
         (sent,) = await driver.send(raw)
-        await driver.make_block()
+        await driver.build_block()
         shown = await driver.rpc.call("eth_getTransactionByHash", sent)
         assert shown["type"] == "0x4" and shown["authorizationList"][0]["address"] == data(b"\x55" * 20)
         assert await driver.rpc.call("eth_getCode", data(BOB.address)) == "0xef0100" + "55" * 20

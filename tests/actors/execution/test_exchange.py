@@ -21,7 +21,7 @@ from flashblocks.execution.chain.chain import Chain
 from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.wire.engine import PayloadAttributes
-from tests.actors.execution.execution_driver import Driver, running
+from tests.actors.execution.execution_driver import Driver, running_fallback_el
 from tests.execution import vyper_contracts as contracts
 from tests.execution.block_factory import BlockFactory
 from tests.execution.eels_chain import EelsChain
@@ -47,8 +47,8 @@ class Exchange:
     def _wait(self, work: Coroutine[Any, Any, Any]) -> Any:
         return asyncio.run_coroutine_threadsafe(work, self.loop).result(30)
 
-    def make_block(self) -> None:
-        self._wait(self.driver.make_block())
+    def build_block(self) -> None:
+        self._wait(self.driver.build_block())
 
     def send(self, account: int, to: str | None, data: bytes) -> Any:
         raw = sign_transaction(
@@ -67,7 +67,7 @@ class Exchange:
     def receipts(self, *hashes: Any) -> list[Any]:
         """Of transactions sent before; makes the block, or more on a busy machine: a block has a bounded time."""
         for _ in range(BLOCKS_MAX):
-            self.make_block()
+            self.build_block()
             with contextlib.suppress(TransactionNotFound):
                 return [self.w3.eth.get_transaction_receipt(tx_hash) for tx_hash in hashes]
         raise AssertionError(f"not in {BLOCKS_MAX} blocks")
@@ -77,7 +77,7 @@ class Exchange:
         assert all(receipt["status"] == 1 for receipt in found)
         return [receipt["contractAddress"] for receipt in found]
 
-    def at(self, name: str, address: str) -> Any:
+    def contract_at(self, name: str, address: str) -> Any:
         return self.w3.eth.contract(address=Web3.to_checksum_address(address), abi=contracts.compiled(name)["abi"])
 
     def call(self, account: int, contract: Any, function: str, *arguments: Any) -> Any:
@@ -97,10 +97,10 @@ def trade(exchange: Exchange) -> None:
     *tokens, blueprint = exchange.deploy(
         *[contracts.deployment("token", f"Token {name}", name, SUPPLY) for name in "ABC"], contracts.blueprint("pair")
     )
-    a, b, c = (exchange.at("token", token) for token in tokens)
+    a, b, c = (exchange.contract_at("token", token) for token in tokens)
     (factory_address,) = exchange.deploy(contracts.deployment("factory", Web3.to_checksum_address(blueprint)))
     (router_address,) = exchange.deploy(contracts.deployment("router", Web3.to_checksum_address(factory_address)))
-    factory, router = exchange.at("factory", factory_address), exchange.at("router", router_address)
+    factory, router = exchange.contract_at("factory", factory_address), exchange.contract_at("router", router_address)
     assert (a.functions.name().call(), b.functions.symbol().call(), c.functions.decimals().call()) == (
         "Token A",
         "B",
@@ -123,7 +123,7 @@ def trade(exchange: Exchange) -> None:
     )
     assert [receipt["status"] for receipt in added] == [1, 1, 1]
     created = factory.events.PairCreated().process_receipt(added[0], errors=DISCARD)[0]["args"]
-    first = exchange.at("pair", created["pair"])
+    first = exchange.contract_at("pair", created["pair"])
     assert first.address == factory.functions.getPair(b.address, a.address).call()
     assert (created["token0"], created["token1"]) == tuple(sorted((a.address, b.address), key=str.lower))
     assert factory.functions.allPairsLength().call() == 2
@@ -135,7 +135,7 @@ def trade(exchange: Exchange) -> None:
     reserves = reserves_of(first, a.address)
     assert reserves == (101 * 10**18, 404 * 10**18)
     swap(exchange, router, (a, b, c), first)
-    leave(exchange, first, a)
+    remove_liquidity(exchange, first, a)
 
 
 def swap(exchange: Exchange, router: Any, tokens: tuple[Any, Any, Any], first: Any) -> None:
@@ -181,7 +181,7 @@ def swap(exchange: Exchange, router: Any, tokens: tuple[Any, Any, Any], first: A
         first.functions.swap(1, 1, address_of(BOB)).call({"from": address_of(BOB)})
 
 
-def leave(exchange: Exchange, first: Any, a: Any) -> None:
+def remove_liquidity(exchange: Exchange, first: Any, a: Any) -> None:
     """Alice takes half of her liquidity back."""
     half = first.functions.balanceOf(address_of(ALICE)).call() // 2
     supply = first.functions.totalSupply().call()
@@ -208,15 +208,15 @@ def _topic(signature: str) -> str:
 
 
 async def test_an_exchange_is_deployed_funded_and_traded_on(tmp_path: Path) -> None:
-    async with running(tmp_path, FORGE) as (component, driver):
+    async with running_fallback_el(tmp_path, FORGE) as (component, driver):
         exchange = Exchange(component.client.rpc_server.url, driver, asyncio.get_running_loop())
         await asyncio.to_thread(trade, exchange)
         chain = component.client.live.chain
         assert chain.head.number >= 7
-        await asyncio.to_thread(same_on_the_oracles, chain)
+        await asyncio.to_thread(assert_matches_oracles, chain)
 
 
-def same_on_the_oracles(chain: Chain) -> None:
+def assert_matches_oracles(chain: Chain) -> None:
     """Every block again on stock py-evm, by hash, and on EELS, by gas, logs and state root."""
     eels = EelsChain(FORGE.genesis, FORGE.block.header)
     for number in range(1, chain.head.number + 1):

@@ -16,8 +16,8 @@ from flashblocks.actors.rpc_node.actor import Settings as RpcNodeSettings
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.wire.hexadecimal import data, to_bytes
-from tests.actors.execution.execution_driver import SECRET, running
-from tests.actors.execution.small_client import SmallClient
+from tests.actors.execution.execution_driver import SECRET, running_fallback_el
+from tests.actors.execution.fake_client import FakeExecutionClient
 from tests.execution.block_factory import BlockFactory
 from tests.waiting import until
 
@@ -27,21 +27,21 @@ ALICE = data(TEST_ACCOUNTS[0].address)
 
 
 @asynccontextmanager
-async def operator_of(url: str) -> AsyncIterator[RpcClient]:
+async def operator_client(url: str) -> AsyncIterator[RpcClient]:
     client = RpcClient(url, jwt_secret=SECRET, timeout_s=20)
     yield client
     await client.close()
 
 
-async def test_a_client_drops_for_whoever_has_the_token(tmp_path: Path) -> None:
-    async with running(tmp_path, FORGE) as (component, driver):
+async def test_execution_client_drops_only_with_operator_token(tmp_path: Path) -> None:
+    async with running_fallback_el(tmp_path, FORGE) as (component, driver):
         pool = component.client.live.pool
         first, second, other = await driver.send(FORGE.transfer(0, 0), FORGE.transfer(0, 1), FORGE.transfer(1, 0))
         for method, parameter in (("admin_dropTransaction", first), ("admin_dropSenderTransactions", ALICE)):
             with pytest.raises(RpcRefused, match=f"{method} is for operators: missing token"):
                 await driver.rpc.call(method, parameter)
         assert len(pool) == 3
-        async with operator_of(component.client.rpc_server.url) as operator:
+        async with operator_client(component.client.rpc_server.url) as operator:
             with pytest.raises(RpcRefused, match="wrong number of arguments for admin_clearTxpool"):
                 await operator.call("admin_clearTxpool", 1)
             assert await operator.call("admin_dropTransaction", second) is True
@@ -49,17 +49,17 @@ async def test_a_client_drops_for_whoever_has_the_token(tmp_path: Path) -> None:
         assert await driver.engine.call("admin_dropSenderTransactions", ALICE) == [first]
         assert await driver.engine.call("admin_clearTxpool") == 1
         assert len(pool) == 0 and other is not None
-        with pytest.raises(RpcRefused) as refused:
+        with pytest.raises(RpcRefused) as rejected:
             await driver.engine.call("admin_dropTransaction", "0x12")
-        assert refused.value.code == -32602
+        assert rejected.value.code == -32602
 
 
-async def test_what_a_flashblock_shows_is_not_dropped(tmp_path: Path) -> None:
-    shown, waiting = FORGE.transfer(0, 0), FORGE.transfer(0, 1)
-    made = FORGE.flashblocks(FORGE.block.header, FORGE.state, [[shown]])
-    async with running(tmp_path, FORGE) as (_, driver):
-        hashes = await driver.send(shown, waiting)
-        await driver.apply_all(made, FORGE.block.hash)
+async def test_preconfirmed_transaction_is_not_dropped(tmp_path: Path) -> None:
+    preconfirmed, waiting = FORGE.transfer(0, 0), FORGE.transfer(0, 1)
+    created = FORGE.flashblocks(FORGE.block.header, FORGE.state, [[preconfirmed]])
+    async with running_fallback_el(tmp_path, FORGE) as (_, driver):
+        hashes = await driver.send(preconfirmed, waiting)
+        await driver.apply_all(created, FORGE.block.hash)
         assert await driver.engine.call("admin_dropTransaction", hashes[0]) is False
         assert await driver.engine.call("admin_dropSenderTransactions", ALICE) == [hashes[1]]
         assert await driver.engine.call("admin_clearTxpool") == 0
@@ -67,7 +67,7 @@ async def test_what_a_flashblock_shows_is_not_dropped(tmp_path: Path) -> None:
 
 
 @asynccontextmanager
-async def ingress_before(
+async def running_ingress(
     directory: Path, *urls: str, secret: bool = True, name: str = "ingress-0"
 ) -> AsyncIterator[Ingress]:
     settings = Settings(
@@ -79,50 +79,50 @@ async def ingress_before(
         jwt_secret_path=str(directory / "jwt.hex") if secret else "",
         resend_after_ms=100,
     )
-    made = Ingress(settings, LOG)
-    await made.start()
-    task = asyncio.create_task(made.run())
+    created = Ingress(settings, LOG)
+    await created.start()
+    task = asyncio.create_task(created.run())
     try:
-        yield made
+        yield created
     finally:
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
-        await made.close()
+        await created.close()
 
 
-async def test_one_call_at_the_ingress_drops_everywhere_and_for_good(tmp_path: Path) -> None:
-    async with running(tmp_path, FORGE) as (component, driver):
+async def test_drop_at_the_ingress_reaches_every_pool_and_survives_restart(tmp_path: Path) -> None:
+    async with running_fallback_el(tmp_path, FORGE) as (component, driver):
         pool, url = component.client.live.pool, component.client.rpc_server.url
-        async with ingress_before(tmp_path, url) as ingress, operator_of(ingress.server.url) as operator:
+        async with running_ingress(tmp_path, url) as ingress, operator_client(ingress.server.url) as operator:
             raws = [data(FORGE.transfer(account, nonce)) for account, nonce in ((0, 0), (0, 1), (1, 0), (2, 0))]
             hashes = [await operator.call("eth_sendRawTransaction", raw) for raw in raws]
-            alone = (await driver.send(FORGE.transfer(0, 2)))[0]  # the ingress knows nothing of this one
+            pool_only = (await driver.send(FORGE.transfer(0, 2)))[0]  # the ingress knows nothing of this one
             assert await operator.call("admin_dropTransaction", hashes[0]) is True
             assert await operator.call("admin_dropTransaction", hashes[0]) is False
-            assert await operator.call("admin_dropSenderTransactions", ALICE) == [hashes[1], alone]
+            assert await operator.call("admin_dropSenderTransactions", ALICE) == [hashes[1], pool_only]
             assert await operator.call("ingress_nextNonce", ALICE, "0x0") == "0x0"
-            stranger = RpcClient(ingress.server.url)
+            untrusted = RpcClient(ingress.server.url)
             with pytest.raises(RpcRefused, match="admin_clearTxpool is for operators: missing token"):
-                await stranger.call("admin_clearTxpool")
-            await stranger.close()
+                await untrusted.call("admin_clearTxpool")
+            await untrusted.close()
             await driver.engine.call("admin_dropTransaction", hashes[2])
             await until(lambda: to_bytes(hashes[2]) in pool, "what is dropped in one pool alone is sent again")
         assert {data(tx.hash) for tx in pool.transactions()} == set(hashes[2:])
-        async with ingress_before(tmp_path, url) as again, operator_of(again.server.url) as operator:
+        async with running_ingress(tmp_path, url) as again, operator_client(again.server.url) as operator:
             assert again.status()["held"] == 2, "a restart does not bring back what was dropped"
             assert await operator.call("admin_clearTxpool") == 2
             assert again.status()["held"] == len(pool) == 0
-        async with ingress_before(tmp_path, url) as again:
+        async with running_ingress(tmp_path, url) as again:
             assert again.status()["held"] == 0
 
 
-async def test_a_pool_that_cannot_drop_is_named(tmp_path: Path) -> None:
-    foreign = SmallClient()
+async def test_error_names_the_pool_that_cannot_drop(tmp_path: Path) -> None:
+    foreign = FakeExecutionClient()
     await foreign.server.start()
     async with (
-        running(tmp_path, FORGE) as (component, _),
-        ingress_before(tmp_path, component.client.rpc_server.url, foreign.server.url) as ingress,
-        operator_of(ingress.server.url) as operator,
+        running_fallback_el(tmp_path, FORGE) as (component, _),
+        running_ingress(tmp_path, component.client.rpc_server.url, foreign.server.url) as ingress,
+        operator_client(ingress.server.url) as operator,
     ):
         tx_hash = await operator.call("eth_sendRawTransaction", data(FORGE.transfer(0, 0)))
         with pytest.raises(RpcRefused, match=f"dropped here and in 1 of 2 pools; not in {foreign.server.url}"):
@@ -131,8 +131,8 @@ async def test_a_pool_that_cannot_drop_is_named(tmp_path: Path) -> None:
     await foreign.server.close()
 
 
-async def test_without_a_secret_an_ingress_has_no_such_methods(tmp_path: Path) -> None:
-    async with ingress_before(tmp_path, "http://127.0.0.1:1", secret=False) as ingress:
+async def test_ingress_without_secret_has_no_admin_methods(tmp_path: Path) -> None:
+    async with running_ingress(tmp_path, "http://127.0.0.1:1", secret=False) as ingress:
         wallet = RpcClient(ingress.server.url)
         with pytest.raises(RpcRefused, match="does not exist"):
             await wallet.call("admin_clearTxpool")
@@ -140,7 +140,7 @@ async def test_without_a_secret_an_ingress_has_no_such_methods(tmp_path: Path) -
 
 
 @asynccontextmanager
-async def node_before(directory: Path, execution_url: str, *ingress_urls: str) -> AsyncIterator[RpcNode]:
+async def running_rpc_node(directory: Path, execution_url: str, *ingress_urls: str) -> AsyncIterator[RpcNode]:
     settings: dict[str, Any] = {"execution_urls": [execution_url], "ingress_urls": list(ingress_urls)}
     node = RpcNode(
         RpcNodeSettings(name="rpc-0", port=0, genesis_path=str(directory / "genesis.json"), stream_urls=[], **settings),
@@ -157,38 +157,41 @@ async def node_before(directory: Path, execution_url: str, *ingress_urls: str) -
 
 
 @pytest.mark.parametrize("through", ["an ingress", "the clients"])
-async def test_through_an_rpc_node_the_nonce_is_free_again(tmp_path: Path, through: str) -> None:
-    async with running(tmp_path, FORGE) as (component, _):
+async def test_drop_through_rpc_node_frees_the_nonce(tmp_path: Path, through: str) -> None:
+    async with running_fallback_el(tmp_path, FORGE) as (component, _):
         url = component.client.rpc_server.url
-        async with ingress_before(tmp_path, url) as ingress:
-            doors = [ingress.server.url] if through == "an ingress" else []
-            async with node_before(tmp_path, url, *doors) as node, operator_of(node.server.url) as operator:
+        async with running_ingress(tmp_path, url) as ingress:
+            front_urls = [ingress.server.url] if through == "an ingress" else []
+            async with (
+                running_rpc_node(tmp_path, url, *front_urls) as node,
+                operator_client(node.server.url) as operator,
+            ):
                 raws = [data(FORGE.transfer(0, nonce)) for nonce in range(3)]
                 hashes = [await operator.call("eth_sendRawTransaction", raw) for raw in raws]
-                stranger = RpcClient(node.server.url)
+                untrusted = RpcClient(node.server.url)
                 with pytest.raises(RpcRefused, match="is for operators"):
-                    await stranger.call("admin_dropTransaction", hashes[0])
-                assert await stranger.call("eth_getTransactionCount", ALICE, "pending") == "0x3"
-                assert (await stranger.call("eth_getTransactionByHash", hashes[0]))["hash"] == hashes[0]
+                    await untrusted.call("admin_dropTransaction", hashes[0])
+                assert await untrusted.call("eth_getTransactionCount", ALICE, "pending") == "0x3"
+                assert (await untrusted.call("eth_getTransactionByHash", hashes[0]))["hash"] == hashes[0]
                 assert await operator.call("admin_dropTransaction", hashes[2]) is True
-                assert await stranger.call("eth_getTransactionCount", ALICE, "pending") == "0x2"
-                assert await stranger.call("eth_getTransactionByHash", hashes[2]) is None
+                assert await untrusted.call("eth_getTransactionCount", ALICE, "pending") == "0x2"
+                assert await untrusted.call("eth_getTransactionByHash", hashes[2]) is None
                 assert await operator.call("admin_dropSenderTransactions", ALICE) == hashes[:2]
-                assert await stranger.call("eth_getTransactionCount", ALICE, "pending") == "0x0"
+                assert await untrusted.call("eth_getTransactionCount", ALICE, "pending") == "0x0"
                 await operator.call("eth_sendRawTransaction", raws[0])
                 assert await operator.call("admin_clearTxpool") == 1
-                assert await stranger.call("eth_getTransactionCount", ALICE, "pending") == "0x0"
-                await stranger.close()
+                assert await untrusted.call("eth_getTransactionCount", ALICE, "pending") == "0x0"
+                await untrusted.close()
         assert len(component.client.live.pool) == 0
 
 
-async def test_what_waits_is_known_to_every_rpc_node(tmp_path: Path) -> None:
-    async with running(tmp_path, FORGE) as (component, _):
+async def test_queued_transaction_is_visible_at_every_rpc_node(tmp_path: Path) -> None:
+    async with running_fallback_el(tmp_path, FORGE) as (component, _):
         url = component.client.rpc_server.url
         async with (
-            ingress_before(tmp_path, url) as ingress,
-            node_before(tmp_path, url, ingress.server.url) as one,
-            node_before(tmp_path, url, ingress.server.url) as other,
+            running_ingress(tmp_path, url) as ingress,
+            running_rpc_node(tmp_path, url, ingress.server.url) as one,
+            running_rpc_node(tmp_path, url, ingress.server.url) as other,
         ):
             raw = data(FORGE.transfer(0, 0))
             here, there = RpcClient(one.server.url), RpcClient(other.server.url)
@@ -201,13 +204,13 @@ async def test_what_waits_is_known_to_every_rpc_node(tmp_path: Path) -> None:
             await asyncio.gather(here.close(), there.close())
 
 
-async def test_nonces_that_wait_at_several_ingresses_are_counted_together(tmp_path: Path) -> None:
-    async with running(tmp_path, FORGE) as (component, _):
+async def test_pending_nonce_counts_transactions_at_all_ingresses(tmp_path: Path) -> None:
+    async with running_fallback_el(tmp_path, FORGE) as (component, _):
         url = component.client.rpc_server.url
         async with (
-            ingress_before(tmp_path, url) as first,
-            ingress_before(tmp_path, url, name="ingress-1") as second,
-            node_before(tmp_path, url, "http://127.0.0.1:1", first.server.url, second.server.url) as node,
+            running_ingress(tmp_path, url) as first,
+            running_ingress(tmp_path, url, name="ingress-1") as second,
+            running_rpc_node(tmp_path, url, "http://127.0.0.1:1", first.server.url, second.server.url) as node,
         ):
             for nonce, ingress in enumerate((first, first, second)):
                 sender = RpcClient(ingress.server.url)

@@ -18,7 +18,7 @@ def test_warming_up_leaves_the_chain_as_it_was() -> None:
     assert chain.head.state is not None and chain.head.state.root == root
 
 
-def test_a_head_on_which_nothing_can_be_built_is_no_reason_to_fail() -> None:
+def test_warm_up_tolerates_a_head_that_cannot_be_built_on() -> None:
     spec, block, state = load_genesis(default_genesis(jovian_time=0))
     warm_up(Chain(spec, ChainBlock(block.header, (), (), state)))
 
@@ -36,7 +36,7 @@ def test_a_client_starts_without_py_evm(component: str) -> None:
     assert found.stdout == "False\n"
 
 
-def test_where_there_is_no_engine_the_interpreter_is_loaded_before_the_first_block() -> None:
+def test_warm_up_loads_the_interpreter_without_wasmtime() -> None:
     code = (
         "import sys\n"
         "sys.modules['wasmtime'] = None\n"

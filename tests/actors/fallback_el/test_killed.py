@@ -67,7 +67,7 @@ async def test_killed_and_started_again_it_stands_where_it_stood(tmp_path: Path)
             await serving(driver)
             for number in range(3):
                 await driver.send(FORGE.transfer(0, number))
-                envelope = await driver.make_block()
+                envelope = await driver.build_block()
             first.send_signal(signal.SIGKILL)
             await asyncio.to_thread(first.wait)
         with process(tmp_path, ports) as second:
@@ -76,7 +76,7 @@ async def test_killed_and_started_again_it_stands_where_it_stood(tmp_path: Path)
             account = data(TEST_ACCOUNTS[0].address)
             assert await driver.rpc.call("eth_getTransactionCount", account) == "0x3"
             await driver.send(FORGE.transfer(0, 3))
-            assert len((await driver.make_block()).payload.transactions) == 2
+            assert len((await driver.build_block()).payload.transactions) == 2
             second.send_signal(signal.SIGTERM)
             assert await asyncio.to_thread(second.wait) == 0
     finally:
@@ -99,11 +99,11 @@ async def test_a_kill_at_any_instant_loses_no_block_that_was_answered_valid(tmp_
                 try:
                     while True:
                         head, attributes = await driver.next_attributes()
-                        begun = await driver.choose(head, attributes)
-                        envelope = await driver.payload(begun["payloadId"])
-                        assert (await driver.insert(envelope))["status"] == "VALID"
+                        begun = await driver.forkchoice_updated(head, attributes)
+                        envelope = await driver.get_payload(begun["payloadId"])
+                        assert (await driver.new_payload(envelope))["status"] == "VALID"
                         valid.append(data(envelope.payload.block_hash))
-                        await driver.choose(envelope.payload.block_hash)
+                        await driver.forkchoice_updated(envelope.payload.block_hash)
                 except RpcUnknown:
                     killer.cancel()
         with process(tmp_path, ports):

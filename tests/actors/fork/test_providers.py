@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from flashblocks.actors.execution.older import OlderBlocks
+from flashblocks.actors.execution.pre_fork_proxy import PreForkProxy
 from flashblocks.actors.fork.endpoints import NoAnswer
 from flashblocks.actors.fork.pinning import ForkOptions, fork
 from flashblocks.actors.fork.reader import ForkReader
@@ -42,7 +42,7 @@ async def call_before_fork(reader, method, *params):
         return None
 
     names = ("eth_getBalance", "eth_call", "eth_getLogs", "eth_getTransactionReceipt")
-    methods = OlderBlocks(reader, HEAD + 1, lambda _: False).behind(dict.fromkeys(names, not_found))
+    methods = PreForkProxy(reader, HEAD + 1, lambda _: False).wrap_methods(dict.fromkeys(names, not_found))
     return await methods[method](*params)
 
 

@@ -24,7 +24,7 @@ from flashblocks.wire.flashblock import (
 )
 from flashblocks.wire.frames import build_frame
 from flashblocks.wire.hexadecimal import data, to_bytes
-from tests.actors.execution.small_client import SmallClient, raw
+from tests.actors.execution.fake_client import FakeExecutionClient, signed_transfer_hex
 from tests.waiting import until
 
 LOG = structlog.get_logger()
@@ -36,8 +36,8 @@ def linked(request: pytest.FixtureRequest) -> bool:
 
 
 @pytest.fixture
-async def clients(linked: bool) -> AsyncIterator[list[SmallClient]]:
-    made = [SmallClient(linked=linked), SmallClient(linked=linked)]
+async def clients(linked: bool) -> AsyncIterator[list[FakeExecutionClient]]:
+    made = [FakeExecutionClient(linked=linked), FakeExecutionClient(linked=linked)]
     for client in made:
         await client.server.start()
     yield made
@@ -54,7 +54,7 @@ async def stream() -> AsyncIterator[FrameServer]:
 
 
 @pytest.fixture
-async def ingress(clients: list[SmallClient], stream: FrameServer, linked: bool) -> AsyncIterator[Ingress]:
+async def ingress(clients: list[FakeExecutionClient], stream: FrameServer, linked: bool) -> AsyncIterator[Ingress]:
     urls = [client.server.url for client in clients]
     settings = Settings(
         name="ingress-0",
@@ -85,25 +85,25 @@ async def wallet(ingress: Ingress) -> AsyncIterator[RpcClient]:
     await client.close()
 
 
-async def test_a_transaction_reaches_every_pool(wallet: RpcClient, clients: list[SmallClient]) -> None:
-    tx_hash = await wallet.call("eth_sendRawTransaction", raw())
+async def test_a_transaction_reaches_every_pool(wallet: RpcClient, clients: list[FakeExecutionClient]) -> None:
+    tx_hash = await wallet.call("eth_sendRawTransaction", signed_transfer_hex())
     await until(lambda: all(to_bytes(tx_hash) in client.pool for client in clients), "every pool has it")
     assert await wallet.call("eth_chainId") == "0x385"
     assert await wallet.call("net_version") == "901"
     assert await wallet.call("ingress_nextNonce", data(TEST_ACCOUNTS[0].address), "0x0") == "0x1"
-    assert await wallet.call("ingress_getTransaction", tx_hash) == raw()
+    assert await wallet.call("ingress_getTransaction", tx_hash) == signed_transfer_hex()
 
 
 async def test_who_makes_the_blocks_has_it_at_once(
-    ingress: Ingress, wallet: RpcClient, clients: list[SmallClient], linked: bool
+    ingress: Ingress, wallet: RpcClient, clients: list[FakeExecutionClient], linked: bool
 ) -> None:
     other, builder = clients
-    builder.handover.tell_building()
+    builder.forwarding.tell_building()
     if linked:
         await until(
             lambda: not ingress._outbox._router.immediate_targets([other.server.url]), "the ingress has heard it"
         )
-    tx_hash = to_bytes(await wallet.call("eth_sendRawTransaction", raw()))
+    tx_hash = to_bytes(await wallet.call("eth_sendRawTransaction", signed_transfer_hex()))
     assert tx_hash in builder.pool or not linked
     assert tx_hash not in other.pool or not linked
     await until(lambda: tx_hash in other.pool, "no flashblock has brought it")
@@ -112,13 +112,13 @@ async def test_who_makes_the_blocks_has_it_at_once(
 async def test_where_the_chain_does_not_keep_up_who_waits_already_may_not_add_more(
     ingress: Ingress, wallet: RpcClient
 ) -> None:
-    await wallet.call("eth_sendRawTransaction", raw())
+    await wallet.call("eth_sendRawTransaction", signed_transfer_hex())
     for ago_s in (3.0, 1.5, 0.0):
         ingress._overload.record_completed(time.monotonic() - ago_s, [5.0], 1_000)
     nonce = 1
     with pytest.raises(RpcRefused, match="the chain is busy") as refused:
         while nonce < 200:
-            await wallet.call("eth_sendRawTransaction", raw(nonce=nonce))
+            await wallet.call("eth_sendRawTransaction", signed_transfer_hex(nonce=nonce))
             nonce += 1
     assert refused.value.code == -32005
     newcomer = sign_transaction(
@@ -140,15 +140,19 @@ async def test_where_the_chain_does_not_keep_up_who_waits_already_may_not_add_mo
     [
         ("0x02", -32000, "rlp"),
         ("rubbish", -32602, ""),
-        (raw(chainId=1), -32000, "invalid chain id for signer: have 1 want 901"),
-        (raw(value=10**30), -32000, "insufficient funds for gas * price + value: balance"),
-        (raw(nonce=5_000), -32000, "nonce too high"),
-        (raw(maxFeePerGas=1, maxPriorityFeePerGas=1), -32000, "max fee per gas less than block base fee"),
-        (raw(gas=20_000), -32000, "intrinsic gas too low: gas 20000, minimum needed 21000"),
+        (signed_transfer_hex(chainId=1), -32000, "invalid chain id for signer: have 1 want 901"),
+        (signed_transfer_hex(value=10**30), -32000, "insufficient funds for gas * price + value: balance"),
+        (signed_transfer_hex(nonce=5_000), -32000, "nonce too high"),
+        (
+            signed_transfer_hex(maxFeePerGas=1, maxPriorityFeePerGas=1),
+            -32000,
+            "max fee per gas less than block base fee",
+        ),
+        (signed_transfer_hex(gas=20_000), -32000, "intrinsic gas too low: gas 20000, minimum needed 21000"),
     ],
 )
 async def test_what_is_wrong_is_said_in_a_clients_words(
-    wallet: RpcClient, clients: list[SmallClient], encoded: str, code: int, text: str
+    wallet: RpcClient, clients: list[FakeExecutionClient], encoded: str, code: int, text: str
 ) -> None:
     with pytest.raises(RpcRefused) as refused:
         await wallet.call("eth_sendRawTransaction", encoded)
@@ -158,34 +162,36 @@ async def test_what_is_wrong_is_said_in_a_clients_words(
 
 
 async def test_the_same_again_is_already_known(wallet: RpcClient) -> None:
-    await wallet.call("eth_sendRawTransaction", raw())
+    await wallet.call("eth_sendRawTransaction", signed_transfer_hex())
     with pytest.raises(RpcRefused, match="already known"):
-        await wallet.call("eth_sendRawTransaction", raw())
+        await wallet.call("eth_sendRawTransaction", signed_transfer_hex())
 
 
-async def test_one_dead_target_delays_nobody(wallet: RpcClient, clients: list[SmallClient]) -> None:
+async def test_one_dead_target_delays_nobody(wallet: RpcClient, clients: list[FakeExecutionClient]) -> None:
     await clients[0].server.close()
-    tx_hash = await wallet.call("eth_sendRawTransaction", raw())
+    tx_hash = await wallet.call("eth_sendRawTransaction", signed_transfer_hex())
     assert to_bytes(tx_hash) in clients[1].pool
 
 
 async def test_a_restarted_pool_gets_everything_again(
-    wallet: RpcClient, ingress: Ingress, clients: list[SmallClient], linked: bool
+    wallet: RpcClient, ingress: Ingress, clients: list[FakeExecutionClient], linked: bool
 ) -> None:
-    hashes = [await wallet.call("eth_sendRawTransaction", raw(nonce)) for nonce in range(5)]
+    hashes = [await wallet.call("eth_sendRawTransaction", signed_transfer_hex(nonce)) for nonce in range(5)]
     port = clients[0].server.port
     await clients[0].server.close()
     await until(lambda: not ingress.status()["targets"][f"http://127.0.0.1:{port}"]["up"], "the death is noticed")
-    clients[0] = SmallClient(port, linked=linked)
+    clients[0] = FakeExecutionClient(port, linked=linked)
     await clients[0].server.start()
     await until(lambda: all(to_bytes(tx_hash) in clients[0].pool for tx_hash in hashes), "the new pool has all five")
 
 
 async def test_shown_by_the_stream_it_is_sent_no_more_and_sealed_it_is_forgotten(
-    wallet: RpcClient, ingress: Ingress, clients: list[SmallClient], stream: FrameServer
+    wallet: RpcClient, ingress: Ingress, clients: list[FakeExecutionClient], stream: FrameServer
 ) -> None:
-    tx_hash = await wallet.call("eth_sendRawTransaction", raw())
-    diff = FlashblockDiff(bytes(32), bytes(32), bytes(256), 21_000, bytes(32), (to_bytes(raw()),), bytes(32))
+    tx_hash = await wallet.call("eth_sendRawTransaction", signed_transfer_hex())
+    diff = FlashblockDiff(
+        bytes(32), bytes(32), bytes(256), 21_000, bytes(32), (to_bytes(signed_transfer_hex()),), bytes(32)
+    )
     metadata = FlashblockMetadata(
         1, {TEST_ACCOUNTS[0].address: 7}, {to_bytes(tx_hash): FlashblockReceipt(2, 1, 21_000)}
     )
@@ -193,18 +199,18 @@ async def test_shown_by_the_stream_it_is_sent_no_more_and_sealed_it_is_forgotten
     stream.publish(build_frame(flashblock, encode_body(flashblock), bytes(32), epoch=1))
     await until(lambda: ingress.status()["number"] == 1, "the flashblock is seen")
     with pytest.raises(RpcRefused, match="nonce too low: next nonce 1, tx nonce 0"):
-        await wallet.call("eth_sendRawTransaction", raw(value=6))
+        await wallet.call("eth_sendRawTransaction", signed_transfer_hex(value=6))
     with pytest.raises(RpcRefused, match="insufficient funds for gas \\* price \\+ value: balance 7"):
-        await wallet.call("eth_sendRawTransaction", raw(1))
+        await wallet.call("eth_sendRawTransaction", signed_transfer_hex(1))
     for client in clients:
         client.blocks.append([tx_hash])
     await until(lambda: ingress.status()["held"] == 0, "the sealed block ends it")
 
 
 async def test_what_no_block_takes_is_sent_again(
-    wallet: RpcClient, ingress: Ingress, clients: list[SmallClient]
+    wallet: RpcClient, ingress: Ingress, clients: list[FakeExecutionClient]
 ) -> None:
-    tx_hash = to_bytes(await wallet.call("eth_sendRawTransaction", raw()))
+    tx_hash = to_bytes(await wallet.call("eth_sendRawTransaction", signed_transfer_hex()))
     await until(lambda: all(tx_hash in client.pool for client in clients), "the pools have it")
     for client in clients:
         client.pool.remove(tx_hash)
@@ -213,14 +219,16 @@ async def test_what_no_block_takes_is_sent_again(
 
 async def test_limits_per_sender_answer_with_their_own_code(wallet: RpcClient) -> None:
     for nonce in range(50):
-        await wallet.call("eth_sendRawTransaction", raw(nonce))
+        await wallet.call("eth_sendRawTransaction", signed_transfer_hex(nonce))
     with pytest.raises(RpcRefused) as refused:
-        await wallet.call("eth_sendRawTransaction", raw(50))
+        await wallet.call("eth_sendRawTransaction", signed_transfer_hex(50))
     assert refused.value.code == -32005
 
 
-async def test_ready_only_with_a_target(wallet: RpcClient, ingress: Ingress, clients: list[SmallClient]) -> None:
-    await wallet.call("eth_sendRawTransaction", raw())
+async def test_ready_only_with_a_target(
+    wallet: RpcClient, ingress: Ingress, clients: list[FakeExecutionClient]
+) -> None:
+    await wallet.call("eth_sendRawTransaction", signed_transfer_hex())
     await until(lambda: ingress.status()["health"] == "ready", "ready")
     assert (await wallet.get("/readyz"))[0] == 200
     for client in clients:
@@ -229,7 +237,7 @@ async def test_ready_only_with_a_target(wallet: RpcClient, ingress: Ingress, cli
     assert (await wallet.get("/readyz"))[0] == 503
 
 
-async def test_what_is_being_taken_in_at_once_is_bounded(clients: list[SmallClient]) -> None:
+async def test_what_is_being_taken_in_at_once_is_bounded(clients: list[FakeExecutionClient]) -> None:
     deaf = asyncio.Event()
 
     async def hang(*_: Any) -> None:
@@ -244,10 +252,10 @@ async def test_what_is_being_taken_in_at_once_is_bounded(clients: list[SmallClie
     await ingress.start()
     running = asyncio.create_task(ingress.run())
     wallet = RpcClient(ingress.server.url, timeout_s=20)
-    first = asyncio.create_task(wallet.call("eth_sendRawTransaction", raw()))
+    first = asyncio.create_task(wallet.call("eth_sendRawTransaction", signed_transfer_hex()))
     await until(lambda: ingress._door.count == 1, "the first is being taken in")
     with pytest.raises(RpcRefused, match="the ingress is busy: 1 transactions are being taken in") as refused:
-        await wallet.call("eth_sendRawTransaction", raw(1))
+        await wallet.call("eth_sendRawTransaction", signed_transfer_hex(1))
     assert refused.value.code == -32005
     deaf.set()
     assert await first, "nothing is known of the account, so the pools judge"
@@ -257,7 +265,7 @@ async def test_what_is_being_taken_in_at_once_is_bounded(clients: list[SmallClie
     await ingress.close()
 
 
-async def test_large_transactions_count_for_more_against_the_rates(clients: list[SmallClient]) -> None:
+async def test_large_transactions_count_for_more_against_the_rates(clients: list[FakeExecutionClient]) -> None:
     settings = Settings(
         name="ingress-0",
         port=0,
@@ -269,17 +277,17 @@ async def test_large_transactions_count_for_more_against_the_rates(clients: list
     await ingress.start()
     running = asyncio.create_task(ingress.run())
     wallet = RpcClient(ingress.server.url, timeout_s=20)
-    await wallet.call("eth_sendRawTransaction", raw(0, data="0x" + "00" * 70_000, gas=1_000_000))
-    await wallet.call("eth_sendRawTransaction", raw(1))
+    await wallet.call("eth_sendRawTransaction", signed_transfer_hex(0, data="0x" + "00" * 70_000, gas=1_000_000))
+    await wallet.call("eth_sendRawTransaction", signed_transfer_hex(1))
     with pytest.raises(RpcRefused, match="rate limit exceeded"):
-        await wallet.call("eth_sendRawTransaction", raw(2, data="0x" + "00" * 70_000, gas=1_000_000))
+        await wallet.call("eth_sendRawTransaction", signed_transfer_hex(2, data="0x" + "00" * 70_000, gas=1_000_000))
     running.cancel()
     await asyncio.gather(running, return_exceptions=True)
     await wallet.close()
     await ingress.close()
 
 
-async def test_over_a_link_each_wallet_has_its_own_limit(clients: list[SmallClient]) -> None:
+async def test_over_a_link_each_wallet_has_its_own_limit(clients: list[FakeExecutionClient]) -> None:
     settings = Settings(
         name="ingress-0",
         port=0,
@@ -295,7 +303,9 @@ async def test_over_a_link_each_wallet_has_its_own_limit(clients: list[SmallClie
     link.start()
     await asyncio.wait_for(up.wait(), 10)
     wallets = ["10.0.0.1", "10.0.0.2", "10.0.0.1"]
-    asked = link.hand_over([(to_bytes(raw(nonce)), b"", wallet, True) for nonce, wallet in enumerate(wallets)])
+    asked = link.hand_over(
+        [(to_bytes(signed_transfer_hex(nonce)), b"", wallet, True) for nonce, wallet in enumerate(wallets)]
+    )
     outcomes = await asyncio.wait_for(asked, 20)
     assert [outcome.code for outcome in outcomes] == [0, 0, -32005]
     assert "too many transactions from this address" in outcomes[2].message
@@ -307,7 +317,7 @@ async def test_over_a_link_each_wallet_has_its_own_limit(clients: list[SmallClie
 
 @pytest.mark.parametrize("believed", [True, False])
 async def test_who_shows_the_secret_is_believed_the_sender(
-    clients: list[SmallClient], tmp_path: Path, believed: bool
+    clients: list[FakeExecutionClient], tmp_path: Path, believed: bool
 ) -> None:
     (tmp_path / "jwt").write_text("11" * 32)
     urls = [client.server.url for client in clients]
@@ -318,7 +328,7 @@ async def test_who_shows_the_secret_is_believed_the_sender(
     link.start()
     await until(lambda: link.connected, "an rpc-node is there")
     signer, claimed = (account.address for account in TEST_ACCOUNTS[:2])
-    await asyncio.wait_for(link.hand_over([(to_bytes(raw()), claimed, "", True)]), 20)
+    await asyncio.wait_for(link.hand_over([(to_bytes(signed_transfer_hex()), claimed, "", True)]), 20)
     assert ingress._outbox.next_nonce(claimed if believed else signer, 0) == 1
     assert ingress._outbox.next_nonce(signer if believed else claimed, 0) == 0
     await link.close()
@@ -328,14 +338,14 @@ async def test_who_shows_the_secret_is_believed_the_sender(
 
 
 async def test_what_one_pool_can_never_include_everybody_gives_up_and_whoever_asks_later_hears_why(
-    wallet: RpcClient, ingress: Ingress, clients: list[SmallClient], linked: bool
+    wallet: RpcClient, ingress: Ingress, clients: list[FakeExecutionClient], linked: bool
 ) -> None:
     clients[0].server.methods["admin_dropTransaction"] = clients[0].drop
     told: list[dict[bytes, str]] = [{}, {}]
     links = [HandoverClient(ingress.server.url, lambda _: None, on_gone=each.__setitem__) for each in told]
     links[0].start()
     await until(lambda: links[0].connected, "an rpc-node is there")
-    tx_hash = to_bytes(await wallet.call("eth_sendRawTransaction", raw()))
+    tx_hash = to_bytes(await wallet.call("eth_sendRawTransaction", signed_transfer_hex()))
     await until(lambda: all(tx_hash in client.pool for client in clients), "every pool has it")
     clients[1].pool.drop_permanently(tx_hash, "its result has 900000 bytes")
     await until(lambda: tx_hash not in clients[0].pool, "the other pool drops it")
@@ -345,5 +355,5 @@ async def test_what_one_pool_can_never_include_everybody_gives_up_and_whoever_as
     assert told == [{tx_hash: "transaction dropped: its result has 900000 bytes"}] * 2
     assert await wallet.call("ingress_nextNonce", data(TEST_ACCOUNTS[0].address), "0x0") == "0x0"
     with pytest.raises(RpcRefused, match="transaction dropped: its result has 900000 bytes"):
-        await wallet.call("eth_sendRawTransaction", raw())
+        await wallet.call("eth_sendRawTransaction", signed_transfer_hex())
     await asyncio.gather(*(link.close() for link in links))

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from flashblocks.actors.links.rpc_client import RpcClient, RpcUnknown
 from flashblocks.wire.hexadecimal import to_bytes
-from tests.actors.execution.small_client import SmallClient, raw
+from tests.actors.execution.fake_client import FakeExecutionClient, signed_transfer_hex
 from tests.ports import free_ports
 from tests.waiting import until
 
@@ -45,19 +45,21 @@ async def ingress_process(directory: Path, port: int, target_urls: list[str]) ->
 
 
 async def test_what_was_answered_survives_the_ingress_and_the_only_pool_that_had_it(tmp_path: Path) -> None:
-    first, late_port, port = SmallClient(), *free_ports(2)
+    first, late_port, port = FakeExecutionClient(), *free_ports(2)
     await first.server.start()
     urls = [first.server.url, f"http://127.0.0.1:{late_port}"]
     async with ingress_process(tmp_path, port, urls) as process:
         wallet = RpcClient(f"http://127.0.0.1:{port}", timeout_s=10)
-        hashes = [to_bytes(await wallet.call("eth_sendRawTransaction", raw(nonce))) for nonce in range(3)]
+        hashes = [
+            to_bytes(await wallet.call("eth_sendRawTransaction", signed_transfer_hex(nonce))) for nonce in range(3)
+        ]
         process.kill()
         process.wait()
         await wallet.close()
     assert all(tx_hash in first.pool for tx_hash in hashes)
     await first.server.close()
 
-    late = SmallClient(late_port)
+    late = FakeExecutionClient(late_port)
     await late.server.start()
     async with ingress_process(tmp_path, port, urls):
         await until(lambda: all(tx_hash in late.pool for tx_hash in hashes), "the other pool has them")

@@ -11,7 +11,7 @@ from flashblocks.wire.hexadecimal import data, to_bytes
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 
 
-class RpcRaw:
+class RpcDebugRaw:
     """debug_getRawBlock, …Header, …Receipts and …Transaction over one view."""
 
     def __init__(self, view: ChainView) -> None:
@@ -28,22 +28,22 @@ class RpcRaw:
 
     async def block(self, name: Any) -> str:
         """A block's RLP; an error for an unknown one, as in geth."""
-        return data(raw_block(await self._required(name)))
+        return data(raw_block(await self._require_block(name)))
 
     async def header(self, name: Any) -> str:
         """A header's RLP."""
-        return data((await self._required(name)).header.rlp())
+        return data((await self._require_block(name)).header.rlp())
 
     async def receipts(self, name: Any) -> list[str]:
         """The consensus encodings of a block's receipts."""
-        return [data(receipt.consensus_rlp()) for receipt in (await self._required(name)).receipts]
+        return [data(receipt.consensus_rlp()) for receipt in (await self._require_block(name)).receipts]
 
     async def transaction(self, tx_hash: Any) -> str:
         """The encoded transaction of a block; of one that is in none, no bytes, as in geth."""
-        place = self._view.tell(to_bytes(tx_hash, 32, "transaction hash"))
-        return "0x" if place is None else data(place[0].transactions[place[1]].raw)
+        location = self._view.find_transaction_for_caller(to_bytes(tx_hash, 32, "transaction hash"))
+        return "0x" if location is None else data(location[0].transactions[location[1]].raw)
 
-    async def _required(self, name: Any) -> RpcBlock:
+    async def _require_block(self, name: Any) -> RpcBlock:
         block = await self._view.block(name)
         if block is None:
             raise RpcError(SERVER_ERROR, "block not found")

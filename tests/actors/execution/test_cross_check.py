@@ -9,14 +9,14 @@ from prometheus_client import CollectorRegistry
 
 pytest.importorskip("wasmtime")
 
-from flashblocks.actors.execution import second_opinion
-from flashblocks.actors.execution.second_opinion import SecondOpinion
+from flashblocks.actors.execution import cross_check
+from flashblocks.actors.execution.cross_check import CrossChecker
 from flashblocks.execution.chain.cross_check import EngineMismatch
 from flashblocks.execution.evm import backend
 from tests.execution.block_factory import BlockFactory
 
 
-class Log:
+class FakeLog:
     def __init__(self) -> None:
         self.errors: list[tuple[str, dict[str, Any]]] = []
 
@@ -24,11 +24,11 @@ class Log:
         self.errors.append((event, fields))
 
 
-def finish(opinion: SecondOpinion) -> None:
-    opinion.step()
-    assert opinion._running is not None
-    opinion._running.exception(timeout=60)
-    opinion.step()
+def run_check(checker: CrossChecker) -> None:
+    checker.step()
+    assert checker._running is not None
+    checker._running.exception(timeout=60)
+    checker.step()
 
 
 @pytest.fixture
@@ -37,61 +37,59 @@ def registry() -> CollectorRegistry:
 
 
 @pytest.fixture
-def log() -> Log:
-    return Log()
+def log() -> FakeLog:
+    return FakeLog()
 
 
 @pytest.fixture
-def opinion(registry: CollectorRegistry, log: Log, monkeypatch: pytest.MonkeyPatch) -> SecondOpinion:
-    monkeypatch.setattr(second_opinion, "EVERY_S_MIN", 0.0)
+def checker(registry: CollectorRegistry, log: FakeLog, monkeypatch: pytest.MonkeyPatch) -> CrossChecker:
+    monkeypatch.setattr(cross_check, "INTERVAL_S_MIN", 0.0)
     monkeypatch.setattr("os.getloadavg", lambda: (0.1, 9.0, 9.0))
     forge = BlockFactory()
     chain = forge.chain()
     (block,) = forge.blocks(1)
     chain.import_block(block)
     chain.set_head(block.header.hash)
-    return SecondOpinion(chain, registry, log)
+    return CrossChecker(chain, registry, log)
 
 
 def count(registry: CollectorRegistry, result: str) -> float | None:
     return registry.get_sample_value("execution_second_opinions_total", {"result": result})
 
 
-def test_a_head_on_which_both_agree_is_counted_once(
-    opinion: SecondOpinion, registry: CollectorRegistry, log: Log
-) -> None:
-    finish(opinion)
+def test_matching_head_is_counted_once(checker: CrossChecker, registry: CollectorRegistry, log: FakeLog) -> None:
+    run_check(checker)
     assert (count(registry, "same"), log.errors) == (1, [])
-    opinion._next_s = time.monotonic()
-    opinion.step()
-    assert opinion._running is None  # there is no new block
+    checker._next_s = time.monotonic()
+    checker.step()
+    assert checker._running is None  # there is no new block
 
 
-def test_a_busy_machine_is_left_to_others(
-    opinion: SecondOpinion, registry: CollectorRegistry, log: Log, monkeypatch: pytest.MonkeyPatch
+def test_skips_check_while_the_machine_is_busy(
+    checker: CrossChecker, registry: CollectorRegistry, log: FakeLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("os.getloadavg", lambda: (1.0 * (os.cpu_count() or 1), 0.0, 0.0))
-    opinion.step()
-    assert opinion._running is None
+    checker.step()
+    assert checker._running is None
     monkeypatch.setattr("os.getloadavg", lambda: (0.0, 9.0, 9.0))
-    finish(opinion)
+    run_check(checker)
     assert (count(registry, "same"), log.errors) == (1, [])
 
 
-def test_a_difference_is_an_error_that_names_the_transaction(
-    opinion: SecondOpinion, registry: CollectorRegistry, log: Log, monkeypatch: pytest.MonkeyPatch
+def test_mismatch_is_logged_with_the_transaction(
+    checker: CrossChecker, registry: CollectorRegistry, log: FakeLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     found = EngineMismatch(b"\x07" * 32, 1, "receipt.gas_used", "21000", "21001")
-    monkeypatch.setattr(second_opinion, "cross_check_block", lambda *_, **__: found)
-    finish(opinion)
+    monkeypatch.setattr(cross_check, "cross_check_block", lambda *_, **__: found)
+    run_check(checker)
     assert count(registry, "different") == 1
     ((event, fields),) = log.errors
     assert event == "two engines differ about a transaction"
     assert (fields["tx"], fields["block"], fields["what"]) == ("0x" + "07" * 32, 1, "receipt.gas_used")
 
 
-def test_a_fault_of_the_engine_is_told(opinion: SecondOpinion, registry: CollectorRegistry, log: Log) -> None:
+def test_engine_fault_is_logged_and_counted(checker: CrossChecker, registry: CollectorRegistry, log: FakeLog) -> None:
     backend.revm_faults.append("index out of bounds")
-    opinion.step()
+    checker.step()
     assert count(registry, "fault") == 1
     assert log.errors == [("the EVM's engine failed, the interpreter took over", {"error": "index out of bounds"})]

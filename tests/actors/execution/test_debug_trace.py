@@ -7,9 +7,9 @@ from typing import Any
 import orjson
 import pytest
 
-from flashblocks.actors.execution.beside import Beside
+from flashblocks.actors.execution.call_executor import CallExecutor
 from flashblocks.actors.execution.calls import RpcCalls
-from flashblocks.actors.execution.traces import RpcTraces
+from flashblocks.actors.execution.debug_trace import RpcDebugTrace
 from flashblocks.actors.execution.view import ChainView
 from flashblocks.actors.links.limits import CallLimits
 from flashblocks.chaos import erc20
@@ -33,7 +33,7 @@ def signed(nonce: int, **fields: Any) -> bytes:
     )
 
 
-class Port:
+class TraceHarness:
     """Block 1 deploys a token; block 2 moves some of it twice, and then some ether."""
 
     def __init__(self, **limits: Any) -> None:
@@ -46,9 +46,9 @@ class Port:
         self.sent = [signed(1 + at, to=self.token, data=move, gas_limit=gas) for at, move in enumerate(moves)]
         self.sent.append(signed(3, to=BOB.address, value=9))
         self.extend(self.sent)
-        self.beside, view = Beside(), ChainView(self.chain)
+        self.executor, view = CallExecutor(), ChainView(self.chain)
         bounds = CallLimits(**limits)
-        self.methods = RpcTraces(view, self.beside, bounds, RpcCalls(view, self.beside, bounds)).methods()
+        self.methods = RpcDebugTrace(view, self.executor, bounds, RpcCalls(view, self.executor, bounds)).methods()
 
     def extend(self, transactions: list[bytes]) -> None:
         head = self.chain.head
@@ -57,87 +57,87 @@ class Port:
         assert self.chain.import_block(sealed.block).status == "VALID"
         self.chain.set_head(sealed.header.hash)
 
-    async def ask(self, method: str, *params: Any) -> Any:
+    async def call(self, method: str, *params: Any) -> Any:
         return orjson.loads(orjson.dumps(await self.methods[method](*params)))
 
 
 @pytest.fixture
-async def port() -> AsyncIterator[Port]:
-    made = Port()
-    yield made
-    made.beside.close()
+async def harness() -> AsyncIterator[TraceHarness]:
+    created = TraceHarness()
+    yield created
+    created.executor.close()
 
 
-async def test_a_block_runs_again_as_it_ran(port: Port) -> None:
+async def test_block_trace_matches_receipts(harness: TraceHarness) -> None:
     """Every transaction of it, the deposit too, uses what its receipt says and changes what its block changed."""
-    head = port.chain.head
-    by_number = await port.ask("debug_traceBlockByNumber", "latest", CALLS)
-    assert by_number == await port.ask("debug_traceBlockByHash", data(head.hash), CALLS)
+    head = harness.chain.head
+    by_number = await harness.call("debug_traceBlockByNumber", "latest", CALLS)
+    assert by_number == await harness.call("debug_traceBlockByHash", data(head.hash), CALLS)
     assert [entry["txHash"] for entry in by_number] == [data(tx.hash) for tx in head.transactions]
     for position, entry in enumerate(by_number):
-        receipt, told = receipt_json(head, position), entry["result"]
-        assert (told["gasUsed"], told["from"], told["to"]) == (receipt["gasUsed"], receipt["from"], receipt["to"])
-        alone = await port.ask("debug_traceTransaction", entry["txHash"], CALLS)
-        assert alone == told
-        steps = await port.ask("debug_traceTransaction", entry["txHash"])
+        receipt, trace = receipt_json(head, position), entry["result"]
+        assert (trace["gasUsed"], trace["from"], trace["to"]) == (receipt["gasUsed"], receipt["from"], receipt["to"])
+        single = await harness.call("debug_traceTransaction", entry["txHash"], CALLS)
+        assert single == trace
+        steps = await harness.call("debug_traceTransaction", entry["txHash"])
         assert (hex(steps["gas"]), steps["failed"]) == (receipt["gasUsed"], receipt["status"] == "0x0")
     assert steps["structLogs"] == []  # the last one is a plain transfer
 
 
-async def test_changes_of_one_transaction_among_others(port: Port) -> None:
-    changes = await port.ask("debug_traceTransaction", data(keccak256(port.sent[1])), CHANGES)
-    before, after = (changes[side][data(port.token)]["storage"].values() for side in ("pre", "post"))
+async def test_prestate_diff_includes_preceding_transactions(harness: TraceHarness) -> None:
+    changes = await harness.call("debug_traceTransaction", data(keccak256(harness.sent[1])), CHANGES)
+    before, after = (changes[side][data(harness.token)]["storage"].values() for side in ("pre", "post"))
     assert f"0x{5:064x}" in before, "what the transaction before it had moved"
     assert f"0x{12:064x}" in after
     assert changes["post"][data(ALICE.address)]["nonce"] == 3
 
 
-async def test_a_creation(port: Port) -> None:
-    told = await port.ask("debug_traceTransaction", data(keccak256(port.deploy)), CALLS)
-    assert (told["type"], told["to"]) == ("CREATE", data(port.token))
-    assert port.chain.head.state is not None
-    code = data(port.chain.head.state.code(port.token))
-    assert told["output"] == code
-    (flat,) = await port.ask("trace_transaction", data(keccak256(port.deploy)))
+async def test_traces_contract_creation(harness: TraceHarness) -> None:
+    trace = await harness.call("debug_traceTransaction", data(keccak256(harness.deploy)), CALLS)
+    assert (trace["type"], trace["to"]) == ("CREATE", data(harness.token))
+    assert harness.chain.head.state is not None
+    code = data(harness.chain.head.state.code(harness.token))
+    assert trace["output"] == code
+    (flat,) = await harness.call("trace_transaction", data(keccak256(harness.deploy)))
     assert (flat["type"], flat["blockNumber"], flat["transactionPosition"]) == ("create", 1, 1)
-    assert flat["result"] == {"address": data(port.token), "code": code, "gasUsed": told["gasUsed"]}
+    assert flat["result"] == {"address": data(harness.token), "code": code, "gasUsed": trace["gasUsed"]}
 
 
-async def test_a_call_before_a_transaction_of_its_block(port: Port) -> None:
-    asked = {"to": data(port.token), "data": data(erc20.balance_data(BOB.address))}
+async def test_trace_call_at_transaction_index(harness: TraceHarness) -> None:
+    message = {"to": data(harness.token), "data": data(erc20.balance_data(BOB.address))}
     for index, balance in ((1, 0), (2, 5), (None, 12)):
-        told = await port.ask("debug_traceCall", asked, "latest", {**CALLS, "txIndex": index})
-        assert int(told["output"], 16) == balance
+        trace = await harness.call("debug_traceCall", message, "latest", {**CALLS, "txIndex": index})
+        assert int(trace["output"], 16) == balance
     with pytest.raises(RpcError, match="transaction index 4 out of range"):
-        await port.ask("debug_traceCall", asked, "latest", {"txIndex": 4})
+        await harness.call("debug_traceCall", message, "latest", {"txIndex": 4})
 
 
-async def test_bounds_and_what_is_not_there(port: Port) -> None:
+async def test_timeout_and_not_found_errors(harness: TraceHarness) -> None:
     loop = {"stateOverrides": {data(BOB.address): {"code": "0x5b5f56"}}, "tracer": "callTracer", "timeout": "100ms"}
     with pytest.raises(RpcError, match=r"execution aborted \(timeout = 100ms\)"):
-        await port.ask("debug_traceCall", {"to": data(BOB.address), "gas": "0x2faf080"}, "latest", loop)
+        await harness.call("debug_traceCall", {"to": data(BOB.address), "gas": "0x2faf080"}, "latest", loop)
     for params, text in (
         (("debug_traceTransaction", "0x" + "77" * 32), "transaction not found"),
         (("debug_traceBlockByNumber", "0x0"), "genesis is not traceable"),
         (("debug_traceBlockByNumber", "0x99"), "block #153 not found"),
     ):
-        with pytest.raises(RpcError, match=text) as refused:
-            await port.ask(*params)
-        assert refused.value.code == -32000
+        with pytest.raises(RpcError, match=text) as rejected:
+            await harness.call(*params)
+        assert rejected.value.code == -32000
 
 
-async def test_an_answer_too_large_is_refused_while_it_grows() -> None:
-    port = Port(answer_size_bytes_max=1_000)
-    with pytest.raises(RpcError, match="trace too large: more than 1000 bytes") as refused:
-        await port.ask("debug_traceTransaction", data(keccak256(port.sent[0])))
-    assert refused.value.code == -32003
-    port.beside.close()
+async def test_oversized_trace_is_aborted() -> None:
+    harness = TraceHarness(answer_size_bytes_max=1_000)
+    with pytest.raises(RpcError, match="trace too large: more than 1000 bytes") as rejected:
+        await harness.call("debug_traceTransaction", data(keccak256(harness.sent[0])))
+    assert rejected.value.code == -32003
+    harness.executor.close()
 
 
-async def test_the_loop_goes_on_meanwhile(port: Port) -> None:
+async def test_tracing_does_not_block_the_event_loop(harness: TraceHarness) -> None:
     spinning = {"stateOverrides": {data(BOB.address): {"code": "0x5b5f56"}}, "tracer": "noopTracer", "timeout": "300ms"}
     call = {"to": data(BOB.address), "gas": "0x2faf080"}
-    tracing = asyncio.ensure_future(port.ask("debug_traceCall", call, "latest", spinning))
+    tracing = asyncio.ensure_future(harness.call("debug_traceCall", call, "latest", spinning))
     turns = 0
     while not tracing.done():
         await asyncio.sleep(0.001)

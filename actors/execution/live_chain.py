@@ -15,9 +15,9 @@ from typing import Any, NamedTuple
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram
 
-from flashblocks.actors.execution.ahead import ReadingAhead
-from flashblocks.actors.execution.second_opinion import SecondOpinion
-from flashblocks.actors.execution.slices import Steps, in_slices
+from flashblocks.actors.execution.cross_check import CrossChecker
+from flashblocks.actors.execution.fork_prefetch import ForkStatePrefetcher
+from flashblocks.actors.execution.time_slicing import Steps, run_in_slices
 from flashblocks.actors.fork.reader import ForkReader
 from flashblocks.actors.links.caller import CALLER
 from flashblocks.execution.chain.block import ChainBlock
@@ -40,19 +40,19 @@ from flashblocks.wire.flashblock import Flashblock
 from flashblocks.wire.payload_id import payload_era
 
 BAD_BLOCKS_KEPT = 10
-TRIED_OUT_S_MAX = 1.0  # to see what of a forked chain transactions touch
+DRY_RUN_S_MAX = 1.0  # to see what of a forked chain transactions touch
 MAINTENANCE_IDLE_S = 1.0
 MAINTENANCE_BUSY_S = 0.05
 EXECUTION_BUCKETS_S = (0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1, 2, 5)
 
 
-class Hears(NamedTuple):
+class ChainCallbacks(NamedTuple):
     """What the component around a chain is told of it."""
 
-    applied: Callable[[Flashblock, bool], None] = lambda flashblock, committed: None
+    on_applied: Callable[[Flashblock, bool], None] = lambda flashblock, committed: None
     """A flashblock of others was applied."""
-    judged: Callable[[ValidationResult, float], None] = lambda verdict, took_s: None
-    moved: Callable[[HeadChange], None] = lambda change: None
+    on_validated: Callable[[ValidationResult, float], None] = lambda result, took_s: None
+    on_head_changed: Callable[[HeadChange], None] = lambda change: None
     """Forkchoice moved the head."""
 
 
@@ -65,49 +65,51 @@ class LiveChain:
     def __init__(
         self,
         chain: Chain,
-        keeper: ChainPersistence | None,
+        persistence: ChainPersistence | None,
         pool: PoolLimits,
         stages: Stages,
         registry: CollectorRegistry,
         log: Any,
-        hears: Hears,
-        want: Callable[[bytes], None],
+        callbacks: ChainCallbacks,
+        request_block: Callable[[bytes], None],
         *,
         sync_every_block: bool,
         rewindable: bool = False,
-        gives_second_opinions: bool = False,
+        cross_check: bool = False,
         group: int = 0,
         reader: ForkReader | None = None,
     ) -> None:
         self.reader = reader
-        self.ahead = (
-            None if reader is None else ReadingAhead(reader, self.try_out, self._queue, self.waits_no_more, log)
+        self.prefetcher = (
+            None
+            if reader is None
+            else ForkStatePrefetcher(reader, self.prepare_dry_run, self._sender_queue, self.on_prefetch_done, log)
         )
         self.chain, self.spec, self.stages, self.log = chain, chain.spec, stages, log
-        self.building = BuildTrace(stages, chain.spec.chain_id)
+        self.build_trace = BuildTrace(stages, chain.spec.chain_id)
         self.follower = PayloadFollower(chain)
-        self.follower.on_bad_shared_result = self._misled
+        self.follower.on_bad_shared_result = self._on_bad_shared_result
         self.pool = TransactionPool(self.spec, self._pool_head(), pool)
         self.pool.pending_state = self._pending_state
-        self._hears, self._want = hears, want
+        self._callbacks, self._request_block = callbacks, request_block
         self.max_da_size = (0, 0)  # miner_setMaxDASize: per transaction and per block, in bytes; 0 is no limit
         self.gas_limit_override: int | None = None  # miner_setGasLimit
         self.bad_blocks: deque[ChainBlock] = deque(maxlen=BAD_BLOCKS_KEPT)  # for debug_getBadBlocks
         self.store_error: str | None = None
         self._rewindable, self._era = rewindable, -1
-        self._turn = ExecutionStagger(group, LONG_RUNNING_GAS_MIN)
-        self.judges = False  # whether flashblocks of others have come
-        self.applying = asyncio.Lock()  # one flashblock at a time is executed, or made
-        self._importing = asyncio.Lock()  # one block at a time
-        self.keeper, self._sync_every_block = keeper, sync_every_block
-        self._make_metrics(registry)
-        self._second = SecondOpinion(chain, registry, log, is_wanted=gives_second_opinions)
+        self._stagger = ExecutionStagger(group, LONG_RUNNING_GAS_MIN)
+        self.has_received_flashblocks = False  # whether flashblocks of others have come
+        self.apply_lock = asyncio.Lock()  # one flashblock at a time is executed, or made
+        self._import_lock = asyncio.Lock()  # one block at a time
+        self.persistence, self._sync_every_block = persistence, sync_every_block
+        self._create_metrics(registry)
+        self._cross_checker = CrossChecker(chain, registry, log, enabled=cross_check)
 
     def close(self) -> None:
         """Let go of threads and store; idempotent."""
-        self._second.close()
-        if self.keeper is not None:
-            self.keeper.close()
+        self._cross_checker.close()
+        if self.persistence is not None:
+            self.persistence.close()
 
     # Transactions
 
@@ -115,18 +117,18 @@ class LiveChain:
         """Check a client's transaction and put it into the pool; raises InvalidTransaction. Returns its hash."""
         tx = decode_for_pool(raw, self.pool.limits.transaction_size_bytes_max)
         if tx.hash not in self.pool:
-            await self.recover([tx])
-        await self.know([tx])
+            await self.recover_senders([tx])
+        await self.fetch_accounts([tx])
         self.pool.add(tx, time.time())
-        self.submitted(tx.hash)
+        self.on_submitted(tx.hash)
         return tx.hash
 
-    async def know(self, transactions: Sequence[Transaction]) -> None:
+    async def fetch_accounts(self, transactions: Sequence[Transaction]) -> None:
         """On a forked chain, have the accounts read that the pool looks at; raises InvalidTransaction."""
-        if self.ahead is not None:
-            await self.ahead.know(transactions)
+        if self.prefetcher is not None:
+            await self.prefetcher.fetch_accounts(transactions)
 
-    def try_out(self, transactions: Sequence[Transaction]) -> Callable[[ForkStateSource], None]:
+    def prepare_dry_run(self, transactions: Sequence[Transaction]) -> Callable[[ForkStateSource], None]:
         """What executes them on what is there now; `Behind` hears what of the forked chain they touch."""
         followed = next((each for each in reversed(self.follower.blocks()) if each.steps), None)
         head = self.chain.head
@@ -139,90 +141,94 @@ class LiveChain:
             state,
             transactions,
             block_hashes=self.follower.ancestor_hashes(header.parent_hash),
-            deadline=time.monotonic() + TRIED_OUT_S_MAX,
+            deadline=time.monotonic() + DRY_RUN_S_MAX,
             clock=time.monotonic,
         )
 
-    def _queue(self, sender: bytes) -> list[Transaction]:
+    def _sender_queue(self, sender: bytes) -> list[Transaction]:
         return self.pool.queue(sender)
 
-    async def parts_for(self, transactions: Sequence[Transaction]) -> list[bytes]:
+    async def state_deposits_for(self, transactions: Sequence[Transaction]) -> list[bytes]:
         """Deposits that bring in what others need of a forked chain, to be before them in the same block."""
         state = self._pending_state() or self.chain.head.state
-        if self.ahead is None or state is None:
+        if self.prefetcher is None or state is None:
             return []
-        return await self.ahead.parts_for(transactions, state)
+        return await self.prefetcher.state_deposits_for(transactions, state)
 
-    def waits_no_more(self, tx_hash: bytes, refusal: str = "") -> None:
+    def on_prefetch_done(self, tx_hash: bytes, failure: str = "") -> None:
         """What a transaction needs of the forked chain is here; or nobody can read it, and it never runs."""
-        if refusal:
-            self.pool.drop_permanently(tx_hash, refusal)
+        if failure:
+            self.pool.drop_permanently(tx_hash, failure)
         self.pool.revision += 1
 
-    def submitted(self, tx_hash: bytes) -> None:
+    def on_submitted(self, tx_hash: bytes) -> None:
         """The pool took a transaction: its trace begins here, unless it came from outside."""
         if CALLER.get().traceparent:  # from one of ours, who records the root of its trace
-            self.building.arrived(tx_hash, time.time())
+            self.build_trace.arrived(tx_hash, time.time())
 
-    async def recover(self, transactions: Sequence[Transaction]) -> None:
+    async def recover_senders(self, transactions: Sequence[Transaction]) -> None:
         """Recover senders; raises InvalidTransaction for the first signature that is none.
 
         In slices: in another thread each would take a fifth longer.
         """
-        await in_slices(_recovering(transactions))
+        await run_in_slices(_recover_senders_steps(transactions))
 
-    async def decode(self, raws: Iterable[bytes], found: ExecutionResult = EMPTY_RESULT) -> tuple[Transaction, ...]:
+    async def decode(
+        self, raws: Iterable[bytes], shared_result: ExecutionResult = EMPTY_RESULT
+    ) -> tuple[Transaction, ...]:
         """Decode transactions with their senders, using the pool's copy where it has one; raises InvalidTransaction."""
         known = [self.pool.get(tx.hash) or tx for tx in map(decode_transaction, raws)]
-        found.assign_senders(known)
+        shared_result.assign_senders(known)
         fresh = [tx for tx in known if tx.sender_unknown]
         if fresh:
-            await self.recover(fresh)
+            await self.recover_senders(fresh)
         return tuple(known)
 
     # Blocks
 
     async def apply(
-        self, flashblock: Flashblock, *, committed: bool, found: ExecutionResult = EMPTY_RESULT
+        self, flashblock: Flashblock, *, committed: bool, shared_result: ExecutionResult = EMPTY_RESULT
     ) -> tuple[ValidationResult, float]:
         """Judge a flashblock of others in turn; the verdict, and the seconds its execution took.
 
         `found` is what another client has found in it.
         """
-        self.judges = True
-        async with self.applying:
+        self.has_received_flashblocks = True
+        async with self.apply_lock:
             if flashblock.index == 0:
                 self.enter_era(flashblock.payload_id)
             try:
-                spared = found.outcome is not None or self._is_known(flashblock)
-                decoded = None if spared else await self.decode(flashblock.diff.transactions, found)
+                skip_decoding = shared_result.outcome is not None or self._is_duplicate(flashblock)
+                decoded = None if skip_decoding else await self.decode(flashblock.diff.transactions, shared_result)
             except InvalidTransaction as error:
                 followed = self.follower.followed_block(flashblock.payload_id)
                 expected = followed.last_index + 1 if followed else 0
                 return ValidationResult("INVALID", expected, b"", str(error)), 0.0
-            if committed and decoded and not found.runs:
+            if committed and decoded and not shared_result.runs:
                 longest = self.follower.max_transaction_gas(flashblock)
-                await asyncio.sleep(self._turn.delay_s(time.monotonic(), longest))  # others go first
+                await asyncio.sleep(self._stagger.delay_s(time.monotonic(), longest))  # others go first
             began = time.perf_counter()
-            steps = self.follower.apply_steps(flashblock, committed=committed, decoded=decoded, shared_result=found)
-            verdict = await in_slices(steps, behind_others=committed)
+            steps = self.follower.apply_steps(
+                flashblock, committed=committed, decoded=decoded, shared_result=shared_result
+            )
+            result = await run_in_slices(steps, low_priority=committed)
             took = time.perf_counter() - began
-            if verdict.status in ("VALID", "DUPLICATE"):
-                self._hears.applied(flashblock, committed)
-        self._verdicts.labels(verdict.status).inc()
-        self._hears.judged(verdict, took)
-        if verdict.status == "VALID":
+            if result.status in ("VALID", "DUPLICATE"):
+                self._callbacks.on_applied(flashblock, committed)
+        self._validation_results.labels(result.status).inc()
+        self._callbacks.on_validated(result, took)
+        if result.status == "VALID":
             self._apply_seconds.observe(took)
-            if verdict.error:
-                self._misled(flashblock.number, verdict.error)
-        elif verdict.status == "UNKNOWN_PARENT" and flashblock.base is not None:
-            self._want(flashblock.base.parent_hash)
-        return verdict, took
+            if result.error:
+                self._on_bad_shared_result(flashblock.number, result.error)
+        elif result.status == "UNKNOWN_PARENT" and flashblock.base is not None:
+            self._request_block(flashblock.base.parent_hash)
+        return result, took
 
-    def _misled(self, number: int, error: str) -> None:
+    def _on_bad_shared_result(self, number: int, error: str) -> None:
         self.log.warning("what was found elsewhere is not so", error=error, number=number)
 
-    def _is_known(self, flashblock: Flashblock) -> bool:
+    def _is_duplicate(self, flashblock: Flashblock) -> bool:
         """Whether applying it will find it a duplicate."""
         followed = self.follower.followed_block(flashblock.payload_id)
         if followed is None or flashblock.index > followed.last_index:
@@ -236,22 +242,30 @@ class LiveChain:
         if self._rewindable and before not in (-1, era):
             self.pool.drop_by_operator([tx.hash for tx in self.pool.transactions()])
 
-    async def revive(self, block_hash: bytes) -> None:
+    async def restore_state(self, block_hash: bytes) -> None:
         """Make the state after an old block again, so that a development chain can go back to it."""
-        past, known = None if self.keeper is None else self.keeper.historical_states, self.chain.block(block_hash)
-        if not self._rewindable or past is None or known is None or self.chain.state(block_hash) is not None:
+        historical_states, known = (
+            None if self.persistence is None else self.persistence.historical_states,
+            self.chain.block(block_hash),
+        )
+        if (
+            not self._rewindable
+            or historical_states is None
+            or known is None
+            or self.chain.state(block_hash) is not None
+        ):
             return
-        self.chain.restore_state(known, await in_slices(past.rebuild_steps(self.chain, known)))
+        self.chain.restore_state(known, await run_in_slices(historical_states.rebuild_steps(self.chain, known)))
 
     async def import_block(self, block: Block) -> ImportResult:
         """Take a whole block; the loop gets a turn every few milliseconds. Raises StoreError: nothing has changed."""
-        known = self._judged(block)
+        known = self._known_status(block)
         if known is not None:
             return known
-        async with self._importing:  # who asks again, as it took long, is answered when it is done
-            return self._judged(block) or await self._import(block)
+        async with self._import_lock:  # who asks again, as it took long, is answered when it is done
+            return self._known_status(block) or await self._import(block)
 
-    def _judged(self, block: Block) -> ImportResult | None:
+    def _known_status(self, block: Block) -> ImportResult | None:
         """What can be said of it without executing it."""
         known = self.chain.known_status(block.header)
         here = known is not None and known.status != "SYNCING"
@@ -265,11 +279,11 @@ class LiveChain:
             else:
                 decoded = self.follower.decoded_prefix(block)
                 decoded += await self.decode(block.transactions[len(decoded) :])
-                result = await in_slices(self.follower.import_block_steps(block, decoded))
+                result = await run_in_slices(self.follower.import_block_steps(block, decoded))
         except InvalidTransaction as error:
             return self.chain.reject(block.header, str(error))
         except StoreError as error:
-            self._store_failed(error)
+            self._on_store_error(error)
             raise
         self.store_error = None
         if result.status == "VALID":
@@ -291,13 +305,13 @@ class LiveChain:
             self.follower.insert_into_chain(head)
             change = self.chain.set_head(head, safe, finalized)
         except StoreError as error:
-            self._store_failed(error)
+            self._on_store_error(error)
             raise
         if change.added or change.removed:
             now = time.time()
             joined = {tx_hash for block in change.added for tx_hash in block.transaction_hashes()}
-            concerning = change.added if len(self.pool) else ()  # a follower's is mostly empty
-            signed = [tx for block in concerning for tx in block.transactions if tx.is_signed]
+            relevant_blocks = change.added if len(self.pool) else ()  # a follower's is mostly empty
+            signed = [tx for block in relevant_blocks for tx in block.transactions if tx.is_signed]
             senders = {tx.sender for tx in signed} | {each for tx in signed for each in authorities_of(tx)}
             self.pool.set_head(self._pool_head(), now, senders)
             for block in () if self._rewindable else reversed(change.removed):
@@ -305,26 +319,26 @@ class LiveChain:
             self.follower.prune_below(self.chain.head.number)
             if change.removed:
                 self.log.warning("reorganised", removed=len(change.removed), number=self.chain.head.number)
-            self.building.landed(*joined)
-            self._hears.moved(change)
+            self.build_trace.landed(*joined)
+            self._callbacks.on_head_changed(change)
         return change
 
     def _pool_head(self) -> PoolHead:
         head = self.chain.head
         assert head.state is not None, "the head always has its state"
-        return PoolHead.from_header(self.spec, head.header, self._seen(head.state))
+        return PoolHead.from_header(self.spec, head.header, self._with_fork_cache(head.state))
 
     def _pending_state(self) -> WorldState | None:
         """The state after the flashblocks that lie on the head, of the payload begun last."""
         for followed in reversed(self.follower.blocks()):
             if followed.parent_hash == self.chain.head.hash and followed.steps:
-                return self._seen(followed.header_and_state()[1])
+                return self._with_fork_cache(followed.header_and_state()[1])
         return None
 
-    def _seen(self, state: WorldState) -> WorldState:
-        return state if self.ahead is None else state.with_fork_source(self.ahead.known)
+    def _with_fork_cache(self, state: WorldState) -> WorldState:
+        return state if self.prefetcher is None else state.with_fork_source(self.prefetcher.cache)
 
-    def _store_failed(self, error: StoreError) -> None:
+    def _on_store_error(self, error: StoreError) -> None:
         if self.store_error is None:
             self.log.error("the chain store refuses blocks", error=str(error))
         self.store_error = str(error)
@@ -335,17 +349,19 @@ class LiveChain:
         """Snapshots and index slice by slice, and the log's sync – while nothing waits."""
         seen = self.chain.head.number
         while True:
-            busy = self.keeper is not None and self.keeper.maintain(self.chain)
-            self._second.step()
+            busy = self.persistence is not None and self.persistence.maintain(self.chain)
+            self._cross_checker.step()
             moved, seen = self.chain.head.number != seen, self.chain.head.number
-            if moved and self.keeper is not None and self._sync_every_block:
-                await asyncio.to_thread(self.keeper.store.sync)
+            if moved and self.persistence is not None and self._sync_every_block:
+                await asyncio.to_thread(self.persistence.store.sync)
             await asyncio.sleep(MAINTENANCE_BUSY_S if busy else MAINTENANCE_IDLE_S)
 
-    def _make_metrics(self, registry: CollectorRegistry) -> None:
+    def _create_metrics(self, registry: CollectorRegistry) -> None:
         Gauge("chain_head_block", "Number of the head", registry=registry).set_function(lambda: self.chain.head.number)
         Gauge("txpool_transactions", "Transactions in the pool", registry=registry).set_function(lambda: len(self.pool))
-        self._verdicts = Counter("flashblocks_judged", "Flashblocks applied, by verdict", ["status"], registry=registry)
+        self._validation_results = Counter(
+            "flashblocks_judged", "Flashblocks applied, by verdict", ["status"], registry=registry
+        )
         self._apply_seconds = Histogram(
             "flashblocks_apply_seconds", "Execution of one flashblock", buckets=EXECUTION_BUCKETS_S, registry=registry
         )
@@ -354,7 +370,7 @@ class LiveChain:
         )
 
 
-def _recovering(transactions: Sequence[Transaction]) -> Steps[None]:
+def _recover_senders_steps(transactions: Sequence[Transaction]) -> Steps[None]:
     for tx in transactions:
         recover_sender(tx)
         yield None

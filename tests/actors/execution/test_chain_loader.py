@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 import structlog
 
-from flashblocks.actors.execution import opening as chain_opening
-from flashblocks.actors.execution.opening import open_chain
+from flashblocks.actors.execution import chain_loader as chain_opening
+from flashblocks.actors.execution.chain_loader import open_chain
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.chain.persistence import ChainPersistence
 from flashblocks.execution.chain.store import ChainStore, StoreError, StoreLocked
@@ -17,30 +17,30 @@ FORGE = BlockFactory()
 LOG = structlog.get_logger()
 
 
-def test_a_damaged_store_is_put_aside_and_the_chain_begins_anew(tmp_path: Path) -> None:
-    keeper = ChainPersistence(ChainStore(tmp_path / "chain", segment_size_bytes_max=2_000))
-    chain = keeper.open(FORGE.spec, FORGE.block, FORGE.state)
+def test_corrupt_store_is_moved_aside_and_chain_restarts_at_genesis(tmp_path: Path) -> None:
+    persistence = ChainPersistence(ChainStore(tmp_path / "chain", segment_size_bytes_max=2_000))
+    chain = persistence.open(FORGE.spec, FORGE.block, FORGE.state)
     for block in FORGE.blocks(6):
         assert chain.import_block(block).status == "VALID"
         chain.set_head(block.hash)
-    keeper.close()
+    persistence.close()
     segments = sorted((tmp_path / "chain").glob("blocks-*.log"))
     assert len(segments) > 2
     segments[1].write_bytes(b"damage" * 100)
-    keeper, chain = open_chain((FORGE.spec, FORGE.block, FORGE.state), tmp_path, LOG)
+    persistence, chain = open_chain((FORGE.spec, FORGE.block, FORGE.state), tmp_path, LOG)
     assert chain.head.hash == FORGE.block.hash
     assert (tmp_path / "chain.damaged" / segments[1].name).read_bytes().startswith(b"damage")
-    keeper.close()
+    persistence.close()
 
 
-def test_the_process_before_us_may_take_its_time_to_go(tmp_path: Path) -> None:
+def test_waits_for_previous_process_to_release_the_lock(tmp_path: Path) -> None:
     store = ChainStore(tmp_path / "chain")
     threading.Timer(0.1, store.close).start()
-    keeper, _ = open_chain((FORGE.spec, FORGE.block, FORGE.state), tmp_path, LOG)
-    keeper.close()
+    persistence, _ = open_chain((FORGE.spec, FORGE.block, FORGE.state), tmp_path, LOG)
+    persistence.close()
 
 
-def test_a_store_that_stays_locked_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fails_when_the_store_stays_locked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(chain_opening, "LOCK_WAIT_S_MAX", 0.0)
     store = ChainStore(tmp_path / "chain")
     with pytest.raises(StoreLocked):
@@ -48,9 +48,9 @@ def test_a_store_that_stays_locked_is_refused(tmp_path: Path, monkeypatch: pytes
     store.close()
 
 
-def test_another_chain_s_store_is_refused_and_left_alone(tmp_path: Path) -> None:
-    keeper, _ = open_chain((FORGE.spec, FORGE.block, FORGE.state), tmp_path, LOG)
-    keeper.close()
+def test_store_of_another_chain_is_rejected_and_left_untouched(tmp_path: Path) -> None:
+    persistence, _ = open_chain((FORGE.spec, FORGE.block, FORGE.state), tmp_path, LOG)
+    persistence.close()
     with pytest.raises(StoreError, match="holds another chain"):
         open_chain(load_genesis(default_genesis(timestamp=5)), tmp_path, LOG)
     assert not (tmp_path / "chain.damaged").exists()

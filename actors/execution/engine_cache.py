@@ -37,12 +37,12 @@ def load_engine(directory: Path | None = None) -> None:
     name = sha256(f"{VERSION} {platform.machine()} ".encode() + raw).hexdigest()[:16]
     path = (directory or cache_directory()) / f"engine-{name}.bin"
     with suppress(OSError, WasmtimeError):
-        with _open_own(path) as file:
+        with _open_if_private(path) as file:
             backend.select_module(Module.load(f"/dev/fd/{file.fileno()}"))
         return
     module = Module.compile(raw)
     with suppress(OSError):
-        _write(path, module.machine_code())
+        _write_atomically(path, module.machine_code())
     backend.select_module(module)
 
 
@@ -52,7 +52,7 @@ def cache_directory() -> Path:
 
 
 @contextmanager
-def _open_own(path: Path) -> Iterator[BinaryIO]:
+def _open_if_private(path: Path) -> Iterator[BinaryIO]:
     """The open file; raises OSError where somebody else can have written it."""
     with open(path, "rb", opener=lambda name, flags: os.open(name, flags | os.O_NOFOLLOW)) as file:
         for found in (os.stat(path.parent), os.fstat(file.fileno())):
@@ -61,7 +61,7 @@ def _open_own(path: Path) -> Iterator[BinaryIO]:
         yield file
 
 
-def _write(path: Path, code: bytes) -> None:
+def _write_atomically(path: Path, code: bytes) -> None:
     """Put the file there whole: another process may be about to load it."""
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     with tempfile.NamedTemporaryFile(dir=path.parent, delete=False) as file:  # 0600

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from flashblocks.actors.execution.beside import Beside
+from flashblocks.actors.execution.call_executor import CallExecutor
 from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.chain.chain import Chain
 from flashblocks.execution.chain.historical_states import HistoricalStates
@@ -15,12 +15,12 @@ from flashblocks.execution.state.world import WorldState
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 
 
-class PastReader:
+class HistoricalStateReader:
     """The past of one chain, for all who ask its ports."""
 
-    def __init__(self, chain: Chain, states: HistoricalStates, beside: Beside) -> None:
-        self._chain, self._states, self._beside = chain, states, beside
-        self._making: dict[bytes, asyncio.Future[WorldState]] = {}
+    def __init__(self, chain: Chain, states: HistoricalStates, executor: CallExecutor) -> None:
+        self._chain, self._states, self._executor = chain, states, executor
+        self._in_progress: dict[bytes, asyncio.Future[WorldState]] = {}
 
     async def state_after(self, block: RpcBlock) -> WorldState:
         """The state that the block left; raises RpcError."""
@@ -28,12 +28,12 @@ class PastReader:
         known = self._states.cached(block.hash)
         if known is not None:
             return known
-        making = self._making.get(block.hash)
-        if making is None:
+        rebuild = self._in_progress.get(block.hash)
+        if rebuild is None:
             steps = self._states.rebuild_steps(self._chain, block)
-            making = self._making[block.hash] = asyncio.ensure_future(self._beside.run_steps(steps))
-            making.add_done_callback(lambda _: self._making.pop(block.hash))
+            rebuild = self._in_progress[block.hash] = asyncio.ensure_future(self._executor.run_steps(steps))
+            rebuild.add_done_callback(lambda _: self._in_progress.pop(block.hash))
         try:
-            return await asyncio.shield(making)
+            return await asyncio.shield(rebuild)
         except (ExecutionError, StoreError) as error:
             raise RpcError(SERVER_ERROR, str(error)) from None

@@ -12,8 +12,8 @@ from typing import Any
 
 import orjson
 
-from flashblocks.actors.execution.beside import Beside
-from flashblocks.actors.execution.calls import RpcCalls, run_in_time
+from flashblocks.actors.execution.call_executor import CallExecutor
+from flashblocks.actors.execution.calls import RpcCalls, run_with_timeout
 from flashblocks.actors.execution.view import ChainView
 from flashblocks.actors.links.limits import CallLimits
 from flashblocks.actors.links.rpc_server import Method
@@ -32,11 +32,11 @@ from flashblocks.wire.hexadecimal import data, to_bytes, to_int, to_object
 from flashblocks.wire.jsonrpc import RESPONSE_TOO_LARGE, SERVER_ERROR, RpcError
 
 
-class RpcTraces:
+class RpcDebugTrace:
     """debug_traceTransaction, debug_traceCall and debug_traceBlockBy… over one view."""
 
-    def __init__(self, view: ChainView, beside: Beside, limits: CallLimits, calls: RpcCalls) -> None:
-        self._view, self._beside, self._limits, self._calls = view, beside, limits, calls
+    def __init__(self, view: ChainView, executor: CallExecutor, limits: CallLimits, calls: RpcCalls) -> None:
+        self._view, self._executor, self._limits, self._calls = view, executor, limits, calls
 
     def methods(self) -> dict[str, Method]:
         """Name → coroutine, as `RpcServer` takes them."""
@@ -45,53 +45,55 @@ class RpcTraces:
             "debug_traceCall": self.call,
             "debug_traceBlockByNumber": self.block_by_number,
             "debug_traceBlockByHash": self.block_by_hash,
-            "trace_transaction": self.calls_of,
+            "trace_transaction": self.parity_trace,
         }
 
     async def transaction(self, tx_hash: Any, config: Any = None) -> Any:
         """debug_traceTransaction: of a mined or a preconfirmed one."""
-        return await self._one(*self._place(tx_hash), parse_trace_options(config), lambda told: told)
+        return await self._trace_transaction(*self._locate(tx_hash), parse_trace_options(config), lambda traces: traces)
 
-    async def calls_of(self, tx_hash: Any) -> Any:
+    async def parity_trace(self, tx_hash: Any) -> Any:
         """trace_transaction: Parity's list of calls, for `cast trace`."""
-        block, position = self._place(tx_hash)
+        block, position = self._locate(tx_hash)
         where = {
             "blockHash": data(block.hash),
             "blockNumber": block.number,
             "transactionHash": tx_hash,
             "transactionPosition": position,
         }
-        return await self._one(
-            block, position, TraceOptions(_flat_calls, None), lambda calls: [{**call, **where} for call in calls]
+        return await self._trace_transaction(
+            block, position, TraceOptions(_flat_call_tracer, None), lambda calls: [{**call, **where} for call in calls]
         )
 
-    def _place(self, tx_hash: Any) -> tuple[RpcBlock, int]:
-        place = self._view.tell(to_bytes(tx_hash, 32, "transaction hash"))
-        if place is None:
+    def _locate(self, tx_hash: Any) -> tuple[RpcBlock, int]:
+        location = self._view.find_transaction_for_caller(to_bytes(tx_hash, 32, "transaction hash"))
+        if location is None:
             raise RpcError(SERVER_ERROR, "transaction not found")
-        return place
+        return location
 
-    async def _one(self, block: RpcBlock, position: int, options: TraceOptions, shape: Callable[[Any], Any]) -> Any:
+    async def _trace_transaction(
+        self, block: RpcBlock, position: int, options: TraceOptions, shape: Callable[[Any], Any]
+    ) -> Any:
         before = block.transactions[: position + 1]
-        return await self._trace(block, before, position, options, lambda told: shape(told[0]))
+        return await self._trace(block, before, position, options, lambda traces: shape(traces[0]))
 
     async def block_by_number(self, number: Any, config: Any = None) -> Any:
         """debug_traceBlockByNumber, `pending` included: `[{txHash, result}]`."""
-        found = await self._view.find(parse_block_id(number))
+        found = await self._view.find_block(parse_block_id(number))
         if found is None:
             raise RpcError(SERVER_ERROR, f"block #{to_int(number)} not found")
-        return await self._whole(found, config)
+        return await self._trace_block(found, config)
 
     async def block_by_hash(self, block_hash: Any, config: Any = None) -> Any:
         """debug_traceBlockByHash."""
         found = self._view.chain.block(to_bytes(block_hash, 32, "block hash"))
         if found is None:
             raise RpcError(SERVER_ERROR, f"block {block_hash} not found")
-        return await self._whole(found, config)
+        return await self._trace_block(found, config)
 
-    async def _whole(self, block: RpcBlock, config: Any) -> Any:
-        def shape(told: list[Any]) -> Any:
-            both = zip(block.transactions, told, strict=True)
+    async def _trace_block(self, block: RpcBlock, config: Any) -> Any:
+        def shape(traces: list[Any]) -> Any:
+            both = zip(block.transactions, traces, strict=True)
             return [{"txHash": data(tx.hash), "result": result} for tx, result in both]
 
         return await self._trace(block, block.transactions, 0, parse_trace_options(config), shape)
@@ -104,21 +106,21 @@ class RpcTraces:
         options: TraceOptions,
         shape: Callable[[list[Any]], Any],
     ) -> Any:
-        opened = await self._opened(block)
+        opened = await self._block_opener(block)
         await asyncio.to_thread(backend.load_interpreter)
 
         def work(deadline: float, clock: Callable[[], float]) -> Any:
             from flashblocks.execution.rpc.tracers.reexecution import trace_block
 
-            room = TraceSizeBudget(self._limits.answer_size_bytes_max)
-            told = trace_block(
-                opened(), transactions, options.create_tracer, room, first=first, deadline=deadline, clock=clock
+            size_budget = TraceSizeBudget(self._limits.answer_size_bytes_max)
+            traces = trace_block(
+                opened(), transactions, options.create_tracer, size_budget, first=first, deadline=deadline, clock=clock
             )
-            return _encoded(shape(told))
+            return _encode_json(shape(traces))
 
-        return await self._in_bounds(options, lambda limit_s: run_in_time(self._beside, limit_s, work))
+        return await self._run_with_limits(options, lambda limit_s: run_with_timeout(self._executor, limit_s, work))
 
-    async def _opened(self, block: RpcBlock) -> Callable[[], OpenBlock]:
+    async def _block_opener(self, block: RpcBlock) -> Callable[[], OpenBlock]:
         """The block as it was before its first transaction."""
         if block.number == self._view.chain.genesis_number:
             raise RpcError(SERVER_ERROR, "genesis is not traceable")
@@ -142,35 +144,35 @@ class RpcTraces:
         header, state = await self._view.state(block)
         index = more.get("txIndex")
         if index is not None:
-            found = await self._view.find_state(parse_block_id(block))
+            found = await self._view.find_state_block(parse_block_id(block))
             assert found is not None, "its state was found"
             header, state = found.header, await self._state_before(found, to_int(index, "txIndex"))
         await asyncio.to_thread(backend.load_interpreter)
 
-        def work(spec: ChainSpec, there: Header, on: WorldState, **call: Any) -> Any:
+        def work(spec: ChainSpec, call_header: Header, call_state: WorldState, **call: Any) -> Any:
             from flashblocks.execution.rpc.tracers.reexecution import trace_call
 
-            room = TraceSizeBudget(self._limits.answer_size_bytes_max)
-            return _encoded(trace_call(spec, there, on, options.create_tracer, room, **call))
+            size_budget = TraceSizeBudget(self._limits.answer_size_bytes_max)
+            return _encode_json(trace_call(spec, call_header, call_state, options.create_tracer, size_budget, **call))
 
-        return await self._in_bounds(
+        return await self._run_with_limits(
             options,
             lambda limit_s: self._calls.execute(
-                work, header, state, message, more.get("stateOverrides"), more.get("blockOverrides"), s_max=limit_s
+                work, header, state, message, more.get("stateOverrides"), more.get("blockOverrides"), timeout_s=limit_s
             ),
         )
 
     async def _state_before(self, block: RpcBlock, position: int) -> WorldState:
         if position >= len(block.transactions):
             raise RpcError(SERVER_ERROR, f"transaction index {position} out of range for block {data(block.hash)}")
-        opened, before = await self._opened(block), block.transactions[:position]
-        return await run_in_time(
-            self._beside,
+        opened, before = await self._block_opener(block), block.transactions[:position]
+        return await run_with_timeout(
+            self._executor,
             self._limits.trace_s_max,
             lambda deadline, clock: _state_after(opened(), before, deadline, clock),
         )
 
-    async def _in_bounds(self, options: TraceOptions, run: Callable[[float], Any]) -> Any:
+    async def _run_with_limits(self, options: TraceOptions, run: Callable[[float], Any]) -> Any:
         limit_s = self._limits.trace_s_max
         try:
             return await run(limit_s if options.timeout_s is None else min(limit_s, options.timeout_s))
@@ -187,12 +189,12 @@ def _state_after(
     return block.state.world_state()
 
 
-def _flat_calls(room: TraceSizeBudget, _: int) -> Any:
+def _flat_call_tracer(size_budget: TraceSizeBudget, _: int) -> Any:
     from flashblocks.execution.rpc.tracers.flat_calls import FlatCallTracer
 
-    return FlatCallTracer(room)
+    return FlatCallTracer(size_budget)
 
 
-def _encoded(answer: Any) -> orjson.Fragment:
+def _encode_json(result: Any) -> orjson.Fragment:
     """Made here, beside the loop, and only passed on there."""
-    return orjson.Fragment(orjson.dumps(answer))
+    return orjson.Fragment(orjson.dumps(result))

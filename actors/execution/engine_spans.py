@@ -14,7 +14,7 @@ from flashblocks.tracing.engine_calls import payload_of
 from flashblocks.tracing.stages import Stages
 from flashblocks.wire.jsonrpc import RpcError
 
-SPANS = {
+SPAN_NAMES = {
     "engine_forkchoiceUpdatedV3": names.FORKCHOICE_UPDATED,
     "engine_newPayloadV3": names.NEW_PAYLOAD,
     "engine_newPayloadV4": names.NEW_PAYLOAD,
@@ -28,30 +28,30 @@ def traced_methods(stages: Stages, methods: Mapping[str, Method]) -> dict[str, M
     """The same methods, those of `SPANS` with a span for each call that names its block's trace."""
     if not stages.tracer.enabled:
         return dict(methods)
-    return {name: _traced(stages, name, serve) if name in SPANS else serve for name, serve in methods.items()}
+    return {name: _traced(stages, name, serve) if name in SPAN_NAMES else serve for name, serve in methods.items()}
 
 
 def _traced(stages: Stages, method: str, serve: Method) -> Method:
     @wraps(serve)
     async def served(*params: Any) -> Any:
-        traceparent, answer = CALLER.get().traceparent, None
+        traceparent, response = CALLER.get().traceparent, None
         began, error, status = time.time(), None, ""
         try:
-            answer = await serve(*params)
-            error = _refusal(answer)
-            return answer
-        except RpcError as refused:
-            error, status = refused.message, str(refused.code)
+            response = await serve(*params)
+            error = _payload_error(response)
+            return response
+        except RpcError as rpc_error:
+            error, status = rpc_error.message, str(rpc_error.code)
             raise
         finally:
-            payload = b"" if traceparent else payload_of(params, answer)
+            payload = b"" if traceparent else payload_of(params, response)
             now = time.time()
-            stages.call(traceparent, SPANS[method], began, now, error, payload, method=method, status=status)
+            stages.call(traceparent, SPAN_NAMES[method], began, now, error, payload, method=method, status=status)
 
     return served
 
 
-def _refusal(answer: Any) -> str | None:
+def _payload_error(response: Any) -> str | None:
     """What is wrong with a payload, in the answer's own words; SYNCING is no error."""
-    status = answer.get("payloadStatus", answer) if isinstance(answer, dict) else {}
+    status = response.get("payloadStatus", response) if isinstance(response, dict) else {}
     return f"INVALID {status.get('validationError') or ''}".rstrip() if status.get("status") == "INVALID" else None

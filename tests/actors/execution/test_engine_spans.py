@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from flashblocks.actors.execution.trace import traced_methods
+from flashblocks.actors.execution.engine_spans import traced_methods
 from flashblocks.actors.links.caller import CALLER, Caller
 from flashblocks.tracing import names
 from flashblocks.tracing.context import block_root
@@ -18,27 +18,27 @@ from flashblocks.wire.jsonrpc import RpcError
 ROOT = block_root(901, b"\3" * 8)
 
 
-async def spans_of(directory: Path, method: str, answer: Any, traceparent: str) -> list[Span]:
+async def spans_of(directory: Path, method: str, response: Any, traceparent: str) -> list[Span]:
     async def serve(*_: Any) -> Any:
-        if isinstance(answer, Exception):
-            raise answer
-        return answer
+        if isinstance(response, Exception):
+            raise response
+        return response
 
     stages = Stages(make_tracer("fallback-el", "sequencer-0", directory, {}))
     CALLER.set(Caller(traceparent=traceparent))
     served = traced_methods(stages, {method: serve})[method]
-    if isinstance(answer, Exception):
-        with pytest.raises(type(answer)):
+    if isinstance(response, Exception):
+        with pytest.raises(type(response)):
             await served("params")
     else:
-        assert await served("params") == answer
+        assert await served("params") == response
     stages.close()
     return read_files(directory)
 
 
-async def test_a_call_that_names_its_trace_has_a_span_there(tmp_path):
-    answer = {"payloadStatus": {"status": "VALID"}, "payloadId": "0x03"}
-    (span,) = await spans_of(tmp_path, "engine_forkchoiceUpdatedV3", answer, ROOT.traceparent)
+async def test_call_with_traceparent_records_span_in_that_trace(tmp_path):
+    response = {"payloadStatus": {"status": "VALID"}, "payloadId": "0x03"}
+    (span,) = await spans_of(tmp_path, "engine_forkchoiceUpdatedV3", response, ROOT.traceparent)
     assert (span.stage, span.service, span.parent_id) == (
         names.FORKCHOICE_UPDATED,
         "fallback-el",
@@ -55,17 +55,17 @@ async def test_a_call_that_names_its_trace_has_a_span_there(tmp_path):
 
 
 @pytest.mark.parametrize("traceparent", ["", "no traceparent"])
-async def test_a_call_that_names_none_has_none(tmp_path, traceparent):
+async def test_call_without_valid_traceparent_records_no_span(tmp_path, traceparent):
     assert await spans_of(tmp_path, "engine_newPayloadV4", {"status": "VALID"}, traceparent) == []
 
 
-async def test_a_refusal_is_an_error_with_its_code(tmp_path):
+async def test_rpc_error_is_recorded_with_its_code(tmp_path):
     (span,) = await spans_of(tmp_path, "engine_getPayloadV4", RpcError(-38001, "Unknown payload"), ROOT.traceparent)
     assert (span.stage, span.error) == (names.GET_PAYLOAD, "Unknown payload")
     assert span.attributes["rpc.response.status_code"] == span.attributes["error.type"] == "-38001"
 
 
-async def test_an_invalid_payload_is_an_error_and_syncing_is_none(tmp_path):
+async def test_invalid_status_is_a_span_error_and_syncing_is_not(tmp_path):
     invalid = {"status": "INVALID", "validationError": "state root"}
     (span,) = await spans_of(tmp_path / "a", "engine_newPayloadV4", invalid, ROOT.traceparent)
     assert span.error == "INVALID state root"
@@ -73,14 +73,14 @@ async def test_an_invalid_payload_is_an_error_and_syncing_is_none(tmp_path):
     assert span.error is None
 
 
-def test_without_tracing_methods_are_as_they_were():
+def test_methods_are_not_wrapped_when_tracing_is_off():
     async def serve() -> None: ...
 
     methods = {"engine_newPayloadV4": serve}
     assert traced_methods(Stages(no_tracer()), methods) == methods
 
 
-async def test_calls_that_name_no_trace_are_found_by_their_payload(tmp_path):
+async def test_calls_without_traceparent_join_the_trace_of_their_payload(tmp_path):
     """As those of upstream's op-node: the first comes before any flashblock, the last has a block's hash only."""
     payload, block_hash = bytes([3] * 8), bytes([5] * 32)
     stages = Stages(make_tracer("fallback-el", "sequencer-0", tmp_path, {}))

@@ -24,7 +24,7 @@ LOG = structlog.get_logger()
 KEY = TEST_ACCOUNTS[0].private_key
 
 
-def raw(nonce: int = 0, **changes: Any) -> str:
+def signed_transfer_hex(nonce: int = 0, **changes: Any) -> str:
     fields = {
         "chainId": 901,
         "nonce": nonce,
@@ -38,17 +38,17 @@ def raw(nonce: int = 0, **changes: Any) -> str:
     return data(bytes(Account.sign_transaction(fields, KEY).raw_transaction))
 
 
-class SmallClient:
+class FakeExecutionClient:
     """An execution client as the ingress sees one: a pool, accounts at the genesis block, sealed blocks by number."""
 
     def __init__(self, port: int = 0, *, linked: bool = True, secret: bytes | None = None) -> None:
         self.spec, self.genesis, self.state = load_genesis(default_genesis())
         self.pool = TransactionPool(self.spec, PoolHead.from_header(self.spec, self.genesis.header, self.state))
         self.recovered = 0
-        intake = PoolIntake(self.pool, self.recover, lambda tx_hash: None, believes=secret is not None)
+        intake = PoolIntake(self.pool, self.recover, lambda tx_hash: None, trust_senders=secret is not None)
         self.blocks: list[list[str]] = [[]]
-        self.handover = HandoverPort(intake.take, secret, gone=lambda: self.pool.drop_reasons)
-        self.pool.on_dropped = self.handover.tell_gone
+        self.forwarding = HandoverPort(intake.receive, secret, gone=lambda: self.pool.drop_reasons)
+        self.pool.on_dropped = self.forwarding.tell_gone
         self.server = RpcServer(
             "127.0.0.1",
             port,
@@ -61,7 +61,7 @@ class SmallClient:
             },
             name="small client",
             log=LOG,
-            links={handover.PATH: self.handover} if linked else {},
+            links={handover.PATH: self.forwarding} if linked else {},
         )
 
     async def recover(self, transactions: Sequence[Transaction]) -> None:

@@ -5,7 +5,7 @@ import threading
 
 import pytest
 
-from flashblocks.actors.execution.slices import NICENESS, in_slices
+from flashblocks.actors.execution.time_slicing import NICENESS, run_in_slices
 from flashblocks.execution.pool.pool import LONG_RUNNING_GAS_MIN
 
 
@@ -14,7 +14,7 @@ def priority():
 
 
 @pytest.mark.parametrize("behind_others", [True, False])
-async def test_only_long_work_is_done_in_a_thread_and_there_behind_others(behind_others):
+async def test_only_long_steps_run_in_a_thread_with_the_requested_priority(behind_others):
     def steps():
         seen = []
         for gas in (None, 21_000, LONG_RUNNING_GAS_MIN, None):
@@ -23,6 +23,6 @@ async def test_only_long_work_is_done_in_a_thread_and_there_behind_others(behind
         return seen
 
     here = threading.get_ident(), priority()
-    seen = await in_slices(steps(), behind_others=behind_others)
+    seen = await run_in_slices(steps(), low_priority=behind_others)
     assert [each == here for each in seen] == [True, True, False, True]
     assert seen[2][1] == (NICENESS if behind_others else here[1])

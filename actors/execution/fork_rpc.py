@@ -19,11 +19,13 @@ from flashblocks.fork.requests import with_likely_keys
 from flashblocks.fork.state_cache import AccessRecorder
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 
-LOOKS_MAX: Final = 64
-_LOOKING: ContextVar[AccessRecorder | None] = ContextVar("looking", default=None)
+DISCOVERY_ROUNDS_MAX: Final = 64
+_RECORDER: ContextVar[AccessRecorder | None] = ContextVar("looking", default=None)
 
 
-UNPROVEN: Final = """no proof: this part of the state is still the forked chain's; ask for its block {} to have it"""
+NO_PROOF_MESSAGE: Final = (
+    """no proof: this part of the state is still the forked chain's; ask for its block {} to have it"""
+)
 
 
 class HasMethods(Protocol):
@@ -36,52 +38,54 @@ class HasMethods(Protocol):
 T = TypeVar("T", bound=HasMethods)
 
 
-class ForkedAnswers:
+class ForkStateLoader:
     """Makes the reading parts of an RPC server know the forked chain; without a reader they stay as they are."""
 
     def __init__(self, reader: ForkReader | None) -> None:
         self._reader = reader
 
-    def seen(self, state: WorldState) -> WorldState:
+    def with_fork_state(self, state: WorldState) -> WorldState:
         """The state as a method shall see it."""
         if self._reader is None:
             return state
-        return state.with_fork_source(_LOOKING.get() or self._reader.known)
+        return state.with_fork_source(_RECORDER.get() or self._reader.known)
 
-    def reading(self, part: T) -> T:
+    def wrap_methods(self, handlers: T) -> T:
         """The same part, whose methods read what they need; others of ours may call them, too."""
         if self._reader is not None:
-            for method in set(part.methods().values()):
+            for method in set(handlers.methods().values()):
                 name = getattr(method, "__name__", "")
-                if getattr(method, "__self__", None) is part:
-                    setattr(part, name, self._answering(self._reader, method))
-        return part
+                if getattr(method, "__self__", None) is handlers:
+                    setattr(handlers, name, self._fetch_and_retry(self._reader, method))
+        return handlers
 
     @staticmethod
-    def _answering(reader: ForkReader, method: Callable[..., Awaitable[Any]]) -> Callable[..., Awaitable[Any]]:
+    def _fetch_and_retry(reader: ForkReader, method: Callable[..., Awaitable[Any]]) -> Callable[..., Awaitable[Any]]:
         @functools.wraps(method)
-        async def answer(*arguments: Any, **named: Any) -> Any:
-            if _LOOKING.get() is not None:  # asked by another one, which runs again
+        async def wrapper(*arguments: Any, **named: Any) -> Any:
+            if _RECORDER.get() is not None:  # asked by another one, which runs again
                 return await method(*arguments, **named)
-            for _ in range(LOOKS_MAX):
-                looking, error, result = AccessRecorder(reader.known), None, None
-                token = _LOOKING.set(looking)
+            for _ in range(DISCOVERY_ROUNDS_MAX):
+                recorder, error, result = AccessRecorder(reader.known), None, None
+                token = _RECORDER.set(recorder)
                 try:
                     result = await method(*arguments, **named)
                 except Exception as raised:
                     error = raised
                 finally:
-                    _LOOKING.reset(token)
-                if not looking.missing:
+                    _RECORDER.reset(token)
+                if not recorder.missing:
                     if error is not None:
                         raise error
-                    if looking.used and method.__name__ == "proof":
-                        raise RpcError(SERVER_ERROR, UNPROVEN.format(reader.file.number))
+                    if recorder.used and method.__name__ == "proof":
+                        raise RpcError(SERVER_ERROR, NO_PROOF_MESSAGE.format(reader.file.number))
                     return result
                 try:
-                    await reader.read(with_likely_keys(looking.missing))
-                except NoAnswer as unread:
-                    raise RpcError(SERVER_ERROR, str(unread)) from None
-            raise RpcError(SERVER_ERROR, f"it touches more and more of the forked chain, after {LOOKS_MAX} looks too")
+                    await reader.read(with_likely_keys(recorder.missing))
+                except NoAnswer as fetch_error:
+                    raise RpcError(SERVER_ERROR, str(fetch_error)) from None
+            raise RpcError(
+                SERVER_ERROR, f"it touches more and more of the forked chain, after {DISCOVERY_ROUNDS_MAX} looks too"
+            )
 
-        return answer
+        return wrapper

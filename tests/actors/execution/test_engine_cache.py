@@ -7,8 +7,8 @@ import pytest
 
 pytest.importorskip("wasmtime")
 
-from flashblocks.actors.execution import machine_code
-from flashblocks.actors.execution.machine_code import cache_directory, load_engine
+from flashblocks.actors.execution import engine_cache
+from flashblocks.actors.execution.engine_cache import cache_directory, load_engine
 from flashblocks.execution.evm import backend
 from flashblocks.execution.evm.wasm import Module
 
@@ -28,36 +28,36 @@ def compiled(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     return times
 
 
-def load_anew(directory: Path) -> None:
+def reload_engine(directory: Path) -> None:
     backend._selected_module.clear()
     load_engine(directory)
     assert backend.is_selected()
     backend.warm_up()
 
 
-def test_it_is_compiled_once(tmp_path: Path, compiled: list[int]) -> None:
+def test_engine_is_compiled_once(tmp_path: Path, compiled: list[int]) -> None:
     for _ in range(3):
-        load_anew(tmp_path / "cache")
+        reload_engine(tmp_path / "cache")
     assert len(compiled) == 1
     (file,) = (tmp_path / "cache").iterdir()
     assert file.stat().st_mode & 0o077 == 0
 
 
 @pytest.mark.parametrize("other", ["platform.machine", "flashblocks.execution.evm.wasm.VERSION"])
-def test_another_processor_or_wheel_has_a_file_of_its_own(
+def test_cache_file_depends_on_processor_and_wasmtime_version(
     tmp_path: Path, compiled: list[int], monkeypatch: pytest.MonkeyPatch, other: str
 ) -> None:
-    load_anew(tmp_path)
+    reload_engine(tmp_path)
     with monkeypatch.context() as patch:
         patch.setattr(other, (lambda: "another") if other == "platform.machine" else "0")
-        load_anew(tmp_path)
-    load_anew(tmp_path)
+        reload_engine(tmp_path)
+    reload_engine(tmp_path)
     assert (len(compiled), len(list(tmp_path.iterdir()))) == (2, 2)
 
 
 @pytest.mark.parametrize("spoil", ["directory", "file", "content", "link"])
-def test_what_is_not_ours_is_not_run(tmp_path: Path, compiled: list[int], spoil: str) -> None:
-    load_anew(tmp_path)
+def test_recompiles_when_cache_file_is_untrusted_or_corrupt(tmp_path: Path, compiled: list[int], spoil: str) -> None:
+    reload_engine(tmp_path)
     (file,) = tmp_path.iterdir()
     if spoil == "content":
         file.write_bytes(b"something else")
@@ -67,17 +67,17 @@ def test_what_is_not_ours_is_not_run(tmp_path: Path, compiled: list[int], spoil:
         file.symlink_to(other)
     else:
         (tmp_path if spoil == "directory" else file).chmod(0o777)
-    load_anew(tmp_path)
+    reload_engine(tmp_path)
     assert len(compiled) == 2
 
 
-def test_without_a_place_for_it_each_process_compiles(tmp_path: Path, compiled: list[int]) -> None:
+def test_compiles_when_cache_directory_is_unusable(tmp_path: Path, compiled: list[int]) -> None:
     (tmp_path / "file").write_text("in the way")
-    load_anew(tmp_path / "file" / "cache")
+    reload_engine(tmp_path / "file" / "cache")
     assert len(compiled) == 1
 
 
-def test_the_place_is_the_users_cache(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_cache_directory_follows_xdg_cache_home(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
     assert cache_directory() == tmp_path / "flashblocks"
-    assert machine_code.WRITABLE_BY_OTHERS == 0o022
+    assert engine_cache.WRITABLE_BY_OTHERS == 0o022

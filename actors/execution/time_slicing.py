@@ -13,36 +13,36 @@ from typing import Any, Generic, TypeVar
 from flashblocks.execution.chain.follower import Steps
 from flashblocks.execution.pool.pool import LONG_RUNNING_GAS_MIN
 
-__all__ = ["Run", "Steps", "in_slices", "one_step"]
+__all__ = ["StepRunner", "Steps", "as_single_step", "run_in_slices"]
 
 T = TypeVar("T")
 
 SLICE_S = 0.010  # after this much work the sockets have a turn
 NICENESS = 10  # of work that nobody waits for
 
-Run = Callable[[Steps[Any]], Awaitable[Any]]
+StepRunner = Callable[[Steps[Any]], Awaitable[Any]]
 
 
-def _stand_back() -> None:
+def _lower_thread_priority() -> None:
     os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), NICENESS)
 
 
-_BEHIND_OTHERS = ThreadPoolExecutor(1, thread_name_prefix="behind", initializer=_stand_back)
+_LOW_PRIORITY_EXECUTOR = ThreadPoolExecutor(1, thread_name_prefix="behind", initializer=_lower_thread_priority)
 
 
-async def in_slices(steps: Steps[T], *, behind_others: bool = False) -> T:
+async def run_in_slices(steps: Steps[T], *, low_priority: bool = False) -> T:
     """Go through the pauses of long work, giving the loop a turn every few milliseconds; the result.
 
     `behind_others`: what takes long gets the processor when other threads and processes leave it.
     """
-    threads = _BEHIND_OTHERS if behind_others else None
+    threads = _LOW_PRIORITY_EXECUTOR if low_priority else None
     paused, gas = time.perf_counter(), None
     while True:
-        aside = gas is not None and gas >= LONG_RUNNING_GAS_MIN  # it has no pause in it, and is done in a thread
-        if aside:
-            end, gas = await asyncio.get_running_loop().run_in_executor(threads, _next, steps)
+        use_thread = gas is not None and gas >= LONG_RUNNING_GAS_MIN  # it has no pause in it, and is done in a thread
+        if use_thread:
+            end, gas = await asyncio.get_running_loop().run_in_executor(threads, _advance, steps)
         else:
-            end, gas = _next(steps)
+            end, gas = _advance(steps)
         if end is not None:
             return end.result
         if time.perf_counter() - paused > SLICE_S:
@@ -50,21 +50,21 @@ async def in_slices(steps: Steps[T], *, behind_others: bool = False) -> T:
             paused = time.perf_counter()
 
 
-class _End(Generic[T]):
+class _Finished(Generic[T]):
     """A StopIteration cannot leave a thread."""
 
     def __init__(self, result: T) -> None:
         self.result = result
 
 
-def _next(steps: Steps[T]) -> tuple[_End[T] | None, int | None]:
+def _advance(steps: Steps[T]) -> tuple[_Finished[T] | None, int | None]:
     try:
         return None, next(steps)
     except StopIteration as finished:
-        return _End(finished.value), None
+        return _Finished(finished.value), None
 
 
-def one_step(work: Callable[[], T]) -> Steps[T]:
+def as_single_step(work: Callable[[], T]) -> Steps[T]:
     """Work that knows no pause."""
     return work()
     yield

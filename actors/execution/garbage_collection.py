@@ -15,36 +15,36 @@ from collections.abc import Callable
 
 from flashblocks.actors.links.held import Ended
 
-FULL_EVERY_S = 1800.0
-FULL_EVERY_CONNECTIONS = 4096
+FULL_COLLECTION_EVERY_S = 1800.0
+FULL_COLLECTION_EVERY_CONNECTIONS = 4096
 """Of some 12 KB each."""
-LOOK_EVERY_S = 1.0
-COLLECT_S_MAX = 10.0  # also where there are no blocks
+POLL_INTERVAL_S = 1.0
+COLLECTION_INTERVAL_S_MAX = 10.0  # also where there are no blocks
 YOUNG_GENERATION = 1
 OLD_GENERATION = 2
 
 
-class BlockCollector:
+class ManualCollector:
     """Switches the automatic collector off while it is entered; `between_blocks` does its work."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._was_enabled, self._was_frozen = False, False
-        self._clock, self._full_at_s = clock, clock() + FULL_EVERY_S
-        self._ended = Ended.connections
+        self._clock, self._full_at_s = clock, clock() + FULL_COLLECTION_EVERY_S
+        self._closed_connections = Ended.connections
 
-    def __enter__(self) -> BlockCollector:
+    def __enter__(self) -> ManualCollector:
         self._was_enabled, self._was_frozen = gc.isenabled(), gc.get_freeze_count() > 0
         gc.collect()
         gc.freeze()  # modules and the opened chain: nothing of them becomes garbage
         gc.disable()
         return self
 
-    def between_blocks(self) -> int:
+    def collect(self) -> int:
         """Free what is left in cycles; returns how many objects that were."""
         now = self._clock()
-        if now < self._full_at_s and Ended.connections - self._ended < FULL_EVERY_CONNECTIONS:
+        if now < self._full_at_s and Ended.connections - self._closed_connections < FULL_COLLECTION_EVERY_CONNECTIONS:
             return gc.collect(YOUNG_GENERATION)
-        self._ended, self._full_at_s = Ended.connections, now + FULL_EVERY_S
+        self._closed_connections, self._full_at_s = Ended.connections, now + FULL_COLLECTION_EVERY_S
         return gc.collect(OLD_GENERATION)
 
     def __exit__(self, *_: object) -> None:
@@ -57,9 +57,9 @@ class BlockCollector:
 async def collect_between_blocks(head: Callable[[], int]) -> None:
     """Do so whenever the height of the head has changed, until cancelled."""
     seen, collected_at_s = head(), time.monotonic()
-    with BlockCollector() as collector:
+    with ManualCollector() as collector:
         while True:
-            await asyncio.sleep(LOOK_EVERY_S)
-            if head() != seen or time.monotonic() - collected_at_s > COLLECT_S_MAX:
+            await asyncio.sleep(POLL_INTERVAL_S)
+            if head() != seen or time.monotonic() - collected_at_s > COLLECTION_INTERVAL_S_MAX:
                 seen, collected_at_s = head(), time.monotonic()
-                collector.between_blocks()
+                collector.collect()

@@ -42,19 +42,19 @@ def open_chain(
     try:
         return _open(directory, genesis, archive)
     except StoreCorrupt as error:
-        aside = data_dir / DAMAGED_DIRECTORY
-        shutil.rmtree(aside, ignore_errors=True)
-        directory.rename(aside)
+        backup = data_dir / DAMAGED_DIRECTORY
+        shutil.rmtree(backup, ignore_errors=True)
+        directory.rename(backup)
         log.error("the chain store is damaged; it is put aside, and the chain begins at genesis", error=str(error))
     return _open(directory, genesis, archive)
 
 
 def _open(directory: Path, genesis: Genesis, archive: bool) -> tuple[ChainPersistence, Chain]:
-    keeper = ChainPersistence(_open_store(directory), archive=archive)
+    persistence = ChainPersistence(_open_store(directory), archive=archive)
     try:
-        return keeper, keeper.open(*genesis)
+        return persistence, persistence.open(*genesis)
     except BaseException:
-        keeper.close()
+        persistence.close()
         raise
 
 

@@ -1,0 +1,136 @@
+"""Calls beside the loop: everybody has a turn, whatever the others have executed."""
+
+import asyncio
+import threading
+import time
+from collections.abc import AsyncIterator, Callable
+
+import pytest
+
+from flashblocks.actors.execution.call_executor import (
+    ACTIVE_THREADS_MAX,
+    CALLS_WAITING_PER_CALLER_MAX,
+    CONCURRENT_CALLS_PER_CALLER,
+    THREADS_MAX,
+    CallExecutor,
+)
+from flashblocks.actors.links.caller import CALLER, Caller
+from flashblocks.wire.jsonrpc import RpcError
+from tests.waiting import until
+
+
+@pytest.fixture
+async def executor() -> AsyncIterator[CallExecutor]:
+    created = CallExecutor()
+    yield created
+    created.close()
+
+
+def spin(clock: Callable[[], float], seconds: float) -> None:
+    """Work that looks at the clock, as the EVM does."""
+    until_s = clock() + seconds
+    while clock() < until_s:
+        pass
+
+
+async def call_as(executor: CallExecutor, caller: str, work: Callable[[], object] = lambda: None) -> None:
+    CALLER.set(Caller(caller))
+    await executor.run(work)
+
+
+class LongCalls:
+    """Calls that work until they are released, each looking at the clock now and then."""
+
+    def __init__(self, executor: CallExecutor) -> None:
+        self._executor, self._released = executor, threading.Event()
+        self.calls: list[asyncio.Task[None]] = []
+
+    def work(self) -> None:
+        while not self._released.is_set():
+            self._executor.clock()
+
+    async def start(self, caller: str, count: int) -> None:
+        """Ask so many times; returns when all have been taken in and as many work as may."""
+        self.calls += [asyncio.create_task(call_as(self._executor, caller, self.work)) for _ in range(count)]
+        at_once = min(count, CONCURRENT_CALLS_PER_CALLER)
+        await until(lambda: self._executor._callers[caller].pending >= count, "all are taken in")
+        await until(lambda: self._executor._callers[caller].running == at_once, "as many work as may")
+
+    async def finish(self) -> None:
+        assert not any(call.done() for call in self.calls)
+        self._released.set()
+        await asyncio.gather(*self.calls)
+
+
+async def test_long_calls_of_other_callers_do_not_block_a_short_call(executor: CallExecutor) -> None:
+    long = LongCalls(executor)
+    for caller in range(THREADS_MAX // CONCURRENT_CALLS_PER_CALLER - 1):
+        await long.start(f"10.0.0.{caller}", 2 * CONCURRENT_CALLS_PER_CALLER)
+    await call_as(executor, "10.0.1.1")
+    await long.finish()
+
+
+async def test_long_calls_of_the_same_caller_do_not_block_a_short_call(executor: CallExecutor) -> None:
+    long = LongCalls(executor)
+    await long.start("10.0.0.1", CONCURRENT_CALLS_PER_CALLER - 1)
+    await call_as(executor, "10.0.0.1")
+    await long.finish()
+
+
+async def test_throttled_executor_uses_at_most_half_the_time() -> None:
+    executor = CallExecutor(active_threads_max=1, throttled=True)
+    began, worked_s = time.thread_time(), [0.0]
+
+    def work() -> None:
+        began = time.thread_time()
+        spin(executor.clock, 0.5)
+        worked_s[0] += time.thread_time() - began
+
+    await asyncio.gather(*(executor.run(work) for _ in range(4)))
+    assert worked_s[0] < 0.4, "of half a second, all four together"
+    assert time.thread_time() - began < 0.4
+    executor.close()
+
+
+async def test_cancelled_call_counts_against_its_caller_until_the_thread_finishes(executor: CallExecutor) -> None:
+    CALLER.set(Caller("10.0.0.1"))
+    released = threading.Event()
+    cancelled = [asyncio.create_task(executor.run(released.wait)) for _ in range(CONCURRENT_CALLS_PER_CALLER)]
+    await until(
+        lambda: executor._callers["10.0.0.1"].running == CONCURRENT_CALLS_PER_CALLER, "all are with the threads"
+    )
+    for call in cancelled:
+        call.cancel()
+    await asyncio.gather(*cancelled, return_exceptions=True)
+    following = asyncio.create_task(call_as(executor, "10.0.0.1"))
+    await until(lambda: executor._callers["10.0.0.1"].pending == 1, "those who went away are forgotten, it is taken in")
+    assert executor._callers["10.0.0.1"].running == CONCURRENT_CALLS_PER_CALLER, "and waits"
+    released.set()
+    await following
+    await until(lambda: not executor._callers, "nobody is remembered who asks for nothing")
+
+
+async def test_per_caller_queue_limit_leaves_capacity_for_others(executor: CallExecutor) -> None:
+    long = LongCalls(executor)
+    await long.start("10.0.0.1", CALLS_WAITING_PER_CALLER_MAX)
+    with pytest.raises(RpcError, match="the node is busy: 256 calls wait"):
+        await call_as(executor, "10.0.0.1")
+    await call_as(executor, "10.0.0.2")
+    await long.finish()
+
+
+async def test_number_of_active_threads_is_bounded(executor: CallExecutor) -> None:
+    active, peak = [0], [0]
+
+    def work() -> None:
+        active[0] += 1
+        peak[0] = max(peak[0], active[0])
+        time.sleep(0.01)
+        active[0] -= 1
+
+    async def submit(caller: int) -> None:
+        CALLER.set(Caller(str(caller)))
+        await executor.run(work)
+
+    await asyncio.gather(*(submit(caller) for caller in range(12)))
+    assert peak == [ACTIVE_THREADS_MAX]

@@ -1,0 +1,69 @@
+"""The collector works between blocks, frees cycles, and leaves the interpreter as it found it."""
+
+import gc
+import weakref
+
+import pytest
+
+from flashblocks.actors.execution.garbage_collection import (
+    FULL_COLLECTION_EVERY_CONNECTIONS,
+    FULL_COLLECTION_EVERY_S,
+    ManualCollector,
+)
+from flashblocks.actors.links.held import Ended
+
+
+class ReferenceCycle:
+    """Refers to itself: only the collector frees it."""
+
+    def __init__(self) -> None:
+        self.itself = self
+
+
+@pytest.mark.parametrize("frozen", [True, False])
+def test_objects_frozen_before_stay_frozen(frozen: bool) -> None:
+    (gc.freeze if frozen else gc.unfreeze)()
+    try:
+        with ManualCollector():
+            assert gc.get_freeze_count() > 0
+        assert (gc.get_freeze_count() > 0) == frozen
+    finally:
+        gc.freeze()  # as the tests are from the beginning
+
+
+def test_cycles_are_freed_between_blocks_and_not_before() -> None:
+    enabled = gc.isenabled()
+    with ManualCollector() as collector:
+        cycle = weakref.ref(ReferenceCycle())
+        assert not gc.isenabled() and cycle() is not None
+        assert collector.collect() > 0
+        assert cycle() is None
+    assert gc.isenabled() == enabled
+
+
+def test_old_generation_is_collected_periodically() -> None:
+    now = 0.0
+    with ManualCollector(lambda: now) as collector:
+        cycle = ReferenceCycle()
+        seen = weakref.ref(cycle)
+        for _ in range(3):
+            collector.collect()
+        del cycle
+        collector.collect()
+        assert seen() is not None, "it is in the old generation by now"
+        now = FULL_COLLECTION_EVERY_S
+        collector.collect()
+        assert seen() is None
+
+
+def test_many_closed_connections_trigger_a_full_collection(monkeypatch) -> None:
+    monkeypatch.setattr(Ended, "connections", 0)
+    with ManualCollector() as collector:
+        cycle = ReferenceCycle()
+        seen = weakref.ref(cycle)
+        for _ in range(3):
+            collector.collect()
+        del cycle
+        Ended.connections += FULL_COLLECTION_EVERY_CONNECTIONS
+        collector.collect()
+        assert seen() is None
