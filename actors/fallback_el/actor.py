@@ -8,7 +8,7 @@ import msgspec
 
 from flashblocks.actors.execution.client import ClientOptions, ExecutionClient
 from flashblocks.actors.execution.warm_up import warm_up
-from flashblocks.actors.fallback_el.payloads import PlainPayloads
+from flashblocks.actors.fallback_el.payloads import FallbackPayloadSource
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -64,7 +64,7 @@ class FallbackEl:
             rewindable=settings.rewindable,
             cross_check=settings.second_opinions,
         )
-        self.client = ExecutionClient(options, log, PlainPayloads)
+        self.client = ExecutionClient(options, log, FallbackPayloadSource)
 
     async def start(self) -> None:
         """Bind the Engine API and the RPC port."""

@@ -52,7 +52,7 @@ async def test_blocks_with_real_transactions(tmp_path: Path) -> None:
         assert component.status()["number"] == 4
 
 
-async def test_no_tx_pool_means_the_forced_transactions_alone(tmp_path: Path) -> None:
+async def test_no_tx_pool_includes_only_forced_transactions(tmp_path: Path) -> None:
     async with running_fallback_el(tmp_path, FORGE) as (_, driver):
         await driver.send(FORGE.transfer(0, 0))
         assert len((await driver.build_block(no_tx_pool=True)).payload.transactions) == 1
@@ -60,26 +60,26 @@ async def test_no_tx_pool_means_the_forced_transactions_alone(tmp_path: Path) ->
 
 
 @pytest.mark.parametrize(("transfers", "indices"), [(0, [0]), (3, [0, 1])])
-async def test_a_payload_can_be_had_as_flashblocks(tmp_path: Path, transfers: int, indices: list[int]) -> None:
+async def test_payload_is_available_as_flashblocks(tmp_path: Path, transfers: int, indices: list[int]) -> None:
     async with running_fallback_el(tmp_path, FORGE) as (_, driver):
         for nonce in range(transfers):
             await driver.send(FORGE.transfer(0, nonce))
         head, attributes = await driver.next_attributes()
-        begun = await driver.forkchoice_updated(head, attributes)
-        identifier = to_bytes(begun["payloadId"])
+        started = await driver.forkchoice_updated(head, attributes)
+        identifier = to_bytes(started["payloadId"])
         raw = await driver.engine.post_binary(PAYLOAD_PATH, identifier)
         frames = [decode_frame(frame) for frame in msgpack.unpackb(raw)]
-        made = [decode_body(frame.body) for frame in frames]
-        assert [one.index for one in made] == indices
-        assert payload_id(head, attributes_from_flashblock(made[0])) == identifier, "a new leader can go on from here"
-        assert assemble(made) == await driver.get_payload(begun["payloadId"])
-        assert len(made[-1].metadata.receipts) == (transfers or 1)
+        built = [decode_body(frame.body) for frame in frames]
+        assert [one.index for one in built] == indices
+        assert payload_id(head, attributes_from_flashblock(built[0])) == identifier, "a new leader can go on from here"
+        assert assemble(built) == await driver.get_payload(started["payloadId"])
+        assert len(built[-1].metadata.receipts) == (transfers or 1)
         with pytest.raises(RpcRefused) as caught:
             await driver.engine.post_binary(PAYLOAD_PATH, b"\0" * 8)
         assert caught.value.code == 404
 
 
-async def test_what_it_makes_in_a_builders_place_is_traced_as_a_builders_is(tmp_path: Path) -> None:
+async def test_fallback_flashblocks_are_traced_like_builder_flashblocks(tmp_path: Path) -> None:
     async with running_fallback_el(tmp_path, FORGE, data_dir=str(tmp_path / "data")) as (_, driver):
         traced, untraced = FORGE.transfer(0, 0), FORGE.transfer(1, 0)
         tx_hash = decode_transaction(traced).hash
@@ -87,8 +87,8 @@ async def test_what_it_makes_in_a_builders_place_is_traced_as_a_builders_is(tmp_
         await driver.rpc.call("eth_sendRawTransaction", data(traced), headers=headers)
         await driver.send(untraced)
         head, attributes = await driver.next_attributes()
-        begun = await driver.forkchoice_updated(head, attributes)
-        raw = await driver.engine.post_binary(PAYLOAD_PATH, to_bytes(begun["payloadId"]))
+        started = await driver.forkchoice_updated(head, attributes)
+        raw = await driver.engine.post_binary(PAYLOAD_PATH, to_bytes(started["payloadId"]))
         frames = [decode_frame(frame) for frame in msgpack.unpackb(raw)]
     context = parse_frame_context(frames[1].traceparent)
     assert context is not None and context.transactions == (tx_hash,)
@@ -101,64 +101,64 @@ async def test_what_it_makes_in_a_builders_place_is_traced_as_a_builders_is(tmp_
     assert [span.attributes[names.FLASHBLOCK_INDEX] for span in builds] == [0, 1]
 
 
-async def test_a_payload_asked_for_twice_is_the_same(tmp_path: Path) -> None:
+async def test_repeated_get_payload_returns_the_same_payload(tmp_path: Path) -> None:
     async with running_fallback_el(tmp_path, FORGE) as (_, driver):
         head, attributes = await driver.next_attributes()
-        begun = await driver.forkchoice_updated(head, attributes)
-        first = await driver.get_payload(begun["payloadId"])
+        started = await driver.forkchoice_updated(head, attributes)
+        first = await driver.get_payload(started["payloadId"])
         await driver.send(FORGE.transfer(0, 0))
         again = await driver.forkchoice_updated(head, attributes)
-        assert again["payloadId"] == begun["payloadId"]
-        assert await driver.get_payload(begun["payloadId"]) == first
+        assert again["payloadId"] == started["payloadId"]
+        assert await driver.get_payload(started["payloadId"]) == first
 
 
-async def test_a_build_that_waits_takes_what_comes_in(tmp_path: Path) -> None:
+async def test_pending_build_includes_new_transactions(tmp_path: Path) -> None:
     async with running_fallback_el(tmp_path, FORGE) as (component, driver):
         head, attributes = await driver.next_attributes()
-        begun = await driver.forkchoice_updated(head, attributes)
+        started = await driver.forkchoice_updated(head, attributes)
         await driver.send(FORGE.transfer(0, 0))
-        build = component.client.source._builds[to_bytes(begun["payloadId"])]
+        build = component.client.source._builds[to_bytes(started["payloadId"])]
         await until(lambda: build.block.transaction_count == 2, "filling in the background")
         await driver.send(FORGE.transfer(0, 1))
-        assert len((await driver.get_payload(begun["payloadId"])).payload.transactions) == 3
+        assert len((await driver.get_payload(started["payloadId"])).payload.transactions) == 3
 
 
-async def test_only_so_many_builds_go_on_at_once(tmp_path: Path) -> None:
+async def test_number_of_concurrent_builds_is_bounded(tmp_path: Path) -> None:
     async with running_fallback_el(tmp_path, FORGE) as (_, driver):
         head, attributes = await driver.next_attributes()
-        begun = [
+        started = [
             (await driver.forkchoice_updated(head, replace(attributes, timestamp=attributes.timestamp + later)))[
                 "payloadId"
             ]
             for later in range(BUILDS_MAX + 1)
         ]
-        assert len(set(begun)) == len(begun)
+        assert len(set(started)) == len(started)
         with pytest.raises(RpcRefused, match="Unknown payload"):
-            await driver.get_payload(begun[0])
-        for name in begun[1:]:
+            await driver.get_payload(started[0])
+        for name in started[1:]:
             await driver.get_payload(name)
 
 
-async def test_nothing_is_filled_twice_while_flashblocks_come_in(
+async def test_skips_background_fill_while_builder_flashblocks_arrive(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The builder's transactions would be executed once more, for a payload that nobody will ask for."""
-    looks = []
+    polls = []
     monkeypatch.setattr(plain_payloads, "FILL_PAUSE_S", 0.001)
-    made = FORGE.flashblocks(FORGE.block.header, FORGE.state, [[FORGE.transfer(0, 0)]])
+    built = FORGE.flashblocks(FORGE.block.header, FORGE.state, [[FORGE.transfer(0, 0)]])
     async with running_fallback_el(tmp_path, FORGE) as (component, driver):
-        begun = await driver.forkchoice_updated(GENESIS_HASH, FORGE.attributes(FORGE.block.header))
-        assert begun["payloadId"] == data(made[0].payload_id)
-        await driver.apply_all(made, GENESIS_HASH)
+        started = await driver.forkchoice_updated(GENESIS_HASH, FORGE.attributes(FORGE.block.header))
+        assert started["payloadId"] == data(built[0].payload_id)
+        await driver.apply_all(built, GENESIS_HASH)
         await driver.send(FORGE.transfer(1, 0))
-        build = component.client.source._builds[made[0].payload_id]
+        build = component.client.source._builds[built[0].payload_id]
         find = component.client.live.follower.followed_block
         monkeypatch.setattr(
-            component.client.live.follower, "followed_block", lambda name: looks.append(name) or find(name)
+            component.client.live.follower, "followed_block", lambda name: polls.append(name) or find(name)
         )
-        await until(lambda: len(looks) > 3, "the build looks whether it should fill")
+        await until(lambda: len(polls) > 3, "the build looks whether it should fill")
         assert build.block.transaction_count == 1
-        envelope = await driver.get_payload(begun["payloadId"])
+        envelope = await driver.get_payload(started["payloadId"])
         assert len(envelope.payload.transactions) == 2, "asked for all the same, it is filled at once"
 
 
@@ -176,9 +176,9 @@ async def test_engine_errors_have_the_codes_of_the_specification(tmp_path: Path)
             (-32601, driver.engine.call("engine_newPayloadV9")),
         ]
         for code, calling in cases:
-            with pytest.raises(RpcRefused) as refused:
+            with pytest.raises(RpcRefused) as rejected:
                 await calling
-            assert refused.value.code == code, refused.value
+            assert rejected.value.code == code, rejected.value
         envelope = await driver.build_block()
         root = data(envelope.parent_beacon_block_root)
         for method, arguments, code in [
@@ -186,23 +186,23 @@ async def test_engine_errors_have_the_codes_of_the_specification(tmp_path: Path)
             ("engine_newPayloadV4", [envelope.payload.to_json(), [], root, ["0x01"]], -32602),
             ("engine_newPayloadV4", [envelope.payload.to_json(), [root], root, []], -32602),
         ]:
-            with pytest.raises(RpcRefused) as refused:
+            with pytest.raises(RpcRefused) as rejected:
                 await driver.engine.call(method, *arguments)
-            assert refused.value.code == code
-        begun = await driver.forkchoice_updated(envelope.payload.block_hash, (await driver.next_attributes())[1])
+            assert rejected.value.code == code
+        started = await driver.forkchoice_updated(envelope.payload.block_hash, (await driver.next_attributes())[1])
         with pytest.raises(RpcRefused, match="Unsupported fork"):
-            await driver.engine.call("engine_getPayloadV3", begun["payloadId"])
+            await driver.engine.call("engine_getPayloadV3", started["payloadId"])
         assert "engine_newPayloadV4" in await driver.engine.call("engine_exchangeCapabilities", [])
 
 
-async def test_the_engine_port_wants_the_token(tmp_path: Path) -> None:
+async def test_engine_port_requires_the_jwt(tmp_path: Path) -> None:
     async with running_fallback_el(tmp_path, FORGE) as (component, driver):
         for secret in (None, b"\1" * 32):
-            stranger = RpcClient(component.client.engine_server.url, jwt_secret=secret)
-            with pytest.raises(RpcRefused) as refused:
-                await stranger.call("eth_blockNumber")
-            assert refused.value.code == 401
-            await stranger.close()
+            untrusted = RpcClient(component.client.engine_server.url, jwt_secret=secret)
+            with pytest.raises(RpcRefused) as rejected:
+                await untrusted.call("eth_blockNumber")
+            assert rejected.value.code == 401
+            await untrusted.close()
         assert await driver.engine.call("eth_blockNumber") == "0x0", "the engine port serves eth too"
 
 
@@ -214,22 +214,22 @@ async def test_payload_statuses(tmp_path: Path) -> None:
         status = await driver.new_payload(wrong_hash)
         assert status["status"] == "INVALID" and "blockhash mismatch" in status["validationError"]
 
-        bad = forged(FORGE, envelope, gas_used=1)
+        bad = with_fields_and_matching_hash(FORGE, envelope, gas_used=1)
         status = await driver.new_payload(bad)
         assert (status["status"], status["latestValidHash"]) == ("INVALID", data(GENESIS_HASH))
         assert "gas_used" in status["validationError"]
-        child = forged(FORGE, envelope, parent_hash=bad.payload.block_hash, block_number=2)
+        child = with_fields_and_matching_hash(FORGE, envelope, parent_hash=bad.payload.block_hash, block_number=2)
         assert (await driver.new_payload(child))["latestValidHash"] == data(GENESIS_HASH)
         chosen = await driver.forkchoice_updated(bad.payload.block_hash)
         assert chosen["payloadStatus"]["status"] == "INVALID" and chosen["payloadId"] is None
 
-        orphan = forged(FORGE, envelope, parent_hash=b"\x07" * 32)
+        orphan = with_fields_and_matching_hash(FORGE, envelope, parent_hash=b"\x07" * 32)
         assert (await driver.new_payload(orphan))["status"] == "SYNCING"
         assert (await driver.forkchoice_updated(b"\x08" * 32))["payloadStatus"]["status"] == "SYNCING"
         assert (await driver.head())["hash"] == data(good.block_hash)
 
 
-def forged(forge: BlockFactory, envelope: Envelope, **fields: Any) -> Envelope:
+def with_fields_and_matching_hash(forge: BlockFactory, envelope: Envelope, **fields: Any) -> Envelope:
     """A payload with other fields and the hash that fits them."""
     payload = replace(envelope.payload, **fields)
     try:
@@ -240,27 +240,25 @@ def forged(forge: BlockFactory, envelope: Envelope, **fields: Any) -> Envelope:
     return Envelope(envelope.parent_beacon_block_root, payload)
 
 
-async def test_a_finalized_block_that_is_long_past_is_read_from_disk_once(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_old_safe_block_is_read_from_disk_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Finality is some minutes behind, and each forkchoice update names it: that must cost no walk through the log."""
     monkeypatch.setattr(chain_module, "STATES_IN_MEMORY_MAX", 2)
     monkeypatch.setattr(chain_module, "BLOCKS_IN_MEMORY_MAX", 3)
     async with running_fallback_el(tmp_path, FORGE, data_dir=str(tmp_path / "data")) as (component, driver):
         hashes = [(await driver.build_block()).payload.block_hash for _ in range(8)]
-        keeper, read = component.client.live.persistence, []
-        find = keeper.load_block
-        monkeypatch.setattr(keeper, "load_block", lambda block_hash: read.append(block_hash) or find(block_hash))
+        persistence, read = component.client.live.persistence, []
+        find = persistence.load_block
+        monkeypatch.setattr(persistence, "load_block", lambda block_hash: read.append(block_hash) or find(block_hash))
         for _ in range(3):
             answer = await driver.forkchoice_updated(hashes[7], safe=hashes[1])
             assert answer["payloadStatus"]["status"] == "VALID"
         assert read == [hashes[1]]
-        with pytest.raises(RpcRefused) as refused:
+        with pytest.raises(RpcRefused) as rejected:
             await driver.forkchoice_updated(hashes[6], safe=hashes[7])
-        assert refused.value.data == "safe block not in canonical chain"
+        assert rejected.value.data == "safe block not in canonical chain"
 
 
-async def test_a_reorganisation_by_forkchoice_gives_transactions_back(tmp_path: Path) -> None:
+async def test_reorg_returns_transactions_to_the_pool(tmp_path: Path) -> None:
     async with running_fallback_el(tmp_path, FORGE) as (_, driver):
         (tx_hash,) = await driver.send(FORGE.transfer(0, 0))
         ours = await driver.build_block()
@@ -275,73 +273,71 @@ async def test_a_reorganisation_by_forkchoice_gives_transactions_back(tmp_path: 
         assert (await driver.rpc.call("eth_getTransactionReceipt", tx_hash))["blockNumber"] == "0x1"
 
 
-async def test_flashblocks_are_judged_and_their_block_is_known(tmp_path: Path) -> None:
-    made = FORGE.flashblocks(FORGE.block.header, FORGE.state, [[FORGE.transfer(0, 0)], [FORGE.transfer(1, 0)]])
+async def test_validates_flashblocks_and_imports_their_block(tmp_path: Path) -> None:
+    built = FORGE.flashblocks(FORGE.block.header, FORGE.state, [[FORGE.transfer(0, 0)], [FORGE.transfer(1, 0)]])
     async with running_fallback_el(tmp_path, FORGE) as (component, driver):
-        assert (await driver.apply(made[1], GENESIS_HASH))["status"] == "GAP"
-        await driver.apply_all(made[:2], GENESIS_HASH)
-        lie = replace(made[2], diff=replace(made[2].diff, gas_used=1))
-        judged = await driver.apply(lie, GENESIS_HASH)
-        assert (judged["status"], judged["expected_index"]) == ("INVALID", 2)
-        assert "diff.gas_used" in judged["error"]
-        judged = await driver.apply(made[2], GENESIS_HASH, epoch=3)
-        assert (judged["status"], judged["block_hash"]) == ("VALID", made[2].diff.block_hash)
-        assert judged["execution_us"] > 0
-        assert (await driver.apply(made[2], GENESIS_HASH))["status"] == "DUPLICATE"
-        envelope = assemble(made)
+        assert (await driver.apply(built[1], GENESIS_HASH))["status"] == "GAP"
+        await driver.apply_all(built[:2], GENESIS_HASH)
+        corrupted = replace(built[2], diff=replace(built[2].diff, gas_used=1))
+        result = await driver.apply(corrupted, GENESIS_HASH)
+        assert (result["status"], result["expected_index"]) == ("INVALID", 2)
+        assert "diff.gas_used" in result["error"]
+        result = await driver.apply(built[2], GENESIS_HASH, epoch=3)
+        assert (result["status"], result["block_hash"]) == ("VALID", built[2].diff.block_hash)
+        assert result["execution_us"] > 0
+        assert (await driver.apply(built[2], GENESIS_HASH))["status"] == "DUPLICATE"
+        envelope = assemble(built)
         assert (await driver.new_payload(envelope))["status"] == "VALID"
         assert (await driver.forkchoice_updated(envelope.payload.block_hash))["payloadStatus"]["status"] == "VALID"
-        assert component.client.live.chain.head.hash == made[2].diff.block_hash
-        bad_base = replace(made[0], base=replace(made[0].base, parent_hash=b"\x03" * 32))  # type: ignore[type-var]
+        assert component.client.live.chain.head.hash == built[2].diff.block_hash
+        bad_base = replace(built[0], base=replace(built[0].base, parent_hash=b"\x03" * 32))  # type: ignore[type-var]
         assert (await driver.apply(bad_base, b"\x03" * 32))["status"] == "UNKNOWN_PARENT"
-        with pytest.raises(RpcRefused) as refused:
+        with pytest.raises(RpcRefused) as rejected:
             await driver.engine.post_binary("/flashblocks/v1/apply", b"no frame")
-        assert refused.value.code == 400
+        assert rejected.value.code == 400
 
 
-async def test_what_another_client_found_is_told_believed_and_put_right(tmp_path: Path) -> None:
-    made = FORGE.flashblocks(FORGE.block.header, FORGE.state, [[FORGE.transfer(0, 0)], [FORGE.transfer(1, 0)]])
+async def test_execution_results_are_shared_used_and_corrected(tmp_path: Path) -> None:
+    built = FORGE.flashblocks(FORGE.block.header, FORGE.state, [[FORGE.transfer(0, 0)], [FORGE.transfer(1, 0)]])
     async with running_fallback_el(tmp_path, FORGE) as (component, driver):
-        assert "found" not in await driver.apply(made[0], GENESIS_HASH), "nobody else needs it yet"
-        found = [(await driver.apply(each, GENESIS_HASH, epoch=3))["found"] for each in made]
+        assert "found" not in await driver.apply(built[0], GENESIS_HASH), "nobody else needs it yet"
+        found = [(await driver.apply(each, GENESIS_HASH, epoch=3))["found"] for each in built]
         assert ExecutionResult.from_bytes(found[1]).senders == (TEST_ACCOUNTS[0].address,)
     with capture_logs() as logs:
         async with running_fallback_el(tmp_path, FORGE) as (component, driver):
             false = ExecutionResult((TEST_ACCOUNTS[5].address,)).to_bytes()
-            for flashblock, told in zip(made, (found[0], found[1], false), strict=True):
-                judged = await driver.apply(flashblock, GENESIS_HASH, epoch=3, shared_result=told)
-                assert (judged["status"], judged["block_hash"]) == ("VALID", flashblock.diff.block_hash)
-            followed = component.client.live.follower.followed_block(made[0].payload_id)
+            for flashblock, shared in zip(built, (found[0], found[1], false), strict=True):
+                result = await driver.apply(flashblock, GENESIS_HASH, epoch=3, shared_result=shared)
+                assert (result["status"], result["block_hash"]) == ("VALID", flashblock.diff.block_hash)
+            followed = component.client.live.follower.followed_block(built[0].payload_id)
             assert [tx.sender for tx in followed.transactions()[1:]] == [each.address for each in TEST_ACCOUNTS[:2]]
     assert [log["event"] for log in logs if log["log_level"] == "warning"] == ["what was found elsewhere is not so"]
 
 
-async def test_money_from_a_flashblock_can_be_spent_at_once(tmp_path: Path) -> None:
+async def test_preconfirmed_funds_are_spendable_immediately(tmp_path: Path) -> None:
     poor = b"\x31" * 32
     gift = sign_transaction(
         TEST_ACCOUNTS[0].private_key, chain_id=901, nonce=0, to=address_of(poor), value=10**18, max_fee_per_gas=10**10
     )
     spend = sign_transaction(poor, chain_id=901, nonce=0, to=TEST_ACCOUNTS[1].address, value=1, max_fee_per_gas=10**10)
-    made = FORGE.flashblocks(FORGE.block.header, FORGE.state, [[gift]])
+    built = FORGE.flashblocks(FORGE.block.header, FORGE.state, [[gift]])
     async with running_fallback_el(tmp_path, FORGE) as (_, driver):
         with pytest.raises(RpcRefused, match="insufficient funds"):
             await driver.send(spend)
-        await driver.apply_all(made, GENESIS_HASH, epoch=1)
+        await driver.apply_all(built, GENESIS_HASH, epoch=1)
         await driver.send(spend)
 
 
-async def test_a_full_disk_stops_blocks_with_a_clear_error_and_room_lets_them_go_on(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_full_disk_rejects_blocks_until_space_is_freed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async with running_fallback_el(tmp_path, FORGE, data_dir=str(tmp_path)) as (component, driver):
         await driver.build_block()
         head, attributes = await driver.next_attributes()
         envelope = await driver.get_payload((await driver.forkchoice_updated(head, attributes))["payloadId"])
         with monkeypatch.context() as patched:
             patched.setattr(os, "pwrite", no_space)
-            with pytest.raises(RpcRefused, match="no space left on the disk") as refused:
+            with pytest.raises(RpcRefused, match="no space left on the disk") as rejected:
                 await driver.new_payload(envelope)
-            assert refused.value.code == -32000
+            assert rejected.value.code == -32000
             status, text = await driver.rpc.get("/readyz")
             assert status == 503 and b"no space left" in text
             assert (await driver.head())["number"] == "0x1", "what was sealed is served"
@@ -358,7 +354,7 @@ def no_space(*_: Any) -> int:
     raise OSError(28, "No space left on device")
 
 
-async def test_a_client_that_is_behind_fetches_what_it_misses(tmp_path: Path) -> None:
+async def test_lagging_client_backfills_missing_blocks(tmp_path: Path) -> None:
     directories = [tmp_path / "a", tmp_path / "b"]
     for directory in directories:
         directory.mkdir()
@@ -377,23 +373,23 @@ async def test_a_client_that_is_behind_fetches_what_it_misses(tmp_path: Path) ->
         assert await behind.rpc.call("eth_syncing") is False
 
         latest = await ahead.build_block()
-        assert (await behind.new_payload(forged(FORGE, latest)))["status"] == "VALID"
+        assert (await behind.new_payload(with_fields_and_matching_hash(FORGE, latest)))["status"] == "VALID"
 
 
-async def test_refused_attributes_do_not_keep_the_head_from_moving(tmp_path: Path) -> None:
+async def test_head_moves_even_when_attributes_are_rejected(tmp_path: Path) -> None:
     async with running_fallback_el(tmp_path, FORGE) as (_, driver):
         envelope = await driver.build_block()
         await driver.forkchoice_updated(GENESIS_HASH)
         state = {name: data(envelope.payload.block_hash) for name in ("headBlockHash", "safeBlockHash")}
-        with pytest.raises(RpcRefused) as refused:
+        with pytest.raises(RpcRefused) as rejected:
             await driver.engine.call(
                 "engine_forkchoiceUpdatedV3", {**state, "finalizedBlockHash": data(bytes(32))}, {"timestamp": "0x1"}
             )
-        assert refused.value.code == -38003
+        assert rejected.value.code == -38003
         assert (await driver.head())["number"] == "0x1"
 
 
-async def test_a_long_branch_of_our_own_is_left_where_it_parts_from_the_peers(tmp_path: Path) -> None:
+async def test_deep_backfill_starts_at_the_common_ancestor(tmp_path: Path) -> None:
     directories = [tmp_path / "a", tmp_path / "b"]
     for directory in directories:
         directory.mkdir()

@@ -19,8 +19,8 @@ EXECUTION_S_MAX = 0.060
 SLICE_S = 0.004  # then the sockets get a turn
 
 
-async def stand_in(
-    live: LiveChain, payload_id: bytes, index: int, opening: Callable[[], BuiltFlashblock | FlashblockBuilder]
+async def build_fallback_flashblock(
+    live: LiveChain, payload_id: bytes, index: int, base_flashblock: Callable[[], BuiltFlashblock | FlashblockBuilder]
 ) -> Flashblock:
     """Make flashblock `index` of a payload, adopt it and return it; `opening` gives index 0, or what makes it.
 
@@ -33,18 +33,18 @@ async def stand_in(
         if index != expected:
             raise UnexpectedIndex(f"index {index} is not next, {expected} is")
         if followed is None:
-            opened = opening()
-            made = opened if isinstance(opened, BuiltFlashblock) else await _fill(opened)
+            opened = base_flashblock()
+            built = opened if isinstance(opened, BuiltFlashblock) else await _fill_and_seal(opened)
         else:
-            building = filling(live, payload_id, index, followed.fork_open_block())
+            builder = create_flashblock_builder(live, payload_id, index, followed.fork_open_block())
             if index == 1:  # the block has just begun
-                await give_time(building)
-            made = await _fill(building)
-        live.follower.adopt(payload_id, made.flashblock, made.sealed, made.working, transactions=made.transactions)
-        return made.flashblock
+                await run_long_running(builder)
+            built = await _fill_and_seal(builder)
+        live.follower.adopt(payload_id, built.flashblock, built.sealed, built.working, transactions=built.transactions)
+        return built.flashblock
 
 
-def filling(
+def create_flashblock_builder(
     live: LiveChain, payload_id: bytes, index: int, block: OpenBlock, forced: tuple[Transaction, ...] = ()
 ) -> FlashblockBuilder:
     """A flashblock to be filled from the client's own pool; the whole gas limit is allowed, nobody else fills it.
@@ -53,22 +53,24 @@ def filling(
     """
     limits = BlockLimits(gas_limit=block.gas_limit)
     limits = limits.with_da_size(*live.max_da_size).with_gas_limit(live.gas_limit_override)
-    room, clock = flashblock_budget(limits, 1, 1), time.monotonic
-    return FlashblockBuilder(payload_id, index, block, live.pool, BundlePool(), room, clock, live.prefetcher, forced)
+    full_budget, clock = flashblock_budget(limits, 1, 1), time.monotonic
+    return FlashblockBuilder(
+        payload_id, index, block, live.pool, BundlePool(), full_budget, clock, live.prefetcher, forced
+    )
 
 
-async def give_time(building: FlashblockBuilder) -> None:
+async def run_long_running(builder: FlashblockBuilder) -> None:
     """Execute one transaction that takes longer than a flashblock, if there is such a thing, in a thread."""
-    while (longest := building.next_long_running()) is not None:
-        await asyncio.to_thread(building.run_long_running, longest)
-        building.report_to_pool()
+    while (long_running := builder.next_long_running()) is not None:
+        await asyncio.to_thread(builder.run_long_running, long_running)
+        builder.report_to_pool()
 
 
-async def _fill(building: FlashblockBuilder) -> BuiltFlashblock:
-    building.refresh_candidates()
+async def _fill_and_seal(builder: FlashblockBuilder) -> BuiltFlashblock:
+    builder.refresh_candidates()
     deadline_s = time.monotonic() + EXECUTION_S_MAX
     exhausted = False
     while not exhausted and time.monotonic() < deadline_s:
-        exhausted = building.run(time.monotonic() + SLICE_S, deadline_s)
+        exhausted = builder.run(time.monotonic() + SLICE_S, deadline_s)
         await asyncio.sleep(0)
-    return building.seal()
+    return builder.seal()

@@ -26,7 +26,7 @@ GENESIS_HASH = FORGE.block.hash
 
 
 @contextmanager
-def process(directory: Path, ports: list[int]) -> Iterator["subprocess.Popen[bytes]"]:
+def fallback_el_process(directory: Path, ports: list[int]) -> Iterator["subprocess.Popen[bytes]"]:
     """A fallback EL as its own process with a data directory."""
     values = {
         "name": "sequencer-0",
@@ -50,7 +50,7 @@ def process(directory: Path, ports: list[int]) -> Iterator["subprocess.Popen[byt
             running_process.kill()
 
 
-async def serving(driver: Driver) -> dict[str, Any]:
+async def wait_until_serving(driver: Driver) -> dict[str, Any]:
     for _ in range(900):
         try:
             return await driver.head()
@@ -59,19 +59,19 @@ async def serving(driver: Driver) -> dict[str, Any]:
     raise AssertionError("the process does not serve")
 
 
-async def test_killed_and_started_again_it_stands_where_it_stood(tmp_path: Path) -> None:
+async def test_restart_after_kill_resumes_at_the_same_head(tmp_path: Path) -> None:
     ports = free_ports(2)
     driver = Driver(FORGE, f"http://127.0.0.1:{ports[0]}", f"http://127.0.0.1:{ports[1]}")
     try:
-        with process(tmp_path, ports) as first:
-            await serving(driver)
+        with fallback_el_process(tmp_path, ports) as first:
+            await wait_until_serving(driver)
             for number in range(3):
                 await driver.send(FORGE.transfer(0, number))
                 envelope = await driver.build_block()
             first.send_signal(signal.SIGKILL)
             await asyncio.to_thread(first.wait)
-        with process(tmp_path, ports) as second:
-            head = await serving(driver)
+        with fallback_el_process(tmp_path, ports) as second:
+            head = await wait_until_serving(driver)
             assert (head["number"], head["hash"]) == ("0x3", data(envelope.payload.block_hash))
             account = data(TEST_ACCOUNTS[0].address)
             assert await driver.rpc.call("eth_getTransactionCount", account) == "0x3"
@@ -86,28 +86,28 @@ async def test_killed_and_started_again_it_stands_where_it_stood(tmp_path: Path)
 @pytest.mark.slow
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("seed", range(3))
-async def test_a_kill_at_any_instant_loses_no_block_that_was_answered_valid(tmp_path: Path, seed: int) -> None:
+async def test_kill_at_any_time_loses_no_block_reported_valid(tmp_path: Path, seed: int) -> None:
     ports = free_ports(2)
     driver = Driver(FORGE, f"http://127.0.0.1:{ports[0]}", f"http://127.0.0.1:{ports[1]}")
     valid = [data(GENESIS_HASH)]
     rng = random.Random(seed)
     try:
         for _ in range(3):
-            with process(tmp_path, ports) as running_process:
-                assert (await serving(driver))["hash"] in valid[-2:]
+            with fallback_el_process(tmp_path, ports) as running_process:
+                assert (await wait_until_serving(driver))["hash"] in valid[-2:]
                 killer = asyncio.get_running_loop().call_later(rng.uniform(0.05, 0.6), running_process.kill)
                 try:
                     while True:
                         head, attributes = await driver.next_attributes()
-                        begun = await driver.forkchoice_updated(head, attributes)
-                        envelope = await driver.get_payload(begun["payloadId"])
+                        started = await driver.forkchoice_updated(head, attributes)
+                        envelope = await driver.get_payload(started["payloadId"])
                         assert (await driver.new_payload(envelope))["status"] == "VALID"
                         valid.append(data(envelope.payload.block_hash))
                         await driver.forkchoice_updated(envelope.payload.block_hash)
                 except RpcUnknown:
                     killer.cancel()
-        with process(tmp_path, ports):
-            assert (await serving(driver))["hash"] in valid[-2:]
+        with fallback_el_process(tmp_path, ports):
+            assert (await wait_until_serving(driver))["hash"] in valid[-2:]
             last = await driver.rpc.call("eth_getBlockByHash", valid[-1], False)
             assert last is not None and int(last["number"], 16) == len(valid) - 1
     finally:
