@@ -76,8 +76,8 @@ def fork_of(options: argparse.Namespace) -> Fork | None:
         return None
     _refuse_together(options)
     from flashblocks.actors.cluster.forked_chain import generate_accounts, read_existing_genesis
-    from flashblocks.actors.fork.endpoints import NoAnswer, shown
-    from flashblocks.actors.fork.pinning import ForkOptions, fork
+    from flashblocks.actors.fork.bootstrap import ForkOptions, prepare_fork
+    from flashblocks.actors.fork.endpoints import ForkFetchError, display_names
     from flashblocks.actors.fork.store import default_directory
     from flashblocks.fork.pinned_block import CannotFork
 
@@ -93,21 +93,21 @@ def fork_of(options: argparse.Namespace) -> Fork | None:
         chain_id=options.chain_id,
         calls_per_s=options.fork_rate,
         offline=options.fork_offline,
-        whole_blocks=options.block_time == SINGLE_FLASHBLOCK_BLOCK_TIME_S,
+        single_flashblock=options.block_time == SINGLE_FLASHBLOCK_BLOCK_TIME_S,
         directory=(options.fork_cache or default_directory()).absolute(),
     )
     if options.address is not None and any(is_loopback(urlsplit(url).hostname or "") for url in urls):
         note("--fork: every host asks the endpoint itself; a loopback address is another one on each of them")
     block = f"block {options.fork_block}" if options.fork_block else "the newest block"
-    note(f"reading {block} of {', '.join(shown(urls)) or str(wanted.directory)} …")
+    note(f"reading {block} of {', '.join(display_names(urls)) or str(wanted.directory)} …")
     fresh = generate_accounts()
     try:
-        forked = asyncio.run(fork(wanted, int(time.time()), [account.address for account in fresh]))
-    except (NoAnswer, CannotFork) as error:
+        forked = asyncio.run(prepare_fork(wanted, int(time.time()), [account.address for account in fresh]))
+    except (ForkFetchError, CannotFork) as error:
         raise CommandError(f"--fork: {error}") from None
     except OSError as error:
         raise CommandError(f"--fork: {wanted.directory}: {error.strerror}") from None
-    own = fresh if len(forked.usable) < len(fresh) else ()  # strangers have put code on anvil's
+    own = fresh if len(forked.usable_accounts) < len(fresh) else ()  # strangers have put code on anvil's
     return Fork(int(forked.genesis["config"]["chainId"]), forked, own)
 
 

@@ -165,13 +165,13 @@ def _fork_metadata(path: Path, genesis: dict[str, Any]) -> dict[str, Any]:
     """Which block the chain goes on from, and where what was read of it is kept."""
     if "forked" not in genesis:
         return {}
-    from flashblocks.actors.fork.endpoints import shown
+    from flashblocks.actors.fork.endpoints import display_names
     from flashblocks.actors.fork.reader import read_fork_file
 
     file = read_fork_file(str(path))
     if file is None:
         return {}
-    return {"forked": {**genesis["forked"], "endpoints": shown(file.urls), "directory": file.directory}}
+    return {"forked": {**genesis["forked"], "endpoints": display_names(file.urls), "directory": file.directory}}
 
 
 def _is_funded_eoa(account: Account | None) -> bool:

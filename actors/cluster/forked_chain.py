@@ -13,7 +13,7 @@ from flashblocks.actors.cluster.data_directory import ChainMismatch, write_atomi
 from flashblocks.actors.cluster.endpoints import ACCOUNTS_FILE
 from flashblocks.actors.cluster.plan import GENESIS_FILE
 from flashblocks.actors.component.chain_files import FORK_FILE
-from flashblocks.actors.fork.pinning import Forked
+from flashblocks.actors.fork.bootstrap import PreparedFork
 from flashblocks.actors.fork.reader import ForkFile
 from flashblocks.execution.accounts import FundedAccount
 from flashblocks.execution.primitives.keccak import keccak256
@@ -34,7 +34,7 @@ def read_existing_genesis(data_dir: Path | None) -> dict[str, Any] | None:
     return None if path is None or not path.exists() else orjson.loads(path.read_bytes())
 
 
-def install_fork(data_dir: Path, forked: Forked, generated: tuple[FundedAccount, ...]) -> None:
+def install_fork(data_dir: Path, forked: PreparedFork, generated: tuple[FundedAccount, ...]) -> None:
     """Put a forked chain into an empty *data_dir*. `fresh` accounts are shown in the place of anvil's."""
     data_dir.mkdir(parents=True, exist_ok=True)
     write_private(data_dir / FORK_FILE, msgspec.json.encode(forked.file))

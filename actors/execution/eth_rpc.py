@@ -19,7 +19,7 @@ from flashblocks.actors.execution.live_chain import LiveChain
 from flashblocks.actors.execution.reads import RpcReads
 from flashblocks.actors.execution.time_slicing import run_in_slices
 from flashblocks.actors.execution.view import ChainView
-from flashblocks.actors.fork.endpoints import NoAnswer
+from flashblocks.actors.fork.endpoints import ForkFetchError
 from flashblocks.actors.links.limits import CallLimits
 from flashblocks.actors.links.rpc_server import Method
 from flashblocks.execution.errors import InvalidTransaction
@@ -145,7 +145,7 @@ class EthRpc:
         try:
             decoded = [decode_transaction(to_bytes(raw, None, "transaction")) for raw in transactions]
             return [data(raw) for raw in await self._live.state_deposits_for(decoded)]
-        except (InvalidTransaction, NoAnswer) as error:
+        except (InvalidTransaction, ForkFetchError) as error:
             raise RpcError(SERVER_ERROR, str(error)) from None
 
     async def set_max_da_size(self, transaction: Any, block: Any) -> bool:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from secrets import token_bytes
 from typing import Any, Final
 
-from flashblocks.actors.fork.endpoints import NoAnswer
+from flashblocks.actors.fork.endpoints import ForkFetchError
 from flashblocks.actors.fork.reader import ForkReader
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.primitives.transaction import Transaction
@@ -61,7 +61,7 @@ class ForkStatePrefetcher:
     @property
     def cache(self) -> ForkStateCache:
         """Everything that this process has read."""
-        return self._reader.known
+        return self._reader.cache
 
     async def close(self) -> None:
         """Stop reading."""
@@ -82,7 +82,7 @@ class ForkStatePrefetcher:
                     continue  # it sets nobody's code
         try:
             await self._reader.read(accounts)
-        except NoAnswer as error:
+        except ForkFetchError as error:
             raise InvalidTransaction(f"the sender's account cannot be read: {error}") from None
 
     def is_prefetching(self, tx_hash: bytes) -> bool:
@@ -128,7 +128,7 @@ class ForkStatePrefetcher:
                         self._awaiting_import.add(transaction.hash)
                         failure = ""
                         return
-                    except NoAnswer as error:
+                    except ForkFetchError as error:
                         failure = str(error)
                         self._log.warning("the forked chain is not read", tx_hash=transaction.hash, error=failure)
                         await asyncio.sleep(RETRY_DELAY_S)
@@ -148,12 +148,12 @@ class ForkStatePrefetcher:
             if recorder.missing_slots():
                 await asyncio.to_thread(self._dry_run(transactions), optimistic)
             keys = with_likely_keys(recorder.missing, optimistic.missing_slots())
-            if round_number == 0 and message is not None and self._reader.recall(keys):
-                hinted, _ = await asyncio.gather(self._reader.hint(message), self._reader.read(keys))
+            if round_number == 0 and message is not None and self._reader.load_from_disk(keys):
+                hinted, _ = await asyncio.gather(self._reader.access_hint(message), self._reader.read(keys))
                 await self._reader.read(hinted)
             else:
                 await self._reader.read(keys)
-        raise NoAnswer(
+        raise ForkFetchError(
             f"it touches more and more of the forked chain: after {DISCOVERY_ROUNDS_MAX} looks there is still more"
         )
 

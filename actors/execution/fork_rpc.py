@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from typing import Any, Final, Protocol, TypeVar
 
-from flashblocks.actors.fork.endpoints import NoAnswer
+from flashblocks.actors.fork.endpoints import ForkFetchError
 from flashblocks.actors.fork.reader import ForkReader
 from flashblocks.actors.links.rpc_server import Method
 from flashblocks.execution.state.world import WorldState
@@ -48,7 +48,7 @@ class ForkStateLoader:
         """The state as a method shall see it."""
         if self._reader is None:
             return state
-        return state.with_fork_source(_RECORDER.get() or self._reader.known)
+        return state.with_fork_source(_RECORDER.get() or self._reader.cache)
 
     def wrap_methods(self, handlers: T) -> T:
         """The same part, whose methods read what they need; others of ours may call them, too."""
@@ -66,7 +66,7 @@ class ForkStateLoader:
             if _RECORDER.get() is not None:  # asked by another one, which runs again
                 return await method(*arguments, **named)
             for _ in range(DISCOVERY_ROUNDS_MAX):
-                recorder, error, result = AccessRecorder(reader.known), None, None
+                recorder, error, result = AccessRecorder(reader.cache), None, None
                 token = _RECORDER.set(recorder)
                 try:
                     result = await method(*arguments, **named)
@@ -82,7 +82,7 @@ class ForkStateLoader:
                     return result
                 try:
                     await reader.read(with_likely_keys(recorder.missing))
-                except NoAnswer as fetch_error:
+                except ForkFetchError as fetch_error:
                     raise RpcError(SERVER_ERROR, str(fetch_error)) from None
             raise RpcError(
                 SERVER_ERROR, f"it touches more and more of the forked chain, after {DISCOVERY_ROUNDS_MAX} looks too"

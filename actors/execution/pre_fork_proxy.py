@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, Final
 
-from flashblocks.actors.fork.endpoints import NoAnswer
+from flashblocks.actors.fork.endpoints import ForkFetchError
 from flashblocks.actors.fork.reader import ForkReader
 from flashblocks.actors.links.rpc_server import Method
 from flashblocks.wire.hexadecimal import WireError, quantity, to_int
@@ -66,8 +66,8 @@ class PreForkProxy:
                 return found
             try:
                 async with asyncio.timeout(HASH_LOOKUP_S_MAX):
-                    found = await self._reader.ask(name, [wanted, *more])
-            except (TimeoutError, NoAnswer):
+                    found = await self._reader.forward_request(name, [wanted, *more])
+            except (TimeoutError, ForkFetchError):
                 pass  # somebody waits for a receipt, and may have sent it elsewhere: that is no error
             if found is None:
                 self._unknown[wanted] = None
@@ -100,6 +100,6 @@ class PreForkProxy:
 
     async def _forward(self, name: str, *arguments: Any) -> Any:
         try:
-            return await self._reader.ask(name, list(arguments))
-        except NoAnswer as error:
+            return await self._reader.forward_request(name, list(arguments))
+        except ForkFetchError as error:
             raise RpcError(SERVER_ERROR, str(error)) from None

@@ -24,42 +24,42 @@ from flashblocks.fork.endpoint import (
 )
 from flashblocks.fork.requests import RpcRequest
 
-ANSWER_S_MAX: Final = 20.0
-REQUESTS_AT_ONCE_MAX: Final = 8
-ANSWER_BYTES_MAX: Final = 64 * 1024 * 1024
+RESPONSE_S_MAX: Final = 20.0
+CONCURRENT_REQUESTS_MAX: Final = 8
+RESPONSE_BYTES_MAX: Final = 64 * 1024 * 1024
 LATE_S: Final = 0.5
-MAY_FAIL: Final = ("eth_createAccessList", "debug_traceCall", "eth_getProof")
+OPTIONAL_METHODS: Final = ("eth_createAccessList", "debug_traceCall", "eth_getProof")
 """Methods that only save round trips."""
 
 
-class NoAnswer(Exception):
+class ForkFetchError(Exception):
     """No endpoint gives the value; the text says why and what to do, without any key of a URL."""
 
 
-class _Failed(Exception):
-    def __init__(self, trouble: FailureKind, text: str, wait_s: float = 0.0) -> None:
+class _RequestFailed(Exception):
+    def __init__(self, kind: FailureKind, text: str, wait_s: float = 0.0) -> None:
         super().__init__(text)
-        self.trouble, self.wait_s = trouble, wait_s
+        self.kind, self.wait_s = kind, wait_s
 
 
-class Endpoints:
+class EndpointPool:
     """The endpoints of one chain. `book(calls)` gives seconds to wait before so many calls, where a rate is kept."""
 
     def __init__(
         self,
         urls: Sequence[str],
         block: str,
-        book: Callable[[int], float] = lambda calls: 0.0,
-        tries_max: int = ATTEMPTS_MAX,
+        reserve_calls: Callable[[int], float] = lambda calls: 0.0,
+        attempts_max: int = ATTEMPTS_MAX,
     ) -> None:
-        self._tries_max = tries_max
+        self._attempts_max = attempts_max
         self.urls = list(urls)
         self.requests = 0
         """Round trips so far."""
         self._endpoints = [Endpoint(url) for url in urls]
-        self._block, self._book = block, book
+        self._block, self._reserve_calls = block, reserve_calls
         self._session: aiohttp.ClientSession | None = None
-        self._at_once = asyncio.Semaphore(REQUESTS_AT_ONCE_MAX)
+        self._concurrency = asyncio.Semaphore(CONCURRENT_REQUESTS_MAX)
 
     async def close(self) -> None:
         """Close the connections."""
@@ -67,114 +67,113 @@ class Endpoints:
             await self._session.close()
             self._session = None
 
-    async def ask(self, make: Callable[[Endpoint], Sequence[RpcRequest]]) -> tuple[Endpoint, list[Any]]:
+    async def query(self, build_requests: Callable[[Endpoint], Sequence[RpcRequest]]) -> tuple[Endpoint, list[Any]]:
         """The results of what `make` wants to know of an endpoint, and which one told. Raises NoAnswer.
 
         All results are of one endpoint, so that they belong together. For a method that it may lack it gives None then.
         """
-        late = 0
+        lagging_attempts = 0
         text = ""
-        tries = 0
-        while tries < self._tries_max and late < LAGGING_ATTEMPTS_MAX:
+        attempts = 0
+        while attempts < self._attempts_max and lagging_attempts < LAGGING_ATTEMPTS_MAX:
             chosen = choose_endpoint(self._endpoints, time.monotonic())
             if chosen is None:
-                raise NoAnswer(no_endpoint_message(self._endpoints, self._block))
+                raise ForkFetchError(no_endpoint_message(self._endpoints, self._block))
             endpoint, wait_s = chosen
             await asyncio.sleep(wait_s)
             try:
-                answers = await self._ask_one(endpoint, make(endpoint))
-            except _Failed as failed:
-                text = f"{endpoint.display_name}: {failed.trouble.value} ({redact_secrets(str(failed), self.urls)})"
-                endpoint.record_failure(failed.trouble, time.monotonic(), failed.wait_s)
-                if failed.trouble is FailureKind.LAGGING:
-                    late += 1
+                results = await self._query_endpoint(endpoint, build_requests(endpoint))
+            except _RequestFailed as failed:
+                text = f"{endpoint.display_name}: {failed.kind.value} ({redact_secrets(str(failed), self.urls)})"
+                endpoint.record_failure(failed.kind, time.monotonic(), failed.wait_s)
+                if failed.kind is FailureKind.LAGGING:
+                    lagging_attempts += 1
                 elif (
-                    failed.trouble not in (FailureKind.BATCH_TOO_LARGE, FailureKind.BLOCK_HASH_UNSUPPORTED)
+                    failed.kind not in (FailureKind.BATCH_TOO_LARGE, FailureKind.BLOCK_HASH_UNSUPPORTED)
                     or endpoint.calls_per_batch == 1
                 ):
-                    tries += 1
-                if failed.trouble is FailureKind.REJECTED and len(self.urls) == 1:
+                    attempts += 1
+                if failed.kind is FailureKind.REJECTED and len(self.urls) == 1:
                     break
                 continue
             endpoint.record_success()
-            return endpoint, answers
-        raise NoAnswer(f"no answer about {self._block}: {text}")
+            return endpoint, results
+        raise ForkFetchError(f"no answer about {self._block}: {text}")
 
-    async def _ask_one(self, endpoint: Endpoint, questions: Sequence[RpcRequest]) -> list[Any]:
+    async def _query_endpoint(self, endpoint: Endpoint, requests: Sequence[RpcRequest]) -> list[Any]:
         size = endpoint.calls_per_batch
-        parts = [questions[at : at + size] for at in range(0, len(questions), size)]
-        tasks = [asyncio.ensure_future(self._request(endpoint, part)) for part in parts]
+        parts = [requests[at : at + size] for at in range(0, len(requests), size)]
+        tasks = [asyncio.ensure_future(self._send_batch(endpoint, part)) for part in parts]
         try:
-            answers = await asyncio.gather(*tasks)
+            results = await asyncio.gather(*tasks)
         except BaseException:
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
             raise
-        return [answer for part in answers for answer in part]
+        return [reply for part in results for reply in part]
 
-    async def _request(self, endpoint: Endpoint, questions: Sequence[RpcRequest]) -> list[Any]:
-        async with self._at_once:
-            await asyncio.sleep(self._book(len(questions)))
+    async def _send_batch(self, endpoint: Endpoint, requests: Sequence[RpcRequest]) -> list[Any]:
+        async with self._concurrency:
+            await asyncio.sleep(self._reserve_calls(len(requests)))
             calls = [
-                {"jsonrpc": "2.0", "id": number, "method": asked.method, "params": asked.params}
-                for number, asked in enumerate(questions)
+                {"jsonrpc": "2.0", "id": number, "method": request.method, "params": request.params}
+                for number, request in enumerate(requests)
             ]
-            answer = await self._post(endpoint.url, calls if endpoint.calls_per_batch > 1 else calls[0])
+            reply = await self._post(endpoint.url, calls if endpoint.calls_per_batch > 1 else calls[0])
         if endpoint.calls_per_batch == 1:
-            answer = [answer]
-        if not isinstance(answer, list) or len(answer) != len(calls):
-            _, text = parse_rpc_error(answer if isinstance(answer, dict) else None) or (0, "")
-            trouble = classify_failure(text) if isinstance(answer, dict) and text else FailureKind.BATCH_TOO_LARGE
-            raise _Failed(
-                trouble if trouble is FailureKind.RATE_LIMITED else FailureKind.BATCH_TOO_LARGE,
-                text or "no list of answers",
+            reply = [reply]
+        if not isinstance(reply, list) or len(reply) != len(calls):
+            _, text = parse_rpc_error(reply if isinstance(reply, dict) else None) or (0, "")
+            kind = classify_failure(text) if isinstance(reply, dict) and text else FailureKind.BATCH_TOO_LARGE
+            raise _RequestFailed(
+                kind if kind is FailureKind.RATE_LIMITED else FailureKind.BATCH_TOO_LARGE, text or "no list of answers"
             )
-        by_number = {each.get("id"): each for each in answer if isinstance(each, dict)}
-        return [_result(asked, by_number.get(number)) for number, asked in enumerate(questions)]
+        by_number = {each.get("id"): each for each in reply if isinstance(each, dict)}
+        return [_unwrap_result(request, by_number.get(number)) for number, request in enumerate(requests)]
 
     async def _post(self, url: str, body: Any) -> Any:
         self.requests += 1
         if self._session is None:
-            self._session = aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=ANSWER_S_MAX))
+            self._session = aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=RESPONSE_S_MAX))
         try:
             sent = {"Content-Type": "application/json"}
             async with self._session.post(
                 url, data=orjson.dumps(body), headers=sent, allow_redirects=False
             ) as response:
-                raw = await response.content.read(ANSWER_BYTES_MAX)
-                while not response.content.at_eof() and len(raw) < ANSWER_BYTES_MAX:
-                    raw += await response.content.read(ANSWER_BYTES_MAX - len(raw))
+                raw = await response.content.read(RESPONSE_BYTES_MAX)
+                while not response.content.at_eof() and len(raw) < RESPONSE_BYTES_MAX:
+                    raw += await response.content.read(RESPONSE_BYTES_MAX - len(raw))
         except (TimeoutError, aiohttp.ClientError, OSError, ValueError) as error:
-            raise _Failed(FailureKind.DOWN, type(error).__name__) from None
+            raise _RequestFailed(FailureKind.DOWN, type(error).__name__) from None
         try:
-            answer = orjson.loads(raw)
+            reply = orjson.loads(raw)
         except orjson.JSONDecodeError:
-            answer = None
-        if response.status != 200 and not isinstance(answer, list):
-            _, text = parse_rpc_error(answer) or (0, "")
+            reply = None
+        if response.status != 200 and not isinstance(reply, list):
+            _, text = parse_rpc_error(reply) or (0, "")
             wait = response.headers.get("Retry-After", "")
             wait_s = float(wait) if wait.isascii() and wait.isdigit() else 0.0
-            raise _Failed(
+            raise _RequestFailed(
                 classify_failure(text, status=response.status), f"HTTP {response.status} {text}".strip(), wait_s
             )
-        if answer is None:
-            raise _Failed(FailureKind.DOWN, "the answer is not JSON")
-        return answer
+        if reply is None:
+            raise _RequestFailed(FailureKind.DOWN, "the answer is not JSON")
+        return reply
 
 
-def _result(asked: RpcRequest, answer: Any) -> Any:
-    error = parse_rpc_error(answer)
+def _unwrap_result(request: RpcRequest, reply: Any) -> Any:
+    error = parse_rpc_error(reply)
     if error is None:
-        return answer.get("result")
+        return reply.get("result")
     code, text = error
-    trouble = classify_failure(text, code=code)
-    if asked.method in MAY_FAIL and trouble is not FailureKind.RATE_LIMITED:
+    kind = classify_failure(text, code=code)
+    if request.method in OPTIONAL_METHODS and kind is not FailureKind.RATE_LIMITED:
         # Without the method nobody asks for it again. Else the transaction is why: its sender has no money there, say.
-        return None if trouble in (FailureKind.METHOD_UNSUPPORTED, FailureKind.UNAUTHORIZED) else {}
-    raise _Failed(trouble, f"{asked.method}: {text}")
+        return None if kind in (FailureKind.METHOD_UNSUPPORTED, FailureKind.UNAUTHORIZED) else {}
+    raise _RequestFailed(kind, f"{request.method}: {text}")
 
 
-def shown(urls: Sequence[str]) -> list[str]:
+def display_names(urls: Sequence[str]) -> list[str]:
     """The endpoints by host alone, for people and files."""
     return [url_origin(url) for url in urls]

@@ -15,8 +15,8 @@ from typing import Any, Final
 import msgspec
 
 from flashblocks.actors.component.chain_files import FORK_FILE
-from flashblocks.actors.fork.endpoints import Endpoints, NoAnswer
-from flashblocks.actors.fork.store import PartsStore
+from flashblocks.actors.fork.endpoints import EndpointPool, ForkFetchError
+from flashblocks.actors.fork.store import ForkStateStore
 from flashblocks.fork.endpoint import Endpoint
 from flashblocks.fork.requests import (
     BlockHashMismatch,
@@ -36,7 +36,7 @@ from flashblocks.fork.state_cache import ForkStateCache
 from flashblocks.wire.hexadecimal import WireError
 
 KEYS_PER_READ_MAX: Final = 5_000
-OTHER_BLOCK_TRIES: Final = 5
+HASH_MISMATCH_ATTEMPTS: Final = 5
 
 
 class ForkFile(msgspec.Struct, frozen=True, kw_only=True):
@@ -73,10 +73,10 @@ class ForkReader:
     """Reads parts into `known`."""
 
     def __init__(self, file: ForkFile) -> None:
-        self.file, self.known = file, ForkStateCache()
-        self._store = PartsStore(Path(file.directory))
-        self._endpoints = Endpoints(file.urls, f"block {file.number}", self._book)
-        self._reading: dict[StateKey, asyncio.Future[None]] = {}
+        self.file, self.cache = file, ForkStateCache()
+        self._store = ForkStateStore(Path(file.directory))
+        self._endpoints = EndpointPool(file.urls, f"block {file.number}", self._reserve_calls)
+        self._in_flight: dict[StateKey, asyncio.Future[None]] = {}
 
     @property
     def requests(self) -> int:
@@ -88,59 +88,59 @@ class ForkReader:
         await self._endpoints.close()
         self._store.close()
 
-    def recall(self, keys: Iterable[StateKey]) -> list[StateKey]:
+    def load_from_disk(self, keys: Iterable[StateKey]) -> list[StateKey]:
         """Have those in `known` that are on disk; the others."""
-        wanted = [key for key in dict.fromkeys(keys) if key not in self.known]
+        wanted = [key for key in dict.fromkeys(keys) if key not in self.cache]
         if wanted:
-            self.known.add(self._store.find(wanted))
-        return [key for key in wanted if key not in self.known]
+            self.cache.add(self._store.find(wanted))
+        return [key for key in wanted if key not in self.cache]
 
     async def read(self, keys: Iterable[StateKey]) -> None:
         """Have these in `known`; whoever asks for the same meanwhile waits for the same answer. Raises NoAnswer."""
-        wanted = self.recall(keys)
-        others = [self._reading[key] for key in wanted if key in self._reading]
-        fresh = [key for key in wanted if key not in self._reading]
+        wanted = self.load_from_disk(keys)
+        others = [self._in_flight[key] for key in wanted if key in self._in_flight]
+        fresh = [key for key in wanted if key not in self._in_flight]
         if fresh:
             done = asyncio.get_running_loop().create_future()
-            self._reading.update(dict.fromkeys(fresh, done))
+            self._in_flight.update(dict.fromkeys(fresh, done))
             try:
                 for at in range(0, len(fresh), KEYS_PER_READ_MAX):
                     await self._fetch(fresh[at : at + KEYS_PER_READ_MAX])
             finally:
                 for key in fresh:
-                    del self._reading[key]
+                    del self._in_flight[key]
                 done.set_result(None)
         if others:
             await asyncio.wait(others)
-            if any(key not in self.known for key in wanted):
+            if any(key not in self.cache for key in wanted):
                 await self.read(wanted)  # who read it failed: now it is our turn
 
     async def read_ancestors(self) -> list[StateKey]:
         """Have the hashes of the blocks before the forked one, of a chain that does not keep them; raises NoAnswer."""
         keys = ancestor_hash_keys(self.file.pin)
-        if self.recall(keys) and self.file.urls:
-            endpoint, answers = await self._endpoints.ask(lambda _: ancestor_requests(self.file.pin))
+        if self.load_from_disk(keys) and self.file.urls:
+            endpoint, results = await self._endpoints.query(lambda _: ancestor_requests(self.file.pin))
             try:
-                parts = parse_ancestor_responses(answers)
+                parts = parse_ancestor_responses(results)
             except WireError as error:
-                raise NoAnswer(f"{endpoint.display_name}: {error}") from None
-            self._store.keep(parts)
-            self.known.add(parts)
+                raise ForkFetchError(f"{endpoint.display_name}: {error}") from None
+            self._store.save(parts)
+            self.cache.add(parts)
         return keys
 
-    async def ask(self, method: str, parameters: list[Any]) -> Any:
+    async def forward_request(self, method: str, parameters: list[Any]) -> Any:
         """What an endpoint answers about an older block; raises NoAnswer."""
         if not self.file.urls:
-            raise NoAnswer(f"that block is older than the fork at {self.file.number}, which runs offline")
-        _, answers = await self._endpoints.ask(lambda _: [RpcRequest(method, parameters)])
-        return answers[0]
+            raise ForkFetchError(f"that block is older than the fork at {self.file.number}, which runs offline")
+        _, results = await self._endpoints.query(lambda _: [RpcRequest(method, parameters)])
+        return results[0]
 
-    async def hint(self, transaction: dict[str, Any]) -> list[StateKey]:
+    async def access_hint(self, transaction: dict[str, Any]) -> list[StateKey]:
         """What an endpoint thinks that a transaction touches; nothing where none says."""
         if not self.file.urls:
             return []
 
-        def make(endpoint: Endpoint) -> Sequence[RpcRequest]:
+        def build_requests(endpoint: Endpoint) -> Sequence[RpcRequest]:
             return [
                 access_hint_request(method, transaction, self.file.pin, by_hash=endpoint.by_hash)
                 for method in endpoint.hint_methods[:1]
@@ -148,29 +148,29 @@ class ForkReader:
 
         while True:
             try:
-                endpoint, answers = await self._endpoints.ask(make)
-            except NoAnswer:
+                endpoint, results = await self._endpoints.query(build_requests)
+            except ForkFetchError:
                 return []
-            if not answers or answers[0] is not None:
-                return parse_access_hint(answers[0]) if answers else []
+            if not results or results[0] is not None:
+                return parse_access_hint(results[0]) if results else []
             endpoint.hint_methods = endpoint.hint_methods[1:]
 
     async def _fetch(self, keys: list[StateKey]) -> None:
         if not self.file.urls:
-            raise NoAnswer(
+            raise ForkFetchError(
                 f"block {self.file.number} is forked offline, and this part of it was never read: start once without "
                 "--fork-offline"
             )
-        how: dict[str, bool] = {}
+        request_options: dict[str, bool] = {}
 
-        def make(endpoint: Endpoint) -> Sequence[RpcRequest]:
-            how.update(by_hash=endpoint.by_hash, proofs=endpoint.prefers_proofs)
-            return state_requests(keys, self.file.pin, **how)
+        def build_requests(endpoint: Endpoint) -> Sequence[RpcRequest]:
+            request_options.update(by_hash=endpoint.by_hash, proofs=endpoint.prefers_proofs)
+            return state_requests(keys, self.file.pin, **request_options)
 
-        for _ in range(OTHER_BLOCK_TRIES):
-            endpoint, answers = await self._endpoints.ask(make)
+        for _ in range(HASH_MISMATCH_ATTEMPTS):
+            endpoint, results = await self._endpoints.query(build_requests)
             try:
-                parts = parse_state_responses(keys, self.file.pin, answers, **how)
+                parts = parse_state_responses(keys, self.file.pin, results, **request_options)
             except ProofUnavailable as error:
                 text, endpoint.has_proofs = str(error), False
                 continue
@@ -179,11 +179,11 @@ class ForkReader:
                 await asyncio.sleep(0.2)
                 continue
             except WireError as error:
-                raise NoAnswer(f"{endpoint.display_name}: {error}") from None
-            self._store.keep(parts)
-            self.known.add(parts)
+                raise ForkFetchError(f"{endpoint.display_name}: {error}") from None
+            self._store.save(parts)
+            self.cache.add(parts)
             return
-        raise NoAnswer(f"{endpoint.display_name}: {text}")
+        raise ForkFetchError(f"{endpoint.display_name}: {text}")
 
-    def _book(self, calls: int) -> float:
-        return self._store.wait_s(calls, self.file.calls_per_s, time.time()) if self.file.calls_per_s else 0.0
+    def _reserve_calls(self, calls: int) -> float:
+        return self._store.reserve_calls(calls, self.file.calls_per_s, time.time()) if self.file.calls_per_s else 0.0

@@ -23,7 +23,7 @@ from flashblocks.wire.hexadecimal import WireError, data
 BLOCK_FILE: Final = "block.json"
 PARTS_FILE: Final = "parts.sqlite"
 LOCK_S_MAX: Final = 10.0
-KEYS_PER_LOOK: Final = 500
+KEYS_PER_QUERY: Final = 500
 
 
 def default_directory() -> Path:
@@ -31,14 +31,14 @@ def default_directory() -> Path:
     return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "flashblocks" / "forks"
 
 
-def directory_of(root: Path, block: PinnedBlock) -> Path:
+def block_directory(root: Path, block: PinnedBlock) -> Path:
     """The block's own place under `root`."""
     return root / str(block.chain_id) / data(block.hash)
 
 
-def keep_block(root: Path, block: PinnedBlock) -> Path:
+def save_block(root: Path, block: PinnedBlock) -> Path:
     """Write the block down; its directory."""
-    directory = directory_of(root, block)
+    directory = block_directory(root, block)
     directory.mkdir(parents=True, exist_ok=True)
     fresh = directory / f".{BLOCK_FILE}.{os.getpid()}"
     fresh.write_bytes(orjson.dumps(block.to_json(), option=orjson.OPT_INDENT_2))
@@ -46,7 +46,7 @@ def keep_block(root: Path, block: PinnedBlock) -> Path:
     return directory
 
 
-def kept_blocks(root: Path) -> list[PinnedBlock]:
+def cached_blocks(root: Path) -> list[PinnedBlock]:
     """Every block of which something is kept, the one that was forked last at the end."""
     found = []
     for path in root.glob(f"*/0x*/{BLOCK_FILE}"):
@@ -58,7 +58,7 @@ def kept_blocks(root: Path) -> list[PinnedBlock]:
     return [block for _, block in sorted(found, key=lambda one: one[0])]
 
 
-class PartsStore:
+class ForkStateStore:
     """The parts of one block. Raises sqlite3.Error where the disk fails."""
 
     def __init__(self, directory: Path) -> None:
@@ -82,18 +82,18 @@ class PartsStore:
         """Those that are there."""
         accounts: dict[bytes, FetchedAccount] = {}
         slots: dict[bytes, dict[bytes, bytes]] = {}
-        wanted = [_encoded(key) for key in keys]
-        for at in range(0, len(wanted), KEYS_PER_LOOK):
-            some = wanted[at : at + KEYS_PER_LOOK]
-            question = f"SELECT key, value FROM parts WHERE key IN ({','.join('?' * len(some))})"
-            for key, value in self._database.execute(question, some):
+        wanted = [_encode_key(key) for key in keys]
+        for at in range(0, len(wanted), KEYS_PER_QUERY):
+            batch = wanted[at : at + KEYS_PER_QUERY]
+            query = f"SELECT key, value FROM parts WHERE key IN ({','.join('?' * len(batch))})"
+            for key, value in self._database.execute(query, batch):
                 if len(key) == 20:
                     accounts[key] = msgspec.msgpack.decode(value, type=FetchedAccount)
                 else:
                     slots.setdefault(key[:20], {})[key[20:]] = value
         return FetchedState(accounts, slots)
 
-    def keep(self, parts: FetchedState) -> None:
+    def save(self, parts: FetchedState) -> None:
         """Write them down."""
         rows: list[tuple[bytes, Any]] = [(key, msgspec.msgpack.encode(read)) for key, read in parts.accounts.items()]
         rows += [(key + slot, value) for key, values in parts.slots.items() for slot, value in values.items()]
@@ -101,7 +101,7 @@ class PartsStore:
         self._database.executemany("INSERT OR IGNORE INTO parts VALUES (?, ?)", rows)
         self._database.execute("COMMIT")
 
-    def wait_s(self, calls: int, per_s: float, now: float) -> float:
+    def reserve_calls(self, calls: int, per_s: float, now: float) -> float:
         """Book so many calls; the seconds to wait before them, where all processes together make `per_s` at most."""
         self._database.execute("BEGIN IMMEDIATE")
         row = self._database.execute("SELECT next_s FROM pace").fetchone()
@@ -111,5 +111,5 @@ class PartsStore:
         return float(begins_s - now)
 
 
-def _encoded(key: StateKey) -> bytes:
+def _encode_key(key: StateKey) -> bytes:
     return key.address if key.slot is None else key.address + key.slot.to_bytes(32, "big")

@@ -13,7 +13,7 @@ from secrets import token_hex
 from typing import Any, NoReturn
 
 from flashblocks.actors.execution.reads import RpcReads
-from flashblocks.actors.fork.endpoints import shown
+from flashblocks.actors.fork.endpoints import display_names
 from flashblocks.actors.fork.reader import ForkFile
 from flashblocks.actors.links.caller import CALLER
 from flashblocks.actors.links.rpc_server import Method
@@ -252,7 +252,7 @@ class RpcDevelopment:
                 "gasPrice": await self._reads.gas_price(),
             },
             "forkConfig": {
-                "forkUrl": next(iter(shown(fork.urls)), None) if fork else None,
+                "forkUrl": next(iter(display_names(fork.urls)), None) if fork else None,
                 "forkBlockNumber": fork.number if fork else None,
                 "forkRetryBackoff": None,
             },

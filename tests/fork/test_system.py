@@ -12,7 +12,7 @@ import pytest
 
 from flashblocks.actors.cluster.forked_chain import install_fork
 from flashblocks.actors.cluster.plan import SINGLE_FLASHBLOCK_BLOCK_TIME_S
-from flashblocks.actors.fork.pinning import ForkOptions, fork
+from flashblocks.actors.fork.bootstrap import ForkOptions, prepare_fork
 from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.fees import SEQUENCER_FEE_VAULT
@@ -76,9 +76,9 @@ async def forked_cluster(
     now = int(time.time())
     single_flashblock = options.get("block_time_s") == SINGLE_FLASHBLOCK_BLOCK_TIME_S
     wanted = ForkOptions(
-        urls=(live.url,), directory=directory / "cache", offline=offline, whole_blocks=single_flashblock
+        urls=(live.url,), directory=directory / "cache", offline=offline, single_flashblock=single_flashblock
     )
-    prepared = await fork(wanted, now)
+    prepared = await prepare_fork(wanted, now)
     data_dir = directory / f"data-{now}"
     install_fork(data_dir, prepared, ())
     async with in_process_cluster(data_dir, now, **options) as system:

@@ -7,8 +7,8 @@ from contextlib import asynccontextmanager
 import pytest
 
 from flashblocks.actors.execution.pre_fork_proxy import PreForkProxy
-from flashblocks.actors.fork.endpoints import NoAnswer
-from flashblocks.actors.fork.pinning import ForkOptions, fork
+from flashblocks.actors.fork.bootstrap import ForkOptions, prepare_fork
+from flashblocks.actors.fork.endpoints import ForkFetchError
 from flashblocks.actors.fork.reader import ForkReader
 from flashblocks.fork.requests import StateKey
 from flashblocks.wire.jsonrpc import RpcError
@@ -20,7 +20,7 @@ UNREAD_ACCOUNT = StateKey(b"\x55" * 20)
 
 
 def known_bug(reason):
-    return pytest.mark.xfail(raises=(NoAnswer, AssertionError), strict=True, reason=reason)
+    return pytest.mark.xfail(raises=(ForkFetchError, AssertionError), strict=True, reason=reason)
 
 
 @asynccontextmanager
@@ -28,7 +28,7 @@ async def forked(provider, directory, calls_per_s=0.0):
     """Fork the provider's chain, and yield the reader that a running component would use."""
     async with provider.serving() as url:
         options = ForkOptions(urls=(url,), calls_per_s=calls_per_s, directory=directory)
-        reader = ForkReader((await fork(options, int(time.time()))).file)
+        reader = ForkReader((await prepare_fork(options, int(time.time()))).file)
         try:
             yield reader
         finally:
@@ -80,7 +80,7 @@ def failing_for_old_block(code, message, **fields):
 
 BATCH_DISCARDED = [
     # Not strict: on a slow enough machine the client stays below the limit.
-    pytest.mark.xfail(raises=NoAnswer, reason="one rate-limited call discards its whole batch"),
+    pytest.mark.xfail(raises=ForkFetchError, reason="one rate-limited call discards its whole batch"),
     pytest.mark.long,
 ]
 ERROR_IS_FINAL = known_bug("one error response ends the start")
@@ -165,7 +165,7 @@ async def test_forbidden_access_list_request_does_not_disable_the_endpoint(tmp_p
     provider = MockProvider(on_request)
     async with forked(provider, tmp_path) as reader:
         await asyncio.gather(*(reader.read([StateKey(bytes([user, n]) * 10) for n in range(4)]) for user in (1, 2, 3)))
-        await reader.hint({"to": ACCOUNT})
+        await reader.access_hint({"to": ACCOUNT})
         await assert_still_reads(provider, reader)
 
 

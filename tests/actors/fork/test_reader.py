@@ -23,7 +23,7 @@ KEYS = [StateKey(STORE), *(StateKey(STORE, slot) for slot in SLOTS)]
 MESSAGE = {"from": data(TEST_ACCOUNTS[0].address), "to": data(STORE)}
 
 
-class Generous(FakeEndpoint):
+class FullFeaturedEndpoint(FakeEndpoint):
     """An endpoint with everything that saves round trips."""
 
     def eth_createAccessList(self, _: Any, __: Any) -> Any:
@@ -47,8 +47,8 @@ class Generous(FakeEndpoint):
 
 
 @asynccontextmanager
-async def reading(
-    directory: Path, kind: type[FakeEndpoint] = Generous
+async def endpoint_and_reader(
+    directory: Path, kind: type[FakeEndpoint] = FullFeaturedEndpoint
 ) -> AsyncIterator[tuple[FakeEndpoint, ForkReader]]:
     slots = {hashed_slot(slot): slot * 7 for slot in SLOTS}
     chain = Chain.new(
@@ -65,39 +65,39 @@ async def reading(
 
 
 @pytest.mark.parametrize("lacking", [(), ("eth_createAccessList",)])
-async def test_whoever_can_says_what_a_transaction_touches(lacking: tuple[str, ...], tmp_path: Path) -> None:
-    async with reading(tmp_path) as (live, reader):
+async def test_access_hint_uses_the_first_supported_method(lacking: tuple[str, ...], tmp_path: Path) -> None:
+    async with endpoint_and_reader(tmp_path) as (live, reader):
         live.error_for = lambda method: (-32601, "method not found") if method in lacking else None
-        assert set(await reader.hint(MESSAGE)) == set(KEYS)
-        asked = live.requests
-        assert set(await reader.hint(MESSAGE)) == set(KEYS)
-        assert live.requests == asked + 1, "what it lacks is not asked for again"
+        assert set(await reader.access_hint(MESSAGE)) == set(KEYS)
+        requests_before = live.requests
+        assert set(await reader.access_hint(MESSAGE)) == set(KEYS)
+        assert live.requests == requests_before + 1, "what it lacks is not asked for again"
 
 
-async def test_a_sender_without_money_there_is_no_reason_never_to_ask_again(tmp_path: Path) -> None:
-    async with reading(tmp_path) as (live, reader):
+async def test_insufficient_funds_does_not_disable_the_hint_method(tmp_path: Path) -> None:
+    async with endpoint_and_reader(tmp_path) as (live, reader):
         live.error_for = lambda _: (-32000, "insufficient funds for gas * price + value")
-        assert await reader.hint(MESSAGE) == []
+        assert await reader.access_hint(MESSAGE) == []
         live.error_for = lambda _: None
-        assert set(await reader.hint(MESSAGE)) == set(KEYS)
+        assert set(await reader.access_hint(MESSAGE)) == set(KEYS)
         assert "debug_traceCall" not in live.called_methods
 
 
-async def test_nobody_has_to_say_it(tmp_path: Path) -> None:
-    async with reading(tmp_path, FakeEndpoint) as (live, reader):
-        assert await reader.hint(MESSAGE) == []
-        assert await reader.hint(MESSAGE) == []
+async def test_access_hint_is_empty_without_supported_methods(tmp_path: Path) -> None:
+    async with endpoint_and_reader(tmp_path, FakeEndpoint) as (live, reader):
+        assert await reader.access_hint(MESSAGE) == []
+        assert await reader.access_hint(MESSAGE) == []
         assert live.requests == 2
 
 
-@pytest.mark.parametrize(("kind", "requests_max"), [(Generous, 7), (FakeEndpoint, 22)])
-async def test_one_call_at_once_is_made_the_most_of(
+@pytest.mark.parametrize(("kind", "requests_max"), [(FullFeaturedEndpoint, 7), (FakeEndpoint, 22)])
+async def test_uses_proofs_when_batches_are_unsupported(
     kind: type[FakeEndpoint], requests_max: int, tmp_path: Path
 ) -> None:
-    async with reading(tmp_path, kind) as (live, reader):
+    async with endpoint_and_reader(tmp_path, kind) as (live, reader):
         live.batch_max = 0
         await reader.read(KEYS)
-        parts = reader.known
+        parts = reader.cache
         assert all(key in parts for key in KEYS)
         found = reader._store.find(KEYS)
         assert (found.accounts[STORE].nonce, found.accounts[STORE].balance) == (1, b"\x05")

@@ -7,7 +7,7 @@ import pytest
 
 from flashblocks.actors.cluster.data_directory import ChainMismatch
 from flashblocks.actors.cluster.forked_chain import generate_accounts, install_fork
-from flashblocks.actors.fork.pinning import ForkOptions, fork
+from flashblocks.actors.fork.bootstrap import ForkOptions, prepare_fork
 from flashblocks.actors.hosts.keeper import complete_files
 from flashblocks.actors.hosts.order import DATA_FILES, FORK_FILES
 from flashblocks.execution.accounts import TEST_ACCOUNTS
@@ -43,7 +43,7 @@ async def test_every_host_gets_what_a_forked_chain_needs(tmp_path: Path) -> None
     async with live_exchange().live as live:
         live.codes[TEST_ACCOUNTS[0].address] = b"\xef\x01\x00" + b"\x66" * 20  # so that they are needed
         wanted = ForkOptions(urls=(live.url,), directory=tmp_path / "cache")
-        forked = await fork(wanted, int(time.time()), [account.address for account in accounts])
+        forked = await prepare_fork(wanted, int(time.time()), [account.address for account in accounts])
         install_fork(tmp_path / "brought", forked, accounts)
     brought = {path.name: path.read_bytes() for path in (tmp_path / "brought").iterdir()}
     files, chain = complete_files([{}, brought], order())

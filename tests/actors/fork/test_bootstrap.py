@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from flashblocks.actors.fork.endpoints import NoAnswer
-from flashblocks.actors.fork.pinning import ForkOptions, fork
+from flashblocks.actors.fork.bootstrap import ForkOptions, prepare_fork
+from flashblocks.actors.fork.endpoints import ForkFetchError
 from flashblocks.actors.fork.reader import ForkReader
-from flashblocks.actors.fork.store import PartsStore
+from flashblocks.actors.fork.store import ForkStateStore
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.fees import next_base_fee
 from flashblocks.execution.block.genesis import load_genesis
@@ -37,9 +37,9 @@ def options(chain: FakeEndpoint, directory: Path, **more) -> ForkOptions:
     return ForkOptions(urls=(chain.url,), directory=directory, **more)
 
 
-async def test_a_block_goes_on_today_with_its_rules_fees_and_l1(recorded, tmp_path: Path):
+async def test_genesis_inherits_rules_fees_and_l1_attributes(recorded, tmp_path: Path):
     async with FakeEndpoint.from_fixture(recorded) as live:
-        forked = await fork(options(live, tmp_path), NOW)
+        forked = await prepare_fork(options(live, tmp_path), NOW)
         spec, block, state = load_genesis(forked.genesis)
         assert spec.chain_id == 11_155_420
         assert (block.header.number, block.header.parent_hash) == (live.header.number + 1, live.header.hash)
@@ -49,19 +49,19 @@ async def test_a_block_goes_on_today_with_its_rules_fees_and_l1(recorded, tmp_pa
         assert forked.genesis["l1"]["number"] == live.l1.number
         assert forked.requests <= 6
         # The second time nothing is asked: not even where it could be.
-        asked = live.requests
-        again = await fork(options(live, tmp_path, offline=True), NOW)
-        assert live.requests == asked
+        requests_before = live.requests
+        again = await prepare_fork(options(live, tmp_path, offline=True), NOW)
+        assert live.requests == requests_before
         assert again.genesis == forked.genesis
 
 
-async def test_blocks_of_before_isthmus_are_known_by_their_hash(recorded, tmp_path: Path):
+async def test_fetches_ancestor_hashes_of_pre_isthmus_chain(recorded, tmp_path: Path):
     """That chain does not keep them itself: they are asked for once, for BLOCKHASH."""
     assert recorded.parent.requests_hash is None
     async with FakeEndpoint.from_fixture(recorded) as live:
-        made = [await fork(options(live, tmp_path, offline=offline), NOW) for offline in (False, True)]
-        _, genesis, state = load_genesis(made[0].genesis)
-        assert made[1].genesis == made[0].genesis
+        forks = [await prepare_fork(options(live, tmp_path, offline=offline), NOW) for offline in (False, True)]
+        _, genesis, state = load_genesis(forks[0].genesis)
+        assert forks[1].genesis == forks[0].genesis
         block = OpenBlock.from_header(recorded.spec, genesis.header, genesis.header, state)
         block.state.block_number = genesis.header.number + 1
         newest = live.header.number
@@ -74,82 +74,84 @@ async def test_blocks_of_before_isthmus_are_known_by_their_hash(recorded, tmp_pa
         ]
 
 
-async def test_plain_endpoints_give_the_same(recorded, tmp_path: Path):
+async def test_endpoint_without_batches_or_block_hashes_gives_the_same_genesis(recorded, tmp_path: Path):
     """No batches, no blocks by hash: more requests, the same chain."""
     async with FakeEndpoint.from_fixture(recorded) as live:
-        usual = await fork(options(live, tmp_path / "a"), NOW)
+        usual = await prepare_fork(options(live, tmp_path / "a"), NOW)
         live.batch_max, live.supports_block_hash = 0, False
-        plain = await fork(options(live, tmp_path / "b"), NOW)
+        plain = await prepare_fork(options(live, tmp_path / "b"), NOW)
         assert plain.genesis == usual.genesis
 
 
-async def test_an_endpoint_that_forgot_the_block_is_told_with_the_way_out(recorded, tmp_path: Path):
+async def test_pruned_state_error_suggests_an_archive_endpoint(recorded, tmp_path: Path):
     async with FakeEndpoint.from_fixture(recorded) as live:
         live.error_for = lambda method: (
             (-32000, "missing trie node 12ab (path )") if method == "eth_getBalance" else None
         )
-        with pytest.raises(NoAnswer, match="archive") as said:
-            await fork(options(live, tmp_path), NOW)
-        assert "secret-key-1234" not in str(said.value)
+        with pytest.raises(ForkFetchError, match="archive") as raised:
+            await prepare_fork(options(live, tmp_path), NOW)
+        assert "secret-key-1234" not in str(raised.value)
 
 
-async def test_another_endpoint_takes_over(recorded, tmp_path: Path):
+async def test_fails_over_to_another_endpoint(recorded, tmp_path: Path):
     async with FakeEndpoint.from_fixture(recorded) as broken, FakeEndpoint.from_fixture(recorded) as live:
         broken.error_for = lambda method: (-32000, "state is pruned") if method == "eth_getBalance" else None
         wanted = ForkOptions(urls=(broken.url, live.url), directory=tmp_path)
-        assert (await fork(wanted, NOW)).block.hash == live.header.hash
+        assert (await prepare_fork(wanted, NOW)).block.hash == live.header.hash
 
 
-async def test_several_ask_once(recorded, tmp_path: Path):
+async def test_concurrent_and_repeated_reads_send_one_request(recorded, tmp_path: Path):
     """A second process finds on disk what the first one read; equal questions at one time are one."""
     async with FakeEndpoint.from_fixture(recorded) as live:
-        file = (await fork(options(live, tmp_path), NOW)).file
+        file = (await prepare_fork(options(live, tmp_path), NOW)).file
         one, other = ForkReader(file), ForkReader(file)
-        somebody = bytes(range(20))
+        account = bytes(range(20))
         with pytest.raises(StateNotFetched):
-            one.known.account(somebody)
-        asked = live.requests
-        await asyncio.gather(*(one.read([StateKey(somebody), StateKey(somebody, 7)]) for _ in range(5)))
-        await other.read([StateKey(somebody), StateKey(somebody, 7)])
-        assert live.requests == asked + 1
-        assert other.known.account(somebody) is None and other.known.slot(somebody, 7) == 0
+            one.cache.account(account)
+        requests_before = live.requests
+        await asyncio.gather(*(one.read([StateKey(account), StateKey(account, 7)]) for _ in range(5)))
+        await other.read([StateKey(account), StateKey(account, 7)])
+        assert live.requests == requests_before + 1
+        assert other.cache.account(account) is None and other.cache.slot(account, 7) == 0
         await one.close()
         await other.close()
 
 
-async def test_another_chain_id_and_accounts_that_strangers_have_put_code_on(recorded, tmp_path: Path):
+async def test_overrides_chain_id_and_replaces_test_accounts_that_have_code(recorded, tmp_path: Path):
     """Anvil's accounts pass on what they get on many live chains: new ones are funded in their place."""
     taken, fresh = TEST_ACCOUNTS[0].address, b"\x99" * 20
     async with FakeEndpoint.from_fixture(recorded) as live:
         live.codes[taken] = b"\xef\x01\x00" + b"\x66" * 20
-        forked = await fork(options(live, tmp_path, chain_id=7357), NOW, [fresh])
+        forked = await prepare_fork(options(live, tmp_path, chain_id=7357), NOW, [fresh])
     spec, _, state = load_genesis(forked.genesis)
     assert spec.chain_id == 7357
-    assert taken not in forked.usable and len(forked.usable) == 9
+    assert taken not in forked.usable_accounts and len(forked.usable_accounts) == 9
     assert state.balance(fresh) == state.balance(TEST_ACCOUNTS[1].address) == 10_000 * 10**18
     assert state.balance(taken) < 10_000 * 10**18
 
 
-async def test_recorded_transactions_on_state_that_was_read(recorded, tmp_path: Path):
+async def test_recorded_transactions_give_the_same_results_on_fetched_state(recorded, tmp_path: Path):
     """What they need is found by trying them out, read from the endpoint, and they end as on the real chain."""
     state = WorldState.from_witness(recorded.parent.state_root, recorded.witness)
     real = OpenBlock.start(recorded.spec, recorded.parent, state, recorded.attributes)
     transactions = [decode_transaction(raw) for raw in recorded.attributes.transactions]
     receipts = [real.append(tx) for tx in transactions]
     async with FakeEndpoint.from_fixture(recorded) as live:
-        reader = ForkReader((await fork(options(live, tmp_path), NOW)).file)
-        mine = WorldState().with_accounts({FORK_KEY: Account(1, 0, NO_CODE, None)})
+        reader = ForkReader((await prepare_fork(options(live, tmp_path), NOW)).file)
+        local_state = WorldState().with_accounts({FORK_KEY: Account(1, 0, NO_CODE, None)})
         for _ in range(200):
-            looking = AccessRecorder(reader.known)
-            block = OpenBlock.start(recorded.spec, recorded.parent, mine.with_fork_source(looking), recorded.attributes)
+            recorder = AccessRecorder(reader.cache)
+            block = OpenBlock.start(
+                recorded.spec, recorded.parent, local_state.with_fork_source(recorder), recorded.attributes
+            )
             block.is_dry_run = True
             found = []
             for tx in transactions:
                 with contextlib.suppress(InvalidTransaction):
                     found.append(block.append(tx))
-            if not looking.missing:
+            if not recorder.missing:
                 break
-            await reader.read(looking.missing)
+            await reader.read(recorder.missing)
         await reader.close()
     assert [(one.status, one.gas_used, one.logs) for one in found] == [
         (one.status, one.gas_used, one.logs) for one in receipts
@@ -158,13 +160,13 @@ async def test_recorded_transactions_on_state_that_was_read(recorded, tmp_path: 
         assert block.state.record(address) == real.state.record(address)
 
 
-async def test_a_busy_endpoint_is_asked_again_and_no_more_often_than_allowed(recorded, tmp_path: Path):
+async def test_retries_rate_limited_endpoint_and_paces_calls(recorded, tmp_path: Path):
     async with FakeEndpoint.from_fixture(recorded) as live:
-        refusals = iter([True] * 3)
-        live.error_for = lambda method: (-32005, "rate limited") if next(refusals, False) else None
-        forked = await fork(options(live, tmp_path, calls_per_s=10_000.0), NOW)
+        rejections = iter([True] * 3)
+        live.error_for = lambda method: (-32005, "rate limited") if next(rejections, False) else None
+        forked = await prepare_fork(options(live, tmp_path, calls_per_s=10_000.0), NOW)
         assert forked.block.hash == live.header.hash
-    store = PartsStore(tmp_path / "pace")
-    waits = [store.wait_s(50, 100.0, 1_000.0) for _ in range(4)]
+    store = ForkStateStore(tmp_path / "pace")
+    waits = [store.reserve_calls(50, 100.0, 1_000.0) for _ in range(4)]
     store.close()
     assert waits == [0.0, 0.5, 1.0, 1.5]

@@ -8,9 +8,9 @@ from typing import Any, Final
 
 import msgspec
 
-from flashblocks.actors.fork.endpoints import Endpoints, NoAnswer
+from flashblocks.actors.fork.endpoints import EndpointPool, ForkFetchError
 from flashblocks.actors.fork.reader import ForkFile, ForkReader
-from flashblocks.actors.fork.store import directory_of, keep_block, kept_blocks
+from flashblocks.actors.fork.store import block_directory, cached_blocks, save_block
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import load_genesis
 from flashblocks.execution.state.block_state import HISTORY_ADDRESS
@@ -22,8 +22,8 @@ from flashblocks.fork.requests import RpcRequest
 from flashblocks.fork.state_cache import AccessRecorder
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_int
 
-LOOKS_MAX: Final = 32
-FIRST_TRIES_MAX: Final = 4
+DISCOVERY_ROUNDS_MAX: Final = 32
+INITIAL_ATTEMPTS_MAX: Final = 4
 """Of each endpoint: a URL that is wrong is said soon."""
 
 
@@ -38,28 +38,28 @@ class ForkOptions(msgspec.Struct, frozen=True, kw_only=True):
     chain_id: int | None = None
     calls_per_s: float = 0.0
     offline: bool = False
-    whole_blocks: bool = False
+    single_flashblock: bool = False
     directory: Path
 
 
-class Forked(msgspec.Struct, frozen=True, kw_only=True):
+class PreparedFork(msgspec.Struct, frozen=True, kw_only=True):
     """A chain that can begin. `usable` are those of anvil's accounts that nobody has put code on."""
 
     genesis: dict[str, Any]
     file: ForkFile
     block: PinnedBlock
-    usable: tuple[bytes, ...]
+    usable_accounts: tuple[bytes, ...]
     requests: int
     """Round trips that it took."""
 
 
-async def fork(options: ForkOptions, now: int, fresh: Sequence[bytes] = ()) -> Forked:
+async def prepare_fork(options: ForkOptions, now: int, fresh: Sequence[bytes] = ()) -> PreparedFork:
     """Pin a block and make its successor of today. Raises NoAnswer, CannotFork.
 
     Each of anvil's ten has 10,000 ether that no stranger has put code on; where there are such, the `fresh` ones, too.
     """
-    block, requests = (_kept(options), 0) if options.offline else await _pin(options)
-    directory = directory_of(options.directory, block) if options.offline else keep_block(options.directory, block)
+    block, requests = (_find_cached_block(options), 0) if options.offline else await _fetch_pinned_block(options)
+    directory = block_directory(options.directory, block) if options.offline else save_block(options.directory, block)
     file = ForkFile(
         chain_id=block.chain_id,
         number=block.number,
@@ -70,48 +70,54 @@ async def fork(options: ForkOptions, now: int, fresh: Sequence[bytes] = ()) -> F
     )
     reader = ForkReader(file)
     try:
-        parts = await _first_parts(reader, block, now, options.whole_blocks)
+        parts = await _fetch_initial_state(reader, block, now, options.single_flashblock)
         usable = usable_accounts(parts)
         funded = usable if len(usable) == len(TEST_ACCOUNTS) else (*usable, *fresh)
         genesis = fork_genesis(
-            block, parts, now, chain_id=options.chain_id, funded=funded, single_flashblock=options.whole_blocks
+            block, parts, now, chain_id=options.chain_id, funded=funded, single_flashblock=options.single_flashblock
         )
-        return Forked(genesis=genesis, file=file, block=block, usable=usable, requests=requests + reader.requests)
+        return PreparedFork(
+            genesis=genesis, file=file, block=block, usable_accounts=usable, requests=requests + reader.requests
+        )
     finally:
         await reader.close()
 
 
-async def _first_parts(reader: ForkReader, block: PinnedBlock, now: int, whole_blocks: bool) -> FetchedState:
+async def _fetch_initial_state(
+    reader: ForkReader, block: PinnedBlock, now: int, single_flashblock: bool
+) -> FetchedState:
     """Everything that a block touches before anybody sends anything."""
-    used = dict.fromkeys(initial_keys(single_flashblock=whole_blocks))
+    used = dict.fromkeys(initial_keys(single_flashblock=single_flashblock))
     await reader.read(used)
-    keeper = reader.known.account(HISTORY_ADDRESS)
-    history = [] if keeper is not None and keeper.code.raw else await reader.read_ancestors()
-    for _ in range(LOOKS_MAX):
+    history_contract = reader.cache.account(HISTORY_ADDRESS)
+    history = [] if history_contract is not None and history_contract.code.raw else await reader.read_ancestors()
+    for _ in range(DISCOVERY_ROUNDS_MAX):
         await reader.read(used)
-        parts = reader.known.parts([*used, *history])
-        spec, first, state = load_genesis(fork_genesis(block, parts, now, single_flashblock=whole_blocks))
-        looking = AccessRecorder(reader.known)
-        dry_run(spec, first.header, state, system_transactions(block, single_flashblock=whole_blocks), looking)
-        used |= looking.used
-        if not looking.missing:
-            return reader.known.parts([*used, *history])
+        parts = reader.cache.parts([*used, *history])
+        spec, first, state = load_genesis(fork_genesis(block, parts, now, single_flashblock=single_flashblock))
+        recorder = AccessRecorder(reader.cache)
+        dry_run(spec, first.header, state, system_transactions(block, single_flashblock=single_flashblock), recorder)
+        used |= recorder.used
+        if not recorder.missing:
+            return reader.cache.parts([*used, *history])
     raise CannotFork(f"block {block.number}: its L1 attributes touch more and more of the state")
 
 
-async def _pin(options: ForkOptions) -> tuple[PinnedBlock, int]:
+async def _fetch_pinned_block(options: ForkOptions) -> tuple[PinnedBlock, int]:
     wanted = options.block
     name = quantity(int(wanted)) if wanted.isdecimal() else wanted or "latest"
     method = "eth_getBlockByHash" if len(name) == 66 else "eth_getBlockByNumber"
-    endpoints = Endpoints(
-        options.urls, f"block {wanted}" if wanted else "the newest block", tries_max=FIRST_TRIES_MAX * len(options.urls)
+    endpoints = EndpointPool(
+        options.urls,
+        f"block {wanted}" if wanted else "the newest block",
+        attempts_max=INITIAL_ATTEMPTS_MAX * len(options.urls),
     )
     try:
-        asked = [RpcRequest("eth_chainId", []), RpcRequest(method, [name, True]), RpcRequest("eth_blockNumber", [])]
-        _, answers = await endpoints.ask(lambda _: asked)
+        calls = [RpcRequest("eth_chainId", []), RpcRequest(method, [name, True]), RpcRequest("eth_blockNumber", [])]
+        _, results = await endpoints.query(lambda _: calls)
     finally:
         await endpoints.close()
-    chain_id, block, newest = answers
+    chain_id, block, newest = results
     if not isinstance(block, dict):
         raise CannotFork(f"chain {to_int(chain_id, 'chain id')} has no block {wanted}: its newest is {to_int(newest)}")
     try:
@@ -120,10 +126,10 @@ async def _pin(options: ForkOptions) -> tuple[PinnedBlock, int]:
         raise CannotFork(f"block {wanted or 'latest'}: {error}") from None
 
 
-def _kept(options: ForkOptions) -> PinnedBlock:
+def _find_cached_block(options: ForkOptions) -> PinnedBlock:
     """The block out of what is on this disk: the one that is named, else the one that was forked last."""
-    for block in reversed(kept_blocks(options.directory)):
+    for block in reversed(cached_blocks(options.directory)):
         if options.block in ("", "safe", "finalized", str(block.number), data(block.hash)):
             return block
     named = f"block {options.block}" if options.block else "forked block"
-    raise NoAnswer(f"there is no {named} under {options.directory}: fork it once with --fork URL")
+    raise ForkFetchError(f"there is no {named} under {options.directory}: fork it once with --fork URL")
