@@ -8,16 +8,16 @@ import signal
 from collections.abc import Iterator
 
 from flashblocks.actors.cluster.run_directory import RunDirectory
-from flashblocks.actors.hosts.signals import FarHosts, is_far
-from flashblocks.actors.hosts.start import NoToken
+from flashblocks.actors.hosts.signals import RemoteHosts, is_remote_pid
+from flashblocks.actors.hosts.start import MissingRayToken
 from flashblocks.chaos.target import DrillError, Target
 
-_far: list[FarHosts] = []  # the hosts of the cluster that is drilled, if it has any
+_far: list[RemoteHosts] = []  # the hosts of the cluster that is drilled, if it has any
 
 
 def signal_process(pid: int, number: signal.Signals) -> None:
     """Signal a process of ``endpoints.json``; raises `ProcessLookupError` when it is not there."""
-    if not is_far(pid):
+    if not is_remote_pid(pid):
         os.kill(pid, number)
     elif _far:
         _far[-1].signal(pid, number)
@@ -32,9 +32,9 @@ def reaching(directory: RunDirectory) -> Iterator[RunDirectory]:
         yield directory
         return
     try:
-        far = FarHosts(directory)
+        far = RemoteHosts(directory)
         far.__enter__()
-    except (ConnectionError, NoToken, ValueError) as error:
+    except (ConnectionError, MissingRayToken, ValueError) as error:
         raise DrillError(str(error)) from None
     try:
         reached = RunDirectory(directory.name)
@@ -49,6 +49,6 @@ def reaching(directory: RunDirectory) -> Iterator[RunDirectory]:
 def elsewhere(target: Target) -> str | None:
     """Why the files and connections of the cluster's processes are out of reach; None when they are not."""
     pids = [int(actor["pid"] or 0) for group in target.groups() for actor in group["actors"].values()]
-    if any(is_far(pid) for pid in pids):
+    if any(is_remote_pid(pid) for pid in pids):
         return "it needs files or connections of processes that live on other hosts; signals and RPC reach those"
     return None

@@ -6,8 +6,8 @@ import argparse
 
 from flashblocks.actors.cluster.run_directory import RunDirectory, all_runs
 from flashblocks.actors.cluster.start import stop
-from flashblocks.actors.hosts.ray_guard import guarded_addresses
-from flashblocks.actors.hosts.start import Left, NoToken, leave
+from flashblocks.actors.hosts.ray_watchdog import watched_addresses
+from flashblocks.actors.hosts.start import MissingRayToken, TeardownResult, tear_down
 from flashblocks.cli.output import CommandError, note, say
 from flashblocks.cli.running import DEFAULT_NAME
 
@@ -36,7 +36,7 @@ def run(options: argparse.Namespace) -> int:
             raise CommandError(f"several clusters are running; use --all, or --name with one of: {names}")
     if not runs:
         say("nothing is running")
-        if guarded_addresses():
+        if watched_addresses():
             say("a system on many hosts whose files this host has lost: flashblocks down --address auto [--name NAME]")
     for directory in runs:
         if directory.is_multi_host():
@@ -51,15 +51,15 @@ def run(options: argparse.Namespace) -> int:
 def _leave(directory: RunDirectory, address: str = "") -> int:
     note(f"{directory.name}: ending its actors on all hosts …")
     try:
-        left = leave(directory, address)
-    except NoToken as error:
+        left = tear_down(directory, address)
+    except MissingRayToken as error:
         raise CommandError(str(error)) from None
     for line in left_words(directory, left):
         say(line)
     return 0
 
 
-def left_words(directory: RunDirectory, left: Left) -> list[str]:
+def left_words(directory: RunDirectory, left: TeardownResult) -> list[str]:
     """What was ended on many hosts, and what could not be."""
     name = directory.name
     if left.error:

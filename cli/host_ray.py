@@ -17,17 +17,17 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from flashblocks.actors.cluster.ray_environment import TOKEN_PATH_DEFAULT
-from flashblocks.actors.hosts.ray_guard import GuardFiles, GuardOrder, become, launch
 from flashblocks.actors.hosts.ray_options import (
     RayOptions,
     RayOptionsError,
-    command,
-    environment,
     gcs_address,
-    ports,
-    resources_of,
-    shown,
+    host_resources,
+    ray_ports,
+    ray_start_command,
+    ray_start_environment,
+    redact_command,
 )
+from flashblocks.actors.hosts.ray_watchdog import WatchdogConfig, WatchdogFiles, launch, run_in_foreground
 from flashblocks.cli.output import CommandError, note, say, say_json
 
 STARTED_S_MAX = 150.0  # three tries of the guard on a busy machine: Ray itself gives up after 30 s
@@ -93,9 +93,9 @@ def _start_words(start: argparse.ArgumentParser) -> None:
 def _start(options: argparse.Namespace) -> int:
     wanted = _ray_options(options)
     try:
-        order = GuardOrder(
-            command=command(wanted, _ray_program()),
-            environment=environment(wanted) | _told_by_launcher(),  # kept with the order, for a restart
+        order = WatchdogConfig(
+            command=ray_start_command(wanted, _ray_program()),
+            environment=ray_start_environment(wanted) | _told_by_launcher(),  # kept with the order, for a restart
             again=not wanted.head or bool(wanted.gcs_storage),
         )
     except RayOptionsError as error:
@@ -103,16 +103,16 @@ def _start(options: argparse.Namespace) -> int:
     if options.dry_run:
         for name, value in order.environment.items():
             say(f"{name}={shlex.quote(value)}")
-        say(shown(order.command))
+        say(redact_command(order.command))
         return 0
     if not token_path().is_file():
         raise CommandError(f"there is no token at {token_path()}; make one on one host: flashblocks ray token")
-    files = GuardFiles(wanted.address)
+    files = WatchdogFiles(wanted.address)
     if options.restart:
         _end_guard(files)
     if options.foreground:
-        return become(files, order)
-    if files.guard() is not None:
+        return run_in_foreground(files, order)
+    if files.read_status() is not None:
         return _wait_until_running(files, wanted.address)
     return _start_guard(files, order, wanted.address)
 
@@ -122,24 +122,24 @@ def _told_by_launcher() -> dict[str, str]:
     return {OVERRIDE_VARIABLE: os.environ[OVERRIDE_VARIABLE]} if os.environ.get(OVERRIDE_VARIABLE) else {}
 
 
-def _start_guard(files: GuardFiles, order: GuardOrder, address: str) -> int:
-    files.make_root()
+def _start_guard(files: WatchdogFiles, order: WatchdogConfig, address: str) -> int:
+    files.create_root()
     guard = launch(files, order)
-    while files.guard() is None and guard.poll() is None:
+    while files.read_status() is None and guard.poll() is None:
         time.sleep(POLL_S)
     return _wait_until_running(files, address)
 
 
-def _wait_until_running(files: GuardFiles, address: str) -> int:
+def _wait_until_running(files: WatchdogFiles, address: str) -> int:
     deadline = time.monotonic() + STARTED_S_MAX
-    while time.monotonic() < deadline and (found := files.guard()) is not None:
+    while time.monotonic() < deadline and (found := files.read_status()) is not None:
         pid, is_running = found
         if is_running:
             say(f"Ray runs on {address} and is kept running (guard: pid {pid}, log: {files.log})")
             return 0
         time.sleep(POLL_S)
     tail = files.log.read_bytes()[-LOG_TAIL_BYTES:].decode(errors="replace") if files.log.exists() else ""
-    outlook = "its guard goes on trying" if files.guard() is not None else "its guard has ended"
+    outlook = "its guard goes on trying" if files.read_status() is not None else "its guard has ended"
     raise CommandError(f"Ray does not run on {address} yet; {outlook}\n{tail}")
 
 
@@ -156,7 +156,7 @@ def _ray_options(options: argparse.Namespace) -> RayOptions:
     elif options.head or os.environ.get(OVERRIDE_VARIABLE):
         resources = {}  # of a cloud's workers the launcher says itself what they are for
     else:
-        resources = dict(resources_of([address], [each.strip() for each in options.edge.split(",")]))
+        resources = dict(host_resources([address], [each.strip() for each in options.edge.split(",")]))
     return RayOptions(
         address=address,
         head=options.head,
@@ -214,8 +214,8 @@ def _ray_program() -> str:
 
 def _stop(options: argparse.Namespace) -> int:
     address = options.node_address or own_address()
-    files = GuardFiles(address)
-    if files.guard() is None:
+    files = WatchdogFiles(address)
+    if files.read_status() is None:
         say(f"no Ray is kept running on {address}")
         return 0
     _end_guard(files)
@@ -225,17 +225,17 @@ def _stop(options: argparse.Namespace) -> int:
 
 def _restart(options: argparse.Namespace) -> int:
     address = options.node_address or own_address()
-    files = GuardFiles(address)
-    order = files.read_order() if files.guard() is not None else None
+    files = WatchdogFiles(address)
+    order = files.read_config() if files.read_status() is not None else None
     if order is None:
         raise CommandError(f"no Ray is kept running on {address}; start it with: flashblocks ray start")
     _end_guard(files)
     return _start_guard(files, order, address)
 
 
-def _end_guard(files: GuardFiles) -> None:
+def _end_guard(files: WatchdogFiles) -> None:
     deadline = time.monotonic() + STOPPED_S_MAX
-    while (found := files.guard()) is not None and time.monotonic() < deadline:
+    while (found := files.read_status()) is not None and time.monotonic() < deadline:
         if found[0]:
             try:
                 os.kill(found[0], signal.SIGTERM)
@@ -259,7 +259,7 @@ def _token(options: argparse.Namespace) -> int:
 
 
 def _ports(options: argparse.Namespace) -> int:
-    found = ports()
+    found = ray_ports()
     if options.json:
         say_json([each._asdict() for each in found])
     else:

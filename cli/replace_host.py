@@ -8,7 +8,7 @@ import sys
 
 import orjson
 
-from flashblocks.actors.hosts.start import NoToken, environment_for_joining
+from flashblocks.actors.hosts.start import MissingRayToken, checked_driver_environment
 from flashblocks.cli.output import CommandError, say
 from flashblocks.cli.running import DEFAULT_NAME, add_name, find
 
@@ -32,8 +32,8 @@ def run(options: argparse.Namespace) -> int:
     if address is None:
         name, address = _here(options.name)
     try:
-        environment = environment_for_joining()
-    except NoToken as error:
+        environment = checked_driver_environment()
+    except MissingRayToken as error:
         raise CommandError(str(error)) from None
     words = [sys.executable, "-P", "-m", "flashblocks.actors.hosts.replace"]
     words += [name, address, options.old, options.new]

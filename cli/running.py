@@ -11,7 +11,7 @@ import orjson
 
 from flashblocks.actors.cluster.data_directory import write_atomically
 from flashblocks.actors.cluster.run_directory import RunDirectory, running_clusters
-from flashblocks.actors.hosts.ray_guard import guarded_addresses
+from flashblocks.actors.hosts.ray_watchdog import watched_addresses
 from flashblocks.cli.output import CommandError, note
 
 DEFAULT_NAME = "default"
@@ -36,7 +36,7 @@ def find(name: str | None) -> RunDirectory:
     if name in running:
         return running[name]
     others = f"; running: {', '.join(running)}" if running else ""
-    hint = "; a host that was booted since has lost its files: ask another one" if guarded_addresses() else ""
+    hint = "; a host that was booted since has lost its files: ask another one" if watched_addresses() else ""
     text = f"no cluster named {name!r} is running{others}; start one with: flashblocks up --name {name}{hint}"
     raise CommandError(text)
 
@@ -54,7 +54,7 @@ def _ask_keeper(run: RunDirectory) -> dict[str, Any] | None:
     state = run.read_state()
     if state is None or not state.keeper_urls:
         return None
-    from flashblocks.actors.hosts.keeper_client import fetch_first
+    from flashblocks.actors.hosts.controller_client import fetch_first
 
     content = asyncio.run(fetch_first([f"{url}/{run.endpoints.name}" for url in state.keeper_urls], KEEPER_S_MAX))
     if content is None:

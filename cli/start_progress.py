@@ -8,7 +8,7 @@ from typing import Any
 
 from flashblocks.actors.cluster.start import LocalClusterHandle
 from flashblocks.actors.component.host_health import with_host_problems
-from flashblocks.actors.hosts.start import Joined
+from flashblocks.actors.hosts.start import MultiHostClusterHandle
 from flashblocks.cli.output import CommandError
 
 PROGRESS_POLL_S = 0.05
@@ -69,7 +69,7 @@ class StartProgress:
         return f"{len(self._up)} of {self._total} components serve"
 
 
-async def events(started: LocalClusterHandle | Joined) -> AsyncIterator[Mapping[str, Any]]:
+async def events(started: LocalClusterHandle | MultiHostClusterHandle) -> AsyncIterator[Mapping[str, Any]]:
     """The supervisor's events as they are written; raises `CommandError` when it ends."""
     while True:
         ended = started.has_exited()

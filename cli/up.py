@@ -27,8 +27,8 @@ from flashblocks.actors.component.chain_files import CHAIN_FILE, parse_chain_id,
 from flashblocks.actors.component.host_health import with_host_problems
 from flashblocks.actors.component.log_levels import LOG_LEVELS, parse_log_level
 from flashblocks.actors.hosts import start as joined_starter
-from flashblocks.actors.hosts.order import ORDER_FILE, JoinOrder
-from flashblocks.actors.hosts.start import Joined, NoToken
+from flashblocks.actors.hosts.spec import SPEC_FILE, ClusterSpec
+from flashblocks.actors.hosts.start import MissingRayToken, MultiHostClusterHandle
 from flashblocks.cli import forking
 from flashblocks.cli.output import CommandError, note, say, say_json, say_on
 from flashblocks.cli.running import read_endpoints
@@ -51,7 +51,7 @@ SEATS = {
     "builder": "your own op-rbuilder",
     "batcher": "your op-batcher, which posts the chain to L1; with your own op-nodes",
 }
-REFUSALS = (OptionsError, AlreadyRunning, DirectoryInUse, NoFreePorts, NoToken, ChainMismatch, OSError)
+REFUSALS = (OptionsError, AlreadyRunning, DirectoryInUse, NoFreePorts, MissingRayToken, ChainMismatch, OSError)
 """Why nothing was started."""
 ENDING = (signal.SIGTERM, signal.SIGHUP)
 OTLP_VARIABLE = "OTEL_EXPORTER_OTLP_ENDPOINT"
@@ -249,7 +249,7 @@ def _start(
     command_at: float,
     own: CustomGenesis | None,
     fork: forking.Fork | None,
-) -> LocalClusterHandle | Joined:
+) -> LocalClusterHandle | MultiHostClusterHandle:
     if options.address is None:
         return start(wanted, options.data_dir, command_at, own, None if fork is None else fork.bring)
     if own is not None:
@@ -262,7 +262,7 @@ def _start(
         port_offset=options.port_offset,
         wait_s=options.wait,
         otlp_url=options.otlp or "",
-        bring=None if fork is None else fork.bring,
+        install_chain=None if fork is None else fork.bring,
     )
 
 
@@ -301,7 +301,7 @@ def _process_started_at() -> float:
 
 
 async def _live(
-    started: LocalClusterHandle | Joined, options: argparse.Namespace, command_at: float, goes_on: bool
+    started: LocalClusterHandle | MultiHostClusterHandle, options: argparse.Namespace, command_at: float, goes_on: bool
 ) -> int:
     from flashblocks.cli.stream import follow
     from flashblocks.cli.view import StreamView
@@ -334,7 +334,7 @@ async def _live(
 
 
 async def _until_first_flashblock(
-    started: LocalClusterHandle | Joined, stream: Any, show: Any, wait_s: int, goes_on: bool
+    started: LocalClusterHandle | MultiHostClusterHandle, stream: Any, show: Any, wait_s: int, goes_on: bool
 ) -> float:
     """Show the progress until every component serves and a flashblock was seen; returns when that was."""
     from flashblocks.cli.stream import SeenFlashblock, follow
@@ -370,7 +370,7 @@ async def _until_first_flashblock(
         async with asyncio.timeout(FIRST_FLASHBLOCK_S_MAX):
             return await first
     except TimeoutError:
-        if is_ready and isinstance(started, Joined):
+        if is_ready and isinstance(started, MultiHostClusterHandle):
             started.detach()  # whole as its own hosts see it: what this one cannot reach is no reason to end it
             raise CommandError(unreached_words(directory.name, _stream_urls(directory))) from None
         text = f"no flashblock in time; {progress.summary()}; logs: {_log_dir(directory)}"
@@ -382,7 +382,7 @@ async def _until_first_flashblock(
 
 def _stream_urls(directory: RunDirectory) -> list[str]:
     if directory.is_multi_host():
-        order = msgspec.json.decode((directory.path / ORDER_FILE).read_bytes(), type=JoinOrder)
+        order = msgspec.json.decode((directory.path / SPEC_FILE).read_bytes(), type=ClusterSpec)
         return [each.addresses["ws"] for each in order.plan() if each.component == "websocket-proxy"]
     plan = orjson.loads(directory.options.read_bytes())["plan"]
     return [each["addresses"]["ws"] for each in plan if each["component"] == "websocket-proxy"]
@@ -443,7 +443,7 @@ async def _follow(events: AsyncIterator[Any], stream: Any) -> None:
 
 
 async def _show_until_the_end(
-    started: LocalClusterHandle | Joined, stream: Any, command_at: float, *, plainly: bool
+    started: LocalClusterHandle | MultiHostClusterHandle, stream: Any, command_at: float, *, plainly: bool
 ) -> int:
     """The live view on a terminal, a line now and then elsewhere; returns when the cluster has ended by itself."""
     from flashblocks.chaos.target import Target

@@ -26,12 +26,12 @@ from flashblocks.actors.cluster.ray_actor import read_pid_file
 from flashblocks.actors.cluster.reaper import remove_path
 from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, PID_FILES_DIRECTORY, STATE_FILE, RunState
 from flashblocks.actors.component.chain_files import CHAIN_FILE
-from flashblocks.actors.hosts.book import HostReport
-from flashblocks.actors.hosts.order import DATA_FILES, FORK_FILES, ORDER_FILE, JoinOrder, newest
+from flashblocks.actors.hosts.registry import HostReport
+from flashblocks.actors.hosts.spec import DATA_FILES, FORK_FILES, SPEC_FILE, ClusterSpec, newest_spec
 
-RUN_FILES = (ORDER_FILE, STATE_FILE, ENDPOINTS_FILE)
+RUN_FILES = (SPEC_FILE, STATE_FILE, ENDPOINTS_FILE)
 DELIVERED_PREFIX = "delivered-"
-NOTES_POLL_S = 0.1
+PID_FILES_POLL_S = 0.1
 PRIVATE_DIRECTORY_MODE = 0o700
 
 
@@ -42,7 +42,7 @@ class HostAgent:
         self._run_dir = Path(run_dir)
         self._data_dir = Path(data_dir)
         self._marker = marker
-        self._order: JoinOrder | None = self._read_order()
+        self._spec: ClusterSpec | None = self._read_spec()
         self._restore()
 
     def prepare(self) -> str:
@@ -56,8 +56,8 @@ class HostAgent:
                 return f"a cluster named {state.name!r} runs on this host by itself; end it there: flashblocks down"
             if state is not None and state.marker != self._marker:
                 remove_path(str(self._run_dir))
-            own = (self._run_dir.parent, self._run_dir, self._run_dir / PID_FILES_DIRECTORY, self._data_dir)
-            for path in own:
+            directories = (self._run_dir.parent, self._run_dir, self._run_dir / PID_FILES_DIRECTORY, self._data_dir)
+            for path in directories:
                 path.mkdir(parents=True, exist_ok=True)
                 if path.lstat().st_uid != os.getuid() or not stat.S_ISDIR(path.lstat().st_mode):
                     return f"{path} must be a directory of user {os.getuid()}"
@@ -75,8 +75,8 @@ class HostAgent:
                 found[name] = (self._data_dir / name).read_bytes()
             except OSError:
                 continue
-        if self._order is not None:
-            found[ORDER_FILE] = msgspec.json.encode(self._order)
+        if self._spec is not None:
+            found[SPEC_FILE] = msgspec.json.encode(self._spec)
         return found
 
     def deliver(self, files: Mapping[str, bytes]) -> None:
@@ -84,34 +84,34 @@ class HostAgent:
 
         Raises `RuntimeError` where that cannot be; a chain that lies here is never replaced by another one.
         """
-        reason = self.prepare() or self._other_chain(files)
+        reason = self.prepare() or self._chain_conflict(files)
         if reason:
             raise RuntimeError(reason)
         for name, content in files.items():
             write_private((self._run_dir if name in RUN_FILES else self._data_dir) / name, content)
-        if ORDER_FILE in files:
+        if SPEC_FILE in files:
             # A boot empties /tmp: whoever has the chain shall know what to run, even when no other host comes back.
-            write_private(self._data_dir / ORDER_FILE, files[ORDER_FILE])
-            self._order = self._read_order()
-        self._delivered.touch()
+            write_private(self._data_dir / SPEC_FILE, files[SPEC_FILE])
+            self._spec = self._read_spec()
+        self._delivered_path.touch()
 
     def write_endpoints(self, content: bytes) -> None:
         """The newest ``endpoints.json``, so that commands work on every host of the cluster."""
         write_private(self._run_dir / ENDPOINTS_FILE, content)
 
-    def busy(self, addresses: Sequence[tuple[str, int]]) -> list[str]:
+    def busy_addresses(self, addresses: Sequence[tuple[str, int]]) -> list[str]:
         """Those of *addresses* on which nobody can listen any more."""
         return [f"{host}:{port}" for host, port in addresses if not can_listen(host, port)]
 
-    async def look(self, known: str, patience_s: float) -> tuple[str, bytes]:
+    async def poll_report(self, known: str, timeout_s: float) -> tuple[str, bytes]:
         """The digest and the `HostReport` (JSON) as soon as it differs from *known*; at the latest after a while."""
-        deadline = time.monotonic() + patience_s
+        deadline = time.monotonic() + timeout_s
         while True:
             report = self._report()
-            digest = digest_of(report)
+            digest = report_digest(report)
             if digest != known or time.monotonic() >= deadline:
                 return digest, msgspec.json.encode(report)
-            await asyncio.sleep(NOTES_POLL_S)
+            await asyncio.sleep(PID_FILES_POLL_S)
 
     def send_signal(self, pid: int, number: int) -> bool:
         """Send a signal to the process of one of our actors; False when *pid* is none of them (any more)."""
@@ -125,31 +125,31 @@ class HostAgent:
         state = self._read_state()
         if state is not None and state.marker == self._marker:
             if not state.temporary_data:
-                for name in (ENDPOINTS_FILE, ORDER_FILE):
+                for name in (ENDPOINTS_FILE, SPEC_FILE):
                     (self._data_dir / name).unlink(missing_ok=True)
             remove_path(str(self._run_dir))
-            self._order = None
+            self._spec = None
 
     @property
-    def _delivered(self) -> Path:
-        return self._run_dir / delivered_name(self._marker)
+    def _delivered_path(self) -> Path:
+        return self._run_dir / delivered_file_name(self._marker)
 
     def _report(self) -> HostReport:
         actors = {}
         for path in sorted((self._run_dir / PID_FILES_DIRECTORY).glob("[!.]*")):
-            note = read_pid_file(path)
-            if note is not None:
-                pid, serving = note
+            entry = read_pid_file(path)
+            if entry is not None:
+                pid, serving = entry
                 alive = is_alive(pid)
                 actors[path.name] = (pid if alive else 0, serving and alive)
         return HostReport(
             agent_pid=os.getpid(),
-            delivered=self._delivered.exists(),
-            order_version=self._order.version if self._order is not None else 0,
+            delivered=self._delivered_path.exists(),
+            order_version=self._spec.version if self._spec is not None else 0,
             actors=actors,
         )
 
-    def _other_chain(self, files: Mapping[str, bytes]) -> str:
+    def _chain_conflict(self, files: Mapping[str, bytes]) -> str:
         path = self._data_dir / CHAIN_FILE
         if CHAIN_FILE in files and path.exists() and path.read_bytes() != files[CHAIN_FILE]:
             return f"{path} is of another chain"
@@ -160,21 +160,21 @@ class HostAgent:
 
         So the groups of a host go on when its agent does, be the keeper's own host back or not.
         """
-        order = self._order
+        spec = self._spec
         with contextlib.suppress(OSError, RuntimeError):  # then the keeper delivers, and says what is wrong
-            is_whole = all((self._data_dir / name).exists() for name in (GENESIS_FILE, CHAIN_FILE, JWT_FILE))
-            if order is not None and is_whole and not self._delivered.exists():
-                self.deliver({ORDER_FILE: msgspec.json.encode(order), STATE_FILE: msgspec.json.encode(order.state())})
+            is_complete = all((self._data_dir / name).exists() for name in (GENESIS_FILE, CHAIN_FILE, JWT_FILE))
+            if spec is not None and is_complete and not self._delivered_path.exists():
+                self.deliver({SPEC_FILE: msgspec.json.encode(spec), STATE_FILE: msgspec.json.encode(spec.run_state())})
 
-    def _read_order(self) -> JoinOrder | None:
+    def _read_spec(self) -> ClusterSpec | None:
         """The newest version of the order of this run that this host holds."""
         found = []
         for directory in (self._run_dir, self._data_dir):
             try:
-                found.append(msgspec.json.decode((directory / ORDER_FILE).read_bytes(), type=JoinOrder))
+                found.append(msgspec.json.decode((directory / SPEC_FILE).read_bytes(), type=ClusterSpec))
             except (OSError, msgspec.DecodeError):
                 continue
-        return newest(found, self._marker)
+        return newest_spec(found, self._marker)
 
     def _read_state(self) -> RunState | None:
         try:
@@ -183,12 +183,12 @@ class HostAgent:
             return None
 
 
-def digest_of(report: HostReport) -> str:
+def report_digest(report: HostReport) -> str:
     """Changes with whatever is reported."""
     return hashlib.sha256(msgspec.json.encode(report, order="sorted")).hexdigest()
 
 
-def delivered_name(marker: str) -> str:
+def delivered_file_name(marker: str) -> str:
     """The file in the run directory for which the actors of a host wait."""
     return DELIVERED_PREFIX + marker
 

@@ -27,33 +27,33 @@ from flashblocks.actors.cluster.plan import JWT_FILE
 from flashblocks.actors.cluster.progress import ProgressWriter
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.hosts import ray_cluster
-from flashblocks.actors.hosts.order import BROUGHT, ORDER_FILE, REQUEST_FILE, JoinOrder, JoinRequest
+from flashblocks.actors.hosts.spec import REQUEST_FILE, SEED_FILES_DIRECTORY, SPEC_FILE, ClusterSpec, JoinRequest
 
 HOSTS_POLL_S = 1.0
-KEEPER_SILENT_S_MAX = 120.0
+CONTROLLER_SILENT_S_MAX = 120.0
 SECRET_S_MAX = 10.0
 
 
-class AlreadyThere(Exception):
+class AlreadyDeployed(Exception):
     """Ray already holds actors of a cluster of that name."""
 
 
-def hosts_for(request: JoinRequest, progress: ProgressWriter) -> list[Host]:
+def wait_for_hosts(request: JoinRequest, progress: ProgressWriter) -> list[Host]:
     """The hosts there are – once none is missing any more, or patience has ended."""
     deadline = time.monotonic() + request.wait_s
-    told = ""
+    reported = ""
     while True:
         hosts = read_hosts(ray_cluster.nodes())
         lacking = describe_missing_hosts(hosts, groups=request.options.groups)
         if not lacking or time.monotonic() >= deadline:
             return hosts
-        if lacking != told:
-            told = lacking
+        if lacking != reported:
+            reported = lacking
             progress.emit("waiting", lacking=lacking)
         time.sleep(HOSTS_POLL_S)
 
 
-def order_for(request: JoinRequest, directory: RunDirectory, hosts: Sequence[Host]) -> JoinOrder:
+def build_spec(request: JoinRequest, directory: RunDirectory, hosts: Sequence[Host]) -> ClusterSpec:
     """The order that carries out *request* on *hosts*; raises `PlacementError`."""
     options = request.options
     placement = place_components(
@@ -63,7 +63,7 @@ def order_for(request: JoinRequest, directory: RunDirectory, hosts: Sequence[Hos
         rpc_nodes=options.rpc_nodes,
         ingresses=options.ingresses,
     )
-    return JoinOrder(
+    return ClusterSpec(
         marker=request.marker,
         options=options,
         placement=placement,
@@ -79,46 +79,50 @@ def order_for(request: JoinRequest, directory: RunDirectory, hosts: Sequence[Hos
 
 def join(request: JoinRequest, directory: RunDirectory, progress: ProgressWriter) -> bool:
     """Do it; whether the whole cluster serves."""
-    if ray_cluster.actors_of(request.options.name):
-        raise AlreadyThere(
+    if ray_cluster.named_actors(request.options.name):
+        raise AlreadyDeployed(
             f"this Ray cluster holds actors of a cluster named {request.options.name!r} already; "
             f"end it with: flashblocks down --name {request.options.name} --address {request.address}"
         )
-    order = order_for(request, directory, hosts_for(request, progress))
-    placement = order.placement
+    spec = build_spec(request, directory, wait_for_hosts(request, progress))
+    placement = spec.placement
     progress.emit("placed", hosts=list(placement.hosts()), remarks=list(placement.remarks))
-    write_private(directory.path / ORDER_FILE, msgspec.json.encode(order))
-    write_atomically(directory.state, msgspec.json.encode(order.state()))
+    write_private(directory.path / SPEC_FILE, msgspec.json.encode(spec))
+    write_atomically(directory.state, msgspec.json.encode(spec.run_state()))
     settings = {
-        "order": msgspec.to_builtins(order),
-        "data_dir": order.data_dir,
-        "log_level": order.options.log_level,
-        "brought": {path.name: path.read_text() for path in (directory.path / BROUGHT).glob("*")},
+        "order": msgspec.to_builtins(spec),
+        "data_dir": spec.data_dir,
+        "log_level": spec.options.log_level,
+        "brought": {path.name: path.read_text() for path in (directory.path / SEED_FILES_DIRECTORY).glob("*")},
     }
-    return follow(ray_cluster.JoinedCluster(order).ensure_keeper(settings), order, directory, progress)
+    return forward_controller_events(
+        ray_cluster.ClusterActors(spec).ensure_controller(settings), spec, directory, progress
+    )
 
 
-def take_secret(order: JoinOrder, directory: RunDirectory) -> None:
+def fetch_jwt_secret(spec: ClusterSpec, directory: RunDirectory) -> None:
     """Keep the JWT secret beside endpoints.json: commands that change something show it to other hosts."""
-    cluster = ray_cluster.JoinedCluster(order)
-    agents = {address: cluster.ensure_agent(address) for address in order.placement.hosts()}
-    held = ray_cluster.ask(agents, "fetch", timeout_s=SECRET_S_MAX)
-    secret = next((files[JWT_FILE] for files in held.values() if JWT_FILE in files), None)
+    cluster = ray_cluster.ClusterActors(spec)
+    agents = {address: cluster.ensure_agent(address) for address in spec.placement.hosts()}
+    files_by_host = ray_cluster.call_all(agents, "fetch", timeout_s=SECRET_S_MAX)
+    secret = next((files[JWT_FILE] for files in files_by_host.values() if JWT_FILE in files), None)
     if secret is not None:
         write_private(directory.path / JWT_FILE, secret)
 
 
-def follow(keeper: Any, order: JoinOrder, directory: RunDirectory, progress: ProgressWriter) -> bool:
+def forward_controller_events(
+    controller: Any, spec: ClusterSpec, directory: RunDirectory, progress: ProgressWriter
+) -> bool:
     """Pass the keeper's events on until it is ready, or has failed; raises TimeoutError when it says nothing."""
-    for status, events in ray_cluster.news(keeper, order.version, KEEPER_SILENT_S_MAX):
+    for status, events in ray_cluster.poll_controller(controller, spec.version, CONTROLLER_SILENT_S_MAX):
         for event in events:
             if event["event"] == "ready":
                 write_private(directory.endpoints, status["endpoints"].encode())
-                take_secret(order, directory)
+                fetch_jwt_secret(spec, directory)
             progress.forward(event)
             if event["event"] in ("ready", "failed"):
                 return bool(event["event"] == "ready")
-    raise TimeoutError(f"the keeper does not answer for {KEEPER_SILENT_S_MAX:.0f} s")
+    raise TimeoutError(f"the keeper does not answer for {CONTROLLER_SILENT_S_MAX:.0f} s")
 
 
 def main(arguments: list[str]) -> int:
@@ -128,9 +132,9 @@ def main(arguments: list[str]) -> int:
     progress = ProgressWriter(directory.progress, request.command_at)
     try:
         progress.emit("joining", address=request.address)
-        with ray_cluster.joined(request.address, request.options.name):
+        with ray_cluster.connect(request.address, request.options.name):
             return 0 if join(request, directory, progress) else 1
-    except (AlreadyThere, PlacementError) as error:
+    except (AlreadyDeployed, PlacementError) as error:
         progress.emit("failed", error=str(error))
         return 1
     except Exception as error:

@@ -23,15 +23,15 @@ from flashblocks.actors.cluster.placement import NODE_PREFIX, SEQUENCER
 from flashblocks.actors.cluster.plan import LOG_DIRECTORY, ComponentPlan
 from flashblocks.actors.cluster.ray_actor import ComponentActor
 from flashblocks.actors.cluster.run_directory import PID_FILES_DIRECTORY
-from flashblocks.actors.hosts.agent import HostAgent, delivered_name
-from flashblocks.actors.hosts.order import KEEPER, JoinOrder, namespace_of
+from flashblocks.actors.hosts.agent import HostAgent, delivered_file_name
+from flashblocks.actors.hosts.spec import CONTROLLER_NAME, ClusterSpec, namespace_of
 
-PIN = 0.001  # of a resource: enough to be bound to it, so little that it never runs out
-CALLS_AT_ONCE = 2  # per component: `info` is answered while `stop` waits
+PIN_AMOUNT = 0.001  # of a resource: enough to be bound to it, so little that it never runs out
+ACTOR_CONCURRENCY = 2  # per component: `info` is answered while `stop` waits
 AGENT_PREFIX = "host/"
-KEEPER_COMPONENT = "flashblocks.actors.hosts.keeper:Keeper"
-NEWS_POLL_S = 0.2
-NEWS_ANSWER_S_MAX = 6.0
+CONTROLLER_COMPONENT = "flashblocks.actors.hosts.controller:Controller"
+STATUS_POLL_S = 0.2
+STATUS_RESPONSE_S_MAX = 6.0
 GONE_S_MAX = 20.0
 GONE_POLL_S = 0.1
 REMOVE_S_MAX = 10.0
@@ -39,7 +39,7 @@ OTLP_VARIABLE = "OTEL_EXPORTER_OTLP_ENDPOINT"
 
 
 @contextlib.contextmanager
-def joined(address: str, name: str) -> Iterator[None]:
+def connect(address: str, name: str) -> Iterator[None]:
     """In the Ray cluster at *address* as a driver in the namespace of the cluster *name* (blocking, 1–5 s).
 
     Detached actors stay when it is left.
@@ -69,123 +69,134 @@ def gcs_address() -> str:
     return address
 
 
-class JoinedCluster:
+class ClusterActors:
     """The actors of one order."""
 
-    def __init__(self, order: JoinOrder) -> None:
-        self._order = order
-        self._run_dir = Path(order.run_dir)
+    def __init__(self, spec: ClusterSpec) -> None:
+        self._spec = spec
+        self._run_dir = Path(spec.run_dir)
 
-    def ensure_keeper(self, settings: dict[str, Any]) -> Any:
+    def ensure_controller(self, settings: dict[str, Any]) -> Any:
         """The keeper's actor, on any host of its kind."""
-        kind = {self._order.placement.keeper_kind: PIN}
-        return self._component(KEEPER, KEEPER_COMPONENT, settings, KEEPER, wait_for="", resources=kind)
+        kind = {self._spec.placement.keeper_kind: PIN_AMOUNT}
+        return self._ensure_component_actor(
+            CONTROLLER_NAME, CONTROLLER_COMPONENT, settings, CONTROLLER_NAME, wait_for="", resources=kind
+        )
 
     def ensure_agent(self, address: str) -> Any:
         """The agent of the host *address*."""
-        order = self._order
+        spec = self._spec
         return (
             ray.remote(HostAgent)
             .options(  # type: ignore[attr-defined]
                 name=AGENT_PREFIX + address,
-                namespace=order.namespace,
+                namespace=spec.namespace,
                 lifetime="detached",
                 get_if_exists=True,
                 max_restarts=-1,
                 num_cpus=0,
                 resources=_pinned_to(address),
             )
-            .remote(order.run_dir, order.data_dir, order.marker)
+            .remote(spec.run_dir, spec.data_dir, spec.marker)
         )
 
-    def ensure(self, plan: Sequence[ComponentPlan]) -> dict[str, Any]:
+    def ensure_components(self, plan: Sequence[ComponentPlan]) -> dict[str, Any]:
         """The actors of *plan* by name, creating what is not there; returns before they run."""
-        groups = {each.instance: self._ensure_group(each) for each in plan if each.component in GROUP_COMPONENTS}
+        groups = {
+            each.instance: self._ensure_placement_group(each) for each in plan if each.component in GROUP_COMPONENTS
+        }
         handles = {}
         for each in plan:
-            where: dict[str, Any] = {"resources": _pinned_to(each.host)}
+            scheduling: dict[str, Any] = {"resources": _pinned_to(each.host)}
             if each.instance in groups:
                 bundle = GROUP_COMPONENTS.index(each.component)
-                where = {"scheduling_strategy": PlacementGroupSchedulingStrategy(groups[each.instance], bundle)}
-            handles[each.actor_name] = self._component(
+                scheduling = {"scheduling_strategy": PlacementGroupSchedulingStrategy(groups[each.instance], bundle)}
+            handles[each.actor_name] = self._ensure_component_actor(
                 each.actor_name,
                 each.component,
                 each.settings,
                 each.pid_file_name,
-                wait_for=str(self._run_dir / delivered_name(self._order.marker)),
-                **where,
+                wait_for=str(self._run_dir / delivered_file_name(self._spec.marker)),
+                **scheduling,
             )
         return handles
 
-    def renew(self, stale: Sequence[ComponentPlan]) -> dict[str, Any]:
+    def recreate(self, stale: Sequence[ComponentPlan]) -> dict[str, Any]:
         """End the actors of *stale* and create them anew, with their settings and where they belong now."""
         for each in stale:
             try:
-                end_actor(ray.get_actor(each.actor_name, namespace=self._order.namespace))
+                kill_actor(ray.get_actor(each.actor_name, namespace=self._spec.namespace))
             except ValueError:
                 continue
-        wait_until_gone(self._order.options.name, [each.actor_name for each in stale])
-        return self.ensure(stale)
+        wait_until_gone(self._spec.options.name, [each.actor_name for each in stale])
+        return self.ensure_components(stale)
 
-    def _ensure_group(self, each: ComponentPlan) -> PlacementGroup:
-        name = f"{self._order.options.name}/{each.instance}@{each.host}"
+    def _ensure_placement_group(self, each: ComponentPlan) -> PlacementGroup:
+        name = f"{self._spec.options.name}/{each.instance}@{each.host}"
         try:
             return get_placement_group(name)
         except ValueError:
-            bundle = {**_pinned_to(each.host), SEQUENCER: PIN}
+            bundle = {**_pinned_to(each.host), SEQUENCER: PIN_AMOUNT}
             return placement_group([bundle] * len(GROUP_COMPONENTS), "STRICT_PACK", name=name, lifetime="detached")
 
-    def _component(
-        self, name: str, component: str, settings: dict[str, Any], note: str, *, wait_for: str, **where: Any
+    def _ensure_component_actor(
+        self,
+        name: str,
+        component: str,
+        settings: dict[str, Any],
+        pid_file_name: str,
+        *,
+        wait_for: str,
+        **scheduling: Any,
     ) -> Any:
-        order = self._order
-        if order.otlp_url:
-            where["runtime_env"] = {"env_vars": {OTLP_VARIABLE: order.otlp_url}}
+        spec = self._spec
+        if spec.otlp_url:
+            scheduling["runtime_env"] = {"env_vars": {OTLP_VARIABLE: spec.otlp_url}}
         return (
             ray.remote(ComponentActor)
             .options(  # type: ignore[attr-defined]
                 name=name,
-                namespace=order.namespace,
+                namespace=spec.namespace,
                 lifetime="detached",
                 get_if_exists=True,
                 max_restarts=-1,
-                max_concurrency=CALLS_AT_ONCE,
+                max_concurrency=ACTOR_CONCURRENCY,
                 num_cpus=0,
-                **where,
+                **scheduling,
             )
             .remote(
                 component,
                 settings,
-                str(Path(order.data_dir) / LOG_DIRECTORY),
-                order.options.log_level,
-                str(self._run_dir / PID_FILES_DIRECTORY / note),
+                str(Path(spec.data_dir) / LOG_DIRECTORY),
+                spec.options.log_level,
+                str(self._run_dir / PID_FILES_DIRECTORY / pid_file_name),
                 wait_for,
             )
         )
 
 
 def _pinned_to(address: str) -> dict[str, float]:
-    return {NODE_PREFIX + address: PIN}
+    return {NODE_PREFIX + address: PIN_AMOUNT}
 
 
 def wait_until_gone(name: str, wanted: Collection[str]) -> None:
     """Wait, in bounded time, until Ray knows none of the actors *wanted* any more."""
     deadline = time.monotonic() + GONE_S_MAX
-    while time.monotonic() < deadline and set(wanted) & actors_of(name).keys():
+    while time.monotonic() < deadline and set(wanted) & named_actors(name).keys():
         time.sleep(GONE_POLL_S)
 
 
-def retire(order: JoinOrder) -> None:
+def retire_removed_hosts(spec: ClusterSpec) -> None:
     """Let go of the hosts that the order does not name any more: their agents and placement groups."""
-    placed = order.placement.groups
-    remove_groups(order.options.name, [f"sequencer-{index}@{address}" for index, address in enumerate(placed)])
-    _, agents, _ = parts_of(order.options.name)
-    for address in agents.keys() - set(order.placement.hosts()):
-        ask({address: agents[address]}, "remove", timeout_s=REMOVE_S_MAX)
-        end_actor(agents[address])
+    placed = spec.placement.groups
+    remove_placement_groups(spec.options.name, [f"sequencer-{index}@{address}" for index, address in enumerate(placed)])
+    _, agents, _ = actors_by_role(spec.options.name)
+    for address in agents.keys() - set(spec.placement.hosts()):
+        call_all({address: agents[address]}, "remove", timeout_s=REMOVE_S_MAX)
+        kill_actor(agents[address])
 
 
-def actors_of(name: str) -> dict[str, Any]:
+def named_actors(name: str) -> dict[str, Any]:
     """The handles of all actors of the cluster *name*, by actor name."""
     namespace = namespace_of(name)
     found = {}
@@ -198,31 +209,33 @@ def actors_of(name: str) -> dict[str, Any]:
     return found
 
 
-def parts_of(name: str) -> tuple[Any, dict[str, Any], dict[str, Any]]:
+def actors_by_role(name: str) -> tuple[Any, dict[str, Any], dict[str, Any]]:
     """The handles of the cluster *name*: keeper, None without one; agents by host address; components by actor name."""
-    actors = actors_of(name)
-    keeper = actors.pop(KEEPER, None)
+    actors = named_actors(name)
+    controller = actors.pop(CONTROLLER_NAME, None)
     agents = [actor for actor in actors if actor.startswith(AGENT_PREFIX)]
-    return keeper, {actor.removeprefix(AGENT_PREFIX): actors.pop(actor) for actor in agents}, actors
+    return controller, {actor.removeprefix(AGENT_PREFIX): actors.pop(actor) for actor in agents}, actors
 
 
-def news(keeper: Any, version: int, silent_s_max: float) -> Iterator[tuple[dict[str, Any], list[dict[str, Any]]]]:
+def poll_controller(
+    controller: Any, version: int, silent_s_max: float
+) -> Iterator[tuple[dict[str, Any], list[dict[str, Any]]]]:
     """The status of the keeper of the order's *version*, again and again, with its events since the last one.
 
     A keeper that is started again tells all of its own events.  Ends when there was none for *silent_s_max*.
     """
-    seen, teller, heard_at = 0, 0, time.monotonic()
-    while time.monotonic() - heard_at < silent_s_max:
-        answered = ask({KEEPER: keeper}, "info", timeout_s=NEWS_ANSWER_S_MAX)
-        status = answered[KEEPER]["status"] if answered else None
+    seen, controller_pid, last_status_at = 0, 0, time.monotonic()
+    while time.monotonic() - last_status_at < silent_s_max:
+        results = call_all({CONTROLLER_NAME: controller}, "info", timeout_s=STATUS_RESPONSE_S_MAX)
+        status = results[CONTROLLER_NAME]["status"] if results else None
         if status and status["order_version"] == version:
-            seen = seen if status["pid"] == teller else 0
+            seen = seen if status["pid"] == controller_pid else 0
             yield status, status["events"][seen:]
-            seen, teller, heard_at = len(status["events"]), status["pid"], time.monotonic()
-        time.sleep(NEWS_POLL_S)
+            seen, controller_pid, last_status_at = len(status["events"]), status["pid"], time.monotonic()
+        time.sleep(STATUS_POLL_S)
 
 
-def ask(actors: Mapping[str, Any], method: str, *arguments: Any, timeout_s: float) -> dict[str, Any]:
+def call_all(actors: Mapping[str, Any], method: str, *arguments: Any, timeout_s: float) -> dict[str, Any]:
     """Call a method of all *actors* at once; the results of those that answered in time, by the names given here."""
     by_reference = {getattr(handle, method).remote(*arguments): name for name, handle in actors.items()}
     if not by_reference:
@@ -237,7 +250,7 @@ def ask(actors: Mapping[str, Any], method: str, *arguments: Any, timeout_s: floa
     return found
 
 
-def end_actor(handle: Any) -> None:
+def kill_actor(handle: Any) -> None:
     """SIGKILL an actor; it is not started again."""
     ray.kill(handle, no_restart=True)
 
@@ -247,7 +260,7 @@ def restart_actor(handle: Any) -> None:
     ray.kill(handle, no_restart=False)
 
 
-def remove_groups(name: str, except_for: Iterable[str] = ()) -> None:
+def remove_placement_groups(name: str, except_for: Iterable[str] = ()) -> None:
     """Remove the placement groups of the cluster *name*, but those called ``INSTANCE@HOST`` in *except_for*."""
     keep = {f"{name}/{each}" for each in except_for}
     for group in placement_group_table().values():

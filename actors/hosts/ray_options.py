@@ -78,7 +78,7 @@ class RayPort(NamedTuple):
     what: str
 
 
-def ports(offset: int = 0) -> list[RayPort]:
+def ray_ports(offset: int = 0) -> list[RayPort]:
     """Every port Ray listens on, for the firewall."""
 
     def one(port: int, flag: str, where: str, what: str) -> RayPort:
@@ -102,7 +102,7 @@ def ports(offset: int = 0) -> list[RayPort]:
     ]
 
 
-def command(options: RayOptions, ray: str) -> list[str]:
+def ray_start_command(options: RayOptions, ray: str) -> list[str]:
     """The ``ray start`` command line of a host; *ray* is the program's path."""
     options.check()
     offset = options.port_offset
@@ -135,9 +135,11 @@ def command(options: RayOptions, ray: str) -> list[str]:
     ]
 
 
-def shown(words: Sequence[str]) -> str:
+def redact_command(arguments: Sequence[str]) -> str:
     """A command line for logs and eyes, without the password in it."""
-    return shlex.join(REDIS_PASSWORD_FLAG + "***" if word.startswith(REDIS_PASSWORD_FLAG) else word for word in words)
+    return shlex.join(
+        REDIS_PASSWORD_FLAG + "***" if word.startswith(REDIS_PASSWORD_FLAG) else word for word in arguments
+    )
 
 
 def gcs_address(head_address: str, offset: int = 0) -> str:
@@ -145,7 +147,7 @@ def gcs_address(head_address: str, offset: int = 0) -> str:
     return head_address if ":" in head_address else f"{head_address}:{GCS_PORT + offset}"
 
 
-def environment(options: RayOptions) -> dict[str, str]:
+def ray_start_environment(options: RayOptions) -> dict[str, str]:
     """What Ray reads from the environment, for `command`."""
     found = {
         **SERVER_ENVIRONMENT,
@@ -168,6 +170,6 @@ def environment(options: RayOptions) -> dict[str, str]:
     return found
 
 
-def resources_of(own_addresses: Collection[str], edge_addresses: Collection[str]) -> Mapping[str, float]:
+def host_resources(own_addresses: Collection[str], edge_addresses: Collection[str]) -> Mapping[str, float]:
     """What a host is for, by its addresses: an edge where it is named as one, else a sequencer."""
     return {EDGE: 1.0} if set(own_addresses) & set(edge_addresses) else {SEQUENCER: 1.0}

@@ -19,69 +19,69 @@ from flashblocks.actors.cluster.data_directory import write_atomically
 from flashblocks.actors.cluster.placement import PlacementError, read_hosts
 from flashblocks.actors.cluster.run_directory import STATE_FILE, RunDirectory
 from flashblocks.actors.hosts import ray_cluster
-from flashblocks.actors.hosts.order import ORDER_FILE, JoinOrder, orders_in
+from flashblocks.actors.hosts.spec import SPEC_FILE, ClusterSpec, decode_specs
 
 FETCH_S_MAX = 6.0  # the host that is gone does not answer at all
 DELIVER_S_MAX = 6.0
-RENEWED_S_MAX = 600.0
+ROLLOUT_S_MAX = 600.0
 
 
 class CannotReplace(Exception):
     """The host cannot be replaced by that one; the text says why."""
 
 
-def next_order(agents: Mapping[str, Any], old: str, new: str) -> JoinOrder:
+def next_spec(agents: Mapping[str, Any], old: str, new: str) -> ClusterSpec:
     """The order with *new* for *old*, from what the hosts hold; raises `CannotReplace` and `PlacementError`."""
-    held = ray_cluster.ask(agents, "fetch", timeout_s=FETCH_S_MAX)
-    orders = orders_in(held)
-    if not orders:
+    files_by_host = ray_cluster.call_all(agents, "fetch", timeout_s=FETCH_S_MAX)
+    specs = decode_specs(files_by_host)
+    if not specs:
         raise CannotReplace("no host has said what the cluster is made of")
-    current = max(orders, key=lambda order: order.version)
-    order = current.replacing(old, new)
+    current = max(specs, key=lambda spec: spec.version)
+    spec = current.with_host_replaced(old, new)
     host = next((host for host in read_hosts(ray_cluster.nodes()) if host.address == new), None)
     if host is None:
         raise CannotReplace(f"{new} is no living node of this Ray; start Ray there first: flashblocks ray start …")
-    needed = "sequencer" if new in order.placement.groups else "edge"
+    needed = "sequencer" if new in spec.placement.groups else "edge"
     if not getattr(host, needed):
         raise CannotReplace(f"{new} is not for that: its Ray must be started with the resource {needed!r}")
-    return order
+    return spec
 
 
-def replace(name: str, old: str, new: str) -> None:
+def replace_host(name: str, old: str, new: str) -> None:
     """Do it, printing what the keeper tells."""
-    keeper, agents, _ = ray_cluster.parts_of(name)
-    if keeper is None:
+    controller, agents, _ = ray_cluster.actors_by_role(name)
+    if controller is None:
         raise CannotReplace(f"no cluster named {name!r} runs in this Ray")
-    order = next_order(agents, old, new)
-    files = {ORDER_FILE: msgspec.json.encode(order), STATE_FILE: msgspec.json.encode(order.state())}
-    delivered = ray_cluster.ask(agents, "deliver", files, timeout_s=DELIVER_S_MAX)
-    print(orjson.dumps({"event": "ordered", "version": order.version, "hosts": len(delivered)}).decode(), flush=True)
+    spec = next_spec(agents, old, new)
+    files = {SPEC_FILE: msgspec.json.encode(spec), STATE_FILE: msgspec.json.encode(spec.run_state())}
+    delivered = ray_cluster.call_all(agents, "deliver", files, timeout_s=DELIVER_S_MAX)
+    print(orjson.dumps({"event": "ordered", "version": spec.version, "hosts": len(delivered)}).decode(), flush=True)
     directory = RunDirectory(name)
     if directory.is_multi_host():  # this host may not be one of the cluster's own
-        write_atomically(directory.state, msgspec.json.encode(order.state()))
-    ray_cluster.restart_actor(keeper)  # it takes the newest order that a host holds
-    follow(keeper, order.version)
+        write_atomically(directory.state, msgspec.json.encode(spec.run_state()))
+    ray_cluster.restart_actor(controller)  # it takes the newest order that a host holds
+    print_rollout_events(controller, spec.version)
 
 
-def follow(keeper: Any, version: int) -> None:
+def print_rollout_events(controller: Any, version: int) -> None:
     """Print the events of the keeper of *version* until everything is renewed."""
-    deadline = time.monotonic() + RENEWED_S_MAX
-    for status, events in ray_cluster.news(keeper, version, RENEWED_S_MAX):
+    deadline = time.monotonic() + ROLLOUT_S_MAX
+    for status, events in ray_cluster.poll_controller(controller, version, ROLLOUT_S_MAX):
         for event in events:
             print(orjson.dumps(event).decode(), flush=True)
         if status["renewed"]:
             return
         if time.monotonic() > deadline:
             break
-    raise CannotReplace(f"not everything was renewed within {RENEWED_S_MAX:.0f} s; the keeper goes on")
+    raise CannotReplace(f"not everything was renewed within {ROLLOUT_S_MAX:.0f} s; the keeper goes on")
 
 
 def main(arguments: list[str]) -> int:
     """Replace OLD by NEW in the cluster NAME; see the module."""
     name, address, old, new = arguments
     try:
-        with ray_cluster.joined(address, name):
-            replace(name, old, new)
+        with ray_cluster.connect(address, name):
+            replace_host(name, old, new)
     except (CannotReplace, PlacementError) as error:
         print(orjson.dumps({"event": "failed", "error": str(error)}).decode(), flush=True)
         return 1

@@ -21,10 +21,10 @@ import orjson
 
 from flashblocks.actors.cluster.data_directory import write_atomically
 from flashblocks.actors.cluster.run_directory import RunDirectory
-from flashblocks.actors.hosts.keeper_client import fetch_first
-from flashblocks.actors.hosts.start import environment_for_joining
+from flashblocks.actors.hosts.controller_client import fetch_first
+from flashblocks.actors.hosts.start import checked_driver_environment
 
-FAR_PIDS_PER_HOST = 10_000_000  # Linux has at most 4,194,304 processes
+REMOTE_PIDS_PER_HOST = 10_000_000  # Linux has at most 4,194,304 processes
 MIRROR_FILE = "far-endpoints.json"
 MIRROR_PERIOD_S = 0.1
 FETCH_S_MAX = 2.0
@@ -32,7 +32,7 @@ SIGNAL_S_MAX = 10.0
 READY = "ready"
 
 
-class FarHosts:
+class RemoteHosts:
     """The hosts of one cluster; `with FarHosts(directory) as far:` keeps `far.endpoints` up to date."""
 
     def __init__(self, directory: RunDirectory) -> None:
@@ -42,7 +42,7 @@ class FarHosts:
         self.endpoints = directory.path / MIRROR_FILE
         self._urls = [f"{url}/endpoints.json" for url in state.keeper_urls]
         self._hosts: list[str] = []
-        self._words = [
+        self._command = [
             sys.executable,
             "-P",
             "-m",
@@ -50,14 +50,14 @@ class FarHosts:
             directory.name,
             state.ray_address,
         ]
-        self._ended = threading.Event()
-        self._turn = threading.Lock()
+        self._stopped = threading.Event()
+        self._lock = threading.Lock()
         self._helper: subprocess.Popen[str]
-        self._mirror = threading.Thread(target=self._follow, name="far-endpoints", daemon=True)
+        self._mirror = threading.Thread(target=self._mirror_endpoints, name="far-endpoints", daemon=True)
 
-    def __enter__(self) -> FarHosts:
+    def __enter__(self) -> RemoteHosts:
         self._helper = subprocess.Popen(
-            self._words, env=environment_for_joining(), stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+            self._command, env=checked_driver_environment(), stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
         )
         assert self._helper.stdout is not None
         while (line := self._helper.stdout.readline()).strip() not in (READY, ""):
@@ -71,7 +71,7 @@ class FarHosts:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._ended.set()
+        self._stopped.set()
         self._mirror.join()
         assert self._helper.stdin is not None and self._helper.stdout is not None
         self._helper.stdin.close()
@@ -79,20 +79,20 @@ class FarHosts:
         self._helper.wait()
         self.endpoints.unlink(missing_ok=True)
 
-    def signal(self, number_of_process: int, number: signal.Signals) -> None:
+    def signal(self, encoded_pid: int, number: signal.Signals) -> None:
         """Signal the process that *number_of_process* stands for; raises `ProcessLookupError` when it is not there."""
-        index, pid = divmod(number_of_process, FAR_PIDS_PER_HOST)
+        index, pid = divmod(encoded_pid, REMOTE_PIDS_PER_HOST)
         assert self._helper.stdin is not None and self._helper.stdout is not None
-        with self._turn:
+        with self._lock:
             self._helper.stdin.write(f"{self._hosts[index - 1]} {pid} {int(number)}\n")
             self._helper.stdin.flush()
-            while (answered := self._helper.stdout.readline().strip()) not in ("0", "1", ""):
+            while (response := self._helper.stdout.readline().strip()) not in ("0", "1", ""):
                 pass  # Ray has something to say about its nodes
-        if answered != "1":
+        if response != "1":
             raise ProcessLookupError(f"no process {pid} of ours on {self._hosts[index - 1]}")
 
-    def _follow(self) -> None:
-        while not self._ended.wait(MIRROR_PERIOD_S):
+    def _mirror_endpoints(self) -> None:
+        while not self._stopped.wait(MIRROR_PERIOD_S):
             self._fetch_once()
 
     def _fetch_once(self) -> None:
@@ -100,32 +100,34 @@ class FarHosts:
         if content is not None:
             found = orjson.loads(content)
             self._hosts = [host["address"] for host in found["hosts"]]
-            write_atomically(self.endpoints, orjson.dumps(with_far_pids(found)))
+            write_atomically(self.endpoints, orjson.dumps(with_remote_pids(found)))
 
 
-def with_far_pids(endpoints: Mapping[str, Any]) -> dict[str, Any]:
+def with_remote_pids(endpoints: Mapping[str, Any]) -> dict[str, Any]:
     """``endpoints.json`` with numbers in the place of pids that are unique over all hosts; 0 stays 0."""
-    place = {host["address"]: index for index, host in enumerate(endpoints["hosts"], start=1)}
+    host_numbers = {host["address"]: index for index, host in enumerate(endpoints["hosts"], start=1)}
 
-    def renamed(entry: Mapping[str, Any]) -> dict[str, Any]:
-        return {**entry, "pid": far_pid(place[entry["host"]], entry["pid"])}
+    def with_remote_pid(entry: Mapping[str, Any]) -> dict[str, Any]:
+        return {**entry, "pid": remote_pid(host_numbers[entry["host"]], entry["pid"])}
 
     groups = [
-        {**group, "actors": {actor: renamed(entry) for actor, entry in group["actors"].items()}}
+        {**group, "actors": {actor: with_remote_pid(entry) for actor, entry in group["actors"].items()}}
         for group in endpoints["groups"]
     ]
-    doors = {key: [renamed(entry) for entry in endpoints[key]] for key in ("proxies", "rpc_nodes", "ingress")}
-    return {**endpoints, "groups": groups, **doors}
+    edge_entries = {
+        key: [with_remote_pid(entry) for entry in endpoints[key]] for key in ("proxies", "rpc_nodes", "ingress")
+    }
+    return {**endpoints, "groups": groups, **edge_entries}
 
 
-def far_pid(host: int, pid: int) -> int:
+def remote_pid(host: int, pid: int) -> int:
     """The number that stands for process *pid* of the *host*-th host, counted from one; 0 for no process."""
-    return host * FAR_PIDS_PER_HOST + pid if pid else 0
+    return host * REMOTE_PIDS_PER_HOST + pid if pid else 0
 
 
-def is_far(pid: int) -> bool:
+def is_remote_pid(pid: int) -> bool:
     """Whether *pid* stands for a process of another host."""
-    return pid >= FAR_PIDS_PER_HOST
+    return pid >= REMOTE_PIDS_PER_HOST
 
 
 def main(arguments: list[str]) -> int:
@@ -133,12 +135,12 @@ def main(arguments: list[str]) -> int:
     from flashblocks.actors.hosts import ray_cluster
 
     name, address = arguments
-    with ray_cluster.joined(address, name):
-        _, agents, _ = ray_cluster.parts_of(name)
+    with ray_cluster.connect(address, name):
+        _, agents, _ = ray_cluster.actors_by_role(name)
         print(READY, flush=True)
         for line in sys.stdin:
             host, *numbers = line.split()
-            sent = ray_cluster.ask({host: agents[host]}, "send_signal", *map(int, numbers), timeout_s=SIGNAL_S_MAX)
+            sent = ray_cluster.call_all({host: agents[host]}, "send_signal", *map(int, numbers), timeout_s=SIGNAL_S_MAX)
             print(int(bool(sent.get(host))), flush=True)
     return 0
 

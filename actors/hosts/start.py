@@ -20,16 +20,16 @@ from flashblocks.actors.cluster.plan import ClusterOptions
 from flashblocks.actors.cluster.progress import ProgressReader
 from flashblocks.actors.cluster.ray_environment import TOKEN_PATH_DEFAULT, driver_environment
 from flashblocks.actors.cluster.run_directory import RunDirectory, RunState, claim_name
-from flashblocks.actors.hosts.order import BROUGHT, REQUEST_FILE, JoinRequest
+from flashblocks.actors.hosts.spec import REQUEST_FILE, SEED_FILES_DIRECTORY, JoinRequest
 
-LEAVE_S_MAX = 120.0
+TEARDOWN_S_MAX = 120.0
 
 
-class NoToken(Exception):
+class MissingRayToken(Exception):
     """Ray asks for a token and there is none here."""
 
 
-class Joined:
+class MultiHostClusterHandle:
     """A cluster on many hosts, seen from the command that starts it."""
 
     def __init__(self, directory: RunDirectory, process: subprocess.Popen[bytes]) -> None:
@@ -52,7 +52,7 @@ class Joined:
             self._process.terminate()
             self._process.wait()
         if self.directory.state.exists():
-            leave(self.directory)
+            tear_down(self.directory)
 
 
 def start(
@@ -64,18 +64,18 @@ def start(
     port_offset: int,
     wait_s: int,
     otlp_url: str,
-    bring: Callable[[Path], None] | None = None,
-) -> Joined:
+    install_chain: Callable[[Path], None] | None = None,
+) -> MultiHostClusterHandle:
     """Begin to start the cluster in the Ray at *address*; its progress is in ``RunDirectory.progress``.
 
     `bring` puts the files of a chain that was made here into a directory.
     Raises `OptionsError`, `AlreadyRunning`, `PermissionError`, `NoToken`.
     """
     options.check()
-    environment = environment_for_joining()
-    taken = claim_name(options.name)
+    environment = checked_driver_environment()
+    claim = claim_name(options.name)
     try:
-        directory = taken.directory
+        directory = claim.directory
         data = (data_dir or directory.temporary_data).absolute()
         request = JoinRequest(
             options=options,
@@ -84,16 +84,16 @@ def start(
             temporary_data=data_dir is None,
             port_offset=port_offset,
             wait_s=wait_s,
-            marker=taken.marker,
+            marker=claim.marker,
             command_at=command_at,
             otlp_url=otlp_url,
         )
         (directory.path / REQUEST_FILE).write_bytes(msgspec.json.encode(request))
-        if bring is not None:
-            bring(directory.path / BROUGHT)
+        if install_chain is not None:
+            install_chain(directory.path / SEED_FILES_DIRECTORY)
         state = RunState(
             name=options.name,
-            marker=taken.marker,
+            marker=claim.marker,
             supervisor_pid=0,
             started_at=command_at,
             data_dir=str(data),
@@ -111,15 +111,15 @@ def start(
                 stderr=log,
                 start_new_session=True,
             )
-        return Joined(directory, process)
+        return MultiHostClusterHandle(directory, process)
     except BaseException:
-        taken.directory.remove()
+        claim.directory.remove()
         raise
     finally:
-        taken.release()
+        claim.release()
 
 
-class Left(msgspec.Struct, frozen=True, kw_only=True):
+class TeardownResult(msgspec.Struct, frozen=True, kw_only=True):
     """What ending a cluster on many hosts did."""
 
     actors: int = 0
@@ -129,34 +129,34 @@ class Left(msgspec.Struct, frozen=True, kw_only=True):
     error: str = ""  # why Ray could not be asked
 
 
-def leave(directory: RunDirectory, address: str = "") -> Left:
+def tear_down(directory: RunDirectory, address: str = "") -> TeardownResult:
     """End the cluster of *directory* on all its hosts and remove what this host has of it.
 
     Where Ray does not answer any more only this host's files are removed, and the result says so.
     """
     state = directory.read_state()
     address = address or (state.ray_address if state is not None else "auto")
-    command = [sys.executable, "-P", "-m", "flashblocks.actors.hosts.leave", directory.name, address]
+    command = [sys.executable, "-P", "-m", "flashblocks.actors.hosts.teardown", directory.name, address]
     try:
         done = subprocess.run(
-            command, env=environment_for_joining(), capture_output=True, timeout=LEAVE_S_MAX, check=False
+            command, env=checked_driver_environment(), capture_output=True, timeout=TEARDOWN_S_MAX, check=False
         )
-        left = _read_left(done)
+        result = _parse_teardown_result(done)
     except subprocess.TimeoutExpired:
-        left = Left(error=f"Ray at {address} did not answer within {LEAVE_S_MAX:.0f} s")
+        result = TeardownResult(error=f"Ray at {address} did not answer within {TEARDOWN_S_MAX:.0f} s")
     directory.remove()
-    return left
+    return result
 
 
-def _read_left(done: subprocess.CompletedProcess[bytes]) -> Left:
+def _parse_teardown_result(done: subprocess.CompletedProcess[bytes]) -> TeardownResult:
     lines = [line for line in done.stdout.splitlines() if line.startswith(b"{")]  # Ray may print lines of its own
     if done.returncode == 0 and lines:
-        return msgspec.convert(orjson.loads(lines[-1]), Left)
-    said = done.stderr.decode(errors="replace").strip().splitlines()
-    return Left(error=said[-1] if said else f"exit status {done.returncode}")
+        return msgspec.convert(orjson.loads(lines[-1]), TeardownResult)
+    stderr_lines = done.stderr.decode(errors="replace").strip().splitlines()
+    return TeardownResult(error=stderr_lines[-1] if stderr_lines else f"exit status {done.returncode}")
 
 
-def environment_for_joining(environment: Mapping[str, str] = os.environ) -> dict[str, str]:
+def checked_driver_environment(environment: Mapping[str, str] = os.environ) -> dict[str, str]:
     """The environment of a program that joins Ray; raises `NoToken`.
 
     A client without the token is refused by Ray too, but only after a minute of trying.
@@ -165,7 +165,7 @@ def environment_for_joining(environment: Mapping[str, str] = os.environ) -> dict
     if found.get("RAY_AUTH_MODE") == "token" and "RAY_AUTH_TOKEN" not in found:
         path = Path(found.get("RAY_AUTH_TOKEN_PATH") or TOKEN_PATH_DEFAULT).expanduser()
         if not path.is_file():
-            raise NoToken(
+            raise MissingRayToken(
                 f"Ray's token is not at {path}; copy it from another host (flashblocks ray token makes one for a new "
                 "cluster), or set RAY_AUTH_MODE=disabled for a Ray without authentication"
             )

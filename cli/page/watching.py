@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from flashblocks.actors.hosts.signals import is_far
+from flashblocks.actors.hosts.signals import is_remote_pid
 from flashblocks.actors.links.rpc_client import RpcUnknown
 from flashblocks.chaos.subscribers import received, seen
 from flashblocks.chaos.target import Target
@@ -181,7 +181,7 @@ class Watcher:
 
 def process_state(pid: int) -> str:
     """`DOWN`, `HUNG` (stopped by a signal) or `WELL`, as the kernel says; far processes and unknown ones are well."""
-    if pid <= 0 or is_far(pid):
+    if pid <= 0 or is_remote_pid(pid):
         return WELL
     try:
         with open(f"/proc/{pid}/stat", "rb", buffering=0) as file:

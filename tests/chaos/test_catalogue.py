@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from flashblocks.actors.hosts.signals import far_pid
+from flashblocks.actors.hosts.signals import remote_pid
 from flashblocks.chaos.catalogue import ALL, CATALOGUE, DRILLS, chosen
 from flashblocks.chaos.cli import UNUSABLE_STATUS, app
 from flashblocks.chaos.drill import Scene
@@ -88,7 +88,7 @@ def test_on_many_hosts_what_takes_more_than_signals_and_rpc_says_so(target):
     endpoints = target.endpoints()
     for number, group in enumerate(endpoints["groups"], start=1):
         for actor in group["actors"].values():
-            actor["pid"] = far_pid(number, 100)
+            actor["pid"] = remote_pid(number, 100)
     target.endpoints_path.write_text(json.dumps(endpoints))
     for name in ("transfer", "kill-group", "hang-op-node", "two-groups-dead", "follower-behind", "flood"):
         assert CATALOGUE[name].missing(target) is None

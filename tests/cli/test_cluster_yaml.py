@@ -95,12 +95,12 @@ def kuberay_groups() -> dict[str, Any]:
 
 @pytest.mark.parametrize("name", ["head", "sequencer", "edge"])
 def test_on_kubernetes_ray_is_started_as_flashblocks_ray_start_does_it(name: str) -> None:
-    from flashblocks.actors.hosts.ray_options import RayOptions, command, environment
+    from flashblocks.actors.hosts.ray_options import RayOptions, ray_start_command, ray_start_environment
 
     group = kuberay_groups()[name]
     head = name == "head"
     options = RayOptions(address="192.0.2.7", head=head, head_address="" if head else "192.0.2.1")
-    ours = dict(word.removeprefix("--").split("=", 1) for word in command(options, "ray")[2:] if "=" in word)
+    ours = dict(word.removeprefix("--").split("=", 1) for word in ray_start_command(options, "ray")[2:] if "=" in word)
     for made_by_the_operator in ("address", "node-ip-address"):
         ours.pop(made_by_the_operator, None)
     theirs = dict(group["rayStartParams"])
@@ -109,7 +109,7 @@ def test_on_kubernetes_ray_is_started_as_flashblocks_ray_start_does_it(name: str
     assert resources == ({} if head else {name: 1})
     (container,) = group["template"]["spec"]["containers"]
     found = {each["name"]: each["value"] for each in container["env"]}
-    assert found == {key: value for key, value in environment(options).items() if key != "RAY_AUTH_MODE"}
+    assert found == {key: value for key, value in ray_start_environment(options).items() if key != "RAY_AUTH_MODE"}
 
 
 def test_on_kubernetes_every_host_has_its_nodes_address_and_keeps_its_data() -> None:

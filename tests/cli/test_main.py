@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE
-from flashblocks.actors.hosts.ray_guard import GuardFiles
+from flashblocks.actors.hosts.ray_watchdog import WatchdogFiles
 from flashblocks.cli.main import COMMANDS, main
 
 
@@ -67,9 +67,9 @@ def test_down_without_a_cluster_is_fine(capsys: pytest.CaptureFixture[str]) -> N
 def test_down_where_only_ray_is_left_says_how_to_end_a_system_whose_files_are_lost(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    files = GuardFiles("192.0.2.7")
-    files.make_root()
-    lock = files.take()
+    files = WatchdogFiles("192.0.2.7")
+    files.create_root()
+    lock = files.try_lock()
     assert lock is not None
     assert main(["down"]) == 0
     assert "flashblocks down --address auto" in capsys.readouterr().out

@@ -20,10 +20,15 @@ from flashblocks.actors.cluster.run_directory import (
     claim_name,
     clean_after_crash,
 )
-from flashblocks.actors.hosts.keeper_client import fetch_first
-from flashblocks.actors.hosts.listening import describe_hosts
-from flashblocks.actors.hosts.order import ORDER_FILE
-from flashblocks.actors.hosts.start import Joined, Left, NoToken, environment_for_joining
+from flashblocks.actors.hosts.controller_client import fetch_first
+from flashblocks.actors.hosts.endpoints import describe_hosts
+from flashblocks.actors.hosts.spec import SPEC_FILE
+from flashblocks.actors.hosts.start import (
+    MissingRayToken,
+    MultiHostClusterHandle,
+    TeardownResult,
+    checked_driver_environment,
+)
 from flashblocks.cli.down import left_words
 from flashblocks.cli.output import CommandError
 from flashblocks.cli.replace_host import words_for
@@ -31,9 +36,9 @@ from flashblocks.cli.running import find
 from flashblocks.cli.snapshot import components
 from flashblocks.cli.up import hosts_words
 from flashblocks.cli.view import StreamView
-from tests.actors.hosts.test_order import order
+from tests.actors.hosts.test_spec import cluster_spec
 
-ONE = order()
+ONE = cluster_spec()
 FOUND = describe_hosts(ONE, ONE.plan(), pids={}, restarts={}, chain={}, alive=set())
 
 
@@ -44,7 +49,7 @@ def directory(monkeypatch: pytest.MonkeyPatch) -> Iterator[RunDirectory]:
     made = RunDirectory("x")
     made.path.mkdir(mode=0o700, parents=True)
     root.chmod(0o700)
-    made.state.write_bytes(msgspec.json.encode(ONE.state()))
+    made.state.write_bytes(msgspec.json.encode(ONE.run_state()))
     yield made
     made.remove()
     assert not root.exists()
@@ -67,10 +72,10 @@ def test_up_says_what_runs_where_and_what_can_be_reached() -> None:
 
 
 def test_down_names_the_hosts_it_could_not_clean(directory: RunDirectory) -> None:
-    done, silent = left_words(directory, Left(actors=36, cleaned=["a", "b"], silent=["10.0.0.13"]))
+    done, silent = left_words(directory, TeardownResult(actors=36, cleaned=["a", "b"], silent=["10.0.0.13"]))
     assert "36 actors ended, files removed on 2 hosts; Ray goes on" in done
     assert f"no answer from 10.0.0.13: remove {directory.path} there by hand" in silent
-    (only,) = left_words(directory, Left(error="no route"))
+    (only,) = left_words(directory, TeardownResult(error="no route"))
     assert "only this host's files were removed" in only
 
 
@@ -79,15 +84,15 @@ async def test_a_system_that_serves_is_not_ended_because_this_host_cannot_reach_
 ) -> None:
     here = [Host(address="127.0.0.9", sequencer=True, edge=True)]  # where nobody listens
     placement = place_components(here, groups=5, proxies=1, rpc_nodes=1, ingresses=1)
-    one = order(placement=placement, options=ClusterOptions(name="x", proxies=1))
-    (directory.path / ORDER_FILE).write_bytes(msgspec.json.encode(one))
+    one = cluster_spec(placement=placement, options=ClusterOptions(name="x", proxies=1))
+    (directory.path / SPEC_FILE).write_bytes(msgspec.json.encode(one))
     happened = [{"event": event, "after_s": 0.1} for event in ("actors-created", "going-on-without", "ready")]
     happened[1]["hosts"] = ["127.0.0.10"]
     directory.progress.write_bytes(b"".join(orjson.dumps(event) + b"\n" for event in happened))
     monkeypatch.setattr(flashblocks.cli.up, "FIRST_FLASHBLOCK_S_MAX", 0.1)
     process = subprocess.Popen(["true"])  # noqa: ASYNC220
     process.wait()
-    started, shown = Joined(directory, process), list[str]()
+    started, shown = MultiHostClusterHandle(directory, process), list[str]()
     with pytest.raises(CommandError, match=r"ws://127\.0\.0\.9:8550/ws: does a firewall"):
         await flashblocks.cli.up._until_first_flashblock(started, StreamView(), shown.append, 0, False)
     assert started.detached
@@ -104,12 +109,12 @@ def test_it_runs_until_it_is_ended_by_command(directory: RunDirectory) -> None:
 
 
 def test_a_missing_token_is_said_at_once(tmp_path: Path) -> None:
-    with pytest.raises(NoToken, match="flashblocks ray token"):
-        environment_for_joining({"RAY_AUTH_TOKEN_PATH": str(tmp_path / "none")})
+    with pytest.raises(MissingRayToken, match="flashblocks ray token"):
+        checked_driver_environment({"RAY_AUTH_TOKEN_PATH": str(tmp_path / "none")})
     (tmp_path / "token").write_text("ab")
-    found = environment_for_joining({"RAY_AUTH_TOKEN_PATH": str(tmp_path / "token")})
+    found = checked_driver_environment({"RAY_AUTH_TOKEN_PATH": str(tmp_path / "token")})
     assert found["RAY_AUTH_MODE"] == "token"
-    assert environment_for_joining({"RAY_AUTH_MODE": "disabled"})["RAY_AUTH_MODE"] == "disabled"
+    assert checked_driver_environment({"RAY_AUTH_MODE": "disabled"})["RAY_AUTH_MODE"] == "disabled"
 
 
 async def test_the_keeper_is_wherever_one_of_the_edge_hosts_answers() -> None:

@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from flashblocks.actors.hosts.listening import listens
-from flashblocks.actors.hosts.ray_options import ports
+from flashblocks.actors.hosts.endpoints import exposed_listeners
+from flashblocks.actors.hosts.ray_options import ray_ports
 from flashblocks.cli.host_ray import parser
-from tests.actors.hosts.test_order import order
+from tests.actors.hosts.test_spec import cluster_spec
 
 PAGE = (Path(__file__).parents[2] / "docs" / "many-hosts.md").read_text()
 
@@ -21,12 +21,12 @@ def documented_ports(where: str) -> set[int]:
 
 @pytest.mark.parametrize(("where", "address"), [("sequencer", "10.0.0.10"), ("edge", "10.0.0.21")])
 def test_the_firewalls_table_names_what_listens(where: str, address: str) -> None:
-    found = {each.port for each in listens(order(), order().plan()) if each.address == address}
+    found = {each.port for each in exposed_listeners(cluster_spec(), cluster_spec().plan()) if each.address == address}
     assert documented_ports(where) == found
 
 
 def test_rays_ports_are_in_the_table() -> None:
-    for each in ports():
+    for each in ray_ports():
         first, _, last = each.port.partition("-")
         inside = any(
             int(low) <= int(first) and int(last or first) <= int(high or low)

@@ -24,7 +24,7 @@ from flashblocks.actors.cluster import data_directory
 from flashblocks.actors.cluster.plan import GENESIS_FILE, ClusterOptions, build_plan
 from flashblocks.actors.cluster.ports import ClusterPorts, GroupPorts
 from flashblocks.actors.component.process import create_component, run_until_stopped
-from flashblocks.actors.hosts.keeper import endpoints_server
+from flashblocks.actors.hosts.controller import endpoints_server
 from flashblocks.actors.links.rpc_server import Method, RpcServer
 from flashblocks.actors.links.stream_server import StreamServer
 from flashblocks.raft.transport import Transport

@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from flashblocks.actors.hosts.ray_guard import RUNNING
+from flashblocks.actors.hosts.ray_watchdog import RUNNING
 from tests.clients.first_transaction import first_transactions
 from tests.hosts.deployment import HEAD, NAME, SEQUENCERS, SPARE, Deployment
 from tests.hosts.listening import listening

@@ -26,20 +26,20 @@ from flashblocks.actors.cluster.ports import CONTROLLER_PORT, ClusterPorts, plac
 from flashblocks.actors.cluster.run_directory import RunState
 from flashblocks.actors.component.chain_files import CHAIN_FILE, FORK_FILE
 
-ORDER_FILE = "order.json"
+SPEC_FILE = "order.json"
 REQUEST_FILE = "join.json"
-BROUGHT = "brought"
+SEED_FILES_DIRECTORY = "brought"
 """In the run directory of whoever asks for the cluster: the files of a chain that was made there."""
 DATA_FILES = (GENESIS_FILE, CHAIN_FILE, JWT_FILE, RAFT_PASSWORD_FILE)
 """What every host must hold beside the order."""
 FORK_FILES = (FORK_FILE, ACCOUNTS_FILE)
 """And what a forked chain may have besides."""
-KEEPER = "keeper"
+CONTROLLER_NAME = "keeper"
 NAMESPACE_PREFIX = "flashblocks/"
-ORDER_KNOWN_S = 20.0
-ORDER_UNKNOWN_S = 120.0  # of a slow host's chain and ports nothing would be known: wait until it is slow no more
+SPEC_KNOWN_WAIT_S = 20.0
+SPEC_UNKNOWN_WAIT_S = 120.0  # of a slow host's chain and ports nothing would be known: wait until it is slow no more
 
-Held = Mapping[str, Mapping[str, bytes]]
+FilesByHost = Mapping[str, Mapping[str, bytes]]
 """By address of a host: the files it holds, by name."""
 
 
@@ -57,7 +57,7 @@ class JoinRequest(msgspec.Struct, frozen=True, kw_only=True):
     otlp_url: str = ""
 
 
-class JoinOrder(msgspec.Struct, frozen=True, kw_only=True):
+class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):
     """One version of the order; a replaced host makes the next one."""
 
     version: int = 1
@@ -85,11 +85,11 @@ class JoinOrder(msgspec.Struct, frozen=True, kw_only=True):
         """Every component with its settings and its host."""
         return build_plan(self.options, self.ports(), Path(self.data_dir), self.placement)
 
-    def keeper_urls(self) -> list[str]:
+    def controller_urls(self) -> list[str]:
         """Where the keeper may be asked for ``endpoints.json``; it lives at one of these."""
         return [f"http://{address}:{CONTROLLER_PORT + self.port_offset}" for address in self.placement.keepers]
 
-    def state(self) -> RunState:
+    def run_state(self) -> RunState:
         """The ``state.json`` of this cluster on each of its hosts."""
         return RunState(
             name=self.options.name,
@@ -100,10 +100,10 @@ class JoinOrder(msgspec.Struct, frozen=True, kw_only=True):
             temporary_data=self.temporary_data,
             ports=(),
             ray_address=self.ray_address,
-            keeper_urls=tuple(self.keeper_urls()),
+            keeper_urls=tuple(self.controller_urls()),
         )
 
-    def replacing(self, old: str, new: str) -> JoinOrder:
+    def with_host_replaced(self, old: str, new: str) -> ClusterSpec:
         """The next version, with the host *new* in the place of *old*; raises `PlacementError`."""
         placement = self.placement.with_host_replaced(old, new)
         return msgspec.structs.replace(self, version=self.version + 1, placement=placement)
@@ -114,33 +114,37 @@ def namespace_of(name: str) -> str:
     return NAMESPACE_PREFIX + name
 
 
-def newest(orders: list[JoinOrder], marker: str) -> JoinOrder | None:
+def newest_spec(specs: list[ClusterSpec], marker: str) -> ClusterSpec | None:
     """The newest version among *orders* that belong to the run *marker*."""
-    return max((order for order in orders if order.marker == marker), key=lambda order: order.version, default=None)
+    return max((spec for spec in specs if spec.marker == marker), key=lambda spec: spec.version, default=None)
 
 
-def orders_in(held: Held) -> list[JoinOrder]:
+def decode_specs(files_by_host: FilesByHost) -> list[ClusterSpec]:
     """The orders that hosts hold."""
-    return [msgspec.json.decode(files[ORDER_FILE], type=JoinOrder) for files in held.values() if ORDER_FILE in files]
+    return [
+        msgspec.json.decode(files[SPEC_FILE], type=ClusterSpec)
+        for files in files_by_host.values()
+        if SPEC_FILE in files
+    ]
 
 
-def newest_held(held: Held, marker: str) -> JoinOrder | None:
+def newest_spec_on_hosts(files_by_host: FilesByHost, marker: str) -> ClusterSpec | None:
     """The newest version of the order of the run *marker* that a host holds."""
-    return newest(orders_in(held), marker)
+    return newest_spec(decode_specs(files_by_host), marker)
 
 
-def patience_s(held: Held, order: JoinOrder) -> float:
+def host_wait_timeout_s(files_by_host: FilesByHost, spec: ClusterSpec) -> float:
     """How long, in seconds since they were asked, the hosts that are still silent are waited for; infinite: for ever.
 
     For ever without genesis and secrets: made twice they would shut hosts out.  With them, any host that holds an order
     of this run is enough – should another one come later with a newer order, the keeper starts anew with that.  Where
     none holds one (the disks are older than this run) a majority of the groups has to be there, as for the chain.
     """
-    names = {name for files in held.values() for name in files}
+    names = {name for files in files_by_host.values() for name in files}
     if not names.issuperset(DATA_FILES):
         return math.inf
-    if newest_held(held, order.marker) is not None:
-        return ORDER_KNOWN_S
-    groups = order.placement.groups
-    is_majority = 2 * sum(1 for address in groups if address in held) > len(groups)
-    return ORDER_UNKNOWN_S if is_majority else math.inf
+    if newest_spec_on_hosts(files_by_host, spec.marker) is not None:
+        return SPEC_KNOWN_WAIT_S
+    groups = spec.placement.groups
+    is_majority = 2 * sum(1 for address in groups if address in files_by_host) > len(groups)
+    return SPEC_UNKNOWN_WAIT_S if is_majority else math.inf

@@ -23,71 +23,71 @@ class HostReport(msgspec.Struct, frozen=True, kw_only=True):
     """By note name: the pid, 0 when the process is gone, and whether the component serves."""
 
 
-class Told(msgspec.Struct, frozen=True):
+class ProgressEvent(msgspec.Struct, frozen=True):
     """Something that happened, for the log and for whoever shows a start."""
 
     event: str
     details: dict[str, Any]
 
 
-class HostBook:
+class ProcessRegistry:
     """The pids, restarts and services of the components of one plan."""
 
     def __init__(self, plan: Sequence[ComponentPlan]) -> None:
         self.pids: dict[str, int] = {}  # by actor name; 0: does not run, or its host does not answer
         self.restarts: dict[str, int] = {}
         self.serving: set[str] = set()
-        self.answering: set[str] = set()  # addresses
+        self.reachable: set[str] = set()  # addresses
         self._plan = plan
         self._last_pids: dict[str, int] = {}  # that were not 0
 
     @property
-    def is_whole(self) -> bool:
+    def all_serving(self) -> bool:
         """Whether every component serves."""
         return len(self.serving) == len(self._plan)
 
     @property
-    def is_complete(self) -> bool:
+    def all_reported(self) -> bool:
         """Whether every component has been heard of."""
         return len(self.pids) == len(self._plan)
 
-    def report(self, address: str, report: HostReport) -> list[Told]:
+    def on_report(self, address: str, report: HostReport) -> list[ProgressEvent]:
         """The host at *address* answered."""
-        told = []
-        if address not in self.answering:
-            told.append(Told("host-answers", {"address": address}))
-        self.answering.add(address)
+        events = []
+        if address not in self.reachable:
+            events.append(ProgressEvent("host-answers", {"address": address}))
+        self.reachable.add(address)
         for each in self._plan:
             if each.host == address:
-                told += self._component(each, *report.actors.get(each.pid_file_name, (0, False)))
-        return told
+                events += self._update_component(each, *report.actors.get(each.pid_file_name, (0, False)))
+        return events
 
-    def _component(self, each: ComponentPlan, pid: int, serving: bool) -> list[Told]:
-        told = []
+    def _update_component(self, each: ComponentPlan, pid: int, serving: bool) -> list[ProgressEvent]:
+        events = []
         name, before = each.actor_name, self.pids.get(each.actor_name, 0)
         if pid != before and name in self.serving:
             self.serving.discard(name)
-            told.append(Told("component-ended", {"component": name, "pid": before, "host": each.host}))
+            events.append(ProgressEvent("component-ended", {"component": name, "pid": before, "host": each.host}))
         if pid and pid != self._last_pids.get(name, 0):
             self.restarts[name] = self.restarts.get(name, -1) + 1
             self._last_pids[name] = pid
         self.pids[name] = pid
         if serving and name not in self.serving:
             self.serving.add(name)
-            told.append(Told("component-up", {"component": name, "pid": pid, "host": each.host}))
-        return told
+            events.append(ProgressEvent("component-up", {"component": name, "pid": pid, "host": each.host}))
+        return events
 
-    def silence(self, address: str, reason: str) -> list[Told]:
+    def on_unreachable(self, address: str, reason: str) -> list[ProgressEvent]:
         """The host at *address* did not answer."""
         for each in self._plan:
             if each.host == address:
                 self.pids[each.actor_name] = 0
                 self.serving.discard(each.actor_name)
-        if address not in self.answering:
+        if address not in self.reachable:
             return []
-        self.answering.discard(address)
-        return [Told("host-silent", {"address": address, "error": reason})]
+        self.reachable.discard(address)
+        return [ProgressEvent("host-silent", {"address": address, "error": reason})]
 
-    def expect(self, stale: Sequence[ComponentPlan]) -> None:
+    def mark_restarting(self, stale: Sequence[ComponentPlan]) -> None:
         """These are being started anew: what was heard of them does not count any more."""
         self.serving -= {each.actor_name for each in stale}

@@ -8,45 +8,45 @@ import pytest
 from flashblocks.actors.cluster.data_directory import ChainMismatch
 from flashblocks.actors.cluster.forked_chain import generate_accounts, install_fork
 from flashblocks.actors.fork.bootstrap import ForkOptions, prepare_fork
-from flashblocks.actors.hosts.keeper import complete_files
-from flashblocks.actors.hosts.order import DATA_FILES, FORK_FILES
+from flashblocks.actors.hosts.controller import complete_files
+from flashblocks.actors.hosts.spec import DATA_FILES, FORK_FILES
 from flashblocks.execution.accounts import TEST_ACCOUNTS
-from tests.actors.hosts.test_order import order
+from tests.actors.hosts.test_spec import cluster_spec
 from tests.fork.exchange import live_exchange
 
 
-def test_where_no_host_has_anything_everything_is_made() -> None:
-    files, chain = complete_files([{}, {}], order())
+def test_generates_all_files_when_hosts_have_none() -> None:
+    files, chain = complete_files([{}, {}], cluster_spec())
     assert set(files) == set(DATA_FILES)
     assert chain["chain_id"] == 901
     assert len(files["jwt.hex"]) == len(files["raft-password"]) == 64
 
 
-def test_what_a_host_has_is_kept_and_only_the_rest_made() -> None:
-    files, chain = complete_files([{}], order())
-    held = {name: files[name] for name in ("genesis.json", "chain.json", "jwt.hex")}
-    again, same_chain = complete_files([{}, held], order())
-    assert {name: again[name] for name in held} == held
+def test_keeps_existing_files_and_generates_the_rest() -> None:
+    files, chain = complete_files([{}], cluster_spec())
+    stored = {name: files[name] for name in ("genesis.json", "chain.json", "jwt.hex")}
+    again, same_chain = complete_files([{}, stored], cluster_spec())
+    assert {name: again[name] for name in stored} == stored
     assert same_chain == chain
     assert again["raft-password"] != files["raft-password"]
 
 
-def test_hosts_of_two_chains_are_refused() -> None:
-    first, _ = complete_files([], order())
-    second, _ = complete_files([], order())
+def test_rejects_hosts_with_different_chains() -> None:
+    first, _ = complete_files([], cluster_spec())
+    second, _ = complete_files([], cluster_spec())
     with pytest.raises(ChainMismatch, match="different versions of"):
-        complete_files([first, second], order())
+        complete_files([first, second], cluster_spec())
 
 
-async def test_every_host_gets_what_a_forked_chain_needs(tmp_path: Path) -> None:
+async def test_includes_fork_files_for_forked_chain(tmp_path: Path) -> None:
     accounts = generate_accounts()
     async with live_exchange().live as live:
         live.codes[TEST_ACCOUNTS[0].address] = b"\xef\x01\x00" + b"\x66" * 20  # so that they are needed
         wanted = ForkOptions(urls=(live.url,), directory=tmp_path / "cache")
         forked = await prepare_fork(wanted, int(time.time()), [account.address for account in accounts])
         install_fork(tmp_path / "brought", forked, accounts)
-    brought = {path.name: path.read_bytes() for path in (tmp_path / "brought").iterdir()}
-    files, chain = complete_files([{}, brought], order())
+    seed_files = {path.name: path.read_bytes() for path in (tmp_path / "brought").iterdir()}
+    files, chain = complete_files([{}, seed_files], cluster_spec())
     assert set(files) == {*DATA_FILES, *FORK_FILES}
     assert chain["forked"]["number"] == live.header.number
-    assert complete_files([{}, files], order()) == (files, chain)
+    assert complete_files([{}, files], cluster_spec()) == (files, chain)

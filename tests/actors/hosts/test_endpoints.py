@@ -1,11 +1,11 @@
 """What follows from an order for those who look at it: the firewall's table, and where everything is."""
 
-from flashblocks.actors.hosts.listening import describe_hosts, listens
-from tests.actors.hosts.test_order import order
+from flashblocks.actors.hosts.endpoints import describe_hosts, exposed_listeners
+from tests.actors.hosts.test_spec import cluster_spec
 
 
-def test_what_listens_beyond_loopback_is_on_its_own_host_and_has_a_reason() -> None:
-    found = listens(order(), order().plan())
+def test_exposed_listeners_have_host_and_clients() -> None:
+    found = exposed_listeners(cluster_spec(), cluster_spec().plan())
     by_host = {host: {each.port for each in found if each.address == host} for host in {each.address for each in found}}
     for index in range(5):
         assert by_host[f"10.0.0.1{index}"] == {5050, 7300, 8543, 8544, 8546, 8547, 9545}
@@ -14,11 +14,11 @@ def test_what_listens_beyond_loopback_is_on_its_own_host_and_has_a_reason() -> N
     assert all(each.for_whom for each in found)
 
 
-def test_the_description_says_which_hosts_answer() -> None:
-    one = order()
-    plan = one.plan()
+def test_endpoints_report_which_hosts_are_alive() -> None:
+    spec = cluster_spec()
+    plan = spec.plan()
     found = describe_hosts(
-        one, plan, pids={plan[0].actor_name: 7}, restarts={}, chain={}, alive={"10.0.0.10", "10.0.0.21"}
+        spec, plan, pids={plan[0].actor_name: 7}, restarts={}, chain={}, alive={"10.0.0.10", "10.0.0.21"}
     )
     assert [host["alive"] for host in found["hosts"]] == [True, False, False, False, False, True]
     assert found["hosts"][5]["for"] == "edge"

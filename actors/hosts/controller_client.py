@@ -12,17 +12,17 @@ HTTP_OK = 200
 
 async def fetch_first(urls: Sequence[str], timeout_s: float) -> bytes | None:
     """The content of the first of *urls* that answers, all asked at once; None when none does in time."""
-    asking = [asyncio.create_task(_fetch(url, timeout_s)) for url in urls]
+    requests = [asyncio.create_task(_fetch(url, timeout_s)) for url in urls]
     try:
-        for each in asyncio.as_completed(asking):
+        for each in asyncio.as_completed(requests):
             content = await each
             if content is not None:
                 return content
         return None
     finally:
-        for task in asking:
+        for task in requests:
             task.cancel()
-        await asyncio.gather(*asking, return_exceptions=True)
+        await asyncio.gather(*requests, return_exceptions=True)
 
 
 async def _fetch(url: str, timeout_s: float) -> bytes | None:

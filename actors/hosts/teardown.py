@@ -17,23 +17,23 @@ from flashblocks.actors.hosts import ray_cluster
 STOP_S_MAX = 6.0
 
 
-def leave(name: str) -> dict[str, Any]:
+def tear_down(name: str) -> dict[str, Any]:
     """End everything of the cluster *name*; returns what was done."""
-    keeper, agents, components = ray_cluster.parts_of(name)
-    if keeper is not None:  # before anything else: it would start again what we end
-        ray_cluster.end_actor(keeper)
-    ended = ray_cluster.ask(components, "stop", timeout_s=STOP_S_MAX)
+    controller, agents, components = ray_cluster.actors_by_role(name)
+    if controller is not None:  # before anything else: it would start again what we end
+        ray_cluster.kill_actor(controller)
+    stopped = ray_cluster.call_all(components, "stop", timeout_s=STOP_S_MAX)
     for handle in components.values():
-        ray_cluster.end_actor(handle)
-    ray_cluster.remove_groups(name)
+        ray_cluster.kill_actor(handle)
+    ray_cluster.remove_placement_groups(name)
     ray_cluster.wait_until_gone(name, components)
-    cleaned = ray_cluster.ask(agents, "remove", timeout_s=ray_cluster.REMOVE_S_MAX)
+    cleaned = ray_cluster.call_all(agents, "remove", timeout_s=ray_cluster.REMOVE_S_MAX)
     for handle in agents.values():
-        ray_cluster.end_actor(handle)
-    ray_cluster.wait_until_gone(name, ray_cluster.actors_of(name))
+        ray_cluster.kill_actor(handle)
+    ray_cluster.wait_until_gone(name, ray_cluster.named_actors(name))
     return {
-        "actors": len(components) + len(agents) + (keeper is not None),
-        "ended_cleanly": sum(1 for answer in ended.values() if answer),
+        "actors": len(components) + len(agents) + (controller is not None),
+        "ended_cleanly": sum(1 for result in stopped.values() if result),
         "cleaned": sorted(cleaned),
         "silent": sorted(agents.keys() - cleaned.keys()),
     }
@@ -42,8 +42,8 @@ def leave(name: str) -> dict[str, Any]:
 def main(arguments: list[str]) -> int:
     """Leave for the cluster NAME in the Ray at ADDRESS; see the module."""
     name, address = arguments
-    with ray_cluster.joined(address, name):
-        print(orjson.dumps(leave(name)).decode(), flush=True)
+    with ray_cluster.connect(address, name):
+        print(orjson.dumps(tear_down(name)).decode(), flush=True)
     return 0
 
 

@@ -12,10 +12,10 @@ from flashblocks.actors.cluster.endpoints import describe_endpoints
 from flashblocks.actors.cluster.placement import EDGE, LOOPBACK, SEQUENCER
 from flashblocks.actors.cluster.plan import ComponentPlan
 from flashblocks.actors.cluster.ports import CONTROLLER_PORT
-from flashblocks.actors.hosts.order import KEEPER, JoinOrder
+from flashblocks.actors.hosts.spec import CONTROLLER_NAME, ClusterSpec
 
 # Who needs which server of which component; a server that stands here and not on loopback must be let through.
-NEEDED_BY: Mapping[tuple[str, str], str] = {
+CLIENTS_BY_SERVER: Mapping[tuple[str, str], str] = {
     ("conductor", "raft"): "the other conductors (encrypted and authenticated with the Raft password)",
     ("conductor", "rpc"): "the other conductors, operators",
     ("conductor", "ws"): "the websocket-proxies",
@@ -26,11 +26,11 @@ NEEDED_BY: Mapping[tuple[str, str], str] = {
     ("websocket-proxy", "ws"): "users, rpc-nodes, ingresses",
     ("rpc-node", "http"): "users",
     ("ingress", "http"): "the rpc-nodes, users",
-    (KEEPER, "http"): "the command line on other hosts; read-only",
+    (CONTROLLER_NAME, "http"): "the command line on other hosts; read-only",
 }
 
 
-class Listening(msgspec.Struct, frozen=True, kw_only=True, order=True):
+class Listener(msgspec.Struct, frozen=True, kw_only=True, order=True):
     """One socket that hosts other than its own can reach."""
 
     address: str
@@ -40,38 +40,38 @@ class Listening(msgspec.Struct, frozen=True, kw_only=True, order=True):
     for_whom: str
 
 
-def socket_of(url: str) -> tuple[str, int]:
+def parse_host_port(url: str) -> tuple[str, int]:
     """The (host, port) of ``http://host:port/path`` or ``host:port``."""
     host, _, port = url.rpartition("//")[2].partition("/")[0].rpartition(":")
     return host, int(port)
 
 
-def sockets(each: ComponentPlan) -> list[tuple[str, int]]:
+def listen_addresses(each: ComponentPlan) -> list[tuple[str, int]]:
     """Everything a component listens on, loopback too."""
-    return sorted({socket_of(url) for url in each.addresses.values()})
+    return sorted({parse_host_port(url) for url in each.addresses.values()})
 
 
-def listens(order: JoinOrder, plan: Sequence[ComponentPlan]) -> list[Listening]:
+def exposed_listeners(spec: ClusterSpec, plan: Sequence[ComponentPlan]) -> list[Listener]:
     """Everything that listens beyond loopback, by host and port; each socket once."""
-    found: dict[tuple[str, int], Listening] = {}
+    found: dict[tuple[str, int], Listener] = {}
     for each in plan:
         for server, url in each.addresses.items():
-            host, port = socket_of(url)
+            host, port = parse_host_port(url)
             if host != LOOPBACK and (host, port) not in found:
-                found[host, port] = _entry(host, port, each.component, server)
-    for address in order.placement.keepers:
-        port = CONTROLLER_PORT + order.port_offset
-        found[address, port] = _entry(address, port, KEEPER, "http")
+                found[host, port] = _listener(host, port, each.component, server)
+    for address in spec.placement.keepers:
+        port = CONTROLLER_PORT + spec.port_offset
+        found[address, port] = _listener(address, port, CONTROLLER_NAME, "http")
     return [found[key] for key in sorted(found)]
 
 
-def _entry(host: str, port: int, component: str, server: str) -> Listening:
-    for_whom = NEEDED_BY[component, server]
-    return Listening(address=host, port=port, component=component, server=server, for_whom=for_whom)
+def _listener(host: str, port: int, component: str, server: str) -> Listener:
+    for_whom = CLIENTS_BY_SERVER[component, server]
+    return Listener(address=host, port=port, component=component, server=server, for_whom=for_whom)
 
 
 def describe_hosts(
-    order: JoinOrder,
+    spec: ClusterSpec,
     plan: Sequence[ComponentPlan],
     *,
     pids: Mapping[str, int],
@@ -80,9 +80,9 @@ def describe_hosts(
     alive: Collection[str],
 ) -> dict[str, Any]:
     """``endpoints.json`` of a cluster on many hosts: pids are each host's own, 0 where a host does not answer."""
-    placement = order.placement
+    placement = spec.placement
     found = describe_endpoints(
-        order.options, plan, pids=pids, restarts=restarts, data_dir=Path(order.data_dir), chain=chain
+        spec.options, plan, pids=pids, restarts=restarts, data_dir=Path(spec.data_dir), chain=chain
     )
     return {
         **found,
@@ -95,8 +95,8 @@ def describe_hosts(
             }
             for address in placement.hosts()
         ],
-        "keeper": order.keeper_urls(),
-        "listens": [msgspec.to_builtins(each) for each in listens(order, plan)],
-        "ray_address": order.ray_address,
+        "keeper": spec.controller_urls(),
+        "listens": [msgspec.to_builtins(each) for each in exposed_listeners(spec, plan)],
+        "ray_address": spec.ray_address,
         "remarks": list(placement.remarks),
     }

@@ -1,0 +1,172 @@
+"""The guard: Ray that ends by accident is started again, Ray that is ended politely is not.
+
+Ray is played by a script that leaves a process called ``raylet`` behind, as ``ray start`` does.
+"""
+
+import os
+import shutil
+import signal
+import stat
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from flashblocks.actors.cluster.reaper import descendants
+from flashblocks.actors.hosts import ray_watchdog
+from flashblocks.actors.hosts.ray_watchdog import WatchdogConfig, WatchdogFiles, launch
+from tests.waiting import wait_until
+
+WAIT_S_MAX = 40.0
+FAKE_RAY_SCRIPT = """#!/bin/sh
+{directory}/raylet 1000 >/dev/null 2>&1 &
+until read -r name < /proc/$!/comm && [ "$name" = raylet ]; do :; done  # as `ray start` waits for it
+echo started >> {directory}/starts
+"""
+
+
+def config_for(script: Path, *, again: bool = True) -> WatchdogConfig:
+    return WatchdogConfig(command=[str(script)], environment={}, again=again)
+
+
+class WatchedRay:
+    def __init__(self, tmp_path: Path, *, again: bool = True) -> None:
+        shutil.copy("/bin/sleep", tmp_path / "raylet")
+        script = tmp_path / "ray"
+        script.write_text(FAKE_RAY_SCRIPT.format(directory=tmp_path))
+        script.chmod(0o700)
+        self.starts = tmp_path / "starts"
+        self.files = WatchdogFiles("10.0.0.11")
+        self.process = launch(self.files, config_for(script, again=again))
+        wait_until(self.is_running)
+
+    def is_running(self) -> bool:
+        return self.files.read_status() == (self.process.pid, True)
+
+    def raylet(self) -> int:
+        found = [pid for pid in descendants(self.process.pid) if Path(f"/proc/{pid}/comm").read_text() == "raylet\n"]
+        assert len(found) == 1
+        return found[0]
+
+
+@pytest.fixture
+def watched(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[WatchedRay]:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    ray = WatchedRay(tmp_path)
+    yield ray
+    if ray.process.poll() is None:
+        ray.process.terminate()
+        ray.process.wait(WAIT_S_MAX)
+
+
+def test_restarts_killed_raylet(watched: WatchedRay) -> None:
+    first = watched.raylet()
+    os.kill(first, signal.SIGKILL)
+    wait_until(lambda: watched.starts.read_text().count("started") == 2 and watched.is_running())
+    assert watched.raylet() != first
+
+
+def test_does_not_restart_gracefully_stopped_raylet(watched: WatchedRay) -> None:
+    os.kill(watched.raylet(), signal.SIGTERM)
+    assert watched.process.wait(WAIT_S_MAX) == 0
+    assert watched.files.read_status() is None
+    assert watched.starts.read_text().count("started") == 1
+    assert not watched.files.lock.exists()
+
+
+def test_stopping_watchdog_stops_ray(watched: WatchedRay) -> None:
+    raylet = watched.raylet()
+    watched.process.terminate()
+    assert watched.process.wait(WAIT_S_MAX) == 0
+    assert not Path(f"/proc/{raylet}").exists()
+
+
+def test_second_watchdog_exits_without_affecting_first(watched: WatchedRay) -> None:
+    config = WatchdogConfig(command=["/bin/false"], environment={})
+    second: subprocess.Popen[bytes] = launch(watched.files, config)
+    assert second.wait(WAIT_S_MAX) == 1
+    assert watched.is_running()
+
+
+def start_foreground_watchdog(guarded: WatchedRay) -> subprocess.Popen[bytes]:
+    """A second guard in the foreground, as a unit of systemd starts it, that has seen the first one."""
+    script = f"""
+import sys
+from pathlib import Path
+from flashblocks.actors.hosts.ray_watchdog import WatchdogFiles, WatchdogConfig, run_in_foreground
+order = WatchdogConfig(command=[{str(guarded.starts.with_name("ray"))!r}], environment={{}})
+sys.exit(run_in_foreground(WatchdogFiles("10.0.0.11"), order))
+"""
+    process = subprocess.Popen([sys.executable, "-c", script], stdout=subprocess.PIPE)
+    assert process.stdout is not None
+    assert b"another guard" in process.stdout.readline()
+    return process
+
+
+def test_foreground_watchdog_waits_for_existing_one_and_exits_with_it(watched: WatchedRay) -> None:
+    with start_foreground_watchdog(watched) as unit:
+        watched.process.terminate()
+        assert watched.process.wait(WAIT_S_MAX) == 0
+        assert unit.wait(WAIT_S_MAX) == 0
+    assert watched.starts.read_text().count("started") == 1
+
+
+def test_foreground_watchdog_replaces_killed_one(watched: WatchedRay) -> None:
+    raylet = watched.raylet()
+    with start_foreground_watchdog(watched) as unit:
+        watched.process.kill()
+        watched.process.wait(WAIT_S_MAX)
+        os.kill(raylet, signal.SIGKILL)  # what systemd or a boot does to what a killed guard leaves
+        wait_until(lambda: watched.files.read_status() == (unit.pid, True))
+        unit.terminate()
+        assert unit.wait(WAIT_S_MAX) == 0
+    assert watched.starts.read_text().count("started") == 2
+
+
+def test_restart_reruns_command_under_new_watchdog(watched: WatchedRay) -> None:
+    first = watched.raylet()
+    restart, stop = (
+        [sys.executable, "-m", "flashblocks.cli.main", "ray", verb, "--node-address", "10.0.0.11"]
+        for verb in ("restart", "stop")
+    )
+    subprocess.run(restart, check=True)
+    assert watched.process.wait(WAIT_S_MAX) == 0
+    assert not Path(f"/proc/{first}").exists()
+    assert watched.starts.read_text().count("started") == 2
+    found = watched.files.read_status()
+    assert found is not None
+    assert found[1]
+    subprocess.run(stop, check=True)
+    assert "no Ray is kept running" in subprocess.run(restart, capture_output=True, text=True, check=False).stderr
+
+
+def test_log_is_private_and_has_no_password(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    files = WatchdogFiles("10.0.0.11")
+    files.root.mkdir(mode=0o755)  # as python3 -m venv makes it
+    files.log.write_text("an older version's\n")
+    files.log.chmod(0o644)
+    config = WatchdogConfig(command=["/bin/false", "--redis-password=s3cret"], environment={}, again=False)
+    assert launch(files, config).wait(WAIT_S_MAX) == 0
+    log = files.log.read_text()
+    assert "/bin/false '--redis-password=" in log
+    assert "s3cret" not in log
+    assert stat.S_IMODE(files.log.stat().st_mode) == 0o600
+    assert stat.S_IMODE(files.root.stat().st_mode) == 0o700
+
+
+def test_head_without_storage_is_not_restarted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    guarded = WatchedRay(tmp_path, again=False)
+    os.kill(guarded.raylet(), signal.SIGKILL)
+    assert guarded.process.wait(WAIT_S_MAX) == 0
+    assert guarded.starts.read_text().count("started") == 1
+    assert "directory" in guarded.files.log.read_text()
+
+
+def test_status_is_none_if_watchdog_exits_during_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(ray_watchdog, "ROOT", str(tmp_path))
+    monkeypatch.setattr(ray_watchdog, "is_locked", lambda path: True)  # it removes its lock right after that answer
+    assert WatchdogFiles("127.0.0.9").read_status() is None

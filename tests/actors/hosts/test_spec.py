@@ -1,0 +1,103 @@
+"""The order: a plan follows from it, a replaced host makes the next version, and whoever holds it can go on with it."""
+
+import math
+
+import msgspec
+import pytest
+
+from flashblocks.actors.cluster.placement import Host, place_components
+from flashblocks.actors.cluster.plan import ClusterOptions
+from flashblocks.actors.hosts.spec import (
+    DATA_FILES,
+    SPEC_KNOWN_WAIT_S,
+    SPEC_UNKNOWN_WAIT_S,
+    ClusterSpec,
+    host_wait_timeout_s,
+    newest_spec,
+    newest_spec_on_hosts,
+)
+
+HOSTS = [
+    Host(address="10.0.0.1", head=True),
+    *(Host(address=f"10.0.0.1{index}", sequencer=True) for index in range(5)),
+    Host(address="10.0.0.21", edge=True),
+]
+
+
+def cluster_spec(**changes: object) -> ClusterSpec:
+    placement = place_components(HOSTS, groups=5, proxies=2, rpc_nodes=1, ingresses=1)
+    values = {
+        "marker": "00ff",
+        "options": ClusterOptions(name="x"),
+        "placement": placement,
+        "run_dir": "/tmp/run/x",
+        "data_dir": "/tmp/run/x/data",
+        "temporary_data": True,
+        "ray_address": "10.0.0.1:6379",
+        "command_at": 0.0,
+        **changes,
+    }
+    return ClusterSpec(**values)  # type: ignore[arg-type]
+
+
+def test_spec_round_trips_through_json() -> None:
+    assert msgspec.json.decode(msgspec.json.encode(cluster_spec()), type=ClusterSpec) == cluster_spec()
+
+
+def test_decodes_spec_with_removed_option() -> None:
+    written = msgspec.json.decode(msgspec.json.encode(cluster_spec()))
+    written["options"]["raft_fsync"] = True
+    assert msgspec.json.decode(msgspec.json.encode(written), type=ClusterSpec) == cluster_spec()
+
+
+def test_newest_spec_of_same_run_wins() -> None:
+    second = cluster_spec().with_host_replaced("10.0.0.12", "10.0.0.99")
+    assert second.version == 2
+    assert newest_spec([cluster_spec(), second, cluster_spec(marker="other", version=9)], "00ff") == second
+    assert newest_spec([], "00ff") is None
+
+
+def test_replacing_host_changes_only_its_addresses() -> None:
+    before = {each.actor_name: each for each in cluster_spec().plan()}
+    after = {each.actor_name: each for each in cluster_spec().with_host_replaced("10.0.0.12", "10.0.0.99").plan()}
+    assert before.keys() == after.keys()
+    assert {name for name in before if after[name].host == "10.0.0.99"} == {
+        name for name in before if name.startswith("sequencer-2/")
+    }
+    assert "10.0.0.12" not in repr(after)
+
+
+GROUPS = cluster_spec().placement.groups
+EDGE = cluster_spec().placement.keepers[0]
+DATA = dict.fromkeys(DATA_FILES, b"x")
+WITHOUT_PASSWORD = {name: b"x" for name in DATA_FILES if name != "raft-password"}
+
+
+def spec_file(version: int, marker: str = "00ff") -> dict[str, bytes]:
+    return {"order.json": msgspec.json.encode(cluster_spec(version=version, marker=marker))}
+
+
+@pytest.mark.parametrize(
+    ("held", "expected"),
+    [
+        ({}, math.inf),
+        ({key: {} for key in GROUPS}, math.inf),  # a first start: secrets made now might differ from a silent host's
+        (dict.fromkeys(GROUPS, WITHOUT_PASSWORD), math.inf),
+        ({EDGE: {**WITHOUT_PASSWORD, **spec_file(1)}}, math.inf),
+        ({GROUPS[0]: {**DATA, **spec_file(1)}}, SPEC_KNOWN_WAIT_S),
+        ({GROUPS[0]: DATA, EDGE: {**WITHOUT_PASSWORD, **spec_file(2)}}, SPEC_KNOWN_WAIT_S),
+        ({key: {**DATA, **spec_file(1, marker="another run")} for key in GROUPS[:2]}, math.inf),
+        (dict.fromkeys((*GROUPS[:2], EDGE), DATA), math.inf),
+        (dict.fromkeys(GROUPS[:3], DATA), SPEC_UNKNOWN_WAIT_S),
+    ],
+)
+def test_host_wait_timeout_depends_on_files_found(held: dict[str, dict[str, bytes]], expected: float) -> None:
+    assert host_wait_timeout_s(held, cluster_spec()) == expected
+
+
+def test_newest_spec_is_taken_from_any_host() -> None:
+    held = {GROUPS[0]: spec_file(1), GROUPS[1]: spec_file(3), EDGE: spec_file(7, marker="another run"), GROUPS[2]: {}}
+    found = newest_spec_on_hosts(held, "00ff")
+    assert found is not None
+    assert found.version == 3
+    assert newest_spec_on_hosts({}, "00ff") is None
