@@ -105,7 +105,7 @@ async def _hand_over(url: str, secret: bytes, queue: deque[Transaction]) -> None
         batch = [queue.popleft() for _ in range(min(len(queue), BATCH_TRANSACTIONS_MAX))]
         if batch:
             try:
-                await target.send(batch)
+                await target.forward(batch)
             except (RpcUnknown, RpcRefused):
                 pass  # it was killed; that is what is being measured
 

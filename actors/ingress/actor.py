@@ -22,9 +22,9 @@ from prometheus_client import CollectorRegistry, Counter, Gauge
 from flashblocks.actors.component.chain_files import read_jwt_secret
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.ingress.admin import IngressAdmin
-from flashblocks.actors.ingress.admitting import Admitting
-from flashblocks.actors.ingress.chain import IngressChain
-from flashblocks.actors.ingress.giving_up import GivingUp
+from flashblocks.actors.ingress.admission import AdmissionController
+from flashblocks.actors.ingress.chain_tracker import ChainTracker
+from flashblocks.actors.ingress.drop_notifier import DropNotifier
 from flashblocks.actors.ingress.journal import OutboxJournal
 from flashblocks.actors.ingress.settings import Settings
 from flashblocks.actors.ingress.targets import PoolTarget
@@ -72,33 +72,38 @@ class Ingress:
         self._journal = OutboxJournal(Path(settings.data_dir) / "outbox") if settings.data_dir else None
         secret = read_jwt_secret(settings.jwt_secret_path)
         clients = settings.execution_urls or settings.target_urls
-        self._chain = IngressChain(settings.stream_urls, clients, self, log, derive_stream_secret(secret))
+        self._chain = ChainTracker(settings.stream_urls, clients, self, log, derive_stream_secret(secret))
         self._overload = LoadShedder()
         self._public_names = {url: f"target-{number}" for number, url in enumerate(settings.target_urls)}
         """What /metrics calls the targets: where they are is nobody's business."""
         urls = settings.target_urls
         self._targets = {
-            url: PoolTarget(url, self._on_link(url), secret, self._on_gone, self._on_builds(url)) for url in urls
+            url: PoolTarget(
+                url, self._link_change_handler(url), secret, self._on_unincludable, self._building_handler(url)
+            )
+            for url in urls
         }
-        admin = IngressAdmin(self._outbox, tuple(self._targets.values()), self._carry_out, self._rewrite)
+        admin = IngressAdmin(self._outbox, tuple(self._targets.values()), self._execute_actions, self._compact_journal)
         self._tasks = Tasks()
-        port = HandoverPort(self._take, secret, gone=self._outbox.drop_reasons)
-        self._giving_up = GivingUp(tuple(self._targets.values()), port.tell_gone, self._tasks, log)
-        self._flush: asyncio.TimerHandle | None = None
+        port = HandoverPort(self._on_forwarded, secret, gone=self._outbox.drop_reasons)
+        self._drop_notifier = DropNotifier(tuple(self._targets.values()), port.tell_gone, self._tasks, log)
+        self._flush_timer: asyncio.TimerHandle | None = None
         registry = CollectorRegistry()
         self._stages = component_stages("ingress", settings.name, settings.data_dir, registry)
         self._trace = SendTrace(self._stages, names.ADMIT)
-        self._door = Admitting(
-            settings, self._chain, self._outbox, self._overload, self._accept, self._trace, self._tasks, registry, log
+        self._admission = AdmissionController(
+            settings, self._chain, self._outbox, self._overload, self._enqueue, self._trace, self._tasks, registry, log
         )
         done = Counter(
             "ingress_transactions_done", "Transactions the ingress is done with", ["reason"], registry=registry
         )
-        self._done_for = cache(done.labels)
-        self._sent = Counter("ingress_sends", "Transactions sent to a target", ["target"], registry=registry)
+        self._removed_counter = cache(done.labels)
+        self._forwarded_counter = Counter(
+            "ingress_sends", "Transactions sent to a target", ["target"], registry=registry
+        )
         self._journal_errors = Counter("ingress_journal_errors", "Transactions not written down", registry=registry)
-        held = Gauge("ingress_transactions_held", "Transactions not yet sealed", registry=registry)
-        held.set_function(lambda: len(self._outbox))
+        queued = Gauge("ingress_transactions_held", "Transactions not yet sealed", registry=registry)
+        queued.set_function(lambda: len(self._outbox))
         self.server = RpcServer(
             settings.host,
             settings.port,
@@ -127,13 +132,13 @@ class Ingress:
         await self.server.start()
         for target in self._targets.values():
             target.start()
-        self._restore()
+        self._restore_from_journal()
         await self._chain.start()
 
     async def run(self) -> None:
         """Tick, follow the chain, carry out decisions; ends only with our own bug."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._tick())
+            tasks.create_task(self._tick_loop())
             tasks.create_task(self._chain.run())
             tasks.create_task(self._tasks.wait())
 
@@ -142,8 +147,8 @@ class Ingress:
         await self._tasks.close()
         await self._chain.close()
         await self.server.close()
-        if self._flush is not None:
-            self._flush.cancel()
+        if self._flush_timer is not None:
+            self._flush_timer.cancel()
         await asyncio.gather(*(target.close() for target in self._targets.values()))
         if self._journal is not None:
             self._journal.close()
@@ -160,9 +165,9 @@ class Ingress:
             "health": "ready" if self._probes().ready[0] == 200 else "not ready",
             "number": chain.stream_number if chain.stream_number >= 0 else chain.sealed_number,
             "held": len(self._outbox),
-            "rewound": chain.rewound,
+            "rewound": chain.rewind_epoch,
             "targets": {
-                url: {"up": target.up, "waiting": self._outbox.queue_length(url)}
+                url: {"up": target.is_up, "waiting": self._outbox.queue_length(url)}
                 for url, target in self._targets.items()
             },
         }
@@ -171,14 +176,14 @@ class Ingress:
 
     async def send_raw_transaction(self, raw: str) -> str:
         """eth_sendRawTransaction: the hash once a first pool has it; else a client's error text."""
-        transaction, told = to_bytes(raw), asyncio.Queue[Rejection | None]()
-        self._door.take(transaction, CALLER.get(), told.put_nowait)
-        refusal = await told.get()
-        if refusal is not None:
-            raise RpcError(refusal.code, refusal.message)
+        transaction, replies = to_bytes(raw), asyncio.Queue[Rejection | None]()
+        self._admission.receive(transaction, CALLER.get(), replies.put_nowait)
+        rejection = await replies.get()
+        if rejection is not None:
+            raise RpcError(rejection.code, rejection.message)
         return data(keccak256(transaction))
 
-    async def _take(
+    async def _on_forwarded(
         self,
         transactions: tuple[ForwardedTransaction, ...],
         trusted: bool,
@@ -186,9 +191,13 @@ class Ingress:
     ) -> None:
         """What an rpc-node hands over on its link. Each is taken in, and answered, for itself."""
 
-        def tell(number: int, refusal: Rejection | None) -> None:
+        def reply(number: int, rejection: Rejection | None) -> None:
             answer(
-                (ForwardResult(number) if refusal is None else ForwardResult(number, refusal.code, refusal.message),)
+                (
+                    ForwardResult(number)
+                    if rejection is None
+                    else ForwardResult(number, rejection.code, rejection.message),
+                )
             )
 
         link = CALLER.get()
@@ -197,18 +206,18 @@ class Ingress:
                 Caller(link.address, each.client_address, link.traceparent),
                 each.sender if trusted else b"",
             )
-            self._door.take(each.raw, caller, partial(tell, each.number), traced=each.traced, sender=sender)
+            self._admission.receive(each.raw, caller, partial(reply, each.number), traced=each.traced, sender=sender)
 
-    def _accept(self, arrived: float, transaction: Transaction) -> None:
+    def _enqueue(self, arrived_at: float, transaction: Transaction) -> None:
         """What comes in one turn of the loop goes on in one batch."""
-        self._note(arrived, transaction.raw)
-        self._carry_out(self._outbox.enqueue(time.monotonic(), transaction))
+        self._journal_transaction(arrived_at, transaction.raw)
+        self._execute_actions(self._outbox.enqueue(time.monotonic(), transaction))
 
     async def _chain_id(self) -> str:
-        return quantity((await self._chain.learn_terms()).chain_id)
+        return quantity((await self._chain.get_block_parameters()).chain_id)
 
     async def _net_version(self) -> str:
-        return str((await self._chain.learn_terms()).chain_id)
+        return str((await self._chain.get_block_parameters()).chain_id)
 
     async def _client_version(self) -> str:
         return "flashblocks/ingress"
@@ -226,64 +235,66 @@ class Ingress:
         return self.status()
 
     def _probes(self) -> Probes:
-        if self._chain.terms is None:
+        if self._chain.block_parameters is None:
             return Probes(ready=(503, "no execution client has answered yet"))
-        up = sum(target.up for target in self._targets.values())
+        up = sum(target.is_up for target in self._targets.values())
         if not up:
             return Probes(ready=(503, "no builder or execution client is up"))
         return Probes(ready=(200, f"{up} of {len(self._targets)} targets up"))
 
     # What the chain tells
 
-    def held(self, tx_hash: bytes) -> Transaction | None:
+    def get_queued(self, tx_hash: bytes) -> Transaction | None:
         """The transaction, while it is on its way."""
         return self._outbox.get(tx_hash)
 
-    def shown(self, context: str, number: int, index: int, hashes: Sequence[bytes]) -> None:
+    def on_preconfirmed(self, context: str, number: int, index: int, hashes: Sequence[bytes]) -> None:
         """A flashblock holds these."""
         at = time.monotonic()
         waited_s = self._outbox.inclusion_delays_s(at, hashes)
         self._overload.record_completed(at, waited_s, self._outbox.unincluded_count)
-        self._carry_out(self._outbox.on_included(number, hashes, waited_s))
+        self._execute_actions(self._outbox.on_included(number, hashes, waited_s))
         now = time.time()
         self._trace.seen(context, number, index, hashes, now, now)
 
-    def sealed(self, number: int, hashes: Sequence[bytes]) -> None:
+    def on_sealed(self, number: int, hashes: Sequence[bytes]) -> None:
         """A sealed block holds these."""
-        self._carry_out(self._outbox.on_sealed(time.monotonic(), number, hashes))
+        self._execute_actions(self._outbox.on_sealed(time.monotonic(), number, hashes))
         self._trace.seen("", number, None, hashes, time.time(), time.time())
 
-    def rewound(self, number: int) -> None:
+    def on_rewind(self, number: int) -> None:
         """A majority withdrew whatever came after this block."""
-        self._carry_out(self._outbox.on_rewind(time.monotonic(), number, clear=self.settings.rewindable))
+        self._execute_actions(self._outbox.on_rewind(time.monotonic(), number, clear=self.settings.rewindable))
         if self.settings.rewindable:
-            self._rewrite()
+            self._compact_journal()
 
     # The journal
 
-    def _restore(self) -> None:
+    def _restore_from_journal(self) -> None:
         """Go on with what an ingress that was killed had taken in."""
         if self._journal is None:
             return
-        late_s = time.time() - time.monotonic()
-        held = self._journal.load()
-        self._outbox.restore_drop_reasons(self._journal.gone_before)
-        for arrived, raw in held:
+        clock_offset_s = time.time() - time.monotonic()
+        entries = self._journal.load()
+        self._outbox.restore_drop_reasons(self._journal.loaded_drop_reasons)
+        for arrived_at, raw in entries:
             try:
                 transaction = validation.decode_with_sender(raw)
             except InvalidTransaction as error:  # written by another version, then: nothing that was answered is lost
                 self._log.warning("journal: not a transaction", error=str(error))
                 continue
             if self._outbox.enqueue_rejection(transaction) is None:
-                self._carry_out(self._outbox.enqueue_and_flush(arrived - late_s, transaction, replied=True))
+                self._execute_actions(
+                    self._outbox.enqueue_and_flush(arrived_at - clock_offset_s, transaction, replied=True)
+                )
         if len(self._outbox):
             self._log.info("transactions restored", count=len(self._outbox))
 
-    def _note(self, arrived: float, raw: bytes) -> None:
+    def _journal_transaction(self, arrived_at: float, raw: bytes) -> None:
         """Write it down before anybody is told that it was taken. A full disk stops nobody: the pools have it too."""
-        self._write_down(lambda journal: journal.add(arrived, raw))
+        self._write_journal(lambda journal: journal.add(arrived_at, raw))
 
-    def _write_down(self, write: Callable[[OutboxJournal], None]) -> None:
+    def _write_journal(self, write: Callable[[OutboxJournal], None]) -> None:
         if self._journal is None:
             return
         try:
@@ -292,13 +303,16 @@ class Ingress:
             self._journal_errors.inc()
             self._log.error("journal: not written", error=str(error))
 
-    def _rewrite(self) -> bool:
+    def _compact_journal(self) -> bool:
         """Keep only what is held; whether that is written now."""
-        late_s = time.time() - time.monotonic()
+        clock_offset_s = time.time() - time.monotonic()
         try:
             if self._journal is not None:
-                held = ((arrived + late_s, transaction.raw) for arrived, transaction in self._outbox.transactions())
-                self._journal.rewrite(held, self._outbox.drop_reasons())
+                entries = (
+                    (arrived_at + clock_offset_s, transaction.raw)
+                    for arrived_at, transaction in self._outbox.transactions()
+                )
+                self._journal.compact(entries, self._outbox.drop_reasons())
         except OSError as error:
             self._log.error("journal: not rewritten", error=str(error))
             return False
@@ -306,85 +320,85 @@ class Ingress:
 
     # Carrying out
 
-    def _on_link(self, url: str) -> Callable[[bool], None]:
-        def change(up: bool) -> None:
-            fact = self._outbox.on_target_up if up else self._outbox.on_target_down
-            self._carry_out(fact(time.monotonic(), url))
+    def _link_change_handler(self, url: str) -> Callable[[bool], None]:
+        def on_change(up: bool) -> None:
+            handler = self._outbox.on_target_up if up else self._outbox.on_target_down
+            self._execute_actions(handler(time.monotonic(), url))
 
-        return change
+        return on_change
 
-    def _on_builds(self, url: str) -> Callable[[], None]:
-        return lambda: self._carry_out(self._outbox.on_target_building(time.monotonic(), url))
+    def _building_handler(self, url: str) -> Callable[[], None]:
+        return lambda: self._execute_actions(self._outbox.on_target_building(time.monotonic(), url))
 
-    def _on_gone(self, tx_hash: bytes, refusal: str) -> None:
+    def _on_unincludable(self, tx_hash: bytes, rejection: str) -> None:
         """A pool has found that it can never be included."""
-        self._carry_out(self._outbox.on_unincludable(tx_hash, Rejection(SERVER_ERROR, refusal)))
+        self._execute_actions(self._outbox.on_unincludable(tx_hash, Rejection(SERVER_ERROR, rejection)))
 
-    async def _look_up(self, tx_hash: bytes) -> None:
+    async def _look_up_receipt(self, tx_hash: bytes) -> None:
         transaction = self._outbox.get(tx_hash)
         if transaction is None:
             return
         with contextlib.suppress(RpcUnknown, RpcRefused, WireError):  # it is sent again, and asked about again
-            number = await self._chain.block_with(transaction)
-            self._carry_out(self._outbox.on_receipt_lookup(tx_hash, number))
+            number = await self._chain.find_block_number(transaction)
+            self._execute_actions(self._outbox.on_receipt_lookup(tx_hash, number))
 
-    def _carry_out(self, decisions: list[Action]) -> None:
-        self._plan_flush()
-        for decision in decisions:
-            match decision:
+    def _execute_actions(self, actions: list[Action]) -> None:
+        self._schedule_flush()
+        for action in actions:
+            match action:
                 case ForwardAction():
-                    self._tasks.spawn(self._send(decision), "send")
-                case ReplyAction(tx_hash, refusal):
-                    self._door.settled(tx_hash, refusal)
+                    self._tasks.spawn(self._forward_batch(action), "send")
+                case ReplyAction(tx_hash, rejection):
+                    self._admission.resolve(tx_hash, rejection)
                 case LookUpReceiptAction(tx_hash):
-                    self._tasks.spawn(self._look_up(tx_hash), "look up")
-                case ReportRemovalAction(tx_hash, reason, why):
-                    self._done_for(reason).inc()
-                    if why:
-                        self._log.info("transaction given up", tx=data(tx_hash), reason=reason, why=why)
-                        self._trace.gone(tx_hash, time.time(), why)
-                        self._write_down(partial(_write_gone, tx_hash, why))
-                        self._giving_up.gone(decision)
+                    self._tasks.spawn(self._look_up_receipt(tx_hash), "look up")
+                case ReportRemovalAction(tx_hash, reason, detail):
+                    self._removed_counter(reason).inc()
+                    if detail:
+                        self._log.info("transaction given up", tx=data(tx_hash), reason=reason, why=detail)
+                        self._trace.gone(tx_hash, time.time(), detail)
+                        self._write_journal(partial(_journal_drop, tx_hash, detail))
+                        self._drop_notifier.on_dropped(action)
 
-    def _plan_flush(self) -> None:
+    def _schedule_flush(self) -> None:
         """At the earliest moment: a target that is tried again later holds up no other."""
         loop = asyncio.get_running_loop()
-        planned = math.inf if self._flush is None else self._flush.when()
+        planned = math.inf if self._flush_timer is None else self._flush_timer.when()
         due = None if planned <= loop.time() else self._outbox.next_flush_at()
         if due is not None and due < planned:
-            if self._flush is not None:
-                self._flush.cancel()
-            self._flush = loop.call_at(max(due, loop.time()), self._flush_now)
+            if self._flush_timer is not None:
+                self._flush_timer.cancel()
+            self._flush_timer = loop.call_at(max(due, loop.time()), self._flush_now)
 
     def _flush_now(self) -> None:
-        self._flush = None
-        self._carry_out(self._outbox.flush(time.monotonic()))
+        self._flush_timer = None
+        self._execute_actions(self._outbox.flush(time.monotonic()))
 
-    async def _send(self, send: ForwardAction) -> None:
+    async def _forward_batch(self, action: ForwardAction) -> None:
         """One batch to one target, in order."""
-        held = (self._outbox.get(tx_hash) for tx_hash in send.hashes)
-        transactions = [transaction for transaction in held if transaction is not None]
+        queued = (self._outbox.get(tx_hash) for tx_hash in action.hashes)
+        transactions = [transaction for transaction in queued if transaction is not None]
         if not transactions:
-            self._carry_out(self._outbox.on_response(time.monotonic(), send.target, {}))
+            self._execute_actions(self._outbox.on_response(time.monotonic(), action.target, {}))
             return
         try:
-            outcomes = await self._targets[send.target].send(transactions)
+            outcomes = await self._targets[action.target].forward(transactions)
         except (RpcUnknown, RpcRefused):
-            self._carry_out(self._outbox.on_no_response(time.monotonic(), send.target))
+            self._execute_actions(self._outbox.on_no_response(time.monotonic(), action.target))
             return
-        self._sent.labels(self._public_names[send.target]).inc(len(transactions))
-        self._carry_out(self._outbox.on_response(time.monotonic(), send.target, outcomes))
+        self._forwarded_counter.labels(self._public_names[action.target]).inc(len(transactions))
+        self._execute_actions(self._outbox.on_response(time.monotonic(), action.target, outcomes))
 
-    async def _tick(self) -> None:
+    async def _tick_loop(self) -> None:
         while True:
             await asyncio.sleep(TICK_S)
-            for tx_hash in self._door.overdue(time.monotonic()):
-                self._carry_out(self._outbox.on_reply_timeout(tx_hash))
-                self._door.settled(tx_hash, None)
-            self._carry_out(self._outbox.tick(time.monotonic()))
-            if self._journal is not None and self._journal.wants_rewriting():
-                self._rewrite()
+            for tx_hash in self._admission.overdue_hashes(time.monotonic()):
+                self._execute_actions(self._outbox.on_reply_timeout(tx_hash))
+                self._admission.resolve(tx_hash, None)
+            self._execute_actions(self._outbox.tick(time.monotonic()))
+            if self._journal is not None and self._journal.needs_compaction():
+                self._compact_journal()
 
 
-def _write_gone(tx_hash: bytes, why: str, journal: OutboxJournal) -> None:
-    journal.gone(tx_hash, why)
+def _journal_drop(tx_hash: bytes, detail: str, journal: OutboxJournal) -> None:
+    journal.add_drop(tx_hash, detail)

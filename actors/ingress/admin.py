@@ -27,53 +27,58 @@ class IngressAdmin(DropMethods):
         self,
         outbox: Outbox,
         targets: Sequence[PoolTarget],
-        carry_out: Callable[[list[Action]], None],
-        forget: Callable[[], bool],
+        execute_actions: Callable[[list[Action]], None],
+        compact_journal: Callable[[], bool],
     ) -> None:
-        self._outbox, self._targets, self._carry_out, self._forget = outbox, targets, carry_out, forget
+        self._outbox, self._targets, self._execute_actions, self._compact_journal = (
+            outbox,
+            targets,
+            execute_actions,
+            compact_journal,
+        )
 
     async def drop_transaction(self, tx_hash: str) -> bool:
         """Whether it waited anywhere, and does no more."""
-        here = self._drop((to_bytes(tx_hash, 32, "transaction hash"),))
-        return any([bool(here), *await self._everywhere("admin_dropTransaction", tx_hash)])
+        from_outbox = self._drop_from_outbox((to_bytes(tx_hash, 32, "transaction hash"),))
+        return any([bool(from_outbox), *await self._call_all_pools("admin_dropTransaction", tx_hash)])
 
     async def drop_sender_transactions(self, account: str) -> list[str]:
         """All of one account's: the hashes of what was dropped anywhere, here by nonce, then those of pools alone."""
-        here = self._drop(self._outbox.hashes_by_nonce(parse_address(account)))
-        answers = await self._everywhere("admin_dropSenderTransactions", account)
-        there = (tx_hash for answer in answers if isinstance(answer, list) for tx_hash in answer)
-        return list(dict.fromkeys([*here, *there]))
+        from_outbox = self._drop_from_outbox(self._outbox.hashes_by_nonce(parse_address(account)))
+        responses = await self._call_all_pools("admin_dropSenderTransactions", account)
+        from_pools = (tx_hash for response in responses if isinstance(response, list) for tx_hash in response)
+        return list(dict.fromkeys([*from_outbox, *from_pools]))
 
     async def clear(self) -> int:
         """Everything: how many were dropped where most were."""
-        here = self._drop([transaction.hash for _, transaction in self._outbox.transactions()])
-        answers = await self._everywhere("admin_clearTxpool")
-        return max([len(here), *(answer for answer in answers if isinstance(answer, int))])
+        from_outbox = self._drop_from_outbox([transaction.hash for _, transaction in self._outbox.transactions()])
+        responses = await self._call_all_pools("admin_clearTxpool")
+        return max([len(from_outbox), *(response for response in responses if isinstance(response, int))])
 
-    def _drop(self, hashes: Iterable[bytes]) -> list[str]:
-        decisions = self._outbox.drop(hashes)
-        self._carry_out(decisions)
-        dropped = [data(decision.hash) for decision in decisions if isinstance(decision, ReportRemovalAction)]
-        if dropped and not self._forget():
+    def _drop_from_outbox(self, hashes: Iterable[bytes]) -> list[str]:
+        actions = self._outbox.drop(hashes)
+        self._execute_actions(actions)
+        dropped = [data(action.hash) for action in actions if isinstance(action, ReportRemovalAction)]
+        if dropped and not self._compact_journal():
             text = "dropped, but the journal cannot be written: an ingress that starts again would send it again"
             raise RpcError(SERVER_ERROR, text)
         return dropped
 
-    async def _everywhere(self, method: str, *params: Any) -> list[Any]:
+    async def _call_all_pools(self, method: str, *params: Any) -> list[Any]:
         """The answers of all pools; raises RpcError with those that gave none."""
-        answers = await asyncio.gather(*(self._ask(target, method, params) for target in self._targets))
-        failed = [answer for answer in answers if isinstance(answer, _NoAnswer)]
+        responses = await asyncio.gather(*(self._call_pool(target, method, params) for target in self._targets))
+        failed = [response for response in responses if isinstance(response, _PoolFailure)]
         if failed:
-            text = f"dropped here and in {len(answers) - len(failed)} of {len(answers)} pools; not in "
+            text = f"dropped here and in {len(responses) - len(failed)} of {len(responses)} pools; not in "
             raise RpcError(SERVER_ERROR, text + ", ".join(str(each) for each in failed))
-        return answers
+        return responses
 
-    async def _ask(self, target: PoolTarget, method: str, params: Sequence[Any]) -> Any:
+    async def _call_pool(self, target: PoolTarget, method: str, params: Sequence[Any]) -> Any:
         try:
-            return await target.administer(method, *params)
+            return await target.call_admin(method, *params)
         except (RpcUnknown, RpcRefused) as error:
-            return _NoAnswer(f"{target.url} ({error})")
+            return _PoolFailure(f"{target.url} ({error})")
 
 
-class _NoAnswer(str):
+class _PoolFailure(str):
     """Why a pool did not do it."""

@@ -19,8 +19,8 @@ from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import SERVER_ERROR
 from flashblocks.wire.transactions import CODE_ACCEPTED
 
-ANSWER_S_MAX = 3.0
-LINK_ANSWER_S_MAX = 15.0  # the link tells of a death; who is only slow gets no work twice, and holds up nobody else
+RESPONSE_S_MAX = 3.0
+LINK_RESPONSE_S_MAX = 15.0  # the link tells of a death; who is only slow gets no work twice, and holds up nobody else
 
 
 class PoolTarget:
@@ -35,22 +35,24 @@ class PoolTarget:
         url: str,
         on_change: Callable[[bool], None],
         secret: bytes | None,
-        on_gone: Callable[[bytes, str], None] = lambda tx_hash, refusal: None,
-        on_builds: Callable[[], None] = lambda: None,
+        on_unincludable: Callable[[bytes, str], None] = lambda tx_hash, rejection: None,
+        on_building: Callable[[], None] = lambda: None,
     ) -> None:
         self.url = url
-        self.answers = False  # whether the last batch was answered
+        self.responded = False  # whether the last batch was answered
         self._on_change = on_change
-        self._link = HandoverClient(url, self._changed, secret=secret, on_gone=on_gone, on_builds=on_builds)
-        self._rpc = RpcClient(url, timeout_s=ANSWER_S_MAX)
-        self._admin = RpcClient(url, timeout_s=ANSWER_S_MAX, jwt_secret=secret)
-        self._sending = asyncio.Lock()
+        self._link = HandoverClient(
+            url, self._on_link_change, secret=secret, on_gone=on_unincludable, on_builds=on_building
+        )
+        self._rpc = RpcClient(url, timeout_s=RESPONSE_S_MAX)
+        self._admin = RpcClient(url, timeout_s=RESPONSE_S_MAX, jwt_secret=secret)
+        self._send_lock = asyncio.Lock()
         self._deadlines = Deadlines()
 
     @property
-    def up(self) -> bool:
+    def is_up(self) -> bool:
         """Whether it is there, as far as one can know."""
-        return self._link.connected or self.answers
+        return self._link.connected or self.responded
 
     def start(self) -> None:
         """Begin to connect."""
@@ -62,39 +64,41 @@ class PoolTarget:
         await self._rpc.close()
         await self._admin.close()
 
-    async def send(self, transactions: Sequence[Transaction]) -> dict[bytes, PoolResult]:
+    async def forward(self, transactions: Sequence[Transaction]) -> dict[bytes, PoolResult]:
         """Hand over in this order: the pool's answer per hash, without those it did not answer.
 
         Raises RpcUnknown or RpcRefused when it answered none.
         """
-        async with self._sending:
+        async with self._send_lock:
             try:
-                answers = await (self._over_link if self._link.connected else self._over_rpc)(transactions)
+                results = await (self._forward_over_link if self._link.connected else self._forward_over_rpc)(
+                    transactions
+                )
             except (RpcUnknown, RpcRefused):
-                self.answers = False
+                self.responded = False
                 raise
-        self.answers = True
-        return answers
+        self.responded = True
+        return results
 
-    async def administer(self, method: str, *params: Any) -> Any:
+    async def call_admin(self, method: str, *params: Any) -> Any:
         """An operator's call, with the token, once the batch on its way has arrived; RpcUnknown or RpcRefused.
 
         Overtaking the batch would drop what is in it before it comes.
         """
         try:
-            async with asyncio.timeout(LINK_ANSWER_S_MAX), self._sending:
+            async with asyncio.timeout(LINK_RESPONSE_S_MAX), self._send_lock:
                 return await self._admin.call(method, *params)
         except TimeoutError:
             raise RpcUnknown("no answer") from None
 
-    def _changed(self, up: bool) -> None:
-        self.answers = self.answers and up
+    def _on_link_change(self, up: bool) -> None:
+        self.responded = self.responded and up
         self._on_change(up)
 
-    async def _over_link(self, transactions: Sequence[Transaction]) -> dict[bytes, PoolResult]:
+    async def _forward_over_link(self, transactions: Sequence[Transaction]) -> dict[bytes, PoolResult]:
         try:
-            asked = self._link.hand_over([(tx.raw, tx.sender, "", True) for tx in transactions])
-            outcomes = await self._deadlines.wait(asked, time.monotonic() + LINK_ANSWER_S_MAX)
+            response = self._link.hand_over([(tx.raw, tx.sender, "", True) for tx in transactions])
+            outcomes = await self._deadlines.wait(response, time.monotonic() + LINK_RESPONSE_S_MAX)
         except TimeoutError:
             await self._link.cut()
             raise RpcUnknown(f"{self.url}: no answer") from None
@@ -103,18 +107,18 @@ class PoolTarget:
             for tx, outcome in zip(transactions, outcomes, strict=True)
         }
 
-    async def _over_rpc(self, transactions: Sequence[Transaction]) -> dict[bytes, PoolResult]:
+    async def _forward_over_rpc(self, transactions: Sequence[Transaction]) -> dict[bytes, PoolResult]:
         # Says to the pool that these have a trace. A batch has many: each has its own, derived from its hash.
         headers = {"traceparent": transaction_root(transactions[0].hash).traceparent}
         calls = [("eth_sendRawTransaction", (data(tx.raw),)) for tx in transactions]
-        answered = await call_batch(self._rpc, calls, headers=headers)
+        responses = await call_batch(self._rpc, calls, headers=headers)
         return {
-            tx.hash: None if answer[1] is None else _refusal(answer[1])
-            for tx, answer in zip(transactions, answered, strict=True)
-            if answer is not None
+            tx.hash: None if response[1] is None else _parse_rejection(response[1])
+            for tx, response in zip(transactions, responses, strict=True)
+            if response is not None
         }
 
 
-def _refusal(error: dict[str, Any]) -> Rejection:
+def _parse_rejection(error: dict[str, Any]) -> Rejection:
     code = error.get("code")
     return Rejection(code if isinstance(code, int) else SERVER_ERROR, str(error.get("message", "refused")))

@@ -37,11 +37,11 @@ def linked(request: pytest.FixtureRequest) -> bool:
 
 @pytest.fixture
 async def clients(linked: bool) -> AsyncIterator[list[FakeExecutionClient]]:
-    made = [FakeExecutionClient(linked=linked), FakeExecutionClient(linked=linked)]
-    for client in made:
+    started = [FakeExecutionClient(linked=linked), FakeExecutionClient(linked=linked)]
+    for client in started:
         await client.server.start()
-    yield made
-    for client in made:
+    yield started
+    for client in started:
         await client.server.close()
 
 
@@ -66,16 +66,18 @@ async def ingress(clients: list[FakeExecutionClient], stream: FrameServer, linke
         per_sender_burst=50,
         per_sender_rate=0.001,
     )
-    made = Ingress(settings, LOG)
-    await made.start()
-    running = asyncio.create_task(made.run())
+    component = Ingress(settings, LOG)
+    await component.start()
+    running = asyncio.create_task(component.run())
     await until(lambda: stream.peers, "the ingress follows the stream")
     if linked:
-        await until(lambda: all(target["up"] for target in made.status()["targets"].values()), "the links are there")
-    yield made
+        await until(
+            lambda: all(target["up"] for target in component.status()["targets"].values()), "the links are there"
+        )
+    yield component
     running.cancel()
     await asyncio.gather(running, return_exceptions=True)
-    await made.close()
+    await component.close()
 
 
 @pytest.fixture
@@ -85,7 +87,7 @@ async def wallet(ingress: Ingress) -> AsyncIterator[RpcClient]:
     await client.close()
 
 
-async def test_a_transaction_reaches_every_pool(wallet: RpcClient, clients: list[FakeExecutionClient]) -> None:
+async def test_transaction_reaches_every_pool(wallet: RpcClient, clients: list[FakeExecutionClient]) -> None:
     tx_hash = await wallet.call("eth_sendRawTransaction", signed_transfer_hex())
     await until(lambda: all(to_bytes(tx_hash) in client.pool for client in clients), "every pool has it")
     assert await wallet.call("eth_chainId") == "0x385"
@@ -94,7 +96,7 @@ async def test_a_transaction_reaches_every_pool(wallet: RpcClient, clients: list
     assert await wallet.call("ingress_getTransaction", tx_hash) == signed_transfer_hex()
 
 
-async def test_who_makes_the_blocks_has_it_at_once(
+async def test_active_builder_receives_transaction_first(
     ingress: Ingress, wallet: RpcClient, clients: list[FakeExecutionClient], linked: bool
 ) -> None:
     other, builder = clients
@@ -109,18 +111,16 @@ async def test_who_makes_the_blocks_has_it_at_once(
     await until(lambda: tx_hash in other.pool, "no flashblock has brought it")
 
 
-async def test_where_the_chain_does_not_keep_up_who_waits_already_may_not_add_more(
-    ingress: Ingress, wallet: RpcClient
-) -> None:
+async def test_overload_rejects_senders_with_queued_transactions(ingress: Ingress, wallet: RpcClient) -> None:
     await wallet.call("eth_sendRawTransaction", signed_transfer_hex())
     for ago_s in (3.0, 1.5, 0.0):
         ingress._overload.record_completed(time.monotonic() - ago_s, [5.0], 1_000)
     nonce = 1
-    with pytest.raises(RpcRefused, match="the chain is busy") as refused:
+    with pytest.raises(RpcRefused, match="the chain is busy") as rejected:
         while nonce < 200:
             await wallet.call("eth_sendRawTransaction", signed_transfer_hex(nonce=nonce))
             nonce += 1
-    assert refused.value.code == -32005
+    assert rejected.value.code == -32005
     newcomer = sign_transaction(
         TEST_ACCOUNTS[1].private_key,
         chain_id=901,
@@ -151,29 +151,29 @@ async def test_where_the_chain_does_not_keep_up_who_waits_already_may_not_add_mo
         (signed_transfer_hex(gas=20_000), -32000, "intrinsic gas too low: gas 20000, minimum needed 21000"),
     ],
 )
-async def test_what_is_wrong_is_said_in_a_clients_words(
+async def test_invalid_transaction_is_rejected_with_geth_message(
     wallet: RpcClient, clients: list[FakeExecutionClient], encoded: str, code: int, text: str
 ) -> None:
-    with pytest.raises(RpcRefused) as refused:
+    with pytest.raises(RpcRefused) as rejected:
         await wallet.call("eth_sendRawTransaction", encoded)
-    assert refused.value.code == code
-    assert text in refused.value.message
+    assert rejected.value.code == code
+    assert text in rejected.value.message
     assert all(len(client.pool) == 0 for client in clients)
 
 
-async def test_the_same_again_is_already_known(wallet: RpcClient) -> None:
+async def test_duplicate_is_rejected_as_already_known(wallet: RpcClient) -> None:
     await wallet.call("eth_sendRawTransaction", signed_transfer_hex())
     with pytest.raises(RpcRefused, match="already known"):
         await wallet.call("eth_sendRawTransaction", signed_transfer_hex())
 
 
-async def test_one_dead_target_delays_nobody(wallet: RpcClient, clients: list[FakeExecutionClient]) -> None:
+async def test_dead_target_does_not_delay_other_targets(wallet: RpcClient, clients: list[FakeExecutionClient]) -> None:
     await clients[0].server.close()
     tx_hash = await wallet.call("eth_sendRawTransaction", signed_transfer_hex())
     assert to_bytes(tx_hash) in clients[1].pool
 
 
-async def test_a_restarted_pool_gets_everything_again(
+async def test_restarted_pool_receives_all_transactions_again(
     wallet: RpcClient, ingress: Ingress, clients: list[FakeExecutionClient], linked: bool
 ) -> None:
     hashes = [await wallet.call("eth_sendRawTransaction", signed_transfer_hex(nonce)) for nonce in range(5)]
@@ -185,7 +185,7 @@ async def test_a_restarted_pool_gets_everything_again(
     await until(lambda: all(to_bytes(tx_hash) in clients[0].pool for tx_hash in hashes), "the new pool has all five")
 
 
-async def test_shown_by_the_stream_it_is_sent_no_more_and_sealed_it_is_forgotten(
+async def test_flashblock_updates_account_and_sealed_block_removes_transaction(
     wallet: RpcClient, ingress: Ingress, clients: list[FakeExecutionClient], stream: FrameServer
 ) -> None:
     tx_hash = await wallet.call("eth_sendRawTransaction", signed_transfer_hex())
@@ -207,7 +207,7 @@ async def test_shown_by_the_stream_it_is_sent_no_more_and_sealed_it_is_forgotten
     await until(lambda: ingress.status()["held"] == 0, "the sealed block ends it")
 
 
-async def test_what_no_block_takes_is_sent_again(
+async def test_unincluded_transaction_is_resent(
     wallet: RpcClient, ingress: Ingress, clients: list[FakeExecutionClient]
 ) -> None:
     tx_hash = to_bytes(await wallet.call("eth_sendRawTransaction", signed_transfer_hex()))
@@ -217,12 +217,12 @@ async def test_what_no_block_takes_is_sent_again(
     await until(lambda: all(tx_hash in client.pool for client in clients), "the pools have it again")
 
 
-async def test_limits_per_sender_answer_with_their_own_code(wallet: RpcClient) -> None:
+async def test_sender_rate_limit_returns_limit_exceeded(wallet: RpcClient) -> None:
     for nonce in range(50):
         await wallet.call("eth_sendRawTransaction", signed_transfer_hex(nonce))
-    with pytest.raises(RpcRefused) as refused:
+    with pytest.raises(RpcRefused) as rejected:
         await wallet.call("eth_sendRawTransaction", signed_transfer_hex(50))
-    assert refused.value.code == -32005
+    assert rejected.value.code == -32005
 
 
 async def test_ready_only_with_a_target(
@@ -237,11 +237,11 @@ async def test_ready_only_with_a_target(
     assert (await wallet.get("/readyz"))[0] == 503
 
 
-async def test_what_is_being_taken_in_at_once_is_bounded(clients: list[FakeExecutionClient]) -> None:
-    deaf = asyncio.Event()
+async def test_concurrent_admissions_are_bounded(clients: list[FakeExecutionClient]) -> None:
+    unblock = asyncio.Event()
 
     async def hang(*_: Any) -> None:
-        await deaf.wait()
+        await unblock.wait()
 
     for client in clients:
         client.server.methods["eth_getTransactionCount"] = hang
@@ -253,11 +253,11 @@ async def test_what_is_being_taken_in_at_once_is_bounded(clients: list[FakeExecu
     running = asyncio.create_task(ingress.run())
     wallet = RpcClient(ingress.server.url, timeout_s=20)
     first = asyncio.create_task(wallet.call("eth_sendRawTransaction", signed_transfer_hex()))
-    await until(lambda: ingress._door.count == 1, "the first is being taken in")
-    with pytest.raises(RpcRefused, match="the ingress is busy: 1 transactions are being taken in") as refused:
+    await until(lambda: ingress._admission.in_progress == 1, "the first is being taken in")
+    with pytest.raises(RpcRefused, match="the ingress is busy: 1 transactions are being taken in") as rejected:
         await wallet.call("eth_sendRawTransaction", signed_transfer_hex(1))
-    assert refused.value.code == -32005
-    deaf.set()
+    assert rejected.value.code == -32005
+    unblock.set()
     assert await first, "nothing is known of the account, so the pools judge"
     running.cancel()
     await asyncio.gather(running, return_exceptions=True)
@@ -265,7 +265,7 @@ async def test_what_is_being_taken_in_at_once_is_bounded(clients: list[FakeExecu
     await ingress.close()
 
 
-async def test_large_transactions_count_for_more_against_the_rates(clients: list[FakeExecutionClient]) -> None:
+async def test_large_transactions_use_more_rate_tokens(clients: list[FakeExecutionClient]) -> None:
     settings = Settings(
         name="ingress-0",
         port=0,
@@ -287,7 +287,7 @@ async def test_large_transactions_count_for_more_against_the_rates(clients: list
     await ingress.close()
 
 
-async def test_over_a_link_each_wallet_has_its_own_limit(clients: list[FakeExecutionClient]) -> None:
+async def test_ip_rate_limit_applies_per_wallet_over_a_link(clients: list[FakeExecutionClient]) -> None:
     settings = Settings(
         name="ingress-0",
         port=0,
@@ -303,10 +303,10 @@ async def test_over_a_link_each_wallet_has_its_own_limit(clients: list[FakeExecu
     link.start()
     await asyncio.wait_for(up.wait(), 10)
     wallets = ["10.0.0.1", "10.0.0.2", "10.0.0.1"]
-    asked = link.hand_over(
+    response = link.hand_over(
         [(to_bytes(signed_transfer_hex(nonce)), b"", wallet, True) for nonce, wallet in enumerate(wallets)]
     )
-    outcomes = await asyncio.wait_for(asked, 20)
+    outcomes = await asyncio.wait_for(response, 20)
     assert [outcome.code for outcome in outcomes] == [0, 0, -32005]
     assert "too many transactions from this address" in outcomes[2].message
     await link.close()
@@ -316,7 +316,7 @@ async def test_over_a_link_each_wallet_has_its_own_limit(clients: list[FakeExecu
 
 
 @pytest.mark.parametrize("believed", [True, False])
-async def test_who_shows_the_secret_is_believed_the_sender(
+async def test_claimed_sender_is_trusted_only_with_jwt_secret(
     clients: list[FakeExecutionClient], tmp_path: Path, believed: bool
 ) -> None:
     (tmp_path / "jwt").write_text("11" * 32)
@@ -337,22 +337,22 @@ async def test_who_shows_the_secret_is_believed_the_sender(
     await ingress.close()
 
 
-async def test_what_one_pool_can_never_include_everybody_gives_up_and_whoever_asks_later_hears_why(
+async def test_unincludable_transaction_is_dropped_everywhere_and_reported(
     wallet: RpcClient, ingress: Ingress, clients: list[FakeExecutionClient], linked: bool
 ) -> None:
     clients[0].server.methods["admin_dropTransaction"] = clients[0].drop
-    told: list[dict[bytes, str]] = [{}, {}]
-    links = [HandoverClient(ingress.server.url, lambda _: None, on_gone=each.__setitem__) for each in told]
+    drop_reasons: list[dict[bytes, str]] = [{}, {}]
+    links = [HandoverClient(ingress.server.url, lambda _: None, on_gone=each.__setitem__) for each in drop_reasons]
     links[0].start()
     await until(lambda: links[0].connected, "an rpc-node is there")
     tx_hash = to_bytes(await wallet.call("eth_sendRawTransaction", signed_transfer_hex()))
     await until(lambda: all(tx_hash in client.pool for client in clients), "every pool has it")
     clients[1].pool.drop_permanently(tx_hash, "its result has 900000 bytes")
     await until(lambda: tx_hash not in clients[0].pool, "the other pool drops it")
-    await until(lambda: told[0], "the rpc-node hears of it")
+    await until(lambda: drop_reasons[0], "the rpc-node hears of it")
     links[1].start()
-    await until(lambda: told[1], "and who comes later, too")
-    assert told == [{tx_hash: "transaction dropped: its result has 900000 bytes"}] * 2
+    await until(lambda: drop_reasons[1], "and who comes later, too")
+    assert drop_reasons == [{tx_hash: "transaction dropped: its result has 900000 bytes"}] * 2
     assert await wallet.call("ingress_nextNonce", data(TEST_ACCOUNTS[0].address), "0x0") == "0x0"
     with pytest.raises(RpcRefused, match="transaction dropped: its result has 900000 bytes"):
         await wallet.call("eth_sendRawTransaction", signed_transfer_hex())

@@ -44,7 +44,7 @@ async def ingress_process(directory: Path, port: int, target_urls: list[str]) ->
         process.wait()
 
 
-async def test_what_was_answered_survives_the_ingress_and_the_only_pool_that_had_it(tmp_path: Path) -> None:
+async def test_accepted_transactions_survive_loss_of_ingress_and_pool(tmp_path: Path) -> None:
     first, late_port, port = FakeExecutionClient(), *free_ports(2)
     await first.server.start()
     urls = [first.server.url, f"http://127.0.0.1:{late_port}"]

@@ -1,0 +1,171 @@
+"""The door of an ingress: a transaction from its arrival until its sender is answered.
+
+Where its sender's account is known, nothing is waited for but the first pool's answer: no task and no timer is made for
+it, which would cost more than all its checks.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import Any
+
+import msgspec
+from prometheus_client import CollectorRegistry, Counter
+
+from flashblocks.actors.component.tasks import Tasks
+from flashblocks.actors.component.trusted_proxies import trusted_proxies
+from flashblocks.actors.ingress.chain_tracker import ChainTracker
+from flashblocks.actors.ingress.settings import Settings
+from flashblocks.actors.links.caller import Caller
+from flashblocks.execution.errors import InvalidTransaction
+from flashblocks.execution.pool.load_shedding import LoadShedder
+from flashblocks.execution.primitives.transaction import Transaction
+from flashblocks.ingress import validation
+from flashblocks.ingress.outbox import Outbox
+from flashblocks.ingress.rate_limit import RateLimiter
+from flashblocks.ingress.rejections import OVERLOADED, Rejection
+from flashblocks.ingress.validation import AccountState, BlockParameters
+from flashblocks.tracing.sending import OURS, SendTrace
+from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, SERVER_ERROR, RpcError
+
+FIRST_RESPONSE_S_MAX = 2.0
+BYTES_PER_RATE_TOKEN = 4_096  # for the rates a large transaction counts once more for each of these
+
+ReplyCallback = Callable[[Rejection | None], None]
+"""Hears once why a transaction is refused, or None: it is accepted."""
+
+
+class _Request(msgspec.Struct):
+    transaction: Transaction
+    started_at: float  # Unix seconds
+    traceparent: str
+    reply: ReplyCallback
+    deadline: float = 0.0  # of the monotonic clock: it is answered then, whatever the pools have said
+
+
+class AdmissionController:
+    """All that are being taken in. `accept(arrived, transaction)` puts one that passed every check into the outbox."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        chain: ChainTracker,
+        outbox: Outbox,
+        overload: LoadShedder,
+        enqueue: Callable[[float, Transaction], None],
+        trace: SendTrace,
+        tasks: Tasks,
+        registry: CollectorRegistry,
+        log: Any,
+    ) -> None:
+        self._settings, self._chain, self._outbox, self._overload = settings, chain, outbox, overload
+        self._enqueue, self._trace, self._tasks = enqueue, trace, tasks
+        self._trusted_proxies = trusted_proxies(settings.trusted_proxy_addresses, log)
+        self._per_ip = RateLimiter(settings.per_ip_rate, settings.per_ip_burst)
+        self._per_sender = RateLimiter(settings.per_sender_rate, settings.per_sender_burst)
+        self.in_progress = self._size_bytes = 0
+        self._awaiting_pool: dict[bytes, _Request] = {}  # for a pool's answer
+        self._accepted_counter = Counter("ingress_transactions_accepted", "Transactions taken in", registry=registry)
+        self._rejected_counter = Counter(
+            "ingress_transactions_refused", "Transactions refused, by whom", ["by"], registry=registry
+        )
+
+    def receive(
+        self, raw: bytes, caller: Caller, reply: ReplyCallback, *, traced: bool = False, sender: bytes = b""
+    ) -> None:
+        """Begin with one. `traced`: an rpc-node records the root of its trace; `sender` is believed."""
+        started_at, settings = time.time(), self._settings
+        if (
+            self._size_bytes + len(raw) > settings.admissions_size_bytes_max
+            or self.in_progress >= settings.admissions_max
+        ):
+            text = f"the ingress is busy: {self.in_progress} transactions are being taken in; try again"
+            return reply(self._count_rejection("busy", Rejection(LIMIT_EXCEEDED, text)))
+        if not _is_within_rate(self._per_ip, caller.origin(self._trusted_proxies), raw):
+            text = "rate limit exceeded: too many transactions from this address"
+            return reply(self._count_rejection("rate", Rejection(LIMIT_EXCEEDED, text)))
+        try:
+            transaction = validation.decode_with_sender(raw, sender)
+        except InvalidTransaction as error:
+            return reply(self._reject_invalid(started_at, caller.traceparent, error))
+        self.in_progress += 1
+        self._size_bytes += len(raw)
+        request = _Request(transaction, started_at, OURS if traced else caller.traceparent, reply)
+        parameters, account = self._chain.block_parameters, self._chain.cached_account(transaction.sender)
+        if parameters is None or account is None:
+            self._tasks.spawn(self._fetch_state_and_validate(request), "take")
+        else:
+            self._validate_and_enqueue(request, parameters, account)
+
+    def resolve(self, tx_hash: bytes, rejection: Rejection | None) -> None:
+        """The pools have spoken, or were waited for long enough."""
+        request = self._awaiting_pool.pop(tx_hash, None)
+        if request is not None:
+            self._trace.answered(tx_hash, time.time())
+            self._record_and_reply(request, rejection)
+
+    def overdue_hashes(self, now: float) -> list[bytes]:
+        """Those for which no pool is waited for any longer."""
+        return [tx_hash for tx_hash, request in self._awaiting_pool.items() if request.deadline <= now]
+
+    async def _fetch_state_and_validate(self, request: _Request) -> None:
+        try:
+            parameters = await self._chain.get_block_parameters()
+        except RpcError as error:
+            return self._reply(request, Rejection(error.code, error.message))
+        self._validate_and_enqueue(request, parameters, await self._chain.get_account(request.transaction.sender))
+
+    def _validate_and_enqueue(
+        self, request: _Request, parameters: BlockParameters, account: AccountState | None
+    ) -> None:
+        tx, now = request.transaction, time.monotonic()
+        try:
+            validation.validate_transaction(tx, parameters, account, self._outbox.queued_cost(tx.sender, tx.nonce))
+        except InvalidTransaction as error:
+            return self._reply(request, self._reject_invalid(request.started_at, request.traceparent, error))
+        rejection = self._outbox.enqueue_rejection(tx) or self._throttle(now, tx)
+        if rejection is not None:
+            return self._record_and_reply(request, rejection)
+        self.resolve(tx.hash, None)  # an earlier call with it, if the outbox was done with it before a pool answered
+        request.deadline, self._awaiting_pool[tx.hash] = now + FIRST_RESPONSE_S_MAX, request
+        self._trace.took(tx.hash, request.started_at, time.time(), request.traceparent)
+        self._enqueue(request.started_at, tx)
+
+    def _throttle(self, now: float, tx: Transaction) -> Rejection | None:
+        sender, overload = tx.sender, self._overload
+        if not _is_within_rate(self._per_sender, sender, tx.raw):
+            return Rejection(LIMIT_EXCEEDED, "rate limit exceeded: too many transactions of this sender")
+        if overload.is_shedding(now) and not overload.try_admit(
+            now, sender, tx.nonce, self._outbox.highest_nonce(sender)
+        ):
+            return OVERLOADED
+        return None
+
+    def _record_and_reply(self, request: _Request, rejection: Rejection | None) -> None:
+        if rejection is None:
+            self._accepted_counter.inc()
+        else:
+            self._trace.refused(
+                request.transaction.hash, request.started_at, time.time(), request.traceparent, rejection.message
+            )
+            self._count_rejection("target", rejection)
+        self._reply(request, rejection)
+
+    def _reply(self, request: _Request, rejection: Rejection | None) -> None:
+        self.in_progress -= 1
+        self._size_bytes -= len(request.transaction.raw)
+        request.reply(rejection)
+
+    def _reject_invalid(self, started_at: float, traceparent: str, error: InvalidTransaction) -> Rejection:
+        self._trace.refused(b"", started_at, time.time(), traceparent, str(error))
+        return self._count_rejection("ingress", Rejection(SERVER_ERROR, str(error)))
+
+    def _count_rejection(self, by: str, rejection: Rejection) -> Rejection:
+        self._rejected_counter.labels(by).inc()
+        return rejection
+
+
+def _is_within_rate(limit: RateLimiter, key: str | bytes, raw: bytes) -> bool:
+    """Whether the rate allows one more; a large one counts as several, but never as more than can come at once."""
+    return limit.try_acquire(key, time.monotonic(), min(1 + len(raw) // BYTES_PER_RATE_TOKEN, limit.burst))
