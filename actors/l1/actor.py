@@ -22,8 +22,8 @@ from flashblocks.l1.headers import BALANCE_WEI, BASE_FEE_WEI, BLOCK_TIME_S, CHAI
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 
-ADVANCE_S = 0.1
-KEPT_FILE = "l1.jsonl"
+ADVANCE_INTERVAL_S = 0.1
+TRANSACTIONS_FILE = "l1.jsonl"
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -47,9 +47,9 @@ class L1:
     def __init__(self, settings: Settings, log: Any) -> None:
         self.settings, self._log = settings, log
         genesis = read_genesis(settings.genesis_path, with_state=False)
-        self._file = Path(settings.data_dir) / KEPT_FILE if settings.data_dir else None
+        self._file = Path(settings.data_dir) / TRANSACTIONS_FILE if settings.data_dir else None
         genesis_time = to_int(genesis.get("timestamp"), "timestamp")
-        self.chain = L1Chain(genesis_time, settings.block_time_s, settings.seed, read_kept(self._file))
+        self.chain = L1Chain(genesis_time, settings.block_time_s, settings.seed, load_transactions(self._file))
         self.server = RpcServer(settings.host, settings.port, self.methods(), name="l1", log=log)
 
     async def start(self) -> None:
@@ -61,7 +61,7 @@ class L1:
     async def run(self) -> None:
         """Make a block whenever it is time."""
         while True:
-            await asyncio.sleep(ADVANCE_S)
+            await asyncio.sleep(ADVANCE_INTERVAL_S)
             self._advance()
 
     async def close(self) -> None:
@@ -89,10 +89,10 @@ class L1:
         """Name → coroutine, as `RpcServer` takes them."""
 
         def constant(value: Any) -> Method:
-            async def answer(*_: Any) -> Any:
+            async def handler(*_: Any) -> Any:
                 return value
 
-            return answer
+            return handler
 
         return {
             "eth_chainId": constant(quantity(CHAIN_ID)),
@@ -119,38 +119,38 @@ class L1:
             "flashblocks_status": self._status,
         }
 
-    def _find(self, named: Any) -> L1Block | None:
+    def _find_block(self, identifier: Any) -> L1Block | None:
         """A block by label, number, hash, or the object form of EIP-1898."""
         chain = self.chain
-        if isinstance(named, dict):
-            named = named.get("blockHash", named.get("blockNumber"))
-        if isinstance(named, str) and not named.startswith("0x"):
-            return chain.by_tag(named)
-        if isinstance(named, str) and len(named) == 66:
-            return chain.by_hash(to_bytes(named, 32, "block hash"))
-        number = to_int(named, "block number")
+        if isinstance(identifier, dict):
+            identifier = identifier.get("blockHash", identifier.get("blockNumber"))
+        if isinstance(identifier, str) and not identifier.startswith("0x"):
+            return chain.by_tag(identifier)
+        if isinstance(identifier, str) and len(identifier) == 66:
+            return chain.by_hash(to_bytes(identifier, 32, "block hash"))
+        number = to_int(identifier, "block number")
         return chain.blocks[number] if number < len(chain.blocks) else None
 
     async def _block_number(self) -> str:
         return quantity(self.chain.head.number)
 
-    async def _block_by_number(self, named: Any, full: bool = False) -> Any:
-        block = self._find(named)
+    async def _block_by_number(self, identifier: Any, full: bool = False) -> Any:
+        block = self._find_block(identifier)
         return None if block is None else block_json(block, full=bool(full))
 
-    async def _block_by_hash(self, named: Any, full: bool = False) -> Any:
-        return await self._block_by_number(named, full)
+    async def _block_by_hash(self, identifier: Any, full: bool = False) -> Any:
+        return await self._block_by_number(identifier, full)
 
-    async def _block_receipts(self, named: Any) -> Any:
-        block = self._find(named)
+    async def _block_receipts(self, identifier: Any) -> Any:
+        block = self._find_block(identifier)
         return None if block is None else receipts_json(block)
 
-    async def _receipt(self, named: Any) -> Any:
-        found = self.chain.locate_transaction(to_bytes(named, 32, "transaction hash"))
+    async def _receipt(self, identifier: Any) -> Any:
+        found = self.chain.locate_transaction(to_bytes(identifier, 32, "transaction hash"))
         return None if found is None else receipts_json(found[0], only=found[1])[0]
 
-    async def _transaction(self, named: Any) -> Any:
-        found = self.chain.locate_transaction(to_bytes(named, 32, "transaction hash"))
+    async def _transaction(self, identifier: Any) -> Any:
+        found = self.chain.locate_transaction(to_bytes(identifier, 32, "transaction hash"))
         return None if found is None else included_transaction_json(*found)
 
     async def _transaction_count(self, address: Any, tag: Any = "latest") -> str:
@@ -179,15 +179,15 @@ class L1:
         return self.status()
 
 
-def read_kept(path: Path | None) -> dict[int, list[bytes]]:
+def load_transactions(path: Path | None) -> dict[int, list[bytes]]:
     """The transactions of earlier runs; a line that a crash cut off is left out with its block."""
     if path is None or not path.exists():
         return {}
-    kept = {}
+    stored = {}
     for line in path.read_bytes().splitlines():
         try:
             number, raws = orjson.loads(line)
-            kept[int(number)] = [to_bytes(raw, None, "transaction") for raw in raws]
+            stored[int(number)] = [to_bytes(raw, None, "transaction") for raw in raws]
         except (ValueError, WireError):
             continue
-    return kept
+    return stored
