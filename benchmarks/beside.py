@@ -8,7 +8,7 @@ from collections import deque
 from multiprocessing.connection import Connection
 
 from flashblocks.actors.ingress.targets import PoolTarget
-from flashblocks.actors.links.rpc_client import RpcRefused, RpcUnknown
+from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction
@@ -106,7 +106,7 @@ async def _hand_over(url: str, secret: bytes, queue: deque[Transaction]) -> None
         if batch:
             try:
                 await target.forward(batch)
-            except (RpcUnknown, RpcRefused):
+            except (RpcNoResponse, RpcRejected):
                 pass  # it was killed; that is what is being measured
 
 

@@ -32,9 +32,9 @@ import msgspec
 import orjson
 from beside import ControlClock, Wallets, cpu_s, quantiles
 
-from flashblocks.actors.links.engine_client import EngineClient
-from flashblocks.actors.links.frame_client import FrameClient
-from flashblocks.actors.links.rpc_client import RpcClient, RpcUnknown
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse
+from flashblocks.actors.links.jsonrpc.engine_client import EngineClient
+from flashblocks.actors.links.websocket.frame_client import FrameClient
 from flashblocks.builder.schedule import FlashblockTiming, triggers_ms
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.primitives.transaction import encode_deposit
@@ -196,7 +196,7 @@ class Bench:
             rpc = RpcClient(f"http://127.0.0.1:{self.ports[port]}", jwt_secret=self.secret)
             try:
                 text = (await rpc.get("/metrics"))[1].decode()
-            except RpcUnknown:
+            except RpcNoResponse:
                 continue  # the builder was killed
             finally:
                 await rpc.close()

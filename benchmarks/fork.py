@@ -19,7 +19,7 @@ from typing import Any, TypeVar
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from flashblocks.actors.links.rpc_client import RpcClient, RpcUnknown
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.wire.hexadecimal import data
@@ -136,7 +136,7 @@ async def anvils(exchange: Exchange, meter: Meter, directory: Path, anvil: str) 
                     try:
                         await rpc.call("eth_blockNumber")
                         return
-                    except RpcUnknown:
+                    except RpcNoResponse:
                         await asyncio.sleep(0.01)
 
         try:

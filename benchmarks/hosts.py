@@ -23,7 +23,7 @@ from typing import Any
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from flashblocks.actors.links.rpc_client import RpcClient
+from flashblocks.actors.links.jsonrpc.client import RpcClient
 from flashblocks.chaos.drill import Scene
 from flashblocks.chaos.faults import Fault
 from flashblocks.chaos.judgement import Result, percentile

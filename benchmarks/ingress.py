@@ -29,7 +29,7 @@ import orjson
 from beside import quantiles
 from flashblock_path import free_ports, run_one
 
-from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused, RpcUnknown
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.chaos.erc20 import TRANSFER_GAS, transfer_data
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import default_genesis
@@ -146,7 +146,7 @@ class Bench:
                 try:
                     await rpc.call("eth_chainId")
                     break
-                except (RpcUnknown, RpcRefused):
+                except (RpcNoResponse, RpcRejected):
                     if time.monotonic() > deadline:
                         raise SystemExit(f"{url} does not answer") from None
                     await asyncio.sleep(0.05)
@@ -204,7 +204,7 @@ async def run(bench: Bench, tps: float, seconds: float) -> None:
         try:
             await rpc.call("eth_sendRawTransaction", raw)
             took_ms.append((time.monotonic() - due) * 1000)
-        except (RpcUnknown, RpcRefused) as error:
+        except (RpcNoResponse, RpcRejected) as error:
             errors.append(str(error))
 
     cpu_from, began = bench.cpu_s(), time.monotonic()

@@ -25,8 +25,8 @@ from typing import ClassVar
 import structlog
 from websockets.asyncio.server import broadcast, serve
 
-from flashblocks.actors.links.fanout import text_message
-from flashblocks.actors.links.frame_server import FrameServer
+from flashblocks.actors.links.websocket.connections import text_message
+from flashblocks.actors.links.websocket.frame_server import FrameServer
 from flashblocks.actors.websocket_proxy.actor import WebsocketProxy
 from flashblocks.actors.websocket_proxy.settings import Settings
 from flashblocks.wire.flashblock import (

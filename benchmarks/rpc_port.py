@@ -14,8 +14,8 @@ import statistics
 import structlog
 from beside import cpu_s
 
-from flashblocks.actors.links.rpc_client import RpcClient
-from flashblocks.actors.links.rpc_server import RpcServer
+from flashblocks.actors.links.jsonrpc.client import RpcClient
+from flashblocks.actors.links.jsonrpc.server import RpcServer
 
 PAUSES_S = (0.002, 0.0)
 WAYS = {"plain": {}, "aiohttp": {"Origin": "http://localhost"}}

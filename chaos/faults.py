@@ -14,7 +14,7 @@ from typing import Any
 
 import msgspec
 
-from flashblocks.actors.links.rpc_client import RpcRefused, RpcUnknown
+from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.history import Event, Restored
 from flashblocks.chaos.history import Fault as FaultEvent
 from flashblocks.chaos.signalling import signal_process
@@ -202,7 +202,7 @@ class Transfer(Fault):
         """conductor_transferLeader; raises DrillError when it is refused."""
         try:
             await self._target.client(self._url).call("conductor_transferLeader", timeout_s=TRANSFER_S_MAX)
-        except (RpcRefused, RpcUnknown) as error:
+        except (RpcRejected, RpcNoResponse) as error:
             raise DrillError(f"{self.victims[0].group} does not hand over: {error}") from None
 
 

@@ -18,7 +18,7 @@ from typing import Any
 import msgspec
 
 from flashblocks.actors.links.backoff import Backoff
-from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused, RpcUnknown
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.chaos import erc20
 from flashblocks.chaos.history import Acknowledged, Event, Included, Preconfirmed, Sent
 from flashblocks.chaos.senders import Senders
@@ -141,7 +141,7 @@ class Load:
     async def _persist(self, call: Callable[[], Awaitable[Any]]) -> Any:
         """Ask until answered: a drill starts its load while a cluster is being hurt."""
         for _ in range(ASK_TRIES_MAX):
-            with contextlib.suppress(RpcUnknown, RpcRefused):
+            with contextlib.suppress(RpcNoResponse, RpcRejected):
                 return await call()
             await asyncio.sleep(RETRY_S)
         raise LoadError(f"the RPC at {self._rpc.url} does not answer")
@@ -175,7 +175,7 @@ class Load:
         try:
             async with self._turns:  # a call's time runs from its own beginning, or none would ever be over
                 await self._rpc.call("eth_sendRawTransaction", _hex(raw))
-        except RpcRefused as error:
+        except RpcRejected as error:
             if not any(text in str(error) for text in KNOWN_ALREADY):
                 raise
 
@@ -214,11 +214,11 @@ class Load:
         while not self._over:  # a cancellation in the moment of a time-out is lost in the HTTP client
             try:
                 await self._hand_in(raw)
-            except RpcUnknown as error:  # there or not: the same bytes again, or all later ones of the account wait
+            except RpcNoResponse as error:  # there or not: the same bytes again, or all later ones of the account wait
                 self._errors[_short(error)] += 1
-                await asyncio.sleep(backoff.pause_s(0.0))
+                await asyncio.sleep(backoff.next_delay_s(0.0))
                 continue
-            except RpcRefused as error:
+            except RpcRejected as error:
                 self._counts["refused"] += 1
                 self._errors[_short(error)] += 1
                 sender.give_back(nonce)
@@ -255,7 +255,7 @@ class Load:
         self._receipts_awaited += 1
         try:
             while self._sealed_up_to < number:
-                with contextlib.suppress(RpcUnknown, RpcRefused):
+                with contextlib.suppress(RpcNoResponse, RpcRejected):
                     if await self._rpc.call("eth_getTransactionReceipt", _hex(transaction)) is not None:
                         self._tell(Preconfirmed(time.time(), _hex(transaction), number))
                         return
@@ -265,7 +265,7 @@ class Load:
 
     async def _watch_sealed(self) -> None:
         while True:
-            with contextlib.suppress(RpcUnknown, RpcRefused):
+            with contextlib.suppress(RpcNoResponse, RpcRejected):
                 head = int(await self._rpc.call("eth_blockNumber"), 16)
                 while self._sealed_up_to < head:  # beyond it the rpc-node shows the open block
                     block = await self._rpc.call("eth_getBlockByNumber", hex(self._sealed_up_to + 1), False)

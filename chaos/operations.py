@@ -11,7 +11,7 @@ from typing import Any
 
 import orjson
 
-from flashblocks.actors.links.rpc_client import RpcRefused, RpcUnknown
+from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.faults import HANG_S, TRANSFER_S_MAX, Fault, KeptDead, all_back, victims
 from flashblocks.chaos.history import Event
 from flashblocks.chaos.target import DrillError, Target
@@ -26,7 +26,7 @@ async def told(target: Target, group: dict[str, Any], actor: str, url: str, meth
     """An operator's call; raises DrillError when it is refused or not answered."""
     try:
         return await target.client(url).call(method, *params, timeout_s=TRANSFER_S_MAX)
-    except (RpcRefused, RpcUnknown) as error:
+    except (RpcRejected, RpcNoResponse) as error:
         raise DrillError(f"{group['name']}/{actor} refuses {method}: {error}") from None
 
 

@@ -14,7 +14,7 @@ from typing import Any
 
 from flashblocks.actors.cluster.reaper import marked_processes
 from flashblocks.actors.cluster.run_directory import MARKER_VARIABLE, RunDirectory
-from flashblocks.actors.links.rpc_client import RpcRefused, RpcUnknown
+from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.faults import HANG, TRANSFER_S_MAX, Fault, Signals, Victim, victims
 from flashblocks.chaos.history import Event, Restored
 from flashblocks.chaos.operations import hand_over
@@ -99,7 +99,7 @@ class Failing(Fault):
         while time.monotonic() < deadline:
             try:
                 receipt = await self._client.call("eth_getTransactionReceipt", transaction, timeout_s=5.0)
-            except (RpcRefused, RpcUnknown):
+            except (RpcRejected, RpcNoResponse):
                 receipt = None
             if receipt is not None:
                 return dict(receipt)
@@ -115,9 +115,9 @@ class Failing(Fault):
             try:
                 self._hashes.append(await self._client.call("eth_sendRawTransaction", "0x" + raw.hex(), timeout_s=5.0))
                 number += 1
-            except RpcRefused:
+            except RpcRejected:
                 self._sender.give_back(nonce)
-            except RpcUnknown:
+            except RpcNoResponse:
                 await self._prepare_again()
             await asyncio.sleep(FAILING_PAUSE_S)
 
@@ -127,7 +127,7 @@ class Failing(Fault):
             try:
                 await self.prepare()
                 return
-            except (RpcRefused, RpcUnknown):
+            except (RpcRejected, RpcNoResponse):
                 await asyncio.sleep(FAILING_PAUSE_S)
 
 

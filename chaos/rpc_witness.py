@@ -11,9 +11,9 @@ import orjson
 from websockets.asyncio.client import connect
 from websockets.exceptions import ConnectionClosed, InvalidHandshake
 
-from flashblocks.actors.links.execution_peers import call_batch
-from flashblocks.actors.links.fanout import LinkClientConnection
-from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused, RpcUnknown
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.execution_peers import call_batch
+from flashblocks.actors.links.websocket.connections import LinkClientConnection
 from flashblocks.chaos.history import Invalidated, Link, PendingRead
 from flashblocks.chaos.subscribers import RETRY_S, Record
 
@@ -36,7 +36,7 @@ class RpcWitness:
         listening = asyncio.create_task(self._listen())
         try:
             while True:
-                with contextlib.suppress(RpcUnknown, RpcRefused):
+                with contextlib.suppress(RpcNoResponse, RpcRejected):
                     await self.read()
                 await asyncio.sleep(READ_PERIOD_S)
         finally:

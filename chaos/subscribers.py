@@ -16,7 +16,7 @@ from websockets.asyncio.client import connect
 from websockets.exceptions import ConnectionClosed, InvalidHandshake
 from websockets.typing import Subprotocol
 
-from flashblocks.actors.links.fanout import LinkClientConnection
+from flashblocks.actors.links.websocket.connections import LinkClientConnection
 from flashblocks.chaos.history import Event, GapAnnounced, Link, Rewound, Seen
 from flashblocks.wire.external_stream import ExternalFlashblock, ExternalStreamDecoder
 from flashblocks.wire.flashblock import decode_body

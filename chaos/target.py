@@ -13,7 +13,7 @@ import orjson
 
 from flashblocks.actors.cluster.plan import JWT_FILE
 from flashblocks.actors.component.chain_files import read_jwt_secret
-from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused, RpcUnknown
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.chaos.history import SealedBlock, sealed_block
 from flashblocks.wire.jsonrpc import METHOD_NOT_FOUND
 from flashblocks.wire.jwt import TokenError
@@ -75,9 +75,9 @@ class Target:
                 answered = orjson.loads(body) if code == HTTP_OK else None
             else:
                 answered = await client.call("flashblocks_status", timeout_s=STATUS_S_MAX)
-        except RpcRefused as error:
+        except RpcRejected as error:
             return await look_from_outside(client, component) if error.code == METHOD_NOT_FOUND else None
-        except RpcUnknown:
+        except RpcNoResponse:
             return None
         return answered if isinstance(answered, dict) else None
 
@@ -136,7 +136,7 @@ class Target:
         """Return a node's block number, None when it does not answer."""
         try:
             return int(await self.client(url).call("eth_blockNumber", timeout_s=STATUS_S_MAX), 16)
-        except (RpcRefused, RpcUnknown):
+        except (RpcRejected, RpcNoResponse):
             return None
 
     async def chain(self, source: str, url: str, first: int, last: int) -> list[SealedBlock]:
@@ -148,7 +148,7 @@ class Target:
                 answers = await asyncio.gather(
                     *(self.client(url).call("eth_getBlockByNumber", hex(n), False, timeout_s=10.0) for n in numbers)
                 )
-            except (RpcRefused, RpcUnknown) as error:
+            except (RpcRejected, RpcNoResponse) as error:
                 raise DrillError(f"{source} does not answer blocks {start}…: {error}") from None
             for number, answer in zip(numbers, answers, strict=True):
                 if answer is None:
@@ -173,7 +173,7 @@ async def look_from_outside(client: RpcClient, component: str) -> dict[str, Any]
             head = (await client.call("optimism_syncStatus"))["unsafe_l2"]
             return {"role": "sequencer" if active else "follower", "number": head["number"], "hash": head["hash"]}
         return {"number": int(await client.call("eth_blockNumber"), 16)}
-    except (RpcRefused, RpcUnknown, TypeError, KeyError, ValueError):
+    except (RpcRejected, RpcNoResponse, TypeError, KeyError, ValueError):
         return None
 
 

@@ -12,7 +12,7 @@ from typing import Any
 import orjson
 
 from flashblocks.actors.cluster.data_directory import schedule_upgrades
-from flashblocks.actors.links.rpc_client import RpcRefused, RpcUnknown
+from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.commit_stages import somebody_elses
 from flashblocks.chaos.faults import (
     KILL,
@@ -214,9 +214,9 @@ class UpgradeDay(Fault):
             try:
                 if (answer := await client.call(method, *params, timeout_s=ANSWER_S_MAX)) is not None:
                     return answer
-            except RpcRefused as error:
+            except RpcRejected as error:
                 raise DrillError(f"{method}: {error}") from None
-            except RpcUnknown:
+            except RpcNoResponse:
                 pass
             await asyncio.sleep(POLL_S)
         raise DrillError(f"{method}: no answer within {ANSWER_S_MAX:.0f} s")

@@ -50,14 +50,14 @@ def _call(what: str) -> tuple[str, ...]:
 
 async def _ask_all(found: Mapping[str, Any], secret: bytes, call: tuple[str, ...]) -> list[Any]:
     """One rpc-node after the other: each reaches every ingress and pool, and forgets what was sent through it."""
-    from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused, RpcUnknown
+    from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 
     answers, failed = [], []
     for entry in found["rpc_nodes"] or found["ingress"]:
         client = RpcClient(entry["http"], jwt_secret=secret, timeout_s=ANSWER_S_MAX)
         try:
             answers.append(await client.call(*call))
-        except (RpcRefused, RpcUnknown) as error:
+        except (RpcRejected, RpcNoResponse) as error:
             failed.append(f"{entry['name']}: {error}")
         finally:
             await client.close()

@@ -71,7 +71,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 async def _ask(options: argparse.Namespace) -> Stories:
-    from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused, RpcUnknown
+    from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
     from flashblocks.wire.jwt import derive_stream_secret
 
     directory = find(options.name)
@@ -86,9 +86,9 @@ async def _ask(options: argparse.Namespace) -> Stories:
                 return name, await client.call("flashblocks_story")
             status, text = await client.get(path)
             if status != HTTPStatus.OK:
-                raise RpcRefused(status, text.decode(errors="replace"))
+                raise RpcRejected(status, text.decode(errors="replace"))
             return name, text.decode().splitlines()
-        except (RpcRefused, RpcUnknown) as error:
+        except (RpcRejected, RpcNoResponse) as error:
             note(f"{name} tells nothing: {error}")
             return None
         finally:

@@ -72,7 +72,7 @@ async def _leader(target: Any, groups: Sequence[Any]) -> dict[str, Any]:
 
 
 async def _transfer(target: Any, groups: Sequence[Any], wanted: str | None) -> dict[str, Any]:
-    from flashblocks.actors.links.rpc_client import RpcRefused, RpcUnknown
+    from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 
     doors = {group["name"]: group["actors"]["conductor"]["rpc"] for group in groups}
     if wanted is not None and wanted not in doors:
@@ -83,7 +83,7 @@ async def _transfer(target: Any, groups: Sequence[Any], wanted: str | None) -> d
     started = time.monotonic()
     try:
         await _ask_for_transfer(target.client(doors[old["group"]]), wanted)
-    except (RpcRefused, RpcUnknown) as error:
+    except (RpcRejected, RpcNoResponse) as error:
         raise CommandError(f"{old['group']} did not hand over: {error}") from None
     return await _next_leader(target, groups, old, started)
 

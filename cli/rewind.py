@@ -37,7 +37,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 async def _rewind(doors: Sequence[str], secret: bytes, options: argparse.Namespace) -> int:
-    from flashblocks.actors.links.rpc_client import RpcClient
+    from flashblocks.actors.links.jsonrpc.client import RpcClient
 
     clients = [RpcClient(door, jwt_secret=secret, timeout_s=ANSWER_S_MAX) for door in doors]
     try:
@@ -73,18 +73,18 @@ def _words(block: int, newest: Mapping[str, Any]) -> str:
 
 
 async def _status(client: Any) -> Mapping[str, Any] | None:
-    from flashblocks.actors.links.rpc_client import RpcRefused, RpcUnknown
+    from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 
     try:
         status: Mapping[str, Any] = await client.call("flashblocks_status")
-    except (RpcRefused, RpcUnknown):
+    except (RpcRejected, RpcNoResponse):
         return None
     return status
 
 
 async def _ask_the_leader(clients: Sequence[Any], block: int, reason: str) -> int:
     """One after the other: on a chain that stands still the lead changes often."""
-    from flashblocks.actors.links.rpc_client import RpcRefused, RpcUnknown
+    from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
     from flashblocks.conductor.proposals import NOT_LEADER
 
     deadline, problem = time.monotonic() + LEADER_S_MAX, ""
@@ -92,10 +92,10 @@ async def _ask_the_leader(clients: Sequence[Any], block: int, reason: str) -> in
         for client in clients:
             try:
                 return int(await client.call("conductor_rewind", hex(block), None, reason), 16)
-            except RpcRefused as error:
+            except RpcRejected as error:
                 if NOT_LEADER not in error.message:
                     raise CommandError(error.message) from None
-            except RpcUnknown as error:
+            except RpcNoResponse as error:
                 problem = f"; {error}"
         await asyncio.sleep(ASK_AGAIN_S)
     raise CommandError(f"no group leads with a majority{problem}")

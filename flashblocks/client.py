@@ -4,6 +4,6 @@ The one module of this floor that is not a rule: it only gives the client in `ac
 that users import it by.
 """
 
-from flashblocks.actors.links.stream_client import Preconfirmation, StreamRefused, preconfirmed, stream
+from flashblocks.actors.links.websocket.stream_client import Preconfirmation, StreamRefused, preconfirmed, stream
 
 __all__ = ["Preconfirmation", "StreamRefused", "preconfirmed", "stream"]

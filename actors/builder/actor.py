@@ -18,7 +18,7 @@ from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.execution.client import ClientOptions, ExecutionClient
 from flashblocks.actors.execution.live_chain import ChainCallbacks, LiveChain
 from flashblocks.actors.execution.warm_up import warm_up
-from flashblocks.actors.links.frame_server import FrameServer, Peer
+from flashblocks.actors.links.websocket.frame_server import FrameServer, Peer
 from flashblocks.builder.bundles import BundlePool, parse_bundle
 from flashblocks.builder.core import EXTRA_DEADLINE_S_DEFAULT
 from flashblocks.builder.schedule import (
@@ -144,7 +144,7 @@ class Builder:
         return self.source
 
     def _on_build_started(self) -> None:
-        self.client.forwarding.tell_building()  # there is a client when the first block is begun
+        self.client.forwarding.notify_building()  # there is a client when the first block is begun
 
     async def start(self) -> None:
         """Bind the three ports."""

@@ -17,7 +17,7 @@ from flashblocks.actors.component import fault_points
 from flashblocks.actors.component.clock import schedule_time
 from flashblocks.actors.execution.live_chain import LiveChain
 from flashblocks.actors.execution.payload_source import UnknownPayload
-from flashblocks.actors.links.frame_server import FrameServer, Peer
+from flashblocks.actors.links.websocket.frame_server import FrameServer, Peer
 from flashblocks.builder.budget import BlockLimits, flashblock_budget
 from flashblocks.builder.bundles import BundlePool
 from flashblocks.builder.core import (

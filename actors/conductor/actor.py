@@ -29,10 +29,10 @@ from flashblocks.actors.conductor.settings import Settings
 from flashblocks.actors.conductor.state_selector import StateSelector
 from flashblocks.actors.conductor.stream import StreamOutput
 from flashblocks.actors.conductor.trace import ConductorTrace
-from flashblocks.actors.links.engine_client import EngineClient
-from flashblocks.actors.links.operator_methods import behind_token, commands_guarded
-from flashblocks.actors.links.platform import THIS_MACHINE, Platform
-from flashblocks.actors.links.rpc_server import Probes
+from flashblocks.actors.links.jsonrpc.engine_client import EngineClient
+from flashblocks.actors.links.jsonrpc.operator_methods import guard_operator_methods, require_token
+from flashblocks.actors.links.jsonrpc.server import Probes
+from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.conductor.events import RunningChangedEvent
 from flashblocks.raft.node import RaftNode
 from flashblocks.raft.settings import RaftSettings, for_distance, read_password
@@ -48,7 +48,7 @@ class Conductor:
     """One conductor; `start` serves at once, everybody else may come later and in any order."""
 
     def __init__(
-        self, settings: Settings, log: Any, platform: Platform = THIS_MACHINE, journal: RaftSupervisor | None = None
+        self, settings: Settings, log: Any, platform: Platform = REAL_PLATFORM, journal: RaftSupervisor | None = None
     ) -> None:
         self.settings, self.log = settings, log
         self.journal = journal or create_raft_supervisor(settings, log)
@@ -74,7 +74,7 @@ class Conductor:
             traceparent_in_metadata=settings.traceparent_in_metadata,
             own_secret=derive_stream_secret(secret),
         )
-        self.stream = StreamOutput(self.stream_server, self.rollup_boost, platform.reach, self.trace, log)
+        self.stream = StreamOutput(self.stream_server, self.rollup_boost, platform.fault_point, self.trace, log)
         self.metrics = ConductorMetrics(
             registry,
             self.rollup_boost,
@@ -85,7 +85,7 @@ class Conductor:
             overridden=lambda: self.override.requested,
         )
         op_node = platform.rpc_client(settings.op_node_url, jwt_secret=secret, timeout_s=QUERY_S_MAX)
-        self.op_node = OpNodeClient(op_node, self.trace.headers, platform.beat_time, log, self.trace.on_imported)
+        self.op_node = OpNodeClient(op_node, self.trace.headers, platform.schedule_time, log, self.trace.on_imported)
         self.engine = EngineClient(platform.rpc_client(settings.rollup_boost_url, jwt_secret=secret))
         self.execution = platform.rpc_client(settings.execution_url, jwt_secret=secret, timeout_s=EXECUTION_S_MAX)
         own_blocks = platform.backfill([settings.execution_url] if settings.execution_url else [], log)
@@ -99,7 +99,7 @@ class Conductor:
             self.stream,
             platform.rpc_client(settings.rollup_boost_url, timeout_s=settings.rollup_boost_healthcheck_timeout_s),
             BlockAdopter(self.raft, settings.name, own_blocks, log),
-            platform.draw,
+            platform.random_float,
             self.trace,
             self.metrics,
             log,
@@ -132,8 +132,8 @@ class Conductor:
             settings.host,
             settings.rpc_port,
             {
-                **commands_guarded(self.rpc.methods(), secret, settings.operator_addresses),
-                **behind_token(secret, self.rewinds.methods()),
+                **guard_operator_methods(self.rpc.methods(), secret, settings.operator_addresses),
+                **require_token(secret, self.rewinds.methods()),
                 "flashblocks_status": self._status_method,
             },
             name="conductor",

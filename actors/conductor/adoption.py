@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any
 
-from flashblocks.actors.links.execution_peers import PayloadBackfill
+from flashblocks.actors.links.jsonrpc.execution_peers import PayloadBackfill
 from flashblocks.conductor.catch_up import envelope_of
 from flashblocks.conductor.events import AdoptBlocksAction, AdoptBlocksResultEvent
 from flashblocks.conductor.proposals import (

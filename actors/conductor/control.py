@@ -17,7 +17,7 @@ from flashblocks.actors.conductor.settings import Settings
 from flashblocks.actors.conductor.state_selector import StateSelector
 from flashblocks.actors.conductor.stream import StreamOutput
 from flashblocks.actors.conductor.trace import ConductorTrace
-from flashblocks.actors.links.rpc_client import RpcClient, RpcUnknown
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse
 from flashblocks.conductor.catch_up import envelope_of
 from flashblocks.conductor.control_table import Operation
 from flashblocks.conductor.core import ConductorCore
@@ -347,7 +347,7 @@ class ControlLoop:
         status = None
         try:
             status, _ = await self._rollup_boost.get("/healthz")
-        except RpcUnknown as error:
+        except RpcNoResponse as error:
             self._log.debug("rollup-boost did not answer", error=str(error))
         self.dispatch(RollupBoostHealthEvent(status, request))
 

@@ -8,8 +8,8 @@ from prometheus_client import CollectorRegistry, Gauge, Histogram
 from prometheus_client.core import Metric
 from prometheus_client.registry import Collector
 
-from flashblocks.actors.links.frame_client import FrameClient
-from flashblocks.actors.links.frame_server import FrameServer
+from flashblocks.actors.links.websocket.frame_client import FrameClient
+from flashblocks.actors.links.websocket.frame_server import FrameServer
 from flashblocks.conductor.health import Health
 from flashblocks.raft.node import RaftNode
 from flashblocks.tracing.upstream_metrics import UpstreamMetrics, our_version

@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from flashblocks.actors.links.execution_peers import call_batch
-from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused, RpcUnknown
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.execution_peers import call_batch
 from flashblocks.conductor.candidates import format_fork_schedule
 from flashblocks.conductor.events import OpNodeStatus
 from flashblocks.conductor.sequencer import is_stopped
@@ -57,7 +57,7 @@ class OpNodeClient:
             if status.peers is None:  # op-node logs every question that it does not understand
                 self._methods = STATUS_METHODS[:-1]
             return status
-        except (RpcRefused, RpcUnknown, WireError) as error:
+        except (RpcRejected, RpcNoResponse, WireError) as error:
             self._methods = STATUS_METHODS  # it may be started again with other flags
             self._log.debug("op-node did not answer", error=str(error))
             return None
@@ -71,10 +71,10 @@ class OpNodeClient:
         """Start the sequencer on that block: its refusal, or None; and whether it was silent."""
         try:
             await self.client.call("admin_startSequencer", data(block_hash), timeout_s=START_S_MAX)
-        except RpcRefused as error:
+        except RpcRejected as error:
             self._log.info("sequencer did not start", error=error.message)
             return error.message, False
-        except RpcUnknown as error:
+        except RpcNoResponse as error:
             self._log.warning("sequencer did not start", error=str(error))
             return str(error), True
         return None, False
@@ -83,8 +83,8 @@ class OpNodeClient:
         """Stop the sequencer; bounded. Whether it stands still."""
         try:
             head = await self.client.call("admin_stopSequencer", timeout_s=STOP_S_MAX)
-        except (RpcRefused, RpcUnknown) as error:
-            if isinstance(error, RpcRefused) and is_stopped(error.message):
+        except (RpcRejected, RpcNoResponse) as error:
+            if isinstance(error, RpcRejected) and is_stopped(error.message):
                 return True
             self._log.warning("sequencer did not stop", error=str(error))
             return False
@@ -95,7 +95,7 @@ class OpNodeClient:
         """Whether the op-node sequences; None when it does not answer."""
         try:
             return bool(await self.client.call("admin_sequencerActive"))
-        except (RpcRefused, RpcUnknown):
+        except (RpcRejected, RpcNoResponse):
             return None
 
     async def push_block(
@@ -109,8 +109,8 @@ class OpNodeClient:
                 await self.client.call("flashblocks_postPayloads", [*ancestor_payloads, payload], timeout_s=PUSH_S_MAX)
             else:
                 await self.client.call("admin_postUnsafePayload", payload, timeout_s=PUSH_S_MAX, headers=headers)
-        except (RpcRefused, RpcUnknown) as error:
-            if ancestor_payloads and isinstance(error, RpcRefused) and error.code == METHOD_NOT_FOUND:
+        except (RpcRejected, RpcNoResponse) as error:
+            if ancestor_payloads and isinstance(error, RpcRejected) and error.code == METHOD_NOT_FOUND:
                 return all([await self.push_block(each) for each in (*ancestors, envelope)])
             fields = {"block": envelope.payload.block_number, "error": str(error), **(headers or {})}
             self._log.warning("payload not taken by the op-node", **fields)
@@ -122,7 +122,7 @@ class OpNodeClient:
         """Have it look at its engine's head again; whether it does."""
         try:
             await self.client.call("admin_resetDerivationPipeline")
-        except (RpcRefused, RpcUnknown) as error:
+        except (RpcRejected, RpcNoResponse) as error:
             self._log.warning("the op-node is not reset", error=str(error))
             return False
         return True
@@ -131,8 +131,8 @@ class OpNodeClient:
         """Make that block the op-node's head again; whether it is. None where it does not know how."""
         try:
             await self.client.call("flashblocks_goBack", quantity(number), data(block_hash), timeout_s=PUSH_S_MAX)
-        except (RpcRefused, RpcUnknown) as error:
-            if isinstance(error, RpcRefused) and error.code == METHOD_NOT_FOUND:
+        except (RpcRejected, RpcNoResponse) as error:
+            if isinstance(error, RpcRejected) and error.code == METHOD_NOT_FOUND:
                 return None
             self._log.warning("the op-node did not go back", block=number, error=str(error))
             return False

@@ -6,9 +6,9 @@ import asyncio
 from typing import Any, Final
 
 from flashblocks.actors.conductor.op_node_client import OpNodeClient
-from flashblocks.actors.links.engine_client import EngineClient, EngineRefused, EngineUnknown
-from flashblocks.actors.links.execution_peers import PayloadBackfill
-from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused, RpcUnknown
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.engine_client import EngineClient, EngineNoResponse, EngineRejected
+from flashblocks.actors.links.jsonrpc.execution_peers import PayloadBackfill
 from flashblocks.wire.engine import ForkchoiceState
 from flashblocks.wire.hexadecimal import WireError, quantity, to_int
 
@@ -51,7 +51,7 @@ class OpNodeRepair:
             await self._engine.set_head(ForkchoiceState(block_hash, ZERO_HASH, ZERO_HASH))
             if to_int(await self._execution.call("eth_blockNumber")) > number:  # op-geth goes on from there, no more
                 await self._execution.call("debug_setHead", quantity(number), timeout_s=STALL_S_MAX)
-        except (EngineRefused, EngineUnknown, RpcRefused, RpcUnknown, WireError) as error:
+        except (EngineRejected, EngineNoResponse, RpcRejected, RpcNoResponse, WireError) as error:
             self._log.warning("the engine did not go back", error=str(error))
             return False
         if not await self._op_node.reset():

@@ -7,7 +7,7 @@ import contextlib
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused, RpcUnknown
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.conductor.candidates import PeerReport
 from flashblocks.conductor.events import PeerReportEvent
 from flashblocks.conductor.health import Readiness
@@ -68,7 +68,7 @@ class PeerPoller:
                 fork_schedule=str(response.get("forks", "")),
                 received_at=asyncio.get_running_loop().time(),
             )
-        except (RpcRefused, RpcUnknown, KeyError, TypeError, ValueError) as error:
+        except (RpcRejected, RpcNoResponse, KeyError, TypeError, ValueError) as error:
             self._log.debug("peer conductor does not answer", peer=node, error=str(error))
             return None
 

@@ -6,7 +6,7 @@ from typing import Any
 
 from flashblocks.actors.conductor.control import ControlLoop
 from flashblocks.actors.conductor.state_selector import StateSelector
-from flashblocks.actors.links.rpc_server import Method
+from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.conductor.proposals import COMMIT_S_MAX, NOT_LEADER, commit_error_message
 from flashblocks.replicated_state.commands import Rewind
 from flashblocks.wire.hexadecimal import quantity, to_bytes, to_int

@@ -15,10 +15,10 @@ from flashblocks.actors.conductor.override import LeaderOverride
 from flashblocks.actors.conductor.settings import Settings
 from flashblocks.actors.conductor.state_selector import StateSelector
 from flashblocks.actors.conductor.trace import ConductorTrace
-from flashblocks.actors.links.caller import CALLER
-from flashblocks.actors.links.engine_client import EngineClient, EngineRefused, EngineUnknown
-from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused, RpcUnknown
-from flashblocks.actors.links.rpc_server import Method
+from flashblocks.actors.links.jsonrpc.caller import CALLER
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.engine_client import EngineClient, EngineNoResponse, EngineRejected
+from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.links.stories import story_lines
 from flashblocks.conductor.events import ConductorPausedEvent, ConductorResumedEvent, ConductorStoppedEvent
 from flashblocks.conductor.proposals import (
@@ -288,7 +288,7 @@ class ConductorRpc:
         """
         try:
             await self._engine.new_payload(envelope)
-        except (EngineRefused, EngineUnknown) as error:
+        except (EngineRejected, EngineNoResponse) as error:
             block = envelope.payload.block_number
             self._log.warning("payload not judged VALID", block=block, error=str(error))
             raise RpcError(SERVER_ERROR, f"payload not judged VALID: {error}") from None
@@ -357,7 +357,7 @@ class ConductorRpc:
 async def _forward(client: RpcClient, method: str, params: tuple[Any, ...]) -> Any:
     try:
         return await client.call(method, *params, timeout_s=PROXY_S_MAX)
-    except RpcRefused as error:
+    except RpcRejected as error:
         raise RpcError(error.code, error.message, error.data) from None
-    except RpcUnknown as error:
+    except RpcNoResponse as error:
         raise RpcError(SERVER_ERROR, str(error)) from None

@@ -8,8 +8,8 @@ from typing import Any
 
 from flashblocks.actors.component import fault_points
 from flashblocks.actors.conductor.trace import ConductorTrace
-from flashblocks.actors.links.frame_client import FrameClient
-from flashblocks.actors.links.frame_server import FrameServer
+from flashblocks.actors.links.websocket.frame_client import FrameClient
+from flashblocks.actors.links.websocket.frame_server import FrameServer
 from flashblocks.conductor.events import PublishAction
 from flashblocks.replicated_state.commands import Accepted, ProposalOutcome, Rejected
 from flashblocks.wire.frames import FlashblockFrame, Frame, RewindFrame, SealedFrame

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 
 from flashblocks.actors.component.chain_files import read_chain_id
-from flashblocks.actors.links.caller import CALLER
+from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.raft.node import RaftNode
 from flashblocks.replicated_state.commands import (
     BlockSealed,

@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Sequence
 
 from flashblocks.actors.execution.live_chain import LiveChain
-from flashblocks.actors.links.execution_peers import ExecutionPeers
-from flashblocks.actors.links.rpc_client import RpcRefused, RpcUnknown
+from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers
 from flashblocks.execution.chain.chain import UnknownBlock
 from flashblocks.execution.chain.store import StoreError
 from flashblocks.execution.errors import ExecutionError
@@ -81,7 +81,7 @@ class ChainBackfill:
         """Import everything up to `target`; False when it could not be had now."""
         try:
             done = await self._import_up_to(target)
-        except (RpcRefused, RpcUnknown, WireError, ExecutionError, StoreError) as error:
+        except (RpcRejected, RpcNoResponse, WireError, ExecutionError, StoreError) as error:
             self._log.warning("backfill failed", target=target, error=str(error))
             return False
         if done and self._target == target:

@@ -17,7 +17,7 @@ from contextlib import suppress
 from typing import TypeVar
 
 from flashblocks.actors.execution.time_slicing import Steps
-from flashblocks.actors.links.caller import CALLER
+from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, RpcError
 
 THREADS_MAX = 24
@@ -54,7 +54,7 @@ class CallExecutor:
 
     async def run(self, work: Callable[[], T]) -> T:
         """The result of `work`; raises RpcError when too many wait."""
-        name = CALLER.get().origin(self._trusted_proxies)
+        name = CALLER.get().client_ip(self._trusted_proxies)
         caller, loop = self._callers[name], asyncio.get_running_loop()
         for pending, limit in ((caller.pending, CALLS_WAITING_PER_CALLER_MAX), (self._pending, CALLS_WAITING_MAX)):
             if pending >= limit:

@@ -10,8 +10,8 @@ import msgspec
 
 from flashblocks.actors.execution.call_executor import CallExecutor
 from flashblocks.actors.execution.view import ChainView
-from flashblocks.actors.links.limits import CallLimits
-from flashblocks.actors.links.rpc_server import Method
+from flashblocks.actors.links.jsonrpc.limits import CallLimits
+from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.execution.errors import CallReverted, InvalidTransaction, OutOfTime
 from flashblocks.execution.evm import backend
 from flashblocks.execution.primitives.header import Header

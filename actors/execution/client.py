@@ -30,11 +30,11 @@ from flashblocks.actors.execution.pool_admin import PoolAdmin
 from flashblocks.actors.execution.pool_intake import PoolIntake
 from flashblocks.actors.execution.warm_up import load_interpreter_when_idle
 from flashblocks.actors.fork.reader import open_reader
-from flashblocks.actors.links.execution_peers import FOUND_METHOD
-from flashblocks.actors.links.limits import ServerLimits
-from flashblocks.actors.links.operator_methods import behind_token, commands_guarded
-from flashblocks.actors.links.rpc_server import Method, Probes, RpcServer
-from flashblocks.actors.links.transaction_link import HandoverPort
+from flashblocks.actors.links.jsonrpc.execution_peers import EXECUTION_RESULT_METHOD
+from flashblocks.actors.links.jsonrpc.limits import ServerLimits
+from flashblocks.actors.links.jsonrpc.operator_methods import guard_operator_methods, require_token
+from flashblocks.actors.links.jsonrpc.server import Method, Probes, RpcServer
+from flashblocks.actors.links.websocket.transaction_link import ForwardingEndpoint
 from flashblocks.execution.block.genesis import load_genesis
 from flashblocks.execution.block.genesis_files import read_genesis
 from flashblocks.execution.pool.pool import PoolLimits
@@ -96,13 +96,13 @@ class ExecutionClient:
             trust_senders=options.trust_senders,
             fetch_accounts=live.fetch_accounts,
         )
-        self.forwarding = port = HandoverPort(intake.receive, secret, gone=lambda: live.pool.drop_reasons)
-        live.pool.on_dropped = port.tell_gone
+        self.forwarding = port = ForwardingEndpoint(intake.receive, secret, dropped=lambda: live.pool.drop_reasons)
+        live.pool.on_dropped = port.notify_dropped
         engine = EngineApi(live, self.source, self.backfill)
         public = {
             **EthRpc(live, self.backfill, self._executor).methods(),
             "flashblocks_status": self._flashblocks_status,
-            FOUND_METHOD: self._execution_result,
+            EXECUTION_RESULT_METHOD: self._execution_result,
             **(rpc_methods or {}),
         }
         admin = PoolAdmin(live).methods()
@@ -120,13 +120,13 @@ class ExecutionClient:
         self.rpc_server = RpcServer(
             options.host,
             options.rpc_port,
-            {**commands_guarded(public, secret, options.operator_addresses), **behind_token(secret, admin)},
+            {**guard_operator_methods(public, secret, options.operator_addresses), **require_token(secret, admin)},
             name=f"{options.component} rpc",
             log=log,
             links={handover.PATH: port},
             probes=self._probes,
             limits=RPC_LIMITS,
-            shows=self.registry,
+            exposed_registry=self.registry,
         )
 
     def _open(self, callbacks: ChainCallbacks) -> LiveChain:

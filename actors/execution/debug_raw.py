@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from flashblocks.actors.execution.view import ChainView
-from flashblocks.actors.links.rpc_server import Method
+from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.execution.rpc.serialization import RpcBlock, raw_block
 from flashblocks.wire.hexadecimal import data, to_bytes
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError

@@ -15,8 +15,8 @@ import orjson
 from flashblocks.actors.execution.call_executor import CallExecutor
 from flashblocks.actors.execution.calls import RpcCalls, run_with_timeout
 from flashblocks.actors.execution.view import ChainView
-from flashblocks.actors.links.limits import CallLimits
-from flashblocks.actors.links.rpc_server import Method
+from flashblocks.actors.links.jsonrpc.limits import CallLimits
+from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.execution.block.open_block import OpenBlock
 from flashblocks.execution.chain_spec import ChainSpec
 from flashblocks.execution.evm import backend

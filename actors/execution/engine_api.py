@@ -21,8 +21,8 @@ from flashblocks.actors.execution.payload_source import (
     UnexpectedIndex,
     UnknownPayload,
 )
-from flashblocks.actors.links.plain_posts import Said
-from flashblocks.actors.links.rpc_server import Method, Post
+from flashblocks.actors.links.http.server import PostResponse
+from flashblocks.actors.links.jsonrpc.server import Method, Post
 from flashblocks.execution.block.base_time import ExpectedBlockTime
 from flashblocks.execution.block.payloads import block_from_envelope
 from flashblocks.execution.chain.chain import ImportResult, UnknownBlock
@@ -252,7 +252,7 @@ class EngineApi:
             self._backfill.add_orphan(block)
         return _to_payload_status(imported).to_json()
 
-    async def apply_flashblock(self, body: bytes) -> Said:
+    async def apply_flashblock(self, body: bytes) -> PostResponse:
         """Judge the flashblock frame in the body; the answer is a MessagePack map. 400 for what is no frame.
 
         Its status is WORKING where a transaction takes long: who asks again is told the verdict when it is there.
@@ -268,14 +268,14 @@ class EngineApi:
                 raise WireError("expected a flashblock frame")
             flashblock = decode_body(frame.body)
         except (WireError, ExecutionError) as error:
-            return Said.text(400, str(error))
+            return PostResponse.text(400, str(error))
         committed = frame.epoch > 0
         outcome = await self._apply_jobs.poll(
             (frame.digest, committed),
             lambda: self._live.apply(flashblock, committed=committed, shared_result=shared_result),
         )
         if outcome is None:
-            return Said(msgpack.packb({"status": WORKING}))
+            return PostResponse(msgpack.packb({"status": WORKING}))
         result, took_s = outcome
         span_error = f"INVALID {result.error}" if result.status == INVALID else None
         more: dict[str, Attribute] = {names.VERDICT: result.status, names.COMMITTED: committed}
@@ -291,43 +291,43 @@ class EngineApi:
             follower = self._live.follower
             get_result = follower.full_execution_result if result.status == VALID else follower.execution_result
             response["found"] = get_result(frame.payload_id, frame.index).to_bytes()
-        return Said(msgpack.packb(response))
+        return PostResponse(msgpack.packb(response))
 
-    async def payload_flashblocks(self, body: bytes) -> Said:
+    async def payload_flashblocks(self, body: bytes) -> PostResponse:
         """The payload of the id in the body (8 bytes) as a MessagePack list of flashblock frames; 404 where unknown."""
         source = self._source
         if not isinstance(source, StreamablePayloadSource):
-            return Said.text(404, "this client streams its payloads itself")
+            return PostResponse.text(404, "this client streams its payloads itself")
         began = time.time()
         try:
             built = source.flashblocks(body)
         except UnknownPayload:
-            return Said.text(404, "unknown payload")
+            return PostResponse.text(404, "unknown payload")
         base = built[0].base
         assert base is not None, "index 0 has one"
         frames = [encode_frame(self._to_traced_frame(one, base.parent_hash, began)) for one in built]
-        return Said(msgpack.packb(frames))
+        return PostResponse(msgpack.packb(frames))
 
-    async def build_fallback_flashblock(self, body: bytes) -> Said:
+    async def build_fallback_flashblock(self, body: bytes) -> PostResponse:
         """The flashblock of (payload id, index) in the body, made here, as a frame; 404 for what cannot be made.
 
         202 where a transaction takes long: to be asked again.
         """
         source = self._source
         if not isinstance(source, StreamablePayloadSource):
-            return Said.text(404, "this client streams its payloads itself")
+            return PostResponse.text(404, "this client streams its payloads itself")
         began = time.time()
         try:
             name, index = msgpack.unpackb(body)
             built = await self._fallback_jobs.poll((name, index), lambda: source.build_fallback_flashblock(name, index))
         except (UnknownPayload, UnexpectedIndex, ExecutionError, ValueError, TypeError) as error:
-            return Said.text(404, str(error))
+            return PostResponse.text(404, str(error))
         if built is None:
-            return Said.text(202, "at work")
+            return PostResponse.text(202, "at work")
         followed = self._live.follower.followed_block(name)
         assert followed is not None, "it was just adopted"
         frame = self._to_traced_frame(built, followed.parent_hash, began)
-        return Said(encode_frame(frame))
+        return PostResponse(encode_frame(frame))
 
     def _to_traced_frame(self, built: Flashblock, parent_hash: bytes, began: float) -> FlashblockFrame:
         """A flashblock made here in a builder's place, traced as a builder's is."""

@@ -7,8 +7,8 @@ from collections.abc import Mapping
 from functools import wraps
 from typing import Any
 
-from flashblocks.actors.links.caller import CALLER
-from flashblocks.actors.links.rpc_server import Method
+from flashblocks.actors.links.jsonrpc.caller import CALLER
+from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.tracing import names
 from flashblocks.tracing.engine_calls import payload_of
 from flashblocks.tracing.stages import Stages

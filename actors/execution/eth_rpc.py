@@ -20,8 +20,8 @@ from flashblocks.actors.execution.reads import RpcReads
 from flashblocks.actors.execution.time_slicing import run_in_slices
 from flashblocks.actors.execution.view import ChainView
 from flashblocks.actors.fork.endpoints import ForkFetchError
-from flashblocks.actors.links.limits import CallLimits
-from flashblocks.actors.links.rpc_server import Method
+from flashblocks.actors.links.jsonrpc.limits import CallLimits
+from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction
 from flashblocks.execution.rpc.arguments import parse_address

@@ -13,7 +13,7 @@ from typing import Any, Final, Protocol, TypeVar
 
 from flashblocks.actors.fork.endpoints import ForkFetchError
 from flashblocks.actors.fork.reader import ForkReader
-from flashblocks.actors.links.rpc_server import Method
+from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.execution.state.world import WorldState
 from flashblocks.fork.requests import with_likely_keys
 from flashblocks.fork.state_cache import AccessRecorder

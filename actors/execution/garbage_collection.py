@@ -13,7 +13,7 @@ import gc
 import time
 from collections.abc import Callable
 
-from flashblocks.actors.links.held import Ended
+from flashblocks.actors.links.memory_budget import ClosedConnections
 
 FULL_COLLECTION_EVERY_S = 1800.0
 FULL_COLLECTION_EVERY_CONNECTIONS = 4096
@@ -30,7 +30,7 @@ class ManualCollector:
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._was_enabled, self._was_frozen = False, False
         self._clock, self._full_at_s = clock, clock() + FULL_COLLECTION_EVERY_S
-        self._closed_connections = Ended.connections
+        self._closed_connections = ClosedConnections.count
 
     def __enter__(self) -> ManualCollector:
         self._was_enabled, self._was_frozen = gc.isenabled(), gc.get_freeze_count() > 0
@@ -42,9 +42,12 @@ class ManualCollector:
     def collect(self) -> int:
         """Free what is left in cycles; returns how many objects that were."""
         now = self._clock()
-        if now < self._full_at_s and Ended.connections - self._closed_connections < FULL_COLLECTION_EVERY_CONNECTIONS:
+        if (
+            now < self._full_at_s
+            and ClosedConnections.count - self._closed_connections < FULL_COLLECTION_EVERY_CONNECTIONS
+        ):
             return gc.collect(YOUNG_GENERATION)
-        self._closed_connections, self._full_at_s = Ended.connections, now + FULL_COLLECTION_EVERY_S
+        self._closed_connections, self._full_at_s = ClosedConnections.count, now + FULL_COLLECTION_EVERY_S
         return gc.collect(OLD_GENERATION)
 
     def __exit__(self, *_: object) -> None:

@@ -19,7 +19,7 @@ from flashblocks.actors.execution.cross_check import CrossChecker
 from flashblocks.actors.execution.fork_prefetch import ForkStatePrefetcher
 from flashblocks.actors.execution.time_slicing import Steps, run_in_slices
 from flashblocks.actors.fork.reader import ForkReader
-from flashblocks.actors.links.caller import CALLER
+from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.chain.chain import Chain, HeadChange, ImportResult
 from flashblocks.execution.chain.execution_result import EMPTY_RESULT, ExecutionResult

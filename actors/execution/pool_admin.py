@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from flashblocks.actors.execution.live_chain import LiveChain
-from flashblocks.actors.links.operator_methods import DropMethods
+from flashblocks.actors.links.jsonrpc.operator_methods import DropMethods
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.execution.rpc.arguments import parse_address
 from flashblocks.wire.hexadecimal import data, to_bytes

@@ -6,7 +6,7 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 
 from flashblocks.actors.execution.time_slicing import Steps, run_in_slices
-from flashblocks.actors.links.caller import CALLER
+from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.pool.pool import TransactionPool
 from flashblocks.execution.pool.validation import decode_for_pool, validate_size

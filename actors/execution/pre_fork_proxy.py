@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from flashblocks.actors.fork.endpoints import ForkFetchError
 from flashblocks.actors.fork.reader import ForkReader
-from flashblocks.actors.links.rpc_server import Method
+from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.wire.hexadecimal import WireError, quantity, to_int
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 

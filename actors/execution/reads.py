@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 
 from flashblocks.actors.execution.time_slicing import StepRunner, Steps, as_single_step
 from flashblocks.actors.execution.view import ChainView
-from flashblocks.actors.links.rpc_server import Method
+from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.execution.block.fees import next_base_fee
 from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.execution.primitives.transaction import Transaction

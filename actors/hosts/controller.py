@@ -34,7 +34,7 @@ from flashblocks.actors.hosts.spec import (
     host_wait_timeout_s,
     newest_spec_on_hosts,
 )
-from flashblocks.actors.links.rpc_server import RpcServer
+from flashblocks.actors.links.jsonrpc.server import RpcServer
 
 ENDPOINTS_PATH = "/endpoints.json"
 START_S_MAX = 240.0

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 
-from flashblocks.actors.links.rpc_client import RpcClient, RpcUnknown
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse
 
 HTTP_OK = 200
 
@@ -31,7 +31,7 @@ async def _fetch(url: str, timeout_s: float) -> bytes | None:
     try:
         status, content = await client.get(f"/{path}")
         return content if status == HTTP_OK else None
-    except RpcUnknown:
+    except RpcNoResponse:
         return None
     finally:
         await client.close()

@@ -28,11 +28,11 @@ from flashblocks.actors.ingress.drop_notifier import DropNotifier
 from flashblocks.actors.ingress.journal import OutboxJournal
 from flashblocks.actors.ingress.settings import Settings
 from flashblocks.actors.ingress.targets import PoolTarget
-from flashblocks.actors.links.caller import CALLER, Caller
-from flashblocks.actors.links.operator_methods import behind_token
-from flashblocks.actors.links.rpc_client import RpcRefused, RpcUnknown
-from flashblocks.actors.links.rpc_server import Probes, RpcServer
-from flashblocks.actors.links.transaction_link import HandoverPort
+from flashblocks.actors.links.jsonrpc.caller import CALLER, Caller
+from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.operator_methods import require_token
+from flashblocks.actors.links.jsonrpc.server import Probes, RpcServer
+from flashblocks.actors.links.websocket.transaction_link import ForwardingEndpoint
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.pool.load_shedding import LoadShedder
 from flashblocks.execution.primitives.transaction import Transaction
@@ -85,8 +85,8 @@ class Ingress:
         }
         admin = IngressAdmin(self._outbox, tuple(self._targets.values()), self._execute_actions, self._compact_journal)
         self._tasks = Tasks()
-        port = HandoverPort(self._on_forwarded, secret, gone=self._outbox.drop_reasons)
-        self._drop_notifier = DropNotifier(tuple(self._targets.values()), port.tell_gone, self._tasks, log)
+        port = ForwardingEndpoint(self._on_forwarded, secret, dropped=self._outbox.drop_reasons)
+        self._drop_notifier = DropNotifier(tuple(self._targets.values()), port.notify_dropped, self._tasks, log)
         self._flush_timer: asyncio.TimerHandle | None = None
         registry = CollectorRegistry()
         self._stages = component_stages("ingress", settings.name, settings.data_dir, registry)
@@ -115,12 +115,12 @@ class Ingress:
                 "ingress_nextNonce": self._next_nonce,
                 "ingress_getTransaction": self._get_transaction,
                 "flashblocks_status": self._status,
-                **behind_token(secret, admin.methods()),
+                **require_token(secret, admin.methods()),
             },
             name="ingress",
             log=log,
             links={handover.PATH: port},
-            side_by_side=frozenset({"eth_sendRawTransaction"}),
+            concurrent_methods=frozenset({"eth_sendRawTransaction"}),
             probes=self._probes,
             registry=registry,
             cors_origins="*",
@@ -338,7 +338,7 @@ class Ingress:
         transaction = self._outbox.get(tx_hash)
         if transaction is None:
             return
-        with contextlib.suppress(RpcUnknown, RpcRefused, WireError):  # it is sent again, and asked about again
+        with contextlib.suppress(RpcNoResponse, RpcRejected, WireError):  # it is sent again, and asked about again
             number = await self._chain.find_block_number(transaction)
             self._execute_actions(self._outbox.on_receipt_lookup(tx_hash, number))
 
@@ -383,7 +383,7 @@ class Ingress:
             return
         try:
             outcomes = await self._targets[action.target].forward(transactions)
-        except (RpcUnknown, RpcRefused):
+        except (RpcNoResponse, RpcRejected):
             self._execute_actions(self._outbox.on_no_response(time.monotonic(), action.target))
             return
         self._forwarded_counter.labels(self._public_names[action.target]).inc(len(transactions))

@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from flashblocks.actors.ingress.targets import PoolTarget
-from flashblocks.actors.links.operator_methods import DropMethods
-from flashblocks.actors.links.rpc_client import RpcRefused, RpcUnknown
+from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.operator_methods import DropMethods
 from flashblocks.execution.rpc.arguments import parse_address
 from flashblocks.ingress.actions import Action, ReportRemovalAction
 from flashblocks.ingress.outbox import Outbox
@@ -76,7 +76,7 @@ class IngressAdmin(DropMethods):
     async def _call_pool(self, target: PoolTarget, method: str, params: Sequence[Any]) -> Any:
         try:
             return await target.call_admin(method, *params)
-        except (RpcUnknown, RpcRefused) as error:
+        except (RpcNoResponse, RpcRejected) as error:
             return _PoolFailure(f"{target.url} ({error})")
 
 

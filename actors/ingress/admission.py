@@ -17,7 +17,7 @@ from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.component.trusted_proxies import trusted_proxies
 from flashblocks.actors.ingress.chain_tracker import ChainTracker
 from flashblocks.actors.ingress.settings import Settings
-from flashblocks.actors.links.caller import Caller
+from flashblocks.actors.links.jsonrpc.caller import Caller
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.pool.load_shedding import LoadShedder
 from flashblocks.execution.primitives.transaction import Transaction
@@ -82,7 +82,7 @@ class AdmissionController:
         ):
             text = f"the ingress is busy: {self.in_progress} transactions are being taken in; try again"
             return reply(self._count_rejection("busy", Rejection(LIMIT_EXCEEDED, text)))
-        if not _is_within_rate(self._per_ip, caller.origin(self._trusted_proxies), raw):
+        if not _is_within_rate(self._per_ip, caller.client_ip(self._trusted_proxies), raw):
             text = "rate limit exceeded: too many transactions from this address"
             return reply(self._count_rejection("rate", Rejection(LIMIT_EXCEEDED, text)))
         try:

@@ -11,9 +11,9 @@ import time
 from collections.abc import Sequence
 from typing import Any, Protocol
 
-from flashblocks.actors.links.execution_peers import ExecutionPeers, expect_object
-from flashblocks.actors.links.frame_client import FrameClient
-from flashblocks.actors.links.rpc_client import RpcRefused, RpcUnknown
+from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers, expect_object
+from flashblocks.actors.links.websocket.frame_client import FrameClient
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.ingress.accounts import AccountCache
 from flashblocks.ingress.validation import AccountState, BlockParameters
@@ -118,7 +118,7 @@ class ChainTracker:
                 [("eth_getTransactionCount", (address, "latest")), ("eth_getBalance", (address, "latest"))]
             )
             account = AccountState(to_int(nonce), to_int(balance))
-        except (RpcUnknown, RpcRefused, WireError) as error:
+        except (RpcNoResponse, RpcRejected, WireError) as error:
             self._log.warning("account unknown, the pools will judge", address=address, error=str(error))
             return None
         return self._accounts.update(sender, account, time.monotonic())
@@ -137,7 +137,7 @@ class ChainTracker:
         if receipt is not None:
             return to_int(expect_object(receipt, "receipt").get("blockNumber"))
         if to_int(nonce) <= transaction.nonce:
-            raise RpcUnknown("no sealed block has used the nonce")
+            raise RpcNoResponse("no sealed block has used the nonce")
         return None
 
     async def get_block_parameters(self) -> BlockParameters:
@@ -149,7 +149,7 @@ class ChainTracker:
                 [("eth_chainId", ()), ("eth_getBlockByNumber", ("latest", False))]
             )
             self._set_block_parameters(to_int(chain_id), expect_object(block, "block"))
-        except (RpcUnknown, RpcRefused, WireError) as error:
+        except (RpcNoResponse, RpcRejected, WireError) as error:
             raise RpcError(SERVER_ERROR, f"no execution client answers: {error}; try again") from None
         assert self.block_parameters is not None
         return self.block_parameters
@@ -212,7 +212,7 @@ class ChainTracker:
     async def _follow_blocks(self) -> None:
         """Which transactions the sealed blocks really hold, in block order, with or without a stream."""
         while True:
-            with contextlib.suppress(RpcUnknown, RpcRefused, WireError):
+            with contextlib.suppress(RpcNoResponse, RpcRejected, WireError):
                 await self._read_new_blocks()
             self._new_block.clear()
             with contextlib.suppress(TimeoutError):

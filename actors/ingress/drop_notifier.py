@@ -9,7 +9,7 @@ from typing import Any
 
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.ingress.targets import PoolTarget
-from flashblocks.actors.links.rpc_client import RpcRefused, RpcUnknown
+from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.ingress.actions import ReportRemovalAction
 from flashblocks.wire.hexadecimal import data
 
@@ -47,9 +47,9 @@ class DropNotifier:
         while to_drop:
             try:
                 await target.call_admin("admin_dropTransaction", to_drop[0])
-            except RpcRefused as rejected:  # a client of others knows no such call; it has rules of its own
+            except RpcRejected as rejected:  # a client of others knows no such call; it has rules of its own
                 self._log.debug("not dropped", target=target.url, tx=to_drop[0], error=str(rejected))
-            except RpcUnknown:
+            except RpcNoResponse:
                 tries += 1
                 if tries < TRIES_MAX:
                     await asyncio.sleep(RETRY_S)

@@ -1,6 +1,6 @@
 """The options of an ingress."""
 
-from flashblocks.actors.links.limits import ServerLimits
+from flashblocks.actors.links.jsonrpc.limits import ServerLimits
 from flashblocks.ingress.outbox import SIZE_BYTES_MAX, SIZE_BYTES_PER_SENDER_MAX
 
 

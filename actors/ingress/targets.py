@@ -8,9 +8,9 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from flashblocks.actors.links.deadlines import Deadlines
-from flashblocks.actors.links.execution_peers import call_batch
-from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused, RpcUnknown
-from flashblocks.actors.links.transaction_link import HandoverClient
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.execution_peers import call_batch
+from flashblocks.actors.links.websocket.transaction_link import ForwardingClient
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.ingress.actions import PoolResult
 from flashblocks.ingress.rejections import Rejection
@@ -41,8 +41,8 @@ class PoolTarget:
         self.url = url
         self.responded = False  # whether the last batch was answered
         self._on_change = on_change
-        self._link = HandoverClient(
-            url, self._on_link_change, secret=secret, on_gone=on_unincludable, on_builds=on_building
+        self._link = ForwardingClient(
+            url, self._on_link_change, secret=secret, on_dropped=on_unincludable, on_building=on_building
         )
         self._rpc = RpcClient(url, timeout_s=RESPONSE_S_MAX)
         self._admin = RpcClient(url, timeout_s=RESPONSE_S_MAX, jwt_secret=secret)
@@ -74,7 +74,7 @@ class PoolTarget:
                 results = await (self._forward_over_link if self._link.connected else self._forward_over_rpc)(
                     transactions
                 )
-            except (RpcUnknown, RpcRefused):
+            except (RpcNoResponse, RpcRejected):
                 self.responded = False
                 raise
         self.responded = True
@@ -89,7 +89,7 @@ class PoolTarget:
             async with asyncio.timeout(LINK_RESPONSE_S_MAX), self._send_lock:
                 return await self._admin.call(method, *params)
         except TimeoutError:
-            raise RpcUnknown("no answer") from None
+            raise RpcNoResponse("no answer") from None
 
     def _on_link_change(self, up: bool) -> None:
         self.responded = self.responded and up
@@ -97,11 +97,11 @@ class PoolTarget:
 
     async def _forward_over_link(self, transactions: Sequence[Transaction]) -> dict[bytes, PoolResult]:
         try:
-            response = self._link.hand_over([(tx.raw, tx.sender, "", True) for tx in transactions])
+            response = self._link.forward([(tx.raw, tx.sender, "", True) for tx in transactions])
             outcomes = await self._deadlines.wait(response, time.monotonic() + LINK_RESPONSE_S_MAX)
         except TimeoutError:
-            await self._link.cut()
-            raise RpcUnknown(f"{self.url}: no answer") from None
+            await self._link.reconnect()
+            raise RpcNoResponse(f"{self.url}: no answer") from None
         return {
             tx.hash: None if outcome.code == CODE_ACCEPTED else Rejection(outcome.code, outcome.message)
             for tx, outcome in zip(transactions, outcomes, strict=True)

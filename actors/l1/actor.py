@@ -11,7 +11,7 @@ import msgspec
 import orjson
 
 from flashblocks.actors.component.clock import schedule_time
-from flashblocks.actors.links.rpc_server import Method, RpcServer
+from flashblocks.actors.links.jsonrpc.server import Method, RpcServer
 from flashblocks.execution.block.genesis_files import read_genesis
 from flashblocks.execution.rpc.arguments import parse_proof_keys
 from flashblocks.execution.rpc.arguments import parse_slot as read_slot

@@ -3,7 +3,7 @@
 import random
 
 GROWTH = 2.0
-STEADY_AFTER_S = 1.0
+STABLE_AFTER_S = 1.0
 
 
 class Backoff:
@@ -13,16 +13,16 @@ class Backoff:
     every accepted connection, as is often done, turns a peer that accepts and closes into a busy loop.)
     """
 
-    def __init__(self, first_s: float, max_s: float, chance: random.Random | None = None) -> None:
+    def __init__(self, first_s: float, max_s: float, rng: random.Random | None = None) -> None:
         assert 0 < first_s <= max_s
         self._first_s = first_s
         self._max_s = max_s
-        self._uniform = random.uniform if chance is None else chance.uniform
+        self._uniform = random.uniform if rng is None else rng.uniform
         self._next_s = first_s
 
-    def pause_s(self, lived_s: float) -> float:
+    def next_delay_s(self, uptime_s: float) -> float:
         """Give the next pause, after an attempt whose connection lived this long (0 for none): half of it is chance."""
-        if lived_s >= STEADY_AFTER_S:
+        if uptime_s >= STABLE_AFTER_S:
             self._next_s = self._first_s
         pause_s = self._next_s * self._uniform(0.5, 1.0)
         self._next_s = min(self._max_s, self._next_s * GROWTH)

@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 
 T = TypeVar("T")
 
-LATE_S_MAX = 0.01  # where many are overdue one after the other, all are looked through no more often
+SCAN_INTERVAL_S_MIN = 0.01  # where many are overdue one after the other, all are looked through no more often
 
 
 class Deadlines:
@@ -19,28 +19,28 @@ class Deadlines:
         self._timer: asyncio.TimerHandle | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
 
-    async def wait(self, answer: asyncio.Future[T], due: float) -> T:
+    async def wait(self, future: asyncio.Future[T], due: float) -> T:
         """The answer; TimeoutError is its outcome where it has none at `due`, by the loop's clock."""
-        self._due[answer] = due
-        loop = answer.get_loop()
+        self._due[future] = due
+        loop = future.get_loop()
         if self._timer is None or due < self._timer.when() or loop is not self._loop:
-            self._look_at(loop, due)
+            self._schedule_scan(loop, due)
         try:
-            return await answer
+            return await future
         finally:
-            del self._due[answer]
+            del self._due[future]
 
-    def _look_at(self, loop: asyncio.AbstractEventLoop, due: float) -> None:
+    def _schedule_scan(self, loop: asyncio.AbstractEventLoop, due: float) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._loop, self._timer = loop, loop.call_at(due, self._look, loop)
+        self._loop, self._timer = loop, loop.call_at(due, self._expire_overdue, loop)
 
-    def _look(self, loop: asyncio.AbstractEventLoop) -> None:
+    def _expire_overdue(self, loop: asyncio.AbstractEventLoop) -> None:
         self._timer, now, soonest = None, loop.time(), math.inf
-        for answer, due in self._due.items():
+        for future, due in self._due.items():
             if due > now:
                 soonest = min(soonest, due)
-            elif not answer.done():
-                answer.set_exception(TimeoutError())
+            elif not future.done():
+                future.set_exception(TimeoutError())
         if soonest < math.inf:
-            self._look_at(loop, max(soonest, now + LATE_S_MAX))
+            self._schedule_scan(loop, max(soonest, now + SCAN_INTERVAL_S_MIN))

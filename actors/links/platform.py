@@ -15,12 +15,12 @@ from prometheus_client import CollectorRegistry
 
 from flashblocks.actors.component import fault_points
 from flashblocks.actors.component.clock import schedule_time
-from flashblocks.actors.links.execution_peers import PayloadBackfill
-from flashblocks.actors.links.frame_client import FrameClient
-from flashblocks.actors.links.frame_server import FrameServer
-from flashblocks.actors.links.lifeline import Lifeline
-from flashblocks.actors.links.rpc_client import RpcClient
-from flashblocks.actors.links.rpc_server import RpcServer
+from flashblocks.actors.links.jsonrpc.client import RpcClient
+from flashblocks.actors.links.jsonrpc.execution_peers import PayloadBackfill
+from flashblocks.actors.links.jsonrpc.server import RpcServer
+from flashblocks.actors.links.websocket.frame_client import FrameClient
+from flashblocks.actors.links.websocket.frame_server import FrameServer
+from flashblocks.actors.links.websocket.lifeline import Lifeline
 from flashblocks.tracing.stages import Stages, component_stages
 
 
@@ -34,14 +34,14 @@ class Platform:
     frame_server: type[FrameServer] = FrameServer
     lifeline: type[Lifeline] = Lifeline
     backfill: type[PayloadBackfill] = PayloadBackfill
-    beat_time: Callable[[], float] = beat_time
+    schedule_time: Callable[[], float] = schedule_time
     """By which blocks are due, in Unix seconds."""
-    draw: Callable[[], float] = random.random
+    random_float: Callable[[], float] = random.random
     """A number from 0 to 1."""
     stages: Callable[[str, str, str, CollectorRegistry], Stages] = component_stages
     """Traces: of this component, this instance, in this data directory, counted in this registry."""
-    reach: Callable[[str], None] = fault_points.crash_if_armed
+    fault_point: Callable[[str], None] = fault_points.crash_if_armed
     """The component is at a place where a drill may end it."""
 
 
-THIS_MACHINE: Final = Platform()
+REAL_PLATFORM: Final = Platform()

@@ -13,10 +13,10 @@ from typing import Any
 from prometheus_client import CollectorRegistry
 
 from flashblocks.actors.component.chain_files import read_genesis_hash, read_jwt_secret, read_start_time
-from flashblocks.actors.links.engine_client import EngineClient
-from flashblocks.actors.links.operator_methods import commands_guarded
-from flashblocks.actors.links.platform import THIS_MACHINE, Platform
-from flashblocks.actors.links.rpc_server import Probes
+from flashblocks.actors.links.jsonrpc.engine_client import EngineClient
+from flashblocks.actors.links.jsonrpc.operator_methods import guard_operator_methods
+from flashblocks.actors.links.jsonrpc.server import Probes
+from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.actors.op_node.deposits import DepositBook
 from flashblocks.actors.op_node.driver import OpNodeDriver
 from flashblocks.actors.op_node.gossip import Gossip
@@ -39,7 +39,7 @@ class OpNode:
         self,
         settings: Settings,
         log: Any,
-        platform: Platform = THIS_MACHINE,
+        platform: Platform = REAL_PLATFORM,
         chain: tuple[RollupConfig, SimulatedL1] | None = None,
     ) -> None:
         self.settings, self.log = settings, log
@@ -62,14 +62,14 @@ class OpNode:
         conductor = self._conductor if settings.conductor_enabled else None
         links = (self._engine, conductor, self._backfill, self._gossip)
         self._driver = OpNodeDriver(self.core, *links, platform, self._trace, registry, log)
-        self._deposits = DepositBook(l1, peers, settings.data_dir, platform.beat_time, self._driver.tell, log)
+        self._deposits = DepositBook(l1, peers, settings.data_dir, platform.schedule_time, self._driver.tell, log)
         self._engine_lifeline = platform.lifeline(settings.engine_url, self._on_engine)
         self._peer_lifelines = [platform.lifeline(url, lambda up: None) for url in settings.peer_op_node_urls]
-        self._rpc = OpNodeRpc(settings, self._driver, self._engine, self._deposits, platform.beat_time, self.status)
+        self._rpc = OpNodeRpc(settings, self._driver, self._engine, self._deposits, platform.schedule_time, self.status)
         self.server = platform.rpc_server(
             settings.host,
             settings.rpc_port,
-            commands_guarded(self._rpc.methods(), secret, settings.operator_addresses),
+            guard_operator_methods(self._rpc.methods(), secret, settings.operator_addresses),
             name="op-node",
             log=log,
             probes=self._probes,

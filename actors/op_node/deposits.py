@@ -15,7 +15,7 @@ from typing import Any
 
 import orjson
 
-from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused, RpcUnknown
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.op_node.deposits import DepositRejected, UserDeposit
 from flashblocks.op_node.events import DepositAddedEvent
 from flashblocks.op_node.l1 import SimulatedL1
@@ -67,7 +67,7 @@ class DepositBook:
         try:
             for obj in await peer.call("flashblocks_deposits", quantity(since), timeout_s=TELL_S_MAX):
                 self._keep(*_from_json(obj))
-        except (RpcRefused, RpcUnknown, WireError, DepositRejected) as error:
+        except (RpcRejected, RpcNoResponse, WireError, DepositRejected) as error:
             self._log.debug("peer has no deposits for us", peer=peer.url, error=str(error))
             return False
         return True
@@ -95,7 +95,7 @@ class DepositBook:
     async def _tell_peer(self, peer: RpcClient, obj: dict[str, Any]) -> bool:
         try:
             await peer.call("flashblocks_placeDeposit", obj, timeout_s=TELL_S_MAX)
-        except (RpcRefused, RpcUnknown) as error:
+        except (RpcRejected, RpcNoResponse) as error:
             self._log.warning("peer not told of a deposit", peer=peer.url, error=str(error))
             return False
         return True

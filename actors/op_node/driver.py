@@ -11,10 +11,10 @@ from prometheus_client import CollectorRegistry, Counter, Gauge
 
 from flashblocks.actors.component import fault_points
 from flashblocks.actors.component.tasks import Tasks
-from flashblocks.actors.links.engine_client import EngineClient, EngineRefused, EngineUnknown
-from flashblocks.actors.links.execution_peers import PayloadBackfill
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.engine_client import EngineClient, EngineNoResponse, EngineRejected
+from flashblocks.actors.links.jsonrpc.execution_peers import PayloadBackfill
 from flashblocks.actors.links.platform import Platform
-from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused, RpcUnknown
 from flashblocks.actors.op_node.gossip import Gossip
 from flashblocks.actors.op_node.trace import OpNodeTrace
 from flashblocks.op_node.core import OpNodeCore
@@ -78,7 +78,7 @@ class OpNodeDriver:
         self.core, self.engine, self.log = core, engine, log
         self.tasks = Tasks()
         self._conductor, self._backfill, self._gossip, self._trace = conductor, backfill, gossip, trace
-        self._beat_time, self._reach = platform.beat_time, platform.reach
+        self._beat_time, self._reach = platform.schedule_time, platform.fault_point
         self._tokens = itertools.count(1)
         self._asked: dict[int, tuple[asyncio.Future[RespondAction], Headers]] = {}
         self._step: asyncio.Task[Any] | None = None
@@ -195,11 +195,11 @@ class OpNodeDriver:
     async def _outcome(self, request: Request, headers: Headers) -> RequestSucceededEvent | RequestFailedEvent:
         try:
             return RequestSucceededEvent(request, await self._answer_to(request, headers))
-        except (EngineRefused, EngineUnknown, RpcRefused, RpcUnknown, WireError) as error:
+        except (EngineRejected, EngineNoResponse, RpcRejected, RpcNoResponse, WireError) as error:
             say = self.log.debug if isinstance(request, RefreshHeadAction) else self.log.warning
             say("request failed", request=type(request).__name__, error=str(error), **(headers or {}))
-            unknown = isinstance(error, EngineUnknown | RpcUnknown)
-            syncing = isinstance(error, EngineRefused) and error.syncing
+            unknown = isinstance(error, EngineNoResponse | RpcNoResponse)
+            syncing = isinstance(error, EngineRejected) and error.syncing
             return RequestFailedEvent(request, str(error), rejected=not unknown, syncing=syncing)
 
     async def _answer_to(self, request: Request, headers: Headers) -> Any:
@@ -239,7 +239,7 @@ class OpNodeDriver:
             case FetchPayloadAction(number):
                 missing = await self._backfill.fetch(number)
                 if missing is None:
-                    raise RpcUnknown(f"no peer has block {number}")
+                    raise RpcNoResponse(f"no peer has block {number}")
                 return missing
 
     async def _ask_open_block(self) -> OpenBlock | NoOpenBlock | None:
@@ -247,7 +247,7 @@ class OpNodeDriver:
             return None
         try:
             obj = await self._conductor.call("flashblocks_openBlock", timeout_s=CONDUCTOR_ASK_S_MAX)
-        except RpcRefused as error:
+        except RpcRejected as error:
             if error.code == NOT_FOUND_CODE:
                 return None  # a conductor of another make knows no open blocks
             raise
@@ -267,7 +267,7 @@ class OpNodeDriver:
         try:
             head = block_ref_from_payload(envelope.payload)
         except WireError as error:
-            raise EngineRefused(f"payload: {error}") from error
+            raise EngineRejected(f"payload: {error}") from error
         await self.engine.new_payload(envelope, headers)
         await self.engine.set_head(self.core.forkchoice(head), headers)
         return head
@@ -275,14 +275,14 @@ class OpNodeDriver:
     async def _go_back(self, number: int, block_hash: bytes) -> L2BlockRef:
         head = await self._reference(quantity(number))
         if head is None or head.hash != block_hash:
-            raise EngineRefused(f"the engine has another block {number}")
+            raise EngineRejected(f"the engine has another block {number}")
         await self.engine.set_head(self.core.forkchoice(head))
         return head
 
     async def _look_at_head(self) -> tuple[L2BlockRef, L2BlockRef | None, L2BlockRef | None]:
         head = await self._reference("latest")
         if head is None:
-            raise EngineRefused("the engine has no latest block")
+            raise EngineRejected("the engine has no latest block")
         if self.core.head is None or head.hash != self.core.head.hash:
             self.log.info("head of the engine", block=head.number, hash=head.hash)
         return head, await self._label("safe"), await self._label("finalized")
@@ -290,7 +290,7 @@ class OpNodeDriver:
     async def _label(self, tag: str) -> L2BlockRef | None:
         try:
             return await self._reference(tag)
-        except (EngineRefused, WireError):
+        except (EngineRejected, WireError):
             return None  # a client that knows no such label yet
 
     async def _reference(self, tag: str) -> L2BlockRef | None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused, RpcUnknown
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.wire.engine import Envelope
 
 TELL_S_MAX = 5.0
@@ -24,5 +24,5 @@ class Gossip:
     async def _tell(self, peer: RpcClient, payload: dict[str, Any]) -> None:
         try:
             await peer.call("admin_postUnsafePayload", payload, timeout_s=TELL_S_MAX)
-        except (RpcRefused, RpcUnknown) as error:
+        except (RpcRejected, RpcNoResponse) as error:
             self._log.debug("a peer did not take our block", peer=peer.url, error=str(error))

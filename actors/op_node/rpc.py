@@ -6,8 +6,8 @@ from collections.abc import Callable
 from typing import Any
 
 from flashblocks.actors.component.log_levels import parse_log_level
-from flashblocks.actors.links.engine_client import EngineClient, EngineRefused, EngineUnknown
-from flashblocks.actors.links.rpc_server import Method
+from flashblocks.actors.links.jsonrpc.engine_client import EngineClient, EngineNoResponse, EngineRejected
+from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.links.stories import story_lines
 from flashblocks.actors.op_node.deposits import DepositBook, deposit_from_json
 from flashblocks.actors.op_node.driver import OpNodeDriver
@@ -174,7 +174,7 @@ class OpNodeRpc:
         wanted = to_int(number, "number")
         try:
             block = await self._engine.block(quantity(wanted))
-        except (EngineRefused, EngineUnknown) as error:
+        except (EngineRejected, EngineNoResponse) as error:
             raise RpcError(SERVER_ERROR, str(error)) from None
         if block is None:
             raise RpcError(SERVER_ERROR, f"failed to get L2 block ref with sync status: block {wanted} not found")
@@ -229,7 +229,7 @@ class OpNodeRpc:
         """Have what it touches of a forked chain in the next block: before it, which comes some seconds later."""
         try:
             parts = await self._engine.parts_for([data(encode_user_deposit(deposit, bytes(32), 0))])
-        except (EngineRefused, EngineUnknown) as error:
+        except (EngineRejected, EngineNoResponse) as error:
             raise RpcError(SERVER_ERROR, str(error)) from None
         if parts:
             await self.force_deposits(parts)

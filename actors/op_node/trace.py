@@ -6,7 +6,7 @@ import time
 
 from opentelemetry.trace import SpanKind
 
-from flashblocks.actors.links.caller import CALLER
+from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.op_node.driver import (
     CommitPayloadAction,
     InsertPayloadAction,

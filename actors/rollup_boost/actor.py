@@ -14,11 +14,11 @@ from typing import Any
 from prometheus_client import CollectorRegistry
 
 from flashblocks.actors.component.tasks import Tasks
-from flashblocks.actors.links.frame_server import Peer
-from flashblocks.actors.links.operator_methods import commands_guarded
-from flashblocks.actors.links.platform import THIS_MACHINE, Platform
-from flashblocks.actors.links.rpc_server import Probes
+from flashblocks.actors.links.jsonrpc.operator_methods import guard_operator_methods
+from flashblocks.actors.links.jsonrpc.server import Probes
+from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.actors.links.stories import story_lines
+from flashblocks.actors.links.websocket.frame_server import Peer
 from flashblocks.actors.rollup_boost.builder_stream import BuilderStream, LinkTimes
 from flashblocks.actors.rollup_boost.clients import ClientCalls, EngineClientOfBoost
 from flashblocks.actors.rollup_boost.engine import EngineProxy
@@ -83,8 +83,8 @@ OPEN_METHODS = frozenset(
 class RollupBoost:
     """One rollup-boost; see the module's docstring."""
 
-    def __init__(self, settings: Settings, log: Any, platform: Platform = THIS_MACHINE) -> None:
-        self.settings, self._log, self._beat_time = settings, log, platform.beat_time
+    def __init__(self, settings: Settings, log: Any, platform: Platform = REAL_PLATFORM) -> None:
+        self.settings, self._log, self._beat_time = settings, log, platform.schedule_time
         secrets = secrets_of(settings)
         self.core = RollupBoostCore(rules_of(settings))
         self.metrics = boost_metrics()
@@ -127,7 +127,7 @@ class RollupBoost:
         self.debug_server = platform.rpc_server(
             settings.debug_host or settings.host,
             settings.debug_port,
-            commands_guarded(
+            guard_operator_methods(
                 {
                     "debug_setExecutionMode": self._set_mode,
                     "debug_getExecutionMode": self._get_mode,
@@ -147,7 +147,7 @@ class RollupBoost:
             name="rollup-boost metrics",
             log=log,
             probes=self._probes,
-            shows=registry,
+            exposed_registry=registry,
         )
         self.stream = platform.frame_server(
             settings.ws_host or settings.host,

@@ -8,7 +8,7 @@ from collections.abc import Callable
 import msgspec
 
 from flashblocks.actors.component.tasks import Tasks
-from flashblocks.actors.links.frame_client import FrameClient
+from flashblocks.actors.links.websocket.frame_client import FrameClient
 from flashblocks.rollup_boost.events import BuilderBusyEvent, Event, FlashblockReceivedEvent, MalformedMessageEvent
 from flashblocks.tracing.upstream_metrics import UpstreamMetrics
 from flashblocks.wire.external_stream import ExternalStreamDecoder

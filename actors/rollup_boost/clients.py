@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 import msgpack
 
-from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused, RpcUnknown
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.rollup_boost.core import RollupBoostCore
 from flashblocks.rollup_boost.events import (
     ApplyFlashblockAction,
@@ -77,9 +77,9 @@ class EngineClientOfBoost:
             told = encode_frame(CommittedFrame(frame, found) if found and has_room else frame)
             try:
                 return _read_verdict(await self.rpc.post_binary(APPLY_PATH, told))
-            except RpcUnknown as error:
+            except RpcNoResponse as error:
                 return Verdict(ApplyStatus.UNREACHABLE, error=str(error))
-            except RpcRefused as error:
+            except RpcRejected as error:
                 if error.code not in NO_SUCH_PATH:
                     return Verdict(ApplyStatus.UNREACHABLE, error=str(error))
                 self.foreign = True
@@ -100,7 +100,7 @@ class EngineClientOfBoost:
             raw = await self.rpc.post_binary(PAYLOAD_PATH, payload_id)
             frames = [decode_frame(frame) for frame in msgpack.unpackb(raw)]
             made = tuple((frame, decode_body(frame.body)) for frame in frames if isinstance(frame, FlashblockFrame))
-        except (RpcRefused, RpcUnknown, WireError, ValueError, TypeError):
+        except (RpcRejected, RpcNoResponse, WireError, ValueError, TypeError):
             return ()
         fits = all((frame.payload_id, frame.index) == (payload_id, index) for index, (frame, _) in enumerate(made))
         return made if fits else ()
@@ -108,7 +108,7 @@ class EngineClientOfBoost:
     async def stand_in(self, payload_id: bytes, index: int) -> tuple[FlashblockFrame, Flashblock]:
         """Have the client make this flashblock; raises RpcRefused, RpcUnknown, and WireError for what is none."""
         if self.foreign:
-            raise RpcRefused(NO_SUCH_PATH[0], "it makes no flashblocks")
+            raise RpcRejected(NO_SUCH_PATH[0], "it makes no flashblocks")
         frame = decode_frame(await self.rpc.post_binary(FALLBACK_BUILD_PATH, msgpack.packb((payload_id, index))))
         if not isinstance(frame, FlashblockFrame) or (frame.payload_id, frame.index) != (payload_id, index):
             raise WireError("another flashblock than was asked for")
@@ -118,9 +118,9 @@ class EngineClientOfBoost:
         """Judge a whole block by engine_newPayload."""
         try:
             status = PayloadStatus.from_json(await self.new_payload(envelope))
-        except (RpcUnknown, WireError) as error:
+        except (RpcNoResponse, WireError) as error:
             return Verdict(ApplyStatus.UNREACHABLE, error=str(error))
-        except RpcRefused as error:
+        except RpcRejected as error:
             return Verdict(ApplyStatus.INVALID, error=str(error))
         if status.status == VALID:
             return Verdict(ApplyStatus.VALID)
@@ -188,8 +188,8 @@ class ClientCalls:
         """Have a flashblock made in the builder's place."""
         try:
             frame, flashblock = await self._clients[EngineTarget.FALLBACK_EL].stand_in(payload_id, index)
-        except (RpcRefused, RpcUnknown, WireError) as error:
-            working = isinstance(error, RpcRefused) and error.code == AT_WORK
+        except (RpcRejected, RpcNoResponse, WireError) as error:
+            working = isinstance(error, RpcRejected) and error.code == AT_WORK
             self._tell(FallbackBuildResultEvent(payload_id, index, error=str(error), in_progress=working))
         else:
             self._tell(FallbackBuildResultEvent(payload_id, index, frame, flashblock))
@@ -198,7 +198,7 @@ class ClientCalls:
         """Tell the builder that its block is closed, in the version of engine_getPayload that the op-node asks in."""
         try:
             await self._clients[EngineTarget.BUILDER].rpc.call(f"engine_getPayloadV{version}", data(builder_id))
-        except (RpcRefused, RpcUnknown) as error:
+        except (RpcRejected, RpcNoResponse) as error:
             self._log.debug("the builder's job was not ended", error=str(error))
 
     async def look_at(self, target: EngineTarget) -> None:
@@ -207,7 +207,7 @@ class ClientCalls:
             block = await self._clients[target].rpc.call("eth_getBlockByNumber", "latest", False)
             number = to_int(block["number"], "number")
             seen = HeadPolledEvent(target, to_int(block["timestamp"], "timestamp"), number=number)
-        except (RpcRefused, RpcUnknown, WireError, TypeError, KeyError) as error:
+        except (RpcRejected, RpcNoResponse, WireError, TypeError, KeyError) as error:
             seen = HeadPolledEvent(target, failure=f"eth_getBlockByNumber: {error}")
         self._tell(seen)
 

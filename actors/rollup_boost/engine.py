@@ -11,8 +11,8 @@ from functools import partial
 from inspect import Parameter, signature
 from typing import Any
 
-from flashblocks.actors.links.caller import CALLER
-from flashblocks.actors.links.rpc_client import RpcRefused, RpcUnknown
+from flashblocks.actors.links.jsonrpc.caller import CALLER
+from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.rollup_boost.clients import ERROR_CODE_WITHOUT_ANSWER, EngineClientOfBoost
 from flashblocks.rollup_boost.events import (
     ApplyStatus,
@@ -282,9 +282,9 @@ class EngineProxy:
         try:
             method = f"engine_getPayloadV{version}"
             await self._l2.rpc.call(method, identifier, timeout_s=FORK_ANSWER_S_MAX, headers=_headers())
-        except RpcRefused as error:
+        except RpcRejected as error:
             return error.code == UNSUPPORTED_FORK
-        except RpcUnknown:
+        except RpcNoResponse:
             pass  # it is slow or away, which ends no fork
         return False
 
@@ -356,8 +356,8 @@ class EngineProxy:
     async def _own_block_of_l2(self, method: str, asked: FetchClientPayloadsAction) -> Any:
         try:
             return await self._l2.rpc.call(method, data(asked.client_id), headers=_headers())
-        except (RpcRefused, RpcUnknown) as error:
-            if isinstance(error, RpcRefused) and error.code in (UNKNOWN_PAYLOAD, UNSUPPORTED_FORK):
+        except (RpcRejected, RpcNoResponse) as error:
+            if isinstance(error, RpcRejected) and error.code in (UNKNOWN_PAYLOAD, UNSUPPORTED_FORK):
                 raise RpcError(error.code, error.message, error.data) from None
             self._log.warning("the execution client has no block", method=method, error=str(error), **_headers())
             return None
@@ -365,12 +365,12 @@ class EngineProxy:
     async def _to_l2(self, method: str, params: list[Any], tell: EngineTarget | None = None) -> Any:
         try:
             answer = await self._l2.rpc.call(method, *params, headers=_headers())
-        except RpcRefused as error:
+        except RpcRejected as error:
             # An error of the protocol is the caller's fault; one of the server is the client's: its disk is full, say.
             if tell is not None and error.code in SERVERS_FAULTS:
                 self._tell(EngineCallFinishedEvent(tell, f"{method}: {error.message}"))
             raise RpcError(error.code, error.message, error.data) from None
-        except RpcUnknown as error:
+        except RpcNoResponse as error:
             if tell is not None:
                 self._tell(EngineCallFinishedEvent(tell, f"{method}: {error}"))
             raise RpcError(ERROR_CODE_WITHOUT_ANSWER, str(error)) from None
@@ -406,9 +406,9 @@ class EngineProxy:
     async def _call_builder(self, method: str, params: list[Any]) -> tuple[str, Any]:
         try:
             return "", await self._builder.rpc.call(method, *params, headers=_headers())
-        except (RpcRefused, RpcUnknown) as error:
+        except (RpcRejected, RpcNoResponse) as error:
             self._log.warning("the builder did not do it", method=method, error=str(error), **_headers())
-            asked_wrongly = isinstance(error, RpcRefused) and error.code in CALLERS_FAULTS
+            asked_wrongly = isinstance(error, RpcRejected) and error.code in CALLERS_FAULTS
             return "" if asked_wrongly else f"{method}: {error}", None
 
     def _resolve(self, token: int, payload: _Payload) -> None:

@@ -27,11 +27,11 @@ from flashblocks.actors.execution.historical_states import HistoricalStateReader
 from flashblocks.actors.execution.pre_fork_proxy import PreForkProxy
 from flashblocks.actors.execution.reads import RpcReads
 from flashblocks.actors.fork.reader import open_reader
-from flashblocks.actors.links.caller import CALLER
-from flashblocks.actors.links.limits import CallLimits
-from flashblocks.actors.links.operator_methods import for_operators
-from flashblocks.actors.links.rpc_client import RpcRefused, RpcUnknown
-from flashblocks.actors.links.rpc_server import Probes, RpcServer
+from flashblocks.actors.links.jsonrpc.caller import CALLER
+from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.limits import CallLimits
+from flashblocks.actors.links.jsonrpc.operator_methods import restrict_to_operators
+from flashblocks.actors.links.jsonrpc.server import Probes, RpcServer
 from flashblocks.actors.rpc_node.admin import RpcAdmin
 from flashblocks.actors.rpc_node.calls import RpcSimulation
 from flashblocks.actors.rpc_node.development import RpcDevelopment
@@ -187,7 +187,7 @@ class RpcNode:
                 **RpcDebugRaw(view).methods(),
                 **self._admin.methods(),
                 **self._rewinding.methods(),
-                **for_operators(commands, secret, settings.operator_addresses),
+                **restrict_to_operators(commands, secret, settings.operator_addresses),
                 **self._subscriber.methods(),
                 "web3_clientVersion": self._client_version,
                 "op_supportedCapabilities": self._capabilities,
@@ -201,7 +201,7 @@ class RpcNode:
             registry=self._registry,
             cors_origins=settings.cors_origins,
             limits=settings,
-            side_by_side=frozenset({"eth_sendRawTransaction"}),
+            concurrent_methods=frozenset({"eth_sendRawTransaction"}),
             fallback=self._forward,
             admit=self._admit,
         )
@@ -281,9 +281,9 @@ class RpcNode:
     async def _ask_client(self, method: str, params: list[Any]) -> Any:
         try:
             return await self.follower.peers.call(method, *params)
-        except RpcRefused as refused:
+        except RpcRejected as refused:
             raise RpcError(refused.code, refused.message, refused.data) from None
-        except RpcUnknown as unknown:
+        except RpcNoResponse as unknown:
             raise RpcError(SERVER_ERROR, f"no execution client answers: {unknown}") from None
 
     def _was_sent(self, tx_hash: str) -> bool:
@@ -295,7 +295,7 @@ class RpcNode:
 
     def _admit(self, method: str) -> None:
         self.follower.metrics.called(method)
-        if not self._per_ip.try_acquire(CALLER.get().origin(self._trusted_proxies), time.monotonic()):
+        if not self._per_ip.try_acquire(CALLER.get().client_ip(self._trusted_proxies), time.monotonic()):
             raise RpcError(LIMIT_EXCEEDED, "rate limit exceeded")
 
     def _publish(self, event: ChainUpdate) -> None:

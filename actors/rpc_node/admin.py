@@ -11,9 +11,9 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 from flashblocks.actors.execution.view import ChainView
-from flashblocks.actors.links.caller import CALLER
-from flashblocks.actors.links.operator_methods import DropMethods
-from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused, RpcUnknown
+from flashblocks.actors.links.jsonrpc.caller import CALLER
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.operator_methods import DropMethods
 from flashblocks.execution.rpc.arguments import parse_address
 from flashblocks.rpc_node.sent_transactions import SentTransactions
 from flashblocks.wire.hexadecimal import to_bytes
@@ -59,9 +59,9 @@ class RpcAdmin(DropMethods):
                 if self._view.find_transaction(tx_hash) is None:
                     self._sent.discard(tx_hash)
         for outcome in outcomes:
-            if isinstance(outcome, RpcRefused):
+            if isinstance(outcome, RpcRejected):
                 raise RpcError(outcome.code, outcome.message, outcome.data)
-            if isinstance(outcome, RpcUnknown):
+            if isinstance(outcome, RpcNoResponse):
                 raise RpcError(SERVER_ERROR, f"not dropped everywhere: {outcome}")
             if isinstance(outcome, BaseException):
                 raise outcome

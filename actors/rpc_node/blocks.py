@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Any, Protocol, TypeVar
 
-from flashblocks.actors.links.execution_peers import FOUND_METHOD, ExecutionPeers, call_batch
-from flashblocks.actors.links.rpc_client import RpcRefused, RpcUnknown
+from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.execution_peers import EXECUTION_RESULT_METHOD, ExecutionPeers, call_batch
 from flashblocks.execution.chain.execution_result import EMPTY_RESULT, ExecutionResult
 from flashblocks.execution.chain.follower import PayloadFollower
 from flashblocks.execution.errors import ExecutionError
@@ -48,22 +48,22 @@ class BlockFetcher:
 
     async def fetch(self, wanted: BackfillAction) -> None:
         """Fetch a range from one client after another until one has it, and import it, oldest first."""
-        for url in self._peers.in_turn()[:BACKFILL_TRIES_MAX]:
+        for url in self._peers.round_robin()[:BACKFILL_TRIES_MAX]:
             try:
                 if await self._fetch_from(url, wanted):
                     return
-            except (RpcUnknown, RpcRefused):
-                self._peers.avoid(url)
+            except (RpcNoResponse, RpcRejected):
+                self._peers.deprioritize(url)
             except (WireError, ExecutionError) as error:
                 self._log.warning("backfill refused", url=url, error=str(error))
-                self._peers.avoid(url)
+                self._peers.deprioritize(url)
 
     async def found(self, flashblock: Flashblock) -> ExecutionResult:
         """What took a judge long need not take as long here: it has been executed before it came."""
         if self._follower.max_transaction_gas(flashblock) < LONG_RUNNING_GAS_MIN:
             return EMPTY_RESULT
         place = data(flashblock.payload_id), flashblock.index
-        raw = await self._peers.ask_all(FOUND_METHOD, *place, timeout_s=FOUND_S_MAX)
+        raw = await self._peers.query_all(EXECUTION_RESULT_METHOD, *place, timeout_s=FOUND_S_MAX)
         try:
             return EMPTY_RESULT if raw is None else ExecutionResult.from_bytes(to_bytes(raw))
         except (ExecutionError, WireError) as error:

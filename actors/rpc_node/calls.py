@@ -7,8 +7,8 @@ from typing import Any
 from flashblocks.actors.execution.call_executor import CallExecutor
 from flashblocks.actors.execution.calls import run_with_timeout
 from flashblocks.actors.execution.view import ChainView
-from flashblocks.actors.links.limits import CallLimits
-from flashblocks.actors.links.rpc_server import Method
+from flashblocks.actors.links.jsonrpc.limits import CallLimits
+from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.rpc_node.simulate import parse_simulation, simulate
 
 

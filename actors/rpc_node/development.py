@@ -15,8 +15,8 @@ from typing import Any, NoReturn
 from flashblocks.actors.execution.reads import RpcReads
 from flashblocks.actors.fork.endpoints import display_names
 from flashblocks.actors.fork.reader import ForkFile
-from flashblocks.actors.links.caller import CALLER
-from flashblocks.actors.links.rpc_server import Method
+from flashblocks.actors.links.jsonrpc.caller import CALLER
+from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.rpc_node.filling import Filled
 from flashblocks.actors.rpc_node.follower import PreconfFollower
 from flashblocks.actors.rpc_node.forcing import Deposit, Forcing
@@ -100,7 +100,7 @@ class RpcDevelopment:
 
     def may_be(self, account: bytes) -> bool:
         """Whether transactions from it need no signature, where a program of this machine asks."""
-        return CALLER.get().here and (self._anybody or account in self._impersonated)
+        return CALLER.get().is_local and (self._anybody or account in self._impersonated)
 
     async def send_as(self, filled: Filled) -> str:
         """A transaction of an impersonated account; its hash, when its receipt is there."""

@@ -9,7 +9,7 @@ import orjson
 
 from flashblocks.actors.execution.calls import RpcCalls
 from flashblocks.actors.execution.reads import RpcReads
-from flashblocks.actors.links.rpc_server import Method
+from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.execution.primitives.transaction import (

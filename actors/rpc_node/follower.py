@@ -22,9 +22,9 @@ from prometheus_client import CollectorRegistry
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.execution.chain_loader import Genesis, open_chain
 from flashblocks.actors.execution.warm_up import load_interpreter_when_idle, warm_up
-from flashblocks.actors.links.execution_peers import BatchAnswer, ExecutionPeers, call_batch
-from flashblocks.actors.links.frame_client import FrameClient
-from flashblocks.actors.links.rpc_client import RpcRefused, RpcUnknown
+from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.execution_peers import BatchResponse, ExecutionPeers, call_batch
+from flashblocks.actors.links.websocket.frame_client import FrameClient
 from flashblocks.actors.rpc_node.blocks import BlockFetcher
 from flashblocks.actors.rpc_node.metrics import FollowerMetrics
 from flashblocks.execution.chain.block import ChainBlock
@@ -270,7 +270,7 @@ class PreconfFollower:
         """Hear from several execution clients, by turns, which block is their head: nobody is trusted alone."""
         while True:
             await asyncio.sleep(CONFIRM_S)
-            urls = self.peers.in_turn()[:CONFIRMING_CLIENTS]
+            urls = self.peers.round_robin()[:CONFIRMING_CLIENTS]
             await asyncio.gather(*(self._observe(url) for url in urls))
 
     async def _observe(self, url: str) -> None:
@@ -278,10 +278,10 @@ class PreconfFollower:
         try:
             latest, safe, finalized = await call_batch(self.peers.client(url), calls)
             seen = _reference(latest)
-        except (RpcUnknown, RpcRefused):
+        except (RpcNoResponse, RpcRejected):
             seen = None
         if seen is None:
-            self.peers.avoid(url)
+            self.peers.deprioritize(url)
             return
         self._decide(self.machine.on_client_block(time.monotonic(), url, seen))
         self._label(_reference(safe), _reference(finalized))
@@ -481,7 +481,7 @@ class PreconfFollower:
         self._decide(decisions)
 
 
-def _reference(answer: BatchAnswer | None) -> BlockRef | None:
+def _reference(answer: BatchResponse | None) -> BlockRef | None:
     """The block in an answer of eth_getBlockByNumber; None where there is none."""
     block: Any = answer[0] if answer is not None else None
     try:

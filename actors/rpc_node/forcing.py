@@ -8,7 +8,7 @@ from secrets import token_bytes
 
 import msgspec
 
-from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused, RpcUnknown
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.rpc_node.sender import RpcSender
 from flashblocks.execution.primitives.transaction import encode_deposit
 from flashblocks.wire.hexadecimal import data, to_bytes
@@ -79,8 +79,8 @@ class Forcing:
     async def _tell(self, op_node: RpcClient, raws: list[bytes]) -> str:
         try:
             await op_node.call("flashblocks_forceDeposits", [data(raw) for raw in raws])
-        except RpcRefused as refused:
+        except RpcRejected as refused:
             return refused.message
-        except RpcUnknown:
+        except RpcNoResponse:
             pass  # one that is dead leads nobody
         return ""

@@ -9,8 +9,8 @@ from typing import Any
 import orjson
 
 from flashblocks.actors.execution.time_slicing import StepRunner, as_single_step
-from flashblocks.actors.links.reading import bounded
-from flashblocks.actors.links.rpc_server import Method
+from flashblocks.actors.links.jsonrpc.parsing import encode_bounded
+from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.rpc_node.development import RpcDevelopment
 from flashblocks.actors.rpc_node.filling import Filled, RpcFilling, shown
 from flashblocks.actors.rpc_node.sender import RpcSender
@@ -110,7 +110,7 @@ class RpcKeys:
 
     async def _signature(self, account: Any, message: Any, digest: Callable[[], bytes]) -> str:
         key = self._key(parse_address(account))
-        bounded(message, "message", MESSAGE_BYTES_MAX)
+        encode_bounded(message, "message", MESSAGE_BYTES_MAX)
         r, s, parity = sign_digest(await self._run(as_single_step(digest)), key)
         return data(r.to_bytes(32, "big") + s.to_bytes(32, "big") + bytes((27 + parity,)))
 

@@ -13,8 +13,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Any, NoReturn
 
-from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused, RpcUnknown
-from flashblocks.actors.links.rpc_server import Method
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.rpc_node.follower import PreconfFollower
 from flashblocks.actors.rpc_node.sender import RpcSender
 from flashblocks.execution.chain.block import ChainBlock
@@ -124,7 +124,7 @@ class RpcRewinding:
         """What is on its way to a pool must not arrive there after the rewind. It answers when every pool has."""
         try:
             await ingress.call("admin_clearTxpool")
-        except (RpcRefused, RpcUnknown):
+        except (RpcRejected, RpcNoResponse):
             pass  # a pool is away: it comes back empty
 
     async def _followed_by_everybody(self, epoch: int, first_number: int) -> None:
@@ -140,7 +140,7 @@ class RpcRewinding:
             return block is None or (ours is not None and block["hash"] == data(ours))
 
         async def wait_for(has: Callable[[RpcClient], Awaitable[bool]], client: RpcClient) -> None:
-            with suppress(RpcRefused, RpcUnknown):  # who is away asks what to follow when it is back
+            with suppress(RpcRejected, RpcNoResponse):  # who is away asks what to follow when it is back
                 while not await has(client):  # noqa: ASYNC110 – nobody tells
                     await asyncio.sleep(ASK_AGAIN_S)
 
@@ -159,8 +159,8 @@ class RpcRewinding:
                     return to_int(
                         await conductor.call("conductor_rewind", quantity(block.number), data(block.hash), reason)
                     )
-                except (RpcRefused, RpcUnknown) as error:
-                    if isinstance(error, RpcRefused) and "unknown_head" in error.message:
+                except (RpcRejected, RpcNoResponse) as error:
+                    if isinstance(error, RpcRejected) and "unknown_head" in error.message:
                         raise RpcError(SERVER_ERROR, f"that is too long ago: {error.message}") from None
                     problem = str(error)
             await asyncio.sleep(ASK_AGAIN_S)

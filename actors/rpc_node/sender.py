@@ -12,12 +12,12 @@ from typing import Any
 
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.execution.view import ChainView
-from flashblocks.actors.links.caller import CALLER
 from flashblocks.actors.links.deadlines import Deadlines
-from flashblocks.actors.links.execution_peers import ExecutionPeers
-from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused, RpcUnknown
-from flashblocks.actors.links.rpc_server import Method
-from flashblocks.actors.links.transaction_link import HandoverClient
+from flashblocks.actors.links.jsonrpc.caller import CALLER
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers
+from flashblocks.actors.links.jsonrpc.server import Method
+from flashblocks.actors.links.websocket.transaction_link import ForwardingClient
 from flashblocks.actors.rpc_node.follower import PreconfFollower
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.pool.load_shedding import BUSY_MESSAGE, LoadShedder
@@ -77,7 +77,7 @@ class RpcSender:
         self._trace = trace
         self._ingresses = [RpcClient(url, timeout_s=INGRESS_ANSWER_S_MAX) for url in ingress_urls]
         self._links = {
-            url: HandoverClient(url, partial(self._linked, url), secret=secret, on_gone=self._gone, is_paced=True)
+            url: ForwardingClient(url, partial(self._linked, url), secret=secret, on_dropped=self._gone, is_paced=True)
             for url in ingress_urls
         }
         self._unheld = OrderedDict[bytes, Transaction]()  # which no ingress has, as none answered
@@ -122,7 +122,7 @@ class RpcSender:
         """eth_sendRawTransactionSync (EIP-7966): the receipt, as soon as a flashblock or a block has one."""
         timeout_s = _timeout_s(timeout_ms)
         transaction = _read(raw)
-        client = CALLER.get().origin(self._trusted_proxies)
+        client = CALLER.get().client_ip(self._trusted_proxies)
         if not self._may_wait(client):
             text = "The transaction was not added to the mempool: the node is busy, too many are waited for."
             raise RpcError(SYNC_NOT_READY, text, data(transaction.hash))
@@ -169,7 +169,7 @@ class RpcSender:
                 raw = await ingress.call("ingress_getTransaction", data(tx_hash), timeout_s=ASK_S_MAX)
                 if raw is not None and (transaction := _read(raw)).hash == tx_hash:
                     return transaction
-            except (RpcUnknown, RpcRefused, RpcError, WireError):
+            except (RpcNoResponse, RpcRejected, RpcError, WireError):
                 continue
         return None
 
@@ -187,7 +187,7 @@ class RpcSender:
             try:
                 answer = await ingress.call("ingress_nextNonce", data(sender), quantity(nonce), timeout_s=ASK_S_MAX)
                 nonce = max(nonce, to_int(answer))
-            except (RpcUnknown, RpcRefused, WireError):
+            except (RpcNoResponse, RpcRejected, WireError):
                 continue
         return nonce
 
@@ -241,11 +241,11 @@ class RpcSender:
             try:
                 await self._hand_to_ingress(ingress, transaction, raw)
                 return
-            except RpcRefused as refused:
+            except RpcRejected as refused:
                 if maybe_sent and "already known" in refused.message:
                     return
                 raise RpcError(refused.code, refused.message, refused.data) from None
-            except RpcUnknown as unknown:
+            except RpcNoResponse as unknown:
                 maybe_sent = True
                 self._log.warning("ingress does not answer", error=str(unknown))
         await self._hand_to_clients(raw, maybe_sent, transaction_root(transaction.hash).traceparent)
@@ -261,55 +261,55 @@ class RpcSender:
             waiting = [tx for tx_hash, tx in unheld.items() if self._sent.get(tx_hash) is not None]
             self._tasks.spawn(self._hand_again(self._links[url], waiting), "hand again")
 
-    async def _hand_again(self, link: HandoverClient, transactions: Sequence[Transaction]) -> None:
+    async def _hand_again(self, link: ForwardingClient, transactions: Sequence[Transaction]) -> None:
         for transaction in transactions:
             try:
-                await link.hand_over([(transaction.raw, transaction.sender, "", True)])
-            except RpcUnknown:
+                await link.forward([(transaction.raw, transaction.sender, "", True)])
+            except RpcNoResponse:
                 self._unheld[transaction.hash] = transaction
 
     async def _hand_to_ingress(self, ingress: RpcClient, transaction: Transaction, raw: str) -> None:
         """Over the link, else with a request; raises RpcRefused or RpcUnknown."""
         caller, link = CALLER.get(), self._links[ingress.url]
-        origin = caller.origin(self._trusted_proxies)
+        origin = caller.client_ip(self._trusted_proxies)
         if not link.connected:
             traceparent = transaction_root(transaction.hash).traceparent
             headers = {"traceparent": traceparent} | ({"X-Forwarded-For": origin} if origin else {})
             await ingress.call("eth_sendRawTransaction", raw, headers=headers)
             return
         try:
-            asked = link.hand_over([(transaction.raw, transaction.sender, origin, True)])
+            asked = link.forward([(transaction.raw, transaction.sender, origin, True)])
             (outcome,) = await self._deadlines.wait(asked, time.monotonic() + LINK_ANSWER_S_MAX)
         except TimeoutError:
-            raise RpcUnknown(f"{ingress.url}: no answer") from None
+            raise RpcNoResponse(f"{ingress.url}: no answer") from None
         if outcome.code != CODE_ACCEPTED:
-            raise RpcRefused(outcome.code, outcome.message)
+            raise RpcRejected(outcome.code, outcome.message)
 
     async def _hand_to_clients(self, raw: str, maybe_sent: bool, traceparent: str) -> None:
         # All of them get it – any of them may lead next –, and the first that takes it decides the answer.
         urls = [url for url in self._peers.urls if not maybe_sent or self._asked[url] < INSTEAD_OF_INGRESS_MAX]
         tasks = [asyncio.create_task(self._hand_to_client(url, raw, traceparent)) for url in urls]
-        refusal: RpcRefused | None = None
+        refusal: RpcRejected | None = None
         for done in asyncio.as_completed(tasks):
             outcome = await done
             if outcome is None:
                 return
-            if isinstance(outcome, RpcRefused):
+            if isinstance(outcome, RpcRejected):
                 refusal = refusal or outcome
         if refusal is not None:
             raise RpcError(refusal.code, refusal.message, refusal.data)
         text = "no ingress and no execution client answers"
         raise RpcError(SERVER_ERROR, f"{text}; the transaction may have been sent" if maybe_sent else text)
 
-    async def _hand_to_client(self, url: str, raw: str, traceparent: str) -> RpcRefused | RpcUnknown | None:
+    async def _hand_to_client(self, url: str, raw: str, traceparent: str) -> RpcRejected | RpcNoResponse | None:
         """What one client says; None is yes."""
         self._asked[url] += 1
         try:
             headers = {"traceparent": traceparent}
             await self._peers.client(url).call("eth_sendRawTransaction", raw, headers=headers)
-        except RpcRefused as refused:
+        except RpcRejected as refused:
             return None if "already known" in refused.message else refused
-        except RpcUnknown as unknown:
+        except RpcNoResponse as unknown:
             return unknown
         finally:
             self._asked[url] -= 1
@@ -320,7 +320,7 @@ class RpcSender:
     async def _hold_receipt(self, tx_hash: bytes, sent_at: float) -> None:
         """Until the transaction is shown, or ought to have been."""
         caller, transaction = CALLER.get(), self._sent.get(tx_hash)
-        client = caller.origin(self._trusted_proxies)
+        client = caller.client_ip(self._trusted_proxies)
         asked_at = sent_at if transaction is None else self._nonce_asked.get(transaction.sender, sent_at)
         if not self._may_wait(client):
             return

@@ -12,11 +12,11 @@ import orjson
 from prometheus_client import CollectorRegistry, Gauge
 
 from flashblocks.actors.execution.reads import RpcReads
-from flashblocks.actors.links.caller import CALLER
-from flashblocks.actors.links.held import Held, Holding
-from flashblocks.actors.links.reading import bounded
-from flashblocks.actors.links.rpc_server import Method
-from flashblocks.actors.links.session import RpcSession
+from flashblocks.actors.links.jsonrpc.caller import CALLER
+from flashblocks.actors.links.jsonrpc.parsing import encode_bounded
+from flashblocks.actors.links.jsonrpc.server import Method
+from flashblocks.actors.links.jsonrpc.session import RpcSession
+from flashblocks.actors.links.memory_budget import MemoryBudget, Reservation
 from flashblocks.execution.rpc.arguments import PENDING, parse_log_filter
 from flashblocks.rpc_node.chain_updates import ChainUpdate
 from flashblocks.rpc_node.filters import FilterRegistry, emit_block_hashes
@@ -41,7 +41,7 @@ def _new_id() -> int:
 class _Subscribed(NamedTuple):
     """What one WebSocket has subscribed to, each with its weight in bytes."""
 
-    holding: Holding
+    holding: Reservation
     by_name: dict[str, tuple[Subscription, int]]
 
 
@@ -59,7 +59,7 @@ class RpcSubscriber:
         self._filters = FilterRegistry(_new_id)
         self._sessions: dict[RpcSession, _Subscribed] = {}
         self._wanted: dict[Subscription, dict[str, RpcSession]] = {}  # who wants it, by their subscription's id
-        self._held, self._counts = Held(SUBSCRIPTIONS_BYTES_MAX), Counter[str]()
+        self._held, self._counts = MemoryBudget(SUBSCRIPTIONS_BYTES_MAX), Counter[str]()
         self._first_seen = FirstSeenTracker()
         gauge = Gauge("flashblocks_rpc_subscriptions", "Open subscriptions", registry=registry)
         gauge.set_function(self._counts.total)
@@ -84,10 +84,10 @@ class RpcSubscriber:
     async def subscribe(self, session: RpcSession, kind: Any, parameter: Any = None) -> str:
         """eth_subscribe: the subscription's id."""
         wanted = parse_subscription(kind, parameter)
-        size_bytes = SUBSCRIPTION_BYTES + len(bounded(parameter, "filter", PARAMETER_BYTES_MAX))
+        size_bytes = SUBSCRIPTION_BYTES + len(encode_bounded(parameter, "filter", PARAMETER_BYTES_MAX))
         mine = self._sessions.get(session)
         if mine is None:
-            mine = self._sessions[session] = _Subscribed(self._held.holding(self._client(), session.cut), {})
+            mine = self._sessions[session] = _Subscribed(self._held.reserve(self._client(), session.abort), {})
             session.on_close.append(lambda: self._closed(session))
         client = mine.holding.address
         if len(mine.by_name) >= SUBSCRIPTIONS_PER_SESSION_MAX or self._counts[client] >= SUBSCRIPTIONS_PER_CLIENT_MAX:
@@ -141,7 +141,7 @@ class RpcSubscriber:
 
     async def new_filter(self, criteria: Any = None) -> str:
         """eth_newFilter: logs of sealed blocks as they come; of flashblocks where the range reaches into `pending`."""
-        bounded(criteria, "filter", PARAMETER_BYTES_MAX)
+        encode_bounded(criteria, "filter", PARAMETER_BYTES_MAX)
         kind = "pendingLogs" if parse_log_filter(criteria).to_block == PENDING else "logs"
         return self._install(parse_subscription(kind, criteria), {} if criteria is None else criteria)
 
@@ -157,7 +157,7 @@ class RpcSubscriber:
         return self._filters.install(emit, time.monotonic(), self._client(), criteria)
 
     def _client(self) -> str:
-        return CALLER.get().origin(self._trusted_proxies)
+        return CALLER.get().client_ip(self._trusted_proxies)
 
     async def filter_changes(self, name: Any) -> list[Any]:
         """eth_getFilterChanges. Who has a receipt finds its logs and its block here, when that is sealed."""

@@ -11,7 +11,7 @@ from collections.abc import Callable, Container
 
 from flashblocks.actors.execution.historical_states import HistoricalStateReader
 from flashblocks.actors.execution.view import ChainView
-from flashblocks.actors.links.caller import CALLER
+from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.rpc_node.follower import PreconfFollower
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.execution.rpc.arguments import BlockId
@@ -128,4 +128,4 @@ class PreconfView(ChainView):
             self._changed = None
 
     def _client(self) -> str:
-        return CALLER.get().origin(self._trusted_proxies)
+        return CALLER.get().client_ip(self._trusted_proxies)

@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused, RpcUnknown
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.seats.waiting import until_answered
 
 RETRY_S = 0.5
@@ -33,7 +33,7 @@ async def found(founding: Founding, log: Any) -> None:
                 if await conductor.call("conductor_paused"):
                     await _found(conductor, op_node, founding.members)
                 return
-            except (RpcRefused, RpcUnknown) as error:
+            except (RpcRejected, RpcNoResponse) as error:
                 log.info("the conductors are not together yet", error=str(error))
                 await asyncio.sleep(RETRY_S)
     finally:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused, RpcUnknown
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 
 ASK_EVERY_S = 0.25
 
@@ -19,7 +19,7 @@ async def until_answered(question: str) -> None:
                 try:
                     if await client.call(method):
                         return
-                except (RpcRefused, RpcUnknown):
+                except (RpcRejected, RpcNoResponse):
                     continue
             await asyncio.sleep(ASK_EVERY_S)
     finally:

@@ -18,10 +18,10 @@ from prometheus_client import CollectorRegistry
 from flashblocks.actors.component.chain_files import read_jwt_secret
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.component.trusted_proxies import trusted_proxies
-from flashblocks.actors.links.fanout import ACCEPT, AUTHORIZATION, HttpReply, Query, json_reply
-from flashblocks.actors.links.frame_client import FrameClient
-from flashblocks.actors.links.platform import THIS_MACHINE, Platform
-from flashblocks.actors.links.stream_server import RoutesPort, split_address
+from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
+from flashblocks.actors.links.websocket.connections import ACCEPT, AUTHORIZATION, HttpReply, Query, json_reply
+from flashblocks.actors.links.websocket.frame_client import FrameClient
+from flashblocks.actors.links.websocket.stream_server import HttpRoutesServer, split_address
 from flashblocks.actors.websocket_proxy.history import HistorySearch
 from flashblocks.actors.websocket_proxy.metrics import as_openmetrics, exposition, labelled
 from flashblocks.actors.websocket_proxy.settings import Settings
@@ -73,7 +73,7 @@ class WebsocketProxy:
         self,
         settings: Settings,
         log: Logger,
-        platform: Platform = THIS_MACHINE,
+        platform: Platform = REAL_PLATFORM,
         subscribers: type[Subscribers] = Subscribers,
     ) -> None:
         self._settings, self._frame_client = settings, platform.frame_client
@@ -128,10 +128,10 @@ class WebsocketProxy:
         self._labels = dict(settings.metrics_global_labels)
         if settings.metrics_host_label:
             self._labels["hostname"] = socket.gethostname()
-        self._metrics_server: RoutesPort | None = None
+        self._metrics_server: HttpRoutesServer | None = None
         if settings.metrics and settings.metrics_addr:
             routes = {"/metrics": self._metrics, "/healthz": self._healthz, "/readyz": self._readyz}
-            self._metrics_server = RoutesPort(*split_address(settings.metrics_addr), routes)
+            self._metrics_server = HttpRoutesServer(*split_address(settings.metrics_addr), routes)
         self._registry = CollectorRegistry()
         self._stages = platform.stages("websocket-proxy", settings.name, settings.data_dir, self._registry)
         self._predecessors = PredecessorTracker()

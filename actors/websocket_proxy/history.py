@@ -9,7 +9,7 @@ from collections.abc import Callable
 from functools import partial
 
 from flashblocks.actors.component.tasks import Tasks
-from flashblocks.actors.links.frame_client import FrameClient
+from flashblocks.actors.links.websocket.frame_client import FrameClient
 from flashblocks.websocket_proxy.conversion import event_from_frame
 from flashblocks.websocket_proxy.history import HistoryCollector
 from flashblocks.websocket_proxy.ordering import FlashblockEvent

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Mapping
 
 import msgspec
 
-from flashblocks.actors.links.frame_client import FrameClient
+from flashblocks.actors.links.websocket.frame_client import FrameClient
 from flashblocks.actors.websocket_proxy.subscribers import ServingCounters
 from flashblocks.websocket_proxy.ordering import OrderCounters
 

@@ -14,21 +14,21 @@ from websockets.exceptions import ConnectionClosed
 from websockets.http11 import Request, Response
 from websockets.typing import Subprotocol
 
-from flashblocks.actors.links.crowd import Crowd
-from flashblocks.actors.links.fanout import (
+from flashblocks.actors.links.websocket.broadcast import BroadcastGroup
+from flashblocks.actors.links.websocket.connections import (
     BadQuery,
     Query,
     Routes,
     SubscriberConnection,
-    answer_route,
     binary_message,
+    call_route,
+    get_header,
     json_reply,
     parse_query,
-    stated,
     text_message,
     to_response,
 )
-from flashblocks.actors.links.stream_server import StreamServer
+from flashblocks.actors.links.websocket.stream_server import StreamServer
 from flashblocks.tracing.context import traceparent_of
 from flashblocks.websocket_proxy.filters import FlashblockIndex
 from flashblocks.websocket_proxy.handshake import (
@@ -241,7 +241,7 @@ class Subscribers:
             pong_timeout_s=options.pong_timeout_s,
             message_bytes_max=CLIENT_MESSAGE_BYTES_MAX,
         )
-        self._plain: dict[Format, Crowd[ProxyConnection]] = defaultdict(Crowd)
+        self._plain: dict[Format, BroadcastGroup[ProxyConnection]] = defaultdict(BroadcastGroup)
         self._filtered: dict[ProxyConnection, None] = {}
         self._announced: dict[ProxyConnection, None] = {}
 
@@ -272,7 +272,7 @@ class Subscribers:
         for form, group in self._plain.items():
             if count := len(group):
                 message = outgoing.message(form)
-                self._offered(message, count, group.offer(message))
+                self._offered(message, count, group.broadcast(message))
         if self._filtered:
             touched = outgoing.touched
             wishes = [each.door.filter for each in self._filtered if each.door.filter is not None]
@@ -289,7 +289,7 @@ class Subscribers:
             self._write(connection, made.message(connection.form))
 
     def _write(self, connection: ProxyConnection, message: bytes) -> None:
-        self._offered(message, 1, () if connection.offer(message) else (connection,))
+        self._offered(message, 1, () if connection.try_send(message) else (connection,))
 
     def _offered(self, message: bytes, count: int, slow: Sequence[ProxyConnection]) -> None:
         count -= len(slow)
@@ -313,8 +313,8 @@ class Subscribers:
             return _refusal(Rejection(400, str(error)))
         route = self._routes.get(query.path)
         if route is not None:
-            return answer_route(route, request)
-        own = has_valid_token(self._options.own_secret, stated(request, "Authorization"), time.time())
+            return call_route(route, request)
+        own = has_valid_token(self._options.own_secret, get_header(request, "Authorization"), time.time())
         door = parse_stream_request(query.path, dict(query.parameters), self.limits, public=own or self._options.public)
         if isinstance(door, Rejection):
             return _refusal(door)
@@ -334,7 +334,7 @@ class Subscribers:
 
     def _ip_of(self, connection: ProxyConnection, request: Request) -> str:
         address = connection.remote_address
-        said = stated(request, self._options.ip_header) or ""
+        said = get_header(request, self._options.ip_header) or ""
         return client_address(str(address[0]) if address else "", said, self._options.trusted_proxies)
 
     def _lost(self, connection: ProxyConnection) -> None:
@@ -372,7 +372,7 @@ class Subscribers:
         if connection.form == "frame" or connection.door.announcements:
             self._announced[connection] = None
             messages = [*(Announcement(each).message(connection.form) for each in told), *messages]
-        connection.greet(messages)
+        connection.send_backlog(messages)
         if wish is None:
             self._plain[connection.form].add(connection)
         else:

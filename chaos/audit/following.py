@@ -6,7 +6,7 @@ import asyncio
 import time
 from contextlib import aclosing
 
-from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused, RpcUnknown
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.chaos.audit.judging import Audit
 from flashblocks.chaos.history import sealed_block
 from flashblocks.chaos.subscribers import received, seen
@@ -57,7 +57,7 @@ async def _ask(url: str, audit: Audit) -> None:
                     newest = latest.block_hash, latest.number
                     audit.sealed(time.time(), latest)
                 pause_s = POLL_S
-            except (RpcRefused, RpcUnknown, WireError) as error:
+            except (RpcRejected, RpcNoResponse, WireError) as error:
                 audit.unanswered(str(error))
                 pause_s = min(2 * pause_s, PAUSE_S_MAX)
             await asyncio.sleep(pause_s)

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from flashblocks.actors.links.rpc_client import RpcRefused, RpcUnknown
+from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.history import Event, GapAnnounced, Invalidated, PendingRead, Preconfirmed, Rewound, Seen, Sent
 from flashblocks.chaos.simulation.blocks import Block, opened, sender_and_nonce, transaction_hash, transfer
 from flashblocks.chaos.simulation.execution import ChainDisk, Client
@@ -218,7 +218,7 @@ class RpcNode:
                 try:
                     if await self._backfill_from(client, wanted):
                         return
-                except (RpcRefused, RpcUnknown):
+                except (RpcRejected, RpcNoResponse):
                     continue
         finally:
             self._backfilling = False
@@ -264,7 +264,7 @@ class RpcNode:
     async def _observe(self, client: str) -> None:
         try:
             block = await self._call(client, "latest")
-        except (RpcRefused, RpcUnknown):
+        except (RpcRejected, RpcNoResponse):
             return
         now = self.process.clock.now
         self._decide(self.machine.on_client_block(now, client, BlockRef(block.number, block.hash)))

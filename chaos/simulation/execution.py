@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from hashlib import sha256
 
-from flashblocks.actors.links.rpc_client import RpcRefused, RpcUnknown
+from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.simulation.blocks import (
     GENESIS_STATE,
     Block,
@@ -384,7 +384,7 @@ class Client:
                 block = await self.network.call(self.process, peer, "block", wanted, timeout_s=PEER_CALL_S_MAX)
                 missing.append(block)
                 wanted = block.parent_hash
-        except (RpcRefused, RpcUnknown):
+        except (RpcRejected, RpcNoResponse):
             return False
         for block in reversed(missing):
             if block.envelope is None or self.take(block.envelope) != "VALID":

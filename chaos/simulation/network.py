@@ -12,7 +12,7 @@ from collections.abc import Callable, Coroutine
 from types import CoroutineType
 from typing import Any
 
-from flashblocks.actors.links.rpc_client import RpcRefused, RpcUnknown
+from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.simulation.kernel import Clock, Process, fail, settle
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 
@@ -237,7 +237,7 @@ class Network:
                 known[0] = False
                 watcher.after(DEATH_NOTICE_S, on_change, False)
         for call in self._serving.pop(process, {}):
-            self.reply(slot, call.caller, fail, call.future, RpcUnknown("connection closed"))
+            self.reply(slot, call.caller, fail, call.future, RpcNoResponse("connection closed"))
         for connection in list(self.connections):
             if process in (connection.client, connection.server):
                 connection.break_by(process)
@@ -257,7 +257,7 @@ class Network:
 
 def _time_out(future: asyncio.Future[Any]) -> None:
     if not future.done():
-        future.set_exception(RpcUnknown("timeout"))
+        future.set_exception(RpcNoResponse("timeout"))
 
 
 class _Call:
@@ -278,7 +278,7 @@ class _Call:
     def arrive(self) -> None:
         process = self._target.process
         if process is None:
-            self._answer(fail, RpcUnknown("connection refused"))
+            self._answer(fail, RpcNoResponse("connection refused"))
             return
         if process.paused or process.slow_s:
             self._network.serving(process)[self] = None
@@ -289,12 +289,12 @@ class _Call:
     def _serve(self, process: Process) -> None:
         called = process.ports.get(self._method) or getattr(self._target.component, self._method, None)
         if called is None:
-            self._end(process, fail, RpcUnknown("connection refused"))
+            self._end(process, fail, RpcNoResponse("connection refused"))
             return
         try:
             result = called(*self._arguments)
         except RpcError as error:
-            self._end(process, fail, RpcRefused(error.code, error.message, error.data))
+            self._end(process, fail, RpcRejected(error.code, error.message, error.data))
             return
         if type(result) is CoroutineType:
             self._network.serving(process)[self] = None
@@ -306,9 +306,9 @@ class _Call:
         try:
             result = await work
         except RpcError as error:
-            self._end(process, fail, RpcRefused(error.code, error.message, error.data))
-        except (RpcRefused, RpcUnknown) as error:
-            self._end(process, fail, RpcRefused(SERVER_ERROR, str(error)))
+            self._end(process, fail, RpcRejected(error.code, error.message, error.data))
+        except (RpcRejected, RpcNoResponse) as error:
+            self._end(process, fail, RpcRejected(SERVER_ERROR, str(error)))
         except Exception as error:
             process.clock.bug = error
         else:

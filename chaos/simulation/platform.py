@@ -10,11 +10,11 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
 from typing import Any
 
-from flashblocks.actors.links.fanout import Query
-from flashblocks.actors.links.frame_server import LinkCounters
+from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.server import Method, Probes
 from flashblocks.actors.links.platform import Platform
-from flashblocks.actors.links.rpc_client import RpcRefused, RpcUnknown
-from flashblocks.actors.links.rpc_server import Method, Probes
+from flashblocks.actors.links.websocket.connections import Query
+from flashblocks.actors.links.websocket.frame_server import LinkCounters
 from flashblocks.chaos.simulation.kernel import Process
 from flashblocks.chaos.simulation.network import Connection, Link, Network
 from flashblocks.tracing.stages import Stages
@@ -40,10 +40,10 @@ def platform_of(
         frame_server=partial(FrameServer, process),
         lifeline=partial(Lifeline, network, process),
         backfill=partial(Backfill, network, process),
-        beat_time=lambda: process.clock.now + clock_skew[0],
-        draw=process.clock.draw,
+        schedule_time=lambda: process.clock.now + clock_skew[0],
+        random_float=process.clock.draw,
         stages=lambda *_: NO_STAGES,
-        reach=process.reach,
+        fault_point=process.reach,
     )
 
 
@@ -70,7 +70,7 @@ class RpcClient:
     ) -> Any:
         """The result; raises RpcRefused or RpcUnknown."""
         if method in self._unknown:
-            raise RpcRefused(METHOD_NOT_FOUND, f"the method {method} does not exist/is not available")
+            raise RpcRejected(METHOD_NOT_FOUND, f"the method {method} does not exist/is not available")
         return await self._ask(timeout_s, "call", method, params)
 
     async def post_json(
@@ -275,7 +275,7 @@ class Backfill:
         for slot in self._slots:
             try:
                 block = await self._network.call(self._process, slot, "block", number, timeout_s=PEER_CALL_S_MAX)
-            except (RpcRefused, RpcUnknown):
+            except (RpcRejected, RpcNoResponse):
                 continue
             if block.envelope is not None:
                 return block.envelope  # type: ignore[no-any-return]

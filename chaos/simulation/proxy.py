@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from flashblocks.actors.links.fanout import Query
+from flashblocks.actors.links.websocket.connections import Query
 from flashblocks.actors.websocket_proxy.subscribers import (
     Announced,
     Greeting,

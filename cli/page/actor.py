@@ -12,11 +12,11 @@ import msgspec
 
 from flashblocks.actors.component.chain_files import read_jwt_secret
 from flashblocks.actors.component.tasks import Tasks
-from flashblocks.actors.links.limits import ServerLimits
-from flashblocks.actors.links.operator_methods import behind_token
-from flashblocks.actors.links.rpc_client import RpcRefused, RpcUnknown
-from flashblocks.actors.links.rpc_server import Method, RpcServer
-from flashblocks.actors.links.session import RpcSession
+from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.limits import ServerLimits
+from flashblocks.actors.links.jsonrpc.operator_methods import require_token
+from flashblocks.actors.links.jsonrpc.server import Method, RpcServer
+from flashblocks.actors.links.jsonrpc.session import RpcSession
 from flashblocks.chaos.target import DrillError, Target
 from flashblocks.cli.output import CommandError
 from flashblocks.cli.page.drilling import Drilling
@@ -75,7 +75,7 @@ class Page:
                 "page_replay": self._replay,
                 "page_kept": self._kept,
                 "page_trace": self._trace,
-                **(buttons if settings.host in LOOPBACK else behind_token(secret, buttons)),
+                **(buttons if settings.host in LOOPBACK else require_token(secret, buttons)),
             },
             session_methods={"page_follow": self._follow},
             name="page",
@@ -204,9 +204,9 @@ class Page:
             raise RpcError(METHOD_NOT_FOUND, f"the page does not pass {method[:100]} on")
         try:
             return await self._target.client(node["http"]).call(method, *params, timeout_s=NODE_S_MAX)
-        except RpcRefused as error:
+        except RpcRejected as error:
             raise RpcError(error.code, error.message, error.data) from None
-        except RpcUnknown as error:
+        except RpcNoResponse as error:
             raise RpcError(SERVER_ERROR, str(error)) from None
 
     def _left(self, session: RpcSession) -> None:

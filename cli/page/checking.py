@@ -6,7 +6,7 @@ import asyncio
 import time
 from collections.abc import Callable
 
-from flashblocks.actors.links.rpc_client import RpcRefused, RpcUnknown
+from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.rpc_witness import RpcWitness
 from flashblocks.chaos.target import DrillError, Target
 from flashblocks.cli.page.promises import Promises
@@ -50,5 +50,5 @@ class Checking:
         try:
             for block in await self._target.chain(name, url, first, last):
                 self._promises.note(block)
-        except (DrillError, RpcRefused, RpcUnknown):
+        except (DrillError, RpcRejected, RpcNoResponse):
             return

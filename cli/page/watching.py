@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from flashblocks.actors.hosts.signals import is_remote_pid
-from flashblocks.actors.links.rpc_client import RpcUnknown
+from flashblocks.actors.links.jsonrpc.client import RpcNoResponse
 from flashblocks.chaos.subscribers import received, seen
 from flashblocks.chaos.target import Target
 from flashblocks.cli.page.checking import Checking
@@ -163,7 +163,7 @@ class Watcher:
             for node in self._target.endpoints()["rpc_nodes"]:
                 try:
                     _, metrics = await self._target.client(node["http"]).get("/metrics")
-                except RpcUnknown:
+                except RpcNoResponse:
                     continue
                 internal = sum(int(float(count)) for count in INTERNAL_ERRORS.findall(metrics))
                 before = self._errors.setdefault(node["name"], internal)

@@ -15,8 +15,8 @@ import structlog
 
 from flashblocks.actors.conductor.actor import Conductor
 from flashblocks.actors.conductor.actor import Settings as ConductorSettings
-from flashblocks.actors.links.frame_client import FrameClient
-from flashblocks.actors.links.rpc_client import RpcClient
+from flashblocks.actors.links.jsonrpc.client import RpcClient
+from flashblocks.actors.links.websocket.frame_client import FrameClient
 from flashblocks.actors.op_node.actor import OpNode
 from flashblocks.actors.op_node.actor import Settings as OpNodeSettings
 from flashblocks.wire.frames import FlashblockFrame, Frame

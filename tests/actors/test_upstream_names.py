@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from flashblocks.actors.links.rpc_client import RpcClient
+from flashblocks.actors.links.jsonrpc.client import RpcClient
 from tests.actors.group_under_test import Group, cluster
 from tests.actors.rollup_boost.boost_rig import Rig, running
 from tests.waiting import until

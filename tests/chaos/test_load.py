@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 import structlog
 
-from flashblocks.actors.links.rpc_server import RpcServer
+from flashblocks.actors.links.jsonrpc.server import RpcServer
 from flashblocks.chaos import load
 from flashblocks.chaos.load import Load, LoadError, LoadOptions, quantiles
 from flashblocks.wire.hexadecimal import data, to_bytes, to_int

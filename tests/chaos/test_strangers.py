@@ -5,9 +5,9 @@ import random
 import pytest
 import structlog
 
-from flashblocks.actors.links.caller import CALLER
-from flashblocks.actors.links.frame_server import FrameServer
-from flashblocks.actors.links.rpc_server import RpcServer
+from flashblocks.actors.links.jsonrpc.caller import CALLER
+from flashblocks.actors.links.jsonrpc.server import RpcServer
+from flashblocks.actors.links.websocket.frame_server import FrameServer
 from flashblocks.chaos.strangers import ADDRESS, FLOODS, HOLD_S, Doors, Stranger
 
 

@@ -11,8 +11,8 @@ import pytest
 import structlog
 
 from flashblocks.actors.cluster.run_directory import RunDirectory
-from flashblocks.actors.links.operator_methods import behind_token
-from flashblocks.actors.links.rpc_server import RpcServer
+from flashblocks.actors.links.jsonrpc.operator_methods import require_token
+from flashblocks.actors.links.jsonrpc.server import RpcServer
 from flashblocks.cli import drop
 from flashblocks.cli.main import main
 from flashblocks.wire.jsonrpc import RpcError
@@ -47,7 +47,7 @@ class Doors:
             "admin_dropSenderTransactions": drop_sender,
             "admin_clearTxpool": clear,
         }
-        server = RpcServer("127.0.0.1", 0, behind_token(SECRET, methods), name=name, log=structlog.get_logger())
+        server = RpcServer("127.0.0.1", 0, require_token(SECRET, methods), name=name, log=structlog.get_logger())
         asyncio.run_coroutine_threadsafe(server.start(), self.loop).result(10)
         self.servers.append(server)
         return {"name": name, "http": server.url}

@@ -8,7 +8,7 @@ import structlog
 from prometheus_client import CollectorRegistry, Counter
 from prometheus_client.openmetrics.parser import text_string_to_metric_families
 
-from flashblocks.actors.links.rpc_server import RpcServer
+from flashblocks.actors.links.jsonrpc.server import RpcServer
 from flashblocks.cli.metrics import collect, doors, targets
 from flashblocks.tracing.exposition import names_in
 

@@ -9,7 +9,7 @@ import brotli
 import pytest
 from websockets.asyncio.server import ServerConnection, serve
 
-from flashblocks.actors.links.frame_server import FrameServer
+from flashblocks.actors.links.websocket.frame_server import FrameServer
 from flashblocks.cli.stream import SeenFlashblock, SeenGap, follow
 from flashblocks.cli.watch import line
 from flashblocks.wire.dialects import as_subblock

@@ -15,7 +15,7 @@ from flashblocks.actors.cluster.plan import ClusterOptions, build_plan
 from flashblocks.actors.cluster.ports import ClusterPorts, cluster_ports
 from flashblocks.actors.component.chain_files import read_chain_id
 from flashblocks.actors.component.process import create_component
-from flashblocks.actors.links.rpc_client import RpcClient
+from flashblocks.actors.links.jsonrpc.client import RpcClient
 from tests.ports import hold
 from tests.waiting import POLL_S, WAIT_S_MAX
 

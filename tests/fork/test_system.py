@@ -13,7 +13,7 @@ import pytest
 from flashblocks.actors.cluster.forked_chain import install_fork
 from flashblocks.actors.cluster.plan import SINGLE_FLASHBLOCK_BLOCK_TIME_S
 from flashblocks.actors.fork.bootstrap import ForkOptions, prepare_fork
-from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.fees import SEQUENCER_FEE_VAULT
 from flashblocks.execution.primitives.signing import sign_transaction
@@ -167,7 +167,7 @@ async def test_offline_fork_uses_only_the_cache(tmp_path: Path):
         async with forked_cluster(live, tmp_path, offline=True, block_time_s=SINGLE_FLASHBLOCK_BLOCK_TIME_S) as user:
             assert (await user.send_and_wait(BOB, *exchange.swap(10**18, address_of(BOB))))["status"] == "0x1"
             assert await user.call("eth_getTransactionReceipt", data(b"\x01" * 32)) is None
-            with pytest.raises(RpcRefused, match="--fork-offline"):
+            with pytest.raises(RpcRejected, match="--fork-offline"):
                 await user.call("eth_getBalance", data(b"\x78" * 20), "latest")
         assert live.requests == asked
 
@@ -244,7 +244,7 @@ async def test_pre_fork_queries_are_forwarded_and_unimported_state_has_no_proof(
         receipt = await user.send_and_wait(ALICE, RECIPIENT, value=1)
         traces = await user.call("debug_traceBlockByNumber", receipt["blockNumber"], {"tracer": "callTracer"})
         assert receipt["transactionHash"] in [trace["txHash"] for trace in traces]
-        with pytest.raises(RpcRefused, match="no proof"):
+        with pytest.raises(RpcRejected, match="no proof"):
             await user.call("eth_getProof", data(exchange.pool), [], "latest")
         alice = data(TEST_ACCOUNTS[ALICE].address)
         assert (await user.call("eth_getProof", alice, [], "latest"))["accountProof"]
@@ -258,7 +258,7 @@ async def test_failed_endpoint_does_not_block_other_transactions(tmp_path: Path)
     ):
         assert (await user.send_and_wait(ALICE, RECIPIENT, value=1))["status"] == "0x1"
         live.error_for = lambda method: (-32000, "missing trie node ab (path )")
-        with pytest.raises(RpcRefused, match="archive"):
+        with pytest.raises(RpcRejected, match="archive"):
             await user.call("eth_getBalance", data(b"\x78" * 20), "latest")
         assert (await user.send_and_wait(ALICE, RECIPIENT, value=1))["status"] == "0x1"
 

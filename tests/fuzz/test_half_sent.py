@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 
-from tests.actors.links.halves import SENT_BYTES, half_a_frame, half_a_message, posted
+from tests.actors.links.partial_requests import SENT_BYTES, send_partial_frame, send_partial_message, send_post
 from tests.fuzz.victim import running_group
 from tests.waiting import until
 
@@ -14,11 +14,13 @@ CONNECTIONS = 15
 GROWN_MIB_MAX = 20
 """Of 45 MiB that were sent to a port; the chain goes on, and takes some meanwhile."""
 ON_RPC_PORTS = {
-    "half a message": half_a_message,
-    "half a frame on a lifeline": partial(half_a_frame, path="/lifeline"),
-    "half an upload": partial(posted, body=bytes(SENT_BYTES), length=SENT_BYTES + 1),
+    "half a message": send_partial_message,
+    "half a frame on a lifeline": partial(send_partial_frame, path="/lifeline"),
+    "half an upload": partial(send_post, body=bytes(SENT_BYTES), length=SENT_BYTES + 1),
 }
-ON_STREAMS = {name: partial(half, path="/ws") for name, half in (("message", half_a_message), ("frame", half_a_frame))}
+ON_STREAMS = {
+    name: partial(half, path="/ws") for name, half in (("message", send_partial_message), ("frame", send_partial_frame))
+}
 
 
 async def come_and_go(port, behave):

@@ -13,8 +13,8 @@ from random import Random
 import aiohttp
 import pytest
 
-from flashblocks.actors.links.rpc_client import RpcClient
-from flashblocks.actors.links.stream_client import stream
+from flashblocks.actors.links.jsonrpc.client import RpcClient
+from flashblocks.actors.links.websocket.stream_client import stream
 from tests.fuzz import attacks
 from tests.fuzz.attacks import Attacker
 from tests.fuzz.victim import Victim, running_group

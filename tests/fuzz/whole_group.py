@@ -25,8 +25,8 @@ from flashblocks.actors.cluster.plan import GENESIS_FILE, ClusterOptions, build_
 from flashblocks.actors.cluster.ports import ClusterPorts, GroupPorts
 from flashblocks.actors.component.process import create_component, run_until_stopped
 from flashblocks.actors.hosts.controller import endpoints_server
-from flashblocks.actors.links.rpc_server import Method, RpcServer
-from flashblocks.actors.links.stream_server import StreamServer
+from flashblocks.actors.links.jsonrpc.server import Method, RpcServer
+from flashblocks.actors.links.websocket.stream_server import StreamServer
 from flashblocks.raft.transport import Transport
 from flashblocks.tracing.logs import forward_standard_library, get_logger
 

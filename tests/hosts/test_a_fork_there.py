@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from flashblocks.actors.links.rpc_client import RpcClient
+from flashblocks.actors.links.jsonrpc.client import RpcClient
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.wire.hexadecimal import data

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused, RpcUnknown
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from tests.clients.first_transaction import first_transactions
 from tests.hosts.deployment import EDGE, FIGURES, HEAD, SEQUENCERS, Deployment
 from tests.hosts.host_faults import boot_and_join
@@ -25,7 +25,7 @@ async def head_number(url: str) -> int:
     client = RpcClient(url, timeout_s=ANSWER_S_MAX)
     try:
         return int(str(await client.call("eth_blockNumber")), 16)
-    except (RpcUnknown, RpcRefused):
+    except (RpcNoResponse, RpcRejected):
         return -1
     finally:
         await client.close()

@@ -11,9 +11,9 @@ import pytest
 from websockets.asyncio.client import connect
 
 from flashblocks.actors.builder.actor import Builder, Settings
-from flashblocks.actors.links.engine_client import EngineClient, EngineRefused
-from flashblocks.actors.links.frame_client import FrameClient
-from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
+from flashblocks.actors.links.jsonrpc.engine_client import EngineClient, EngineRejected
+from flashblocks.actors.links.websocket.frame_client import FrameClient
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.claimed_results import build_flashblock
 from flashblocks.execution.block.genesis import load_genesis
@@ -233,7 +233,7 @@ async def test_no_tx_pool_streams_nothing_and_ignores_the_pool(tmp_path: Path) -
 
 async def test_rejects_invalid_attributes_without_changing_state(tmp_path: Path) -> None:
     async with running_builder(tmp_path) as driver:
-        with pytest.raises(EngineRefused, match="-38003"):
+        with pytest.raises(EngineRejected, match="-38003"):
             await driver.build(driver.attributes(transactions=(b"\x05\x05",)))
         assert driver.builder.source.core.phase.value == "idle"
         await driver.build()
@@ -290,7 +290,7 @@ async def test_announces_building_unless_the_previous_block_was_foreign(
         announced: list[bytes] = []
         source = driver.builder.source
         port = driver.builder.client.forwarding
-        monkeypatch.setattr(port, "tell_building", lambda: announced.append(source.core.payload_id))
+        monkeypatch.setattr(port, "notify_building", lambda: announced.append(source.core.payload_id))
         attributes = await driver.on_time_attributes()
         first = await driver.build(attributes)
         frames = driver.foreign_frames(driver.attributes(timestamp=attributes.timestamp, prev_randao=b"\5" * 32))
@@ -366,7 +366,7 @@ async def test_bundles_are_included_in_their_range_or_reported_as_dropped(tmp_pa
             )
         )["bundleHash"]
         assert set(answer) == {"bundleHash"}
-        with pytest.raises(RpcRefused) as rejected:
+        with pytest.raises(RpcRejected) as rejected:
             await driver.rpc.call("eth_sendBundle", {"txs": []})
         assert rejected.value.code == -32602
         identifier = await driver.build(await driver.on_time_attributes())
@@ -377,7 +377,7 @@ async def test_bundles_are_included_in_their_range_or_reported_as_dropped(tmp_pa
         assert len(driver.builder.bundles) == 1
         assert await driver.rpc.call("eth_getTransactionReceipt", hash_of_never) is None
         assert driver.builder.bundles.expire(2) == [bytes.fromhex(hash_of_never[2:])]
-        with pytest.raises(RpcRefused, match="dropped from the pool"):
+        with pytest.raises(RpcRejected, match="dropped from the pool"):
             await driver.rpc.call("eth_getTransactionReceipt", hash_of_never)
 
 

@@ -11,7 +11,7 @@ from flashblocks.actors.component.process import settings_type
 from flashblocks.actors.component.settings import from_environment, load
 from flashblocks.actors.conductor.actor import Conductor
 from flashblocks.actors.conductor.control import health_limits
-from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.cli.main import main
 from tests.actors.group_under_test import Cluster
 
@@ -149,7 +149,7 @@ async def test_disabling_the_rpc_proxy_leaves_only_conductor_methods(tmp_path: P
     try:
         assert await rpc.call("conductor_active") is True
         for method in ("eth_getBlockByNumber", "optimism_syncStatus", "admin_sequencerActive", "miner_setMaxDASize"):
-            with pytest.raises(RpcRefused, match="does not exist"):
+            with pytest.raises(RpcRejected, match="does not exist"):
                 await rpc.call(method)
         assert {name.partition("_")[0] for name in conductor.rpc.methods()} == {"conductor", "flashblocks"}
     finally:

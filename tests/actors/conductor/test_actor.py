@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from flashblocks import story
-from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.conductor import transcript
 from flashblocks.conductor.catch_up import envelope_of
 from tests.actors.group_under_test import Cluster, Group, Listener, cluster
@@ -79,7 +79,7 @@ async def test_planned_transfer_loses_no_flashblocks(tmp_path: Path) -> None:
             started_at = time.monotonic()
             async with operator_client(leader) as rpc:
                 while deployment.leader is leader:  # on a busy machine the others are sick for a moment
-                    with suppress(RpcRefused):
+                    with suppress(RpcRejected):
                         await rpc.call("conductor_transferLeader")
                     await asyncio.sleep(POLL_S)
             await wait_for_new_leader(deployment, leader)
@@ -132,7 +132,7 @@ async def with_stable_leader(deployment: Cluster, scenario: Callable[[Group], Aw
         term = raft.term
         try:
             return await scenario(leader)
-        except (AssertionError, RpcRefused, pytest.fail.Exception):
+        except (AssertionError, RpcRejected, pytest.fail.Exception):
             if leader.leads and (term, epoch) == (raft.term, leader.conductor.component.control.core.epoch):
                 raise
     pytest.fail("no leader stayed for as long as the questions take")
@@ -163,23 +163,23 @@ async def exercise_operator_rpc(deployment: Cluster, leader: Group, follower: Gr
         assert await at_leader.call("admin_sequencerActive") is True
         assert (await at_leader.call("eth_getBlockByNumber", "latest", False))["number"] != "0x0"
         for method, params in [("optimism_syncStatus", ()), ("eth_getBlockByNumber", ("latest", False))]:
-            with pytest.raises(RpcRefused, match="refusing to proxy request to non-leader sequencer"):
+            with pytest.raises(RpcRejected, match="refusing to proxy request to non-leader sequencer"):
                 await at_follower.call(method, *params)
-        with pytest.raises(RpcRefused, match="node is not the leader"):
+        with pytest.raises(RpcRejected, match="node is not the leader"):
             await at_follower.call("conductor_transferLeaderToServer", leader.name, "")
         for name in ([], {}):
-            with pytest.raises(RpcRefused, match="is not a voter"):
+            with pytest.raises(RpcRejected, match="is not a voter"):
                 await at_leader.call("conductor_transferLeaderToServer", name, "")
             await at_leader.call("conductor_removeServer", name, 0)  # what is no member is a success
-        with pytest.raises(RpcRefused, match="failed to dial"):
+        with pytest.raises(RpcRejected, match="failed to dial"):
             await at_leader.call("conductor_addServerAsVoter", "sequencer-9", "127.0.0.1:99999", 0)
-        with pytest.raises(RpcRefused, match="transfer leadership first"):
+        with pytest.raises(RpcRejected, match="transfer leadership first"):
             await at_leader.call("conductor_removeServer", leader.name, 0)
-        with pytest.raises(RpcRefused, match="node is not the leader"):
+        with pytest.raises(RpcRejected, match="node is not the leader"):
             await at_follower.call("conductor_removeServer", leader.name, 0)
-        with pytest.raises(RpcRefused, match="configuration changed since"):
+        with pytest.raises(RpcRejected, match="configuration changed since"):
             await at_leader.call("conductor_removeServer", follower.name, 7)
-        with pytest.raises(RpcRefused, match="failed to dial server"):
+        with pytest.raises(RpcRejected, match="failed to dial server"):
             await at_leader.call("conductor_addServerAsVoter", "sequencer-9", "127.0.0.1:1", 0)
         await at_follower.call("conductor_overrideLeader", True)
         assert await at_follower.call("conductor_leader") is True
@@ -225,7 +225,7 @@ async def test_no_transfer_while_all_peers_are_paused_and_resumed_peer_takes_ove
             for name, rpc in rpcs.items():
                 await rpc.call("conductor_resume" if name == leader.name else "conductor_pause")
             await until(lambda: core.transfers.no_eligible_target or not leader.leads, "the leader knows")
-            with pytest.raises(RpcRefused, match="no other member is fit to lead"):
+            with pytest.raises(RpcRejected, match="no other member is fit to lead"):
                 await rpcs[leader.name].call("conductor_transferLeader")
 
         await with_stable_leader(deployment, scenario)
@@ -265,14 +265,14 @@ async def test_payload_differing_from_open_block_is_rejected_as_prefix_mismatch(
         await until(lambda: conductor.raft.ledger.open_block is not None, "an open block")
         build = group.boost.builds[conductor.raft.ledger.open_block.payload_id]
         rpc = group.rpc()
-        with pytest.raises(RpcRefused, match=r"^prefix mismatch"):
+        with pytest.raises(RpcRejected, match=r"^prefix mismatch"):
             await rpc.call("conductor_commitUnsafePayload", build.fallback().to_json())
         await rpc.close()
         await until(lambda: group.head >= build.number, "the block is sealed all the same")
 
 
 async def test_subscriber_can_resume_from_position(tmp_path: Path) -> None:
-    from flashblocks.actors.links.frame_client import FrameClient
+    from flashblocks.actors.links.websocket.frame_client import FrameClient
 
     async with cluster(tmp_path) as deployment:
         group = deployment.groups[0]
@@ -303,7 +303,7 @@ async def test_invalid_payload_is_never_sealed(tmp_path: Path) -> None:
         while True:
             state = group.conductor.component.raft.ledger
             payload |= {"blockNumber": hex(state.head_number + 1), "parentHash": "0x" + state.head_hash.hex()}
-            with pytest.raises(RpcRefused) as rejected:
+            with pytest.raises(RpcRejected) as rejected:
                 await client.call("conductor_commitUnsafePayload", forged | {"executionPayload": payload})
             if "not judged VALID" in str(rejected.value):
                 break  # it came in time, before the next block of the op-node

@@ -6,8 +6,8 @@ from typing import Any
 import structlog
 
 from flashblocks.actors.conductor.op_node_client import OpNodeClient
-from flashblocks.actors.links.rpc_client import RpcClient
-from flashblocks.actors.links.rpc_server import RpcServer
+from flashblocks.actors.links.jsonrpc.client import RpcClient
+from flashblocks.actors.links.jsonrpc.server import RpcServer
 
 HEAD = "0x" + "11" * 32
 

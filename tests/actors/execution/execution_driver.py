@@ -13,7 +13,7 @@ import msgpack
 import structlog
 
 from flashblocks.actors.fallback_el.actor import FallbackEl, Settings
-from flashblocks.actors.links.rpc_client import RpcClient
+from flashblocks.actors.links.jsonrpc.client import RpcClient
 from flashblocks.wire.engine import Envelope, ExecutionPayload, ForkchoiceState, PayloadAttributes
 from flashblocks.wire.flashblock import Flashblock, encode_body
 from flashblocks.wire.frames import CommittedFrame, build_frame, encode_frame

@@ -8,8 +8,8 @@ import structlog
 from eth_account import Account
 
 from flashblocks.actors.execution.pool_intake import PoolIntake
-from flashblocks.actors.links.rpc_server import RpcServer
-from flashblocks.actors.links.transaction_link import HandoverPort
+from flashblocks.actors.links.jsonrpc.server import RpcServer
+from flashblocks.actors.links.websocket.transaction_link import ForwardingEndpoint
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.errors import InvalidTransaction
@@ -47,8 +47,8 @@ class FakeExecutionClient:
         self.recovered = 0
         intake = PoolIntake(self.pool, self.recover, lambda tx_hash: None, trust_senders=secret is not None)
         self.blocks: list[list[str]] = [[]]
-        self.forwarding = HandoverPort(intake.receive, secret, gone=lambda: self.pool.drop_reasons)
-        self.pool.on_dropped = self.forwarding.tell_gone
+        self.forwarding = ForwardingEndpoint(intake.receive, secret, dropped=lambda: self.pool.drop_reasons)
+        self.pool.on_dropped = self.forwarding.notify_dropped
         self.server = RpcServer(
             "127.0.0.1",
             port,

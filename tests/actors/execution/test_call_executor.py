@@ -14,7 +14,7 @@ from flashblocks.actors.execution.call_executor import (
     THREADS_MAX,
     CallExecutor,
 )
-from flashblocks.actors.links.caller import CALLER, Caller
+from flashblocks.actors.links.jsonrpc.caller import CALLER, Caller
 from flashblocks.wire.jsonrpc import RpcError
 from tests.waiting import until
 

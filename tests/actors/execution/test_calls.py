@@ -10,7 +10,7 @@ import pytest
 from flashblocks.actors.execution.call_executor import CallExecutor
 from flashblocks.actors.execution.calls import RpcCalls
 from flashblocks.actors.execution.view import ChainView
-from flashblocks.actors.links.limits import CallLimits
+from flashblocks.actors.links.jsonrpc.limits import CallLimits
 from flashblocks.actors.rpc_node.calls import RpcSimulation
 from flashblocks.wire.jsonrpc import RpcError
 from tests.execution.block_factory import BlockFactory

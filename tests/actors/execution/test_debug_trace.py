@@ -11,7 +11,7 @@ from flashblocks.actors.execution.call_executor import CallExecutor
 from flashblocks.actors.execution.calls import RpcCalls
 from flashblocks.actors.execution.debug_trace import RpcDebugTrace
 from flashblocks.actors.execution.view import ChainView
-from flashblocks.actors.links.limits import CallLimits
+from flashblocks.actors.links.jsonrpc.limits import CallLimits
 from flashblocks.chaos import erc20
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.chain.chain import Chain

@@ -6,7 +6,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from flashblocks.actors.links.rpc_client import RpcRefused
+from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.block.open_block import OpenBlock
@@ -38,7 +38,7 @@ class PreIsthmusForge(BlockFactory):
 
 
 async def assert_rejected(driver: Driver, code: int, method: str, *arguments: Any) -> None:
-    with pytest.raises(RpcRefused) as error:
+    with pytest.raises(RpcRejected) as error:
         await driver.engine.call(method, *arguments)
     assert error.value.code == code
 
@@ -107,7 +107,7 @@ async def test_karst_uses_get_payload_v5_and_drops_transactions_above_its_gas_ca
             payload = await next_block(driver, isthmus=number >= 2, karst=number >= 7)
             assert len(payload["transactions"]) == 1
         assert (await driver.rpc.call("eth_config"))["current"]["activationTime"] == KARST_S
-        with pytest.raises(RpcRefused, match="transaction dropped: transaction gas limit too high"):
+        with pytest.raises(RpcRejected, match="transaction dropped: transaction gas limit too high"):
             await driver.send(greedy)
 
 
@@ -152,7 +152,7 @@ async def test_lagoon_block_with_refunds_is_imported_served_traced_and_persisted
         traces = await driver.rpc.call("debug_traceBlockByNumber", "0x1", {"tracer": "callTracer"})
         assert [trace["result"]["gasUsed"] for trace in traces[1:]] == ["0x4e20", "0x0"]
         receipts = await driver.rpc.call("eth_getBlockReceipts", "0x1")
-        with pytest.raises(RpcRefused, match="not supported"):
+        with pytest.raises(RpcRejected, match="not supported"):
             await driver.send(envelope.payload.transactions[-1])
     assert [(each["gasUsed"], each.get("opGasRefund")) for each in receipts[1:]] == [("0x4e20", "0x3e8"), ("0x0", None)]
     async with running_fallback_el(tmp_path, forge, data_dir=str(tmp_path / "data")) as (_, driver):

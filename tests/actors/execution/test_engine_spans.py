@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from flashblocks.actors.execution.engine_spans import traced_methods
-from flashblocks.actors.links.caller import CALLER, Caller
+from flashblocks.actors.links.jsonrpc.caller import CALLER, Caller
 from flashblocks.tracing import names
 from flashblocks.tracing.context import block_root
 from flashblocks.tracing.reading import Span, read_files

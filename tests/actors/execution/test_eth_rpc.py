@@ -11,7 +11,7 @@ import pytest
 from web3 import Web3
 
 from flashblocks.actors.fallback_el.actor import FallbackEl
-from flashblocks.actors.links.rpc_client import RpcRefused
+from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.chaos import erc20
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.evm.assembler import assemble
@@ -86,7 +86,7 @@ async def test_gets_blocks_by_number_hash_and_tag(tmp_path: Path) -> None:
         assert await call("eth_getBlockByNumber", "0x9", False) is None
         assert await call("eth_getBlockByHash", data(bytes(32)), False) is None
         for tag in ("safe", "finalized"):
-            with pytest.raises(RpcRefused, match=f"{tag} block not found"):
+            with pytest.raises(RpcRejected, match=f"{tag} block not found"):
                 await call("eth_getBlockByNumber", tag, False)
         assert (await driver.forkchoice_updated(to_bytes(latest["hash"]), safe=FORGE.block.hash))["payloadStatus"][
             "status"
@@ -116,7 +116,7 @@ async def test_raw_encodings_match_the_json_results(tmp_path: Path) -> None:
         )
         assert await call("eth_getRawTransactionByHash", shown["transactions"][1]) == data(block.transactions[1])
         assert int(shown["size"], 16) == len(block.rlp())
-        with pytest.raises(RpcRefused, match="block not found"):
+        with pytest.raises(RpcRejected, match="block not found"):
             await call("debug_getRawBlock", "0x77")
 
 
@@ -172,13 +172,13 @@ async def test_send_rejections_use_geth_messages(tmp_path: Path) -> None:
             "typed transaction too short": b"",
         }
         for text, bad in cases.items():
-            with pytest.raises(RpcRefused, match=text) as rejected:
+            with pytest.raises(RpcRejected, match=text) as rejected:
                 await driver.send(bad)
             assert rejected.value.code == -32000
         await driver.build_block()
-        with pytest.raises(RpcRefused, match="nonce too low: next nonce 1, tx nonce 0"):
+        with pytest.raises(RpcRejected, match="nonce too low: next nonce 1, tx nonce 0"):
             await driver.send(FORGE.transfer(0, 0, value=2))
-        with pytest.raises(RpcRefused) as rejected:
+        with pytest.raises(RpcRejected) as rejected:
             await driver.rpc.call("eth_sendRawTransaction", "no hex")
         assert rejected.value.code == -32602
 
@@ -203,13 +203,13 @@ async def test_calls_with_overrides_and_reverts(tmp_path: Path) -> None:
         assert int(await call("eth_call", balance_call, "latest", {token: {"code": data(answer)}}), 16) == 42
         broke = {"from": data(BOB.address), "to": token, "data": data(erc20.transfer_data(ALICE.address, 13))}
         for method in ("eth_call", "eth_estimateGas"):
-            with pytest.raises(RpcRefused, match="execution reverted") as rejected:
+            with pytest.raises(RpcRejected, match="execution reverted") as rejected:
                 await call(method, broke)
             assert rejected.value.code == 3 and rejected.value.data == "0x"
         fine = {**broke, "data": data(erc20.transfer_data(ALICE.address, 1))}
         assert 21_000 < int(await call("eth_estimateGas", fine), 16) < 90_000
         assert await call("eth_getStorageAt", token, "0x0", "latest") == data(bytes(32))
-        with pytest.raises(RpcRefused, match="header not found"):
+        with pytest.raises(RpcRejected, match="header not found"):
             await call("eth_call", balance_call, "0x99")
 
 
@@ -232,9 +232,9 @@ async def test_proofs_and_access_lists(tmp_path: Path) -> None:
         await asyncio.to_thread(web3_proof, component.client.rpc_server.url, token, proof["storageHash"])
         failing = {"to": token, "data": data(erc20.transfer_data(BOB.address, 1))}  # from nobody, who owns nothing
         assert (await call("eth_createAccessList", failing, "latest"))["error"] == "execution reverted"
-        with pytest.raises(RpcRefused, match="too many storage keys"):
+        with pytest.raises(RpcRejected, match="too many storage keys"):
             await call("eth_getProof", token, ["0x1"] * 1_025, "latest")
-        with pytest.raises(RpcRefused, match="expected an array"):
+        with pytest.raises(RpcRejected, match="expected an array"):
             await call("eth_getProof", token, "0x1", "latest")
         await driver.send(signed(3, to=BOB.address, value=1))
         inspected = await call("txpool_inspect")
@@ -256,7 +256,7 @@ async def test_call_accepts_block_overrides(tmp_path: Path) -> None:
             "eth_call", {"to": contract}, "latest", {contract: {"code": data(code)}}, block_overrides
         )
         assert to_bytes(answer) == b"".join(n.to_bytes(32, "big") for n in (0x1234, 2**33)) + bytes(12) + BOB.address
-        with pytest.raises(RpcRefused, match="withdrawals is not supported"):
+        with pytest.raises(RpcRejected, match="withdrawals is not supported"):
             await driver.rpc.call("eth_call", {"to": contract}, "latest", None, {"withdrawals": []})
 
 
@@ -265,7 +265,7 @@ async def test_infinite_call_is_aborted(tmp_path: Path) -> None:
         forever = assemble("again: @again jump")
         target = data(b"\x99" * 20)
         for method in ("eth_call", "eth_estimateGas"):
-            with pytest.raises(RpcRefused, match=r"execution aborted|out of gas|gas required exceeds"):
+            with pytest.raises(RpcRejected, match=r"execution aborted|out of gas|gas required exceeds"):
                 await driver.rpc.call(
                     method, {"to": target, "gas": "0xffffffffff"}, "latest", {target: {"code": data(forever)}}
                 )
@@ -289,10 +289,10 @@ async def test_logs_by_range_topic_and_hash(tmp_path: Path, monkeypatch: pytest.
             ({"fromBlock": "0x0", "toBlock": "0xfffff"}, "beyond current head"),
             ({"blockHash": data(bytes(32))}, "unknown block"),
         ]:
-            with pytest.raises(RpcRefused, match=text):
+            with pytest.raises(RpcRejected, match=text):
                 await call("eth_getLogs", wanted)
         monkeypatch.setattr("flashblocks.actors.execution.reads.LOGS_S_MAX", 0.0)
-        with pytest.raises(RpcRefused, match=r"query timeout exceeded.* should work: \[0x0, 0x0\]"):
+        with pytest.raises(RpcRejected, match=r"query timeout exceeded.* should work: \[0x0, 0x0\]"):
             await call("eth_getLogs", {"fromBlock": "0x0"})
 
 

@@ -10,7 +10,7 @@ from flashblocks.actors.execution.garbage_collection import (
     FULL_COLLECTION_EVERY_S,
     ManualCollector,
 )
-from flashblocks.actors.links.held import Ended
+from flashblocks.actors.links.memory_budget import ClosedConnections
 
 
 class ReferenceCycle:
@@ -57,13 +57,13 @@ def test_old_generation_is_collected_periodically() -> None:
 
 
 def test_many_closed_connections_trigger_a_full_collection(monkeypatch) -> None:
-    monkeypatch.setattr(Ended, "connections", 0)
+    monkeypatch.setattr(ClosedConnections, "count", 0)
     with ManualCollector() as collector:
         cycle = ReferenceCycle()
         seen = weakref.ref(cycle)
         for _ in range(3):
             collector.collect()
         del cycle
-        Ended.connections += FULL_COLLECTION_EVERY_CONNECTIONS
+        ClosedConnections.count += FULL_COLLECTION_EVERY_CONNECTIONS
         collector.collect()
         assert seen() is None

@@ -14,7 +14,7 @@ from flashblocks.actors.execution.debug_trace import RpcDebugTrace
 from flashblocks.actors.execution.historical_states import HistoricalStateReader
 from flashblocks.actors.execution.reads import RpcReads
 from flashblocks.actors.execution.view import ChainView
-from flashblocks.actors.links.limits import CallLimits
+from flashblocks.actors.links.jsonrpc.limits import CallLimits
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.chain import chain as chain_module
 from flashblocks.execution.chain.historical_states import HistoricalStates

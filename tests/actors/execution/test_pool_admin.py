@@ -10,7 +10,7 @@ import pytest
 import structlog
 
 from flashblocks.actors.ingress.actor import Ingress, Settings
-from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.actors.rpc_node.actor import RpcNode
 from flashblocks.actors.rpc_node.actor import Settings as RpcNodeSettings
 from flashblocks.execution.accounts import TEST_ACCOUNTS
@@ -38,18 +38,18 @@ async def test_execution_client_drops_only_with_operator_token(tmp_path: Path) -
         pool = component.client.live.pool
         first, second, other = await driver.send(FORGE.transfer(0, 0), FORGE.transfer(0, 1), FORGE.transfer(1, 0))
         for method, parameter in (("admin_dropTransaction", first), ("admin_dropSenderTransactions", ALICE)):
-            with pytest.raises(RpcRefused, match=f"{method} is for operators: missing token"):
+            with pytest.raises(RpcRejected, match=f"{method} is for operators: missing token"):
                 await driver.rpc.call(method, parameter)
         assert len(pool) == 3
         async with operator_client(component.client.rpc_server.url) as operator:
-            with pytest.raises(RpcRefused, match="wrong number of arguments for admin_clearTxpool"):
+            with pytest.raises(RpcRejected, match="wrong number of arguments for admin_clearTxpool"):
                 await operator.call("admin_clearTxpool", 1)
             assert await operator.call("admin_dropTransaction", second) is True
             assert await operator.call("admin_dropTransaction", second) is False
         assert await driver.engine.call("admin_dropSenderTransactions", ALICE) == [first]
         assert await driver.engine.call("admin_clearTxpool") == 1
         assert len(pool) == 0 and other is not None
-        with pytest.raises(RpcRefused) as rejected:
+        with pytest.raises(RpcRejected) as rejected:
             await driver.engine.call("admin_dropTransaction", "0x12")
         assert rejected.value.code == -32602
 
@@ -102,7 +102,7 @@ async def test_drop_at_the_ingress_reaches_every_pool_and_survives_restart(tmp_p
             assert await operator.call("admin_dropSenderTransactions", ALICE) == [hashes[1], pool_only]
             assert await operator.call("ingress_nextNonce", ALICE, "0x0") == "0x0"
             untrusted = RpcClient(ingress.server.url)
-            with pytest.raises(RpcRefused, match="admin_clearTxpool is for operators: missing token"):
+            with pytest.raises(RpcRejected, match="admin_clearTxpool is for operators: missing token"):
                 await untrusted.call("admin_clearTxpool")
             await untrusted.close()
             await driver.engine.call("admin_dropTransaction", hashes[2])
@@ -125,7 +125,7 @@ async def test_error_names_the_pool_that_cannot_drop(tmp_path: Path) -> None:
         operator_client(ingress.server.url) as operator,
     ):
         tx_hash = await operator.call("eth_sendRawTransaction", data(FORGE.transfer(0, 0)))
-        with pytest.raises(RpcRefused, match=f"dropped here and in 1 of 2 pools; not in {foreign.server.url}"):
+        with pytest.raises(RpcRejected, match=f"dropped here and in 1 of 2 pools; not in {foreign.server.url}"):
             await operator.call("admin_dropTransaction", tx_hash)
         assert ingress.status()["held"] == len(component.client.live.pool) == 0
     await foreign.server.close()
@@ -134,7 +134,7 @@ async def test_error_names_the_pool_that_cannot_drop(tmp_path: Path) -> None:
 async def test_ingress_without_secret_has_no_admin_methods(tmp_path: Path) -> None:
     async with running_ingress(tmp_path, "http://127.0.0.1:1", secret=False) as ingress:
         wallet = RpcClient(ingress.server.url)
-        with pytest.raises(RpcRefused, match="does not exist"):
+        with pytest.raises(RpcRejected, match="does not exist"):
             await wallet.call("admin_clearTxpool")
         await wallet.close()
 
@@ -169,7 +169,7 @@ async def test_drop_through_rpc_node_frees_the_nonce(tmp_path: Path, through: st
                 raws = [data(FORGE.transfer(0, nonce)) for nonce in range(3)]
                 hashes = [await operator.call("eth_sendRawTransaction", raw) for raw in raws]
                 untrusted = RpcClient(node.server.url)
-                with pytest.raises(RpcRefused, match="is for operators"):
+                with pytest.raises(RpcRejected, match="is for operators"):
                     await untrusted.call("admin_dropTransaction", hashes[0])
                 assert await untrusted.call("eth_getTransactionCount", ALICE, "pending") == "0x3"
                 assert (await untrusted.call("eth_getTransactionByHash", hashes[0]))["hash"] == hashes[0]

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 import pytest
 
 from flashblocks.actors.execution.pool_intake import PoolIntake
-from flashblocks.actors.links.caller import CALLER
+from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.pool.pool import TransactionPool

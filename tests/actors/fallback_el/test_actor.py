@@ -11,7 +11,7 @@ from structlog.testing import capture_logs
 
 from flashblocks.actors.fallback_el import payloads as plain_payloads
 from flashblocks.actors.fallback_el.payloads import BUILDS_MAX
-from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.payloads import block_from_envelope, envelope_from_block
 from flashblocks.execution.chain import chain as chain_module
@@ -74,7 +74,7 @@ async def test_payload_is_available_as_flashblocks(tmp_path: Path, transfers: in
         assert payload_id(head, attributes_from_flashblock(built[0])) == identifier, "a new leader can go on from here"
         assert assemble(built) == await driver.get_payload(started["payloadId"])
         assert len(built[-1].metadata.receipts) == (transfers or 1)
-        with pytest.raises(RpcRefused) as caught:
+        with pytest.raises(RpcRejected) as caught:
             await driver.engine.post_binary(PAYLOAD_PATH, b"\0" * 8)
         assert caught.value.code == 404
 
@@ -133,7 +133,7 @@ async def test_number_of_concurrent_builds_is_bounded(tmp_path: Path) -> None:
             for later in range(BUILDS_MAX + 1)
         ]
         assert len(set(started)) == len(started)
-        with pytest.raises(RpcRefused, match="Unknown payload"):
+        with pytest.raises(RpcRejected, match="Unknown payload"):
             await driver.get_payload(started[0])
         for name in started[1:]:
             await driver.get_payload(name)
@@ -176,7 +176,7 @@ async def test_engine_errors_have_the_codes_of_the_specification(tmp_path: Path)
             (-32601, driver.engine.call("engine_newPayloadV9")),
         ]
         for code, calling in cases:
-            with pytest.raises(RpcRefused) as rejected:
+            with pytest.raises(RpcRejected) as rejected:
                 await calling
             assert rejected.value.code == code, rejected.value
         envelope = await driver.build_block()
@@ -186,11 +186,11 @@ async def test_engine_errors_have_the_codes_of_the_specification(tmp_path: Path)
             ("engine_newPayloadV4", [envelope.payload.to_json(), [], root, ["0x01"]], -32602),
             ("engine_newPayloadV4", [envelope.payload.to_json(), [root], root, []], -32602),
         ]:
-            with pytest.raises(RpcRefused) as rejected:
+            with pytest.raises(RpcRejected) as rejected:
                 await driver.engine.call(method, *arguments)
             assert rejected.value.code == code
         started = await driver.forkchoice_updated(envelope.payload.block_hash, (await driver.next_attributes())[1])
-        with pytest.raises(RpcRefused, match="Unsupported fork"):
+        with pytest.raises(RpcRejected, match="Unsupported fork"):
             await driver.engine.call("engine_getPayloadV3", started["payloadId"])
         assert "engine_newPayloadV4" in await driver.engine.call("engine_exchangeCapabilities", [])
 
@@ -199,7 +199,7 @@ async def test_engine_port_requires_the_jwt(tmp_path: Path) -> None:
     async with running_fallback_el(tmp_path, FORGE) as (component, driver):
         for secret in (None, b"\1" * 32):
             untrusted = RpcClient(component.client.engine_server.url, jwt_secret=secret)
-            with pytest.raises(RpcRefused) as rejected:
+            with pytest.raises(RpcRejected) as rejected:
                 await untrusted.call("eth_blockNumber")
             assert rejected.value.code == 401
             await untrusted.close()
@@ -253,7 +253,7 @@ async def test_old_safe_block_is_read_from_disk_once(tmp_path: Path, monkeypatch
             answer = await driver.forkchoice_updated(hashes[7], safe=hashes[1])
             assert answer["payloadStatus"]["status"] == "VALID"
         assert read == [hashes[1]]
-        with pytest.raises(RpcRefused) as rejected:
+        with pytest.raises(RpcRejected) as rejected:
             await driver.forkchoice_updated(hashes[6], safe=hashes[7])
         assert rejected.value.data == "safe block not in canonical chain"
 
@@ -292,7 +292,7 @@ async def test_validates_flashblocks_and_imports_their_block(tmp_path: Path) -> 
         assert component.client.live.chain.head.hash == built[2].diff.block_hash
         bad_base = replace(built[0], base=replace(built[0].base, parent_hash=b"\x03" * 32))  # type: ignore[type-var]
         assert (await driver.apply(bad_base, b"\x03" * 32))["status"] == "UNKNOWN_PARENT"
-        with pytest.raises(RpcRefused) as rejected:
+        with pytest.raises(RpcRejected) as rejected:
             await driver.engine.post_binary("/flashblocks/v1/apply", b"no frame")
         assert rejected.value.code == 400
 
@@ -322,7 +322,7 @@ async def test_preconfirmed_funds_are_spendable_immediately(tmp_path: Path) -> N
     spend = sign_transaction(poor, chain_id=901, nonce=0, to=TEST_ACCOUNTS[1].address, value=1, max_fee_per_gas=10**10)
     built = FORGE.flashblocks(FORGE.block.header, FORGE.state, [[gift]])
     async with running_fallback_el(tmp_path, FORGE) as (_, driver):
-        with pytest.raises(RpcRefused, match="insufficient funds"):
+        with pytest.raises(RpcRejected, match="insufficient funds"):
             await driver.send(spend)
         await driver.apply_all(built, GENESIS_HASH, epoch=1)
         await driver.send(spend)
@@ -335,7 +335,7 @@ async def test_full_disk_rejects_blocks_until_space_is_freed(tmp_path: Path, mon
         envelope = await driver.get_payload((await driver.forkchoice_updated(head, attributes))["payloadId"])
         with monkeypatch.context() as patched:
             patched.setattr(os, "pwrite", no_space)
-            with pytest.raises(RpcRefused, match="no space left on the disk") as rejected:
+            with pytest.raises(RpcRejected, match="no space left on the disk") as rejected:
                 await driver.new_payload(envelope)
             assert rejected.value.code == -32000
             status, text = await driver.rpc.get("/readyz")
@@ -381,7 +381,7 @@ async def test_head_moves_even_when_attributes_are_rejected(tmp_path: Path) -> N
         envelope = await driver.build_block()
         await driver.forkchoice_updated(GENESIS_HASH)
         state = {name: data(envelope.payload.block_hash) for name in ("headBlockHash", "safeBlockHash")}
-        with pytest.raises(RpcRefused) as rejected:
+        with pytest.raises(RpcRejected) as rejected:
             await driver.engine.call(
                 "engine_forkchoiceUpdatedV3", {**state, "finalizedBlockHash": data(bytes(32))}, {"timestamp": "0x1"}
             )

@@ -5,7 +5,7 @@ from pathlib import Path
 import msgpack
 import pytest
 
-from flashblocks.actors.links.rpc_client import RpcRefused
+from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import load_genesis
 from flashblocks.execution.chain.block import ChainBlock
@@ -33,7 +33,7 @@ async def request_flashblock(driver: Driver, identifier: bytes, index: int) -> F
                 await driver.engine.post_binary(FALLBACK_BUILD_PATH, msgpack.packb((identifier, index)))
             )
             break
-        except RpcRefused as rejected:
+        except RpcRejected as rejected:
             if rejected.code != 202:  # it is still at it
                 raise
     assert isinstance(frame, FlashblockFrame)
@@ -100,7 +100,7 @@ async def test_rejects_invalid_request_without_changing_state(tmp_path: Path, wh
             "made already": msgpack.packb((identifier, 0)),
             "nonsense": b"\xc1",
         }[why]
-        with pytest.raises(RpcRefused) as caught:
+        with pytest.raises(RpcRejected) as caught:
             await driver.engine.post_binary(FALLBACK_BUILD_PATH, body)
         assert caught.value.code == 404
         followed = component.client.live.follower.followed_block(identifier)
@@ -120,7 +120,7 @@ async def test_drops_oversized_transaction_and_splits_the_rest_across_flashblock
             built.append(len((await request_flashblock(driver, identifier, len(built))).diff.transactions))
         assert built[0] == 1 and max(built[1:]) <= 2, "two fit into one; on a busy machine one may stay empty"
         assert decode_transaction(large).hash not in component.client.live.pool
-        with pytest.raises(RpcRefused, match="transaction dropped: its result has 98"):
+        with pytest.raises(RpcRejected, match="transaction dropped: its result has 98"):
             await driver.send(large)
 
 

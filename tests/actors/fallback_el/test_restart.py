@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from flashblocks.actors.links.rpc_client import RpcUnknown
+from flashblocks.actors.links.jsonrpc.client import RpcNoResponse
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.wire.hexadecimal import data
 from tests.actors.execution.execution_driver import Driver, write_files
@@ -104,7 +104,7 @@ async def test_kill_at_any_time_loses_no_block_reported_valid(tmp_path: Path, se
                         assert (await driver.new_payload(envelope))["status"] == "VALID"
                         valid.append(data(envelope.payload.block_hash))
                         await driver.forkchoice_updated(envelope.payload.block_hash)
-                except RpcUnknown:
+                except RpcNoResponse:
                     killer.cancel()
         with fallback_el_process(tmp_path, ports):
             assert (await wait_until_serving(driver))["hash"] in valid[-2:]

@@ -10,9 +10,9 @@ import pytest
 import structlog
 
 from flashblocks.actors.ingress.actor import Ingress, Settings
-from flashblocks.actors.links.frame_server import FrameServer
-from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused
-from flashblocks.actors.links.transaction_link import HandoverClient
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
+from flashblocks.actors.links.websocket.frame_server import FrameServer
+from flashblocks.actors.links.websocket.transaction_link import ForwardingClient
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.wire.flashblock import (
@@ -100,7 +100,7 @@ async def test_active_builder_receives_transaction_first(
     ingress: Ingress, wallet: RpcClient, clients: list[FakeExecutionClient], linked: bool
 ) -> None:
     other, builder = clients
-    builder.forwarding.tell_building()
+    builder.forwarding.notify_building()
     if linked:
         await until(
             lambda: not ingress._outbox._router.immediate_targets([other.server.url]), "the ingress has heard it"
@@ -116,7 +116,7 @@ async def test_overload_rejects_senders_with_queued_transactions(ingress: Ingres
     for ago_s in (3.0, 1.5, 0.0):
         ingress._overload.record_completed(time.monotonic() - ago_s, [5.0], 1_000)
     nonce = 1
-    with pytest.raises(RpcRefused, match="the chain is busy") as rejected:
+    with pytest.raises(RpcRejected, match="the chain is busy") as rejected:
         while nonce < 200:
             await wallet.call("eth_sendRawTransaction", signed_transfer_hex(nonce=nonce))
             nonce += 1
@@ -154,7 +154,7 @@ async def test_overload_rejects_senders_with_queued_transactions(ingress: Ingres
 async def test_invalid_transaction_is_rejected_with_geth_message(
     wallet: RpcClient, clients: list[FakeExecutionClient], encoded: str, code: int, text: str
 ) -> None:
-    with pytest.raises(RpcRefused) as rejected:
+    with pytest.raises(RpcRejected) as rejected:
         await wallet.call("eth_sendRawTransaction", encoded)
     assert rejected.value.code == code
     assert text in rejected.value.message
@@ -163,7 +163,7 @@ async def test_invalid_transaction_is_rejected_with_geth_message(
 
 async def test_duplicate_is_rejected_as_already_known(wallet: RpcClient) -> None:
     await wallet.call("eth_sendRawTransaction", signed_transfer_hex())
-    with pytest.raises(RpcRefused, match="already known"):
+    with pytest.raises(RpcRejected, match="already known"):
         await wallet.call("eth_sendRawTransaction", signed_transfer_hex())
 
 
@@ -198,9 +198,9 @@ async def test_flashblock_updates_account_and_sealed_block_removes_transaction(
     flashblock = Flashblock(bytes(8), 1, None, diff, metadata)
     stream.publish(build_frame(flashblock, encode_body(flashblock), bytes(32), epoch=1))
     await until(lambda: ingress.status()["number"] == 1, "the flashblock is seen")
-    with pytest.raises(RpcRefused, match="nonce too low: next nonce 1, tx nonce 0"):
+    with pytest.raises(RpcRejected, match="nonce too low: next nonce 1, tx nonce 0"):
         await wallet.call("eth_sendRawTransaction", signed_transfer_hex(value=6))
-    with pytest.raises(RpcRefused, match="insufficient funds for gas \\* price \\+ value: balance 7"):
+    with pytest.raises(RpcRejected, match="insufficient funds for gas \\* price \\+ value: balance 7"):
         await wallet.call("eth_sendRawTransaction", signed_transfer_hex(1))
     for client in clients:
         client.blocks.append([tx_hash])
@@ -220,7 +220,7 @@ async def test_unincluded_transaction_is_resent(
 async def test_sender_rate_limit_returns_limit_exceeded(wallet: RpcClient) -> None:
     for nonce in range(50):
         await wallet.call("eth_sendRawTransaction", signed_transfer_hex(nonce))
-    with pytest.raises(RpcRefused) as rejected:
+    with pytest.raises(RpcRejected) as rejected:
         await wallet.call("eth_sendRawTransaction", signed_transfer_hex(50))
     assert rejected.value.code == -32005
 
@@ -254,7 +254,7 @@ async def test_concurrent_admissions_are_bounded(clients: list[FakeExecutionClie
     wallet = RpcClient(ingress.server.url, timeout_s=20)
     first = asyncio.create_task(wallet.call("eth_sendRawTransaction", signed_transfer_hex()))
     await until(lambda: ingress._admission.in_progress == 1, "the first is being taken in")
-    with pytest.raises(RpcRefused, match="the ingress is busy: 1 transactions are being taken in") as rejected:
+    with pytest.raises(RpcRejected, match="the ingress is busy: 1 transactions are being taken in") as rejected:
         await wallet.call("eth_sendRawTransaction", signed_transfer_hex(1))
     assert rejected.value.code == -32005
     unblock.set()
@@ -279,7 +279,7 @@ async def test_large_transactions_use_more_rate_tokens(clients: list[FakeExecuti
     wallet = RpcClient(ingress.server.url, timeout_s=20)
     await wallet.call("eth_sendRawTransaction", signed_transfer_hex(0, data="0x" + "00" * 70_000, gas=1_000_000))
     await wallet.call("eth_sendRawTransaction", signed_transfer_hex(1))
-    with pytest.raises(RpcRefused, match="rate limit exceeded"):
+    with pytest.raises(RpcRejected, match="rate limit exceeded"):
         await wallet.call("eth_sendRawTransaction", signed_transfer_hex(2, data="0x" + "00" * 70_000, gas=1_000_000))
     running.cancel()
     await asyncio.gather(running, return_exceptions=True)
@@ -299,11 +299,11 @@ async def test_ip_rate_limit_applies_per_wallet_over_a_link(clients: list[FakeEx
     await ingress.start()
     running = asyncio.create_task(ingress.run())
     up = asyncio.Event()
-    link = HandoverClient(ingress.server.url, lambda _: up.set())
+    link = ForwardingClient(ingress.server.url, lambda _: up.set())
     link.start()
     await asyncio.wait_for(up.wait(), 10)
     wallets = ["10.0.0.1", "10.0.0.2", "10.0.0.1"]
-    response = link.hand_over(
+    response = link.forward(
         [(to_bytes(signed_transfer_hex(nonce)), b"", wallet, True) for nonce, wallet in enumerate(wallets)]
     )
     outcomes = await asyncio.wait_for(response, 20)
@@ -324,11 +324,11 @@ async def test_claimed_sender_is_trusted_only_with_jwt_secret(
     ingress = Ingress(Settings(name="ingress-0", port=0, target_urls=urls, jwt_secret_path=str(tmp_path / "jwt")), LOG)
     await ingress.start()
     running = asyncio.create_task(ingress.run())
-    link = HandoverClient(ingress.server.url, lambda _: None, secret=b"\x11" * 32 if believed else None)
+    link = ForwardingClient(ingress.server.url, lambda _: None, secret=b"\x11" * 32 if believed else None)
     link.start()
     await until(lambda: link.connected, "an rpc-node is there")
     signer, claimed = (account.address for account in TEST_ACCOUNTS[:2])
-    await asyncio.wait_for(link.hand_over([(to_bytes(signed_transfer_hex()), claimed, "", True)]), 20)
+    await asyncio.wait_for(link.forward([(to_bytes(signed_transfer_hex()), claimed, "", True)]), 20)
     assert ingress._outbox.next_nonce(claimed if believed else signer, 0) == 1
     assert ingress._outbox.next_nonce(signer if believed else claimed, 0) == 0
     await link.close()
@@ -342,7 +342,7 @@ async def test_unincludable_transaction_is_dropped_everywhere_and_reported(
 ) -> None:
     clients[0].server.methods["admin_dropTransaction"] = clients[0].drop
     drop_reasons: list[dict[bytes, str]] = [{}, {}]
-    links = [HandoverClient(ingress.server.url, lambda _: None, on_gone=each.__setitem__) for each in drop_reasons]
+    links = [ForwardingClient(ingress.server.url, lambda _: None, on_dropped=each.__setitem__) for each in drop_reasons]
     links[0].start()
     await until(lambda: links[0].connected, "an rpc-node is there")
     tx_hash = to_bytes(await wallet.call("eth_sendRawTransaction", signed_transfer_hex()))
@@ -354,6 +354,6 @@ async def test_unincludable_transaction_is_dropped_everywhere_and_reported(
     await until(lambda: drop_reasons[1], "and who comes later, too")
     assert drop_reasons == [{tx_hash: "transaction dropped: its result has 900000 bytes"}] * 2
     assert await wallet.call("ingress_nextNonce", data(TEST_ACCOUNTS[0].address), "0x0") == "0x0"
-    with pytest.raises(RpcRefused, match="transaction dropped: its result has 900000 bytes"):
+    with pytest.raises(RpcRejected, match="transaction dropped: its result has 900000 bytes"):
         await wallet.call("eth_sendRawTransaction", signed_transfer_hex())
     await asyncio.gather(*(link.close() for link in links))

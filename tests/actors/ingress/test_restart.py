@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from flashblocks.actors.links.rpc_client import RpcClient, RpcUnknown
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse
 from flashblocks.wire.hexadecimal import to_bytes
 from tests.actors.execution.fake_client import FakeExecutionClient, signed_transfer_hex
 from tests.ports import free_ports
@@ -35,7 +35,7 @@ async def ingress_process(directory: Path, port: int, target_urls: list[str]) ->
                 try:
                     await probe.get("/livez")
                     break
-                except RpcUnknown:
+                except RpcNoResponse:
                     await asyncio.sleep(0.05)
         await probe.close()
         yield process

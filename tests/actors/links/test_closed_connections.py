@@ -11,68 +11,68 @@ from functools import partial
 import pytest
 import structlog
 
-from flashblocks.actors.links.frame_client import FrameClient
-from flashblocks.actors.links.frame_server import FrameServer
-from flashblocks.actors.links.lifeline import Lifeline
-from flashblocks.actors.links.rpc_client import RpcClient, RpcUnknown
-from flashblocks.actors.links.rpc_server import RpcServer
-from flashblocks.actors.links.stream_client import stream
-from flashblocks.actors.links.transaction_link import HandoverClient, HandoverPort
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse
+from flashblocks.actors.links.jsonrpc.server import RpcServer
+from flashblocks.actors.links.websocket.frame_client import FrameClient
+from flashblocks.actors.links.websocket.frame_server import FrameServer
+from flashblocks.actors.links.websocket.lifeline import Lifeline
+from flashblocks.actors.links.websocket.stream_client import stream
+from flashblocks.actors.links.websocket.transaction_link import ForwardingClient, ForwardingEndpoint
 from flashblocks.wire.frames import SUBPROTOCOL
 from flashblocks.wire.transactions import PATH
-from tests.actors.links.halves import (
+from tests.actors.links.partial_requests import (
     BINARY,
     LAST,
     MIB,
     SENT_BYTES,
     TEXT,
     frame,
-    half_a_frame,
-    half_a_message,
-    posted,
-    upgraded,
+    open_websocket,
+    send_partial_frame,
+    send_partial_message,
+    send_post,
 )
 
 CONNECTIONS = 3
-LEFT_BYTES_MAX = 256 * 1024  # each
+RETAINED_BYTES_MAX = 256 * 1024  # each
 SETTLE_S_MAX = 20.0
 
 
-async def no_text(port, **at):
-    writer = await upgraded(port, **at)
+async def send_invalid_utf8(port, **at):
+    writer = await open_websocket(port, **at)
     writer.write(frame(TEXT | LAST, SENT_BYTES, b"\xff" * SENT_BYTES))
     return writer
 
 
-async def answers_that_nobody_reads(port, **at):
-    writer = await upgraded(port, **at)
-    writer.write(frame(TEXT | LAST, len(MUCH), MUCH) * 3)
+async def request_without_reading(port, **at):
+    writer = await open_websocket(port, **at)
+    writer.write(frame(TEXT | LAST, len(LARGE_RESULT_CALL), LARGE_RESULT_CALL) * 3)
     return writer
 
 
-MUCH = b'{"jsonrpc":"2.0","id":1,"method":"much"}'
-ON_RPC_PORTS = {
-    "half a message": half_a_message,
-    "half a frame": half_a_frame,
-    "no text": no_text,
-    "answers that nobody reads": answers_that_nobody_reads,
-    "half a message on a link": partial(half_a_message, path=PATH),
-    "half a frame on a lifeline": partial(half_a_frame, path="/lifeline"),
-    "half an upload": partial(posted, body=bytes(SENT_BYTES), length=SENT_BYTES + 1),
-    "an answer that nobody fetches": partial(posted, body=MUCH),
-    "a header without an end": partial(posted, body=b"", headers="X: " + "x" * SENT_BYTES),
+LARGE_RESULT_CALL = b'{"jsonrpc":"2.0","id":1,"method":"much"}'
+RPC_PORT_CASES = {
+    "half a message": send_partial_message,
+    "half a frame": send_partial_frame,
+    "no text": send_invalid_utf8,
+    "answers that nobody reads": request_without_reading,
+    "half a message on a link": partial(send_partial_message, path=PATH),
+    "half a frame on a lifeline": partial(send_partial_frame, path="/lifeline"),
+    "half an upload": partial(send_post, body=bytes(SENT_BYTES), length=SENT_BYTES + 1),
+    "an answer that nobody fetches": partial(send_post, body=LARGE_RESULT_CALL),
+    "a header without an end": partial(send_post, body=b"", headers="X: " + "x" * SENT_BYTES),
 }
-ON_STREAM_PORTS = {
-    "half a message": half_a_message,
-    "half a frame": half_a_frame,
-    "no text": no_text,
-    "half a message of ours": partial(half_a_message, protocol=SUBPROTOCOL),
-    "half a frame of ours": partial(half_a_frame, protocol=SUBPROTOCOL),
+STREAM_PORT_CASES = {
+    "half a message": send_partial_message,
+    "half a frame": send_partial_frame,
+    "no text": send_invalid_utf8,
+    "half a message of ours": partial(send_partial_message, protocol=SUBPROTOCOL),
+    "half a frame of ours": partial(send_partial_frame, protocol=SUBPROTOCOL),
 }
 
 
 @contextmanager
-def without_collector():
+def gc_disabled():
     tracemalloc.start()
     gc.collect()
     gc.disable()
@@ -83,15 +83,15 @@ def without_collector():
         tracemalloc.stop()
 
 
-async def until_nothing_is_left(before):
+async def wait_until_memory_is_freed(before):
     """Wait for what is still on its way; the collector would not make it less."""
     deadline = asyncio.get_running_loop().time() + SETTLE_S_MAX
-    while (left := tracemalloc.get_traced_memory()[0] - before) > CONNECTIONS * LEFT_BYTES_MAX:
+    while (left := tracemalloc.get_traced_memory()[0] - before) > CONNECTIONS * RETAINED_BYTES_MAX:
         assert asyncio.get_running_loop().time() < deadline, f"{left / CONNECTIONS / MIB:.1f} MiB of each connection"
         await asyncio.sleep(0.05)
 
 
-async def come_and_go(port, behave):
+async def connect_and_abort(port, behave):
     for _ in range(CONNECTIONS):
         writer = await behave(port)
         with suppress(ConnectionError, TimeoutError):
@@ -101,57 +101,57 @@ async def come_and_go(port, behave):
         writer.transport.abort()
 
 
-async def check(port, behave):
-    await come_and_go(port, behave)  # what is made once is there
-    with without_collector():
+async def assert_no_memory_retained(port, behave):
+    await connect_and_abort(port, behave)  # what is made once is there
+    with gc_disabled():
         before = tracemalloc.get_traced_memory()[0]
-        await come_and_go(port, behave)
-        await until_nothing_is_left(before)
+        await connect_and_abort(port, behave)
+        await wait_until_memory_is_freed(before)
 
 
-async def much():
+async def large_result():
     return "x" * SENT_BYTES
 
 
-async def take(handed, trusted, answer):
+async def unexpected_batch(handed, trusted, answer):
     raise AssertionError("nothing is whole")
 
 
-@pytest.mark.parametrize("what", ON_RPC_PORTS)
-async def test_an_rpc_port_keeps_nothing_of_who_has_gone(what):
-    links = {PATH: HandoverPort(take)}
-    server = RpcServer("127.0.0.1", 0, {"much": much}, name="test", log=structlog.get_logger(), links=links)
+@pytest.mark.parametrize("what", RPC_PORT_CASES)
+async def test_rpc_port_frees_buffers_of_closed_connections(what):
+    links = {PATH: ForwardingEndpoint(unexpected_batch)}
+    server = RpcServer("127.0.0.1", 0, {"much": large_result}, name="test", log=structlog.get_logger(), links=links)
     await server.start()
-    await check(server.port, ON_RPC_PORTS[what])
+    await assert_no_memory_retained(server.port, RPC_PORT_CASES[what])
     await server.close()
 
 
-@pytest.mark.parametrize("what", ON_STREAM_PORTS)
-async def test_a_stream_port_keeps_nothing_of_who_has_gone(what):
+@pytest.mark.parametrize("what", STREAM_PORT_CASES)
+async def test_stream_port_frees_buffers_of_closed_connections(what):
     server = FrameServer("127.0.0.1", 0, None)
     await server.start()
-    await check(server.port, ON_STREAM_PORTS[what])
+    await assert_no_memory_retained(server.port, STREAM_PORT_CASES[what])
     await server.close()
 
 
-class HalfSpeaker:
+class TruncatingServer:
     """A server that dies in the middle of what it says, every time."""
 
     def __init__(self, is_frame):
-        self.births = self.deaths = 0
+        self.accepted = self.aborted = 0
         self._is_frame = is_frame
 
-    async def speak(self, reader, writer):
-        self.births += 1
+    async def serve(self, reader, writer):
+        self.accepted += 1
         try:
-            await self._speak(reader, writer)
+            await self._send_truncated(reader, writer)
         except (ConnectionError, asyncio.IncompleteReadError):
             pass
         finally:
             writer.transport.abort()
-            self.deaths += 1
+            self.aborted += 1
 
-    async def _speak(self, reader, writer):
+    async def _send_truncated(self, reader, writer):
         head = await reader.readuntil(b"\r\n\r\n")
         if b"Sec-WebSocket-Key: " in head:
             key = head.partition(b"Sec-WebSocket-Key: ")[2].split(b"\r\n")[0]
@@ -167,22 +167,22 @@ class HalfSpeaker:
         await asyncio.sleep(0.05)
 
 
-async def listen(port):
+async def run_stream_client(port):
     async for _ in stream(f"ws://127.0.0.1:{port}"):
         pass
 
 
-async def ask(port):
+async def run_rpc_client(port):
     client = RpcClient(f"http://127.0.0.1:{port}")
     try:
         while True:
-            with suppress(RpcUnknown):
+            with suppress(RpcNoResponse):
                 await client.call("much")
     finally:
         await client.close()
 
 
-async def keep(make, port):
+async def run_link_client(make, port):
     client = make(port)
     started = client.start()
     if started is not None:
@@ -194,34 +194,34 @@ async def keep(make, port):
 
 
 CLIENTS = {
-    "stream": listen,
-    "rpc": ask,
-    "frames": partial(keep, lambda port: FrameClient(f"ws://127.0.0.1:{port}", lambda _: None)),
-    "lifeline": partial(keep, lambda port: Lifeline(f"http://127.0.0.1:{port}", lambda _: None)),
-    "handover": partial(keep, lambda port: HandoverClient(f"http://127.0.0.1:{port}", lambda _: None)),
+    "stream": run_stream_client,
+    "rpc": run_rpc_client,
+    "frames": partial(run_link_client, lambda port: FrameClient(f"ws://127.0.0.1:{port}", lambda _: None)),
+    "lifeline": partial(run_link_client, lambda port: Lifeline(f"http://127.0.0.1:{port}", lambda _: None)),
+    "handover": partial(run_link_client, lambda port: ForwardingClient(f"http://127.0.0.1:{port}", lambda _: None)),
 }
 
 
 @pytest.mark.parametrize("is_frame", [False, True])
 @pytest.mark.parametrize("client", CLIENTS)
-async def test_a_client_keeps_nothing_of_a_server_that_died_while_it_spoke(client, is_frame):
-    speaker = HalfSpeaker(is_frame)
-    server = await asyncio.start_server(speaker.speak, "127.0.0.1", 0)
+async def test_client_frees_buffers_when_server_dies_mid_message(client, is_frame):
+    truncating = TruncatingServer(is_frame)
+    server = await asyncio.start_server(truncating.serve, "127.0.0.1", 0)
     running = asyncio.create_task(CLIENTS[client](server.sockets[0].getsockname()[1]))
     try:
-        await until_deaths(speaker, 1)
-        with without_collector():
-            before, deaths = tracemalloc.get_traced_memory()[0], speaker.deaths
-            await until_deaths(speaker, deaths + CONNECTIONS)
-            await until_nothing_is_left(before)
+        await wait_for_aborts(truncating, 1)
+        with gc_disabled():
+            before, aborted = tracemalloc.get_traced_memory()[0], truncating.aborted
+            await wait_for_aborts(truncating, aborted + CONNECTIONS)
+            await wait_until_memory_is_freed(before)
     finally:
         running.cancel()
         await asyncio.gather(running, return_exceptions=True)
         server.close()
-        await until_deaths(speaker, speaker.births)
+        await wait_for_aborts(truncating, truncating.accepted)
 
 
-async def until_deaths(speaker, count):
+async def wait_for_aborts(truncating, count):
     async with asyncio.timeout(SETTLE_S_MAX):
-        while speaker.deaths < count:  # noqa: ASYNC110
+        while truncating.aborted < count:  # noqa: ASYNC110
             await asyncio.sleep(0.01)

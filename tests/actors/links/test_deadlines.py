@@ -7,7 +7,7 @@ import pytest
 from flashblocks.actors.links.deadlines import Deadlines
 
 
-async def test_a_short_time_ends_before_a_long_one_that_was_there_first():
+async def test_short_deadline_expires_before_an_earlier_long_one():
     loop, deadlines = asyncio.get_running_loop(), Deadlines()
     slow = loop.create_future()
     waiting = asyncio.create_task(deadlines.wait(slow, loop.time() + 1_000))
@@ -18,7 +18,7 @@ async def test_a_short_time_ends_before_a_long_one_that_was_there_first():
     assert await waiting == "in time"
 
 
-async def test_the_timer_of_one_that_was_answered_ends_no_other_early_and_forgets_none():
+async def test_timer_of_completed_future_does_not_affect_later_deadlines():
     loop, deadlines = asyncio.get_running_loop(), Deadlines()
     quick, due = loop.create_future(), loop.time() + 0.05
     quick.set_result(1)

@@ -4,8 +4,8 @@ import aiohttp
 import pytest
 import structlog
 
-from flashblocks.actors.links.caller import CALLER
-from flashblocks.actors.links.rpc_server import RpcServer
+from flashblocks.actors.links.jsonrpc.caller import CALLER
+from flashblocks.actors.links.jsonrpc.server import RpcServer
 
 CLAIMED_BY_CLIENT = "192.0.2.1"
 SEEN_BY_PROXY = "198.51.100.7"
@@ -16,7 +16,7 @@ async def test_repeated_header_lines_form_one_list():
     """HAProxy's `option forwardfor` adds a line of its own after the client's (RFC 9110, section 5.3)."""
 
     async def client_address():
-        return CALLER.get().origin({"127.0.0.1"})
+        return CALLER.get().client_ip({"127.0.0.1"})
 
     server = RpcServer("127.0.0.1", 0, {"address": client_address}, name="test", log=structlog.get_logger())
     await server.start()

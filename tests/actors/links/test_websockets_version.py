@@ -3,7 +3,7 @@
 import pytest
 import websockets
 
-from flashblocks.actors.links.fanout import LinkClientConnection
+from flashblocks.actors.links.websocket.connections import LinkClientConnection
 
 INSTALLED = tuple(int(part) for part in websockets.__version__.split(".")[:2])
 

@@ -17,8 +17,8 @@ import structlog
 
 from flashblocks.actors.fallback_el.actor import FallbackEl
 from flashblocks.actors.fallback_el.actor import Settings as FallbackElSettings
-from flashblocks.actors.links.fanout import Query
-from flashblocks.actors.links.frame_server import FrameServer
+from flashblocks.actors.links.websocket.connections import Query
+from flashblocks.actors.links.websocket.frame_server import FrameServer
 from flashblocks.actors.rpc_node.actor import RpcNode
 from flashblocks.actors.rpc_node.actor import Settings as RpcNodeSettings
 from flashblocks.execution.block.open_block import OpenBlock, SealedBlock

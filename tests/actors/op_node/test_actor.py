@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 import structlog
 
-from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused
-from flashblocks.actors.links.rpc_server import RpcServer
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
+from flashblocks.actors.links.jsonrpc.server import RpcServer
 from flashblocks.actors.op_node.actor import OpNode, Settings
 from flashblocks.op_node.attributes import next_attributes
 from flashblocks.op_node.deposits import encode_user_deposit
@@ -185,7 +185,7 @@ async def test_start_is_refused_with_op_nodes_words(tmp_path: Path, set_up: str,
             await made.conductor.server.close()
         if set_up == "running":
             await made.sequence()
-        with pytest.raises(RpcRefused, match=text):
+        with pytest.raises(RpcRejected, match=text):
             await made.rpc.call("admin_startSequencer", data(block_hash))
 
 
@@ -195,9 +195,9 @@ async def test_an_op_node_serves_before_its_engine_does(tmp_path: Path) -> None:
         await made.stop()
         await made.start()
         assert (await made.rpc.get("/readyz"))[0] == 503
-        with pytest.raises(RpcRefused, match="not known yet"):
+        with pytest.raises(RpcRejected, match="not known yet"):
             await made.rpc.call("optimism_syncStatus")
-        with pytest.raises(RpcRefused, match="no prestate, cannot determine"):
+        with pytest.raises(RpcRejected, match="no prestate, cannot determine"):
             await made.rpc.call("admin_startSequencer", data(GENESIS_HASH))
         await made.engine.server.start()
         await made.ready()
@@ -244,7 +244,7 @@ async def test_the_open_block_is_resumed(tmp_path: Path) -> None:
 
 async def test_stop_returns_the_committed_head_and_is_idempotent(tmp_path: Path) -> None:
     async with rig(tmp_path, behind_s=3) as made:
-        with pytest.raises(RpcRefused, match="sequencer not running"):
+        with pytest.raises(RpcRejected, match="sequencer not running"):
             await made.rpc.call("admin_stopSequencer")
         made.conductor.answers = [0.2]
         await made.sequence()
@@ -262,7 +262,7 @@ async def test_the_level_of_the_log_can_be_changed(tmp_path: Path) -> None:
         made.node.log.info("before")
         assert await made.rpc.call("admin_setLogLevel", "INFO") is None
         made.node.log.info("after")
-        with pytest.raises(RpcRefused, match="unknown level"):
+        with pytest.raises(RpcRejected, match="unknown level"):
             await made.rpc.call("admin_setLogLevel", "loud")
     told = (tmp_path / "logs" / "op-node-0.jsonl").read_text()
     assert '"after"' in told and '"before"' not in told
@@ -270,7 +270,7 @@ async def test_the_level_of_the_log_can_be_changed(tmp_path: Path) -> None:
 
 async def test_a_switch_is_turned_by_true_and_false_alone(tmp_path: Path) -> None:
     async with rig(tmp_path) as made:
-        with pytest.raises(RpcRefused, match="expected true or false"):
+        with pytest.raises(RpcRejected, match="expected true or false"):
             await made.rpc.call("admin_setRecoverMode", "false")  # which was understood as true
         assert await made.rpc.call("admin_setRecoverMode", False) is None
 
@@ -311,9 +311,9 @@ async def test_a_payload_with_a_bad_hash_is_refused_and_changes_nothing(tmp_path
     async with rig(tmp_path, behind_s=int(time.time()) - genesis_time) as made:
         await made.ready()
         block["executionPayload"]["blockHash"] = "0x" + "66" * 32
-        with pytest.raises(RpcRefused, match="payload has bad block hash"):
+        with pytest.raises(RpcRejected, match="payload has bad block hash"):
             await made.rpc.call("admin_postUnsafePayload", block)
-        with pytest.raises(RpcRefused, match="executionPayload"):
+        with pytest.raises(RpcRejected, match="executionPayload"):
             await made.rpc.call("admin_postUnsafePayload", {})
         assert made.node.core.head.number == 0
 
@@ -365,7 +365,7 @@ async def test_the_rpc_has_op_nodes_shapes(tmp_path: Path) -> None:
         assert unsafe["l1origin"]["number"] == unsafe["number"] // L1_BLOCK_TIME_S
         output = await made.rpc.call("optimism_outputAtBlock", "0x5")
         assert output["blockRef"]["number"] == 5 and output["version"] == "0x" + "00" * 32
-        with pytest.raises(RpcRefused, match="not found"):
+        with pytest.raises(RpcRejected, match="not found"):
             await made.rpc.call("optimism_outputAtBlock", "0xffff")
         assert (await made.rpc.call("optimism_rollupConfig"))["l2_chain_id"] == 901
         assert (await made.rpc.call("optimism_version")).startswith("v")
@@ -411,5 +411,5 @@ async def test_an_injected_deposit_reaches_the_other_op_node_and_the_first_block
 async def test_a_deposit_that_is_none_is_refused(tmp_path: Path) -> None:
     async with rig(tmp_path) as made:
         for bad in ({}, {"from": "0x12"}, "deposit", {"from": "0x" + "11" * 20, "mint": -1}):
-            with pytest.raises(RpcRefused):
+            with pytest.raises(RpcRejected):
                 await made.rpc.call("flashblocks_injectDeposit", bad)

@@ -4,7 +4,7 @@ from pathlib import Path
 
 from prometheus_client import CollectorRegistry
 
-from flashblocks.actors.links.caller import CALLER, Caller
+from flashblocks.actors.links.jsonrpc.caller import CALLER, Caller
 from flashblocks.actors.op_node.trace import OpNodeTrace
 from flashblocks.op_node.driver import CommitPayloadAction, InsertPayloadAction, QueryOpenBlockAction, SealBlockAction
 from flashblocks.tracing import names

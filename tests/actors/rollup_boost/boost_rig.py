@@ -24,10 +24,10 @@ from flashblocks.actors.execution.live_chain import LiveChain
 from flashblocks.actors.execution.payload_source import UnknownPayload
 from flashblocks.actors.fallback_el.actor import FallbackEl
 from flashblocks.actors.fallback_el.actor import Settings as ElSettings
-from flashblocks.actors.links.engine_client import EngineClient
-from flashblocks.actors.links.frame_client import FrameClient
-from flashblocks.actors.links.frame_server import FrameServer
-from flashblocks.actors.links.rpc_client import RpcClient
+from flashblocks.actors.links.jsonrpc.client import RpcClient
+from flashblocks.actors.links.jsonrpc.engine_client import EngineClient
+from flashblocks.actors.links.websocket.frame_client import FrameClient
+from flashblocks.actors.links.websocket.frame_server import FrameServer
 from flashblocks.actors.rollup_boost.actor import RollupBoost
 from flashblocks.actors.rollup_boost.actor import Settings as BoostSettings
 from flashblocks.builder.budget import BlockLimits, flashblock_budget

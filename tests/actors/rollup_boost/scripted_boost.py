@@ -10,8 +10,8 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from flashblocks.actors.links.frame_server import FrameServer, Peer
-from flashblocks.actors.links.rpc_server import Probes, RpcServer
+from flashblocks.actors.links.jsonrpc.server import Probes, RpcServer
+from flashblocks.actors.links.websocket.frame_server import FrameServer, Peer
 from flashblocks.op_node.deposits import decode_l1_info
 from flashblocks.wire.assembly import assemble
 from flashblocks.wire.engine import Envelope, ExecutionPayload, ForkchoiceState, PayloadAttributes

@@ -7,8 +7,8 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from flashblocks.actors.links.engine_client import EngineRefused
-from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
+from flashblocks.actors.links.jsonrpc.engine_client import EngineRejected
 from flashblocks.actors.rollup_boost.actor import RollupBoost, Settings
 from flashblocks.execution.chain.store import StoreFull
 from flashblocks.rollup_boost.events import TickEvent
@@ -56,7 +56,7 @@ async def test_a_karst_block_is_asked_for_in_v5_and_the_builder_s_job_ends_so(tm
         raw = await rig.send(0, 0)
         payload_id = await rig.open_block(min_base_fee=0)
         await until(lambda: any(raw in one.diff.transactions for one in rig.text), "a committed flashblock has it")
-        with pytest.raises(EngineRefused, match=r"Unsupported fork \(-38005\)"):
+        with pytest.raises(EngineRejected, match=r"Unsupported fork \(-38005\)"):
             await rig.engine.get_payload(payload_id, version=4)
         envelope = await rig.engine.get_payload(payload_id, version=5)
         assert raw in envelope.payload.transactions
@@ -259,7 +259,7 @@ async def test_routing(tmp_path: Path) -> None:
         assert await rig.rpc.call("eth_chainId") == "0x385"
         assert "engine_newPayloadV4" in await rig.rpc.call("engine_exchangeCapabilities", ["engine_newPayloadV4"])
         for unknown in ("engine_getBlobsV1", "engine_forkchoiceUpdatedV1"):
-            with pytest.raises(RpcRefused) as refused:
+            with pytest.raises(RpcRejected) as refused:
                 await rig.rpc.call(unknown)
             assert refused.value.code == -32601
         await rig.rpc.call("miner_setMaxDASize", "0x100", "0x1000")
@@ -274,21 +274,21 @@ async def test_routing(tmp_path: Path) -> None:
 
 async def test_errors_of_the_engine_are_the_execution_client_s_own(tmp_path: Path) -> None:
     async with running(tmp_path) as rig:
-        with pytest.raises(RpcRefused) as unknown:
+        with pytest.raises(RpcRejected) as unknown:
             await rig.rpc.call("engine_getPayloadV4", "0x0404040404040404")
         assert unknown.value.code == -38001
-        with pytest.raises(RpcRefused) as malformed:
+        with pytest.raises(RpcRejected) as malformed:
             await rig.rpc.call("engine_getPayloadV4", "0x04")
         assert malformed.value.code == -32602
         state = ForkchoiceState(rig.head.hash, bytes(32), bytes(32)).to_json()
         attributes = {**rig.attributes().to_json(), "timestamp": "0x1"}
-        with pytest.raises(RpcRefused) as invalid:
+        with pytest.raises(RpcRejected) as invalid:
             await rig.rpc.call("engine_forkchoiceUpdatedV3", state, attributes)
         assert invalid.value.code == -38003
         answers = rig.boost.metrics._samples["flashblocks_fork_choice_updated_v3_duration"]
         await until(lambda: any(answers.values()), "the builder, which is not awaited, has answered too")
         assert rig.boost.core.health.status == 200, "a caller's mistake is nobody's ill health"
-        with pytest.raises(EngineRefused):
+        with pytest.raises(EngineRejected):
             await rig.engine.start_build(ForkchoiceState(b"\x09" * 32, bytes(32), bytes(32)), rig.attributes())
 
 
@@ -304,7 +304,7 @@ async def test_an_execution_client_that_cannot_store_a_block_is_ill(
             raise StoreFull("no space left on the disk")
 
         monkeypatch.setattr(rig.el.client.live.follower, "insert_into_chain", full)
-        with pytest.raises(EngineRefused, match="no space left"):
+        with pytest.raises(EngineRejected, match="no space left"):
             await rig.insert(envelope)
         assert rig.boost.core.health.status == 503
         assert "no space left" in rig.boost.core.health.detail
@@ -338,7 +338,7 @@ async def test_execution_modes_by_the_debug_port(tmp_path: Path) -> None:
             assert await debug.call("debug_getExecutionMode") == {"execution_mode": "enabled"}
             for wanted in ("dry_run", {"execution_mode": "dry_run"}):
                 assert await debug.call("debug_setExecutionMode", wanted) == {"execution_mode": "dry_run"}
-            with pytest.raises(RpcRefused) as refused:
+            with pytest.raises(RpcRejected) as refused:
                 await debug.call("debug_setExecutionMode", "sometimes")
             assert refused.value.code == -32602
             await rig.send(0, 0)

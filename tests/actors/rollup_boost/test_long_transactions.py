@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from flashblocks.actors.links.engine_client import EngineUnknown
+from flashblocks.actors.links.jsonrpc.engine_client import EngineNoResponse
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.execution.primitives.transaction import decode_transaction
@@ -35,7 +35,7 @@ async def block_of(rig: Rig) -> Envelope:
         try:
             envelope = await rig.engine.get_payload(payload_id)
             break
-        except EngineUnknown:
+        except EngineNoResponse:
             continue
     await rig.insert(envelope)
     return envelope

@@ -12,7 +12,7 @@ import orjson
 import pytest
 from websockets.asyncio.server import ServerConnection, serve
 
-from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.actors.rpc_node.actor import RpcNode
 from flashblocks.actors.rpc_node.metrics import COUNTERS
 from flashblocks.actors.rpc_node.sender import INSTEAD_OF_INGRESS_MAX
@@ -331,7 +331,7 @@ async def test_simulation_on_pending_sees_what_is_preconfirmed(
     spend = {"from": data(BOB.address), "to": data(ALICE.address), "value": hex(10_000 * 10**18 + 5)}
     (block,) = await wallet.call("eth_simulateV1", {"blockStateCalls": [{"calls": [spend]}]}, "pending")
     assert (block["number"], block["calls"][0]["status"]) == ("0x2", "0x1")
-    with pytest.raises(RpcRefused) as poor:
+    with pytest.raises(RpcRejected) as poor:
         await wallet.call("eth_simulateV1", {"blockStateCalls": [{"calls": [spend]}]}, "latest")
     assert poor.value.code == -38014
 
@@ -355,9 +355,9 @@ async def test_eth_call_on_pending_runs_in_the_pending_block(
     early = "0x42" + "630000ffff" + "11" + "600b57" + "00" + "5b5f5ffd"  # reverts while TIMESTAMP < 0xffff
     for method in ("eth_call", "eth_estimateGas"):
         assert await wallet.call(method, spends, "pending", {where: {"code": early}})
-        with pytest.raises(RpcRefused, match="execution reverted"):
+        with pytest.raises(RpcRejected, match="execution reverted"):
             await wallet.call(method, spends, "pending", {where: {"code": early}}, {"time": "0x1"})
-    with pytest.raises(RpcRefused, match="withdrawals is not supported"):
+    with pytest.raises(RpcRejected, match="withdrawals is not supported"):
         await wallet.call("eth_call", spends, "pending", None, {"withdrawals": []})
     assert int(await wallet.call("eth_estimateGas", {"to": where, "value": "0x0"}), 16) == 21_000
     sequencer.flashblock(sequencer.forge.transfer(0, 0))
@@ -365,7 +365,7 @@ async def test_eth_call_on_pending_runs_in_the_pending_block(
     for tag in ([], ["pending"], ["latest"]):
         spend = {"from": data(ALICE.address), "to": where, "value": "0x1"}
         assert int(await wallet.call("eth_estimateGas", spend, *tag), 16) == 21_000
-    with pytest.raises(RpcRefused) as reverted:
+    with pytest.raises(RpcRejected) as reverted:
         await wallet.call("eth_call", {"to": where}, "pending", {where: {"code": "0x5f5ffd"}})
     assert reverted.value.code == 3
 
@@ -402,7 +402,7 @@ async def test_sending_without_an_ingress_reaches_the_clients_pool(
     sequencer.flashblock()
     await shown(node, 1, 1)
     assert (await wallet.call("eth_getTransactionReceipt", tx_hash))["status"] == "0x1"
-    with pytest.raises(RpcRefused, match="insufficient funds"):
+    with pytest.raises(RpcRejected, match="insufficient funds"):
         await wallet.call("eth_sendRawTransaction", data(sequencer.forge.transfer(0, 0, value=10**30)))
 
 
@@ -457,7 +457,7 @@ async def test_answers(wallet: RpcClient, method: str, params: list[Any], answer
     ],
 )
 async def test_errors_have_the_right_codes(wallet: RpcClient, method: str, params: list[Any], code: int) -> None:
-    with pytest.raises(RpcRefused) as refused:
+    with pytest.raises(RpcRejected) as refused:
         await wallet.call(method, *params)
     assert refused.value.code == code
 

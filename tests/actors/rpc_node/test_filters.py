@@ -1,6 +1,6 @@
 import pytest
 
-from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.actors.rpc_node.actor import RpcNode
 from flashblocks.wire.hexadecimal import data
 from tests.actors.op_node.one_sequencer import OneSequencer
@@ -28,7 +28,7 @@ async def test_polled_filters(node: RpcNode, sequencer: OneSequencer) -> None:
     assert len(await client.call("eth_getFilterChanges", logs)) == 1
     assert len(await client.call("eth_getFilterLogs", logs)) == 1
     assert await client.call("eth_uninstallFilter", blocks) is True
-    with pytest.raises(RpcRefused, match="filter not found"):
+    with pytest.raises(RpcRejected, match="filter not found"):
         await client.call("eth_getFilterChanges", blocks)
     await client.close()
 
@@ -50,11 +50,11 @@ async def test_a_filter_has_the_range_that_was_asked_for(node: RpcNode, sequence
         logs = await client.call("eth_getFilterChanges", filters[text])
         assert [int(log["data"], 16) for log in logs] == amounts, text
     for first, last in (("0x5", "0x1"), ("latest", "0x1"), ("pending", "latest")):
-        with pytest.raises(RpcRefused, match="invalid block range params") as refused:
+        with pytest.raises(RpcRejected, match="invalid block range params") as refused:
             await client.call("eth_newFilter", {"fromBlock": first, "toBlock": last})
         assert refused.value.code == -32602
     for kind in ("eth_newBlockFilter", "eth_newPendingTransactionFilter"):
-        with pytest.raises(RpcRefused, match="filter not found"):
+        with pytest.raises(RpcRejected, match="filter not found"):
             await client.call("eth_getFilterLogs", await client.call(kind))
     assert len(await client.call("eth_getFilterLogs", await client.call("eth_newFilter", {"fromBlock": "0x0"}))) == 2
     await client.close()
@@ -75,7 +75,7 @@ async def test_logs_from_pending_on_are_those_of_the_open_block_alone(node: RpcN
     assert await amounts(fromBlock="0x0", toBlock="pending") == [10, 20]
     assert await amounts(fromBlock="0x0") == [10]
     assert await amounts(fromBlock="pending", toBlock="pending") == await amounts(fromBlock="pending") == [20]
-    with pytest.raises(RpcRefused, match="invalid block range"):
+    with pytest.raises(RpcRejected, match="invalid block range"):
         await amounts(fromBlock="pending", toBlock="latest")
     filtered = await client.call("eth_newFilter", {"fromBlock": "pending"})
     sequencer.flashblock(token_transfer(3, 30))

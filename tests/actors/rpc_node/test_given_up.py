@@ -9,9 +9,9 @@ from collections.abc import AsyncIterator, Callable, Sequence
 import pytest
 import structlog
 
-from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused
-from flashblocks.actors.links.rpc_server import RpcServer
-from flashblocks.actors.links.transaction_link import HandoverPort
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
+from flashblocks.actors.links.jsonrpc.server import RpcServer
+from flashblocks.actors.links.websocket.transaction_link import ForwardingEndpoint
 from flashblocks.actors.rpc_node.sender import SYNC_NOT_READY
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.pool import load_shedding
@@ -30,7 +30,7 @@ class Giver:
 
     def __init__(self) -> None:
         self.taken: list[bytes] = []
-        self.port = HandoverPort(self._take)
+        self.port = ForwardingEndpoint(self._take)
         links = {PATH: self.port}
         self.server = RpcServer("127.0.0.1", 0, {}, name="ingress", log=structlog.get_logger(), links=links)
 
@@ -45,7 +45,7 @@ class Giver:
 
     def give_up(self, why: str) -> None:
         for tx_hash in self.taken:
-            self.port.tell_gone(tx_hash, why)
+            self.port.notify_dropped(tx_hash, why)
 
 
 @pytest.fixture
@@ -64,7 +64,7 @@ async def test_who_waits_is_answered_and_the_nonce_is_free(sequencer: OneSequenc
         await until(lambda: ingress.taken, "it is on its way")
         assert await wallet.call("eth_getTransactionCount", ALICE, "pending") == "0x1"
         ingress.give_up("another transaction has used its nonce, 0")
-        with pytest.raises(RpcRefused, match="given up: another transaction has used its nonce") as refused:
+        with pytest.raises(RpcRejected, match="given up: another transaction has used its nonce") as refused:
             await waiting
         assert refused.value.code == SYNC_NOT_READY
         assert await wallet.call("eth_getTransactionCount", ALICE, "pending") == "0x0"
@@ -99,12 +99,12 @@ async def test_where_more_comes_than_is_taken_in_time_the_rest_is_refused(
     async with node_behind(sequencer, ingress_urls=[ingress.server.url]) as node:
         wallet = RpcClient(node.server.url, timeout_s=30)
         await until(lambda: all(link.connected for link in node._sender._links.values()), "the link is there")
-        refused: list[RpcRefused] = []
+        refused: list[RpcRejected] = []
 
         async def send(nonce: int) -> None:
             try:
                 await wallet.call("eth_sendRawTransaction", data(sequencer.forge.transfer(0, nonce)))
-            except RpcRefused as error:
+            except RpcRejected as error:
                 refused.append(error)
 
         nonces = iter(range(0, 2_000, 20))

@@ -9,7 +9,7 @@ import pytest
 from eth_account import Account
 from eth_account.messages import encode_defunct, encode_typed_data
 
-from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.actors.rpc_node.keys import held_accounts
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
@@ -80,10 +80,10 @@ async def test_a_stranger_and_another_chain_are_refused(wallet: RpcClient) -> No
         "personal_sign": ["0x", stranger],
         "eth_signTypedData_v4": [stranger, {"types": {}, "domain": {}, "primaryType": "EIP712Domain"}],
     }.items():
-        with pytest.raises(RpcRefused, match="No Signer available") as refused:
+        with pytest.raises(RpcRejected, match="No Signer available") as refused:
             await wallet.call(method, *params)
         assert refused.value.code == -32602
-    with pytest.raises(RpcRefused, match="chainId does not match"):
+    with pytest.raises(RpcRejected, match="chainId does not match"):
         await wallet.call("eth_sendTransaction", {"from": ALICE, "to": BOB, "chainId": "0x1"})
 
 

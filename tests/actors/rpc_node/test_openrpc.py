@@ -9,7 +9,7 @@ import orjson
 import pytest
 from jsonschema import Draft202012Validator
 
-from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.chaos import erc20
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.primitives.signing import sign_transaction
@@ -185,6 +185,6 @@ async def test_every_answer_is_valid(world: World) -> None:
     asked |= {"eth_sendTransaction", "eth_sendRawTransaction"}
     assert set(SPECIFICATION["results"]) - asked == {"eth_getFilterChanges", *NOT_ON_OP}
     for method in NOT_ON_OP:
-        with pytest.raises(RpcRefused) as refused:
+        with pytest.raises(RpcRejected) as refused:
             await ask(method, "latest")
         assert refused.value.code == -32601

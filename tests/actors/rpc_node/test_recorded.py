@@ -5,7 +5,7 @@ from typing import Any
 
 import orjson
 
-from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.execution.block.genesis import default_genesis
 from tests.actors.op_node.one_sequencer import OneSequencer, node_behind
 from tests.execution.block_factory import BlockFactory
@@ -27,7 +27,7 @@ async def answer(wallet: RpcClient, method: str, params: list[Any], kind: str) -
     """As it is recorded."""
     try:
         result = await wallet.call(method, *params)
-    except RpcRefused as refused:
+    except RpcRejected as refused:
         return {"code": refused.code}
     return (
         {"calls": [[outcome(call) for call in block["calls"]] for block in result]}

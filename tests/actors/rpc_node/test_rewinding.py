@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import structlog
 
-from flashblocks.actors.links.execution_peers import ExecutionPeers
-from flashblocks.actors.links.rpc_server import RpcServer
+from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers
+from flashblocks.actors.links.jsonrpc.server import RpcServer
 from flashblocks.actors.rpc_node.rewinding import RpcRewinding
 from flashblocks.rpc_node.actions import BlockRef
 

@@ -11,7 +11,7 @@ import orjson
 import pytest
 import websockets
 
-from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.actors.rpc_node.actor import RpcNode
 from flashblocks.wire.hexadecimal import data, to_bytes
 from flashblocks.wire.keccak import keccak256
@@ -46,7 +46,7 @@ class Socket:
         )
         obj = await answer
         if "error" in obj:
-            raise RpcRefused(obj["error"]["code"], obj["error"]["message"], obj["error"].get("data"))
+            raise RpcRejected(obj["error"]["code"], obj["error"]["message"], obj["error"].get("data"))
         return obj["result"]
 
     async def close(self) -> None:
@@ -181,7 +181,7 @@ async def test_one_client_leaves_room_for_others(
     monkeypatch.setattr("flashblocks.actors.rpc_node.subscriptions.SUBSCRIPTIONS_PER_CLIENT_MAX", 3)
     second = Socket(await websockets.connect(f"ws://127.0.0.1:{node.server.port}"))
     names = [await each.call("eth_subscribe", "newHeads") for each in (socket, second, second)]
-    with pytest.raises(RpcRefused, match="too many subscriptions"):
+    with pytest.raises(RpcRejected, match="too many subscriptions"):
         await socket.call("eth_subscribe", "newHeads")
     elsewhere = {"X-Forwarded-For": "10.0.0.1"}  # behind a proxy that is trusted
     other = Socket(await websockets.connect(f"ws://127.0.0.1:{node.server.port}", additional_headers=elsewhere))
@@ -207,14 +207,14 @@ async def test_one_client_leaves_room_for_others(
     ],
 )
 async def test_a_wrong_subscription_is_refused(socket: Socket, arguments: tuple[Any, ...], code: int) -> None:
-    with pytest.raises(RpcRefused) as refused:
+    with pytest.raises(RpcRejected) as refused:
         await socket.call("eth_subscribe", *arguments)
     assert refused.value.code == code
 
 
 async def test_subscribing_needs_a_websocket(node: RpcNode) -> None:
     client = RpcClient(node.server.url)
-    with pytest.raises(RpcRefused) as refused:
+    with pytest.raises(RpcRejected) as refused:
         await client.call("eth_subscribe", "newHeads")
     assert refused.value.code == -32601
     await client.close()
@@ -257,16 +257,16 @@ async def test_sending_and_waiting_in_vain_has_the_codes_of_the_eip(
     client = RpcClient(node.server.url, timeout_s=10)
     sequencer.begin()
     raw = sequencer.forge.transfer(0, 0)
-    with pytest.raises(RpcRefused, match=r"wasn't processed in 0\.05s") as timed_out:
+    with pytest.raises(RpcRejected, match=r"wasn't processed in 0\.05s") as timed_out:
         await client.call("eth_sendRawTransactionSync", data(raw), "0x32")
     assert (timed_out.value.code, timed_out.value.data) == (4, data(keccak256(raw)))
     gap = sequencer.forge.transfer(0, 5)
-    with pytest.raises(RpcRefused, match="nonce gap: the next nonce is 1") as ahead:
+    with pytest.raises(RpcRejected, match="nonce gap: the next nonce is 1") as ahead:
         await client.call("eth_sendRawTransactionSync", data(gap))
     assert (ahead.value.code, ahead.value.data) == (6, "0x1")
     assert keccak256(gap) not in sequencer.el.client.live.pool
     monkeypatch.setattr("flashblocks.actors.rpc_node.sender.WAITING_MAX", 0)
-    with pytest.raises(RpcRefused, match="was not added to the mempool") as busy:
+    with pytest.raises(RpcRejected, match="was not added to the mempool") as busy:
         await client.call("eth_sendRawTransactionSync", data(sequencer.forge.transfer(0, 1)))
     assert (busy.value.code, busy.value.data) == (5, data(keccak256(sequencer.forge.transfer(0, 1))))
     assert len(sequencer.el.client.live.pool) == 1
@@ -373,7 +373,7 @@ async def test_too_many_calls_from_one_address_are_refused(sequencer: OneSequenc
         client = RpcClient(node.server.url)
         for _ in range(3):
             await client.call("eth_chainId")
-        with pytest.raises(RpcRefused) as refused:
+        with pytest.raises(RpcRejected) as refused:
             await client.call("eth_chainId")
         assert refused.value.code == -32005
         await client.close()
@@ -388,7 +388,7 @@ async def test_who_calls_is_what_a_trusted_hop_says_and_no_other(sequencer: OneS
         for said in ("10.0.0.1", "1.1.1.1, 10.0.0.2", "10.0.0.2"):
             try:
                 await client.call("eth_chainId", headers={"X-Forwarded-For": said})
-            except RpcRefused:
+            except RpcRejected:
                 refused += 1
         assert refused == (1 if trusted else 2)
         await client.close()

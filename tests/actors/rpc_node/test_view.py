@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from flashblocks.actors.links.execution_peers import call_batch
-from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
+from flashblocks.actors.links.jsonrpc.execution_peers import call_batch
 from flashblocks.actors.rpc_node.actor import RpcNode
 from flashblocks.chaos.erc20 import DEPLOY_GAS, deployment_code, transfer_data
 from flashblocks.execution.accounts import TEST_ACCOUNTS
@@ -220,7 +220,7 @@ async def test_a_poller_gets_each_log_once_and_no_error_while_nothing_happens(
     await is_shown(node, 2, 0)
     assert (await poll(0), await poll(1), await poll(40)) == ([1], [], [])
     for criteria in ({"fromBlock": "0x5", "toBlock": "0x1"}, {"fromBlock": "0x0", "toBlock": "0x2"}):
-        with pytest.raises(RpcRefused, match="block range") as refused:
+        with pytest.raises(RpcRejected, match="block range") as refused:
             await client.call("eth_getLogs", criteria)
         assert refused.value.code == -32602
 
@@ -251,6 +251,6 @@ async def test_a_block_that_nobody_seals_is_an_error_and_not_an_older_one(
     client: RpcClient, receipt: dict[str, Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("flashblocks.actors.rpc_node.view.SEALED_S_LIMIT", 0.2)
-    with pytest.raises(RpcRefused, match="block 1, of which you have a receipt, is not sealed yet"):
+    with pytest.raises(RpcRejected, match="block 1, of which you have a receipt, is not sealed yet"):
         await client.call("eth_blockNumber")
     assert await client.call("eth_getCode", TOKEN) != "0x"

@@ -9,7 +9,7 @@ import pytest
 import structlog
 
 from flashblocks.actors.component.process import CannotStart, create_component
-from flashblocks.actors.links.rpc_server import RpcServer
+from flashblocks.actors.links.jsonrpc.server import RpcServer
 from flashblocks.actors.seats import relay
 from flashblocks.actors.seats.waiting import until_answered
 from tests.ports import free_ports

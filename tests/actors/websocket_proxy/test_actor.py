@@ -11,7 +11,7 @@ from websockets.asyncio.client import connect
 from websockets.asyncio.server import serve
 from websockets.exceptions import ConnectionClosed, InvalidStatus
 
-from flashblocks.actors.links.fanout import LinkClientConnection
+from flashblocks.actors.links.websocket.connections import LinkClientConnection
 from flashblocks.actors.websocket_proxy.actor import WebsocketProxy
 from flashblocks.actors.websocket_proxy.settings import Settings
 from flashblocks.tracing.context import TraceRoot

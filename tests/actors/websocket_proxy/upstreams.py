@@ -7,7 +7,7 @@ import urllib.request
 import orjson
 import structlog
 
-from flashblocks.actors.links.frame_server import FrameServer
+from flashblocks.actors.links.websocket.frame_server import FrameServer
 from flashblocks.actors.websocket_proxy.actor import WebsocketProxy
 from flashblocks.actors.websocket_proxy.settings import Settings
 from flashblocks.wire.flashblock import (

@@ -2,7 +2,7 @@ import asyncio
 
 import pytest
 
-from flashblocks.actors.links.rpc_client import RpcRefused, RpcUnknown
+from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.simulation.kernel import Clock, Process
 from flashblocks.chaos.simulation.network import LINK_SILENCE_S, Link, Network, Weather
 from flashblocks.wire.jsonrpc import RpcError
@@ -59,7 +59,7 @@ class World:
         async def work():
             try:
                 answer = await self.network.call(self.caller, "echo", method, *arguments, timeout_s=timeout_s)
-            except (RpcRefused, RpcUnknown) as error:
+            except (RpcRejected, RpcNoResponse) as error:
                 answer = (type(error).__name__, str(error))
             self.outcomes.append((round(self.clock.now, 1), answer))
 
@@ -83,9 +83,9 @@ def test_a_call_is_answered_refused_or_unknown(world):
     world.clock.run(3.0)
     outcomes = sorted(world.outcomes, key=str)
     assert outcomes == [
-        (0.0, ("RpcRefused", "negative (-32000)")),
+        (0.0, ("RpcRejected", "negative (-32000)")),
         (0.0, 8),
-        (0.5, ("RpcUnknown", "timeout")),
+        (0.5, ("RpcNoResponse", "timeout")),
         (1.0, 7),
     ]
 
@@ -102,9 +102,9 @@ def test_nobody_there_is_known_at_once_a_death_in_the_middle_as_well_a_cut_only_
     world.call("double", 2, timeout_s=2.0)
     world.clock.run(4.0)
     assert [answer for _, answer in world.outcomes] == [
-        ("RpcUnknown", "connection closed"),
-        ("RpcUnknown", "connection refused"),
-        ("RpcUnknown", "timeout"),
+        ("RpcNoResponse", "connection closed"),
+        ("RpcNoResponse", "connection refused"),
+        ("RpcNoResponse", "timeout"),
     ]
     assert [at for at, _ in world.outcomes] == [0.5, 0.6, 2.7]
     assert world.slot.disk == {"starts": 2}, "what is on the disk outlives the process"
@@ -114,7 +114,7 @@ def test_an_answer_that_cannot_come_back_is_unknown_though_it_was_done(world):
     world.network.cut_path("far", "near")
     world.call("double", 2, timeout_s=1.0)
     world.clock.run(2.0)
-    assert world.outcomes == [(1.0, ("RpcUnknown", "timeout"))]
+    assert world.outcomes == [(1.0, ("RpcNoResponse", "timeout"))]
 
 
 def test_single_messages_get_lost_doubled_and_out_of_order(world):

@@ -13,8 +13,8 @@ import pytest
 import pytest_asyncio
 import structlog
 
-from flashblocks.actors.links.rpc_client import RpcClient, RpcRefused
-from flashblocks.actors.links.rpc_server import RpcServer
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
+from flashblocks.actors.links.jsonrpc.server import RpcServer
 from flashblocks.cli.page import actor
 from flashblocks.cli.page.actor import Page, Settings
 
@@ -126,12 +126,12 @@ async def test_beyond_loopback_buttons_want_the_cluster_s_token(tmp_path: Path) 
     url = f"http://127.0.0.1:{page.server.port}"
     strangers, operators = RpcClient(url), RpcClient(url, jwt_secret=secret)
     try:
-        with pytest.raises(RpcRefused, match="for operators"):
+        with pytest.raises(RpcRejected, match="for operators"):
             await strangers.call("page_load")
         for method, arguments in (("page_press", ("kill", "sequencer-9")), ("page_drill", ("kill",))):
-            with pytest.raises(RpcRefused, match="for operators"):
+            with pytest.raises(RpcRejected, match="for operators"):
                 await strangers.call(method, *arguments)
-            with pytest.raises(RpcRefused, match=r"nothing of that name|no drill named"):
+            with pytest.raises(RpcRejected, match=r"nothing of that name|no drill named"):
                 await operators.call(method, *arguments)
     finally:
         await asyncio.gather(strangers.close(), operators.close())
@@ -153,10 +153,10 @@ async def test_only_reading_calls_are_passed_on_to_the_node(tmp_path: Path) -> N
     client = RpcClient(page.server.url)
     try:
         assert await client.call("eth_getBalance", "0x01", "latest") == ["0x01", "latest"]
-        with pytest.raises(RpcRefused, match="does not exist"):
+        with pytest.raises(RpcRejected, match="does not exist"):
             await client.call("eth_getNothing")  # the node's own words
         for name in names[1:]:
-            with pytest.raises(RpcRefused, match="does not pass"):
+            with pytest.raises(RpcRejected, match="does not pass"):
                 await client.call(name, "0x01")
     finally:
         await client.close()

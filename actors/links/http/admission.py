@@ -1,0 +1,183 @@
+"""Who gets in at a port: so many connections in all and of one address, and no web page where only programs belong."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Collection, Container
+from functools import partial
+from ipaddress import ip_address
+from urllib.parse import urlsplit
+
+from aiohttp.web_protocol import RequestHandler
+
+from flashblocks.actors.links.http.server import FastPostProtocol, PostService
+from flashblocks.actors.links.memory_budget import ClosedConnections, strip_exception
+from flashblocks.wire.forwarded_for import is_loopback, rate_limit_key
+
+
+class ConnectionLimiter:
+    """Counts connections as they are accepted, before a byte is read: a flood of one address keeps nobody else out."""
+
+    def __init__(
+        self, make_handler: Callable[[], RequestHandler], service: PostService, total_max: int, per_ip_max: int
+    ) -> None:
+        self._make_handler, self._total_max, self._per_ip_max = make_handler, total_max, per_ip_max
+        self._service = service
+        # Transports, not their handlers: once it is over, a transport holds nothing of what was said on it.
+        self._awaiting_request: set[asyncio.Transport] = set()
+        self._connections: dict[asyncio.Transport, str] = {}
+        self._by_ip: Counter[str] = Counter()
+        self._handler_tasks: set[asyncio.Task[None]] = set()
+
+    def __call__(self) -> asyncio.Protocol:
+        """Make the protocol of a connection that was just accepted (for `loop.create_server`)."""
+        return _AdmissionProtocol(self)
+
+    def admit(self, transport: asyncio.Transport) -> None:
+        """Let a connection in, or cut it off."""
+        peer = transport.get_extra_info("peername")
+        address = rate_limit_key(str(peer[0])) if isinstance(peer, tuple) else ""
+        if self._at_limit(address):
+            self._prune_closed()
+        if self._at_limit(address):
+            transport.abort()
+            return
+        self._connections[transport] = address
+        self._by_ip[address] += 1
+        posts = FastPostProtocol(self._service, address, self._handler_tasks, self._hand_off_to_aiohttp)
+        transport.set_protocol(posts)
+        posts.connection_made(transport)
+
+    def _hand_off_to_aiohttp(self, transport: asyncio.Transport, received: bytes) -> None:
+        handler = self._make_handler()
+        transport.set_protocol(handler)
+        handler.connection_made(transport)
+        if handler._task_handler is not None:
+            self._handler_tasks.add(handler._task_handler)
+            handler._task_handler.add_done_callback(self._handler_tasks.discard)
+            handler._task_handler.add_done_callback(partial(_release_pending_requests, handler))
+        self._awaiting_request.add(transport)
+        asyncio.get_running_loop().call_later(self._service.idle_s_max, self._close_if_idle, transport)
+        handler.data_received(received)
+
+    async def close_fast_path(self, seconds: float) -> None:
+        """End the connections that aiohttp does not have, once they are answered or after so long."""
+        posts = [
+            protocol for each in self._connections if isinstance(protocol := each.get_protocol(), FastPostProtocol)
+        ]
+        await asyncio.gather(*(each.close(seconds) for each in posts))
+
+    async def cancel_handlers(self) -> None:
+        """End what is still being answered, also to who has gone: aiohttp forgets them, and their questions run on."""
+        left = list(self._handler_tasks)
+        for task in left:
+            if not task.cancelling():
+                task.cancel()
+        await asyncio.gather(*left, return_exceptions=True)
+
+    def on_request(self, transport: asyncio.Transport | None) -> None:
+        """The head of a request has arrived on this connection."""
+        if transport is not None:
+            self._awaiting_request.discard(transport)
+
+    def _close_if_idle(self, transport: asyncio.Transport) -> None:
+        if transport in self._awaiting_request:
+            self._awaiting_request.discard(transport)
+            handler = transport.get_protocol()
+            if isinstance(handler, RequestHandler):
+                handler.force_close()
+
+    def _at_limit(self, address: str) -> bool:
+        return len(self._connections) >= self._total_max or self._by_ip[address] >= self._per_ip_max
+
+    def _prune_closed(self) -> None:
+        self._connections = {
+            each: address for each, address in self._connections.items() if each.get_protocol() is not None
+        }
+        self._by_ip = Counter(self._connections.values())
+
+
+def _release_pending_requests(handler: RequestHandler, _: object) -> None:
+    """A connection is over: free the requests that nobody will answer, broken ones with all they hold."""
+    ClosedConnections.count += 1
+    while handler._messages:
+        message, _ = handler._messages.popleft()
+        strip_exception(getattr(message, "exc", None))
+
+
+class _AdmissionProtocol(asyncio.Protocol):
+    """Stands at a connection's beginning until the door has decided."""
+
+    def __init__(self, limiter: ConnectionLimiter) -> None:
+        self._limiter = limiter
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        assert isinstance(transport, asyncio.Transport)
+        self._limiter.admit(transport)
+
+
+def check_origin_and_host(origin: str | None, host: str, allowed: Collection[str], bound_to: str) -> str | None:
+    """Why a browser's request is refused, or None: it must come from an allowed origin, and mean this host.
+
+    A page of a stranger can send a plain POST to any port that its reader's machine reaches, and open WebSockets there;
+    the browser only says from where (`Origin`).  A name that was pointed at 127.0.0.1 for the purpose (DNS rebinding)
+    shows in `Host`: on loopback only addresses and localhost are right.
+    """
+    if "*" in allowed:
+        return None
+    if origin is not None and origin not in allowed:
+        return f"web pages of {ascii(origin[:100])[1:-1]} are not served here"
+    if "," in host:
+        return "invalid host specified"
+    if bound_to not in ("127.0.0.1", "::1", "localhost"):
+        return None
+    name = _hostname(host)
+    if name and name != "localhost" and not name.endswith(".localhost") and not _is_ip_address(name):
+        return "invalid host specified"
+    return None
+
+
+def same_origin(host: str) -> frozenset[str]:
+    """The origin of the pages that a server at *host* (the header) serves itself; none where a name may lead astray."""
+    name = _hostname(host)
+    return frozenset({f"http://{host}"}) if name == "localhost" or _is_ip_address(name) else frozenset()
+
+
+def _hostname(host: str) -> str:
+    try:
+        return urlsplit("//" + host).hostname or ""
+    except ValueError:
+        return host
+
+
+PROXY_HEADERS = ("x-forwarded-for", "forwarded", "via", "x-real-ip")
+"""What a proxy adds to the request of somebody else."""
+
+
+def is_local_request(transport: asyncio.BaseTransport | None, headers: Container[str]) -> bool:
+    """Whether a program of this machine asks, for itself: over loopback, or from the address that it asks.
+
+    No packet from outside gets in with an address of our own; the kernel drops it.
+    """
+    peer = transport.get_extra_info("peername") if transport is not None else None
+    if not isinstance(peer, tuple) or any(map(headers.__contains__, PROXY_HEADERS)):
+        return False
+    assert transport is not None
+    return is_loopback(str(peer[0])) or peer[0] == transport.get_extra_info("sockname")[0]
+
+
+def is_foreign_origin(origin: str | None) -> bool:
+    """Whether a browser asks for a page that is not of this machine: it speaks for nobody who sits here."""
+    if origin is None:
+        return False
+    name = _hostname(origin.partition("://")[2])
+    return not (name.endswith(".localhost") or is_loopback(name))
+
+
+def _is_ip_address(name: str) -> bool:
+    try:
+        ip_address(name)
+    except ValueError:
+        return False
+    return True

@@ -1,0 +1,280 @@
+"""HTTP/1.1 between neighbours: one request at a time on each connection, which stays open for the next.
+
+A call through aiohttp's client takes an idle process twice as long, and a cluster at rest makes a hundred a second.
+What that client is for – names, TLS, redirects, compression – nobody needs towards an address in numbers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ipaddress
+from collections.abc import Mapping
+from functools import lru_cache
+from typing import Final
+from urllib.parse import urlsplit
+
+from flashblocks.actors.links.deadlines import Deadlines
+
+HEAD_BYTES_MAX: Final = 64 * 1024
+LINE_END: Final = b"\r\n"
+HEAD_END: Final = b"\r\n\r\n"
+STATUSES_WITHOUT_BODY: Final = (204, 304)
+HEAD_CACHE_SIZE: Final = 16
+IDLE_S_MAX: Final = 20.0
+"""Servers close who says nothing for a while, ours after 30 s: a request that meets the end gets no answer."""
+
+
+class BadResponse(ConnectionError):
+    """What came is not HTTP, or ended too early."""
+
+
+class ResponseTooLarge(Exception):
+    """The peer did answer, with more than was allowed."""
+
+
+def direct_address(url: str) -> tuple[str, int] | None:
+    """Host and port of an ``http://`` URL with an address in numbers; None for every other one."""
+    parts = urlsplit(url)
+    try:
+        if parts.scheme != "http" or "@" in parts.netloc or parts.hostname is None:
+            return None
+        ipaddress.ip_address(parts.hostname)
+        return parts.hostname, parts.port or 80
+    except ValueError:
+        return None
+
+
+class ConnectionPool:
+    """The connections to one server; more than `most` requests at once wait for each other."""
+
+    def __init__(self, host: str, port: int, connections_max: int) -> None:
+        self._host, self._port = host, port
+        self._host_header = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        self._semaphore = asyncio.Semaphore(connections_max)
+        self._idle: list[_Connection] = []
+        self._busy: set[_Connection] = set()
+        self._deadlines = Deadlines()
+
+    async def request(
+        self, method: str, path: str, headers: Mapping[str, str], body: bytes, timeout_s: float, size_bytes_max: int
+    ) -> tuple[int, bytes]:
+        """Status and body of the answer; raises TimeoutError, OSError, or AnswerTooLarge."""
+        head = _encode_request_head(method, path, self._host_header, *headers.items())
+        due = asyncio.get_running_loop().time() + timeout_s
+        if self._semaphore.locked():
+            async with asyncio.timeout_at(due):
+                await self._semaphore.acquire()
+        else:
+            await self._semaphore.acquire()
+        try:
+            connection = self._pop_idle() or await self._connect(due)
+            return await self._round_trip(connection, b"%b%d\r\n\r\n%b" % (head, len(body), body), due, size_bytes_max)
+        finally:
+            self._semaphore.release()
+
+    def close(self) -> None:
+        """End all connections; who waits for an answer gets none."""
+        for connection in (*self._idle, *self._busy):
+            connection.abort()
+        self._idle.clear()
+
+    async def _round_trip(
+        self, connection: _Connection, request: bytes, due: float, size_bytes_max: int
+    ) -> tuple[int, bytes]:
+        self._busy.add(connection)
+        try:
+            response = await self._deadlines.wait(connection.send_request(request, size_bytes_max), due)
+        except BaseException:
+            connection.abort()
+            raise
+        finally:
+            self._busy.discard(connection)
+        if connection.reusable:
+            self._idle.append(connection)
+        else:
+            connection.abort()
+        return response
+
+    def _pop_idle(self) -> _Connection | None:
+        while self._idle:
+            connection = self._idle.pop()
+            if connection.reusable:
+                return connection
+            connection.abort()
+        return None
+
+    async def _connect(self, due: float) -> _Connection:
+        loop = asyncio.get_running_loop()
+        async with asyncio.timeout_at(due):
+            _, connection = await loop.create_connection(lambda: _Connection(loop), self._host, self._port)
+        return connection
+
+
+class _Connection(asyncio.Protocol):
+    """Reads one answer after the other."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self._transport: asyncio.Transport | None = None
+        self._response: asyncio.Future[tuple[int, bytes]] | None = None
+        self._received = bytearray()
+        self._size_bytes_max = 0
+        self._body: _BodyParser | None = None
+        self._keep_alive = True
+        self._idle_since = loop.time()
+
+    @property
+    def reusable(self) -> bool:
+        """Whether another request can be sent."""
+        alive = self._transport is not None and not self._transport.is_closing()
+        alive = alive and self._loop.time() < self._idle_since + IDLE_S_MAX
+        return alive and self._keep_alive and self._response is None and not self._received
+
+    def send_request(self, request: bytes, size_bytes_max: int) -> asyncio.Future[tuple[int, bytes]]:
+        """Send a request; its answer. Who gives that up cuts the connection."""
+        assert self._transport is not None and self._response is None
+        self._size_bytes_max, self._body = size_bytes_max, None
+        self._response = self._loop.create_future()
+        self._transport.write(request)
+        return self._response
+
+    def abort(self) -> None:
+        """End the connection at once; what has arrived is no answer."""
+        self._body = None
+        if self._transport is not None:
+            self._transport.abort()
+
+    # What asyncio calls.
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """It is open."""
+        assert isinstance(transport, asyncio.Transport)
+        self._transport = transport
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """It has ended; that may be the end of the answer as well."""
+        if self._body is not None and self._body.until_eof and exc is None:
+            self._finish()
+        else:
+            self._fail(exc or BadResponse("the connection was closed before the answer"))
+
+    def data_received(self, data: bytes) -> None:
+        """A piece of the answer."""
+        self._received += data
+        if self._response is None or self._response.done():
+            self.abort()  # nobody asked
+            return
+        try:
+            if self._body is None:
+                self._body = self._read_head()
+            if self._body is not None and self._body.feed(self._received, self._size_bytes_max):
+                self._finish()
+        except (BadResponse, ResponseTooLarge) as error:
+            self._fail(error)
+        except ValueError as error:
+            self._fail(BadResponse(f"the answer is not HTTP: {error}"))
+
+    def _read_head(self) -> _BodyParser | None:
+        end = self._received.find(HEAD_END)
+        if end < 0:
+            if len(self._received) > HEAD_BYTES_MAX:
+                raise BadResponse("the answer's head does not end")
+            return None
+        status, self._keep_alive, headers = _parse_response_head(bytes(self._received[:end]))
+        del self._received[: end + len(HEAD_END)]
+        return self._read_head() if 100 <= status < 200 else _BodyParser(status, headers)
+
+    def _finish(self) -> None:
+        assert self._body is not None
+        if self._response is not None and not self._response.done():
+            self._response.set_result((self._body.status, bytes(self._body.content)))
+            self._response, self._body, self._idle_since = None, None, self._loop.time()
+
+    def _fail(self, error: Exception) -> None:
+        if self._response is not None and not self._response.done():
+            self._response.set_exception(error)
+        self.abort()
+
+
+class _BodyParser:
+    """The body of one answer: of a length that was told, in chunks, or until the connection ends."""
+
+    def __init__(self, status: int, headers: Mapping[str, str]) -> None:
+        self.status, self.content = status, bytearray()
+        self._chunked = headers.get("transfer-encoding", "").endswith("chunked")
+        length = None if self._chunked else headers.get("content-length")
+        if status in STATUSES_WITHOUT_BODY:
+            length = "0"
+        self.until_eof = length is None and not self._chunked
+        self._remaining_bytes = 0 if length is None else int(length)
+        """Bytes still to come, of the body or of this chunk with its line's end."""
+        _require_non_negative(self._remaining_bytes)
+        self._in_trailer = False
+
+    def feed(self, received: bytearray, size_bytes_max: int) -> bool:
+        """Take what belongs to the body out of `received`; whether it is whole. Raises AnswerTooLarge."""
+        complete = self._feed_chunks(received, size_bytes_max) if self._chunked else self._feed_plain(received)
+        if len(self.content) + (0 if self._chunked else self._remaining_bytes) > size_bytes_max:
+            raise ResponseTooLarge
+        return complete
+
+    def _feed_plain(self, received: bytearray) -> bool:
+        piece = received if self.until_eof else received[: self._remaining_bytes]
+        self.content += piece
+        self._remaining_bytes = max(0, self._remaining_bytes - len(piece))
+        del received[: len(piece)]
+        return not self.until_eof and not self._remaining_bytes
+
+    def _feed_chunks(self, received: bytearray, size_bytes_max: int) -> bool:
+        while received and len(self.content) <= size_bytes_max:
+            if self._remaining_bytes:
+                piece = received[: self._remaining_bytes]
+                del received[: len(piece)]
+                self._remaining_bytes -= len(piece)
+                self.content += piece
+                if not self._remaining_bytes:
+                    del self.content[-len(LINE_END) :]
+                continue
+            end = received.find(LINE_END)
+            if end < 0:
+                if len(received) > HEAD_BYTES_MAX:
+                    raise BadResponse("a chunk's size does not end")
+                break
+            line = bytes(received[:end])
+            del received[: end + len(LINE_END)]
+            if self._in_trailer:
+                if not line:
+                    return True
+                continue
+            size = _require_non_negative(int(line.partition(b";")[0], 16))
+            self._in_trailer = size == 0
+            self._remaining_bytes = size + len(LINE_END) if size else 0
+        return False
+
+
+@lru_cache(HEAD_CACHE_SIZE)
+def _encode_request_head(method: str, path: str, host: str, *headers: tuple[str, str]) -> bytes:
+    """All of it up to the value of the length."""
+    fields = {"Host": host, "Accept": "*/*", "User-Agent": "flashblocks", **dict(headers)}
+    head = "".join((f"{method} {path} HTTP/1.1\r\n", *(f"{name}: {value}\r\n" for name, value in fields.items())))
+    if head.count("\n") > len(fields) + 1 or head.count("\r") > len(fields) + 1:
+        raise ValueError("a header has more than one line")
+    return head.encode() + b"Content-Length: "
+
+
+@lru_cache(HEAD_CACHE_SIZE)
+def _parse_response_head(head: bytes) -> tuple[int, bool, Mapping[str, str]]:
+    """The status, whether the connection stays, and the headers in small letters."""
+    first, *lines = head.decode("latin-1").split("\r\n")
+    version, _, rest = first.partition(" ")
+    if not version.startswith("HTTP/1."):
+        raise BadResponse("the answer is not HTTP")
+    named = (line.partition(":") for line in lines)
+    headers = {name.strip().lower(): value.strip().lower() for name, _, value in named}
+    return int(rest[:3]), version != "HTTP/1.0" and headers.get("connection") != "close", headers
+
+
+def _require_non_negative(size: int) -> int:
+    if size < 0:
+        raise BadResponse("a size below zero")
+    return size

@@ -1,0 +1,279 @@
+"""A POST on a connection that stays open, which is nearly all that a JSON-RPC port hears, read without aiohttp.
+
+aiohttp takes longer for it than most methods take to answer. Everything else – an upgrade, a probe, a browser's page, a
+head in pieces – is left to it, from its first byte on and for the rest of the connection.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Awaitable, Callable, Mapping
+from functools import lru_cache
+from http import HTTPStatus
+from typing import Final, NamedTuple
+
+import msgspec
+from aiohttp.helpers import rfc822_formatted_time
+from aiohttp.http import SERVER_SOFTWARE
+from aiohttp.log import server_logger
+
+from flashblocks.actors.links.memory_budget import MemoryBudget, strip_exception
+
+BODY_BYTES_MAX: Final = 4 * 1024 * 1024
+PIPELINED_BYTES_MAX: Final = 64 * 1024  # of the next requests, while one is answered
+HEAD_CACHE_SIZE: Final = 32  # those of one client differ in the length of the body alone
+CACHED_HEAD_BYTES_MAX: Final = 1024
+POST_HEAD_PATTERN: Final = re.compile(
+    rb"POST (/[!-~]{0,256}) HTTP/1\.1\r\n((?:[A-Za-z0-9-]{1,64}:[\t -~]{0,2048}\r\n){1,64})\r\n"
+)
+AIOHTTP_ONLY_HEADERS: Final = frozenset(
+    ("content-encoding", "expect", "origin", "sec-websocket-key", "trailer", "transfer-encoding", "upgrade")
+)
+INTERNAL_ERROR_RESPONSE: Final = b"HTTP/1.1 500 Internal Server Error\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
+
+
+class PostResponse(msgspec.Struct, frozen=True):
+    """An answer."""
+
+    body: bytes
+    content_type: str = "application/msgpack"
+    status: int = 200
+
+    @staticmethod
+    def text(status: int, text: str) -> PostResponse:
+        """One in words."""
+        return PostResponse(text.encode(), "text/plain; charset=utf-8", status)
+
+
+PostHandler = Callable[[bytes], Awaitable[PostResponse]]
+Headers = Mapping[str, str]
+"""By names in small letters."""
+
+
+class PostService(NamedTuple):
+    """What stands behind the connections of a port."""
+
+    find_handler: Callable[[asyncio.Transport, str, Headers], PostHandler | None]
+    """What answers the body that comes to this path after such a head; None leaves it to aiohttp."""
+    request_budget: MemoryBudget
+    response_budget: MemoryBudget
+    idle_s_max: float
+    """Until a connection's first request, and between two of them."""
+    request_s_max: float
+    """For a body to arrive; then aiohttp has it, and waits once more."""
+    response_s_max: float
+    """For an answer to be read."""
+    headers: tuple[str, ...]
+    """Further lines of every answer's head."""
+
+
+class FastPostProtocol(asyncio.Protocol):
+    """One connection; `give_over(transport, received)` has aiohttp take it. What is being answered is in `serving`."""
+
+    def __init__(
+        self,
+        service: PostService,
+        address: str,
+        handler_tasks: set[asyncio.Task[None]],
+        hand_off: Callable[[asyncio.Transport, bytes], None],
+    ) -> None:
+        self._service, self._address, self._handler_tasks, self._hand_off = service, address, handler_tasks, hand_off
+        self._loop = asyncio.get_running_loop()
+        self._transport: asyncio.Transport | None = None
+        self._received = bytearray()
+        self._head_end = self._request_end = 0  # of a request that is half here: where its body begins and ends
+        self._partial_body = service.request_budget.reserve(address, self._cancel_and_abort)
+        self._body_timer: asyncio.TimerHandle | None = None
+        self._handler_task: asyncio.Task[None] | None = None
+        self._drained: asyncio.Future[None] | None = None  # while an answer waits to be read
+        self._idle_since = self._loop.time()
+        self._timer: asyncio.TimerHandle | None = None
+
+    async def close(self, seconds: float) -> None:
+        """Close the connection once it has its answer, or after so long."""
+        if self._handler_task is not None:
+            await asyncio.wait((self._handler_task,), timeout=seconds)
+        self._cancel_and_abort()
+
+    # What asyncio calls
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """It is open."""
+        assert isinstance(transport, asyncio.Transport)
+        self._transport = transport
+        transport.set_write_buffer_limits(0)  # we are told when an answer has been read to its end
+        self._timer = self._loop.call_later(self._service.idle_s_max, self._check_idle)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """It is over. What is being answered goes on: it may be a transaction."""
+        self._detach()
+        self.resume_writing()
+
+    def data_received(self, data: bytes) -> None:
+        """A request, or more of them than one."""
+        self._received += data
+        if self._handler_task is None:
+            self._parse_request()
+        elif len(self._received) > PIPELINED_BYTES_MAX and self._transport is not None:
+            self._transport.pause_reading()
+
+    def pause_writing(self) -> None:
+        """An answer is not read at once."""
+        self._drained = self._loop.create_future()
+
+    def resume_writing(self) -> None:
+        """It has been read, or nobody will."""
+        if self._drained is not None and not self._drained.done():
+            self._drained.set_result(None)
+
+    def _parse_request(self) -> None:
+        """Begin to answer the next request, as soon as it is whole."""
+        received, transport = self._received, self._transport
+        if not received or transport is None:
+            return
+        if len(received) < self._request_end:
+            self._partial_body.grow(len(received) - self._head_end - self._partial_body.size_bytes)
+            return
+        head_end = received.find(b"\r\n\r\n") + 4
+        head = (_parse_head_cached if head_end <= CACHED_HEAD_BYTES_MAX else _parse_head)(bytes(received[:head_end]))
+        handler = None if head is None else self._service.find_handler(transport, head.path, head.headers)
+        if head is None or handler is None:
+            self._hand_off_to_aiohttp()
+            return
+        end = head_end + head.length
+        if len(received) < end:
+            self._head_end, self._request_end = head_end, end
+            self._partial_body.grow(len(received) - head_end)
+            self._body_timer = self._loop.call_later(self._service.request_s_max, self._hand_off_to_aiohttp)
+            return
+        self._release_partial_body()
+        body = bytes(received[head_end:end])
+        del received[:end]
+        self._handler_task = self._loop.create_task(self._handle_request(handler, body))
+        self._handler_tasks.add(self._handler_task)
+
+    def _release_partial_body(self) -> None:
+        if self._request_end:
+            self._request_end = 0
+            self._partial_body.shrink()
+        if self._body_timer is not None:
+            self._body_timer.cancel()
+            self._body_timer = None
+
+    def _hand_off_to_aiohttp(self) -> None:
+        """aiohttp takes the connection, and what was received of the next request."""
+        received, transport = self._received, self._transport
+        self._detach()
+        if transport is not None:
+            transport.set_write_buffer_limits()
+            self._hand_off(transport, bytes(received))
+
+    async def _handle_request(self, handler: PostHandler, body: bytes) -> None:
+        reservation = self._service.request_budget.reserve(self._address, self._cancel_and_abort)
+        reservation.grow(len(body))
+        try:
+            response = await handler(body)
+            reservation.shrink()
+            await self._write(response)
+        except (TimeoutError, asyncio.CancelledError) as error:
+            self._abort()
+            strip_exception(error)
+        except Exception:
+            server_logger.exception("Error handling request")
+            if self._transport is not None:
+                self._transport.write(INTERNAL_ERROR_RESPONSE)
+                self._transport.close()
+        finally:
+            reservation.shrink()
+            if self._handler_task is not None:
+                self._handler_tasks.discard(self._handler_task)
+            self._handler_task = None
+        self._idle_since = self._loop.time()
+        if self._transport is not None and not self._transport.is_closing():
+            self._transport.resume_reading()
+            self._parse_request()
+
+    async def _write(self, response: PostResponse) -> None:
+        if self._transport is None:
+            return
+        head = _encode_response_head(
+            response.status, response.content_type, self._service.headers, rfc822_formatted_time()
+        )
+        self._transport.write(b"%b\r\nContent-Length: %d\r\n\r\n%b" % (head, len(response.body), response.body))
+        if self._drained is None:
+            return
+        unread = self._service.response_budget.reserve(self._address, self._cancel_and_abort)
+        unread.grow(len(response.body))
+        try:
+            async with asyncio.timeout(self._service.response_s_max):
+                await self._drained
+        finally:
+            self._drained = None
+            unread.shrink()
+
+    def _check_idle(self) -> None:
+        """Who says nothing for long is sent away."""
+        left_s = self._idle_since + self._service.idle_s_max - self._loop.time()
+        if self._handler_task is not None or self._request_end:
+            left_s = self._service.idle_s_max
+        elif left_s <= 0:
+            self._cancel_and_abort()
+            return
+        self._timer = self._loop.call_later(left_s, self._check_idle)
+
+    def _cancel_and_abort(self) -> None:
+        if self._handler_task is not None:
+            self._handler_task.cancel()
+        self._abort()
+
+    def _abort(self) -> None:
+        if self._transport is not None:
+            self._transport.abort()
+
+    def _detach(self) -> None:
+        self._transport, self._received = None, bytearray()
+        self._release_partial_body()
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+
+class _Head(NamedTuple):
+    path: str
+    headers: Headers
+    length: int
+
+
+def _parse_head(raw: bytes) -> _Head | None:
+    """None for one that is aiohttp's."""
+    head = POST_HEAD_PATTERN.fullmatch(raw)
+    headers = None if head is None else _parse_headers(head[2])
+    length = "" if headers is None else headers.get("content-length", "")
+    if head is None or headers is None or not length.isdecimal() or int(length) > BODY_BYTES_MAX:
+        return None
+    return _Head(head[1].decode(), headers, int(length))
+
+
+_parse_head_cached = lru_cache(HEAD_CACHE_SIZE)(_parse_head)
+
+
+@lru_cache(HEAD_CACHE_SIZE)
+def _encode_response_head(status: int, content_type: str, headers: tuple[str, ...], date: str) -> bytes:
+    """All of it but the length."""
+    first = f"HTTP/1.1 {status} {HTTPStatus(status).phrase}"
+    return "\r\n".join(
+        (first, f"Content-Type: {content_type}", *headers, f"Date: {date}", f"Server: {SERVER_SOFTWARE}")
+    ).encode()
+
+
+def _parse_headers(lines: bytes) -> dict[str, str] | None:
+    """Of a head that may be read here; None for one that is aiohttp's."""
+    headers: dict[str, str] = {}
+    for line in lines.decode("ascii").split("\r\n")[:-1]:
+        name, _, value = line.partition(":")
+        name = name.lower()
+        if name in headers or name in AIOHTTP_ONLY_HEADERS:
+            return None
+        headers[name] = value.strip()
+    return headers if headers.get("connection", "keep-alive").lower() == "keep-alive" else None

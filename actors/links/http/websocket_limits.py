@@ -1,0 +1,139 @@
+"""A WebSocket whose messages are weighed from their first byte until they are read, and have to arrive in time.
+
+A parser keeps what is half here, and tells nobody: a frame of megabytes that lacks its end, a message in a million
+pieces. So this one follows the frames before the parser does (RFC 6455 §5.2).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+from aiohttp import WSMessage, WSMsgType, web
+from aiohttp.http import WebSocketWriter
+from aiohttp.web_protocol import RequestHandler
+from aiohttp.web_request import BaseRequest
+
+from flashblocks.actors.links.memory_budget import Reservation, strip_exception
+
+FIRST_CONTROL_OPCODE = 8
+"""From here on: ping, pong and close, which come also in the middle of a message."""
+LENGTH_BYTES = {126: 2, 127: 8}
+MASK_BYTES = 4
+
+
+class FrameSizeTracker:
+    """Stands before a connection's parser: weighs the data frames, and cuts off who takes too long over a message."""
+
+    def __init__(self, protocol: RequestHandler, reservation: Reservation, message_s_max: float) -> None:
+        self._protocol, self._parser = protocol, protocol._payload_parser
+        self._reservation, self._message_s_max = reservation, message_s_max
+        self._head = b""
+        self._remaining_bytes = 0
+        self._is_data = self._is_last = False
+        self._in_message = False
+        self._message_started_at: float | None = None
+        self._timer: asyncio.TimerHandle | None = None
+
+    def feed_data(self, data: bytes) -> Any:
+        """As the parser's."""
+        at = 0
+        while at < len(data):
+            at = self._consume_payload(data, at) if self._remaining_bytes else self._consume_header(data, at)
+        if not (self._head or self._remaining_bytes or self._in_message):
+            self._message_started_at = None
+        elif self._message_started_at is None:
+            self._message_started_at = asyncio.get_running_loop().time()
+            if self._timer is None:
+                self._start_timer(self._message_s_max)
+        return self._parser.feed_data(data)
+
+    def feed_eof(self) -> Any:
+        """As the parser's, of which nothing is left then."""
+        self._message_started_at = None
+        if self._timer is not None:
+            self._timer.cancel()
+        return self._parser.feed_eof()
+
+    def _consume_header(self, data: bytes, at: int) -> int:
+        wanted = _header_size(self._head)
+        piece = data[at : at + wanted - len(self._head)]
+        self._head += piece
+        if len(self._head) == _header_size(self._head):
+            first, second = self._head[0], self._head[1] & 0x7F
+            self._is_data, self._is_last = first & 0x0F < FIRST_CONTROL_OPCODE, first & 0x80 != 0
+            self._remaining_bytes = int.from_bytes(self._head[2 : 2 + LENGTH_BYTES.get(second, 0)]) or second
+            self._head = b""
+            self._end_frame()
+        return at + len(piece)
+
+    def _consume_payload(self, data: bytes, at: int) -> int:
+        taken = min(self._remaining_bytes, len(data) - at)
+        self._remaining_bytes -= taken
+        if self._is_data:
+            self._reservation.grow(taken)
+        self._end_frame()
+        return at + taken
+
+    def _end_frame(self) -> None:
+        if self._is_data and not self._remaining_bytes:
+            self._in_message = not self._is_last
+            if self._is_last:
+                self._message_started_at = None
+
+    def _start_timer(self, s: float) -> None:
+        self._timer = asyncio.get_running_loop().call_later(s, self._check_timeout)
+
+    def _check_timeout(self) -> None:
+        self._timer = None
+        if self._message_started_at is None:
+            return
+        if self._protocol._reading_paused:
+            self._message_started_at = asyncio.get_running_loop().time()  # we are late, not the peer
+        left_s = self._message_started_at + self._message_s_max - asyncio.get_running_loop().time()
+        if left_s > 0:
+            self._start_timer(left_s)
+        else:
+            self._reservation.abort()
+
+
+def _header_size(head: bytes) -> int:
+    """How long a frame's head is, as far as one can tell by now."""
+    if len(head) < 2:
+        return 2
+    return 2 + LENGTH_BYTES.get(head[1] & 0x7F, 0) + (MASK_BYTES if head[1] & 0x80 else 0)
+
+
+class LimitedWebSocket(web.WebSocketResponse):
+    """A WebSocket that holds what has arrived on it and was not read."""
+
+    def __init__(self, reservation: Reservation, message_s_max: float, **options: Any) -> None:
+        super().__init__(compress=False, **options)
+        self.reservation, self._message_s_max = reservation, message_s_max
+
+    def _post_start(self, request: BaseRequest, protocol: str | None, writer: WebSocketWriter) -> None:
+        """Where aiohttp gives the connection to its parser, and the parser what came with the request."""
+        connection = request.protocol
+        early, connection._message_tail = connection._message_tail, b""
+        super()._post_start(request, protocol, writer)
+        connection._payload_parser = FrameSizeTracker(connection, self.reservation, self._message_s_max)
+        if early:
+            connection.data_received(early)
+
+    def release_buffers(self) -> None:
+        """Free what has arrived and was not read: the peer is gone, and nobody reads any more."""
+        self._parser = None
+        if self.closed:
+            self._reader = None
+
+    async def receive(self, timeout: float | None = None) -> WSMessage:
+        """The next message, which weighs nothing from now on."""
+        message = await super().receive(timeout)
+        if message.type is WSMsgType.BINARY:
+            self.reservation.shrink(len(message.data))
+        elif message.type is WSMsgType.TEXT:
+            text = message.data
+            self.reservation.shrink(len(text) if text.isascii() else len(text.encode()))
+        elif message.type is WSMsgType.ERROR:
+            strip_exception(message.data)
+        return message

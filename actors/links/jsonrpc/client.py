@@ -1,0 +1,166 @@
+"""A JSON-RPC client with three outcomes: done (a value), refused (RpcRefused), unknown (RpcUnknown) – never folded."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import time
+from functools import lru_cache
+from http import HTTPStatus
+from typing import Any
+from urllib.parse import urlsplit
+
+import aiohttp
+import orjson
+
+from flashblocks.actors.links.http.client import ConnectionPool, ResponseTooLarge, direct_address
+from flashblocks.actors.links.memory_budget import strip_exception
+from flashblocks.wire.jwt import bearer_header
+
+CONNECTIONS_MAX = 32
+KEEPALIVE_S = 300.0
+RESPONSE_SIZE_BYTES_MAX = 256 * 1024 * 1024  # eight full blocks as hex, which a node that catches up asks for at once
+
+
+class RpcRejected(Exception):
+    """The peer answered with an error: it did not do what was asked."""
+
+    def __init__(self, code: int, message: str, data: Any = None) -> None:
+        super().__init__(f"{message} ({code})")
+        self.code, self.message, self.data = code, message, data
+
+
+class RpcNoResponse(Exception):
+    """No answer: time-out, connection refused or lost. The call may or may not have been carried out."""
+
+
+class RpcResponseTooLarge(RpcNoResponse):
+    """The peer did answer, with more than `RESPONSE_SIZE_BYTES_MAX`: it was not read to its end."""
+
+
+class RpcClient:
+    """Calls one server over keep-alive HTTP; a JWT secret gives every request a fresh token."""
+
+    def __init__(
+        self,
+        url: str,
+        *,
+        jwt_secret: bytes | None = None,
+        timeout_s: float = 10.0,
+        connections_max: int = CONNECTIONS_MAX,
+    ) -> None:
+        self.url, self.timeout_s, self.connections_max = url, timeout_s, connections_max
+        self._secret = jwt_secret
+        self._ids = itertools.count(1)
+        address = direct_address(url)
+        self._pool = None if address is None else ConnectionPool(*address, connections_max)
+        self._session: aiohttp.ClientSession | None = None
+
+    async def call(
+        self, method: str, *params: Any, timeout_s: float | None = None, headers: dict[str, str] | None = None
+    ) -> Any:
+        """Return the result; raises RpcRefused or RpcUnknown."""
+        request = {"jsonrpc": "2.0", "id": next(self._ids), "method": method, "params": params}
+        obj = await self.post_json(request, timeout_s, headers)
+        if not isinstance(obj, dict):
+            raise RpcNoResponse(f"{method} at {self.url}: the answer is not an object")
+        error = obj.get("error")
+        if error is not None:
+            fields = error if isinstance(error, dict) else {}
+            code, message = fields.get("code"), str(fields.get("message", error))
+            raise RpcRejected(code if isinstance(code, int) else 0, message, fields.get("data"))
+        return obj.get("result")
+
+    async def post_json(
+        self, request: Any, timeout_s: float | None = None, headers: dict[str, str] | None = None
+    ) -> Any:
+        """Send a request object or a batch of them and return the answer as it is; raises RpcRefused or RpcUnknown."""
+        raw = await self._post(self.url, orjson.dumps(request), "application/json", timeout_s, headers)
+        try:
+            return orjson.loads(raw)
+        except orjson.JSONDecodeError:
+            raise RpcNoResponse(f"{self.url}: the answer is not JSON") from None
+
+    async def post_binary(
+        self, path: str, body: bytes, timeout_s: float | None = None, headers: dict[str, str] | None = None
+    ) -> bytes:
+        """POST bytes to a path of the server and return the answer's bytes; raises RpcRefused or RpcUnknown."""
+        return await self._post(self.url.rstrip("/") + path, body, "application/octet-stream", timeout_s, headers)
+
+    async def get(self, path: str, timeout_s: float | None = None) -> tuple[int, bytes]:
+        """GET a path of the server: HTTP status and body; raises RpcUnknown."""
+        return await self._send("GET", self.url.rstrip("/") + path, None, timeout_s, {})
+
+    async def close(self) -> None:
+        """Close the connections; the client opens new ones when it is used again."""
+        if self._pool is not None:
+            self._pool.close()
+        if self._session is not None:
+            await self._session.close()
+            self._session = None
+
+    async def _post(
+        self, url: str, body: bytes, content_type: str, timeout_s: float | None, headers: dict[str, str] | None
+    ) -> bytes:
+        sent = {"Content-Type": content_type, **(headers or {})}
+        status, raw = await self._send("POST", url, body, timeout_s, sent)
+        if status != HTTPStatus.OK:
+            raise RpcRejected(status, raw[:200].decode(errors="replace") or _status_phrase(status))
+        return raw
+
+    async def _send(
+        self, method: str, url: str, body: bytes | None, timeout_s: float | None, headers: dict[str, str]
+    ) -> tuple[int, bytes]:
+        headers = {**headers, **bearer_header(self._secret, time.time())}
+        limit_s, size_bytes_max = self.timeout_s if timeout_s is None else timeout_s, RESPONSE_SIZE_BYTES_MAX
+        try:
+            if self._pool is not None:
+                return await self._pool.request(
+                    method, _request_target(url), headers, body or b"", limit_s, size_bytes_max
+                )
+            limit = aiohttp.ClientTimeout(total=limit_s)
+            async with self._get_session().request(method, url, data=body, headers=headers, timeout=limit) as response:
+                return response.status, await _read_body(response, size_bytes_max)
+        except ResponseTooLarge:
+            raise RpcResponseTooLarge(f"{url}: the answer has more than {size_bytes_max} bytes") from None
+        except (TimeoutError, aiohttp.ClientError, OSError) as error:
+            strip_exception(error)
+            raise RpcNoResponse(f"{url}: {_describe_error(error)}") from None
+
+    def _get_session(self) -> aiohttp.ClientSession:
+        if self._session is None:
+            connector = aiohttp.TCPConnector(limit=self.connections_max, keepalive_timeout=KEEPALIVE_S)
+            self._session = aiohttp.ClientSession(connector=connector, auto_decompress=True)
+        return self._session
+
+
+async def _read_body(response: aiohttp.ClientResponse, size_bytes_max: int) -> bytes:
+    """The body; a longer one than is allowed is given up, and its connection closed."""
+    body = bytearray()
+    try:
+        async for chunk in response.content.iter_any():
+            body += chunk
+            if len(body) > size_bytes_max:
+                raise ResponseTooLarge
+        return bytes(body)
+    finally:
+        body.clear()  # as in `reading.body_of`
+
+
+@lru_cache
+def _request_target(url: str) -> str:
+    parts = urlsplit(url)
+    return (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
+
+
+def _status_phrase(status: int) -> str:
+    try:
+        return HTTPStatus(status).phrase
+    except ValueError:
+        return f"HTTP {status}"
+
+
+def _describe_error(error: BaseException) -> str:
+    if isinstance(error, asyncio.TimeoutError):
+        return "timed out"
+    return str(error) or type(error).__name__

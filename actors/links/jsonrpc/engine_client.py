@@ -1,0 +1,109 @@
+"""The Engine API as op-node and conductor call it, and what its answers mean for a chain that others committed."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.wire.engine import VALID, Envelope, ForkchoiceState, PayloadAttributes, PayloadStatus
+from flashblocks.wire.hexadecimal import WireError, data, to_bytes
+
+FORKCHOICE_S_MAX = 5.0
+NEW_PAYLOAD_S_MAX = 8.0
+GET_PAYLOAD_S_MAX = 3.0
+READ_S_MAX = 2.0
+PARTS_S_MAX = 30.0  # a forked chain is read from afar
+
+
+class EngineRejected(Exception):
+    """The engine answered, but not with VALID; `syncing` when it lacks a parent block."""
+
+    def __init__(self, text: str, syncing: bool = False) -> None:
+        super().__init__(text)
+        self.syncing = syncing
+
+
+class EngineNoResponse(Exception):
+    """The engine did not answer: nobody knows what it did."""
+
+
+class EngineClient:
+    """Engine API since Isthmus over JSON-RPC, whose server may want a JWT; raises EngineRefused or EngineUnknown."""
+
+    def __init__(self, client: RpcClient) -> None:
+        self._client = client
+
+    async def close(self) -> None:
+        """Close the connections."""
+        await self._client.close()
+
+    async def start_build(
+        self, state: ForkchoiceState, attributes: PayloadAttributes, headers: dict[str, str] | None = None
+    ) -> bytes:
+        """engine_forkchoiceUpdatedV3 with attributes: the payload id."""
+        params = (state.to_json(), attributes.to_json())
+        response = await self._call("engine_forkchoiceUpdatedV3", *params, timeout_s=FORKCHOICE_S_MAX, headers=headers)
+        self._expect_valid("forkchoiceUpdated", _get_field(response, "payloadStatus"))
+        payload_id = _get_field(response, "payloadId")
+        if payload_id is None:
+            raise EngineRejected("forkchoiceUpdated: no payload id for valid attributes")
+        return to_bytes(payload_id, 8, "payloadId")
+
+    async def set_head(self, state: ForkchoiceState, headers: dict[str, str] | None = None) -> None:
+        """engine_forkchoiceUpdatedV3 without attributes."""
+        params: tuple[Any, ...] = (state.to_json(), None)
+        response = await self._call("engine_forkchoiceUpdatedV3", *params, timeout_s=FORKCHOICE_S_MAX, headers=headers)
+        self._expect_valid("forkchoiceUpdated", _get_field(response, "payloadStatus"))
+
+    async def get_payload(
+        self, payload_id: bytes, headers: dict[str, str] | None = None, *, version: int = 4
+    ) -> Envelope:
+        """engine_getPayload in the version of the payload's fork: the sealed payload, its parent beacon block root."""
+        method = f"engine_getPayloadV{version}"
+        response = await self._call(method, data(payload_id), timeout_s=GET_PAYLOAD_S_MAX, headers=headers)
+        try:
+            return Envelope.from_json(response)
+        except WireError as error:
+            raise EngineRejected(f"getPayload: {error}") from error
+
+    async def new_payload(self, envelope: Envelope, headers: dict[str, str] | None = None) -> None:
+        """engine_newPayloadV4."""
+        params: tuple[Any, ...] = (envelope.payload.to_json(), [], data(envelope.parent_beacon_block_root), [])
+        response = await self._call("engine_newPayloadV4", *params, timeout_s=NEW_PAYLOAD_S_MAX, headers=headers)
+        self._expect_valid("newPayload", response)
+
+    async def block(self, tag: str) -> dict[str, Any] | None:
+        """eth_getBlockByNumber with full transactions; None where there is no such block."""
+        response = await self._call("eth_getBlockByNumber", tag, True)
+        return response if isinstance(response, dict) else None
+
+    async def parts_for(self, transactions: list[str]) -> list[str]:
+        """What a forked chain needs before these deposits, as deposits of their own."""
+        parts: list[str] = await self._call("flashblocks_partsFor", transactions, timeout_s=PARTS_S_MAX)
+        return parts
+
+    async def _call(
+        self, method: str, *params: Any, timeout_s: float = READ_S_MAX, headers: dict[str, str] | None = None
+    ) -> Any:
+        try:
+            return await self._client.call(method, *params, timeout_s=timeout_s, headers=headers)
+        except RpcRejected as error:
+            raise EngineRejected(f"{method}: {error.message} ({error.code})") from None
+        except RpcNoResponse as error:
+            raise EngineNoResponse(f"{method}: {error}") from None
+
+    @staticmethod
+    def _expect_valid(method: str, obj: Any) -> None:
+        try:
+            status = PayloadStatus.from_json(obj)
+        except WireError as error:
+            raise EngineRejected(f"{method}: {error}") from error
+        if status.status != VALID:
+            text = f"{method}: {status.status} {status.validation_error or ''}".rstrip()
+            raise EngineRejected(text, syncing=status.status in ("SYNCING", "ACCEPTED"))
+
+
+def _get_field(response: Any, name: str) -> Any:
+    if not isinstance(response, dict):
+        raise EngineRejected(f"answer is not an object: {response!r}"[:200])
+    return response.get(name)

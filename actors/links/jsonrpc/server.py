@@ -1,0 +1,513 @@
+"""A JSON-RPC 2.0 server on one port: HTTP, WebSocket, probes, metrics, and the lifeline by which peers notice a death.
+
+POST / takes single calls and batches; GET / upgrades to a WebSocket with the same methods and the session's own
+(subscriptions). GET /healthz, /readyz, /livez, /metrics answer without a token; everything else asks for the JWT
+when the server has a secret. GET /lifeline is a WebSocket on which nothing is said: it lives as long as the process.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from itertools import groupby
+from typing import Any, NamedTuple, Protocol
+
+import orjson
+from aiohttp import WSCloseCode, WSMsgType, web
+from aiohttp.log import server_logger
+from prometheus_client import CollectorRegistry, Counter
+
+from flashblocks.actors.links.http.admission import ConnectionLimiter, check_origin_and_host, same_origin
+from flashblocks.actors.links.http.server import Headers, PostHandler, PostResponse, PostService
+from flashblocks.actors.links.http.websocket_limits import LimitedWebSocket
+from flashblocks.actors.links.jsonrpc.caller import CALLER, caller_from_request
+from flashblocks.actors.links.jsonrpc.limits import ServerLimits
+from flashblocks.actors.links.jsonrpc.parsing import HttpLogFilter, accepts_params, calls_only, parse_json, read_body
+from flashblocks.actors.links.jsonrpc.session import RpcSession, abort_transport
+from flashblocks.actors.links.memory_budget import MemoryBudget, strip_exception
+from flashblocks.tracing.exposition import encoder_for
+from flashblocks.wire.forwarded_for import rate_limit_key
+from flashblocks.wire.hexadecimal import WireError
+from flashblocks.wire.jsonrpc import (
+    INTERNAL_ERROR,
+    INVALID_PARAMS,
+    INVALID_REQUEST,
+    METHOD_NOT_FOUND,
+    PARSE_ERROR,
+    REQUEST_TIMED_OUT,
+    RESPONSE_TOO_LARGE,
+    RpcError,
+    error_response,
+    read_request,
+    result_response,
+)
+from flashblocks.wire.jwt import TokenError, check_token
+
+WEBSOCKET_HEARTBEAT_S = 20.0
+LIFELINE_BYTES_MAX = 1024
+SHUTDOWN_S_MAX = 1.0
+LINGER_S_MAX = 1.0
+"""How long the rest of a request that was already refused is read, so that its sender sees the answer."""
+
+REQUEST_ID_TYPES = int | float | str | None
+DEFAULT_LIMITS = ServerLimits()
+TOO_LARGE_ERROR = RpcError(RESPONSE_TOO_LARGE, "response too large")
+TIMED_OUT_ERROR = RpcError(REQUEST_TIMED_OUT, "request timed out")
+
+Method = Callable[..., Awaitable[Any]]
+Post = Callable[[bytes], Awaitable[PostResponse]]
+
+
+TOKEN_ERROR_KEY = web.RequestKey("denied", str)
+"""Of a request without a token: why it may call nothing but the open methods."""
+
+
+class Probes(NamedTuple):
+    """What the probe paths answer: an HTTP status and a short text each."""
+
+    health: tuple[int, str] = (200, "OK")
+    ready: tuple[int, str] = (200, "OK")
+
+
+class WebSocketEndpoint(Protocol):
+    """A WebSocket of its own protocol on the server's port."""
+
+    def reject(self, request: web.Request) -> web.Response | None:
+        """The answer instead of an upgrade, or None."""
+
+    async def serve(self, websocket: web.WebSocketResponse, request: web.Request) -> None:
+        """Talk until the peer is gone."""
+
+
+class RpcServer:
+    """Serves `methods` (name → coroutine taking the positional parameters) on host:port; port 0 picks a free one.
+
+    `session_methods` are WebSocket-only and get the RpcSession first. A handler raises RpcError for what the peer
+    did wrong; a TypeError of its arguments and a WireError become -32602; anything else is our bug: -32603, logged,
+    counted. `open_methods` may be called over HTTP without a token. `routes` are further (verb, path, aiohttp
+    handler) on the same port, behind the JWT when there is one; `posts` take and give bytes, `links` are
+    WebSockets, both by path. Calls of a batch run one after the other, but neighbours of `side_by_side` together.
+    `home` answers a browser's GET /; only a server that has one lets pages of its own call it.
+    """
+
+    def __init__(
+        self,
+        host: str,
+        port: int,
+        methods: Mapping[str, Method],
+        *,
+        name: str,
+        log: Any,
+        session_methods: Mapping[str, Method] | None = None,
+        jwt_secret: bytes | None = None,
+        open_methods: frozenset[str] = frozenset(),
+        routes: Iterable[tuple[str, str, Callable[[web.Request], Awaitable[web.StreamResponse]]]] = (),
+        posts: Mapping[str, Post] | None = None,
+        links: Mapping[str, WebSocketEndpoint] | None = None,
+        home: Callable[[web.Request], Awaitable[web.StreamResponse]] | None = None,
+        probes: Callable[[], Probes] = Probes,
+        registry: CollectorRegistry | None = None,
+        exposed_registry: CollectorRegistry | None = None,
+        cors_origins: str | None = None,
+        limits: ServerLimits = DEFAULT_LIMITS,
+        concurrent_methods: frozenset[str] = frozenset(),
+        fallback: Callable[[str, list[Any]], Awaitable[Any]] | None = None,
+        admit: Callable[[str], None] | None = None,
+    ) -> None:
+        self.host, self.port, self.methods = host, port, dict(methods)
+        self.session_methods = dict(session_methods or {})
+        self.registry = registry if registry is not None else CollectorRegistry()
+        # what /metrics shows: by default what is counted here
+        self._exposed_registry = exposed_registry if exposed_registry is not None else self.registry
+        self._log, self._secret, self._probes, self._limits = log, jwt_secret, probes, limits
+        self._origins = frozenset(origin.strip() for origin in (cors_origins or "").split(",") if origin.strip())
+        self._fallback, self._admit, self._concurrent_methods = fallback, admit, concurrent_methods
+        self._sockets: set[web.WebSocketResponse] = set()
+        self._errors = Counter(
+            "flashblocks_rpc_errors", "RPC calls answered with an error", ["code"], registry=self.registry
+        )
+        self._name, self._home = name, home
+        self._open_methods = open_methods
+        self._app = web.Application(
+            client_max_size=limits.request_size_bytes_max, middlewares=[self._access_middleware]
+        )
+        self._app.router.add_post("/", self._handle_http)
+        self._app.router.add_get("/", self._handle_websocket)
+        self._app.router.add_get("/ws", self._handle_websocket)
+        self._app.router.add_get("/lifeline", self._handle_lifeline)
+        self._app.router.add_get("/healthz", self._handle_probe)
+        self._app.router.add_get("/readyz", self._handle_probe)
+        self._app.router.add_get("/livez", self._handle_livez)
+        self._app.router.add_get("/metrics", self._handle_metrics)
+        for verb, path, handler in routes:
+            self._app.router.add_route(verb, path, handler)
+        self._posts = dict(posts or {})
+        for path in self._posts:
+            self._app.router.add_post(path, self._handle_binary_post)
+        self._links = dict(links or {})
+        for path in self._links:
+            self._app.router.add_get(path, self._handle_link)
+        self._runner: web.AppRunner | None = None
+        self._listener: asyncio.Server | None = None
+        self._limiter: ConnectionLimiter | None = None
+        self._last_valid_host = "\n"  # none has that
+        self._request_budget, self._response_budget = (
+            MemoryBudget(limits.arriving_bytes_max),
+            MemoryBudget(limits.unread_bytes_max),
+        )
+
+    async def start(self) -> None:
+        """Bind and serve; raises OSError with the address when it is taken."""
+        limits = self._limits
+        self._runner = web.AppRunner(
+            self._app,
+            access_log=None,
+            handle_signals=False,
+            shutdown_timeout=SHUTDOWN_S_MAX,
+            keepalive_timeout=limits.idle_s_max,
+            lingering_time=LINGER_S_MAX,
+            auto_decompress=False,  # no client of an Ethereum node compresses, and a kilobyte may stand for a megabyte
+            logger=HttpLogFilter(server_logger, lambda: self._errors.labels(str(PARSE_ERROR)).inc()),
+        )
+        await self._runner.setup()
+        assert self._runner.server is not None
+        service = PostService(
+            self._find_post_handler,
+            self._request_budget,
+            self._response_budget,
+            *(limits.idle_s_max, limits.request_s_max, limits.answer_s_max),
+            headers=tuple(f"{name}: {value}" for name, value in self._cors_headers({}).items()),
+        )
+        self._limiter = ConnectionLimiter(
+            self._runner.server, service, limits.connections_max, limits.connections_per_ip_max
+        )
+        try:
+            self._listener = await asyncio.get_running_loop().create_server(
+                self._limiter, self.host, self.port, reuse_address=True
+            )
+        except OSError as error:
+            await self._runner.cleanup()
+            self._runner = None
+            raise OSError(error.errno, f"{self._name}: cannot listen on {self.host}:{self.port}: {error}") from error
+        self.port = self._listener.sockets[0].getsockname()[1]
+
+    async def close(self) -> None:
+        """Close every connection and the port; safe to call twice."""
+        if self._listener is not None:
+            self._listener.close()
+        for websocket in list(self._sockets):
+            await websocket.close(code=WSCloseCode.GOING_AWAY, message=b"shutting down")
+        ending = [] if self._limiter is None else [self._limiter.close_fast_path(SHUTDOWN_S_MAX)]
+        if self._runner is not None:
+            ending.append(self._runner.cleanup())
+            self._runner = None
+        await asyncio.gather(*ending)
+        if self._limiter is not None:
+            await self._limiter.cancel_handlers()
+
+    @property
+    def url(self) -> str:
+        """The server's HTTP address."""
+        return f"http://{self.host}:{self.port}"
+
+    async def call(self, method: str, params: list[Any], session: RpcSession | None = None) -> Any:
+        """Run one method as a client's call would; raises RpcError."""
+        if self._admit is not None:
+            self._admit(method)  # raises RpcError where a limit is reached
+        handler = self.methods.get(method)
+        try:
+            if handler is not None:
+                return await handler(*params)
+            if session is not None and method in self.session_methods:
+                return await self.session_methods[method](session, *params)
+            if self._fallback is not None:
+                return await self._fallback(method, params)
+        except WireError as error:
+            raise RpcError(INVALID_PARAMS, str(error)) from None
+        except TypeError:
+            called, given = (
+                (handler, params) if handler is not None else (self.session_methods.get(method), [None, *params])
+            )
+            if called is not None and not accepts_params(called, given):
+                raise RpcError(INVALID_PARAMS, f"wrong number of arguments for {method}") from None
+            raise
+        raise RpcError(METHOD_NOT_FOUND, f"the method {method[:100]} does not exist/is not available")
+
+    async def _handle_call(self, obj: Any, session: RpcSession | None) -> dict[str, Any] | None:
+        identifier = obj.get("id") if isinstance(obj, dict) else None
+        if not isinstance(identifier, REQUEST_ID_TYPES):
+            identifier = None  # what cannot be one is not said back
+        try:
+            request = read_request(obj)
+            result = await self.call(request.method, request.params, session)
+            return None if request.notification else result_response(request.id, result)
+        except RpcError as error:
+            self._errors.labels(str(error.code)).inc()
+            return error_response(identifier, error)
+        except asyncio.CancelledError:
+            raise
+        except Exception as error:
+            self._errors.labels(str(INTERNAL_ERROR)).inc()
+            self._log.error("rpc handler failed", rpc=self._name, method=str(obj.get("method")), exc_info=error)
+            return error_response(identifier, RpcError(INTERNAL_ERROR, f"internal error: {type(error).__name__}"))
+
+    async def _handle_body(
+        self, raw: bytes, session: RpcSession | None, is_disconnected: Callable[[], bool] = lambda: False
+    ) -> bytes | None:
+        try:
+            obj = parse_json(raw, self._limits.request_values_max)
+        except RpcError as error:
+            self._errors.labels(str(error.code)).inc()
+            return orjson.dumps(error_response(None, error))
+        if not isinstance(obj, list):
+            single = await self._handle_call(obj, session)
+            return None if single is None else self._encode_response(single, 0)
+        calls_max = self._limits.batch_calls_max
+        if not obj or len(obj) > calls_max:
+            text = "empty batch" if not obj else f"batch too large: {len(obj)} calls, at most {calls_max}"
+            return orjson.dumps(error_response(None, RpcError(INVALID_REQUEST, text)))
+        return await self._handle_batch(obj, session, is_disconnected)
+
+    async def _handle_batch(
+        self, calls: list[Any], session: RpcSession | None, is_disconnected: Callable[[], bool]
+    ) -> bytes | None:
+        encoded: list[bytes] = []
+        size_bytes, deadline = 0, time.monotonic() + self._limits.batch_s_max
+        for group in self._group_calls(calls):
+            if is_disconnected():
+                return None
+            responses: Iterable[dict[str, Any] | None]
+            is_late = time.monotonic() > deadline
+            if is_late or size_bytes > self._limits.answer_size_bytes_max:
+                why = TIMED_OUT_ERROR if is_late else TOO_LARGE_ERROR
+                responses = [
+                    error_response(call.get("id"), why) for call in group if isinstance(call, dict) and "id" in call
+                ]
+            elif len(group) == 1:
+                responses = [await self._handle_call(group[0], session)]
+                await asyncio.sleep(0)  # whoever else waits for this loop comes in between
+            else:
+                responses = await asyncio.gather(*(self._handle_call(call, session) for call in group))
+            for one in responses:
+                if one is not None:
+                    encoded.append(self._encode_response(one, size_bytes))
+                    size_bytes += len(encoded[-1])
+        return b"[" + b",".join(encoded) + b"]" if encoded else None
+
+    def _encode_response(self, one: dict[str, Any], before_bytes: int) -> bytes:
+        """One answer as JSON, or the refusal of what would be too much after so many bytes of a batch."""
+        encoded = orjson.dumps(one)
+        if before_bytes + len(encoded) <= self._limits.answer_size_bytes_max or "error" in one:
+            return encoded
+        self._errors.labels(str(RESPONSE_TOO_LARGE)).inc()
+        return orjson.dumps(error_response(one["id"], TOO_LARGE_ERROR))
+
+    def _group_calls(self, calls: list[Any]) -> Iterator[list[Any]]:
+        """A batch's calls in order; neighbours that may run side by side are together."""
+        for concurrent, run in groupby(
+            calls, lambda call: isinstance(call, dict) and call.get("method") in self._concurrent_methods
+        ):
+            if concurrent:
+                yield list(run)
+            else:
+                yield from ([call] for call in run)
+
+    def _find_post_handler(self, transport: asyncio.Transport, path: str, headers: Headers) -> PostHandler | None:
+        """What answers a plain POST; None for one that is refused, or may call only some methods."""
+        post = self._posts.get(path)
+        if post is None and path != "/":
+            return None
+        if self._secret is not None:
+            try:
+                check_token(self._secret, headers.get("authorization"), time.time())
+            except TokenError:
+                return None
+        host = headers.get("host", "")
+        if host != self._last_valid_host:
+            if check_origin_and_host(None, host, self._origins, self.host) is not None:
+                return None
+            self._last_valid_host = host
+        caller = caller_from_request(str(transport.get_extra_info("peername")[0]), transport, headers)
+
+        async def handle(body: bytes) -> PostResponse:
+            CALLER.set(caller)
+            if post is not None:
+                return await post(body)
+            return PostResponse(await self._handle_body(body, None, transport.is_closing) or b"", "application/json")
+
+        return handle
+
+    async def _handle_http(self, request: web.Request) -> web.StreamResponse:
+        limits, address, task = self._limits, rate_limit_key(request.remote or ""), asyncio.current_task()
+        assert task is not None
+
+        def abort() -> None:
+            abort_transport(request.transport)
+            task.cancel()
+
+        reservation = self._request_budget.reserve(address, abort)
+        try:
+            async with asyncio.timeout(limits.request_s_max):
+                raw = await read_body(request, limits.request_size_bytes_max, reservation)
+            if TOKEN_ERROR_KEY in request and not calls_only(raw, self._open_methods, limits.request_values_max):
+                return web.Response(status=401, text=request[TOKEN_ERROR_KEY])
+            transport = request.transport
+            body = await self._handle_body(raw, None, lambda: transport is None or transport.is_closing()) or b""
+        except TimeoutError:
+            return web.Response(status=408, text="the request did not arrive in time\n")
+        finally:
+            reservation.shrink()
+        response = web.Response(body=body, content_type="application/json", headers=self._cors_headers(request.headers))
+        unread = self._response_budget.reserve(address, abort)
+        unread.grow(len(body))
+        try:
+            async with asyncio.timeout(limits.answer_s_max):
+                await response.prepare(request)
+                await response.write_eof()
+        except (ConnectionError, TimeoutError) as gone:
+            abort_transport(request.transport)  # it is gone, or does not read
+            strip_exception(gone)
+        finally:
+            unread.shrink()
+        return response
+
+    async def _handle_binary_post(self, request: web.Request) -> web.Response:
+        response = await self._posts[request.path](await request.read())
+        return web.Response(status=response.status, body=response.body, headers={"Content-Type": response.content_type})
+
+    async def _handle_websocket(self, request: web.Request) -> web.StreamResponse:
+        if not web.WebSocketResponse().can_prepare(request).ok:
+            if self._home is not None and request.path == "/":
+                return await self._home(request)
+            return web.Response(status=405, text="POST a JSON-RPC request, or upgrade to a WebSocket\n")
+        return await self._upgrade(request, self._serve_session, heartbeat=WEBSOCKET_HEARTBEAT_S)
+
+    async def _upgrade(
+        self,
+        request: web.Request,
+        handler: Callable[[LimitedWebSocket, web.Request], Awaitable[None]],
+        size_bytes_max: int | None = None,
+        heartbeat: float | None = None,
+    ) -> web.StreamResponse:
+        """Answer the upgrade, and talk until the peer is gone."""
+        reservation = self._request_budget.reserve(
+            rate_limit_key(request.remote or ""), lambda: abort_transport(request.transport)
+        )
+        size_bytes_max = size_bytes_max or self._limits.request_size_bytes_max
+        websocket = LimitedWebSocket(
+            reservation, self._limits.request_s_max, max_msg_size=size_bytes_max, heartbeat=heartbeat
+        )
+        try:
+            await websocket.prepare(request)
+        except ConnectionError:
+            return web.Response(status=408)  # it has given up; aiohttp wants an answer all the same
+        self._sockets.add(websocket)
+        try:
+            await handler(websocket, request)
+        finally:
+            self._sockets.discard(websocket)
+            websocket.release_buffers()
+            reservation.shrink()
+        return websocket
+
+    async def _serve_session(self, websocket: LimitedWebSocket, request: web.Request) -> None:
+        session = RpcSession(websocket, request, self._limits, self._response_budget)
+        writer = asyncio.create_task(session.write_loop())
+        calls: set[asyncio.Task[None]] = set()
+        try:
+            async for message in websocket:
+                if message.type in (WSMsgType.TEXT, WSMsgType.BINARY):
+                    call = asyncio.create_task(self._handle_session_message(session, message.data))
+                    calls.add(call)
+                    call.add_done_callback(calls.discard)
+                if len(calls) >= self._limits.calls_at_once_max:
+                    await asyncio.wait(calls, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            for task in (writer, *calls):
+                task.cancel()
+            await asyncio.gather(writer, *calls, return_exceptions=True)
+            session.release()
+            for callback in session.on_close:
+                callback()
+
+    async def _handle_session_message(self, session: RpcSession, message: bytes | str) -> None:
+        raw = message.encode() if isinstance(message, str) else message
+        reservation = self._request_budget.reserve(session.address, session.abort)
+        reservation.grow(len(raw))
+        try:
+            text = await self._handle_body(raw, session)
+        finally:
+            reservation.shrink()
+        if text is not None:
+            session.send(text)
+
+    async def _handle_link(self, request: web.Request) -> web.StreamResponse:
+        link = self._links[request.path]
+        return link.reject(request) or await self._upgrade(request, link.serve)
+
+    async def _handle_lifeline(self, request: web.Request) -> web.StreamResponse:
+        return await self._upgrade(request, _discard_messages, LIFELINE_BYTES_MAX)
+
+    async def _handle_probe(self, request: web.Request) -> web.Response:
+        probes = self._probes()
+        status, text = probes.health if request.path == "/healthz" else probes.ready
+        return web.Response(status=status, text=text)
+
+    async def _handle_livez(self, request: web.Request) -> web.Response:
+        return web.Response(text="OK")
+
+    async def _handle_metrics(self, request: web.Request) -> web.Response:
+        # OpenMetrics, for those who can read it, has the trace ids beside the numbers.
+        encode, content_type = encoder_for(request.headers.get("Accept", ""))
+        return web.Response(body=encode(self._exposed_registry), headers={"Content-Type": content_type})
+
+    @web.middleware
+    async def _access_middleware(
+        self, request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
+    ) -> web.StreamResponse:
+        if self._limiter is not None:
+            self._limiter.on_request(request.transport)
+        open_paths = ("/healthz", "/readyz", "/livez", "/metrics", "/lifeline")
+        if self._secret is not None and request.path not in open_paths:
+            try:
+                check_token(self._secret, request.headers.get("Authorization"), time.time())
+            except TokenError as error:
+                if not self._open_methods or (request.method, request.path) != ("POST", "/"):
+                    return web.Response(status=401, text=str(error))
+                request[TOKEN_ERROR_KEY] = str(error)
+        headers = request.headers
+        CALLER.set(caller_from_request(request.remote or "", request.transport, headers))
+        if self._origins and request.method == "OPTIONS":
+            return web.Response(status=204, headers=self._cors_headers(request.headers))
+        host = headers.get("Host", "")
+        allowed = self._origins | same_origin(host) if self._home is not None else self._origins
+        rejection = check_origin_and_host(headers.get("Origin"), host, allowed, self.host)
+        if rejection is not None:
+            return web.Response(status=403, text=rejection + "\n")
+        if not headers.get("Sec-WebSocket-Key", "").isascii():  # aiohttp fails on it
+            return web.Response(status=400, text="invalid Sec-WebSocket-Key\n")
+        response = await handler(request)
+        if not response.prepared:
+            response.headers.update(self._cors_headers(request.headers))
+        return response
+
+    def _cors_headers(self, request_headers: Headers) -> dict[str, str]:
+        """What a browser wants to read: of several allowed origins, the one that asks."""
+        if not self._origins:
+            return {}
+        any_origin = "*" in self._origins
+        origin = "*" if any_origin else request_headers.get("origin", "")
+        if origin not in self._origins:
+            return {"Vary": "Origin"}
+        return {
+            "Access-Control-Allow-Origin": origin,
+            **({} if any_origin else {"Vary": "Origin"}),
+            "Access-Control-Allow-Methods": "POST, GET, OPTIONS",
+            "Access-Control-Allow-Headers": "Content-Type, Authorization, traceparent, tracestate",
+        }
+
+
+async def _discard_messages(websocket: LimitedWebSocket, request: web.Request) -> None:
+    async for _ in websocket:
+        pass

@@ -1,0 +1,195 @@
+"""The subscriber's end of a frame link: one connection that comes back by itself, and may send frames as well."""
+
+import asyncio
+import time
+from collections.abc import Callable
+from functools import partial
+from urllib.parse import urlencode, urlsplit
+
+from websockets.asyncio.client import ClientConnection, connect
+from websockets.exceptions import ConnectionClosed, InvalidHandshake
+from websockets.protocol import State
+
+from flashblocks.actors.component.tasks import Tasks
+from flashblocks.actors.links.backoff import Backoff
+from flashblocks.actors.links.websocket.connections import LinkClientConnection
+from flashblocks.actors.links.websocket.frame_server import (
+    FRAME_SUBPROTOCOL,
+    PING_INTERVAL_S,
+    PONG_TIMEOUT_S,
+    LinkCounters,
+)
+from flashblocks.actors.links.websocket.stream_server import CLOSE_TIMEOUT_S, HANDSHAKE_TIMEOUT_S
+from flashblocks.wire.frames import FRAME_SIZE_BYTES_MAX, Frame, decode_frame, encode_frame
+from flashblocks.wire.hexadecimal import WireError
+from flashblocks.wire.jwt import bearer_header
+
+CLIENT_WRITE_BYTES_MAX = 64 * 1024 * 1024
+
+RETRY_FIRST_S = 0.010
+RETRY_MAX_S = 0.500
+
+
+class FrameClient:
+    """Keeps one connection to a `FrameServer` (or to a foreign stream of flashblock JSON) open for ever.
+
+    `on_frame(frame)` gets every frame in order; `on_change(up)` is called at once when the link comes up or is lost.
+    `start()` is asked at every connect and gives the (block, index) to resume from, sent as `?from=`. When the peer
+    does not speak our sub-protocol its messages go raw to `on_foreign` (text or bytes); without one they are counted
+    as malformed. Callbacks must not block; an exception out of one is our bug: it fails `tasks` and ends `run()`.
+    """
+
+    def __init__(
+        self,
+        url: str,
+        on_frame: Callable[[Frame], None],
+        on_change: Callable[[bool], None] | None = None,
+        *,
+        on_foreign: Callable[[str | bytes], None] | None = None,
+        start: Callable[[], tuple[int, int] | None] | None = None,
+        ping_interval_s: float = PING_INTERVAL_S,
+        pong_timeout_s: float = PONG_TIMEOUT_S,
+        retry_first_s: float = RETRY_FIRST_S,
+        retry_max_s: float = RETRY_MAX_S,
+        connect_timeout_s: float = HANDSHAKE_TIMEOUT_S,
+        tasks: Tasks | None = None,
+        secret: bytes | None = None,
+    ) -> None:
+        self.url = url
+        self._secret = secret
+        self.counters = LinkCounters()
+        self._on_frame = on_frame
+        self._on_change = on_change
+        self._on_foreign = on_foreign
+        self._start_at = start
+        self._ping_interval_s = ping_interval_s
+        self._pong_timeout_s = pong_timeout_s
+        self._connect_timeout_s = connect_timeout_s
+        self._backoff = Backoff(min(retry_first_s, retry_max_s), retry_max_s)
+        self._connection: ClientConnection | None = None
+        self._task: asyncio.Task[None] | None = None
+        self._tasks = tasks or Tasks()
+
+    @property
+    def connected(self) -> bool:
+        """True while the link is up."""
+        return self._connection is not None and self._connection.state is State.OPEN
+
+    @property
+    def speaks_frames(self) -> bool:
+        """True while the link is up and the peer speaks our sub-protocol."""
+        return self._connection is not None and self._connection.subprotocol == FRAME_SUBPROTOCOL
+
+    async def start(self) -> None:
+        """Begin connecting; returns at once, the peer may come later."""
+        if self._task is None:
+            self._task = self._tasks.spawn(self._keep_connected(), f"frame-client {self.url}")
+
+    async def run(self) -> None:
+        """Wait for ever; raise what a callback raised, if one does."""
+        await self._tasks.wait()
+
+    async def close(self) -> None:
+        """Leave (1000) and stop reconnecting. Bounded by the close time-out; idempotent."""
+        task, self._task = self._task, None
+        if task is None:
+            return
+        task.cancel()
+        await asyncio.wait([task])
+
+    def send(self, frame: Frame) -> bool:
+        """Write a frame now; False when the link is down (nothing is kept for later: the caller's facts are).
+
+        A peer that lets more than `CLIENT_WRITE_BYTES_MAX` pile up is cut off; the link then comes up anew.
+        """
+        connection = self._connection
+        if connection is None or connection.state is not State.OPEN:
+            return False
+        if connection.transport.get_write_buffer_size() > CLIENT_WRITE_BYTES_MAX:
+            self.counters.shed += 1
+            connection.transport.abort()
+            return False
+        connection.protocol.send_binary(encode_frame(frame))
+        connection.send_data()
+        self.counters.sent += 1
+        return True
+
+    async def _keep_connected(self) -> None:
+        loop = asyncio.get_running_loop()
+        while True:
+            started_at = loop.time()
+            try:
+                await self._run_connection()
+            except (OSError, TimeoutError, InvalidHandshake, ConnectionClosed, EOFError):
+                pass
+            await asyncio.sleep(self._backoff.next_delay_s(loop.time() - started_at))
+
+    async def _run_connection(self) -> None:
+        self.counters.attempts += 1
+        connection = await connect(
+            self._resume_url(),
+            subprotocols=[FRAME_SUBPROTOCOL],
+            additional_headers=bearer_header(self._secret, time.time()),
+            compression=None,
+            proxy=None,
+            open_timeout=self._connect_timeout_s,
+            ping_interval=self._ping_interval_s,
+            ping_timeout=self._pong_timeout_s,
+            close_timeout=CLOSE_TIMEOUT_S,
+            max_size=FRAME_SIZE_BYTES_MAX,
+            create_connection=LinkClientConnection,
+        )
+        assert isinstance(connection, LinkClientConnection)
+        try:
+            self._connection = connection
+            self.counters.connects += 1
+            if self._on_change is not None:
+                self._on_change(True)
+            speaks_frames = connection.subprotocol == FRAME_SUBPROTOCOL
+            connection.on_message = partial(self._on_message, speaks_frames)
+            async for message in connection:
+                self._receive(message, speaks_frames)
+        finally:
+            self._connection = connection.on_message = None
+            self.counters.losses += 1
+            try:
+                if self._on_change is not None:
+                    self._on_change(False)
+            finally:
+                try:
+                    await connection.close()
+                except asyncio.CancelledError:  # a second one: nobody waits for a goodbye
+                    connection.transport.abort()
+                    raise
+
+    def _resume_url(self) -> str:
+        start = self._start_at() if self._start_at is not None else None
+        if start is None:
+            return self.url
+        separator = "&" if urlsplit(self.url).query else "?"
+        return f"{self.url}{separator}{urlencode({'from': f'{start[0]}.{start[1]}'})}"
+
+    def _on_message(self, speaks_frames: bool, message: str | bytes) -> None:
+        """As if the link's task had received it: nothing once that is to end, and a bug ends it."""
+        task = self._task
+        if task is not None and not task.cancelling():
+            try:
+                self._receive(message, speaks_frames)
+            except Exception as bug:
+                self._tasks.fail(bug)
+                task.cancel()
+
+    def _receive(self, message: str | bytes, speaks_frames: bool) -> None:
+        if not speaks_frames and self._on_foreign is not None:
+            self.counters.received += 1
+            self._on_foreign(message)
+            return
+        try:
+            if isinstance(message, str):
+                raise WireError("a frame is a binary message")
+            frame = decode_frame(message)
+        except WireError:
+            self.counters.malformed += 1
+            return
+        self.counters.received += 1
+        self._on_frame(frame)

@@ -1,0 +1,200 @@
+"""For programs that listen: the stream as an async iterator that survives reconnects, and a wait for one transaction.
+
+from contextlib import aclosing
+from flashblocks.client import preconfirmed, stream
+
+async with aclosing(stream("ws://127.0.0.1:8550/ws")) as flashblocks:
+    async for flashblock in flashblocks:
+        print(flashblock.number, flashblock.index)
+
+print(await preconfirmed("ws://127.0.0.1:8550/ws", tx_hash, timeout_s=5))
+"""
+
+import asyncio
+from collections.abc import AsyncGenerator, Callable
+from contextlib import aclosing
+from urllib.parse import urlencode, urlsplit
+
+import msgspec
+from websockets.asyncio.client import ClientConnection, connect
+from websockets.exceptions import ConnectionClosed, InvalidHandshake, InvalidStatus
+
+from flashblocks.actors.links.backoff import Backoff
+from flashblocks.actors.links.websocket.connections import LinkClientConnection
+from flashblocks.actors.links.websocket.frame_client import RETRY_FIRST_S
+from flashblocks.actors.links.websocket.frame_server import FRAME_SUBPROTOCOL
+from flashblocks.websocket_proxy.conversion import event_from_foreign, event_from_frame
+from flashblocks.websocket_proxy.ordering import Action, AnnounceGapAction, DeliverAction, FlashblockEvent, StreamMerger
+from flashblocks.wire.external_stream import ExternalFlashblock, ExternalStreamDecoder
+from flashblocks.wire.flashblock import Flashblock, FlashblockReceipt, decode_body
+from flashblocks.wire.frames import FRAME_SIZE_BYTES_MAX, AnnounceGapFrame, FlashblockFrame, RewindFrame, decode_frame
+from flashblocks.wire.hexadecimal import WireError, to_bytes
+from flashblocks.wire.keccak import keccak256
+
+RETRY_MAX_S = 0.5
+OPEN_TIMEOUT_S = 5.0
+PING_INTERVAL_S = 2.0
+PONG_TIMEOUT_S = 10.0
+CLOSE_TIMEOUT_S = 1.0
+LOOKBACK_BLOCKS = 2
+"""How many blocks before the open one `preconfirmed` looks at, for a transaction that was quicker than the caller."""
+
+GapCallback = Callable[[int, int, int], None]
+
+
+class StreamRefused(Exception):
+    """The server does not want this client: `status` is its HTTP status, the text its message."""
+
+    def __init__(self, status: int, message: str) -> None:
+        super().__init__(f"HTTP {status}: {message}")
+        self.status = status
+
+
+class Preconfirmation(msgspec.Struct, frozen=True):
+    """Where a transaction was first seen. `receipt` is None on streams whose metadata has none."""
+
+    transaction_hash: bytes
+    number: int
+    index: int
+    receipt: FlashblockReceipt | None
+
+
+async def stream(
+    url: str,
+    from_: tuple[int, int] | None = None,
+    *,
+    on_gap: GapCallback | None = None,
+    on_rewind: Callable[[int, str], None] | None = None,
+) -> AsyncGenerator[Flashblock, None]:
+    """Yield every flashblock once and in order, over any number of reconnects.
+
+    `from_` is the first (block number, index) wanted; without it the open block comes first, from index 0. What the
+    server no longer has after a long absence is told to `on_gap(number, index_from, index_to)`, both ends inclusive.
+    When a majority goes back, `on_rewind(number, reason)` says that everything above that block is withdrawn; the same
+    heights follow again.
+    A consumer that is slower than the stream loses nothing that the server still keeps. Raises `StreamRefused` when
+    the server refuses for good (an invalid key, a wrong path); being down, or full (429), is waited out.
+    """
+    loop = asyncio.get_running_loop()
+    ordering = StreamMerger(start=from_)
+    ordering.on_upstream_up(0, False)
+    backoff = Backoff(RETRY_FIRST_S, RETRY_MAX_S)
+    while True:
+        started_at = loop.time()
+        try:
+            async with _connect(url, ordering.next_position) as connection:
+                reader = _MessageReader(connection, ordering, on_gap, on_rewind)
+                async for message in connection:
+                    for flashblock in reader.read(message, loop.time()):
+                        yield flashblock
+        except InvalidStatus as error:
+            status = error.response.status_code
+            if 400 <= status < 500 and status != 429:
+                raise StreamRefused(status, error.response.body.decode(errors="replace")) from None
+        except (OSError, TimeoutError, InvalidHandshake, ConnectionClosed, EOFError):
+            pass
+        await asyncio.sleep(backoff.next_delay_s(loop.time() - started_at))
+
+
+async def preconfirmed(
+    url: str, tx_hash: bytes | str, timeout_s: float = 30.0, *, lookback_blocks: int = LOOKBACK_BLOCKS
+) -> Preconfirmation:
+    """Wait until a transaction is in the stream and say where; raises TimeoutError after `timeout_s`.
+
+    The open block and `lookback_blocks` before it count too, so it may be called after the transaction was sent.
+    """
+    wanted = to_bytes(tx_hash, 32, "tx_hash") if isinstance(tx_hash, str) else tx_hash
+    async with asyncio.timeout(timeout_s):
+        async with aclosing(stream(url)) as flashblocks:
+            first = await anext(flashblocks)
+        async with aclosing(stream(url, (max(0, first.number - lookback_blocks), 0))) as flashblocks:
+            async for flashblock in flashblocks:
+                found = _find_preconfirmation(flashblock, wanted)
+                if found is not None:
+                    return found
+    raise AssertionError("a stream has no end")
+
+
+def _find_preconfirmation(flashblock: Flashblock, wanted: bytes) -> Preconfirmation | None:
+    receipt = flashblock.metadata.receipts.get(wanted)
+    if receipt is None and all(keccak256(raw) != wanted for raw in flashblock.diff.transactions):
+        return None
+    return Preconfirmation(wanted, flashblock.number, flashblock.index, receipt)
+
+
+def _connect(url: str, start: tuple[int, int] | None) -> connect:
+    if start is not None:
+        separator = "&" if urlsplit(url).query else "?"
+        url = f"{url}{separator}{urlencode({'from': f'{start[0]}.{start[1]}'})}"
+    return connect(
+        url,
+        subprotocols=[FRAME_SUBPROTOCOL],
+        compression=None,
+        open_timeout=OPEN_TIMEOUT_S,
+        ping_interval=PING_INTERVAL_S,
+        ping_timeout=PONG_TIMEOUT_S,
+        close_timeout=CLOSE_TIMEOUT_S,
+        max_size=FRAME_SIZE_BYTES_MAX,
+        create_connection=LinkClientConnection,
+    )
+
+
+class _MessageReader:
+    """Reads the messages of one connection, ours or a foreign server's, into the one ordering."""
+
+    def __init__(
+        self,
+        connection: ClientConnection,
+        ordering: StreamMerger,
+        on_gap: GapCallback | None,
+        on_rewind: Callable[[int, str], None] | None,
+    ) -> None:
+        self._speaks_frames = connection.subprotocol == FRAME_SUBPROTOCOL
+        self._foreign = ExternalStreamDecoder()
+        self._ordering = ordering
+        self._on_gap = on_gap
+        self._on_rewind = on_rewind
+
+    def read(self, message: str | bytes, now: float) -> list[Flashblock]:
+        try:
+            arrival = self._decode(message)
+        except WireError:
+            return []  # an index that does not come leaves a gap, and gaps are told
+        flashblocks: list[Flashblock] = []
+        for action in self._apply_ordering(arrival, now):
+            if isinstance(action, DeliverAction):
+                item: FlashblockFrame | ExternalFlashblock = action.arrival.item
+                try:
+                    flashblocks.append(
+                        item.flashblock if isinstance(item, ExternalFlashblock) else decode_body(item.body)
+                    )
+                except WireError:
+                    self._report_gap(action.arrival.number, action.arrival.index, action.arrival.index)
+            elif isinstance(action, AnnounceGapAction):
+                self._report_gap(action.number, action.index_from, action.index_to)
+        return flashblocks
+
+    def _apply_ordering(self, arrival: FlashblockEvent | RewindFrame | None, now: float) -> list[Action]:
+        if not isinstance(arrival, RewindFrame):
+            return self._ordering.on_flashblock(arrival, now) if arrival is not None else []
+        shown = self._ordering.last
+        actions = self._ordering.on_rewind(arrival, now)
+        if actions and shown is not None and self._on_rewind is not None:
+            self._on_rewind(arrival.number, arrival.reason)
+        return actions
+
+    def _decode(self, message: str | bytes) -> FlashblockEvent | RewindFrame | None:
+        if not self._speaks_frames or isinstance(message, str):
+            return event_from_foreign(0, self._foreign.read(message)) if message else None
+        frame = decode_frame(message)
+        if isinstance(frame, FlashblockFrame):
+            return event_from_frame(0, frame)
+        if isinstance(frame, RewindFrame):
+            return frame
+        if isinstance(frame, AnnounceGapFrame) and self._ordering.last is None:
+            self._report_gap(frame.number, frame.index_from, frame.index_to)
+        return None  # later gaps show in the order of the flashblocks themselves
+
+    def _report_gap(self, number: int, index_from: int, index_to: int) -> None:
+        if self._on_gap is not None:
+            self._on_gap(number, index_from, index_to)

@@ -1,0 +1,315 @@
+"""A kept WebSocket on which one of ours hands transactions over to another, many per message, each answered by number.
+
+An HTTP request per transaction and target costs more than everything the pools do with it. Whatever is handed over
+within one turn of the loop goes as one message, and with `is_paced` the next one waits a little: the more there are,
+the longer. So under load messages are few and large, and who sends one at a time hardly waits.
+
+The link is also a lifeline: when the peer dies its kernel closes it, and `on_change` is told. A peer that has no such
+path (a builder of others) is simply never connected; whoever hands over then falls back to `eth_sendRawTransaction`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import time
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+
+import aiohttp
+from aiohttp import WSCloseCode, WSMsgType, web
+
+from flashblocks.actors.links.backoff import Backoff
+from flashblocks.actors.links.jsonrpc.client import RpcNoResponse
+from flashblocks.wire.hexadecimal import WireError
+from flashblocks.wire.jsonrpc import SERVER_ERROR
+from flashblocks.wire.jwt import TokenError, bearer_header, check_token
+from flashblocks.wire.transactions import (
+    CODE_ACTIVE_BUILDER,
+    MESSAGE_BYTES_MAX,
+    NOTIFICATION_NUMBER,
+    PATH,
+    ForwardedTransaction,
+    ForwardResult,
+    decode_forwarded,
+    decode_results,
+    encode,
+    next_batch_size,
+)
+
+CONNECT_S_MAX = 5.0
+CLOSE_S_MAX = 0.5
+RETRY_S_FIRST = 0.05
+RETRY_S_MAX = 0.5
+IN_FLIGHT_MAX = 8_192  # per link, at either end
+PACE_S_PER_TRANSACTION = 0.01  # after a message, for each transaction in it
+PACE_S_MAX = 0.03
+PLACEHOLDER_OUTCOME = ForwardResult(0)
+BUSY_MESSAGE = f"busy: {IN_FLIGHT_MAX} transactions of this link are not answered yet"
+
+OutgoingTransaction = tuple[bytes, bytes, str, bool]
+"""The bytes of a transaction, its sender where known, the wallet's address where known, whether it is traced."""
+
+BatchHandler = Callable[
+    [tuple[ForwardedTransaction, ...], bool, Callable[[Sequence[ForwardResult]], None]], Awaitable[None]
+]
+"""Takes one message: the transactions, whether claimed senders may be believed, and where to answer (bounded by what
+was asked). It returns when it has begun with all of them, in order."""
+
+
+class _PendingBatch:
+    """Transactions that were handed over together, until the last of them is answered."""
+
+    __slots__ = ("future", "outcomes", "remaining")
+
+    def __init__(self, count: int) -> None:
+        self.remaining = count
+        self.outcomes: list[ForwardResult] = [PLACEHOLDER_OUTCOME] * count
+        self.future: asyncio.Future[list[ForwardResult]] = asyncio.get_running_loop().create_future()
+
+    def set_outcome(self, position: int, outcome: ForwardResult) -> None:
+        self.outcomes[position] = outcome
+        self.remaining -= 1
+        if not self.remaining and not self.future.done():
+            self.future.set_result(self.outcomes)
+
+    def fail(self, reason: str) -> None:
+        if not self.future.done():
+            self.future.set_exception(RpcNoResponse(reason))
+            self.future.exception()  # nobody need be waiting any more
+
+
+class ForwardingClient:
+    """The giving end. `on_change(up)` is called at every change; it connects again for ever, and at once.
+
+    `on_gone(hash, reason)` hears of what the taker had taken and has given up, also while this end was away, and
+    `on_builds()` that the taker makes the chain's next block.
+    """
+
+    def __init__(
+        self,
+        url: str,
+        on_change: Callable[[bool], None],
+        *,
+        secret: bytes | None = None,
+        on_dropped: Callable[[bytes, str], None] = lambda tx_hash, reason: None,
+        on_building: Callable[[], None] = lambda: None,
+        is_paced: bool = False,
+    ) -> None:
+        self.url, self._is_paced = url, is_paced
+        self._on_change, self._on_dropped, self._on_building, self._secret = on_change, on_dropped, on_building, secret
+        self._numbers = itertools.count(1)
+        self._in_flight: dict[int, tuple[_PendingBatch, int]] = {}
+        self._queued: list[ForwardedTransaction] = []
+        self._websocket: aiohttp.ClientWebSocketResponse | None = None
+        self._task: asyncio.Task[None] | None = None
+        self._writing: asyncio.Task[None] | None = None
+
+    @property
+    def connected(self) -> bool:
+        """Whether the peer is there and takes transactions this way."""
+        return self._websocket is not None and not self._websocket.closed
+
+    def start(self) -> None:
+        """Begin to connect, in a task of the running loop."""
+        self._task = asyncio.create_task(self._keep_connected(), name=f"handover {self.url}")
+
+    async def close(self) -> None:
+        """Stop; what is not answered becomes unknown."""
+        self._on_change = lambda up: None
+        tasks = [task for task in (self._task, self._writing) if task is not None]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+        self._task = self._writing = None
+
+    def forward(self, transactions: Sequence[OutgoingTransaction]) -> asyncio.Future[list[ForwardResult]]:
+        """Send with the next message; the outcomes in the same order, or RpcUnknown when the link is lost first.
+
+        Raises RpcUnknown at once when there is no link, or too much on it already.
+        """
+        if not self.connected:
+            raise RpcNoResponse(f"{self.url}: no link")
+        if len(self._in_flight) + len(transactions) > IN_FLIGHT_MAX:
+            raise RpcNoResponse(f"{self.url}: {BUSY_MESSAGE}")
+        pending = _PendingBatch(len(transactions))
+        for position, transaction in enumerate(transactions):
+            number = next(self._numbers)
+            self._in_flight[number] = (pending, position)
+            self._queued.append(ForwardedTransaction(number, *transaction))
+        if self._writing is None:
+            self._writing = asyncio.create_task(self._write())
+        return pending.future
+
+    async def reconnect(self) -> None:
+        """Give this connection up: its peer does not answer. Another one is made."""
+        if self._websocket is not None:
+            await self._websocket.close(code=WSCloseCode.TRY_AGAIN_LATER, message=b"no answer")
+
+    async def _write(self) -> None:
+        try:
+            while self._queued and self._websocket is not None:
+                count = next_batch_size(self._queued)
+                batch, self._queued = self._queued[:count], self._queued[count:]
+                await self._websocket.send_bytes(encode(batch))
+                if self._is_paced:
+                    await asyncio.sleep(min(PACE_S_PER_TRANSACTION * count, PACE_S_MAX))
+        except (ConnectionError, aiohttp.ClientError):
+            pass  # the reader has noticed too, and says so to all who wait
+        finally:
+            self._writing = None
+
+    async def _keep_connected(self) -> None:
+        backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX)
+        async with aiohttp.ClientSession() as session:
+            while True:
+                started_at = time.monotonic()
+                try:
+                    await self._run_connection(session)
+                except (aiohttp.ClientError, OSError, TimeoutError, WireError):
+                    pass
+                await asyncio.sleep(backoff.next_delay_s(time.monotonic() - started_at))
+
+    async def _run_connection(self, session: aiohttp.ClientSession) -> None:
+        headers = bearer_header(self._secret, time.time())
+        limit = asyncio.timeout(CONNECT_S_MAX)
+        async with (
+            limit,
+            session.ws_connect(
+                self.url.rstrip("/") + PATH,
+                headers=headers,
+                max_msg_size=MESSAGE_BYTES_MAX,
+                timeout=aiohttp.ClientWSTimeout(ws_close=CLOSE_S_MAX),
+            ) as opened,
+        ):
+            limit.reschedule(None)  # the time-out was for connecting only
+            self._websocket = opened
+            try:
+                self._on_change(True)
+                async for message in opened:
+                    if message.type is WSMsgType.BINARY:
+                        self._on_outcomes(decode_results(message.data))
+            finally:
+                self._websocket, self._queued = None, []
+                self._fail_in_flight()
+                self._on_change(False)
+
+    def _on_outcomes(self, outcomes: Sequence[ForwardResult]) -> None:
+        for outcome in outcomes:
+            if outcome.number == NOTIFICATION_NUMBER:
+                if outcome.code == CODE_ACTIVE_BUILDER:
+                    self._on_building()
+                else:
+                    self._on_dropped(outcome.hash, outcome.message)
+                continue
+            waiting = self._in_flight.pop(outcome.number, None)
+            if waiting is not None:
+                waiting[0].set_outcome(waiting[1], outcome)
+
+    def _fail_in_flight(self) -> None:
+        lost, self._in_flight = self._in_flight, {}
+        for pending, _ in lost.values():
+            pending.fail(f"{self.url}: link lost")
+
+
+class ForwardingEndpoint:
+    """The taking end: the handler of `PATH` in an RpcServer.
+
+    Anybody may connect, as anybody may call `eth_sendRawTransaction`; a giver with a valid token is believed the
+    senders it claims. A wrong token is answered 401.
+    """
+
+    def __init__(
+        self,
+        on_batch: BatchHandler,
+        secret: bytes | None = None,
+        *,
+        dropped: Callable[[], Mapping[bytes, str]] = dict,
+    ) -> None:
+        self._on_batch, self._secret, self._dropped = on_batch, secret, dropped
+        self._links: set[_OutcomeWriter] = set()
+
+    def notify_dropped(self, tx_hash: bytes, reason: str) -> None:
+        """Tell all givers that this one was given up; who connects later is told `gone()`, with the reasons."""
+        for outcome_writer in self._links:
+            outcome_writer.add_dropped({tx_hash: reason})
+
+    def notify_building(self) -> None:
+        """Tell all givers that the chain's next block is made here."""
+        for outcome_writer in self._links:
+            outcome_writer.add((ForwardResult(NOTIFICATION_NUMBER, CODE_ACTIVE_BUILDER),))
+
+    async def serve(self, websocket: web.WebSocketResponse, request: web.Request) -> None:
+        """Take until the giver is gone."""
+        trusted = self._secret is not None and "Authorization" in request.headers
+        outcome_writer = _OutcomeWriter(websocket)
+        self._links.add(outcome_writer)
+        outcome_writer.add_dropped(self._dropped())
+        writer = asyncio.create_task(outcome_writer.write())
+        try:
+            async for message in websocket:
+                if message.type is not WSMsgType.BINARY:
+                    continue
+                try:
+                    batch = decode_forwarded(message.data)
+                except WireError as error:
+                    await websocket.close(code=WSCloseCode.INVALID_TEXT, message=str(error).encode()[:120])
+                    return
+                if not outcome_writer.reserve(len(batch)):
+                    await websocket.close(code=WSCloseCode.TRY_AGAIN_LATER, message=BUSY_MESSAGE.encode())
+                    return
+                await self._on_batch(batch, trusted, outcome_writer.add)
+        finally:
+            self._links.discard(outcome_writer)
+            writer.cancel()
+            await asyncio.gather(writer, return_exceptions=True)
+
+    def reject(self, request: web.Request) -> web.Response | None:
+        """The answer to a request whose token is wrong, or None."""
+        authorization = request.headers.get("Authorization")
+        if self._secret is not None and authorization is not None:
+            try:
+                check_token(self._secret, authorization, time.time())
+            except TokenError as error:
+                return web.Response(status=401, text=str(error))
+        return None
+
+
+class _OutcomeWriter:
+    """The answers of one link on their way out: all that are there go together."""
+
+    def __init__(self, websocket: web.WebSocketResponse) -> None:
+        self._websocket = websocket
+        self._ready: list[ForwardResult] = []
+        self._has_outcomes = asyncio.Event()
+        self._expected = 0
+
+    def reserve(self, count: int) -> bool:
+        """Whether there is room for so many more; a giver of ours does not hand over what is more."""
+        self._expected += count
+        return self._expected <= IN_FLIGHT_MAX
+
+    def add(self, outcomes: Sequence[ForwardResult]) -> None:
+        self._ready.extend(outcomes)
+        self._has_outcomes.set()
+
+    def add_dropped(self, dropped: Mapping[bytes, str]) -> None:
+        """Add news; a peer that reads nothing gets no more of them."""
+        if dropped and len(self._ready) <= IN_FLIGHT_MAX:
+            self.add(
+                [
+                    ForwardResult(NOTIFICATION_NUMBER, SERVER_ERROR, reason, tx_hash)
+                    for tx_hash, reason in dropped.items()
+                ]
+            )
+
+    async def write(self) -> None:
+        while True:
+            await self._has_outcomes.wait()
+            self._has_outcomes.clear()
+            batch, self._ready = self._ready, []
+            # The giver may hand over more before we know that it was told.
+            self._expected -= sum(each.number != NOTIFICATION_NUMBER for each in batch)
+            try:
+                await self._websocket.send_bytes(encode(batch))
+            except ConnectionError:
+                return

@@ -1,0 +1,143 @@
+"""Several execution clients as one: the living are asked, the dead avoided, refusals passed on."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from typing import Any
+
+import pytest
+import structlog
+
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers, PayloadBackfill, call_batch
+from flashblocks.actors.links.jsonrpc.server import RpcServer
+from flashblocks.execution.block.genesis import default_genesis, load_genesis
+from flashblocks.execution.block.payloads import block_from_envelope, envelope_from_block
+from flashblocks.execution.chain_spec import ChainSpec
+from flashblocks.wire.hexadecimal import data
+from flashblocks.wire.jsonrpc import RpcError
+
+
+class FakeExecutionClient:
+    def __init__(self, name: str) -> None:
+        self.calls = 0
+
+        async def who() -> str:
+            self.calls += 1
+            return name
+
+        async def refuse() -> Any:
+            raise RpcError(-39001, "no such block")
+
+        self.server = RpcServer("127.0.0.1", 0, {"who": who, "refuse": refuse}, name=name, log=structlog.get_logger())
+
+
+@pytest.fixture
+async def clients() -> AsyncIterator[list[FakeExecutionClient]]:
+    instance = [FakeExecutionClient("a"), FakeExecutionClient("b")]
+    for client in instance:
+        await client.server.start()
+    yield instance
+    for client in instance:
+        await client.server.close()
+
+
+@pytest.fixture
+async def peers(clients: list[FakeExecutionClient]) -> AsyncIterator[ExecutionPeers]:
+    instance = ExecutionPeers([client.server.url for client in clients])
+    yield instance
+    await instance.close()
+
+
+async def test_peers_are_called_round_robin(peers: ExecutionPeers, clients: list[FakeExecutionClient]) -> None:
+    answers = [await peers.call("who") for _ in range(4)]
+    assert sorted(answers) == ["a", "a", "b", "b"]
+
+
+async def test_dead_peer_is_skipped_and_deprioritized(
+    peers: ExecutionPeers, clients: list[FakeExecutionClient]
+) -> None:
+    dead = clients[0].server.url
+    await clients[0].server.close()
+    assert [await peers.call("who") for _ in range(4)] == ["b"] * 4
+    assert peers.round_robin()[-1] == dead
+
+
+async def test_distinguishes_rejection_from_no_response(
+    peers: ExecutionPeers, clients: list[FakeExecutionClient]
+) -> None:
+    with pytest.raises(RpcRejected) as rejected:
+        await peers.call("refuse")
+    assert rejected.value.code == -39001
+    for client in clients:
+        await client.server.close()
+    with pytest.raises(RpcNoResponse):
+        await peers.call("who")
+    with pytest.raises(RpcNoResponse):
+        await ExecutionPeers([]).call("who")
+
+
+async def test_batch_returns_a_result_or_error_per_call(
+    peers: ExecutionPeers, clients: list[FakeExecutionClient]
+) -> None:
+    answers = await call_batch(peers.client(clients[0].server.url), [("who", ()), ("refuse", ()), ("nothing", ())])
+    assert answers[0] == ("a", None)
+    codes = [answer[1]["code"] for answer in answers[1:] if answer is not None and answer[1] is not None]
+    assert codes == [-39001, -32601]
+    assert await peers.call_many([("who", ()), ("who", ())]) in (["a", "a"], ["b", "b"])
+
+
+def genesis_block() -> Any:
+    _, block, _ = load_genesis(default_genesis(chain_id=901, timestamp=1_700_000_000))
+    return block
+
+
+async def fetch_with_response(answer: Any) -> Any:
+    async def raw_block(number: str) -> Any:
+        assert number == "0x7"
+        if isinstance(answer, RpcError):
+            raise answer
+        return answer
+
+    server = RpcServer("127.0.0.1", 0, {"debug_getRawBlock": raw_block}, name="el", log=structlog.get_logger())
+    await server.start()
+    backfill = PayloadBackfill(["http://127.0.0.1:1", server.url], structlog.get_logger())
+    try:
+        return await backfill.fetch(7)
+    finally:
+        await backfill.close()
+        await server.close()
+
+
+async def test_backfill_converts_raw_block_to_payload() -> None:
+    block = genesis_block()
+    envelope = await fetch_with_response(data(block.rlp()))
+    assert envelope == envelope_from_block(block)
+    assert envelope.payload.block_hash == block.hash
+    assert (
+        block_from_envelope(
+            ChainSpec.from_genesis(default_genesis(chain_id=901, timestamp=1_700_000_000)), envelope
+        ).hash
+        == block.hash
+    )
+
+
+@pytest.mark.parametrize("answer", [None, "0x", "0xc0", "0x1234", "rubbish", RpcError(-32000, "not found")])
+async def test_backfill_returns_none_for_unusable_response(answer: Any) -> None:
+    assert await fetch_with_response(answer) is None
+
+
+async def test_batch_is_sent_with_json_content_type() -> None:
+    """op-node and geth answer any other content type with HTTP 415."""
+    seen: list[bytes] = []
+
+    async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        head = await reader.readuntil(b"\r\n\r\n")
+        seen.extend(line for line in head.split(b"\r\n") if line.lower().startswith((b"post", b"content-type")))
+        writer.write(b"HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n[]")
+        writer.close()
+
+    async with await asyncio.start_server(answer, "127.0.0.1", 0) as server:
+        client = RpcClient(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/rpc")
+        assert await call_batch(client, [("eth_chainId", ())]) == [None]
+        await client.close()
+    assert seen == [b"POST /rpc HTTP/1.1", b"Content-Type: application/json"]

@@ -1,0 +1,215 @@
+"""What one peer may cost a JSON-RPC server: connections, bytes, time, calls at once."""
+
+import asyncio
+
+import aiohttp
+import orjson
+import pytest
+import structlog
+
+from flashblocks.actors.links.jsonrpc.limits import ServerLimits
+from flashblocks.actors.links.jsonrpc.server import RpcServer
+from tests.waiting import until
+
+LOG = structlog.get_logger()
+
+
+async def add(a, b):
+    return a + b
+
+
+async def serve(methods, **limits):
+    server = RpcServer("127.0.0.1", 0, methods, name="test", log=LOG, limits=ServerLimits(**limits))
+    await server.start()
+    return server
+
+
+async def post(server, body):
+    async with aiohttp.ClientSession() as session, session.post(server.url, data=body) as response:
+        return await response.read(), response.status
+
+
+async def test_response_size_limit_rejects_the_rest_of_a_batch():
+    sizes = []
+
+    async def much(size):
+        sizes.append(size)
+        return "x" * size
+
+    server = await serve({"much": much}, answer_size_bytes_max=10_000)
+    calls = [{"jsonrpc": "2.0", "id": n, "method": "much", "params": [4_000]} for n in range(5)]
+    silent = {"jsonrpc": "2.0", "method": "much", "params": [4_000]}  # a notification has no answer, refused or not
+    body, _ = await post(server, orjson.dumps([*calls, silent]))
+    answers = orjson.loads(body)
+    assert ["result" in each for each in answers] == [True, True, False, False, False]
+    assert {each["error"]["code"] for each in answers[2:]} == {-32003}
+    body, _ = await post(server, orjson.dumps({**calls[0], "params": [10_001]}))
+    assert orjson.loads(body)["error"] == {"code": -32003, "message": "response too large"}
+    await server.close()
+
+
+async def test_one_address_cannot_take_every_connection():
+    server = await serve({"add": add}, connections_max=6, connections_per_ip_max=4, idle_s_max=0.3)
+    idle = [await asyncio.open_connection("127.0.0.1", server.port) for _ in range(5)]
+    assert await idle[4][0].read() == b"", "the fifth is cut off at once"
+    other_ip = await asyncio.open_connection("127.0.0.1", server.port, local_addr=("127.0.0.2", 0))
+    other_ip[1].write(b"GET /livez HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n")
+    assert (await other_ip[0].readline()).startswith(b"HTTP/1.1 200")
+    idle[0][1].write(b"POST / HTTP/1.1\r\nHost: a")  # a request that is never finished
+    assert await idle[0][0].read() == b"", "who asks nothing is sent away"
+    async with aiohttp.ClientSession() as session, session.get(server.url + "/livez") as answer:
+        assert answer.status == 200
+    for _, writer in (*idle, other_ip):
+        writer.close()
+    await server.close()
+
+
+async def test_incomplete_body_times_out():
+    server = await serve({"add": add}, request_s_max=0.1)
+    reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
+    writer.write(b"POST / HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: 100\r\n\r\n{")
+    assert (await reader.read()).startswith(b"HTTP/1.1 408")
+    writer.close()
+    await server.close()
+
+
+async def request_without_reading(server, call):
+    """The connection of a client that asked and reads no more than the first line of the answer."""
+    reader, writer = await asyncio.open_connection("127.0.0.1", server.port, limit=1024)
+    writer.write(b"POST / HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: %d\r\n\r\n" % len(call) + call)
+    await reader.readline()
+    return reader, writer
+
+
+async def large_result():
+    return "x" * 20_000_000
+
+
+ADD = b'{"jsonrpc":"2.0","id":1,"method":"add","params":[1,1]}'
+LARGE_RESULT_CALL = b'{"jsonrpc":"2.0","id":1,"method":"much"}'
+
+
+async def test_unread_response_times_out():
+    server = await serve({"much": large_result}, answer_s_max=0.1)
+    reader, writer = await request_without_reading(server, LARGE_RESULT_CALL)
+    await until(lambda: not server._response_budget.size_bytes, "it is given up")
+    with pytest.raises((asyncio.IncompleteReadError, ConnectionError)):
+        await reader.readexactly(20_000_000)
+    writer.close()
+    await server.close()
+
+
+async def test_response_budget_evicts_clients_that_do_not_read():
+    server = await serve({"add": add, "much": large_result}, unread_bytes_max=25_000_000)
+    flood = [await request_without_reading(server, LARGE_RESULT_CALL) for _ in range(3)]
+    assert (await post(server, ADD))[1] == 200
+    assert server._response_budget.size_bytes <= 25_000_000
+    for _, writer in flood:
+        writer.transport.abort()
+    await server.close()
+
+
+async def test_request_budget_evicts_the_largest_partial_request():
+    server = await serve({"add": add}, arriving_bytes_max=100_000)
+    half = b"POST / HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: 90000\r\n\r\n"
+    first, second = [await asyncio.open_connection("127.0.0.1", server.port) for _ in range(2)]
+    first[1].write(half + b" " * 70_000)
+    while server._request_budget.size_bytes != 70_000:  # noqa: ASYNC110
+        await asyncio.sleep(0.01)
+    second[1].write(half + b" " * 60_000)
+    assert await first[0].read() == b""
+    second[1].write(ADD.ljust(30_000))
+    assert (await second[0].readline()).startswith(b"HTTP/1.1 200 ")
+    async with aiohttp.ClientSession() as session, session.ws_connect(server.url) as opened:
+        raw = b"\x82\xff" + (90_000).to_bytes(8) + bytes(4) + b" " * 80_000  # a message that lacks its end
+        opened._writer.transport.write(raw)
+        while server._request_budget.size_bytes < 70_000:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+        other, writer = await asyncio.open_connection("127.0.0.1", server.port)
+        writer.write(half + b" " * 40_000)
+        assert (await opened.receive()).type in (aiohttp.WSMsgType.CLOSED, aiohttp.WSMsgType.ERROR)
+        writer.write(ADD.ljust(50_000))
+        assert (await other.readline()).startswith(b"HTTP/1.1 200 ")
+    for each in (first[1], second[1], writer):
+        each.close()
+    await server.close()
+
+
+async def test_batch_timeout_rejects_remaining_calls():
+    server = await serve({"add": add}, batch_s_max=0.0)
+    body, _ = await post(server, b"[" + ADD + b"," + ADD + b"]")
+    assert [each["error"]["code"] for each in orjson.loads(body)] == [-32002, -32002]
+    await server.close()
+
+
+async def test_websocket_applies_backpressure_at_the_concurrency_limit():
+    running, peak, full, release = 0, 0, asyncio.Event(), asyncio.Event()
+
+    async def slow():
+        nonlocal running, peak
+        running += 1
+        peak = max(peak, running)
+        if running == 4:
+            full.set()
+        await release.wait()
+        running -= 1
+
+    server = await serve({"slow": slow}, calls_at_once_max=4)
+    async with aiohttp.ClientSession() as session, session.ws_connect(server.url) as websocket:
+        for number in range(20):
+            await websocket.send_json({"jsonrpc": "2.0", "id": number, "method": "slow"})
+        await full.wait()
+        release.set()
+        assert {(await websocket.receive_json())["id"] for _ in range(20)} == set(range(20))
+    assert peak == 4
+    await server.close()
+
+
+async def test_batch_stops_when_client_disconnects():
+    started = []
+
+    async def slow():
+        started.append(1)
+        await asyncio.sleep(0.05)
+
+    server = await serve({"slow": slow})
+    batch = b"[" + b",".join([b'{"id":1,"method":"slow"}'] * 100) + b"]"
+    _, writer = await asyncio.open_connection("127.0.0.1", server.port)
+    writer.write(b"POST / HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: %d\r\n\r\n" % len(batch) + batch)
+    while not started:  # noqa: ASYNC110
+        await asyncio.sleep(0.01)
+    writer.transport.abort()
+    while server._request_budget.size_bytes:  # noqa: ASYNC110
+        await asyncio.sleep(0.01)
+    assert len(started) < 100
+    await server.close()
+
+
+async def test_partial_websocket_message_is_budgeted_and_times_out():
+    """In pieces of one byte as well, with pings in between, and on every path that is a WebSocket."""
+    server = await serve({"add": add}, request_s_max=0.5)
+    async with aiohttp.ClientSession() as session:
+        for path in ("/", "/lifeline"):
+            opened = await session.ws_connect(server.url + path)
+            write = opened._writer.transport.write
+            for _ in range(3):  # a frame in two, a message in three frames
+                write(b"\x01\x81" + bytes(4) + b"{\x89\x80")
+                await asyncio.sleep(0.01)
+                write(bytes(4) + b"\x00\x80" + bytes(4) + b"\x80\x81" + bytes(4) + b"}")
+            if path == "/":
+                assert (await opened.receive_json())["error"]["code"] == -32600
+            write(b"\x01\x81" + bytes(4) + b"{")
+            while server._request_budget.size_bytes != 1:  # noqa: ASYNC110
+                await asyncio.sleep(0.01)
+            while not opened._writer.transport.is_closing():
+                write(b"\x89\x80" + bytes(4))
+                await asyncio.sleep(0.05)
+            await until(lambda: server._request_budget.size_bytes == 0, "its weight is given back")
+    await server.close()
+
+
+async def test_rejects_request_with_too_many_json_values():
+    server = await serve({"add": add}, request_values_max=1_000)
+    body, _ = await post(server, b"[" + b"{}," * 1_000 + b"{}]")
+    assert "more than 1000 values" in orjson.loads(body)["error"]["message"]
+    await server.close()

@@ -1,0 +1,315 @@
+import asyncio
+import secrets
+import time
+import urllib.error
+import urllib.request
+
+import msgspec
+import orjson
+import pytest
+from websockets.asyncio.client import connect
+from websockets.exceptions import ConnectionClosed, InvalidStatus
+
+from flashblocks.actors.links.websocket import connections
+from flashblocks.actors.links.websocket.connections import ACCEPT, LinkClientConnection, json_reply
+from flashblocks.actors.links.websocket.frame_client import FrameClient
+from flashblocks.actors.links.websocket.frame_server import FRAME_SUBPROTOCOL, FrameServer
+from flashblocks.actors.links.websocket.stream_server import HANDSHAKE_TIMEOUT_S
+from flashblocks.tracing.context import TraceRoot
+from flashblocks.wire.flashblock import (
+    decode_body,
+)
+from flashblocks.wire.flashblock_json import decode_json, encode_json
+from flashblocks.wire.frames import FRAME_SIZE_BYTES_MAX, HealthFrame, LeadershipFrame, decode_frame, encode_frame
+from flashblocks.wire.jwt import bearer_header
+from tests.actors.links.websocket.helpers import Inbox, flashblock_frame, start_server
+
+
+async def get(server, path):
+    def fetch():
+        try:
+            with urllib.request.urlopen(f"http://127.0.0.1:{server.port}{path}") as reply:
+                return reply.status, reply.read()
+        except urllib.error.HTTPError as error:
+            with error:
+                return error.code, error.read()
+
+    return await asyncio.to_thread(fetch)
+
+
+async def test_frames_travel_both_ways_unchanged():
+    received_frames, peer_changes, changes = Inbox(), Inbox(), Inbox()
+    server = FrameServer(
+        "127.0.0.1", 0, on_frame=lambda peer, frame: received_frames(frame), on_peer=lambda p, up: peer_changes(up)
+    )
+    client = FrameClient(await start_server(server), incoming := Inbox(), changes)
+    await client.start()
+    assert await changes.wait_for(1) == [True]
+    assert client.connected
+    frame = flashblock_frame()
+    server.publish(frame)
+    server.publish(HealthFrame(206, "no builder"))
+    assert await incoming.wait_for(2) == [frame, HealthFrame(206, "no builder")]
+    assert client.send(frame)
+    assert await received_frames.wait_for(1) == [frame]
+    await client.close()
+    assert await peer_changes.wait_for(2) == [True, False]
+    assert not client.send(frame)
+    await server.close()
+
+
+async def test_subscriber_without_subprotocol_gets_only_flashblock_json():
+    server = FrameServer("127.0.0.1", 0, None)
+    await server.start()
+    async with connect(f"ws://127.0.0.1:{server.port}/whatever") as listener:
+        server.publish(HealthFrame(200, ""))
+        frame = flashblock_frame()
+        server.publish(frame)
+        text = await listener.recv()
+        assert isinstance(text, str)
+        assert text.encode() == encode_json(decode_body(frame.body))
+        await listener.send("listeners have nothing to say")
+        server.publish(flashblock_frame(index=1))
+        assert orjson.loads(await listener.recv())["index"] == 1
+    await server.close()
+
+
+async def test_json_includes_traceparent_when_enabled():
+    server = FrameServer("127.0.0.1", 0, None, traceparent_in_metadata=True)
+    await server.start()
+    own = TraceRoot(7 << 64, 9).traceparent
+    traced = msgspec.structs.replace(flashblock_frame(), traceparent=f"{own} {'ab' * 32}")
+    async with connect(f"ws://127.0.0.1:{server.port}/whatever") as listener:
+        server.publish(traced)
+        server.publish(flashblock_frame(index=1))
+        with_trace, without_trace = [await listener.recv() for _ in range(2)]
+    assert orjson.loads(with_trace)["metadata"]["traceparent"] == own
+    assert decode_json(with_trace) == decode_body(traced.body)
+    assert "traceparent" not in orjson.loads(without_trace)["metadata"]
+    await server.close()
+
+
+async def test_backlog_precedes_newly_published_frames():
+    starts = []
+
+    def greet(query):
+        starts.append(query.start)
+        return [flashblock_frame(index=0), flashblock_frame(index=1)]
+
+    server = FrameServer("127.0.0.1", 0, greet=greet)
+    incoming = Inbox()
+    client = FrameClient(await start_server(server), incoming, start=lambda: (7, 1))
+    await client.start()
+    await incoming.wait_for(1)
+    server.publish(flashblock_frame(index=2))
+    assert [frame.index for frame in await incoming.wait_for(3)] == [0, 1, 2]
+    async with connect(f"ws://127.0.0.1:{server.port}/ws?from=7") as listener:
+        assert orjson.loads(await listener.recv())["index"] == 0
+    assert starts == [(7, 1), (7, 0)]
+    await client.close()
+    await server.close()
+
+
+async def test_large_backlog_does_not_starve_the_event_loop():
+    old = [flashblock_frame(index=index) for index in range(1000)]
+    server = FrameServer("127.0.0.1", 0, greet=lambda query: old if query.start else [])
+    turns = 0
+
+    async def others():
+        nonlocal turns
+        while True:
+            turns += 1
+            await asyncio.sleep(0)
+
+    await server.start()
+    served = asyncio.create_task(others())  # before the greeting begins, which may be over when `connect` is
+    async with connect(f"ws://127.0.0.1:{server.port}/ws?from=1.0") as listener:
+        server.publish(flashblock_frame(index=1000))
+        assert [orjson.loads(await listener.recv())["index"] for _ in range(1001)] == list(range(1001))
+        served.cancel()
+    assert turns >= len(old) // connections.WRITE_BATCH_MESSAGES
+    await server.close()
+
+
+async def test_slow_subscriber_is_closed_with_1013_without_delaying_others():
+    server = FrameServer("127.0.0.1", 0, queue_messages_max=4)
+    url = await start_server(server)
+    client = FrameClient(url, incoming := Inbox(), changes := Inbox())
+    await client.start()
+    await changes.wait_for(1)
+    slow = await connect(url, max_queue=1, max_size=None, ping_interval=None)
+    published = 0
+    while server.counters.shed == 0:
+        assert published < 200, "a full queue must shed its reader"
+        server.publish(flashblock_frame(index=1, transaction=bytes(1_000_000)))
+        published += 1
+        await incoming.wait_for(published)
+    received = 0
+    with pytest.raises(ConnectionClosed) as closed:
+        while True:
+            await slow.recv()
+            received += 1
+    assert closed.value.rcvd is not None and closed.value.rcvd.code == 1013
+    assert "too slow" in closed.value.rcvd.reason
+    assert 0 < received < published
+    assert client.connected
+    await client.close()
+    await server.close()
+
+
+async def test_stalled_handshake_blocks_neither_clients_nor_shutdown():
+    server = FrameServer("127.0.0.1", 0)
+    url = await start_server(server)
+    _, stalled = await asyncio.open_connection("127.0.0.1", server.port)
+    stalled.write(b"GET /ws HTTP/1.1\r\nHost: x\r\n")
+    await stalled.drain()
+    async with connect(url) as listener:
+        await listener.ping()
+    async with asyncio.timeout(HANDSHAKE_TIMEOUT_S / 2):
+        await server.close()  # which does not wait for the handshake either
+    stalled.close()
+    await stalled.wait_closed()
+
+
+async def test_plain_http_on_the_same_port():
+    ready = {"ready": False}
+    routes = {"/readyz": lambda: json_reply(200 if ready["ready"] else 503, ready)}
+    server = FrameServer("127.0.0.1", 0, routes=routes, peers_max=1)
+    url = await start_server(server)
+    assert await get(server, "/readyz") == (503, b'{"ready":false}')
+    ready["ready"] = True
+    assert await get(server, "/readyz") == (200, b'{"ready":true}')
+    assert (await get(server, "/nothing"))[0] == 404
+    assert await get(server, "/ws?from=seven") == (400, b'{"message":"from must be <block number>.<index>"}')
+    async with connect(url):
+        with pytest.raises(InvalidStatus) as rejected:
+            await connect(url)
+        assert rejected.value.response.status_code == 429
+    assert server.counters.refused == 1
+    await server.close()
+
+
+async def test_internal_peers_have_a_separate_connection_limit():
+    server = FrameServer("127.0.0.1", 0, peers_max=1, own_secret=bytes(32))
+    url, token = await start_server(server), bearer_header(bytes(32), time.time())
+    async with connect(url), connect(url, additional_headers=token):
+        for headers in ({}, token):
+            with pytest.raises(InvalidStatus):
+                await connect(url, additional_headers=headers)
+    await server.close()
+
+
+async def test_a_malformed_frame_closes_its_sender_and_is_counted():
+    server = FrameServer("127.0.0.1", 0, on_frame=lambda peer, frame: None)
+    url = await start_server(server)
+    good = encode_frame(flashblock_frame())
+    async with connect(url, subprotocols=[FRAME_SUBPROTOCOL]) as peer:
+        await peer.send(good[:-1] + b"\xff")
+        with pytest.raises(ConnectionClosed) as closed:
+            await peer.recv()
+        assert closed.value.rcvd is not None and closed.value.rcvd.code == 1007
+    assert server.counters.malformed == 1
+    await server.close()
+
+
+async def test_oversized_message_closes_only_its_connection():
+    server = FrameServer("127.0.0.1", 0, on_frame=lambda peer, frame: None)
+    url = await start_server(server)
+    plain = {"create_connection": LinkClientConnection}
+    async with connect(url, subprotocols=[FRAME_SUBPROTOCOL], **plain) as peer, connect(url) as other:
+        with pytest.raises(ConnectionClosed):
+            await peer.send(bytes(FRAME_SIZE_BYTES_MAX + 1))
+            await peer.recv()
+        server.publish(flashblock_frame())
+        assert await other.recv()
+    assert server.counters.received == 0
+    await server.close()
+
+
+@pytest.mark.parametrize("side", ["server", "client"])
+async def test_callback_exception_propagates_from_run(side):
+    logged = []
+    asyncio.get_running_loop().set_exception_handler(lambda loop, context: logged.append(context))
+
+    def broken(*_):
+        raise ZeroDivisionError
+
+    server = FrameServer("127.0.0.1", 0, on_frame=broken)
+    url = await start_server(server)
+    client = FrameClient(url, broken, changes := Inbox())
+    await client.start()
+    await changes.wait_for(1)
+    if side == "server":
+        client.send(HealthFrame(200, ""))
+        with pytest.raises(ZeroDivisionError):
+            await server.run()
+    else:
+        server.publish(HealthFrame(200, ""))
+        with pytest.raises(ZeroDivisionError):
+            await client.run()
+    assert logged
+    await client.close()
+    await server.close()
+
+
+def test_frame_encoding_round_trips():
+    frame = flashblock_frame()
+    assert decode_frame(encode_frame(frame)) == frame
+
+
+async def test_frame_subprotocol_requires_a_valid_token():
+    secret, received_frames = secrets.token_bytes(32), Inbox()
+    server = FrameServer("127.0.0.1", 0, on_frame=lambda peer, frame: received_frames(frame), secret=secret)
+    url = await start_server(server)
+    for headers in ({}, bearer_header(secrets.token_bytes(32), time.time()), bearer_header(secret, time.time() - 61)):
+        with pytest.raises(InvalidStatus) as rejected:
+            await connect(url, subprotocols=["flashblocks.frame.v1"], additional_headers=headers)
+        assert rejected.value.response.status_code == 401
+    async with connect(url) as listener:  # of public JSON: may listen, has nothing to say
+        await listener.send(encode_frame(LeadershipFrame(9, True)))
+        client = FrameClient(url, lambda frame: None, changes := Inbox(), secret=secret)
+        await client.start()
+        await changes.wait_for(1)
+        client.send(LeadershipFrame(1, True))
+        assert await received_frames.wait_for(1) == [LeadershipFrame(1, True)]
+    await client.close()
+    await server.close()
+
+
+async def test_bad_requests_do_not_stop_the_server():
+    def greet(query):
+        raise ZeroDivisionError
+
+    server = FrameServer("127.0.0.1", 0, greet=greet, routes={"/healthz": lambda: json_reply(200, ACCEPT.get())})
+    url = await start_server(server)
+    async with connect(url) as untrusted:
+        with pytest.raises(ConnectionClosed):
+            await untrusted.recv()
+    for headers in ({"Origin": "https://evil"}, {"Host": "rebound.evil"}):
+        with pytest.raises(InvalidStatus) as rejected:
+            await connect(url, additional_headers=headers)
+        assert rejected.value.response.status_code == 403
+    reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
+    writer.write(b"GET /healthz HTTP/1.1\r\nHost: a\r\nAccept: a\r\nAccept: b\r\n\r\n")
+    assert (await reader.read()).endswith(b'"a, b"')
+    writer.close()
+    with pytest.raises(TimeoutError):
+        async with asyncio.timeout(0.05):
+            await server.run()
+    await server.close()
+
+
+async def test_oldest_pending_handshakes_are_evicted_at_the_limit(monkeypatch):
+    monkeypatch.setattr(connections, "HANDSHAKES_MAX", 3)
+    server = FrameServer("127.0.0.1", 0)
+    await server.start()
+    port = server.port
+    silent = [await asyncio.open_connection("127.0.0.1", port) for _ in range(5)]
+    async with connect(f"ws://127.0.0.1:{port}/ws", proxy=None):
+        for reader, _ in silent[:3]:
+            async with asyncio.timeout(HANDSHAKE_TIMEOUT_S / 2):
+                assert await reader.read() == b"", "the oldest make room"
+        assert not silent[-1][0].at_eof()
+    for _, writer in silent:
+        writer.close()
+    await server.close()

@@ -1,0 +1,71 @@
+"""The port that only answers GETs, addresses as operators write them, and the proxy's metrics on their own port."""
+
+import aiohttp
+import pytest
+import structlog
+
+from flashblocks.actors.links.websocket.connections import HttpReply
+from flashblocks.actors.links.websocket.stream_server import HttpRoutesServer, split_address
+from flashblocks.actors.websocket_proxy.actor import WebsocketProxy
+from flashblocks.actors.websocket_proxy.metrics import labelled
+from flashblocks.actors.websocket_proxy.settings import Settings
+
+
+@pytest.mark.parametrize(
+    ("text", "address"),
+    [
+        ("127.0.0.1:8545", ("127.0.0.1", 8545)),
+        (":9000", ("0.0.0.0", 9000)),
+        ("[::1]:80", ("::1", 80)),
+        ("localhost:0", ("localhost", 0)),
+    ],
+)
+def test_splits_host_and_port(text: str, address: tuple[str, int]) -> None:
+    assert split_address(text) == address
+
+
+@pytest.mark.parametrize("text", ["", "localhost", "1.2.3.4:", "1.2.3.4:x", "1.2.3.4:-1"])
+def test_rejects_malformed_address(text: str) -> None:
+    with pytest.raises(ValueError, match="host:port"):
+        split_address(text)
+
+
+async def test_routes_server_serves_gets_and_rejects_upgrades() -> None:
+    port = HttpRoutesServer("127.0.0.1", 0, {"/metrics": lambda: HttpReply(200, b"up 1\n", "text/plain")})
+    await port.start()
+    async with aiohttp.ClientSession() as session:
+        async with session.get(f"http://127.0.0.1:{port.port}/metrics?name=up") as answer:
+            assert (answer.status, await answer.text()) == (200, "up 1\n")
+        async with session.get(f"http://127.0.0.1:{port.port}/other") as answer:
+            assert answer.status == 404
+        with pytest.raises(aiohttp.WSServerHandshakeError):
+            await session.ws_connect(f"http://127.0.0.1:{port.port}/ws")
+    await port.close()
+
+
+def test_labels_are_added_to_every_sample() -> None:
+    text = b'# TYPE a counter\na 1\nb{app="x"} 2.5\n\n'
+    assert labelled(text, {}) == text
+    expected = b'# TYPE a counter\na{env="t\\"",zone="z"} 1\nb{env="t\\"",zone="z",app="x"} 2.5\n\n'
+    assert labelled(text, {"env": 't"', "zone": "z"}) == expected
+
+
+async def test_proxy_serves_metrics_on_both_ports() -> None:
+    settings = Settings(
+        upstream_ws=["ws://127.0.0.1:1/ws"],
+        port=0,
+        metrics_addr="127.0.0.1:0",
+        metrics_global_labels={"env": "test"},
+        metrics_host_label=True,
+    )
+    proxy = WebsocketProxy(settings, structlog.get_logger())
+    await proxy.start()
+    assert proxy.metrics_port is not None
+    async with aiohttp.ClientSession() as session:
+        for port in (proxy.port, proxy.metrics_port):
+            async with session.get(f"http://127.0.0.1:{port}/metrics") as answer:
+                text = await answer.text()
+            assert 'websocket_proxy_active_connections{env="test",hostname="' in text
+        async with session.get(f"http://127.0.0.1:{proxy.metrics_port}/ws") as answer:
+            assert answer.status == 404
+    await proxy.close()
