@@ -17,7 +17,7 @@ from flashblocks.actors.links.jsonrpc.engine_client import EngineClient
 from flashblocks.actors.links.jsonrpc.operator_methods import guard_operator_methods
 from flashblocks.actors.links.jsonrpc.server import Probes
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
-from flashblocks.actors.op_node.deposits import DepositBook
+from flashblocks.actors.op_node.deposits import DepositRegistry
 from flashblocks.actors.op_node.driver import OpNodeDriver
 from flashblocks.actors.op_node.gossip import Gossip
 from flashblocks.actors.op_node.rpc import OpNodeRpc
@@ -43,9 +43,9 @@ class OpNode:
         chain: tuple[RollupConfig, SimulatedL1] | None = None,
     ) -> None:
         self.settings, self.log = settings, log
-        config, l1 = chain or chain_of(settings)
-        starts_itself = not settings.sequencer_stopped and not settings.conductor_enabled
-        self.core = OpNodeCore(config, l1, settings.sealing_duration_ms / 1000, starts_itself)
+        config, l1 = chain or load_chain(settings)
+        auto_start = not settings.sequencer_stopped and not settings.conductor_enabled
+        self.core = OpNodeCore(config, l1, settings.sealing_duration_ms / 1000, auto_start)
         self.core.driver.skips_missed_slots = settings.rewindable
         secret = read_jwt_secret(settings.jwt_secret_path)
         self._engine = EngineClient(platform.rpc_client(settings.engine_url, jwt_secret=secret))
@@ -62,8 +62,10 @@ class OpNode:
         conductor = self._conductor if settings.conductor_enabled else None
         links = (self._engine, conductor, self._backfill, self._gossip)
         self._driver = OpNodeDriver(self.core, *links, platform, self._trace, registry, log)
-        self._deposits = DepositBook(l1, peers, settings.data_dir, platform.schedule_time, self._driver.tell, log)
-        self._engine_lifeline = platform.lifeline(settings.engine_url, self._on_engine)
+        self._deposits = DepositRegistry(
+            l1, peers, settings.data_dir, platform.schedule_time, self._driver.dispatch, log
+        )
+        self._engine_lifeline = platform.lifeline(settings.engine_url, self._on_engine_connection)
         self._peer_lifelines = [platform.lifeline(url, lambda up: None) for url in settings.peer_op_node_urls]
         self._rpc = OpNodeRpc(settings, self._driver, self._engine, self._deposits, platform.schedule_time, self.status)
         self.server = platform.rpc_server(
@@ -87,7 +89,7 @@ class OpNode:
         self._engine_lifeline.start()
         for lifeline in self._peer_lifelines:
             lifeline.start()
-        self._driver.tell(HeadInvalidatedEvent())
+        self._driver.dispatch(HeadInvalidatedEvent())
         async with asyncio.TaskGroup() as group:
             group.create_task(self._driver.tasks.wait())
             group.create_task(self._deposits.catch_up())
@@ -128,10 +130,10 @@ class OpNode:
         """Assert what must hold between any two events."""
         self.core.check()
 
-    def _on_engine(self, up: bool) -> None:
+    def _on_engine_connection(self, up: bool) -> None:
         self.log.info("engine up" if up else "engine down", url=self.settings.engine_url)
         if up:
-            self._driver.tell(HeadInvalidatedEvent())
+            self._driver.dispatch(HeadInvalidatedEvent())
 
     def _probes(self) -> Probes:
         if self.core.head is None:
@@ -139,24 +141,24 @@ class OpNode:
         return Probes()
 
 
-def chain_of(settings: Settings) -> tuple[RollupConfig, SimulatedL1]:
+def load_chain(settings: Settings) -> tuple[RollupConfig, SimulatedL1]:
     """The chain that the file tells, a genesis or a rollup.json, and its L1."""
     file = read_json(settings.genesis_path)
     try:
-        return _chain_in(file, settings)
+        return _parse_chain(file, settings)
     except ValueError as error:
         raise ValueError(f"{settings.genesis_path}: {error}") from None
 
 
-def _chain_in(file: Any, settings: Settings) -> tuple[RollupConfig, SimulatedL1]:
+def _parse_chain(file: Any, settings: Settings) -> tuple[RollupConfig, SimulatedL1]:
     rollup = isinstance(file, dict) and "l2_chain_id" in file
     file = file if rollup else check_genesis(file, with_state=False)
-    made_at = (
+    genesis_time = (
         parse_uint(file["genesis"]["l2_time"], "l2_time") if rollup else to_int(file.get("timestamp"), "timestamp")
     )
-    begins_at = read_start_time(settings.genesis_path) or made_at
-    l1 = SimulatedL1(settings.l1_seed.encode(), begins_at, origin=read_origin(file))
+    start_time = read_start_time(settings.genesis_path) or genesis_time
+    l1 = SimulatedL1(settings.l1_seed.encode(), start_time, origin=read_origin(file))
     if rollup:
-        return read_rollup_json(file, l1.first_block.id, begins_at), l1
+        return read_rollup_json(file, l1.first_block.id, start_time), l1
     genesis_hash = read_genesis_hash(settings.genesis_hash, settings.genesis_path)
-    return rollup_config_from_genesis(file, genesis_hash, l1.first_block.id, settings.block_time_s, begins_at), l1
+    return rollup_config_from_genesis(file, genesis_hash, l1.first_block.id, settings.block_time_s, start_time), l1

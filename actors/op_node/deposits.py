@@ -23,13 +23,13 @@ from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to
 
 DEPOSITS_FILE = "deposits.jsonl"
 DEPOSIT_ID_BYTES = 16
-TELL_S_MAX = 1.0
+PEER_CALL_S_MAX = 1.0
 CATCH_UP_TRIES_MAX = 20
 CATCH_UP_RETRY_S = 0.5
 LOOK_BACK_L1_BLOCKS = 8
 
 
-class DepositBook:
+class DepositRegistry:
     """The deposits this op-node knows, and the ways they spread. `tell` is the core's door."""
 
     def __init__(
@@ -38,10 +38,10 @@ class DepositBook:
         peers: list[RpcClient],
         data_dir: str,
         beat_time: Callable[[], float],
-        tell: Callable[[DepositAddedEvent], None],
+        dispatch: Callable[[DepositAddedEvent], None],
         log: Any,
     ) -> None:
-        self._l1, self._peers, self._beat_time, self._tell, self._log = l1, peers, beat_time, tell, log
+        self._l1, self._peers, self._beat_time, self._dispatch, self._log = l1, peers, beat_time, dispatch, log
         self._path = Path(data_dir) / DEPOSITS_FILE if data_dir else None
 
     def load(self) -> None:
@@ -59,14 +59,14 @@ class DepositBook:
         """Ask the peers once for what was injected while we were away."""
         for _ in range(CATCH_UP_TRIES_MAX if self._peers else 0):
             since = max(0, self._l1.head(self._beat_time()).number - LOOK_BACK_L1_BLOCKS)
-            if any(await asyncio.gather(*(self._ask(peer, since) for peer in self._peers))):
+            if any(await asyncio.gather(*(self._fetch_from_peer(peer, since) for peer in self._peers))):
                 return
             await asyncio.sleep(CATCH_UP_RETRY_S)
 
-    async def _ask(self, peer: RpcClient, since: int) -> bool:
+    async def _fetch_from_peer(self, peer: RpcClient, since: int) -> bool:
         try:
-            for obj in await peer.call("flashblocks_deposits", quantity(since), timeout_s=TELL_S_MAX):
-                self._keep(*_from_json(obj))
+            for obj in await peer.call("flashblocks_deposits", quantity(since), timeout_s=PEER_CALL_S_MAX):
+                self._store(*_from_json(obj))
         except (RpcRejected, RpcNoResponse, WireError, DepositRejected) as error:
             self._log.debug("peer has no deposits for us", peer=peer.url, error=str(error))
             return False
@@ -75,36 +75,38 @@ class DepositBook:
     async def inject(self, deposit: UserDeposit) -> dict[str, Any]:
         """Put a new deposit into an L1 block ahead and tell every peer; raises DepositRefused."""
         number, deposit_id = self._l1.next_deposit_block(self._beat_time()), token_bytes(DEPOSIT_ID_BYTES)
-        self._keep(number, deposit_id, deposit)
+        self._store(number, deposit_id, deposit)
         obj = _to_json(number, deposit_id, deposit)
-        told = await asyncio.gather(*(self._tell_peer(peer, obj) for peer in self._peers))
+        notified = await asyncio.gather(*(self._send_to_peer(peer, obj) for peer in self._peers))
         block = self._l1.block(number)
         return {
             "id": data(deposit_id),
             "l1BlockNumber": quantity(number),
             "l1BlockHash": data(block.hash),
             "l1Timestamp": quantity(block.timestamp),
-            "peersTold": sum(told),
+            "peersTold": sum(notified),
         }
 
-    async def force(self, transactions: list[str]) -> None:
+    async def force_on_peers(self, transactions: list[str]) -> None:
         """Have every peer put these into the next block, should it lead."""
-        told = (peer.call("flashblocks_forceDeposits", transactions, timeout_s=TELL_S_MAX) for peer in self._peers)
-        await asyncio.gather(*told, return_exceptions=True)
+        calls = (
+            peer.call("flashblocks_forceDeposits", transactions, timeout_s=PEER_CALL_S_MAX) for peer in self._peers
+        )
+        await asyncio.gather(*calls, return_exceptions=True)
 
-    async def _tell_peer(self, peer: RpcClient, obj: dict[str, Any]) -> bool:
+    async def _send_to_peer(self, peer: RpcClient, obj: dict[str, Any]) -> bool:
         try:
-            await peer.call("flashblocks_placeDeposit", obj, timeout_s=TELL_S_MAX)
+            await peer.call("flashblocks_placeDeposit", obj, timeout_s=PEER_CALL_S_MAX)
         except (RpcRejected, RpcNoResponse) as error:
             self._log.warning("peer not told of a deposit", peer=peer.url, error=str(error))
             return False
         return True
 
-    def place(self, obj: Any) -> bool:
+    def add_from_peer(self, obj: Any) -> bool:
         """A peer tells of a deposit; whether it was new. Raises WireError or DepositRefused."""
-        return self._keep(*_from_json(obj))
+        return self._store(*_from_json(obj))
 
-    def since(self, number: int) -> list[dict[str, Any]]:
+    def list_from_block(self, number: int) -> list[dict[str, Any]]:
         """All deposits of L1 block `number` and later."""
         return [_to_json(*entry) for entry in self._l1.deposits_from(number)]
 
@@ -112,10 +114,10 @@ class DepositBook:
         """Close the connections to the peers."""
         await asyncio.gather(*(peer.close() for peer in self._peers))
 
-    def _keep(self, number: int, deposit_id: bytes, deposit: UserDeposit) -> bool:
+    def _store(self, number: int, deposit_id: bytes, deposit: UserDeposit) -> bool:
         new = self._l1.add_deposit(number, deposit_id, deposit)
         if new:
-            self._tell(DepositAddedEvent(number, deposit_id, deposit))
+            self._dispatch(DepositAddedEvent(number, deposit_id, deposit))
         if new and self._path is not None:
             self._path.parent.mkdir(parents=True, exist_ok=True)
             with open(self._path, "ab") as file:

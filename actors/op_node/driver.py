@@ -55,7 +55,7 @@ from flashblocks.wire.base_time import is_muted_empty_block
 from flashblocks.wire.engine import Envelope, PayloadAttributes
 from flashblocks.wire.hexadecimal import WireError, quantity, to_bytes, to_int
 
-CONDUCTOR_ASK_S_MAX = 0.5
+CONDUCTOR_QUERY_S_MAX = 0.5
 NOT_FOUND_CODE = -32601
 Headers = dict[str, str] | None
 
@@ -78,9 +78,9 @@ class OpNodeDriver:
         self.core, self.engine, self.log = core, engine, log
         self.tasks = Tasks()
         self._conductor, self._backfill, self._gossip, self._trace = conductor, backfill, gossip, trace
-        self._beat_time, self._reach = platform.schedule_time, platform.fault_point
+        self._beat_time, self._reach_fault_point = platform.schedule_time, platform.fault_point
         self._tokens = itertools.count(1)
-        self._asked: dict[int, tuple[asyncio.Future[RespondAction], Headers]] = {}
+        self._pending_calls: dict[int, tuple[asyncio.Future[RespondAction], Headers]] = {}
         self._step: asyncio.Task[Any] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._steps = Counter(
@@ -102,67 +102,67 @@ class OpNodeDriver:
 
     async def start_sequencer(self, block_hash: bytes) -> RespondAction:
         """admin_startSequencer."""
-        answer = await self._ask(StartRequestedEvent(next(self._tokens), block_hash))
-        if not answer.error:
+        response = await self._dispatch_and_wait(StartRequestedEvent(next(self._tokens), block_hash))
+        if not response.error:
             self.log.info("sequencer starts", hash=block_hash)
-        return answer
+        return response
 
     async def stop_sequencer(self) -> RespondAction:
         """admin_stopSequencer: answered when what was under way is through, or given up."""
-        answer = await self._ask(StopRequestedEvent(next(self._tokens)))
-        if not answer.error:
+        response = await self._dispatch_and_wait(StopRequestedEvent(next(self._tokens)))
+        if not response.error:
             self.log.info("sequencer stopped", block=None if self.core.head is None else self.core.head.number)
-        return answer
+        return response
 
-    async def import_payload(self, envelope: Envelope, before: tuple[Envelope, ...] = ()) -> RespondAction:
+    async def import_payload(self, envelope: Envelope, ancestors: tuple[Envelope, ...] = ()) -> RespondAction:
         """admin_postUnsafePayload: a committed payload, and those `before` it that the engine has executed."""
-        began = time.perf_counter()
-        answer = await self._ask(PayloadReceivedEvent(envelope, next(self._tokens), before))
-        outcome = "failed" if answer.disposition is None else answer.disposition.value
+        started = time.perf_counter()
+        response = await self._dispatch_and_wait(PayloadReceivedEvent(envelope, next(self._tokens), ancestors))
+        outcome = "failed" if response.disposition is None else response.disposition.value
         self._imports.labels(outcome).inc()
-        self._trace.imported(envelope, time.perf_counter() - began, outcome, answer.error or None)
-        return answer
+        self._trace.on_imported(envelope, time.perf_counter() - started, outcome, response.error or None)
+        return response
 
-    async def go_back(self, number: int, block_hash: bytes) -> RespondAction:
+    async def rewind(self, number: int, block_hash: bytes) -> RespondAction:
         """The ledger went back to this block."""
-        answer = await self._ask(RewindEvent(next(self._tokens), number, block_hash))
-        self.log.warning("chain went back", block=number, hash=block_hash, refusal=answer.error or None)
-        return answer
+        response = await self._dispatch_and_wait(RewindEvent(next(self._tokens), number, block_hash))
+        self.log.warning("chain went back", block=number, hash=block_hash, refusal=response.error or None)
+        return response
 
-    async def force(self, transactions: tuple[bytes, ...]) -> RespondAction:
+    async def force_deposits(self, transactions: tuple[bytes, ...]) -> RespondAction:
         """Have these deposits in the next block."""
-        return await self._ask(DepositsForcedEvent(next(self._tokens), transactions))
+        return await self._dispatch_and_wait(DepositsForcedEvent(next(self._tokens), transactions))
 
-    async def _ask(
-        self, fact: StartRequestedEvent | StopRequestedEvent | PayloadReceivedEvent | RewindEvent | DepositsForcedEvent
+    async def _dispatch_and_wait(
+        self, event: StartRequestedEvent | StopRequestedEvent | PayloadReceivedEvent | RewindEvent | DepositsForcedEvent
     ) -> RespondAction:
         future: asyncio.Future[RespondAction] = asyncio.get_running_loop().create_future()
-        self._asked[fact.token] = future, self._trace.passed_on()
-        self.tell(fact)
+        self._pending_calls[event.token] = future, self._trace.propagation_headers()
+        self.dispatch(event)
         return await future
 
     # The core's door
 
-    def tell(self, fact: Event) -> None:
+    def dispatch(self, event: Event) -> None:
         """Give the core a fact and carry out what it decides."""
         try:
-            for decision in self.core.step(fact, self._beat_time()):
-                self._carry_out(decision)
+            for action in self.core.step(event, self._beat_time()):
+                self._execute_action(action)
         except Exception as bug:
             self.tasks.fail(bug)  # whoever called may only log it, and the core may be half-way
             raise
 
-    def _carry_out(self, decision: Action) -> None:
-        match decision:
+    def _execute_action(self, action: Action) -> None:
+        match action:
             case RespondAction(token):
-                future, _ = self._asked.pop(token)
+                future, _ = self._pending_calls.pop(token)
                 if not future.done():  # a caller may have left
-                    future.set_result(decision)
+                    future.set_result(action)
             case ScheduleTickAction(at_s):
                 if self._timer is not None:
                     self._timer.cancel()
                 delay_s = max(0.0, at_s - self._beat_time())
-                self._timer = asyncio.get_running_loop().call_later(delay_s, self.tell, TickEvent())
+                self._timer = asyncio.get_running_loop().call_later(delay_s, self.dispatch, TickEvent())
             case CancelStepAction():
                 if self._step is not None:
                     self._step.cancel()
@@ -175,66 +175,66 @@ class OpNodeDriver:
                 | CommitPayloadAction()
                 | InsertPayloadAction()
             ):
-                self._step = self.tasks.spawn(self._take_step(decision), type(decision).__name__)
+                self._step = self.tasks.spawn(self._run_step(action), type(action).__name__)
             case _:
-                self.tasks.spawn(self._call(decision), type(decision).__name__)
+                self.tasks.spawn(self._run_request(action), type(action).__name__)
 
-    async def _take_step(self, step: SequencerStep) -> None:
-        began = time.perf_counter()
-        headers = self._trace.begins(step)
-        fact = await self._outcome(step, headers)
-        error = fact.error if isinstance(fact, RequestFailedEvent) else None
+    async def _run_step(self, step: SequencerStep) -> None:
+        started = time.perf_counter()
+        headers = self._trace.on_step_started(step)
+        event = await self._try_request(step, headers)
+        error = event.error if isinstance(event, RequestFailedEvent) else None
         self._steps.labels(type(step).__name__, "done" if error is None else "failed").inc()
-        self._trace.ended(step, time.perf_counter() - began, error)
-        self.tell(fact)
+        self._trace.on_step_finished(step, time.perf_counter() - started, error)
+        self.dispatch(event)
 
-    async def _call(self, request: Request) -> None:
+    async def _run_request(self, request: Request) -> None:
         token = request.received.token if isinstance(request, LookUpBlockHashAction | ImportPayloadAction) else 0
-        self.tell(await self._outcome(request, self._asked[token][1] if token else None))
+        self.dispatch(await self._try_request(request, self._pending_calls[token][1] if token else None))
 
-    async def _outcome(self, request: Request, headers: Headers) -> RequestSucceededEvent | RequestFailedEvent:
+    async def _try_request(self, request: Request, headers: Headers) -> RequestSucceededEvent | RequestFailedEvent:
         try:
-            return RequestSucceededEvent(request, await self._answer_to(request, headers))
+            return RequestSucceededEvent(request, await self._perform_request(request, headers))
         except (EngineRejected, EngineNoResponse, RpcRejected, RpcNoResponse, WireError) as error:
-            say = self.log.debug if isinstance(request, RefreshHeadAction) else self.log.warning
-            say("request failed", request=type(request).__name__, error=str(error), **(headers or {}))
+            log_method = self.log.debug if isinstance(request, RefreshHeadAction) else self.log.warning
+            log_method("request failed", request=type(request).__name__, error=str(error), **(headers or {}))
             unknown = isinstance(error, EngineNoResponse | RpcNoResponse)
             syncing = isinstance(error, EngineRejected) and error.syncing
             return RequestFailedEvent(request, str(error), rejected=not unknown, syncing=syncing)
 
-    async def _answer_to(self, request: Request, headers: Headers) -> Any:
+    async def _perform_request(self, request: Request, headers: Headers) -> Any:
         match request:
             case CheckLeaderAction():
                 return self._conductor is None or await self._conductor.call("conductor_leader") is True
             case QueryOpenBlockAction():
-                return await self._ask_open_block()
+                return await self._query_open_block()
             case StartBuildAction(_, head, attributes):
                 return await self.engine.start_build(self.core.forkchoice(head), attributes, headers)
             case SealBlockAction(_, payload_id, version):
                 return await self.engine.get_payload(payload_id, headers, version=version)
             case CommitPayloadAction(_, envelope):
                 if self._conductor is not None:
-                    self._reach(fault_points.BEFORE_SEAL)
+                    self._reach_fault_point(fault_points.BEFORE_SEAL)
                     await self._conductor.call("conductor_commitUnsafePayload", envelope.to_json(), headers=headers)
                 self.tasks.spawn(self._gossip.send(envelope), "gossip")
             case InsertPayloadAction(_, envelope):
-                self._reach(fault_points.BEFORE_INSERT)
+                self._reach_fault_point(fault_points.BEFORE_INSERT)
                 head = await self._insert(envelope, headers)
-                say = (
+                log_method = (
                     self.log.debug
                     if is_muted_empty_block(head.number, envelope.payload.transactions)
                     else self.log.info
                 )
-                say("block inserted", block=head.number, hash=head.hash, **(headers or {}))
+                log_method("block inserted", block=head.number, hash=head.hash, **(headers or {}))
                 return head
-            case ImportPayloadAction(arrived):
-                return await self._insert(arrived.envelope, headers)
+            case ImportPayloadAction(received):
+                return await self._insert(received.envelope, headers)
             case RewindEvent(_, number, block_hash):
-                return await self._go_back(number, block_hash)
+                return await self._rewind_engine(number, block_hash)
             case RefreshHeadAction():
-                return await self._look_at_head()
-            case LookUpBlockHashAction(arrived):
-                block = await self.engine.block(quantity(arrived.envelope.payload.block_number))
+                return await self._read_heads()
+            case LookUpBlockHashAction(received):
+                block = await self.engine.block(quantity(received.envelope.payload.block_number))
                 return None if block is None else to_bytes(block.get("hash"), 32, "hash")
             case FetchPayloadAction(number):
                 missing = await self._backfill.fetch(number)
@@ -242,11 +242,11 @@ class OpNodeDriver:
                     raise RpcNoResponse(f"no peer has block {number}")
                 return missing
 
-    async def _ask_open_block(self) -> OpenBlock | NoOpenBlock | None:
+    async def _query_open_block(self) -> OpenBlock | NoOpenBlock | None:
         if self._conductor is None:
             return None
         try:
-            obj = await self._conductor.call("flashblocks_openBlock", timeout_s=CONDUCTOR_ASK_S_MAX)
+            obj = await self._conductor.call("flashblocks_openBlock", timeout_s=CONDUCTOR_QUERY_S_MAX)
         except RpcRejected as error:
             if error.code == NOT_FOUND_CODE:
                 return None  # a conductor of another make knows no open blocks
@@ -272,27 +272,27 @@ class OpNodeDriver:
         await self.engine.set_head(self.core.forkchoice(head), headers)
         return head
 
-    async def _go_back(self, number: int, block_hash: bytes) -> L2BlockRef:
-        head = await self._reference(quantity(number))
+    async def _rewind_engine(self, number: int, block_hash: bytes) -> L2BlockRef:
+        head = await self._read_block_ref(quantity(number))
         if head is None or head.hash != block_hash:
             raise EngineRejected(f"the engine has another block {number}")
         await self.engine.set_head(self.core.forkchoice(head))
         return head
 
-    async def _look_at_head(self) -> tuple[L2BlockRef, L2BlockRef | None, L2BlockRef | None]:
-        head = await self._reference("latest")
+    async def _read_heads(self) -> tuple[L2BlockRef, L2BlockRef | None, L2BlockRef | None]:
+        head = await self._read_block_ref("latest")
         if head is None:
             raise EngineRejected("the engine has no latest block")
         if self.core.head is None or head.hash != self.core.head.hash:
             self.log.info("head of the engine", block=head.number, hash=head.hash)
-        return head, await self._label("safe"), await self._label("finalized")
+        return head, await self._read_label("safe"), await self._read_label("finalized")
 
-    async def _label(self, tag: str) -> L2BlockRef | None:
+    async def _read_label(self, tag: str) -> L2BlockRef | None:
         try:
-            return await self._reference(tag)
+            return await self._read_block_ref(tag)
         except (EngineRejected, WireError):
             return None  # a client that knows no such label yet
 
-    async def _reference(self, tag: str) -> L2BlockRef | None:
+    async def _read_block_ref(self, tag: str) -> L2BlockRef | None:
         block = await self.engine.block(tag)
         return None if block is None else block_ref_from_json(block, self.core.config.genesis)

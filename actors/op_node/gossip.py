@@ -8,7 +8,7 @@ from typing import Any
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.wire.engine import Envelope
 
-TELL_S_MAX = 5.0
+PEER_CALL_S_MAX = 5.0
 
 
 class Gossip:
@@ -19,10 +19,10 @@ class Gossip:
 
     async def send(self, envelope: Envelope) -> None:
         """Hand a committed block to everybody at once."""
-        await asyncio.gather(*(self._tell(peer, envelope.to_json()) for peer in self._peers))
+        await asyncio.gather(*(self._send_to_peer(peer, envelope.to_json()) for peer in self._peers))
 
-    async def _tell(self, peer: RpcClient, payload: dict[str, Any]) -> None:
+    async def _send_to_peer(self, peer: RpcClient, payload: dict[str, Any]) -> None:
         try:
-            await peer.call("admin_postUnsafePayload", payload, timeout_s=TELL_S_MAX)
+            await peer.call("admin_postUnsafePayload", payload, timeout_s=PEER_CALL_S_MAX)
         except (RpcRejected, RpcNoResponse) as error:
             self._log.debug("a peer did not take our block", peer=peer.url, error=str(error))

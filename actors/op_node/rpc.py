@@ -9,7 +9,7 @@ from flashblocks.actors.component.log_levels import parse_log_level
 from flashblocks.actors.links.jsonrpc.engine_client import EngineClient, EngineNoResponse, EngineRejected
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.links.stories import story_lines
-from flashblocks.actors.op_node.deposits import DepositBook, deposit_from_json
+from flashblocks.actors.op_node.deposits import DepositRegistry, deposit_from_json
 from flashblocks.actors.op_node.driver import OpNodeDriver
 from flashblocks.actors.op_node.settings import Settings
 from flashblocks.op_node.deposits import DepositRejected, UserDeposit, encode_user_deposit
@@ -40,7 +40,7 @@ class OpNodeRpc:
         settings: Settings,
         driver: OpNodeDriver,
         engine: EngineClient,
-        deposits: DepositBook,
+        deposits: DepositRegistry,
         beat_time: Callable[[], float],
         status: Callable[[], dict[str, Any]],
     ) -> None:
@@ -68,7 +68,7 @@ class OpNodeRpc:
             "optimism_version": self.version,
             "opp2p_self": self.p2p_self,
             "opp2p_peerStats": self.peer_stats,
-            "flashblocks_goBack": self.go_back,
+            "flashblocks_goBack": self.rewind,
             "flashblocks_injectDeposit": self.inject_deposit,
             "flashblocks_placeDeposit": self.place_deposit,
             "flashblocks_forceDeposits": self.force_deposits,
@@ -79,15 +79,15 @@ class OpNodeRpc:
 
     async def start_sequencer(self, block_hash: str) -> None:
         """Become active on that head, if the conductor says that this group leads."""
-        answer = await self._driver.start_sequencer(to_bytes(block_hash, 32, "hash"))
-        if answer.error:
-            raise RpcError(SERVER_ERROR, answer.error)
+        response = await self._driver.start_sequencer(to_bytes(block_hash, 32, "hash"))
+        if response.error:
+            raise RpcError(SERVER_ERROR, response.error)
 
     async def stop_sequencer(self) -> str:
         """Stop and return the hash of the last committed head."""
-        answer = await self._driver.stop_sequencer()
-        if answer.error:
-            raise RpcError(SERVER_ERROR, answer.error)
+        response = await self._driver.stop_sequencer()
+        if response.error:
+            raise RpcError(SERVER_ERROR, response.error)
         return data(b"\0" * 32 if self._core.head is None else self._core.head.hash)
 
     async def sequencer_active(self) -> bool:
@@ -102,22 +102,22 @@ class OpNodeRpc:
         """The same for some that follow one another, all of which the engine should have executed as flashblocks."""
         if not isinstance(envelopes, list) or not 0 < len(envelopes) <= QUEUE_PAYLOADS_MAX:
             raise RpcError(INVALID_PARAMS, f"expected a list of 1 to {QUEUE_PAYLOADS_MAX} payloads")
-        *before, last = [Envelope.from_json(envelope) for envelope in envelopes]
-        text = (await self._driver.import_payload(last, tuple(before))).error
+        *ancestors, last = [Envelope.from_json(envelope) for envelope in envelopes]
+        text = (await self._driver.import_payload(last, tuple(ancestors))).error
         if text:
             bad_hash = "hash" in text and "INVALID" in text
             raise RpcError(SERVER_ERROR, f"payload has bad block hash: {text}" if bad_hash else text)
 
-    async def go_back(self, number: Any, block_hash: str) -> None:
+    async def rewind(self, number: Any, block_hash: str) -> None:
         """Make an ancestor the head again: the conductor's word, when a majority has withdrawn what came after it."""
-        text = (await self._driver.go_back(to_int(number, "number"), to_bytes(block_hash, 32, "hash"))).error
+        text = (await self._driver.rewind(to_int(number, "number"), to_bytes(block_hash, 32, "hash"))).error
         if text:
             raise RpcError(SERVER_ERROR, text)
 
     async def override_leader(self) -> None:
         """Disaster recovery: sequence without asking the conductor, from now until a restart."""
         self._driver.log.error("leader overridden: payloads are inserted without being committed by a majority")
-        self._driver.tell(LeaderOverriddenEvent())
+        self._driver.dispatch(LeaderOverriddenEvent())
 
     async def conductor_enabled(self) -> bool:
         """Whether a conductor decides here."""
@@ -127,15 +127,15 @@ class OpNodeRpc:
         """Build without the pool."""
         if not isinstance(on, bool):
             raise WireError("recover mode: expected true or false")
-        self._driver.tell(RecoverModeSetEvent(on))
+        self._driver.dispatch(RecoverModeSetEvent(on))
 
     async def set_max_safe_lag(self, lag: Any) -> None:
         """Pause building while the head is that many blocks ahead of the safe head; 0 for no bound."""
-        self._driver.tell(MaxSafeLagSetEvent(to_int(lag, "lag")))
+        self._driver.dispatch(MaxSafeLagSetEvent(to_int(lag, "lag")))
 
     async def reset(self) -> None:
         """Look at the engine's head again."""
-        self._driver.tell(HeadInvalidatedEvent())
+        self._driver.dispatch(HeadInvalidatedEvent())
 
     async def set_log_level(self, level: str) -> None:
         """Change what this op-node logs, by geth's names of levels; at once, until it is started again."""
@@ -171,19 +171,19 @@ class OpNodeRpc:
 
     async def output_at_block(self, number: Any) -> dict[str, Any]:
         """Output root of a block (OP specs, protocol/proposals): version, state root, withdrawals root, block hash."""
-        wanted = to_int(number, "number")
+        requested = to_int(number, "number")
         try:
-            block = await self._engine.block(quantity(wanted))
+            block = await self._engine.block(quantity(requested))
         except (EngineRejected, EngineNoResponse) as error:
             raise RpcError(SERVER_ERROR, str(error)) from None
         if block is None:
-            raise RpcError(SERVER_ERROR, f"failed to get L2 block ref with sync status: block {wanted} not found")
+            raise RpcError(SERVER_ERROR, f"failed to get L2 block ref with sync status: block {requested} not found")
         try:
             reference = block_ref_from_json(block, self._core.config.genesis)
             state_root = to_bytes(block.get("stateRoot"), 32, "stateRoot")
             withdrawals_root = to_bytes(block.get("withdrawalsRoot"), 32, "withdrawalsRoot")
         except WireError as error:
-            raise RpcError(SERVER_ERROR, f"block {wanted}: {error}") from None
+            raise RpcError(SERVER_ERROR, f"block {requested}: {error}") from None
         output = keccak256(OUTPUT_VERSION + state_root + withdrawals_root + reference.hash)
         return {
             "version": data(OUTPUT_VERSION),
@@ -218,14 +218,14 @@ class OpNodeRpc:
     async def inject_deposit(self, deposit: Any) -> dict[str, Any]:
         """Put a user deposit {from, to?, mint?, value?, gas?, data?} into the simulated L1, some seconds ahead."""
         try:
-            wanted = deposit_from_json(deposit)
+            requested = deposit_from_json(deposit)
             if self._core.config.genesis_number:
-                await self._bring_in_parts(wanted)
-            return await self._deposits.inject(wanted)
+                await self._prefetch_fork_state(requested)
+            return await self._deposits.inject(requested)
         except DepositRejected as error:
             raise RpcError(SERVER_ERROR, str(error)) from None
 
-    async def _bring_in_parts(self, deposit: UserDeposit) -> None:
+    async def _prefetch_fork_state(self, deposit: UserDeposit) -> None:
         """Have what it touches of a forked chain in the next block: before it, which comes some seconds later."""
         try:
             parts = await self._engine.parts_for([data(encode_user_deposit(deposit, bytes(32), 0))])
@@ -233,12 +233,12 @@ class OpNodeRpc:
             raise RpcError(SERVER_ERROR, str(error)) from None
         if parts:
             await self.force_deposits(parts)
-            await self._deposits.force(parts)
+            await self._deposits.force_on_peers(parts)
 
     async def place_deposit(self, obj: Any) -> bool:
         """A peer tells of a deposit; whether it was new here."""
         try:
-            return self._deposits.place(obj)
+            return self._deposits.add_from_peer(obj)
         except DepositRejected as error:
             raise RpcError(SERVER_ERROR, str(error)) from None
 
@@ -246,13 +246,13 @@ class OpNodeRpc:
         """Have these deposits, as raw transactions, in the next block."""
         if not isinstance(transactions, list):
             raise WireError("expected an array of raw transactions")
-        answer = await self._driver.force(tuple(map(to_bytes, transactions)))
-        if answer.error:
-            raise RpcError(SERVER_ERROR, answer.error)
+        response = await self._driver.force_deposits(tuple(map(to_bytes, transactions)))
+        if response.error:
+            raise RpcError(SERVER_ERROR, response.error)
 
     async def deposits(self, number: Any) -> list[dict[str, Any]]:
         """The deposits of L1 block `number` and later ones."""
-        return self._deposits.since(to_int(number, "number"))
+        return self._deposits.list_from_block(to_int(number, "number"))
 
     async def status(self) -> dict[str, Any]:
         """What `flashblocks status` shows."""

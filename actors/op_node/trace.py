@@ -42,23 +42,23 @@ class OpNodeTrace:
     def __init__(self, chain_id: int, stages: Stages) -> None:
         self.stages, self._chain_id = stages, chain_id
         self._root: TraceRoot | None = None
-        self._is_frequent = False
+        self._is_muted = False
         """Of blocks every 200 ms the steps of one in two seconds are recorded."""
 
-    def begins(self, step: SequencerStep) -> dict[str, str] | None:
+    def on_step_started(self, step: SequencerStep) -> dict[str, str] | None:
         """A step is taken now; the headers for its calls."""
         if isinstance(step, StartBuildAction):
-            self._is_frequent = is_muted_empty_block(step.head.number + 1, step.attributes.transactions)
-            self._root = self._root_of(payload_id(step.head.hash, step.attributes))
+            self._is_muted = is_muted_empty_block(step.head.number + 1, step.attributes.transactions)
+            self._root = self._payload_root(payload_id(step.head.hash, step.attributes))
         elif isinstance(step, SealBlockAction):
-            self._root = self._root_of(step.payload_id)
+            self._root = self._payload_root(step.payload_id)
         return None if self._root is None else {"traceparent": self._root.traceparent}
 
-    def _root_of(self, payload: bytes) -> TraceRoot:
+    def _payload_root(self, payload: bytes) -> TraceRoot:
         root = block_root(self._chain_id, payload)
-        return root._replace(sampled=False) if self._is_frequent else self.stages.tracer.sampled(root)
+        return root._replace(sampled=False) if self._is_muted else self.stages.tracer.sampled(root)
 
-    def ended(self, step: SequencerStep, took_s: float, error: str | None = None) -> None:
+    def on_step_finished(self, step: SequencerStep, took_s: float, error: str | None = None) -> None:
         """A step is through."""
         root = self._root
         if root is None or isinstance(step, QueryOpenBlockAction):
@@ -67,19 +67,19 @@ class OpNodeTrace:
         if type(step) in METHODS:
             attributes |= jsonrpc_attributes(METHODS[type(step)])
         if isinstance(step, CommitPayloadAction | InsertPayloadAction):
-            attributes |= _block(step.envelope)
+            attributes |= _block_attributes(step.envelope)
         now = time.time()
         kind = SpanKind.INTERNAL if isinstance(step, InsertPayloadAction) else SpanKind.CLIENT
         stage = SPANS[type(step)]
         self.stages.observe(stage, took_s, root)
         self.stages.tracer.stage(root, stage, now - took_s, now, attributes, kind=kind, error=error)
 
-    def passed_on(self) -> dict[str, str] | None:
+    def propagation_headers(self) -> dict[str, str] | None:
         """The headers for the calls that this call leads to: its own trace."""
         traceparent = CALLER.get().traceparent
         return {"traceparent": traceparent} if traceparent else None
 
-    def imported(self, envelope: Envelope, took_s: float, outcome: str, error: str | None = None) -> None:
+    def on_imported(self, envelope: Envelope, took_s: float, outcome: str, error: str | None = None) -> None:
         """A payload of the conductor was taken; the call names the block's trace."""
         caller = parse_traceparent(CALLER.get().traceparent)
         if caller is None:
@@ -87,12 +87,12 @@ class OpNodeTrace:
             return
         now = time.time()
         self.stages.observe(names.IMPORT, took_s, caller)
-        attributes = _block(envelope) | {names.OUTCOME: outcome}
+        attributes = _block_attributes(envelope) | {names.OUTCOME: outcome}
         kind = SpanKind.CONSUMER
         self.stages.tracer.stage(root_of(caller), names.IMPORT, now - took_s, now, attributes, kind=kind, error=error)
 
 
-def _block(envelope: Envelope) -> dict[str, Attribute]:
+def _block_attributes(envelope: Envelope) -> dict[str, Attribute]:
     payload = envelope.payload
     return {
         names.BLOCK_NUMBER: payload.block_number,

@@ -16,7 +16,7 @@ from flashblocks.actors.websocket_proxy.settings import Settings
 from flashblocks.chaos.audit.judging import UNREADABLE
 from flashblocks.chaos.checker import DUPLICATE, GAP, LOST_FLASHBLOCK, LOST_TRANSACTION
 from flashblocks.wire.dialects import Dialect
-from tests.actors.op_node.one_sequencer import LOG, OneSequencer
+from tests.actors.op_node.single_sequencer import LOG, SingleSequencer
 from tests.waiting import until
 
 MISSING, TWICE = (3, 1), (3, 2)
@@ -24,7 +24,7 @@ MISSING, TWICE = (3, 1), (3, 2)
 
 @pytest.mark.parametrize("dialect", ["flashblocks", "subblocks"])
 async def test_broken_promises_are_found_told_and_kept_on_a_page(tmp_path: Path, dialect: Dialect) -> None:
-    sequencer = OneSequencer(tmp_path)
+    sequencer = SingleSequencer(tmp_path)
     await sequencer.start()
     proxy = WebsocketProxy(Settings(port=0, upstream_ws=[sequencer.stream_url], stream_dialect=dialect), LOG)
     await proxy.start()
@@ -50,19 +50,19 @@ async def test_broken_promises_are_found_told_and_kept_on_a_page(tmp_path: Path,
         )
         assert auditing.stdout is not None
         await until(lambda: proxy.status()["subscribers"], "the audit listens")
-        sequencer.begin()
-        sequencer.flashblock(sequencer.forge.transfer(0, 0))
+        sequencer.start_block()
+        sequencer.publish_flashblock(sequencer.forge.transfer(0, 0))
         await sequencer.seal()
         header, state = sequencer.parent()
         other = sequencer.forge.seal(header, state, [sequencer.forge.transfer(1, 0)])
-        sequencer.begin()
-        sequencer.flashblock(sequencer.forge.transfer(0, 1))
-        await sequencer.seal_instead(other)
-        sequencer.begin()
+        sequencer.start_block()
+        sequencer.publish_flashblock(sequencer.forge.transfer(0, 1))
+        await sequencer.import_sealed(other)
+        sequencer.start_block()
         for _ in range(3):
-            sequencer.flashblock()
+            sequencer.publish_flashblock()
         await sequencer.seal()
-        sequencer.begin()
+        sequencer.start_block()
         told = []
         async with asyncio.timeout(20):
             while not told or told[-1]["kind"] != "block" or told[-1]["number"] != 3:

@@ -13,7 +13,7 @@ from typing import TypeVar
 from flashblocks.actors.ingress.actor import Ingress
 from flashblocks.actors.ingress.actor import Settings as IngressSettings
 from flashblocks.actors.rpc_node.actor import RpcNode
-from tests.actors.op_node.one_sequencer import LOG, OneSequencer, node_behind
+from tests.actors.op_node.single_sequencer import LOG, SingleSequencer, following_rpc_node
 from tests.waiting import until
 
 T = TypeVar("T")
@@ -28,7 +28,7 @@ class LiveEdge:
         self.directory = directory
         self.url = ""
         self.ws_url = ""
-        self.sequencer: OneSequencer
+        self.sequencer: SingleSequencer
         self.node: RpcNode
         self.ingress: Ingress
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -77,7 +77,7 @@ class LiveEdge:
 
     async def _serve(self) -> None:
         self._loop, self._stop = asyncio.get_running_loop(), asyncio.Event()
-        self.sequencer = OneSequencer(self.directory, genesis_time=int(time.time()) - 1)
+        self.sequencer = SingleSequencer(self.directory, genesis_time=int(time.time()) - 1)
         await self.sequencer.start()
         ingress = self.ingress = Ingress(
             IngressSettings(
@@ -92,7 +92,7 @@ class LiveEdge:
         await ingress.start()
         tasks = [asyncio.create_task(ingress.run()), asyncio.create_task(self._sequence())]
         try:
-            async with node_behind(self.sequencer, ingress_urls=[ingress.server.url]) as node:
+            async with following_rpc_node(self.sequencer, ingress_urls=[ingress.server.url]) as node:
                 self.node, self.url = node, node.server.url
                 self.ws_url = f"ws://127.0.0.1:{node.server.port}"
                 await until(lambda: node.follower.pending() is not None, "the node has a pending block")
@@ -113,10 +113,10 @@ class LiveEdge:
     async def _sequence(self) -> None:
         while True:
             began = time.monotonic()
-            self.sequencer.begin()
+            self.sequencer.start_block()
             for turn in range(10):
                 await asyncio.sleep(max(0.0, began + FLASHBLOCK_S * (turn + 1) - time.monotonic()))
-                self.sequencer.flashblock()
+                self.sequencer.publish_flashblock()
                 if time.monotonic() >= self._pause_at and turn == 4:
                     every_s = self._pause_every_s
                     self._pause_at = float("inf") if every_s is None else time.monotonic() + every_s

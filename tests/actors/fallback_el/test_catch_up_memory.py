@@ -13,7 +13,7 @@ import pytest
 from flashblocks.actors.cluster.data_directory import prepare_data_directory
 from flashblocks.actors.cluster.plan import ClusterOptions
 from flashblocks.actors.execution.chain_loader import open_chain
-from flashblocks.actors.op_node.actor import chain_of
+from flashblocks.actors.op_node.actor import load_chain
 from flashblocks.actors.op_node.settings import Settings
 from flashblocks.execution.block.genesis import load_genesis
 from flashblocks.execution.block.genesis_files import read_genesis
@@ -34,7 +34,7 @@ def write_empty_blocks(directory):
     """Write a chain to `directory/full`, and return the hash of its head."""
     prepare_data_directory(directory, ClusterOptions(), int(time.time()) - 2 * BLOCKS)
     genesis = str(directory / "genesis.json")
-    config, l1 = chain_of(Settings(name="writer", genesis_path=genesis, engine_url=""))
+    config, l1 = load_chain(Settings(name="writer", genesis_path=genesis, engine_url=""))
     persistence, chain = open_chain(load_genesis(read_genesis(genesis)), directory / "full", None)
     tip = config.genesis
     for _ in range(BLOCKS):

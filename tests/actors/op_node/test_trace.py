@@ -38,7 +38,7 @@ ENVELOPE = Envelope(
 )
 
 
-def recorded(trace: OpNodeTrace, directory: Path) -> list[Span]:
+def recorded_spans(trace: OpNodeTrace, directory: Path) -> list[Span]:
     trace.stages.close()
     return sorted(read_files(directory), key=lambda span: span.start)
 
@@ -46,16 +46,16 @@ def recorded(trace: OpNodeTrace, directory: Path) -> list[Span]:
 def test_the_steps_of_a_block_are_in_its_trace(tmp_path: Path) -> None:
     trace = OpNodeTrace(901, component_stages("op-node", "sequencer-0", str(tmp_path), CollectorRegistry()))
     root = block_root(901, PAYLOAD)
-    assert trace.begins(QueryOpenBlockAction(1)) is None
-    headers = trace.begins(SealBlockAction(1, PAYLOAD, 4))
+    assert trace.on_step_started(QueryOpenBlockAction(1)) is None
+    headers = trace.on_step_started(SealBlockAction(1, PAYLOAD, 4))
     assert headers is not None
     assert parse_traceparent(headers["traceparent"]) == root
-    trace.ended(SealBlockAction(1, PAYLOAD, 4), 0.3)
+    trace.on_step_finished(SealBlockAction(1, PAYLOAD, 4), 0.3)
     for step in (CommitPayloadAction(1, ENVELOPE), InsertPayloadAction(1, ENVELOPE)):
-        assert trace.begins(step) == headers
-    trace.ended(CommitPayloadAction(1, ENVELOPE), 0.2, "prefix mismatch")
-    trace.ended(InsertPayloadAction(1, ENVELOPE), 0.1)
-    spans = recorded(trace, tmp_path)
+        assert trace.on_step_started(step) == headers
+    trace.on_step_finished(CommitPayloadAction(1, ENVELOPE), 0.2, "prefix mismatch")
+    trace.on_step_finished(InsertPayloadAction(1, ENVELOPE), 0.1)
+    spans = recorded_spans(trace, tmp_path)
     assert [span.stage for span in spans] == [names.GET_PAYLOAD, names.COMMIT_PAYLOAD, names.IMPORT]
     assert {(span.trace_id, span.parent_id) for span in spans} == {(f"{root.trace_id:032x}", f"{root.span_id:016x}")}
     assert [span.error for span in spans] == [None, "prefix mismatch", None]
@@ -64,10 +64,10 @@ def test_the_steps_of_a_block_are_in_its_trace(tmp_path: Path) -> None:
 
 def test_an_import_is_in_the_trace_that_the_conductor_names(tmp_path: Path) -> None:
     trace = OpNodeTrace(901, component_stages("op-node", "sequencer-1", str(tmp_path), CollectorRegistry()))
-    trace.imported(ENVELOPE, 0.2, "next")  # nobody named one: only counted
+    trace.on_imported(ENVELOPE, 0.2, "next")  # nobody named one: only counted
     token = CALLER.set(Caller(traceparent=block_root(901, PAYLOAD).traceparent))
-    trace.imported(ENVELOPE, 0.1, "next")
+    trace.on_imported(ENVELOPE, 0.1, "next")
     CALLER.reset(token)
-    (span,) = recorded(trace, tmp_path)
+    (span,) = recorded_spans(trace, tmp_path)
     assert (span.stage, span.trace_id) == (names.IMPORT, f"{block_root(901, PAYLOAD).trace_id:032x}")
     assert (span.service, span.instance, span.attributes[names.OUTCOME]) == ("op-node", "sequencer-1", "next")

@@ -24,7 +24,7 @@ from flashblocks.wire.dialects import as_subblock
 from flashblocks.wire.flashblock import decode_body
 from flashblocks.wire.flashblock_json import encode_json
 from flashblocks.wire.hexadecimal import data
-from tests.actors.op_node.one_sequencer import OneSequencer, node_behind
+from tests.actors.op_node.single_sequencer import SingleSequencer, following_rpc_node
 from tests.waiting import until
 
 ALICE, BOB = TEST_ACCOUNTS[0], TEST_ACCOUNTS[9]
@@ -45,7 +45,7 @@ async def shown(node: RpcNode, number: int, index: int) -> None:
     )
 
 
-async def test_before_any_flashblock_pending_is_latest(wallet: RpcClient, sequencer: OneSequencer) -> None:
+async def test_before_any_flashblock_pending_is_latest(wallet: RpcClient, sequencer: SingleSequencer) -> None:
     latest = await wallet.call("eth_getBlockByNumber", "latest", False)
     assert await wallet.call("eth_getBlockByNumber", "pending", False) == latest
     assert latest["hash"] == data(sequencer.el.client.live.chain.head.hash)
@@ -55,15 +55,15 @@ async def test_before_any_flashblock_pending_is_latest(wallet: RpcClient, sequen
 
 
 async def test_what_took_a_judge_long_is_taken_over(
-    node: RpcNode, wallet: RpcClient, sequencer: OneSequencer, monkeypatch: pytest.MonkeyPatch
+    node: RpcNode, wallet: RpcClient, sequencer: SingleSequencer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     taken, take = [], backend.apply_result
     monkeypatch.setattr(backend, "apply_result", lambda *args, **how: taken.append(args) or take(*args, **how))
-    judge, frame = sequencer.el.client.live, sequencer.begin()
+    judge, frame = sequencer.el.client.live, sequencer.start_block()
     await judge.apply(decode_body(frame.body), committed=False)
     await shown(node, 1, 0)
     sequencer.withheld.add((1, 1))
-    frame = sequencer.flashblock(sequencer.forge.long_transaction(0, 0, gas=LONG_RUNNING_GAS_MIN))
+    frame = sequencer.publish_flashblock(sequencer.forge.long_transaction(0, 0, gas=LONG_RUNNING_GAS_MIN))
     await judge.apply(decode_body(frame.body), committed=False)
     sequencer.proxy.publish(frame)
     await shown(node, 1, 1)
@@ -74,11 +74,11 @@ async def test_what_took_a_judge_long_is_taken_over(
 
 
 async def test_a_flashblock_is_pending_everywhere_at_once(
-    node: RpcNode, wallet: RpcClient, sequencer: OneSequencer
+    node: RpcNode, wallet: RpcClient, sequencer: SingleSequencer
 ) -> None:
-    sequencer.begin()
+    sequencer.start_block()
     raw = sequencer.forge.transfer(0, 0, to=9, value=77)
-    frame = sequencer.flashblock(raw)
+    frame = sequencer.publish_flashblock(raw)
     await shown(node, 1, 1)
     pending = await wallet.call("eth_getBlockByNumber", "pending", False)
     assert (pending["number"], pending["hash"], len(pending["transactions"])) == ("0x1", ZERO_HASH, 2)
@@ -100,12 +100,12 @@ async def test_a_flashblock_is_pending_everywhere_at_once(
 
 
 async def test_the_next_block_seals_what_was_followed(
-    node: RpcNode, wallet: RpcClient, sequencer: OneSequencer
+    node: RpcNode, wallet: RpcClient, sequencer: SingleSequencer
 ) -> None:
-    sequencer.begin()
-    sequencer.flashblock(sequencer.forge.transfer(0, 0))
+    sequencer.start_block()
+    sequencer.publish_flashblock(sequencer.forge.transfer(0, 0))
     sealed = await sequencer.seal()
-    sequencer.begin()
+    sequencer.start_block()
     await shown(node, 2, 0)
     assert await wallet.call("eth_blockNumber") == "0x1"
     block = await wallet.call("eth_getBlockByNumber", "latest", True)
@@ -116,7 +116,7 @@ async def test_the_next_block_seals_what_was_followed(
 
 
 async def test_metrics_have_the_upstream_nodes_names_and_count(
-    node: RpcNode, wallet: RpcClient, sequencer: OneSequencer
+    node: RpcNode, wallet: RpcClient, sequencer: SingleSequencer
 ) -> None:
     async def metrics() -> dict[str, float]:
         lines = (await wallet.get("/metrics"))[1].decode().splitlines()
@@ -126,13 +126,13 @@ async def test_metrics_have_the_upstream_nodes_names_and_count(
     assert {*COUNTERS, "reconnect_attempts", "pending_snapshot_height", "flashblocks_in_block_count"} <= set(
         await metrics()
     )
-    sequencer.begin()
-    sequencer.flashblock(sequencer.forge.transfer(0, 0))
+    sequencer.start_block()
+    sequencer.publish_flashblock(sequencer.forge.transfer(0, 0))
     await shown(node, 1, 1)
     await sequencer.seal()
-    sequencer.begin()
+    sequencer.start_block()
     await shown(node, 2, 0)
-    sequencer.flashblock(sequencer.forge.transfer(0, 1))
+    sequencer.publish_flashblock(sequencer.forge.transfer(0, 1))
     await shown(node, 2, 1)
     await wallet.call("eth_getBalance", data(ALICE.address), "pending")
     await wallet.call("eth_call", {"to": data(BOB.address)})
@@ -146,9 +146,9 @@ async def test_metrics_have_the_upstream_nodes_names_and_count(
     assert (counted["pending_snapshot_height"], counted["pending_snapshot_fb_index"]) == (2, 1)
 
 
-async def test_a_foreign_proxy_that_sends_brotli_is_followed(sequencer: OneSequencer) -> None:
-    sequencer.begin()
-    sequencer.flashblock(sequencer.forge.transfer(0, 0))
+async def test_a_foreign_proxy_that_sends_brotli_is_followed(sequencer: SingleSequencer) -> None:
+    sequencer.start_block()
+    sequencer.publish_flashblock(sequencer.forge.transfer(0, 0))
 
     async def speak(connection: ServerConnection) -> None:
         await connection.send(b"")  # the original's pings
@@ -158,7 +158,7 @@ async def test_a_foreign_proxy_that_sends_brotli_is_followed(sequencer: OneSeque
 
     async with serve(speak, "127.0.0.1", 0, compression=None) as foreign:
         url = f"ws://127.0.0.1:{foreign.sockets[0].getsockname()[1]}/ws"
-        async with node_behind(sequencer, stale_after_ms=60_000, stream_urls=[url]) as node:
+        async with following_rpc_node(sequencer, stale_after_ms=60_000, stream_urls=[url]) as node:
             await shown(node, 1, 1)
             assert node.follower.metrics.upstream.value("upstream_errors") == 0
 
@@ -173,13 +173,13 @@ def slim(text: bytes) -> bytes:
 
 @pytest.mark.parametrize("dialect", [as_subblock, slim])
 async def test_a_stream_without_hashes_is_judged_by_the_rest_and_settled_by_the_chain(
-    sequencer: OneSequencer, dialect: Callable[[bytes], bytes]
+    sequencer: SingleSequencer, dialect: Callable[[bytes], bytes]
 ) -> None:
-    sequencer.begin()
-    sequencer.flashblock(sequencer.forge.transfer(0, 0))
+    sequencer.start_block()
+    sequencer.publish_flashblock(sequencer.forge.transfer(0, 0))
     sealed = await sequencer.seal()
-    sequencer.begin()
-    lie = decode_body(sequencer.flashblock(sequencer.forge.transfer(0, 1)).body)
+    sequencer.start_block()
+    lie = decode_body(sequencer.publish_flashblock(sequencer.forge.transfer(0, 1)).body)
     lie = msgspec.structs.replace(lie, diff=msgspec.structs.replace(lie.diff, gas_used=1))
     texts = [encode_json(decode_body(frame.body)) for frame in sequencer.frames[:-1]]
 
@@ -190,7 +190,7 @@ async def test_a_stream_without_hashes_is_judged_by_the_rest_and_settled_by_the_
 
     async with serve(speak, "127.0.0.1", 0, compression=None) as foreign:
         url = f"ws://127.0.0.1:{foreign.sockets[0].getsockname()[1]}/ws"
-        async with node_behind(sequencer, stale_after_ms=60_000, stream_urls=[url]) as node:
+        async with following_rpc_node(sequencer, stale_after_ms=60_000, stream_urls=[url]) as node:
             counted = node.follower.metrics.upstream.value
             await until(lambda: counted("block_processing_error") == 1, "the lie about the gas is refused")
             await shown(node, 2, 0)
@@ -198,63 +198,65 @@ async def test_a_stream_without_hashes_is_judged_by_the_rest_and_settled_by_the_
             assert (counted("upstream_errors"), node.follower.metrics.divergences._value.get()) == (0, 0)
 
 
-async def test_a_gap_is_asked_for_and_filled(node: RpcNode, sequencer: OneSequencer) -> None:
+async def test_a_gap_is_asked_for_and_filled(node: RpcNode, sequencer: SingleSequencer) -> None:
     sequencer.withheld.add((1, 1))
-    sequencer.begin()
-    sequencer.flashblock(sequencer.forge.transfer(0, 0))
-    sequencer.flashblock(sequencer.forge.transfer(0, 1))
+    sequencer.start_block()
+    sequencer.publish_flashblock(sequencer.forge.transfer(0, 0))
+    sequencer.publish_flashblock(sequencer.forge.transfer(0, 1))
     await shown(node, 1, 2)
 
 
-async def test_joining_mid_block_and_behind_starts_without_a_restart(sequencer: OneSequencer, tmp_path: Path) -> None:
+async def test_joining_mid_block_and_behind_starts_without_a_restart(
+    sequencer: SingleSequencer, tmp_path: Path
+) -> None:
     for turn in range(3):
-        sequencer.begin()
-        sequencer.flashblock(sequencer.forge.transfer(0, turn))
+        sequencer.start_block()
+        sequencer.publish_flashblock(sequencer.forge.transfer(0, turn))
         await sequencer.seal()
     sequencer.frames.clear()  # nobody can resend the old blocks: they come from the client
-    sequencer.begin()
-    sequencer.flashblock(sequencer.forge.transfer(0, 3))
-    async with node_behind(sequencer, stale_after_ms=60_000) as node:
-        sequencer.flashblock(sequencer.forge.transfer(0, 4))
+    sequencer.start_block()
+    sequencer.publish_flashblock(sequencer.forge.transfer(0, 3))
+    async with following_rpc_node(sequencer, stale_after_ms=60_000) as node:
+        sequencer.publish_flashblock(sequencer.forge.transfer(0, 4))
         await shown(node, 4, 2)
         assert node.follower.chain.head.number == 3
 
 
-async def test_a_missing_tail_comes_from_the_sealed_block(node: RpcNode, sequencer: OneSequencer) -> None:
-    sequencer.begin()
-    sequencer.flashblock(sequencer.forge.transfer(0, 0))
+async def test_a_missing_tail_comes_from_the_sealed_block(node: RpcNode, sequencer: SingleSequencer) -> None:
+    sequencer.start_block()
+    sequencer.publish_flashblock(sequencer.forge.transfer(0, 0))
     sequencer.withheld.add((1, 2))
     sequencer.resendable = False
-    sequencer.flashblock(sequencer.forge.transfer(0, 1))
+    sequencer.publish_flashblock(sequencer.forge.transfer(0, 1))
     await sequencer.seal()
-    sequencer.begin()
+    sequencer.start_block()
     await shown(node, 2, 0)
     assert node.follower.metrics.divergences._value.get() == 0
     assert node.follower.metrics.upstream.value("pending_clear_catchup") == 1
 
 
 async def test_divergence_is_counted_and_the_chain_goes_on(
-    node: RpcNode, wallet: RpcClient, sequencer: OneSequencer
+    node: RpcNode, wallet: RpcClient, sequencer: SingleSequencer
 ) -> None:
     header, state = sequencer.parent()
     other = sequencer.forge.seal(header, state, [sequencer.forge.transfer(1, 0)])
-    sequencer.begin()
-    sequencer.flashblock(sequencer.forge.transfer(0, 0))
+    sequencer.start_block()
+    sequencer.publish_flashblock(sequencer.forge.transfer(0, 0))
     await shown(node, 1, 1)
     lost = (await wallet.call("eth_getBlockByNumber", "pending", False))["transactions"][1]
-    await sequencer.seal_instead(other)
-    sequencer.begin()
+    await sequencer.import_sealed(other)
+    sequencer.start_block()
     await shown(node, 2, 0)
     assert node.follower.metrics.divergences._value.get() == 1
     assert await wallet.call("eth_getTransactionReceipt", lost) is None
     assert (await wallet.call("eth_getBlockByNumber", "latest", False))["hash"] == data(other.header.hash)
 
 
-async def test_what_pending_showed_stays_while_the_stream_is_silent(sequencer: OneSequencer) -> None:
-    async with node_behind(sequencer, stale_after_ms=300) as node:
+async def test_what_pending_showed_stays_while_the_stream_is_silent(sequencer: SingleSequencer) -> None:
+    async with following_rpc_node(sequencer, stale_after_ms=300) as node:
         client = RpcClient(node.server.url, timeout_s=10)
-        sequencer.begin()
-        sequencer.flashblock(sequencer.forge.transfer(0, 0, value=5))
+        sequencer.start_block()
+        sequencer.publish_flashblock(sequencer.forge.transfer(0, 0, value=5))
         await until(lambda: node.follower.pending() is not None, "pending")
         await until(lambda: node.follower.machine.is_stale(time.monotonic()), "stale")
         status, text = await client.get("/readyz")
@@ -268,21 +270,21 @@ async def test_what_pending_showed_stays_while_the_stream_is_silent(sequencer: O
         sealed = await sequencer.seal()
         await until(lambda: node.follower.chain.head.number == 1, "the block comes from the client")
         assert (await client.call("eth_getBlockByNumber", "pending", False))["hash"] == data(sealed.header.hash)
-        sequencer.begin()
+        sequencer.start_block()
         await until(lambda: node.follower.pending() is not None, "the stream is back")
         await client.close()
 
 
-async def test_a_restart_finds_its_chain_on_disk(sequencer: OneSequencer, tmp_path: Path) -> None:
+async def test_a_restart_finds_its_chain_on_disk(sequencer: SingleSequencer, tmp_path: Path) -> None:
     directory = str(tmp_path / "rpc")
-    async with node_behind(sequencer, data_dir=directory) as node:
+    async with following_rpc_node(sequencer, data_dir=directory) as node:
         for turn in range(3):
-            sequencer.begin()
-            sequencer.flashblock(sequencer.forge.transfer(0, turn))
+            sequencer.start_block()
+            sequencer.publish_flashblock(sequencer.forge.transfer(0, turn))
             await sequencer.seal()
         await until(lambda: node.follower.chain.head.number == 3, "followed")
         head = node.follower.chain.head.hash
-    async with node_behind(sequencer, data_dir=directory, execution_urls=[]) as node:
+    async with following_rpc_node(sequencer, data_dir=directory, execution_urls=[]) as node:
         assert node.follower.chain.head.hash == head
         client = RpcClient(node.server.url)
         assert len((await client.call("eth_getBlockByNumber", "0x2", False))["transactions"]) == 2
@@ -290,23 +292,23 @@ async def test_a_restart_finds_its_chain_on_disk(sequencer: OneSequencer, tmp_pa
         await client.close()
     log = next((tmp_path / "rpc" / "chain").glob("blocks-*.log"))
     log.write_bytes(b"damage" + log.read_bytes()[6:])
-    async with node_behind(sequencer, data_dir=directory) as node:
+    async with following_rpc_node(sequencer, data_dir=directory) as node:
         await until(lambda: node.follower.chain.head.hash == head, "fetched again after the disk was damaged")
 
 
-async def test_with_a_dead_ingress_the_clients_get_the_transaction(sequencer: OneSequencer) -> None:
-    async with node_behind(sequencer, ingress_urls=["http://127.0.0.1:1"]) as node:
+async def test_with_a_dead_ingress_the_clients_get_the_transaction(sequencer: SingleSequencer) -> None:
+    async with following_rpc_node(sequencer, ingress_urls=["http://127.0.0.1:1"]) as node:
         client = RpcClient(node.server.url, timeout_s=10)
         tx_hash = await client.call("eth_sendRawTransaction", data(sequencer.forge.transfer(0, 0)))
         assert bytes.fromhex(tx_hash[2:]) in sequencer.el.client.live.pool
         await client.close()
 
 
-async def test_clients_that_are_slow_as_well_get_no_flood_in_place_of_the_ingress(sequencer: OneSequencer) -> None:
+async def test_clients_that_are_slow_as_well_get_no_flood_in_place_of_the_ingress(sequencer: SingleSequencer) -> None:
     connected: list[asyncio.StreamWriter] = []
     silent = await asyncio.start_server(lambda _, writer: connected.append(writer), "127.0.0.1")
     url = f"http://127.0.0.1:{silent.sockets[0].getsockname()[1]}"
-    async with node_behind(sequencer, ingress_urls=["http://127.0.0.1:1"], execution_urls=[url]) as node:
+    async with following_rpc_node(sequencer, ingress_urls=["http://127.0.0.1:1"], execution_urls=[url]) as node:
         client, raws = RpcClient(node.server.url), [sequencer.forge.transfer(0, nonce) for nonce in range(40)]
         sent = [asyncio.create_task(client.call("eth_sendRawTransaction", data(raw))) for raw in raws]
         done, waiting = await asyncio.wait(sent, return_when=asyncio.FIRST_COMPLETED)
@@ -323,10 +325,10 @@ async def test_clients_that_are_slow_as_well_get_no_flood_in_place_of_the_ingres
 
 
 async def test_simulation_on_pending_sees_what_is_preconfirmed(
-    node: RpcNode, wallet: RpcClient, sequencer: OneSequencer
+    node: RpcNode, wallet: RpcClient, sequencer: SingleSequencer
 ) -> None:
-    sequencer.begin()
-    sequencer.flashblock(sequencer.forge.transfer(0, 0, to=9, value=5))
+    sequencer.start_block()
+    sequencer.publish_flashblock(sequencer.forge.transfer(0, 0, to=9, value=5))
     await shown(node, 1, 1)
     spend = {"from": data(BOB.address), "to": data(ALICE.address), "value": hex(10_000 * 10**18 + 5)}
     (block,) = await wallet.call("eth_simulateV1", {"blockStateCalls": [{"calls": [spend]}]}, "pending")
@@ -337,10 +339,10 @@ async def test_simulation_on_pending_sees_what_is_preconfirmed(
 
 
 async def test_eth_call_on_pending_runs_in_the_pending_block(
-    node: RpcNode, wallet: RpcClient, sequencer: OneSequencer
+    node: RpcNode, wallet: RpcClient, sequencer: SingleSequencer
 ) -> None:
     """Code that returns NUMBER and TIMESTAMP sees those of the pending block, not of an older one."""
-    sequencer.begin()
+    sequencer.start_block()
     await shown(node, 1, 0)
     probe = "0x435f5242602052" + "60405ff3"  # NUMBER at 0, TIMESTAMP at 32
     where = "0x" + "77" * 20
@@ -360,7 +362,7 @@ async def test_eth_call_on_pending_runs_in_the_pending_block(
     with pytest.raises(RpcRejected, match="withdrawals is not supported"):
         await wallet.call("eth_call", spends, "pending", None, {"withdrawals": []})
     assert int(await wallet.call("eth_estimateGas", {"to": where, "value": "0x0"}), 16) == 21_000
-    sequencer.flashblock(sequencer.forge.transfer(0, 0))
+    sequencer.publish_flashblock(sequencer.forge.transfer(0, 0))
     await shown(node, 1, 1)
     for tag in ([], ["pending"], ["latest"]):
         spend = {"from": data(ALICE.address), "to": where, "value": "0x1"}
@@ -371,10 +373,10 @@ async def test_eth_call_on_pending_runs_in_the_pending_block(
 
 
 async def test_proofs_and_access_lists_are_of_the_pending_state(
-    node: RpcNode, wallet: RpcClient, sequencer: OneSequencer
+    node: RpcNode, wallet: RpcClient, sequencer: SingleSequencer
 ) -> None:
-    sequencer.begin()
-    sequencer.flashblock(sequencer.forge.transfer(0, 0, to=9, value=5))
+    sequencer.start_block()
+    sequencer.publish_flashblock(sequencer.forge.transfer(0, 0, to=9, value=5))
     await shown(node, 1, 1)
     pending = await wallet.call("eth_getBlockByNumber", "pending", False)
     proof = await wallet.call("eth_getProof", data(BOB.address), ["0x0"], "pending")
@@ -388,9 +390,9 @@ async def test_proofs_and_access_lists_are_of_the_pending_state(
 
 
 async def test_sending_without_an_ingress_reaches_the_clients_pool(
-    node: RpcNode, wallet: RpcClient, sequencer: OneSequencer
+    node: RpcNode, wallet: RpcClient, sequencer: SingleSequencer
 ) -> None:
-    sequencer.begin()
+    sequencer.start_block()
     await shown(node, 1, 0)
     tx_hash = await wallet.call("eth_sendRawTransaction", data(sequencer.forge.transfer(0, 0)))
     assert bytes.fromhex(tx_hash[2:]) in sequencer.el.client.live.pool
@@ -399,7 +401,7 @@ async def test_sending_without_an_ingress_reaches_the_clients_pool(
     assert (waiting["blockHash"], waiting["blockNumber"]) == (None, None)
     assert await wallet.call("base_transactionStatus", tx_hash) == {"status": "Known"}
     assert await wallet.call("base_transactionStatus", ZERO_HASH) == {"status": "Unknown"}
-    sequencer.flashblock()
+    sequencer.publish_flashblock()
     await shown(node, 1, 1)
     assert (await wallet.call("eth_getTransactionReceipt", tx_hash))["status"] == "0x1"
     with pytest.raises(RpcRejected, match="insufficient funds"):
@@ -462,17 +464,17 @@ async def test_errors_have_the_right_codes(wallet: RpcClient, method: str, param
     assert refused.value.code == code
 
 
-async def test_fee_history(node: RpcNode, wallet: RpcClient, sequencer: OneSequencer) -> None:
-    sequencer.begin()
-    sequencer.flashblock(sequencer.forge.transfer(0, 0, tip=5_000))
+async def test_fee_history(node: RpcNode, wallet: RpcClient, sequencer: SingleSequencer) -> None:
+    sequencer.start_block()
+    sequencer.publish_flashblock(sequencer.forge.transfer(0, 0, tip=5_000))
     await sequencer.seal()
-    sequencer.begin()
+    sequencer.start_block()
     await shown(node, 2, 0)
     history = await wallet.call("eth_feeHistory", "0x5", "latest", [10, 90])
     assert history["oldestBlock"] == "0x0"
     assert len(history["baseFeePerGas"]) == 3
     assert history["reward"][1] == ["0x1388", "0x1388"]
-    sequencer.flashblock(sequencer.forge.transfer(0, 1, tip=7_000))
+    sequencer.publish_flashblock(sequencer.forge.transfer(0, 1, tip=7_000))
     await shown(node, 2, 1)
     open_block = await wallet.call("eth_getBlockByNumber", "pending", False)
     history = await wallet.call("eth_feeHistory", 2, "pending", [50])

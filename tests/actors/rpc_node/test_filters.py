@@ -3,25 +3,25 @@ import pytest
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.actors.rpc_node.actor import RpcNode
 from flashblocks.wire.hexadecimal import data
-from tests.actors.op_node.one_sequencer import OneSequencer
+from tests.actors.op_node.single_sequencer import SingleSequencer
 from tests.actors.rpc_node.token import TOKEN, deployment, token_transfer
 from tests.waiting import until
 
 
-async def test_polled_filters(node: RpcNode, sequencer: OneSequencer) -> None:
+async def test_polled_filters(node: RpcNode, sequencer: SingleSequencer) -> None:
     client = RpcClient(node.server.url, timeout_s=10)
     blocks = await client.call("eth_newBlockFilter")
     logs = await client.call("eth_newFilter", {"address": data(TOKEN)})
     pending = await client.call("eth_newFilter", {"address": data(TOKEN), "toBlock": "pending"})
     pool = await client.call("eth_newPendingTransactionFilter")
-    sequencer.begin()
-    sequencer.flashblock(deployment(), token_transfer(1, 10))
+    sequencer.start_block()
+    sequencer.publish_flashblock(deployment(), token_transfer(1, 10))
     await until(lambda: (s := node.follower.pending()) and s.index == 1, "pending")
     assert len(await client.call("eth_getFilterChanges", pending)) == 1
     assert len(await client.call("eth_getFilterChanges", pool)) == 2
     assert await client.call("eth_getFilterChanges", logs) == []
     sealed = await sequencer.seal()
-    sequencer.begin()
+    sequencer.start_block()
     await until(lambda: node.follower.chain.head.number == 1, "sealed")
     assert await client.call("eth_getFilterChanges", blocks) == [data(sealed.header.hash)]
     assert await client.call("eth_getFilterChanges", blocks) == []
@@ -33,7 +33,7 @@ async def test_polled_filters(node: RpcNode, sequencer: OneSequencer) -> None:
     await client.close()
 
 
-async def test_a_filter_has_the_range_that_was_asked_for(node: RpcNode, sequencer: OneSequencer) -> None:
+async def test_a_filter_has_the_range_that_was_asked_for(node: RpcNode, sequencer: SingleSequencer) -> None:
     client = RpcClient(node.server.url, timeout_s=10)
     ranges = {"0x1-0x1": [10], "0x2-": [20], "0x1-0x2": [10, 20], "-": [10, 20], "0x3-latest": []}
     filters = {}
@@ -41,10 +41,10 @@ async def test_a_filter_has_the_range_that_was_asked_for(node: RpcNode, sequence
         first, last = text.split("-")
         filters[text] = await client.call("eth_newFilter", {"fromBlock": first or None, "toBlock": last or None})
     for raws in ((deployment(), token_transfer(1, 10)), (token_transfer(2, 20),)):
-        sequencer.begin()
-        sequencer.flashblock(*raws)
+        sequencer.start_block()
+        sequencer.publish_flashblock(*raws)
         await sequencer.seal()
-    sequencer.begin()
+    sequencer.start_block()
     await until(lambda: node.follower.chain.head.number == 2, "sealed")
     for text, amounts in ranges.items():
         logs = await client.call("eth_getFilterChanges", filters[text])
@@ -60,13 +60,15 @@ async def test_a_filter_has_the_range_that_was_asked_for(node: RpcNode, sequence
     await client.close()
 
 
-async def test_logs_from_pending_on_are_those_of_the_open_block_alone(node: RpcNode, sequencer: OneSequencer) -> None:
+async def test_logs_from_pending_on_are_those_of_the_open_block_alone(
+    node: RpcNode, sequencer: SingleSequencer
+) -> None:
     client = RpcClient(node.server.url, timeout_s=10)
-    sequencer.begin()
-    sequencer.flashblock(deployment(), token_transfer(1, 10))
+    sequencer.start_block()
+    sequencer.publish_flashblock(deployment(), token_transfer(1, 10))
     await sequencer.seal()
-    sequencer.begin()
-    sequencer.flashblock(token_transfer(2, 20))
+    sequencer.start_block()
+    sequencer.publish_flashblock(token_transfer(2, 20))
     await until(lambda: (s := node.follower.pending()) and (s.number, s.index) == (2, 1), "pending")
 
     async def amounts(**criteria: str) -> list[int]:
@@ -78,7 +80,7 @@ async def test_logs_from_pending_on_are_those_of_the_open_block_alone(node: RpcN
     with pytest.raises(RpcRejected, match="invalid block range"):
         await amounts(fromBlock="pending", toBlock="latest")
     filtered = await client.call("eth_newFilter", {"fromBlock": "pending"})
-    sequencer.flashblock(token_transfer(3, 30))
+    sequencer.publish_flashblock(token_transfer(3, 30))
     await until(lambda: (s := node.follower.pending()) and s.index == 2, "pending again")
     assert [int(log["data"], 16) for log in await client.call("eth_getFilterChanges", filtered)] == [30]
     await client.close()

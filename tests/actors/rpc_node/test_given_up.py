@@ -19,7 +19,7 @@ from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED
 from flashblocks.wire.keccak import keccak256
 from flashblocks.wire.transactions import PATH, ForwardedTransaction, ForwardResult
-from tests.actors.op_node.one_sequencer import OneSequencer, node_behind
+from tests.actors.op_node.single_sequencer import SingleSequencer, following_rpc_node
 from tests.waiting import until
 
 ALICE = data(TEST_ACCOUNTS[0].address)
@@ -56,8 +56,8 @@ async def ingress() -> AsyncIterator[Giver]:
     await made.server.close()
 
 
-async def test_who_waits_is_answered_and_the_nonce_is_free(sequencer: OneSequencer, ingress: Giver) -> None:
-    async with node_behind(sequencer, ingress_urls=[ingress.server.url], stale_after_ms=60_000) as node:
+async def test_who_waits_is_answered_and_the_nonce_is_free(sequencer: SingleSequencer, ingress: Giver) -> None:
+    async with following_rpc_node(sequencer, ingress_urls=[ingress.server.url], stale_after_ms=60_000) as node:
         wallet, raw = RpcClient(node.server.url, timeout_s=30), data(sequencer.forge.transfer(0, 0))
         await until(lambda: all(link.connected for link in node._sender._links.values()), "the link is there")
         waiting = asyncio.create_task(wallet.call("eth_sendRawTransactionSync", raw))
@@ -74,12 +74,12 @@ async def test_who_waits_is_answered_and_the_nonce_is_free(sequencer: OneSequenc
         await wallet.close()
 
 
-async def test_an_ingress_that_comes_back_gets_what_only_the_pools_have(sequencer: OneSequencer) -> None:
+async def test_an_ingress_that_comes_back_gets_what_only_the_pools_have(sequencer: SingleSequencer) -> None:
     late = Giver()
     await late.server.start()
     port = late.server.port
     await late.server.close()
-    async with node_behind(sequencer, ingress_urls=[f"http://127.0.0.1:{port}"]) as node:
+    async with following_rpc_node(sequencer, ingress_urls=[f"http://127.0.0.1:{port}"]) as node:
         wallet = RpcClient(node.server.url, timeout_s=30)
         tx_hash = await wallet.call("eth_sendRawTransaction", data(sequencer.forge.transfer(0, 0)))
         links = {PATH: late.port}
@@ -92,11 +92,11 @@ async def test_an_ingress_that_comes_back_gets_what_only_the_pools_have(sequence
 
 
 async def test_where_more_comes_than_is_taken_in_time_the_rest_is_refused(
-    sequencer: OneSequencer, ingress: Giver, monkeypatch: pytest.MonkeyPatch
+    sequencer: SingleSequencer, ingress: Giver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for bound in ("TARGET_WAIT_S", "BACKLOG_S_MAX", "SHED_AFTER_S"):  # whatever is on its way is late
         monkeypatch.setattr(load_shedding, bound, 0.0)
-    async with node_behind(sequencer, ingress_urls=[ingress.server.url]) as node:
+    async with following_rpc_node(sequencer, ingress_urls=[ingress.server.url]) as node:
         wallet = RpcClient(node.server.url, timeout_s=30)
         await until(lambda: all(link.connected for link in node._sender._links.values()), "the link is there")
         refused: list[RpcRejected] = []

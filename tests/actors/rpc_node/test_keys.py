@@ -14,17 +14,17 @@ from flashblocks.actors.rpc_node.keys import held_accounts
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.wire.hexadecimal import data
-from tests.actors.op_node.one_sequencer import OneSequencer, node_behind
+from tests.actors.op_node.single_sequencer import SingleSequencer, following_rpc_node
 from tests.waiting import until
 
 ALICE, BOB = (data(account.address) for account in TEST_ACCOUNTS[:2])
 
 
 @pytest.fixture
-async def wallet(sequencer: OneSequencer) -> AsyncIterator[RpcClient]:
-    async with node_behind(sequencer, stale_after_ms=60_000) as node:
+async def wallet(sequencer: SingleSequencer) -> AsyncIterator[RpcClient]:
+    async with following_rpc_node(sequencer, stale_after_ms=60_000) as node:
         client = RpcClient(node.server.url, timeout_s=10)
-        sequencer.begin()
+        sequencer.start_block()
         await until(lambda: node.follower.pending() is not None, "pending")
         yield client
         await client.close()
@@ -40,7 +40,7 @@ async def test_what_is_filled_in_can_be_signed_elsewhere(wallet: RpcClient) -> N
     assert ours["raw"] == data(bytes(theirs.raw_transaction))
 
 
-async def test_transactions_are_filled_in_signed_and_sent(wallet: RpcClient, sequencer: OneSequencer) -> None:
+async def test_transactions_are_filled_in_signed_and_sent(wallet: RpcClient, sequencer: SingleSequencer) -> None:
     assert await wallet.call("eth_accounts") == [data(account.address) for account in TEST_ACCOUNTS]
     wishes: list[dict[str, Any]] = [
         {"from": ALICE, "to": BOB, "value": "0x5"},
@@ -50,7 +50,7 @@ async def test_transactions_are_filled_in_signed_and_sent(wallet: RpcClient, seq
     ]
     sent = await asyncio.gather(*(wallet.call("eth_sendTransaction", wish) for wish in wishes[:3]))
     sent.append(await wallet.call("eth_sendTransaction", wishes[3]))
-    sequencer.flashblock()
+    sequencer.publish_flashblock()
     receipts = [await wallet.call("eth_getTransactionReceipt", tx_hash) for tx_hash in sent]
     assert [receipt["status"] for receipt in receipts] == ["0x1", "0x1", "0x0", "0x1"]
     made = [await wallet.call("eth_getTransactionByHash", tx_hash) for tx_hash in sent]
@@ -96,10 +96,10 @@ def test_who_holds_keys() -> None:
     assert held_accounts("127.0.0.1", load_genesis(default_genesis(funded=()))[2]) == ()
 
 
-async def test_a_transaction_without_a_chain_id_is_executed(wallet: RpcClient, sequencer: OneSequencer) -> None:
+async def test_a_transaction_without_a_chain_id_is_executed(wallet: RpcClient, sequencer: SingleSequencer) -> None:
     wish = {"nonce": 0, "gasPrice": 10**9, "gas": 21_000, "to": "0x" + "11" * 20, "value": 1}
     raw = Account.sign_transaction(wish, TEST_ACCOUNTS[0].private_key).raw_transaction
     tx_hash = await wallet.call("eth_sendRawTransaction", data(bytes(raw)))
-    sequencer.flashblock()
+    sequencer.publish_flashblock()
     assert (await wallet.call("eth_getTransactionReceipt", tx_hash))["status"] == "0x1"
     assert "chainId" not in await wallet.call("eth_getTransactionByHash", tx_hash)

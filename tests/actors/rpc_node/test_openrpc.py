@@ -14,7 +14,7 @@ from flashblocks.chaos import erc20
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.wire.hexadecimal import data
-from tests.actors.op_node.one_sequencer import OneSequencer, node_behind
+from tests.actors.op_node.single_sequencer import SingleSequencer, following_rpc_node
 from tests.waiting import until
 
 ALICE, BOB = (data(account.address) for account in TEST_ACCOUNTS[:2])
@@ -52,7 +52,7 @@ def check(method: str, answer: Any, schema: Any = None) -> None:
 class World:
     """Block 1 holds a deposit, a token's creation and its transfer; the open block another transfer; one waits."""
 
-    def __init__(self, sequencer: OneSequencer, wallet: RpcClient) -> None:
+    def __init__(self, sequencer: SingleSequencer, wallet: RpcClient) -> None:
         self.sequencer, self.wallet = sequencer, wallet
         self.nonce = 0
 
@@ -63,15 +63,15 @@ class World:
         )
 
     async def build(self) -> None:
-        self.sequencer.begin()
-        self.sequencer.flashblock(self.signed(data=erc20.deployment_code(), gas_limit=erc20.DEPLOY_GAS))
+        self.sequencer.start_block()
+        self.sequencer.publish_flashblock(self.signed(data=erc20.deployment_code(), gas_limit=erc20.DEPLOY_GAS))
         await until(lambda: self.sequencer.el.client.live.chain.head.number == 0, "genesis")
         token = bytes.fromhex("5fbdb2315678afecb367f032d93f642f64180aa3")
         move = {"to": token, "data": erc20.transfer_data(TEST_ACCOUNTS[1].address, 5), "gas_limit": erc20.TRANSFER_GAS}
-        self.sequencer.flashblock(self.signed(**move))
+        self.sequencer.publish_flashblock(self.signed(**move))
         await self.sequencer.seal()
-        self.sequencer.begin()
-        self.sequencer.flashblock(self.signed(**move))
+        self.sequencer.start_block()
+        self.sequencer.publish_flashblock(self.signed(**move))
         self.token = data(token)
         await self.shown(3)
         self.waiting = await self.wallet.call("eth_sendRawTransaction", data(self.signed(to=token)))
@@ -83,9 +83,9 @@ class World:
 
 @pytest.fixture
 async def world(tmp_path: Path) -> AsyncIterator[World]:
-    sequencer = OneSequencer(tmp_path)
+    sequencer = SingleSequencer(tmp_path)
     await sequencer.start()
-    async with node_behind(sequencer, stale_after_ms=60_000) as node:
+    async with following_rpc_node(sequencer, stale_after_ms=60_000) as node:
         wallet = RpcClient(node.server.url, timeout_s=10)
         made = World(sequencer, wallet)
         await made.build()

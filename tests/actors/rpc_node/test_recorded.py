@@ -7,7 +7,7 @@ import orjson
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.execution.block.genesis import default_genesis
-from tests.actors.op_node.one_sequencer import OneSequencer, node_behind
+from tests.actors.op_node.single_sequencer import SingleSequencer, following_rpc_node
 from tests.execution.block_factory import BlockFactory
 from tests.waiting import until
 
@@ -43,13 +43,13 @@ def outcome(call: dict[str, Any]) -> list[Any]:
 
 
 async def test_the_same_answers(tmp_path: Path) -> None:
-    sequencer = OneSequencer(tmp_path, forge=BlockFactory(genesis()))
+    sequencer = SingleSequencer(tmp_path, forge=BlockFactory(genesis()))
     await sequencer.start()
-    async with node_behind(sequencer, stale_after_ms=60_000) as node:
+    async with following_rpc_node(sequencer, stale_after_ms=60_000) as node:
         for _ in range(HEAD):
-            sequencer.begin()
+            sequencer.start_block()
             await sequencer.seal()
-        sequencer.begin()
+        sequencer.start_block()
         await until(lambda: node.follower.chain.head.number == HEAD, "all blocks are here")
         wallet, differ = RpcClient(node.server.url, timeout_s=20), []
         for name, method, params, expected in RECORDED["examples"]:

@@ -15,7 +15,7 @@ from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.actors.rpc_node.actor import RpcNode
 from flashblocks.wire.hexadecimal import data, to_bytes
 from flashblocks.wire.keccak import keccak256
-from tests.actors.op_node.one_sequencer import OneSequencer, node_behind
+from tests.actors.op_node.single_sequencer import SingleSequencer, following_rpc_node
 from tests.actors.rpc_node.token import ALICE, TOKEN, TRANSFER_TOPIC, deployment, token_transfer
 from tests.waiting import until
 
@@ -61,7 +61,7 @@ async def socket(node: RpcNode) -> AsyncIterator[Socket]:
     await made.close()
 
 
-async def test_every_kind_emits_what_it_says(socket: Socket, sequencer: OneSequencer) -> None:
+async def test_every_kind_emits_what_it_says(socket: Socket, sequencer: SingleSequencer) -> None:
     kinds = {
         "heads": ("newHeads",),
         "logs": ("logs", {"address": data(TOKEN), "topics": [TRANSFER_TOPIC]}),
@@ -77,9 +77,9 @@ async def test_every_kind_emits_what_it_says(socket: Socket, sequencer: OneSeque
     def got(name: str) -> list[Any]:
         return socket.notified[ids[name]]
 
-    sequencer.begin()
-    sequencer.flashblock(deployment(), token_transfer(1, 10))
-    sequencer.flashblock(token_transfer(2, 20))
+    sequencer.start_block()
+    sequencer.publish_flashblock(deployment(), token_transfer(1, 10))
+    sequencer.publish_flashblock(token_transfer(2, 20))
     await until(lambda: len(got("blocks")) == 3, "three flashblocks")
     assert [len(block["transactions"]) for block in got("blocks")] == [1, 3, 4]
     assert all(isinstance(transaction, dict) for transaction in got("blocks")[-1]["transactions"])
@@ -92,7 +92,7 @@ async def test_every_kind_emits_what_it_says(socket: Socket, sequencer: OneSeque
     assert got("pool") == got("hashes")[1:]  # the deposit was never pending
     assert got("heads") == []
     sealed = await sequencer.seal()
-    sequencer.begin()
+    sequencer.start_block()
     await until(lambda: len(got("heads")) == 1, "a head")
     assert got("heads")[0]["hash"] == data(sealed.header.hash)
     assert [int(log["data"], 16) for log in got("logs")] == [10, 20]
@@ -100,16 +100,16 @@ async def test_every_kind_emits_what_it_says(socket: Socket, sequencer: OneSeque
 
 
 async def test_preconfirmed_transactions_come_with_their_receipt_and_by_their_logs(
-    socket: Socket, sequencer: OneSequencer
+    socket: Socket, sequencer: SingleSequencer
 ) -> None:
     """As apps written for Base read them."""
     full = await socket.call("eth_subscribe", "newFlashblockTransactions", True)
     transfers = {"address": data(TOKEN), "topics": [TRANSFER_TOPIC]}
     filtered = await socket.call("eth_subscribe", "newFlashblockTransactions", transfers)
     others = await socket.call("eth_subscribe", "newFlashblockTransactions", {"address": "0x" + "11" * 20})
-    sequencer.begin()
-    sequencer.flashblock(deployment())
-    sequencer.flashblock(token_transfer(1, 10))
+    sequencer.start_block()
+    sequencer.publish_flashblock(deployment())
+    sequencer.publish_flashblock(token_transfer(1, 10))
     await until(lambda: len(socket.notified[full]) == 3, "the deposit and two others")
     _, made, moved = socket.notified[full]
     assert (made["contractAddress"], moved["contractAddress"]) == (data(TOKEN), None)
@@ -123,17 +123,17 @@ async def test_preconfirmed_transactions_come_with_their_receipt_and_by_their_lo
     assert socket.notified[others] == []
 
 
-async def test_receipts_of_sealed_blocks_come_together(socket: Socket, sequencer: OneSequencer) -> None:
+async def test_receipts_of_sealed_blocks_come_together(socket: Socket, sequencer: SingleSequencer) -> None:
     """As go-ethereum's ethclient asks for them."""
     wanted = [data(keccak256(token_transfer(1, 10)))]
     every = [await socket.call("eth_subscribe", "transactionReceipts", *wish) for wish in ((), ({},), (None,))]
     one = await socket.call("eth_subscribe", "transactionReceipts", {"transactionHashes": wanted})
-    sequencer.begin()
-    sequencer.flashblock(deployment(), token_transfer(1, 10))
+    sequencer.start_block()
+    sequencer.publish_flashblock(deployment(), token_transfer(1, 10))
     sealed = await sequencer.seal()
-    sequencer.begin()
+    sequencer.start_block()
     await sequencer.seal()
-    sequencer.begin()
+    sequencer.start_block()
     await until(lambda: len(socket.notified[every[0]]) == 2, "two blocks")
     first, second = socket.notified[every[0]]
     assert ([len(first), len(second)], first[0]["blockHash"]) == ([3, 1], data(sealed.header.hash))
@@ -142,17 +142,17 @@ async def test_receipts_of_sealed_blocks_come_together(socket: Socket, sequencer
     assert first[2] == await socket.call("eth_getTransactionReceipt", wanted[0])
 
 
-async def test_a_withdrawn_preconfirmation_is_told(socket: Socket, node: RpcNode, sequencer: OneSequencer) -> None:
+async def test_a_withdrawn_preconfirmation_is_told(socket: Socket, node: RpcNode, sequencer: SingleSequencer) -> None:
     logs = await socket.call("eth_subscribe", "pendingLogs")
     full = await socket.call("eth_subscribe", "newFlashblockTransactions", True)
     gone = await socket.call("eth_subscribe", "flashblockInvalidations")
     header, state = sequencer.parent()
     empty = sequencer.forge.seal(header, state)
-    sequencer.begin()
-    sequencer.flashblock(deployment(), token_transfer(1, 10))
+    sequencer.start_block()
+    sequencer.publish_flashblock(deployment(), token_transfer(1, 10))
     await until(lambda: socket.notified[logs], "the log is shown")
-    await sequencer.seal_instead(empty)
-    sequencer.begin()
+    await sequencer.import_sealed(empty)
+    sequencer.start_block()
     await until(lambda: socket.notified[gone], "the withdrawal is told")
     (told,) = socket.notified[gone]
     assert (told["blockNumber"], told["divergent"], told["sealedHash"]) == ("0x1", True, data(empty.header.hash))
@@ -221,14 +221,14 @@ async def test_subscribing_needs_a_websocket(node: RpcNode) -> None:
 
 
 async def test_sending_and_waiting_answers_with_the_preconfirmed_receipt(
-    node: RpcNode, sequencer: OneSequencer
+    node: RpcNode, sequencer: SingleSequencer
 ) -> None:
     client = RpcClient(node.server.url, timeout_s=10)
-    sequencer.begin()
+    sequencer.start_block()
     raw = data(sequencer.forge.transfer(0, 0))
     waiting = asyncio.create_task(client.call("eth_sendRawTransactionSync", raw))
     await until(lambda: len(sequencer.el.client.live.pool), "the pool has it")
-    sequencer.flashblock()
+    sequencer.publish_flashblock()
     receipt = await waiting
     assert (receipt["blockNumber"], receipt["status"]) == ("0x1", "0x1")
     again = await client.call("eth_sendRawTransactionSync", raw, 1)
@@ -236,26 +236,26 @@ async def test_sending_and_waiting_answers_with_the_preconfirmed_receipt(
     await client.close()
 
 
-async def test_side_by_side_each_waits_for_the_nonce_before(node: RpcNode, sequencer: OneSequencer) -> None:
+async def test_side_by_side_each_waits_for_the_nonce_before(node: RpcNode, sequencer: SingleSequencer) -> None:
     """Whichever comes first; a time-out above the maximum is that, and one that is none the default."""
     client = RpcClient(node.server.url, timeout_s=10)
-    sequencer.begin()
+    sequencer.start_block()
     raws = [data(sequencer.forge.transfer(0, nonce)) for nonce in (2, 1, 0)]
     sent = [
         asyncio.create_task(client.call("eth_sendRawTransactionSync", raw, timeout))
         for raw, timeout in zip(raws, (10**6, None, "soon"), strict=True)
     ]
     await until(lambda: len(sequencer.el.client.live.pool) == 3, "the pool has all")
-    sequencer.flashblock()
+    sequencer.publish_flashblock()
     assert [receipt["transactionIndex"] for receipt in await asyncio.gather(*sent)] == ["0x3", "0x2", "0x1"]
     await client.close()
 
 
 async def test_sending_and_waiting_in_vain_has_the_codes_of_the_eip(
-    node: RpcNode, sequencer: OneSequencer, monkeypatch: pytest.MonkeyPatch
+    node: RpcNode, sequencer: SingleSequencer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client = RpcClient(node.server.url, timeout_s=10)
-    sequencer.begin()
+    sequencer.start_block()
     raw = sequencer.forge.transfer(0, 0)
     with pytest.raises(RpcRejected, match=r"wasn't processed in 0\.05s") as timed_out:
         await client.call("eth_sendRawTransactionSync", data(raw), "0x32")
@@ -274,23 +274,23 @@ async def test_sending_and_waiting_in_vain_has_the_codes_of_the_eip(
 
 
 async def test_a_receipt_asked_for_at_once_is_answered_with_its_flashblock(
-    node: RpcNode, sequencer: OneSequencer
+    node: RpcNode, sequencer: SingleSequencer
 ) -> None:
     client = RpcClient(node.server.url, timeout_s=10)
-    sequencer.begin()
+    sequencer.start_block()
     tx_hash = await client.call("eth_sendRawTransaction", data(sequencer.forge.transfer(0, 0)))
     asked = asyncio.create_task(client.call("eth_getTransactionReceipt", tx_hash))
     assert (
         await client.call("eth_getTransactionReceipt", data(bytes(32))) is None
     )  # nobody sent it: nothing to wait for
     await until(lambda: node._sender._waiting_count == 1, "it is held")
-    sequencer.flashblock()
+    sequencer.publish_flashblock()
     assert (await asked)["transactionHash"] == tx_hash
     await client.close()
 
 
-async def test_a_receipt_is_waited_for_a_moment_after_the_sending_and_no_longer(sequencer: OneSequencer) -> None:
-    async with node_behind(sequencer, flashblock_time_ms=100, stale_after_ms=60_000) as node:
+async def test_a_receipt_is_waited_for_a_moment_after_the_sending_and_no_longer(sequencer: SingleSequencer) -> None:
+    async with following_rpc_node(sequencer, flashblock_time_ms=100, stale_after_ms=60_000) as node:
         client, sender = RpcClient(node.server.url, timeout_s=10), node._sender
         tx_hash = await client.call("eth_sendRawTransaction", data(sequencer.forge.transfer(0, 0)))
         asked = asyncio.create_task(client.call("eth_getTransactionReceipt", tx_hash))
@@ -305,14 +305,14 @@ async def test_a_receipt_is_waited_for_a_moment_after_the_sending_and_no_longer(
 
 
 async def test_ethers_gets_a_receipt_when_it_has_forgotten_the_nonce(
-    node: RpcNode, sequencer: OneSequencer, monkeypatch: pytest.MonkeyPatch
+    node: RpcNode, sequencer: SingleSequencer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("flashblocks.actors.rpc_node.sender.ETHERS_REMEMBERS_S", 3.0)
     client = RpcClient(node.server.url, timeout_s=10)
-    sequencer.begin()
+    sequencer.start_block()
     await client.call("eth_getTransactionCount", data(ALICE.address), "pending")
     tx_hash = await client.call("eth_sendRawTransaction", data(sequencer.forge.transfer(0, 0)))
-    sequencer.flashblock()
+    sequencer.publish_flashblock()
     ethers = asyncio.create_task(client.call("eth_getTransactionReceipt", tx_hash, headers={"User-Agent": ""}))
     receipt = await client.call("eth_getTransactionReceipt", tx_hash)
     assert not ethers.done(), "the others have it first"
@@ -321,16 +321,16 @@ async def test_ethers_gets_a_receipt_when_it_has_forgotten_the_nonce(
 
 
 async def test_who_hangs_up_while_a_receipt_is_held_is_no_error(
-    node: RpcNode, sequencer: OneSequencer, caplog: pytest.LogCaptureFixture
+    node: RpcNode, sequencer: SingleSequencer, caplog: pytest.LogCaptureFixture
 ) -> None:
     client = RpcClient(node.server.url, timeout_s=10)
-    sequencer.begin()
+    sequencer.start_block()
     tx_hash = await client.call("eth_sendRawTransaction", data(sequencer.forge.transfer(0, 0)))
     asked = asyncio.create_task(client.call("eth_getTransactionReceipt", tx_hash))
     await until(lambda: node._sender._waiting_count == 1, "it is held")
     asked.cancel()
     await client.close()
-    sequencer.flashblock()
+    sequencer.publish_flashblock()
     await until(lambda: (s := node.follower.pending()) and s.index == 1, "pending")
     await until(lambda: node._sender._waiting_count == 0, "nobody waits any more")
     await node.server.close()  # its answers have ended
@@ -338,16 +338,16 @@ async def test_who_hangs_up_while_a_receipt_is_held_is_no_error(
 
 
 async def test_held_receipts_are_bounded_per_client(
-    node: RpcNode, sequencer: OneSequencer, monkeypatch: pytest.MonkeyPatch
+    node: RpcNode, sequencer: SingleSequencer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("flashblocks.actors.rpc_node.sender.WAITING_PER_CLIENT_MAX", 2)
     client = RpcClient(node.server.url, timeout_s=10)
-    sequencer.begin()
+    sequencer.start_block()
     tx_hash = await client.call("eth_sendRawTransaction", data(sequencer.forge.transfer(0, 0)))
     asked = [asyncio.create_task(client.call("eth_getTransactionReceipt", tx_hash)) for _ in range(3)]
     done, held = await asyncio.wait(asked, return_when=asyncio.FIRST_COMPLETED)
     assert ([task.result() for task in done], len(held)) == ([None], 2)
-    sequencer.flashblock()
+    sequencer.publish_flashblock()
     assert [receipt["status"] for receipt in await asyncio.gather(*held)] == ["0x1", "0x1"]
     await client.close()
 
@@ -368,8 +368,8 @@ async def test_http_manners(node: RpcNode) -> None:
             assert large.status == 413
 
 
-async def test_too_many_calls_from_one_address_are_refused(sequencer: OneSequencer) -> None:
-    async with node_behind(sequencer, per_ip_rate=0.001, per_ip_burst=3) as node:
+async def test_too_many_calls_from_one_address_are_refused(sequencer: SingleSequencer) -> None:
+    async with following_rpc_node(sequencer, per_ip_rate=0.001, per_ip_burst=3) as node:
         client = RpcClient(node.server.url)
         for _ in range(3):
             await client.call("eth_chainId")
@@ -380,9 +380,9 @@ async def test_too_many_calls_from_one_address_are_refused(sequencer: OneSequenc
 
 
 @pytest.mark.parametrize("trusted", [True, False])
-async def test_who_calls_is_what_a_trusted_hop_says_and_no_other(sequencer: OneSequencer, trusted: bool) -> None:
+async def test_who_calls_is_what_a_trusted_hop_says_and_no_other(sequencer: SingleSequencer, trusted: bool) -> None:
     hops = ("127.0.0.1",) if trusted else ("10.0.0.9",)
-    async with node_behind(sequencer, per_ip_rate=0.001, per_ip_burst=1, trusted_proxy_addresses=hops) as node:
+    async with following_rpc_node(sequencer, per_ip_rate=0.001, per_ip_burst=1, trusted_proxy_addresses=hops) as node:
         client = RpcClient(node.server.url)
         refused = 0
         for said in ("10.0.0.1", "1.1.1.1, 10.0.0.2", "10.0.0.2"):

@@ -16,7 +16,7 @@ from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.wire.frames import RewindFrame
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.keccak import keccak256
-from tests.actors.op_node.one_sequencer import OneSequencer, node_behind
+from tests.actors.op_node.single_sequencer import SingleSequencer, following_rpc_node
 from tests.waiting import until
 
 ALICE = TEST_ACCOUNTS[0]
@@ -26,8 +26,8 @@ STRANGER = {"X-Forwarded-For": "10.1.2.3"}
 
 
 @pytest.fixture
-async def node(sequencer: OneSequencer) -> AsyncIterator[RpcNode]:
-    async with node_behind(sequencer, stale_after_ms=60_000) as made:
+async def node(sequencer: SingleSequencer) -> AsyncIterator[RpcNode]:
+    async with following_rpc_node(sequencer, stale_after_ms=60_000) as made:
         yield made
 
 
@@ -62,10 +62,10 @@ async def is_shown(node: RpcNode, number: int, index: int) -> None:
 
 
 @pytest.fixture
-async def receipt(node: RpcNode, sequencer: OneSequencer, client: RpcClient) -> dict[str, Any]:
+async def receipt(node: RpcNode, sequencer: SingleSequencer, client: RpcClient) -> dict[str, Any]:
     """Of a token transfer in flashblock 1.1; the token itself is there since the same flashblock."""
-    sequencer.begin()
-    sequencer.flashblock(DEPLOYED, PAID)
+    sequencer.start_block()
+    sequencer.publish_flashblock(DEPLOYED, PAID)
     await is_shown(node, 1, 1)
     told: dict[str, Any] = await client.call("eth_getTransactionReceipt", data(keccak256(PAID)))
     assert (told["blockNumber"], told["blockHash"], len(told["logs"])) == ("0x1", "0x" + "00" * 32, 1)
@@ -99,7 +99,7 @@ async def test_state_at_latest_has_what_the_receipt_says_at_once_and_for_its_own
 @pytest.mark.parametrize("name", ["latest", "0x1"])
 async def test_blocks_and_what_is_in_them_are_answered_when_they_are_sealed(
     node: RpcNode,
-    sequencer: OneSequencer,
+    sequencer: SingleSequencer,
     client: RpcClient,
     receipt: dict[str, Any],
     name: str,
@@ -133,7 +133,7 @@ async def test_blocks_and_what_is_in_them_are_answered_when_they_are_sealed(
     await until(lambda: node.follower.machine.is_stale(asyncio.get_running_loop().time()), "silence")
     assert [method for method, task in asked.items() if task.done()] == []
     sealed = await sequencer.seal()
-    sequencer.begin()
+    sequencer.start_block()
     told = dict(zip(asked, await asyncio.gather(*asked.values()), strict=True))
     block_hash = data(sealed.header.hash)
     assert told["eth_blockNumber"] == told["eth_capabilities"]["head"]["number"] == "0x1"
@@ -150,38 +150,38 @@ async def test_blocks_and_what_is_in_them_are_answered_when_they_are_sealed(
 
 
 async def test_a_batch_is_answered_in_order_and_contains_its_own_receipt(
-    node: RpcNode, sequencer: OneSequencer, client: RpcClient
+    node: RpcNode, sequencer: SingleSequencer, client: RpcClient
 ) -> None:
-    sequencer.begin()
-    sequencer.flashblock(DEPLOYED)
+    sequencer.start_block()
+    sequencer.publish_flashblock(DEPLOYED)
     await is_shown(node, 1, 1)
     has_receipt = ("eth_getTransactionReceipt", (data(keccak256(DEPLOYED)),))
     asked = asyncio.create_task(call_batch(client, [("eth_blockNumber", ()), has_receipt, ("eth_blockNumber", ())]))
     await until(lambda: node.follower.metrics.upstream.value("rpc_get_transaction_receipt"), "the batch is there")
     await sequencer.seal()
-    sequencer.begin()
+    sequencer.start_block()
     before, receipt, after = [answer[0] for answer in await asked if answer is not None]
     assert (before, receipt["blockNumber"], after) == ("0x0", "0x1", "0x1")
 
 
 async def test_polled_filters_have_the_log_of_a_receipt(
-    node: RpcNode, sequencer: OneSequencer, client: RpcClient
+    node: RpcNode, sequencer: SingleSequencer, client: RpcClient
 ) -> None:
     logs, blocks = await client.call("eth_newFilter", {"address": TOKEN}), await client.call("eth_newBlockFilter")
-    sequencer.begin()
-    sequencer.flashblock(DEPLOYED, PAID)
+    sequencer.start_block()
+    sequencer.publish_flashblock(DEPLOYED, PAID)
     await is_shown(node, 1, 1)
     assert await client.call("eth_getFilterChanges", logs) == []
     await client.call("eth_getTransactionReceipt", data(keccak256(PAID)))
     asked = [asyncio.create_task(client.call("eth_getFilterChanges", name)) for name in (logs, blocks)]
     sealed = await sequencer.seal()
-    sequencer.begin()
+    sequencer.start_block()
     (log,), (block_hash,) = await asyncio.gather(*asked)
     assert log["blockHash"] == block_hash == data(sealed.header.hash)
 
 
 async def test_who_can_read_a_block_finds_it_in_polled_filters(
-    node: RpcNode, sequencer: OneSequencer, client: RpcClient, monkeypatch: pytest.MonkeyPatch
+    node: RpcNode, sequencer: SingleSequencer, client: RpcClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     logs, blocks = await client.call("eth_newFilter", {"address": TOKEN}), await client.call("eth_newBlockFilter")
     set_head = node.follower.chain.set_head
@@ -193,10 +193,10 @@ async def test_who_can_read_a_block_finds_it_in_polled_filters(
         return change
 
     monkeypatch.setattr(node.follower.chain, "set_head", slowly)
-    sequencer.begin()
-    sequencer.flashblock(DEPLOYED, PAID)
+    sequencer.start_block()
+    sequencer.publish_flashblock(DEPLOYED, PAID)
     sealed = await sequencer.seal()
-    sequencer.begin()
+    sequencer.start_block()
     await until(lambda: node.follower.chain.head.number == 1, "the block can be read")
     (log,) = await client.call("eth_getFilterChanges", logs)
     (block_hash,) = await client.call("eth_getFilterChanges", blocks)
@@ -204,19 +204,19 @@ async def test_who_can_read_a_block_finds_it_in_polled_filters(
 
 
 async def test_a_poller_gets_each_log_once_and_no_error_while_nothing_happens(
-    node: RpcNode, sequencer: OneSequencer, client: RpcClient
+    node: RpcNode, sequencer: SingleSequencer, client: RpcClient
 ) -> None:
     async def poll(after: int) -> list[int]:
         criteria = {"address": TOKEN, "fromBlock": hex(after + 1), "toBlock": "latest"}
         return [int(log["blockNumber"], 16) for log in await client.call("eth_getLogs", criteria)]
 
     assert await poll(0) == []
-    sequencer.begin()
-    sequencer.flashblock(DEPLOYED, PAID)
+    sequencer.start_block()
+    sequencer.publish_flashblock(DEPLOYED, PAID)
     await is_shown(node, 1, 1)
     assert await poll(0) == []
     await sequencer.seal()
-    sequencer.begin()
+    sequencer.start_block()
     await is_shown(node, 2, 0)
     assert (await poll(0), await poll(1), await poll(40)) == ([1], [], [])
     for criteria in ({"fromBlock": "0x5", "toBlock": "0x1"}, {"fromBlock": "0x0", "toBlock": "0x2"}):
@@ -226,7 +226,7 @@ async def test_a_poller_gets_each_log_once_and_no_error_while_nothing_happens(
 
 
 async def test_after_a_rewind_nobody_waits_for_what_was_taken_back(
-    sequencer: OneSequencer, client: RpcClient, receipt: dict[str, Any]
+    sequencer: SingleSequencer, client: RpcClient, receipt: dict[str, Any]
 ) -> None:
     asked = asyncio.create_task(client.call("eth_blockNumber"))
     genesis = sequencer.el.client.live.chain.head.hash
@@ -237,10 +237,10 @@ async def test_after_a_rewind_nobody_waits_for_what_was_taken_back(
 
 
 async def test_the_receipts_of_the_open_block_are_receipts(
-    node: RpcNode, sequencer: OneSequencer, client: RpcClient
+    node: RpcNode, sequencer: SingleSequencer, client: RpcClient
 ) -> None:
-    sequencer.begin()
-    sequencer.flashblock(DEPLOYED)
+    sequencer.start_block()
+    sequencer.publish_flashblock(DEPLOYED)
     await is_shown(node, 1, 1)
     assert await client.call("eth_getCode", TOKEN) == "0x"
     assert (await client.call("eth_getBlockReceipts", "pending"))[1]["contractAddress"] == TOKEN

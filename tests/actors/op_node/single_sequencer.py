@@ -35,7 +35,7 @@ from tests.waiting import until
 LOG = structlog.get_logger()
 
 
-class OneSequencer:
+class SingleSequencer:
     """Builds one block after the other out of the EL's pool and shows it flashblock by flashblock."""
 
     def __init__(self, directory: Path, *, genesis_time: int | None = None, forge: BlockFactory | None = None) -> None:
@@ -53,7 +53,7 @@ class OneSequencer:
         self.frames: list[FlashblockFrame] = []
         self.withheld: set[tuple[int, int]] = set()  # (block, index) that are not published, only resent
         self.resendable = True
-        self._working: OpenBlock | None = None
+        self._open_block: OpenBlock | None = None
         self._index = -1
         self._payload_id = b""
         self.sealed_blocks: list[SealedBlock] = []
@@ -89,53 +89,53 @@ class OneSequencer:
         assert head.state is not None
         return head.header, head.state
 
-    def begin(self, *, randao: int = 7) -> FlashblockFrame:
+    def start_block(self, *, randao: int = 7) -> FlashblockFrame:
         """Open the next block and show its index 0."""
         header, state = self.parent()
         attributes = self.forge.attributes(header, randao=randao)
         self._payload_id = payload_id(header.hash, attributes)
-        self._working = OpenBlock.start(self.el.client.live.spec, header, state, attributes)
+        self._open_block = OpenBlock.start(self.el.client.live.spec, header, state, attributes)
         self._index = -1
-        return self.flashblock(*attributes.transactions, from_pool=False)
+        return self.publish_flashblock(*attributes.transactions, from_pool=False)
 
-    def flashblock(self, *raws: bytes, from_pool: bool = True) -> FlashblockFrame:
+    def publish_flashblock(self, *raws: bytes, from_pool: bool = True) -> FlashblockFrame:
         """Show the next flashblock with these transactions and, if wanted, all that the pool has ready."""
-        working = self._working
-        assert working is not None
-        before = working.transaction_count
+        block = self._open_block
+        assert block is not None
+        before = block.transaction_count
         for raw in raws:
-            working.append(raw)
+            block.append(raw)
         if from_pool:
-            self._take_from_pool(working)
+            self._fill_from_pool(block)
         self._index += 1
-        sealed = working.seal()
-        made = build_flashblock(self._payload_id, self._index, sealed, working.new_account_balances(), before)
-        frame = build_frame(made, encode_body(made), working.parent_hash, epoch=self.epoch)
+        sealed = block.seal()
+        flashblock = build_flashblock(self._payload_id, self._index, sealed, block.new_account_balances(), before)
+        frame = build_frame(flashblock, encode_body(flashblock), block.parent_hash, epoch=self.epoch)
         self.frames.append(frame)
         del self.frames[:-200]
         if frame.key not in self.withheld:
             self.proxy.publish(frame)
         return frame
 
-    def _take_from_pool(self, working: OpenBlock) -> None:
-        best = self.el.client.live.pool.best(working.base_fee, working.state.get_nonce)
+    def _fill_from_pool(self, block: OpenBlock) -> None:
+        best = self.el.client.live.pool.best(block.base_fee, block.state.get_nonce)
         for transaction in best:
             try:
-                working.append(transaction)
+                block.append(transaction)
             except InvalidTransaction:
                 best.invalidate()
 
     async def seal(self) -> SealedBlock:
         """The open block is the chain's next one; the EL has it."""
-        assert self._working is not None
-        sealed = self._working.seal()
-        self._working = None
-        await self.seal_instead(sealed)
+        assert self._open_block is not None
+        sealed = self._open_block.seal()
+        self._open_block = None
+        await self.import_sealed(sealed)
         return sealed
 
-    async def seal_instead(self, sealed: SealedBlock) -> None:
+    async def import_sealed(self, sealed: SealedBlock) -> None:
         """This block is the chain's next one, whatever was shown."""
-        self._working = None
+        self._open_block = None
         imported = await self.el.client.live.import_block(sealed.block)
         assert imported.status == "VALID", imported
         self.el.client.live.set_head(sealed.header.hash, bytes(32), bytes(32))
@@ -147,17 +147,17 @@ class OneSequencer:
     async def run(self, *, flashblock_s: float = 0.2, per_block: int = 10) -> None:
         """Index 0, `per_block` flashblocks, sealed; for ever."""
         while True:
-            began = time.monotonic()
-            self.begin()
+            started = time.monotonic()
+            self.start_block()
             for turn in range(per_block):
-                await asyncio.sleep(max(0.0, began + flashblock_s * (turn + 1) - time.monotonic()))
-                self.flashblock()
+                await asyncio.sleep(max(0.0, started + flashblock_s * (turn + 1) - time.monotonic()))
+                self.publish_flashblock()
             await self.seal()
 
 
 @asynccontextmanager
-async def node_behind(
-    sequencer: OneSequencer, *, ingress_urls: list[str] | None = None, **changes: Any
+async def following_rpc_node(
+    sequencer: SingleSequencer, *, ingress_urls: list[str] | None = None, **changes: Any
 ) -> AsyncIterator[RpcNode]:
     """An rpc-node that follows this sequencer, and is on its stream."""
     settings = {
