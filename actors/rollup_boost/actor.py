@@ -19,11 +19,11 @@ from flashblocks.actors.links.jsonrpc.server import Probes
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.actors.links.stories import story_lines
 from flashblocks.actors.links.websocket.frame_server import Peer
-from flashblocks.actors.rollup_boost.builder_stream import BuilderStream, LinkTimes
-from flashblocks.actors.rollup_boost.clients import ClientCalls, EngineClientOfBoost
+from flashblocks.actors.rollup_boost.builder_stream import BuilderStream, ConnectionTimeouts
+from flashblocks.actors.rollup_boost.clients import ClientCalls, UpstreamClient
 from flashblocks.actors.rollup_boost.engine import EngineProxy
-from flashblocks.actors.rollup_boost.metrics import METRICS_PREFIX, MissingFlashblocks, boost_metrics
-from flashblocks.actors.rollup_boost.settings import Settings, rules_of, secrets_of
+from flashblocks.actors.rollup_boost.metrics import METRICS_PREFIX, MissingFlashblocksMeter, create_metrics
+from flashblocks.actors.rollup_boost.settings import Settings, build_core_config, load_secrets
 from flashblocks.rollup_boost.core import RollupBoostCore
 from flashblocks.rollup_boost.events import (
     Action,
@@ -69,12 +69,18 @@ from flashblocks.wire.frames import (
 )
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, RpcError
 
-SIGN_OF_LIFE_S = {True: 0.15, False: 0.35}
+HEARTBEAT_INTERVAL_S = {True: 0.15, False: 0.35}
 """For a leader and a follower: with the flashblocks of 200 ms that is with each one, and with each second one."""
 
-HARMLESS = ("tail", "late", "duplicate", "superseded", "distrusted")  # what follows from something said before
+BENIGN_DROP_REASONS = (
+    "tail",
+    "late",
+    "duplicate",
+    "superseded",
+    "distrusted",
+)  # what follows from something said before
 
-OPEN_METHODS = frozenset(
+UNAUTHENTICATED_METHODS = frozenset(
     ("eth_blockNumber", "eth_chainId", "eth_getBlockByHash", "eth_getBlockByNumber", "eth_syncing")
 )
 """An op-conductor whose execution client we are asks without a token, as upstream's rollup-boost lets it."""
@@ -85,17 +91,17 @@ class RollupBoost:
 
     def __init__(self, settings: Settings, log: Any, platform: Platform = REAL_PLATFORM) -> None:
         self.settings, self._log, self._beat_time = settings, log, platform.schedule_time
-        secrets = secrets_of(settings)
-        self.core = RollupBoostCore(rules_of(settings))
-        self.metrics = boost_metrics()
+        secrets = load_secrets(settings)
+        self.core = RollupBoostCore(build_core_config(settings))
+        self.metrics = create_metrics()
         self._tasks = Tasks()
         l2 = platform.rpc_client(settings.l2_url, jwt_secret=secrets.l2, timeout_s=settings.l2_timeout_ms / 1000)
         builder = platform.rpc_client(
             settings.builder_url, jwt_secret=secrets.builder, timeout_s=settings.builder_timeout_ms / 1000
         )
         self.clients = {
-            EngineTarget.FALLBACK_EL: EngineClientOfBoost(EngineTarget.FALLBACK_EL, l2),
-            EngineTarget.BUILDER: EngineClientOfBoost(EngineTarget.BUILDER, builder),
+            EngineTarget.FALLBACK_EL: UpstreamClient(EngineTarget.FALLBACK_EL, l2),
+            EngineTarget.BUILDER: UpstreamClient(EngineTarget.BUILDER, builder),
         }
         registry = CollectorRegistry()
         registry.register(self.metrics)
@@ -104,7 +110,7 @@ class RollupBoost:
         self.engine = EngineProxy(
             self.clients[EngineTarget.FALLBACK_EL],
             self.clients[EngineTarget.BUILDER],
-            self.tell,
+            self.dispatch,
             self._tasks.spawn,
             self.stages.call,
             log,
@@ -118,12 +124,12 @@ class RollupBoost:
             name="rollup-boost engine",
             log=log,
             jwt_secret=secrets.inbound,
-            open_methods=OPEN_METHODS,
+            open_methods=UNAUTHENTICATED_METHODS,
             probes=self._probes,
             fallback=self.engine.proxy,
             registry=registry,
         )
-        self.calls = ClientCalls(self.clients, self.core, self.tell, self.stages, self.metrics, log)
+        self.calls = ClientCalls(self.clients, self.core, self.dispatch, self.stages, self.metrics, log)
         self.debug_server = platform.rpc_server(
             settings.debug_host or settings.host,
             settings.debug_port,
@@ -154,18 +160,18 @@ class RollupBoost:
             settings.ws_port,
             None,
             greet=lambda query: [self._health_frame()],
-            on_frame=self._from_conductor,
-            on_peer=self._conductor_changed,
+            on_frame=self._on_conductor_frame,
+            on_peer=self._on_conductor_connection,
             tasks=self._tasks,
             secret=secrets.inbound,
         )
         self._builder_stream = BuilderStream(
             settings.builder_ws_url,
             platform.frame_client,
-            self.tell,
-            lambda up: self._linked(EngineTarget.BUILDER, up),
+            self.dispatch,
+            lambda up: self._on_client_connection(EngineTarget.BUILDER, up),
             self.metrics,
-            LinkTimes(
+            ConnectionTimeouts(
                 settings.builder_ws_initial_reconnect_ms / 1000,
                 settings.builder_ws_max_reconnect_ms / 1000,
                 settings.builder_ws_connect_timeout_ms / 1000,
@@ -174,10 +180,12 @@ class RollupBoost:
             ),
             self._tasks,
         )
-        self._l2_lifeline = platform.lifeline(settings.l2_url, lambda up: self._linked(EngineTarget.FALLBACK_EL, up))
+        self._l2_lifeline = platform.lifeline(
+            settings.l2_url, lambda up: self._on_client_connection(EngineTarget.FALLBACK_EL, up)
+        )
         self._timer: asyncio.TimerHandle | None = None
-        self._missing = MissingFlashblocks(self.metrics)
-        self._told, self._told_at = self.core.health, 0.0
+        self._missing_flashblocks = MissingFlashblocksMeter(self.metrics)
+        self._reported_health, self._health_sent_at = self.core.health, 0.0
         self.metrics.gauge("execution_mode", self.core.mode.gauge_value)
 
     async def start(self) -> None:
@@ -193,7 +201,7 @@ class RollupBoost:
     async def run(self) -> None:
         """Look at the clients' heads now and then; ends only with our own bug."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._watch_heads())
+            tasks.create_task(self._poll_heads())
             tasks.create_task(self._tasks.wait())
 
     async def close(self) -> None:
@@ -231,13 +239,13 @@ class RollupBoost:
 
     # The core's door
 
-    def tell(self, fact: Event) -> None:
+    def dispatch(self, event: Event) -> None:
         """Give the core a fact and carry out what it decides."""
         try:
-            for decision in self.core.step(fact, self._beat_time()):
-                self._carry_out(decision)
-            if isinstance(fact, ApplyResultEvent):
-                self.engine.applied()
+            for action in self.core.step(event, self._beat_time()):
+                self._execute_action(action)
+            if isinstance(event, ApplyResultEvent):
+                self.engine.notify_applied()
         except Exception as bug:
             self._tasks.fail(bug)  # whoever called may only log it, and the core may be half-way
             raise
@@ -246,108 +254,108 @@ class RollupBoost:
         """Assert what must hold between any two events."""
         self.core.check()
 
-    def _carry_out(self, decision: Action) -> None:
-        match decision:
+    def _execute_action(self, action: Action) -> None:
+        match action:
             case ApplyFlashblockAction():
-                self._tasks.spawn(self.calls.apply(decision))
+                self._tasks.spawn(self.calls.apply(action))
             case BuildFallbackFlashblockAction(payload_id, index):
-                self._tasks.spawn(self.calls.stand_in(payload_id, index))
+                self._tasks.spawn(self.calls.build_fallback_flashblock(payload_id, index))
             case SubmitFlashblockAction(frame):
-                self._to_conductor(frame)
+                self._send_to_conductor(frame)
             case PublishFlashblockAction(frame):
-                self._to_public(frame)
+                self._publish(frame)
             case (
                 ForwardForkchoiceAction()
                 | ReturnEnvelopeAction()
                 | ReturnClientPayloadAction()
                 | FetchClientPayloadsAction()
             ):
-                if isinstance(decision, ReturnEnvelopeAction):
-                    self._missing.note(decision.flashblocks)
-                self.engine.carry_out(decision)
+                if isinstance(action, ReturnEnvelopeAction):
+                    self._missing_flashblocks.record(action.flashblocks)
+                self.engine.execute_action(action)
             case StopBuilderJobAction(builder_id):
-                self._tasks.spawn(self.calls.end_builder_job(builder_id, self.engine.payload_version))
+                self._tasks.spawn(self.calls.stop_builder_job(builder_id, self.engine.payload_version))
             case ResumeBuilderAction(payload_id):
                 self.engine.resume_builder(payload_id)
             case RequestResendAction():
-                self._tasks.spawn(self._builder_stream.ask_again())
+                self._tasks.spawn(self._builder_stream.request_resend())
             case SetHealthAction(health):
-                if health != self._told:
+                if health != self._reported_health:
                     self._log.info("health", status=health.status, detail=health.detail, silent=health.stream_idle)
-                self._told = health
-                self._tell_health()
+                self._reported_health = health
+                self._send_health()
             case IncrementCounterAction(metric, reason, detail, amount):
                 self._count(metric, reason, detail, amount)
             case ScheduleTickAction(at_s):
-                self._wake_at(at_s)
+                self._schedule_tick(at_s)
 
     def _count(self, metric: str, reason: str, detail: str, amount: int) -> None:
         self.metrics.count(f"flashblocks_service_{metric}", amount)
         if reason:
             self.metrics.count("flashblocks_not_streamed", amount, reason=reason)
-            say = self._log.debug if reason in HARMLESS else self._log.warning
-            say("flashblock not streamed", metric=metric, reason=reason, detail=detail)
+            log_method = self._log.debug if reason in BENIGN_DROP_REASONS else self._log.warning
+            log_method("flashblock not streamed", metric=metric, reason=reason, detail=detail)
 
-    def _wake_at(self, at_s: float) -> None:
+    def _schedule_tick(self, at_s: float) -> None:
         if self._timer is not None:
             self._timer.cancel()
         delay_s = max(0.0, at_s - self._beat_time())
-        self._timer = asyncio.get_running_loop().call_later(delay_s, self.tell, TickEvent())
+        self._timer = asyncio.get_running_loop().call_later(delay_s, self.dispatch, TickEvent())
 
     # The execution clients
 
-    async def _watch_heads(self) -> None:
+    async def _poll_heads(self) -> None:
         while True:
             await asyncio.sleep(self.settings.health_check_interval_s)
-            await asyncio.gather(*(self.calls.look_at(target) for target in EngineTarget))
-            self._builder_stream.notice_malformed()
+            await asyncio.gather(*(self.calls.poll_head(target) for target in EngineTarget))
+            self._builder_stream.report_malformed()
 
-    def _linked(self, target: EngineTarget, up: bool) -> None:
+    def _on_client_connection(self, target: EngineTarget, up: bool) -> None:
         self._log.info("link", peer=target.value, up=up)
-        self.tell(ClientConnectionEvent(target, up))
+        self.dispatch(ClientConnectionEvent(target, up))
 
     # The conductor and the public
 
-    def _from_conductor(self, peer: Peer, frame: Frame) -> None:
+    def _on_conductor_frame(self, peer: Peer, frame: Frame) -> None:
         match frame:
             case CommittedFrame(committed):
-                self.tell(FlashblockCommittedEvent(committed))
+                self.dispatch(FlashblockCommittedEvent(committed))
             case RejectedFrame():
-                self.tell(FlashblockRejectedEvent(frame.payload_id, frame.index, frame.reason))
+                self.dispatch(FlashblockRejectedEvent(frame.payload_id, frame.index, frame.reason))
             case SealedFrame():
-                self.tell(BlockSealedEvent(frame.number))
+                self.dispatch(BlockSealedEvent(frame.number))
             case RewindFrame():
-                self.tell(RewindEvent(frame.epoch, frame.number, frame.era))
+                self.dispatch(RewindEvent(frame.epoch, frame.number, frame.era))
             case LeadershipFrame():
-                self.tell(LeadershipEvent(frame.epoch, frame.leading))
+                self.dispatch(LeadershipEvent(frame.epoch, frame.leading))
             case _:
                 self._log.warning("unexpected frame", peer=peer.remote, kind=type(frame).__name__)
-        self._show_life()
+        self._send_heartbeat()
 
-    def _show_life(self) -> None:
+    def _send_heartbeat(self) -> None:
         """While all is well, save the conductor its question: it counts the bad answers."""
         health = self.core.health
-        well = health.status == HEALTHY and not health.stream_idle
-        if well and self._beat_time() - self._told_at >= SIGN_OF_LIFE_S[self.core.leading]:
-            self._tell_health()
+        healthy = health.status == HEALTHY and not health.stream_idle
+        if healthy and self._beat_time() - self._health_sent_at >= HEARTBEAT_INTERVAL_S[self.core.leading]:
+            self._send_health()
 
-    def _tell_health(self) -> None:
-        self._told_at = self._beat_time()
-        self._to_conductor(self._health_frame())
+    def _send_health(self) -> None:
+        self._health_sent_at = self._beat_time()
+        self._send_to_conductor(self._health_frame())
 
-    def _conductor_changed(self, peer: Peer, joined: bool) -> None:
+    def _on_conductor_connection(self, peer: Peer, joined: bool) -> None:
         if not peer.frames:
             return
         self._log.info("link", peer="conductor", up=joined)
         if not joined and not any(other.frames for other in self.stream.peers):
-            self.tell(ConductorDisconnectedEvent())
+            self.dispatch(ConductorDisconnectedEvent())
 
-    def _to_conductor(self, frame: Frame) -> None:
+    def _send_to_conductor(self, frame: Frame) -> None:
         for peer in self.stream.peers:
             if peer.frames:
                 self.stream.send(peer, frame)
 
-    def _to_public(self, frame: FlashblockFrame) -> None:
+    def _publish(self, frame: FlashblockFrame) -> None:
         self.metrics.count("flashblocks_service_flashblocks_counter")
         self.metrics.gauge("flashblocks_service_flashblocks_gauge", frame.index + 1)
         for peer in self.stream.peers:
@@ -373,14 +381,14 @@ class RollupBoost:
     async def _get_mode(self) -> dict[str, str]:
         return {"execution_mode": self.core.mode.value}
 
-    async def _set_mode(self, wanted: Any) -> dict[str, str]:
+    async def _set_mode(self, requested: Any) -> dict[str, str]:
         """Take the code's object form and the documentation's bare string."""
-        text = wanted.get("execution_mode") if isinstance(wanted, dict) else wanted
+        text = requested.get("execution_mode") if isinstance(requested, dict) else requested
         try:
             mode = ExecutionMode.parse(str(text))
         except ValueError:
             raise RpcError(INVALID_PARAMS, f"unknown execution mode {text!r}: enabled, dry_run or disabled") from None
         self._log.info("execution mode", mode=mode.value)
         self.metrics.gauge("execution_mode", mode.gauge_value)
-        self.tell(ExecutionModeSetEvent(mode))
+        self.dispatch(ExecutionModeSetEvent(mode))
         return {"execution_mode": mode.value}

@@ -19,7 +19,7 @@ from flashblocks.wire.hexadecimal import WireError
 RESEND_CONNECT_S_MAX = 0.5
 
 
-class LinkTimes(msgspec.Struct, frozen=True):
+class ConnectionTimeouts(msgspec.Struct, frozen=True):
     """How the link to the builder is kept, in seconds."""
 
     reconnect_first_s: float
@@ -36,16 +36,16 @@ class BuilderStream:
         self,
         url: str,
         frame_client: type[FrameClient],
-        tell: Callable[[Event], object],
+        dispatch: Callable[[Event], object],
         on_link: Callable[[bool], None],
         metrics: UpstreamMetrics,
-        times: LinkTimes,
+        timeouts: ConnectionTimeouts,
         tasks: Tasks,
     ) -> None:
         self._url, self._frame_client = url, frame_client
-        self._tell, self._on_link, self._metrics = tell, on_link, metrics
-        self._times, self._tasks = times, tasks
-        self._public = ExternalStreamDecoder()
+        self._dispatch, self._on_link, self._metrics = dispatch, on_link, metrics
+        self._timeouts, self._tasks = timeouts, tasks
+        self._json_decoder = ExternalStreamDecoder()
         self._malformed = 0
         self._resending = False
         self._link = self._new_link()
@@ -63,7 +63,7 @@ class BuilderStream:
         """Leave."""
         await self._link.close()
 
-    async def ask_again(self) -> None:
+    async def request_resend(self) -> None:
         """Connect anew: every subscriber is greeted with the open block's flashblocks, a missed one among them."""
         if self._resending:
             return
@@ -79,55 +79,55 @@ class BuilderStream:
         if not self._link.connected:
             self._on_link(False)
 
-    def notice_malformed(self) -> None:
+    def report_malformed(self) -> None:
         """Tell of messages that the link could not decode since the last time."""
         malformed = self._link.counters.malformed
         if malformed > self._malformed:
-            self._tell(MalformedMessageEvent(f"{malformed - self._malformed} malformed messages"))
+            self._dispatch(MalformedMessageEvent(f"{malformed - self._malformed} malformed messages"))
         self._malformed = malformed
 
     def _new_link(self) -> FrameClient:
         return self._frame_client(
             self._url,
-            self._frame,
-            self._changed,
-            on_foreign=self._foreign,
-            ping_interval_s=self._times.ping_interval_s,
-            pong_timeout_s=self._times.pong_timeout_s,
-            retry_first_s=self._times.reconnect_first_s,
-            retry_max_s=self._times.reconnect_max_s,
-            connect_timeout_s=self._times.connect_timeout_s,
+            self._on_frame,
+            self._on_connection,
+            on_foreign=self._on_json_message,
+            ping_interval_s=self._timeouts.ping_interval_s,
+            pong_timeout_s=self._timeouts.pong_timeout_s,
+            retry_first_s=self._timeouts.reconnect_first_s,
+            retry_max_s=self._timeouts.reconnect_max_s,
+            connect_timeout_s=self._timeouts.connect_timeout_s,
             tasks=self._tasks,
         )
 
-    def _changed(self, up: bool) -> None:
+    def _on_connection(self, up: bool) -> None:
         self._metrics.gauge("flashblocks_ws_inbound_connection_status", int(up))
         self._metrics.set_count("flashblocks_ws_inbound_reconnect_attempts", self._link.counters.attempts)
         if not self._resending:
             self._on_link(up)
 
-    def _frame(self, frame: Frame) -> None:
+    def _on_frame(self, frame: Frame) -> None:
         self._metrics.count("flashblocks_ws_inbound_messages_received")
-        self.notice_malformed()
+        self.report_malformed()
         if isinstance(frame, HealthFrame) and frame.stream_idle:
-            self._tell(BuilderBusyEvent())
+            self._dispatch(BuilderBusyEvent())
             return
         if not isinstance(frame, FlashblockFrame):
-            self._tell(MalformedMessageEvent(f"a {type(frame).__name__} from the builder"))
+            self._dispatch(MalformedMessageEvent(f"a {type(frame).__name__} from the builder"))
             return
         try:
             flashblock = decode_body(frame.body)
         except WireError as error:
-            self._tell(MalformedMessageEvent(str(error)))
+            self._dispatch(MalformedMessageEvent(str(error)))
             return
-        self._tell(FlashblockReceivedEvent(frame, flashblock))
+        self._dispatch(FlashblockReceivedEvent(frame, flashblock))
 
-    def _foreign(self, message: str | bytes) -> None:
+    def _on_json_message(self, message: str | bytes) -> None:
         """A builder that streams public JSON, as op-rbuilder does."""
         self._metrics.count("flashblocks_ws_inbound_messages_received")
         try:
-            foreign = self._public.read(message)
+            external = self._json_decoder.read(message)
         except WireError as error:
-            self._tell(MalformedMessageEvent(str(error)))
+            self._dispatch(MalformedMessageEvent(str(error)))
             return
-        self._tell(FlashblockReceivedEvent(foreign.frame, foreign.flashblock))
+        self._dispatch(FlashblockReceivedEvent(external.frame, external.flashblock))

@@ -13,7 +13,7 @@ from typing import Any
 
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
-from flashblocks.actors.rollup_boost.clients import ERROR_CODE_WITHOUT_ANSWER, EngineClientOfBoost
+from flashblocks.actors.rollup_boost.clients import NO_RESPONSE_ERROR_CODE, UpstreamClient
 from flashblocks.rollup_boost.events import (
     ApplyStatus,
     ClientPayloadsEvent,
@@ -54,7 +54,7 @@ SPANS = {
     "get_payload_v4": names.GET_PAYLOAD,
     "get_payload_v5": names.GET_PAYLOAD,
 }
-BOTH = frozenset(
+MIRRORED_METHODS = frozenset(
     (
         "eth_sendRawTransaction",
         "eth_sendRawTransactionConditional",
@@ -64,17 +64,17 @@ BOTH = frozenset(
         "miner_setMaxDASize",
     )
 )
-CALLERS_FAULTS = frozenset((INVALID_PARAMS, UNKNOWN_PAYLOAD, INVALID_PAYLOAD_ATTRIBUTES, UNSUPPORTED_FORK))
-SERVERS_FAULTS = frozenset((INTERNAL_ERROR, SERVER_ERROR))
+CALLER_ERROR_CODES = frozenset((INVALID_PARAMS, UNKNOWN_PAYLOAD, INVALID_PAYLOAD_ATTRIBUTES, UNSUPPORTED_FORK))
+SERVER_ERROR_CODES = frozenset((INTERNAL_ERROR, SERVER_ERROR))
 GET_PAYLOAD_S_MAX = 3.0
-EXECUTED_S_MAX = 1.0
+EXECUTION_WAIT_S_MAX = 1.0
 PAYLOAD_VERSION_NEWEST = 5
-FORK_ANSWER_S_MAX = 0.3
+FORK_CHECK_S_MAX = 0.3
 BUILDER_CALLS_WAITING_MAX = 8
 UPDATES_KEPT_MAX = 4
 
-Tell = Callable[[Event], None]
-Served = Callable[[str, str, float, float, str | None, bytes], None]
+Dispatch = Callable[[Event], None]
+OnServed = Callable[[str, str, float, float, str | None, bytes], None]
 Spawn = Callable[[Coroutine[Any, Any, Any]], object]
 
 
@@ -95,26 +95,26 @@ class EngineProxy:
 
     def __init__(
         self,
-        l2: EngineClientOfBoost,
-        builder: EngineClientOfBoost,
-        tell: Tell,
+        l2: UpstreamClient,
+        builder: UpstreamClient,
+        dispatch: Dispatch,
         spawn: Spawn,
-        on_served: Served,
+        on_served: OnServed,
         log: Any,
         metrics: Any,
-        executed: Callable[[EngineTarget, bytes], bool | None] = lambda target, block_hash: None,
+        has_executed: Callable[[EngineTarget, bytes], bool | None] = lambda target, block_hash: None,
     ) -> None:
-        self._l2, self._builder, self._on_served, self._executed = l2, builder, on_served, executed
-        self._tell, self._spawn, self._log, self._metrics = tell, spawn, log, metrics
+        self._l2, self._builder, self._on_served, self._has_executed = l2, builder, on_served, has_executed
+        self._dispatch, self._spawn, self._log, self._metrics = dispatch, spawn, log, metrics
         self._tokens = itertools.count(1)
-        self._asked: dict[int, asyncio.Future[_Payload]] = {}
+        self._pending_payloads: dict[int, asyncio.Future[_Payload]] = {}
         self._forwards: dict[int, ForwardForkchoiceAction] = {}
-        self._blocks: dict[int, dict[PayloadSource, Any]] = {}
+        self._client_payloads: dict[int, dict[PayloadSource, Any]] = {}
         self._versions: dict[int, int] = {}
         self._updates: dict[bytes, tuple[list[Any], str]] = {}  # parameters, trace
         self._applied = asyncio.Event()
         self.payload_version = 4  # of the last getPayload: the op-node knows the forks
-        self._builder_turn = asyncio.Lock()
+        self._builder_lock = asyncio.Lock()
         self._builder_waiting = 0
         self.methods: dict[str, Callable[..., Coroutine[Any, Any, Any]]] = {
             "engine_exchangeCapabilities": self._timed("exchange_capabilities", self._exchange_capabilities),
@@ -124,27 +124,27 @@ class EngineProxy:
             method = f"engine_newPayloadV{version}"
             self.methods[method] = self._timed(f"new_payload_v{version}", partial(self._new_payload, method))
         for version in (3, 4, 5):
-            serve = partial(self._get_payload_of_fork, version)
+            serve = partial(self._get_payload_checking_fork, version)
             self.methods[f"engine_getPayloadV{version}"] = self._timed(f"get_payload_v{version}", serve)
 
     async def proxy(self, method: str, params: list[Any]) -> Any:
         """Everything that is not ours: to the execution client; raw transactions and miner calls to both."""
         if method.startswith("engine_"):
             raise RpcError(METHOD_NOT_FOUND, f"the method {method} does not exist/is not available")
-        if method in BOTH:
-            self._spawn(self._to_builder(method, params))
-        began, labels = time.perf_counter(), {"span_kind": "client", "target": "l2", "status": "error"}
-        if method in BOTH:
+        if method in MIRRORED_METHODS:
+            self._spawn(self._call_builder_or_none(method, params))
+        started, labels = time.perf_counter(), {"span_kind": "client", "target": "l2", "status": "error"}
+        if method in MIRRORED_METHODS:
             labels["method"] = method  # callers choose the others' names
         try:
-            answer = await self._to_l2(method, params)
+            response = await self._call_l2(method, params)
             labels["status"] = "ok"
-            return answer
+            return response
         except RpcError as error:
             labels["code"] = str(error.code)
             raise
         finally:
-            self._metrics.observe("forward_duration", time.perf_counter() - began, **labels)
+            self._metrics.observe("forward_duration", time.perf_counter() - started, **labels)
 
     def resume_builder(self, payload_id: bytes) -> None:
         """Repeat the forkchoice update of this payload to the builder, in turn with its other calls."""
@@ -154,76 +154,73 @@ class EngineProxy:
             self._log.info("the builder came back", payload_id=data(payload_id), traceparent=traceparent)
             self._spawn(self._repeat_forkchoice(params, payload_id, traceparent))
 
-    def applied(self) -> None:
+    def notify_applied(self) -> None:
         """A client has executed a flashblock."""
         self._applied.set()
         self._applied = asyncio.Event()
 
-    def carry_out(
+    def execute_action(
         self,
-        decision: ForwardForkchoiceAction
-        | ReturnEnvelopeAction
-        | ReturnClientPayloadAction
-        | FetchClientPayloadsAction,
+        action: ForwardForkchoiceAction | ReturnEnvelopeAction | ReturnClientPayloadAction | FetchClientPayloadsAction,
     ) -> None:
         """Do what the core decided about a call of the op-node's."""
-        match decision:
+        match action:
             case ForwardForkchoiceAction(token):
-                self._forwards[token] = decision
+                self._forwards[token] = action
             case FetchClientPayloadsAction():
-                self._spawn(self._ask_for_blocks(decision))
+                self._spawn(self._fetch_client_payloads(action))
             case ReturnEnvelopeAction():
                 self._resolve(
-                    decision.token, _Payload(PayloadSource.FLASHBLOCKS, decision.envelope, None, decision.flashblocks)
+                    action.token, _Payload(PayloadSource.FLASHBLOCKS, action.envelope, None, action.flashblocks)
                 )
             case ReturnClientPayloadAction(token, None):
                 self._fail(token)
             case ReturnClientPayloadAction(token, source):
                 assert source is not None
-                self._resolve(token, _Payload(source, None, self._blocks.get(token, {}).get(source), 0))
+                self._resolve(token, _Payload(source, None, self._client_payloads.get(token, {}).get(source), 0))
 
     def _timed(
         self, span: str, method: Callable[..., Coroutine[Any, Any, Any]]
     ) -> Callable[..., Coroutine[Any, Any, Any]]:
         """Note the duration of every call under the name of upstream's span."""
 
-        least, most = _arguments_of(method)
+        least, most = _arity(method)
 
         async def timed(*params: Any) -> Any:
             if not least <= len(params) <= most:
                 raise RpcError(INVALID_PARAMS, f"wrong number of arguments for {span}")
-            began, labels = time.perf_counter(), {"span_kind": "server", "status": "error"}
-            answer = None
+            started, labels = time.perf_counter(), {"span_kind": "server", "status": "error"}
+            response = None
             try:
-                answer = await method(*params)
+                response = await method(*params)
                 labels["status"] = "ok"
-                return answer
+                return response
             except RpcError as error:
                 labels["code"] = str(error.code)
                 raise
             finally:
-                took_s, now = time.perf_counter() - began, time.time()
+                took_s, now = time.perf_counter() - started, time.time()
                 self._metrics.observe(f"{span}_duration", took_s, **labels)
                 error_text = None if labels["status"] == "ok" else "error"
                 if span in SPANS:
-                    about = payload_of(params, answer)
-                    self._on_served(CALLER.get().traceparent, SPANS[span], now - took_s, now, error_text, about)
+                    key = payload_of(params, response)
+                    self._on_served(CALLER.get().traceparent, SPANS[span], now - took_s, now, error_text, key)
 
         return timed
 
     async def _exchange_capabilities(self, *params: Any) -> Any:
-        return await self._to_l2("engine_exchangeCapabilities", list(params))
+        return await self._call_l2("engine_exchangeCapabilities", list(params))
 
     async def _forkchoice_updated(self, state: Any, attributes: Any = None) -> Any:
         forkchoice = ForkchoiceState.from_json(state)
-        wanted = None if attributes is None else PayloadAttributes.from_json(attributes)
-        identifier = b"" if wanted is None else payload_id(forkchoice.head, wanted)
+        requested = None if attributes is None else PayloadAttributes.from_json(attributes)
+        identifier = b"" if requested is None else payload_id(forkchoice.head, requested)
         token = next(self._tokens)
-        self._tell(ForkchoiceUpdatedEvent(token, forkchoice.head, wanted, identifier))
+        self._dispatch(ForkchoiceUpdatedEvent(token, forkchoice.head, requested, identifier))
         forward = self._forwards.pop(token)
         to_builder = forward.to_builder
         if forward.payload_id != identifier and forward.attributes is not None:
-            self._log.info("the open block goes on", payload_id=data(forward.payload_id), **_headers())
+            self._log.info("the open block goes on", payload_id=data(forward.payload_id), **_trace_headers())
             identifier, attributes = forward.payload_id, forward.attributes.to_json()
         if to_builder and identifier:
             self._updates[identifier] = [state, attributes], CALLER.get().traceparent
@@ -232,56 +229,58 @@ class EngineProxy:
         if to_builder:
             # Not awaited: a slow or hung builder must not delay the block. Its id is ours unless it says otherwise.
             self._spawn(self._forkchoice_to_builder([state, attributes], identifier))
-        answer = await self._to_l2("engine_forkchoiceUpdatedV3", [state, attributes], EngineTarget.FALLBACK_EL)
-        if wanted is not None:
-            self._tell(PayloadIdReceivedEvent(EngineTarget.FALLBACK_EL, identifier, _payload_id_of(answer)))
-        return answer
+        response = await self._call_l2("engine_forkchoiceUpdatedV3", [state, attributes], EngineTarget.FALLBACK_EL)
+        if requested is not None:
+            self._dispatch(PayloadIdReceivedEvent(EngineTarget.FALLBACK_EL, identifier, _parse_payload_id(response)))
+        return response
 
     async def _repeat_forkchoice(self, params: list[Any], identifier: bytes, traceparent: str) -> None:
         CALLER.set(CALLER.get()._replace(traceparent=traceparent))  # of this task alone: nobody calls now
         await self._forkchoice_to_builder(params, identifier)
 
     async def _forkchoice_to_builder(self, params: list[Any], identifier: bytes) -> None:
-        began = time.perf_counter()
+        started = time.perf_counter()
         head = ForkchoiceState.from_json(params[0]).head
-        answer = await self._to_builder_in_turn("engine_forkchoiceUpdatedV3", params, head)
-        status = "error" if answer is None else "ok"
+        response = await self._call_builder_in_order("engine_forkchoiceUpdatedV3", params, head)
+        status = "error" if response is None else "ok"
         labels = {"span_kind": "client", "target": "builder", "status": status}
         span = "flashblocks_fork_choice_updated_v3" if identifier else "fork_choice_updated_v3"
-        self._metrics.observe(f"{span}_duration", time.perf_counter() - began, **labels)
-        if identifier and answer is not None:
-            self._tell(PayloadIdReceivedEvent(EngineTarget.BUILDER, identifier, _payload_id_of(answer)))
+        self._metrics.observe(f"{span}_duration", time.perf_counter() - started, **labels)
+        if identifier and response is not None:
+            self._dispatch(PayloadIdReceivedEvent(EngineTarget.BUILDER, identifier, _parse_payload_id(response)))
 
     async def _new_payload(self, method: str, *params: Any) -> Any:
         block_hash = to_bytes(to_object(params[0], "executionPayload").get("blockHash"), 32, "blockHash")
-        in_flashblocks = await self._comes_to_have(EngineTarget.FALLBACK_EL, block_hash)
-        if self._builder.foreign or self._executed(EngineTarget.BUILDER, block_hash) is None:
-            self._spawn(self._to_builder_in_turn(method, list(params)))
+        in_flashblocks = await self._wait_until_executed(EngineTarget.FALLBACK_EL, block_hash)
+        if self._builder.is_external or self._has_executed(EngineTarget.BUILDER, block_hash) is None:
+            self._spawn(self._call_builder_in_order(method, list(params)))
         if in_flashblocks:
             return PayloadStatus(VALID, block_hash).to_json()
-        return await self._to_l2(method, list(params), EngineTarget.FALLBACK_EL)
+        return await self._call_l2(method, list(params), EngineTarget.FALLBACK_EL)
 
-    async def _comes_to_have(self, target: EngineTarget, block_hash: bytes) -> bool:
+    async def _wait_until_executed(self, target: EngineTarget, block_hash: bytes) -> bool:
         """Wait for a client that is still executing the flashblocks of this block; whether it has them all."""
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(EXECUTED_S_MAX):
-                while self._executed(target, block_hash) is False:
+            async with asyncio.timeout(EXECUTION_WAIT_S_MAX):
+                while self._has_executed(target, block_hash) is False:
                     await self._applied.wait()
-        return self._executed(target, block_hash) is True
+        return self._has_executed(target, block_hash) is True
 
-    async def _get_payload_of_fork(self, version: int, identifier: Any) -> Any:
+    async def _get_payload_checking_fork(self, version: int, identifier: Any) -> Any:
         """The execution client knows which fork ended a version; an op-node that does not has to learn it here too."""
         if version == PAYLOAD_VERSION_NEWEST:
             return await self._get_payload(version, identifier)
-        answer, ended = await asyncio.gather(self._get_payload(version, identifier), self._ended(version, identifier))
-        if ended:
+        response, unsupported = await asyncio.gather(
+            self._get_payload(version, identifier), self._is_version_unsupported(version, identifier)
+        )
+        if unsupported:
             raise RpcError(UNSUPPORTED_FORK, "Unsupported fork")
-        return answer
+        return response
 
-    async def _ended(self, version: int, identifier: Any) -> bool:
+    async def _is_version_unsupported(self, version: int, identifier: Any) -> bool:
         try:
             method = f"engine_getPayloadV{version}"
-            await self._l2.rpc.call(method, identifier, timeout_s=FORK_ANSWER_S_MAX, headers=_headers())
+            await self._l2.rpc.call(method, identifier, timeout_s=FORK_CHECK_S_MAX, headers=_trace_headers())
         except RpcRejected as error:
             return error.code == UNSUPPORTED_FORK
         except RpcNoResponse:
@@ -292,99 +291,101 @@ class EngineProxy:
         client_id = to_bytes(identifier, 8, "payloadId")
         token = next(self._tokens)
         future: asyncio.Future[_Payload] = asyncio.get_running_loop().create_future()
-        self._asked[token], self._versions[token], self.payload_version = future, version, version
+        self._pending_payloads[token], self._versions[token], self.payload_version = future, version, version
         try:
-            self._tell(GetPayloadEvent(token, client_id))
+            self._dispatch(GetPayloadEvent(token, client_id))
             async with asyncio.timeout(GET_PAYLOAD_S_MAX):
                 payload = await future
         except TimeoutError:
-            raise RpcError(ERROR_CODE_WITHOUT_ANSWER, "no client answered getPayload in time") from None
+            raise RpcError(NO_RESPONSE_ERROR_CODE, "no client answered getPayload in time") from None
         finally:
-            self._asked.pop(token, None)
+            self._pending_payloads.pop(token, None)
             self._versions.pop(token, None)
-            self._blocks.pop(token, None)
+            self._client_payloads.pop(token, None)
         context = "l2" if payload.source is PayloadSource.L2 else "builder"
         self._metrics.count("rpc_blocks_created", source=context)
         envelope = payload.envelope
         block = None if envelope is None else envelope.payload
-        is_frequent = block is not None and is_muted_empty_block(block.block_number, block.transactions)
-        say = self._log.debug if is_frequent else self._log.info
-        say(
+        is_muted = block is not None and is_muted_empty_block(block.block_number, block.transactions)
+        log_method = self._log.debug if is_muted else self._log.info
+        log_method(
             "returning block",
             context=context,
             payload_id=identifier,
             flashblocks=payload.flashblocks,
             version=version,
-            **_headers(),
+            **_trace_headers(),
         )
         return payload.raw if payload.envelope is None else payload.envelope.to_get_payload_response(version)
 
-    async def _ask_for_blocks(self, asked: FetchClientPayloadsAction) -> None:
-        version = self._versions.get(asked.token, 4)
+    async def _fetch_client_payloads(self, action: FetchClientPayloadsAction) -> None:
+        version = self._versions.get(action.token, 4)
         method = f"engine_getPayloadV{version}"
-        found: dict[PayloadSource, Any] = {}
-        self._blocks[asked.token] = found
+        payloads: dict[PayloadSource, Any] = {}
+        self._client_payloads[action.token] = payloads
         builder: PayloadCandidate | None = None
-        l2_call = asyncio.create_task(self._own_block_of_l2(method, asked))
-        if asked.builder_id is not None:
-            raw = await self._to_builder(method, [data(asked.builder_id)])
-            builder = None if raw is None else await self._judge(raw)
-            found[PayloadSource.BUILDER] = raw
+        l2_call = asyncio.create_task(self._fetch_l2_payload(method, action))
+        if action.builder_id is not None:
+            raw = await self._call_builder_or_none(method, [data(action.builder_id)])
+            builder = None if raw is None else await self._validate_builder_payload(raw)
+            payloads[PayloadSource.BUILDER] = raw
         try:
-            found[PayloadSource.L2] = await l2_call
+            payloads[PayloadSource.L2] = await l2_call
         except RpcError as error:
-            self._fail(asked.token, error)  # the id is wrong, not the client
+            self._fail(action.token, error)  # the id is wrong, not the client
             return
-        l2 = None if found[PayloadSource.L2] is None else _offer(found[PayloadSource.L2])
+        l2 = None if payloads[PayloadSource.L2] is None else _parse_candidate(payloads[PayloadSource.L2])
         if builder is not None and l2 is not None:
             self._metrics.observe("block_building_gas_delta", builder.gas_used - l2.gas_used)
             self._metrics.observe("block_building_tx_count_delta", builder.transactions - l2.transactions)
-        flashblocks = await self._l2.flashblocks_of(asked.client_id) if asked.flashblocks and l2 is not None else ()
-        self._tell(ClientPayloadsEvent(asked.token, asked.client_id, l2, builder, flashblocks))
+        flashblocks = (
+            await self._l2.fetch_flashblocks(action.client_id) if action.flashblocks and l2 is not None else ()
+        )
+        self._dispatch(ClientPayloadsEvent(action.token, action.client_id, l2, builder, flashblocks))
 
-    async def _judge(self, raw: Any) -> PayloadCandidate | None:
+    async def _validate_builder_payload(self, raw: Any) -> PayloadCandidate | None:
         """A builder's whole block is answered only when the execution client finds it VALID."""
         try:
             envelope = Envelope.from_json(raw)
         except WireError:
             return None
-        verdict = await self._l2.judge_block(envelope)
+        result = await self._l2.validate_block(envelope)
         return PayloadCandidate(
-            envelope.payload.gas_used, verdict.status is ApplyStatus.VALID, len(envelope.payload.transactions)
+            envelope.payload.gas_used, result.status is ApplyStatus.VALID, len(envelope.payload.transactions)
         )
 
-    async def _own_block_of_l2(self, method: str, asked: FetchClientPayloadsAction) -> Any:
+    async def _fetch_l2_payload(self, method: str, action: FetchClientPayloadsAction) -> Any:
         try:
-            return await self._l2.rpc.call(method, data(asked.client_id), headers=_headers())
+            return await self._l2.rpc.call(method, data(action.client_id), headers=_trace_headers())
         except (RpcRejected, RpcNoResponse) as error:
             if isinstance(error, RpcRejected) and error.code in (UNKNOWN_PAYLOAD, UNSUPPORTED_FORK):
                 raise RpcError(error.code, error.message, error.data) from None
-            self._log.warning("the execution client has no block", method=method, error=str(error), **_headers())
+            self._log.warning("the execution client has no block", method=method, error=str(error), **_trace_headers())
             return None
 
-    async def _to_l2(self, method: str, params: list[Any], tell: EngineTarget | None = None) -> Any:
+    async def _call_l2(self, method: str, params: list[Any], report_as: EngineTarget | None = None) -> Any:
         try:
-            answer = await self._l2.rpc.call(method, *params, headers=_headers())
+            response = await self._l2.rpc.call(method, *params, headers=_trace_headers())
         except RpcRejected as error:
             # An error of the protocol is the caller's fault; one of the server is the client's: its disk is full, say.
-            if tell is not None and error.code in SERVERS_FAULTS:
-                self._tell(EngineCallFinishedEvent(tell, f"{method}: {error.message}"))
+            if report_as is not None and error.code in SERVER_ERROR_CODES:
+                self._dispatch(EngineCallFinishedEvent(report_as, f"{method}: {error.message}"))
             raise RpcError(error.code, error.message, error.data) from None
         except RpcNoResponse as error:
-            if tell is not None:
-                self._tell(EngineCallFinishedEvent(tell, f"{method}: {error}"))
-            raise RpcError(ERROR_CODE_WITHOUT_ANSWER, str(error)) from None
-        if tell is not None:
-            self._tell(EngineCallFinishedEvent(tell))
-        return answer
+            if report_as is not None:
+                self._dispatch(EngineCallFinishedEvent(report_as, f"{method}: {error}"))
+            raise RpcError(NO_RESPONSE_ERROR_CODE, str(error)) from None
+        if report_as is not None:
+            self._dispatch(EngineCallFinishedEvent(report_as))
+        return response
 
-    async def _to_builder_in_turn(self, method: str, params: list[Any], head: bytes = b"") -> Any:
+    async def _call_builder_in_order(self, method: str, params: list[Any], head: bytes = b"") -> Any:
         """Calls that change the builder's chain reach it in op-node's order, although nobody waits for them.
 
         It first gets the last flashblocks of the block ``head``, if it was getting them.
         """
         if self._builder_waiting >= BUILDER_CALLS_WAITING_MAX:
-            self._tell(
+            self._dispatch(
                 EngineCallFinishedEvent(
                     EngineTarget.BUILDER, f"{method}: {self._builder_waiting} calls are waiting already"
                 )
@@ -392,59 +393,59 @@ class EngineProxy:
             return None
         self._builder_waiting += 1
         try:
-            async with self._builder_turn:
-                await self._comes_to_have(EngineTarget.BUILDER, head)
-                failure, answer = await self._call_builder(method, params)
+            async with self._builder_lock:
+                await self._wait_until_executed(EngineTarget.BUILDER, head)
+                failure, response = await self._call_builder(method, params)
         finally:
             self._builder_waiting -= 1
-        self._tell(EngineCallFinishedEvent(EngineTarget.BUILDER, failure))
-        return answer
+        self._dispatch(EngineCallFinishedEvent(EngineTarget.BUILDER, failure))
+        return response
 
-    async def _to_builder(self, method: str, params: list[Any]) -> Any:
+    async def _call_builder_or_none(self, method: str, params: list[Any]) -> Any:
         return (await self._call_builder(method, params))[1]
 
     async def _call_builder(self, method: str, params: list[Any]) -> tuple[str, Any]:
         try:
-            return "", await self._builder.rpc.call(method, *params, headers=_headers())
+            return "", await self._builder.rpc.call(method, *params, headers=_trace_headers())
         except (RpcRejected, RpcNoResponse) as error:
-            self._log.warning("the builder did not do it", method=method, error=str(error), **_headers())
-            asked_wrongly = isinstance(error, RpcRejected) and error.code in CALLERS_FAULTS
-            return "" if asked_wrongly else f"{method}: {error}", None
+            self._log.warning("the builder did not do it", method=method, error=str(error), **_trace_headers())
+            is_caller_error = isinstance(error, RpcRejected) and error.code in CALLER_ERROR_CODES
+            return "" if is_caller_error else f"{method}: {error}", None
 
     def _resolve(self, token: int, payload: _Payload) -> None:
-        future = self._asked.get(token)
+        future = self._pending_payloads.get(token)
         if future is not None and not future.done():
             future.set_result(payload)
 
     def _fail(self, token: int, error: RpcError | None = None) -> None:
-        future = self._asked.get(token)
+        future = self._pending_payloads.get(token)
         if future is not None and not future.done():
-            future.set_exception(error or RpcError(ERROR_CODE_WITHOUT_ANSWER, "the execution client has no payload"))
+            future.set_exception(error or RpcError(NO_RESPONSE_ERROR_CODE, "the execution client has no payload"))
 
 
-def _arguments_of(method: Callable[..., Any]) -> tuple[int, float]:
+def _arity(method: Callable[..., Any]) -> tuple[int, float]:
     """How many it needs, and how many it takes."""
     parameters = signature(method).parameters.values()
-    some = any(parameter.kind is Parameter.VAR_POSITIONAL for parameter in parameters)
+    variadic = any(parameter.kind is Parameter.VAR_POSITIONAL for parameter in parameters)
     named = [parameter for parameter in parameters if parameter.kind is not Parameter.VAR_POSITIONAL]
-    return sum(parameter.default is Parameter.empty for parameter in named), float("inf") if some else len(named)
+    return sum(parameter.default is Parameter.empty for parameter in named), float("inf") if variadic else len(named)
 
 
-def _headers() -> dict[str, str]:
+def _trace_headers() -> dict[str, str]:
     """What goes along with a call that op-node's call leads to: the block's trace."""
     traceparent = CALLER.get().traceparent
     return {"traceparent": traceparent} if traceparent else {}
 
 
-def _payload_id_of(answer: Any) -> bytes | None:
-    text = answer.get("payloadId") if isinstance(answer, dict) else None
+def _parse_payload_id(response: Any) -> bytes | None:
+    text = response.get("payloadId") if isinstance(response, dict) else None
     try:
         return None if text is None else to_bytes(text, 8, "payloadId")
     except WireError:
         return None
 
 
-def _offer(raw: Any) -> PayloadCandidate | None:
+def _parse_candidate(raw: Any) -> PayloadCandidate | None:
     try:
         payload = Envelope.from_json(raw).payload
         return PayloadCandidate(payload.gas_used, transactions=len(payload.transactions))

@@ -6,10 +6,10 @@ from flashblocks.tracing.upstream_metrics import UpstreamMetrics
 
 METRICS_PREFIX = "rollup_boost_"
 
-SERVICE = "flashblocks_service_"
+SERVICE_PREFIX = "flashblocks_service_"
 COUNTERS = (
     *(
-        SERVICE + name
+        SERVICE_PREFIX + name
         for name in (
             "current_payload_id_mismatch",
             "extend_payload_errors",
@@ -24,8 +24,8 @@ COUNTERS = (
     "flashblocks_ws_inbound_reconnect_attempts",
 )
 GAUGES = (
-    SERVICE + "flashblocks_gauge",
-    SERVICE + "flashblocks_missing_gauge",
+    SERVICE_PREFIX + "flashblocks_gauge",
+    SERVICE_PREFIX + "flashblocks_missing_gauge",
     "execution_mode",
     "flashblocks_ws_inbound_connection_status",
 )
@@ -41,7 +41,7 @@ SPANS = (
     "new_payload_v4",
 )
 SUMMARIES = (
-    SERVICE + "flashblocks_missing_histogram",
+    SERVICE_PREFIX + "flashblocks_missing_histogram",
     "block_building_gas_delta",
     "block_building_tx_count_delta",
     *(f"{span}_duration" for span in SPANS),
@@ -49,7 +49,7 @@ SUMMARIES = (
 BLOCK_SOURCES = ("builder", "l2")
 
 
-def boost_metrics() -> UpstreamMetrics:
+def create_metrics() -> UpstreamMetrics:
     """Metrics with every name declared."""
     metrics = UpstreamMetrics(METRICS_PREFIX)
     metrics.declare(counters=COUNTERS, gauges=GAUGES, summaries=SUMMARIES)
@@ -58,16 +58,16 @@ def boost_metrics() -> UpstreamMetrics:
     return metrics
 
 
-class MissingFlashblocks:
+class MissingFlashblocksMeter:
     """Upstream's measure: how many fewer a block has than the fullest block so far."""
 
     def __init__(self, metrics: UpstreamMetrics) -> None:
-        self._metrics, self._most = metrics, 0
+        self._metrics, self._max_flashblocks = metrics, 0
 
-    def note(self, flashblocks: int) -> None:
+    def record(self, flashblocks: int) -> None:
         """A block of so many flashblocks was answered."""
-        self._most = max(self._most, flashblocks)
-        missing = self._most - flashblocks
-        self._metrics.observe(SERVICE + "flashblocks_missing_histogram", missing)
-        self._metrics.gauge(SERVICE + "flashblocks_missing_gauge", missing)
-        self._metrics.count(SERVICE + "flashblocks_missing_counter", missing)
+        self._max_flashblocks = max(self._max_flashblocks, flashblocks)
+        missing = self._max_flashblocks - flashblocks
+        self._metrics.observe(SERVICE_PREFIX + "flashblocks_missing_histogram", missing)
+        self._metrics.gauge(SERVICE_PREFIX + "flashblocks_missing_gauge", missing)
+        self._metrics.count(SERVICE_PREFIX + "flashblocks_missing_counter", missing)

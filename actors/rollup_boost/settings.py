@@ -57,7 +57,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     builder_ws_pong_timeout_ms: int = 3000  # upstream's 1500 closes healthy links on a busy machine
 
 
-def rules_of(settings: Settings) -> CoreConfig:
+def build_core_config(settings: Settings) -> CoreConfig:
     """The rules that the operator chose; raises ValueError for a mode or policy that there is not."""
     return CoreConfig(
         commit_required=settings.commit_required,
@@ -69,7 +69,7 @@ def rules_of(settings: Settings) -> CoreConfig:
     )
 
 
-class Secrets(msgspec.Struct, frozen=True):
+class JwtSecrets(msgspec.Struct, frozen=True):
     """The JWT secrets: what callers must show, and what the two clients are shown; None is no token."""
 
     inbound: bytes | None
@@ -77,12 +77,12 @@ class Secrets(msgspec.Struct, frozen=True):
     builder: bytes | None
 
 
-def secrets_of(settings: Settings) -> Secrets:
+def load_secrets(settings: Settings) -> JwtSecrets:
     """Read the secrets; raises OSError, ValueError."""
-    common = _secret("", settings.jwt_secret_path)
-    l2 = _secret(settings.l2_jwt_token, settings.l2_jwt_path) or common
-    return Secrets(common or l2, l2, _secret(settings.builder_jwt_token, settings.builder_jwt_path) or common)
+    common = _load_secret("", settings.jwt_secret_path)
+    l2 = _load_secret(settings.l2_jwt_token, settings.l2_jwt_path) or common
+    return JwtSecrets(common or l2, l2, _load_secret(settings.builder_jwt_token, settings.builder_jwt_path) or common)
 
 
-def _secret(token: str, path: str) -> bytes | None:
+def _load_secret(token: str, path: str) -> bytes | None:
     return read_secret(token) if token else read_jwt_secret(path)

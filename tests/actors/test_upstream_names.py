@@ -4,7 +4,7 @@ from pathlib import Path
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient
 from tests.actors.group_under_test import Group, cluster
-from tests.actors.rollup_boost.boost_rig import Rig, running
+from tests.actors.rollup_boost.boost_harness import BoostHarness, running_harness
 from tests.waiting import until
 
 BUILDER_COUNTERS_AND_GAUGES = """
@@ -56,7 +56,7 @@ def missing(text: str, prefix: str, plain: str, summaries: str) -> list[str]:
     return [name for name in wanted if name not in lines]
 
 
-async def metrics(rig: Rig, of: str) -> str:
+async def metrics(rig: BoostHarness, of: str) -> str:
     server = rig.boost.engine_server if of == "boost" else rig.builder.client.engine_server
     rpc = RpcClient(server.url, jwt_secret=rig.files.secret)
     try:
@@ -66,7 +66,7 @@ async def metrics(rig: Rig, of: str) -> str:
 
 
 async def test_all_names_are_there_before_the_first_block_and_after_it(tmp_path: Path) -> None:
-    async with running(tmp_path) as rig:
+    async with running_harness(tmp_path) as rig:
         for nonce in range(2):
             builder, boost = await metrics(rig, "builder"), await metrics(rig, "boost")
             assert missing(builder, "op_rbuilder_", BUILDER_COUNTERS_AND_GAUGES, BUILDER_SUMMARIES) == []
@@ -76,7 +76,7 @@ async def test_all_names_are_there_before_the_first_block_and_after_it(tmp_path:
             assert '\nbuilder_info{build_timestamp="",git_sha="",version="' in builder
             assert "op_rbuilder_flags_flashblock_time_ms 200.0" in builder
             await rig.send(0, nonce)
-            await rig.block(flashblocks=2)
+            await rig.produce_block(flashblocks=2)
 
 
 LEAST = {
@@ -92,9 +92,9 @@ LEAST = {
 
 
 async def test_what_happens_is_counted(tmp_path: Path) -> None:
-    async with running(tmp_path) as rig:
+    async with running_harness(tmp_path) as rig:
         await rig.send(0, 0)
-        await rig.block(flashblocks=2)
+        await rig.produce_block(flashblocks=2)
         lines = [line.split(" ") for line in (await metrics(rig, "builder")).splitlines()]
         values = {line[0]: float(line[1]) for line in lines if line[0] in LEAST}
         assert {name: value for name, value in values.items() if value < LEAST[name]} == {}

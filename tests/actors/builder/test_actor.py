@@ -28,7 +28,7 @@ from flashblocks.wire.flashblock import Flashblock, decode_body, encode_body
 from flashblocks.wire.flashblock_json import decode_json
 from flashblocks.wire.frames import FlashblockFrame, Frame, build_frame, encode_frame
 from flashblocks.wire.payload_id import payload_id
-from tests.actors.rollup_boost.boost_rig import Files, quiet_log
+from tests.actors.rollup_boost.boost_harness import ChainFiles, quiet_log
 from tests.waiting import until
 
 ZERO_HASH = bytes(32)
@@ -37,7 +37,7 @@ ZERO_HASH = bytes(32)
 class Driver:
     """A builder, an op-node's calls to it, and its stream as ours and as a foreign tool's."""
 
-    def __init__(self, files: Files, **settings: Any) -> None:
+    def __init__(self, files: ChainFiles, **settings: Any) -> None:
         self.files = files
         fields = {"engine_port": 0, "rpc_port": 0, "ws_port": 0, "block_time_s": 1, **settings}
         self.builder = Builder(Settings(genesis_path=files.genesis, jwt_secret_path=files.jwt, **fields), quiet_log())
@@ -139,7 +139,7 @@ class Driver:
 
 @asynccontextmanager
 async def running_builder(directory: Path, **settings: Any) -> AsyncIterator[Driver]:
-    driver = Driver(Files(directory), **settings)
+    driver = Driver(ChainFiles(directory), **settings)
     await driver.start()
     try:
         yield driver

@@ -42,7 +42,7 @@ ZERO = b"\0" * 32
 BLOOM = b"\0" * 256
 
 
-def block_hash_of(parent_hash: bytes, timestamp: int, transactions: tuple[bytes, ...]) -> bytes:
+def fake_block_hash(parent_hash: bytes, timestamp: int, transactions: tuple[bytes, ...]) -> bytes:
     return keccak256(b"block" + parent_hash + timestamp.to_bytes(8, "big") + b"".join(map(keccak256, transactions)))
 
 
@@ -54,7 +54,7 @@ class Build:
         self.id = payload_id_of(parent_hash, attributes)
         self.committed: list[Flashblock] = []
 
-    def next(self) -> Flashblock:
+    def next_flashblock(self) -> Flashblock:
         index = len(self.committed)
         own = self.attributes.transactions if index == 0 else (b"\x02" + bytes((index,)) + self.id,)
         transactions = tuple(tx for one in self.committed for tx in one.diff.transactions) + own
@@ -70,13 +70,13 @@ class Build:
             b"\0" + a.eip1559_params,
             1,
         )
-        hash_ = block_hash_of(self.parent_hash, a.timestamp, transactions)
+        hash_ = fake_block_hash(self.parent_hash, a.timestamp, transactions)
         diff = FlashblockDiff(ZERO, ZERO, BLOOM, 21_000 * len(transactions), hash_, own, ZERO)
         return Flashblock(self.id, index, base if index == 0 else None, diff, FlashblockMetadata(self.number))
 
     def fallback(self) -> Envelope:
         a = self.attributes
-        hash_ = block_hash_of(self.parent_hash, a.timestamp, a.transactions)
+        hash_ = fake_block_hash(self.parent_hash, a.timestamp, a.transactions)
         payload = ExecutionPayload(
             parent_hash=self.parent_hash,
             fee_recipient=a.fee_recipient,
@@ -114,12 +114,12 @@ class ScriptedBoost:
         self.builds: dict[bytes, Build] = {}
         self.current: Build | None = None
         self.committed_frames: list[FlashblockFrame] = []
-        self.refused: list[RejectedFrame] = []
+        self.rejected: list[RejectedFrame] = []
         self.sealed: list[SealedFrame] = []
         self.leaderships: list[LeadershipFrame] = []
         self.fail_new_payload = False
         self.calls: list[str] = []
-        self._turn = asyncio.Event()
+        self._frame_received = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         self.server = RpcServer(
             "127.0.0.1",
@@ -141,7 +141,7 @@ class ScriptedBoost:
         await self.stream.start()
 
     async def close(self) -> None:
-        self._end_build()
+        self._stop_build()
         await self.server.close()
         await self.stream.close()
 
@@ -165,23 +165,23 @@ class ScriptedBoost:
         if wanted.head not in self.blocks:
             return {"payloadStatus": {"status": "SYNCING", "latestValidHash": None, "validationError": None}}
         self.head = wanted.head
-        answer = {"payloadStatus": {"status": "VALID", "latestValidHash": data(self.head), "validationError": None}}
+        response = {"payloadStatus": {"status": "VALID", "latestValidHash": data(self.head), "validationError": None}}
         if attributes is None:
-            return answer | {"payloadId": None}
+            return response | {"payloadId": None}
         build = Build(self.numbers[self.head] + 1, self.head, PayloadAttributes.from_json(attributes))
         build = self.builds.setdefault(build.id, build)
         if self.current is not build or self._task is None:
-            self._end_build()
+            self._stop_build()
             self.current = build
-            self._task = asyncio.create_task(self._make_flashblocks(build))
-        return answer | {"payloadId": data(build.id)}
+            self._task = asyncio.create_task(self._produce_flashblocks(build))
+        return response | {"payloadId": data(build.id)}
 
     async def get_payload(self, payload_id: str) -> Any:
         self.calls.append("getPayload")
         build = self.builds.get(to_bytes(payload_id, 8))
         if build is None:
             raise RpcError(-38001, "Unknown payload")
-        self._end_build()
+        self._stop_build()
         envelope = assemble(build.committed) if build.committed else build.fallback()
         return envelope.to_json() | {"blockValue": "0x0"}
 
@@ -193,7 +193,7 @@ class ScriptedBoost:
             raise RpcError(-32000, "execution client is gone")
         if parent not in self.blocks:
             return {"status": "SYNCING", "latestValidHash": None, "validationError": None}
-        if block_hash_of(parent, one.payload.timestamp, one.payload.transactions) != hash_:
+        if fake_block_hash(parent, one.payload.timestamp, one.payload.transactions) != hash_:
             return {"status": "INVALID", "latestValidHash": data(parent), "validationError": "blockhash mismatch"}
         self.blocks[hash_], self.numbers[hash_] = one, self.numbers[parent] + 1
         return {"status": "VALID", "latestValidHash": data(hash_), "validationError": None}
@@ -238,16 +238,16 @@ class ScriptedBoost:
 
     # Flashblocks
 
-    async def _make_flashblocks(self, build: Build) -> None:
+    async def _produce_flashblocks(self, build: Build) -> None:
         while True:
             if self.leading and self.builder:
-                flashblock = build.next()
-                self._turn.clear()
+                flashblock = build.next_flashblock()
+                self._frame_received.clear()
                 self.stream.publish(build_frame(flashblock, encode_body(flashblock), build.parent_hash))
-                await self._turn.wait()
+                await self._frame_received.wait()
             await asyncio.sleep(self.flashblock_time_s)
 
-    def _end_build(self) -> None:
+    def _stop_build(self) -> None:
         if self._task is not None:
             self._task.cancel()
             self._task = None
@@ -264,10 +264,10 @@ class ScriptedBoost:
             self.leaderships.append(frame)
             self.leading, self.epoch = frame.leading, frame.epoch
         elif isinstance(frame, RejectedFrame):
-            self.refused.append(frame)
+            self.rejected.append(frame)
         elif isinstance(frame, SealedFrame):
             self.sealed.append(frame)
-        self._turn.set()
+        self._frame_received.set()
 
     def _apply(self, flashblock: Flashblock) -> None:
         build = self.builds.get(flashblock.payload_id)

@@ -3,13 +3,13 @@
 import msgpack
 import pytest
 
-from flashblocks.actors.rollup_boost.clients import EngineClientOfBoost, Verdict
+from flashblocks.actors.rollup_boost.clients import ApplyResult, UpstreamClient
 from flashblocks.rollup_boost.events import ApplyStatus, EngineTarget
 from flashblocks.wire.flashblock import body_digest
 from flashblocks.wire.frames import FRAME_SIZE_BYTES_MAX, CommittedFrame, FlashblockFrame, decode_frame
 
 
-class Heard:
+class RecordingClient:
     """An execution client that notes what it is told and agrees."""
 
     async def post_binary(self, path, body):
@@ -18,10 +18,10 @@ class Heard:
 
 
 @pytest.mark.parametrize(("body_bytes", "is_told"), [(1_000, True), (FRAME_SIZE_BYTES_MAX - 100_000, False)])
-async def test_what_was_found_is_left_out_where_the_frame_has_no_room(body_bytes, is_told):
-    body, found = bytes(body_bytes), bytes(200_000)
+async def test_execution_result_is_omitted_when_frame_would_be_too_large(body_bytes, is_told):
+    body, execution_result = bytes(body_bytes), bytes(200_000)
     frame = FlashblockFrame(3, 7, 4, bytes(8), bytes(32), bytes(32), body_digest(body), "", body)
-    heard = Heard()
-    verdict = await EngineClientOfBoost(EngineTarget.BUILDER, heard).apply(frame, lambda: None, found)
-    assert verdict == Verdict(ApplyStatus.VALID, 5)
-    assert heard.frame == (CommittedFrame(frame, found) if is_told else frame)
+    client = RecordingClient()
+    result = await UpstreamClient(EngineTarget.BUILDER, client).apply(frame, lambda: None, execution_result)
+    assert result == ApplyResult(ApplyStatus.VALID, 5)
+    assert client.frame == (CommittedFrame(frame, execution_result) if is_told else frame)

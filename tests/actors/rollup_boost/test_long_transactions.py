@@ -7,10 +7,10 @@ from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.execution.primitives.transaction import decode_transaction
 from flashblocks.wire.engine import Envelope
-from tests.actors.rollup_boost.boost_rig import CHAIN_ID, Rig, running
+from tests.actors.rollup_boost.boost_harness import CHAIN_ID, BoostHarness, running_harness
 
 BLOCKS_MAX = 30
-POWERS = "0x6123285b7f" + "ff" * 32 + "60030a50600190038060035700"  # 9,000 times EXP with 32 bytes
+EXP_LOOP_CODE = "0x6123285b7f" + "ff" * 32 + "60030a50600190038060035700"  # 9,000 times EXP with 32 bytes
 
 
 def long_transaction() -> bytes:
@@ -20,38 +20,38 @@ def long_transaction() -> bytes:
         nonce=0,
         to=None,
         value=0,
-        data=bytes.fromhex(POWERS[2:]),
+        data=bytes.fromhex(EXP_LOOP_CODE[2:]),
         gas_limit=15_500_000,
         max_fee_per_gas=10**10,
         max_priority_fee_per_gas=10**6,
     )
 
 
-async def block_of(rig: Rig) -> Envelope:
+async def produce_block(harness: BoostHarness) -> Envelope:
     """One block as an op-node makes it: where it takes long, it asks again."""
-    payload_id = await rig.open_block()
-    await rig.wait_for_seal()
+    payload_id = await harness.open_block()
+    await harness.wait_for_seal()
     while True:
         try:
-            envelope = await rig.engine.get_payload(payload_id)
+            envelope = await harness.engine.get_payload(payload_id)
             break
         except EngineNoResponse:
             continue
-    await rig.insert(envelope)
+    await harness.insert(envelope)
     return envelope
 
 
-async def test_it_is_included_and_so_are_the_others(tmp_path: Path) -> None:
-    async with running(tmp_path, block_time_s=2) as rig:
+async def test_long_transaction_is_included_along_with_others(tmp_path: Path) -> None:
+    async with running_harness(tmp_path, block_time_s=2) as harness:
         long = long_transaction()
-        await rig.rpc.call("eth_sendRawTransaction", "0x" + long.hex())
+        await harness.rpc.call("eth_sendRawTransaction", "0x" + long.hex())
         found, sent = set[bytes](), set[bytes]()
         for nonce in range(BLOCKS_MAX):
             if long not in found:
-                sent.add(await rig.send(0, nonce))
-            found.update((await block_of(rig)).payload.transactions)
+                sent.add(await harness.send(0, nonce))
+            found.update((await produce_block(harness)).payload.transactions)
             if found >= sent | {long}:
                 break
         assert found >= sent | {long}
-        receipt = await rig.rpc.call("eth_getTransactionReceipt", "0x" + decode_transaction(long).hash.hex())
+        receipt = await harness.rpc.call("eth_getTransactionReceipt", "0x" + decode_transaction(long).hash.hex())
         assert receipt["status"] == "0x1"

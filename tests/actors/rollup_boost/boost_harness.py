@@ -69,29 +69,29 @@ def quiet_log() -> Any:
     return structlog.wrap_logger(structlog.ReturnLogger())
 
 
-def redone(frame: FlashblockFrame, change: Callable[[Flashblock], Flashblock]) -> FlashblockFrame:
+def rebuild_frame(frame: FlashblockFrame, change: Callable[[Flashblock], Flashblock]) -> FlashblockFrame:
     """The frame of a changed flashblock, consistent in itself."""
     changed = change(decode_body(frame.body))
     return build_frame(changed, encode_body(changed), frame.parent_hash)
 
 
-class OneNodeLedger:
+class FakeConductor:
     """The conductor's end of rollup-boost's stream, with a ledger of one node: commits whatever comes next."""
 
     def __init__(self, url: str, secret: bytes) -> None:
-        self.epoch, self.leading, self.answers = 1, True, True
-        self.open: list[FlashblockFrame] = []
-        self.offers: list[FlashblockFrame] = []
+        self.epoch, self.leading, self.auto_commit = 1, True, True
+        self.committed: list[FlashblockFrame] = []
+        self.submissions: list[FlashblockFrame] = []
         self.health: list[int] = []
-        self.link = FrameClient(url, self._receive, self._changed, secret=secret)
+        self.link = FrameClient(url, self._receive, self._on_connection, secret=secret)
 
-    def _changed(self, up: bool) -> None:
+    def _on_connection(self, up: bool) -> None:
         if up:
-            self.lead(self.leading)
-            for frame in self.open:
+            self.set_leading(self.leading)
+            for frame in self.committed:
                 self.link.send(CommittedFrame(frame))
 
-    def lead(self, leading: bool) -> None:
+    def set_leading(self, leading: bool) -> None:
         self.leading = leading
         self.link.send(LeadershipFrame(self.epoch, leading))
 
@@ -107,23 +107,25 @@ class OneNodeLedger:
             frame.traceparent,
             frame.body,
         )
-        self.open.append(committed)
+        self.committed.append(committed)
         self.link.send(CommittedFrame(committed))
 
     def seal(self, envelope: Envelope) -> None:
-        self.open.clear()
+        self.committed.clear()
         self.link.send(SealedFrame(envelope.payload.block_number, envelope.payload.block_hash))
 
     def _receive(self, frame: Frame) -> None:
         if isinstance(frame, HealthFrame):
             self.health.append(frame.status)
         if isinstance(frame, FlashblockFrame):
-            self.offers.append(frame)
-            if not self.answers:
+            self.submissions.append(frame)
+            if not self.auto_commit:
                 return
-            if any(frame.digest == known.digest for known in self.open):
+            if any(frame.digest == known.digest for known in self.committed):
                 self.link.send(CommittedFrame(frame))
-            elif frame.index == len(self.open) and (not self.open or frame.payload_id == self.open[0].payload_id):
+            elif frame.index == len(self.committed) and (
+                not self.committed or frame.payload_id == self.committed[0].payload_id
+            ):
                 self.commit(frame)
             else:
                 self.link.send(RejectedFrame(frame.number, frame.index, frame.payload_id, "out of order"))
@@ -135,33 +137,33 @@ class ScriptedSource:
     def __init__(self, live: LiveChain, stream: FrameServer) -> None:
         self.live, self.stream = live, stream
         self.script: Script = list
-        self.made: list[FlashblockFrame] = []
-        self.asked: list[bytes] = []
-        self.whole = False
+        self.built: list[FlashblockFrame] = []
+        self.requested_ids: list[bytes] = []
+        self.returns_payload = False
 
     def start(self, payload_id: bytes, parent: Header, attributes: PayloadAttributes) -> None:
         found = self.live.follower.header_and_state(parent.hash)
         assert found is not None
         block = OpenBlock.start(self.live.spec, *found, attributes)
-        made: list[BuiltFlashblock] = [build_base_flashblock(block, payload_id, attributes.transactions)]
+        built: list[BuiltFlashblock] = [build_base_flashblock(block, payload_id, attributes.transactions)]
         everything = flashblock_budget(BlockLimits(gas_limit=21_000 * 3 * 5), 1, 1)
         for index in range(1, FLASHBLOCKS_PER_BLOCK + 1):
-            block = made[-1].working or block
+            block = built[-1].working or block
             share = flashblock_budget(everything.limits, index, FLASHBLOCKS_PER_BLOCK)
             building = FlashblockBuilder(
                 payload_id, index, block.fork(), self.live.pool, BundlePool(), share, time.time
             )
             building.refresh_candidates()
             building.run(float("inf"), float("inf"))
-            made.append(building.seal())
-        self.made = [build_frame(one.flashblock, encode_body(one.flashblock), parent.hash) for one in made]
-        for frame in self.script(self.made):
+            built.append(building.seal())
+        self.built = [build_frame(one.flashblock, encode_body(one.flashblock), parent.hash) for one in built]
+        for frame in self.script(self.built):
             self.stream.publish(frame)
 
     async def get(self, payload_id: bytes) -> Envelope:
-        self.asked.append(payload_id)
-        if self.whole:
-            return assemble([decode_body(frame.body) for frame in self.made])
+        self.requested_ids.append(payload_id)
+        if self.returns_payload:
+            return assemble([decode_body(frame.body) for frame in self.built])
         raise UnknownPayload(payload_id.hex())
 
     async def close(self) -> None:
@@ -171,7 +173,7 @@ class ScriptedSource:
 class ScriptedBuilder:
     """A builder that executes honestly and streams what its script says."""
 
-    def __init__(self, files: Files) -> None:
+    def __init__(self, files: ChainFiles) -> None:
         self.stream = FrameServer("127.0.0.1", 0, None)
         self.client = ExecutionClient(
             ClientOptions(
@@ -208,7 +210,7 @@ class ScriptedBuilder:
         await self.stream.close()
 
 
-class Files:
+class ChainFiles:
     """Genesis and secret of one test chain, whose first block is due about now."""
 
     def __init__(self, directory: Path, **forks: int) -> None:
@@ -219,14 +221,14 @@ class Files:
         Path(self.jwt).write_text(self.secret.hex())
 
 
-class Rig:
+class BoostHarness:
     """Everything of one test, and the op-node's part of the work."""
 
     def __init__(
-        self, directory: Path, *, scripted: bool, files: Files | None, block_time_s: int, boost: dict[str, Any]
+        self, directory: Path, *, scripted: bool, files: ChainFiles | None, block_time_s: int, boost: dict[str, Any]
     ) -> None:
         self.block_time_s = block_time_s
-        self.files = files or Files(directory)
+        self.files = files or ChainFiles(directory)
         _, genesis, _ = load_genesis(self.files.document)
         self.head: Header = genesis.header
         self.timestamp = genesis.header.timestamp
@@ -240,18 +242,18 @@ class Rig:
         self.builder = ScriptedBuilder(self.files) if scripted else self._new_builder(0, 0)
         self._boost_settings = boost
         self._running: dict[Any, asyncio.Task[None]] = {}
-        self.text: list[Flashblock] = []
+        self.streamed: list[Flashblock] = []
 
     async def start(self) -> None:
 
-        await self._begin(self.el)
-        await self._begin(self.builder)
+        await self._start_component(self.el)
+        await self._start_component(self.builder)
         self.boost = self._new_boost()
-        await self._begin(self.boost)
+        await self._start_component(self.boost)
         ws_url = f"ws://127.0.0.1:{self.boost.stream.port}"
-        self.ledger = OneNodeLedger(ws_url, self.files.secret)
-        await self.ledger.link.start()
-        self._reader = asyncio.create_task(self._read_text(ws_url))
+        self.conductor = FakeConductor(ws_url, self.files.secret)
+        await self.conductor.link.start()
+        self._reader = asyncio.create_task(self._read_stream(ws_url))
         self.engine = EngineClient(RpcClient(self.boost.engine_server.url, jwt_secret=self.files.secret))
         self.rpc = RpcClient(self.boost.engine_server.url, jwt_secret=self.files.secret)
         await until(lambda: len(self.boost.stream.peers) == 2, "the subscribers are connected")
@@ -275,10 +277,10 @@ class Rig:
     async def restart_builder(self) -> None:
         """End the real builder, and start it anew at the same addresses, without its memory."""
         ports = self.builder.client.engine_server.port, self.builder.stream.port
-        await self.end(self.builder)
+        await self.stop_component(self.builder)
         await until(lambda: self.boost.core.health.status == 206, "its end is noticed")
         self.builder = self._new_builder(*ports)
-        await self._begin(self.builder)
+        await self._start_component(self.builder)
 
     def _new_boost(self) -> RollupBoost:
         return RollupBoost(
@@ -304,15 +306,15 @@ class Rig:
         """End rollup-boost as a kill would, and start it anew at the same addresses, without its memory."""
         ports = {"engine_port": self.boost.engine_server.port, "ws_port": self.boost.stream.port}
         self._boost_settings = {**self._boost_settings, **ports}
-        await self.end(self.boost)
+        await self.stop_component(self.boost)
         self.boost = self._new_boost()
-        await self._begin(self.boost)
+        await self._start_component(self.boost)
 
-    async def _begin(self, component: Any) -> None:
+    async def _start_component(self, component: Any) -> None:
         await component.start()
         self._running[component] = asyncio.create_task(component.run())
 
-    async def end(self, component: Any) -> None:
+    async def stop_component(self, component: Any) -> None:
         """Close a component as its death would: its sockets close."""
         task = self._running.pop(component, None)
         if task is not None:
@@ -323,18 +325,18 @@ class Rig:
     async def close(self) -> None:
         self._reader.cancel()
         await asyncio.wait([self._reader])
-        await self.ledger.link.close()
+        await self.conductor.link.close()
         await self.engine.close()
         await self.rpc.close()
         bugs = [task.exception() for task in self._running.values() if task.done() and not task.cancelled()]
         for component in (self.boost, self.builder, self.el):
-            await self.end(component)
+            await self.stop_component(component)
         assert not any(bugs), bugs
 
-    async def _read_text(self, url: str) -> None:
+    async def _read_stream(self, url: str) -> None:
         async with connect(url) as subscriber:
             async for message in subscriber:
-                self.text.append(decode_json(message))
+                self.streamed.append(decode_json(message))
 
     # What an op-node does
 
@@ -374,7 +376,7 @@ class Rig:
 
     async def insert(self, envelope: Envelope) -> None:
         """What op-node does once its conductor has the block."""
-        self.ledger.seal(envelope)
+        self.conductor.seal(envelope)
         await self.engine.new_payload(envelope)
         await self.engine.set_head(ForkchoiceState(envelope.payload.block_hash, bytes(32), bytes(32)))
         self.head = self.el.client.live.chain.head.header
@@ -383,11 +385,11 @@ class Rig:
     async def wait_for_seal(self) -> None:
         await asyncio.sleep(max(0.0, self.timestamp - 0.05 - time.time()))
 
-    async def block(self, *, flashblocks: int = 0) -> Envelope:
+    async def produce_block(self, *, flashblocks: int = 0) -> Envelope:
         """One block from forkchoice to head, asked for when due and so many flashblocks are committed."""
         payload_id = await self.open_block()
         await self.wait_for_seal()
-        await until(lambda: len(self.ledger.open) >= flashblocks, f"{flashblocks} flashblocks are committed")
+        await until(lambda: len(self.conductor.committed) >= flashblocks, f"{flashblocks} flashblocks are committed")
         envelope = await self.engine.get_payload(payload_id)
         await self.insert(envelope)
         return envelope
@@ -414,18 +416,18 @@ class Rig:
 
 
 @asynccontextmanager
-async def running(
+async def running_harness(
     directory: Path,
     *,
     scripted: bool = False,
-    files: Files | None = None,
+    files: ChainFiles | None = None,
     block_time_s: int = BLOCK_TIME_S,
     **boost: Any,
-) -> AsyncIterator[Rig]:
+) -> AsyncIterator[BoostHarness]:
     """Start everything, and end it all whatever happens; ``files`` of another rig put this one on the same chain."""
-    rig = Rig(directory, scripted=scripted, files=files, block_time_s=block_time_s, boost=boost)
-    await rig.start()
+    harness = BoostHarness(directory, scripted=scripted, files=files, block_time_s=block_time_s, boost=boost)
+    await harness.start()
     try:
-        yield rig
+        yield harness
     finally:
-        await rig.close()
+        await harness.close()
