@@ -33,15 +33,15 @@ from flashblocks.actors.links.jsonrpc.limits import CallLimits
 from flashblocks.actors.links.jsonrpc.operator_methods import restrict_to_operators
 from flashblocks.actors.links.jsonrpc.server import Probes, RpcServer
 from flashblocks.actors.rpc_node.admin import RpcAdmin
-from flashblocks.actors.rpc_node.calls import RpcSimulation
+from flashblocks.actors.rpc_node.deposit_injector import DepositInjector, no_prerequisites
 from flashblocks.actors.rpc_node.development import RpcDevelopment
-from flashblocks.actors.rpc_node.filling import RpcFilling
 from flashblocks.actors.rpc_node.follower import PreconfFollower
-from flashblocks.actors.rpc_node.forcing import Forcing, none
-from flashblocks.actors.rpc_node.keys import RpcKeys, held_accounts
-from flashblocks.actors.rpc_node.rewinding import RpcRewinding
+from flashblocks.actors.rpc_node.keys import RpcKeys, unlocked_accounts
+from flashblocks.actors.rpc_node.rewind import RpcRewind
 from flashblocks.actors.rpc_node.sender import RpcSender
-from flashblocks.actors.rpc_node.subscriptions import RpcSubscriber
+from flashblocks.actors.rpc_node.simulate import RpcSimulation
+from flashblocks.actors.rpc_node.subscriptions import RpcSubscriptions
+from flashblocks.actors.rpc_node.transaction_filler import TransactionFiller
 from flashblocks.actors.rpc_node.view import PreconfView
 from flashblocks.execution.block.genesis import load_genesis
 from flashblocks.execution.block.genesis_files import read_genesis
@@ -133,10 +133,10 @@ class RpcNode:
             own_secret=derive_stream_secret(secret),
         )
         self._trusted_proxies = trusted_proxies(settings.trusted_proxy_addresses, log)
-        self._beside = CallExecutor(trusted_proxies=self._trusted_proxies)
+        self._background = CallExecutor(trusted_proxies=self._trusted_proxies)
         self._per_ip = RateLimiter(settings.per_ip_rate, settings.per_ip_burst)
         follower = self.follower
-        past = None if follower.past is None else HistoricalStateReader(follower.chain, follower.past, self._beside)
+        past = None if follower.past is None else HistoricalStateReader(follower.chain, follower.past, self._background)
         self._reader = open_reader(settings.genesis_path)
         forked = ForkStateLoader(self._reader)
         view = PreconfView(follower, past, forked.with_fork_state, self._trusted_proxies)
@@ -153,36 +153,40 @@ class RpcNode:
             trusted_proxies=self._trusted_proxies,
             secret=secret,
         )
-        run = self._beside.run_steps
-        reads = forked.wrap_methods(RpcReads(view, run, self._sender.pool_nonce, self._sender.waiting_transaction))
-        calls = forked.wrap_methods(RpcCalls(view, self._beside, settings))
-        filling = RpcFilling(view.spec.chain_id, reads, calls)
-        self._forcing = Forcing(settings.op_node_urls, self._sender, self._parts_for if self._reader else none)
+        run = self._background.run_steps
+        reads = forked.wrap_methods(RpcReads(view, run, self._sender.pool_nonce, self._sender.find_queued_transaction))
+        calls = forked.wrap_methods(RpcCalls(view, self._background, settings))
+        filler = TransactionFiller(view.spec.chain_id, reads, calls)
+        self._deposit_injector = DepositInjector(
+            settings.op_node_urls, self._sender, self._fork_state_deposits if self._reader else no_prerequisites
+        )
         fork = None if self._reader is None else self._reader.file
-        development = RpcDevelopment(follower, reads, self._forcing, fork) if settings.op_node_urls else None
-        keys = RpcKeys(held_accounts(settings.host, genesis[2]), filling, self._sender, run, development)
-        self._subscriber = RpcSubscriber(reads, self._registry, follower.all_told, self._trusted_proxies)
+        development = RpcDevelopment(follower, reads, self._deposit_injector, fork) if settings.op_node_urls else None
+        keys = RpcKeys(unlocked_accounts(settings.host, genesis[2]), filler, self._sender, run, development)
+        self._subscriber = RpcSubscriptions(reads, self._registry, follower.wait_until_published, self._trusted_proxies)
         self._admin = RpcAdmin(view, self._sent, settings.ingress_urls or settings.execution_urls)
-        self.follower.listeners.append(self._subscriber.event)
+        self.follower.listeners.append(self._subscriber.on_update)
         first = ChainBlock(genesis[1].header, (), (), None)
-        self._rewinding = RpcRewinding(
+        self._rewinding = RpcRewind(
             self.follower, self._sender, self._sent, first, settings.ingress_urls, settings.conductor_urls, secret
         )
         commands = self._rewinding.methods() if settings.conductor_urls else {}
         if development is not None:
-            commands |= development.commands()
-        looking = {**reads.methods(), **calls.methods()}
+            commands |= development.operator_methods()
+        read_methods = {**reads.methods(), **calls.methods()}
         if self._reader is not None:
-            looking = PreForkProxy(self._reader, genesis[1].header.number, self._was_sent).wrap_methods(looking)
+            read_methods = PreForkProxy(self._reader, genesis[1].header.number, self._was_sent).wrap_methods(
+                read_methods
+            )
         self.server = RpcServer(
             settings.host,
             settings.port,
             {
-                **looking,
-                **forked.wrap_methods(RpcDebugTrace(view, self._beside, settings, calls)).methods(),
-                **forked.wrap_methods(RpcSimulation(view, self._beside, settings)).methods(),
+                **read_methods,
+                **forked.wrap_methods(RpcDebugTrace(view, self._background, settings, calls)).methods(),
+                **forked.wrap_methods(RpcSimulation(view, self._background, settings)).methods(),
                 **self._sender.methods(),
-                **filling.methods(),
+                **filler.methods(),
                 **keys.methods(),
                 **RpcDebugRaw(view).methods(),
                 **self._admin.methods(),
@@ -202,8 +206,8 @@ class RpcNode:
             cors_origins=settings.cors_origins,
             limits=settings,
             concurrent_methods=frozenset({"eth_sendRawTransaction"}),
-            fallback=self._forward,
-            admit=self._admit,
+            fallback=self._forward_to_client,
+            admit=self._count_and_rate_limit,
         )
 
     async def start(self) -> None:
@@ -224,8 +228,8 @@ class RpcNode:
         await self._sender.close()
         await self._admin.close()
         await self._rewinding.close()
-        await self._forcing.close()
-        self._beside.close()
+        await self._deposit_injector.close()
+        self._background.close()
         if self._reader is not None:
             await self._reader.close()
         await self.follower.close()
@@ -271,32 +275,32 @@ class RpcNode:
     async def _status(self) -> dict[str, Any]:
         return self.status()
 
-    async def _forward(self, method: str, params: list[Any]) -> Any:
+    async def _forward_to_client(self, method: str, params: list[Any]) -> Any:
         """Methods that need a full execution client are answered by one."""
         if method not in FORWARDED_METHODS:
-            way_out = FORK_HINT if method.startswith(DEVELOPMENT_PREFIXES) else ""
-            raise RpcError(METHOD_NOT_FOUND, f"the method {method} does not exist/is not available{way_out}")
-        return await self._ask_client(method, params)
+            hint = FORK_HINT if method.startswith(DEVELOPMENT_PREFIXES) else ""
+            raise RpcError(METHOD_NOT_FOUND, f"the method {method} does not exist/is not available{hint}")
+        return await self._call_execution_client(method, params)
 
-    async def _ask_client(self, method: str, params: list[Any]) -> Any:
+    async def _call_execution_client(self, method: str, params: list[Any]) -> Any:
         try:
             return await self.follower.peers.call(method, *params)
-        except RpcRejected as refused:
-            raise RpcError(refused.code, refused.message, refused.data) from None
+        except RpcRejected as rejected:
+            raise RpcError(rejected.code, rejected.message, rejected.data) from None
         except RpcNoResponse as unknown:
             raise RpcError(SERVER_ERROR, f"no execution client answers: {unknown}") from None
 
     def _was_sent(self, tx_hash: str) -> bool:
         return self._sent.get(to_bytes(tx_hash, 32)) is not None
 
-    async def _parts_for(self, deposits: list[str]) -> list[str]:
-        parts: list[str] = await self._ask_client("flashblocks_partsFor", [deposits])
+    async def _fork_state_deposits(self, deposits: list[str]) -> list[str]:
+        parts: list[str] = await self._call_execution_client("flashblocks_partsFor", [deposits])
         return parts
 
-    def _admit(self, method: str) -> None:
-        self.follower.metrics.called(method)
+    def _count_and_rate_limit(self, method: str) -> None:
+        self.follower.metrics.count_call(method)
         if not self._per_ip.try_acquire(CALLER.get().client_ip(self._trusted_proxies), time.monotonic()):
             raise RpcError(LIMIT_EXCEEDED, "rate limit exceeded")
 
-    def _publish(self, event: ChainUpdate) -> None:
-        self._subscriber.event(event)
+    def _publish(self, update: ChainUpdate) -> None:
+        self._subscriber.on_update(update)

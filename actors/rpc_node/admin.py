@@ -19,7 +19,7 @@ from flashblocks.rpc_node.sent_transactions import SentTransactions
 from flashblocks.wire.hexadecimal import to_bytes
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 
-ANSWER_S_MAX = 20.0  # an ingress waits for its slowest pool
+RESPONSE_S_MAX = 20.0  # an ingress waits for its slowest pool
 
 
 class RpcAdmin(DropMethods):
@@ -27,35 +27,35 @@ class RpcAdmin(DropMethods):
 
     def __init__(self, view: ChainView, sent: SentTransactions, urls: Sequence[str]) -> None:
         self._view, self._sent = view, sent
-        self._doors = [RpcClient(url, timeout_s=ANSWER_S_MAX) for url in urls]
+        self._backends = [RpcClient(url, timeout_s=RESPONSE_S_MAX) for url in urls]
 
     async def close(self) -> None:
         """Close the connections."""
-        await asyncio.gather(*(door.close() for door in self._doors))
+        await asyncio.gather(*(backend.close() for backend in self._backends))
 
     async def drop_transaction(self, tx_hash: str) -> bool:
         """Whether it waited anywhere, and does no more."""
         wanted = to_bytes(tx_hash, 32, "transaction hash")
-        return any(await self._everywhere((wanted,), "admin_dropTransaction", tx_hash))
+        return any(await self._call_all_backends((wanted,), "admin_dropTransaction", tx_hash))
 
     async def drop_sender_transactions(self, account: str) -> list[str]:
         """All of one account's: the hashes of what was dropped anywhere."""
-        mine = self._sent.hashes_by_nonce(parse_address(account))
-        answers = await self._everywhere(mine, "admin_dropSenderTransactions", account)
-        return list(dict.fromkeys(tx_hash for answer in answers for tx_hash in answer))
+        local_hashes = self._sent.hashes_by_nonce(parse_address(account))
+        responses = await self._call_all_backends(local_hashes, "admin_dropSenderTransactions", account)
+        return list(dict.fromkeys(tx_hash for response in responses for tx_hash in response))
 
     async def clear(self) -> int:
         """Everything: how many were dropped where most were."""
-        return max(await self._everywhere(self._sent.hashes(), "admin_clearTxpool"), default=0)
+        return max(await self._call_all_backends(self._sent.hashes(), "admin_clearTxpool"), default=0)
 
-    async def _everywhere(self, mine: Iterable[bytes], method: str, *params: Any) -> list[Any]:
+    async def _call_all_backends(self, local_hashes: Iterable[bytes], method: str, *params: Any) -> list[Any]:
         """The answers of all doors; raises RpcError with the first that refused or did not answer."""
         headers = {"Authorization": CALLER.get().authorization}
-        calls = (door.call(method, *params, headers=headers) for door in self._doors)
+        calls = (backend.call(method, *params, headers=headers) for backend in self._backends)
         outcomes = await asyncio.gather(*calls, return_exceptions=True)
-        answers = [outcome for outcome in outcomes if not isinstance(outcome, BaseException)]
-        if answers:
-            for tx_hash in mine:
+        responses = [outcome for outcome in outcomes if not isinstance(outcome, BaseException)]
+        if responses:
+            for tx_hash in local_hashes:
                 if self._view.find_transaction(tx_hash) is None:
                     self._sent.discard(tx_hash)
         for outcome in outcomes:
@@ -65,4 +65,4 @@ class RpcAdmin(DropMethods):
                 raise RpcError(SERVER_ERROR, f"not dropped everywhere: {outcome}")
             if isinstance(outcome, BaseException):
                 raise outcome
-        return answers
+        return responses

@@ -17,9 +17,9 @@ from flashblocks.actors.fork.endpoints import display_names
 from flashblocks.actors.fork.reader import ForkFile
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.server import Method
-from flashblocks.actors.rpc_node.filling import Filled
+from flashblocks.actors.rpc_node.deposit_injector import Deposit, DepositInjector
 from flashblocks.actors.rpc_node.follower import PreconfFollower
-from flashblocks.actors.rpc_node.forcing import Deposit, Forcing
+from flashblocks.actors.rpc_node.transaction_filler import FilledTransaction
 from flashblocks.execution.rpc.arguments import parse_address
 from flashblocks.execution.rpc.serialization import block_time_ms
 from flashblocks.rpc_node.chain_updates import ChainUpdate, HeadChanged
@@ -30,20 +30,20 @@ from flashblocks.wire.hexadecimal import data, quantity, to_int
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, SERVER_ERROR, RpcError
 
 IMPERSONATED_MAX = 10_000
-MINED_MAX = 30
+MINED_BLOCKS_MAX = 30
 """Blocks of two seconds that one call waits for: a minute, after which clients have hung up."""
 BLOCK_S_MAX = 30.0
 NONCES_MAX = 1_000
-HELPER = bytes.fromhex("de70000000000000000000000000000000000000")
+MINTER_ADDRESS = bytes.fromhex("de70000000000000000000000000000000000000")
 """Whose deposits create ether: its nonce alone counts them."""
-BURNT = bytes.fromhex("000000000000000000000000000000000000dead")
+BURN_ADDRESS = bytes.fromhex("000000000000000000000000000000000000dead")
 MINTED_MAX_WEI = (1 << 128) - 1  # as much as the field holds in every client
 DECIMAL = re.compile("[0-9]{1,78}")
 PAY_GAS = 100_000
 TRANSFER_GAS = 100_000
 
 
-def _pays(account: bytes) -> bytes:
+def _payout_init_code(account: bytes) -> bytes:
     """Init code that gives all it was sent to the account, without a call: PUSH20 account, SELFDESTRUCT."""
     return b"\x73" + account + b"\xff"
 
@@ -52,22 +52,22 @@ class RpcDevelopment:
     """The methods. Amounts and counts come as hexadecimal quantities or numbers, as anvil takes them."""
 
     def __init__(
-        self, follower: PreconfFollower, reads: RpcReads, forcing: Forcing, fork: ForkFile | None = None
+        self, follower: PreconfFollower, reads: RpcReads, injector: DepositInjector, fork: ForkFile | None = None
     ) -> None:
-        self._follower, self._reads, self._forcing, self._fork = follower, reads, forcing, fork
+        self._follower, self._reads, self._injector, self._fork = follower, reads, injector, fork
         self._impersonated: dict[bytes, None] = {}
-        self._anybody = False
-        self._instance = "0x" + token_hex(32)
+        self._auto_impersonate = False
+        self._instance_id = "0x" + token_hex(32)
         self._head_changed = asyncio.Event()
-        follower.listeners.append(self._on_event)
+        follower.listeners.append(self._on_update)
 
-    def commands(self) -> dict[str, Method]:
+    def operator_methods(self) -> dict[str, Method]:
         """Those that change something: not for everybody who reaches the port."""
-        return _under_both_names(
+        return _with_anvil_and_hardhat_prefixes(
             {
                 "impersonateAccount": self.impersonate,
                 "stopImpersonatingAccount": self.stop_impersonating,
-                "autoImpersonateAccount": self.impersonate_anybody,
+                "autoImpersonateAccount": self.set_auto_impersonate,
                 "setBalance": self.set_balance,
                 "addBalance": self.add_balance,
                 "setNonce": self.set_nonce,
@@ -79,13 +79,13 @@ class RpcDevelopment:
         both: dict[str, Method] = {
             "mine": self.mine,
             "metadata": self.metadata,
-            "getAutomine": self.automine,
-            "setLoggingEnabled": self.nothing,
+            "getAutomine": self.get_automine,
+            "setLoggingEnabled": self.no_op,
         }
-        refused = {name: _refusing(name, reason) for name, reason in UNSUPPORTED_METHODS.items()}
+        unsupported = {name: _rejecting_method(name, reason) for name, reason in UNSUPPORTED_METHODS.items()}
         return {
-            **refused,
-            **_under_both_names(both),
+            **unsupported,
+            **_with_anvil_and_hardhat_prefixes(both),
             "anvil_nodeInfo": self.node_info,
             "evm_mine": self.evm_mine,
             "evm_setAutomine": self.set_automine,
@@ -94,24 +94,24 @@ class RpcDevelopment:
 
     # Being somebody else
 
-    def impersonated(self) -> list[str]:
+    def impersonated_accounts(self) -> list[str]:
         """Accounts that may be used without a key."""
         return [data(account) for account in self._impersonated]
 
-    def may_be(self, account: bytes) -> bool:
+    def can_impersonate(self, account: bytes) -> bool:
         """Whether transactions from it need no signature, where a program of this machine asks."""
-        return CALLER.get().is_local and (self._anybody or account in self._impersonated)
+        return CALLER.get().is_local and (self._auto_impersonate or account in self._impersonated)
 
-    async def send_as(self, filled: Filled) -> str:
+    async def send_impersonated(self, filled: FilledTransaction) -> str:
         """A transaction of an impersonated account; its hash, when its receipt is there."""
-        wish = filled.fields
-        (tx_hash,) = await self._forcing.force(
+        fields = filled.fields
+        (tx_hash,) = await self._injector.inject(
             Deposit(
                 sender=filled.sender,
-                to=wish.get("to"),
-                value=wish.get("value", 0),
-                gas=wish["gas_limit"],
-                data=wish.get("data", b""),
+                to=fields.get("to"),
+                value=fields.get("value", 0),
+                gas=fields["gas_limit"],
+                data=fields.get("data", b""),
             )
         )
         return tx_hash
@@ -126,56 +126,56 @@ class RpcDevelopment:
         """No more."""
         self._impersonated.pop(parse_address(account), None)
 
-    async def impersonate_anybody(self, on: Any) -> None:
+    async def set_auto_impersonate(self, on: Any) -> None:
         """Let it send from every account, or only from those named."""
-        self._anybody = on is True
+        self._auto_impersonate = on is True
 
     # Balances and nonces
 
     async def set_balance(self, account: Any, wei: Any) -> None:
         """As much as that: more is minted, what is too much is burnt, with a transaction of the account's own."""
-        wanted = _number(wei, "balance")
-        has = to_int(await self._reads.balance(account, "pending"))
-        if wanted > has:
-            await self._pay(parse_address(account), wanted - has)
-        elif wanted < has:
-            await self._forcing.force(
-                Deposit(sender=parse_address(account), to=BURNT, value=has - wanted, gas=TRANSFER_GAS)
+        wanted = _parse_quantity(wei, "balance")
+        current = to_int(await self._reads.balance(account, "pending"))
+        if wanted > current:
+            await self._mint(parse_address(account), wanted - current)
+        elif wanted < current:
+            await self._injector.inject(
+                Deposit(sender=parse_address(account), to=BURN_ADDRESS, value=current - wanted, gas=TRANSFER_GAS)
             )
 
     async def add_balance(self, account: Any, wei: Any) -> None:
         """So much more."""
-        await self._pay(parse_address(account), _number(wei, "balance"))
+        await self._mint(parse_address(account), _parse_quantity(wei, "balance"))
 
-    async def _pay(self, account: bytes, wei: int) -> None:
+    async def _mint(self, account: bytes, wei: int) -> None:
         if wei > MINTED_MAX_WEI:
             raise RpcError(INVALID_PARAMS, "no deposit brings 2^128 wei or more")
-        await self._forcing.force(
-            Deposit(sender=HELPER, to=None, mint=wei, value=wei, gas=PAY_GAS, data=_pays(account))
+        await self._injector.inject(
+            Deposit(sender=MINTER_ADDRESS, to=None, mint=wei, value=wei, gas=PAY_GAS, data=_payout_init_code(account))
         )
 
     async def set_nonce(self, account: Any, nonce: Any) -> None:
         """Raise it, by transactions of the account that do nothing."""
-        missing = _number(nonce, "nonce") - to_int(await self._reads.nonce(account, "pending"))
+        missing = _parse_quantity(nonce, "nonce") - to_int(await self._reads.nonce(account, "pending"))
         if missing < 0:
             raise RpcError(SERVER_ERROR, f"a nonce never falls; {UNSUPPORTED_METHODS['anvil_setCode']}")
         if missing > NONCES_MAX:
             raise RpcError(SERVER_ERROR, f"at most {NONCES_MAX} at a time: each is a transaction")
         if missing:
-            await self._forcing.force(*[Deposit(sender=parse_address(account), to=BURNT)] * missing)
+            await self._injector.inject(*[Deposit(sender=parse_address(account), to=BURN_ADDRESS)] * missing)
 
     # Blocks
 
     async def mine(self, blocks: Any = 1, interval: Any = None) -> None:
         """Answer when so many more blocks are sealed."""
-        if interval is not None and _number(interval, "interval"):
+        if interval is not None and _parse_quantity(interval, "interval"):
             raise RpcError(SERVER_ERROR, UNSUPPORTED_METHODS["evm_increaseTime"])
-        count = 1 if blocks is None else _number(blocks, "blocks")
+        count = 1 if blocks is None else _parse_quantity(blocks, "blocks")
         head = self._follower.chain.head
-        most = MINED_MAX * (BLOCKS_IN_TWO_SECONDS if block_time_ms(head) is not None else 1)
-        if count > most:
+        limit = MINED_BLOCKS_MAX * (BLOCKS_IN_TWO_SECONDS if block_time_ms(head) is not None else 1)
+        if count > limit:
             raise RpcError(
-                SERVER_ERROR, f"at most {most} blocks at a time: {UNSUPPORTED_METHODS['evm_setIntervalMining']}"
+                SERVER_ERROR, f"at most {limit} blocks at a time: {UNSUPPORTED_METHODS['evm_setIntervalMining']}"
             )
         wanted = head.number + count
         try:
@@ -187,11 +187,11 @@ class RpcDevelopment:
 
     async def evm_mine(self, options: Any = None) -> str:
         """One more block, or so many as `{blocks}` says; never with a time of the caller's."""
-        wish = options if isinstance(options, dict) else {"timestamp": options}
-        await self.mine(wish.get("blocks"), wish.get("timestamp"))
+        fields = options if isinstance(options, dict) else {"timestamp": options}
+        await self.mine(fields.get("blocks"), fields.get("timestamp"))
         return "0x0"
 
-    async def automine(self) -> bool:
+    async def get_automine(self) -> bool:
         """Yes: a transaction is in a flashblock without being asked for."""
         return True
 
@@ -201,7 +201,7 @@ class RpcDevelopment:
             raise RpcError(SERVER_ERROR, UNSUPPORTED_METHODS["evm_setIntervalMining"])
         return True
 
-    async def nothing(self, *_: Any) -> None:
+    async def no_op(self, *_: Any) -> None:
         """Accepted, without an effect."""
 
     # Who we are
@@ -216,7 +216,7 @@ class RpcDevelopment:
         return {
             "clientVersion": await self.client_version(),
             "chainId": self._follower.chain.spec.chain_id,
-            "instanceId": self._instance,
+            "instanceId": self._instance_id,
             "latestBlockNumber": head.number,
             "latestBlockHash": data(head.hash),
             "snapshots": {},
@@ -259,23 +259,23 @@ class RpcDevelopment:
             "network": "optimism",
         }
 
-    def _on_event(self, event: ChainUpdate) -> None:
-        if isinstance(event, HeadChanged):
+    def _on_update(self, update: ChainUpdate) -> None:
+        if isinstance(update, HeadChanged):
             self._head_changed.set()
 
 
-def _under_both_names(methods: dict[str, Method]) -> dict[str, Method]:
+def _with_anvil_and_hardhat_prefixes(methods: dict[str, Method]) -> dict[str, Method]:
     return {f"{prefix}_{name}": method for prefix in ("anvil", "hardhat") for name, method in methods.items()}
 
 
-def _refusing(name: str, reason: str) -> Callable[..., Any]:
-    async def refuse(*_: Any) -> NoReturn:
+def _rejecting_method(name: str, reason: str) -> Callable[..., Any]:
+    async def reject(*_: Any) -> NoReturn:
         raise RpcError(SERVER_ERROR, f"{name}: {reason}")
 
-    return refuse
+    return reject
 
 
-def _number(value: Any, name: str) -> int:
+def _parse_quantity(value: Any, name: str) -> int:
     """A quantity; Hardhat and ethers write some as numbers, others in decimal."""
     if isinstance(value, str) and DECIMAL.fullmatch(value):
         return int(value)

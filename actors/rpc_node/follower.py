@@ -25,7 +25,7 @@ from flashblocks.actors.execution.warm_up import load_interpreter_when_idle, war
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import BatchResponse, ExecutionPeers, call_batch
 from flashblocks.actors.links.websocket.frame_client import FrameClient
-from flashblocks.actors.rpc_node.blocks import BlockFetcher
+from flashblocks.actors.rpc_node.block_fetcher import BlockFetcher
 from flashblocks.actors.rpc_node.metrics import FollowerMetrics
 from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.chain.execution_result import EMPTY_RESULT
@@ -66,12 +66,12 @@ from flashblocks.wire.hexadecimal import WireError, to_bytes, to_int
 T = TypeVar("T")
 
 TICK_S = 0.02  # while something is missing
-QUIET_TICK_S = 0.2
-CONFIRM_S = 1.0
+IDLE_TICK_S = 0.2
+CONFIRM_INTERVAL_S = 1.0
 CONFIRMING_CLIENTS = 2
 RESEND_LISTEN_S = 0.4
-SHOWN_BLOCKS_MAX = 8
-WHOLE_TRANSACTIONS_MAX = 50_000  # here receipts and logs of older blocks are asked for
+PUBLISHED_SNAPSHOTS_MAX = 8
+CACHED_TRANSACTIONS_MAX = 50_000  # here receipts and logs of older blocks are asked for
 MAINTENANCE_SLICES_PER_BLOCK = 4  # of a few milliseconds each, for snapshots and the index
 
 
@@ -81,7 +81,7 @@ class _SetHead(msgspec.Struct, frozen=True):
     hash: bytes
 
 
-class _Followed(msgspec.Struct, frozen=True):
+class _CompleteRewind(msgspec.Struct, frozen=True):
     """Everything that a rewind demanded is done."""
 
     epoch: int
@@ -108,9 +108,9 @@ class PreconfFollower:
     ) -> None:
         self._log, self.trace, self._own_secret = log, trace, own_secret
         self._known_transaction = known_transaction
-        self._keeper, self.chain = open_chain(genesis, data_dir, log, archive=archive)
-        self.chain.decoded_transactions_max = WHOLE_TRANSACTIONS_MAX
-        self.past = None if self._keeper is None else self._keeper.historical_states
+        self._persistence, self.chain = open_chain(genesis, data_dir, log, archive=archive)
+        self.chain.decoded_transactions_max = CACHED_TRANSACTIONS_MAX
+        self.past = None if self._persistence is None else self._persistence.historical_states
         self._follower = PayloadFollower(self.chain, hashes_optional=True)
         head = self.chain.head
         self.machine = PendingStateMachine(
@@ -121,20 +121,22 @@ class PreconfFollower:
         )
         self.listeners: list[Callable[[ChainUpdate], None]] = []
         self.peers = ExecutionPeers(execution_urls)
-        self._labels = (BlockRef(-1, self.chain.safe_hash), BlockRef(-1, self.chain.finalized_hash))
+        self._safe_and_finalized = (BlockRef(-1, self.chain.safe_hash), BlockRef(-1, self.chain.finalized_hash))
         self._snapshot: PendingSnapshot | None = None
-        self._shown: dict[int, PendingSnapshot] = {}
+        self._published_snapshots: dict[int, PendingSnapshot] = {}
         self._foreign = ExternalStreamDecoder()
         self._tasks = Tasks()
-        self._streams = [self._link(url, self.machine.next_position) for url in stream_urls]
-        self._evm = ThreadPoolExecutor(1, thread_name_prefix="evm")
-        self._blocks = BlockFetcher(self.peers, self._follower, self.in_evm, self._settled, log)
-        self._rewound = 0
-        self._todo: deque[Action | _SetHead | _Followed | asyncio.Event] = deque()
-        self._work = asyncio.Event()
-        self._gap = asyncio.Event()
-        self._backfilling: asyncio.Task[None] | None = None
-        self._resending: asyncio.Task[None] | None = None
+        self._streams = [self._create_stream_client(url, self.machine.next_position) for url in stream_urls]
+        self._evm_thread = ThreadPoolExecutor(1, thread_name_prefix="evm")
+        self._block_fetcher = BlockFetcher(
+            self.peers, self._follower, self.run_in_evm_thread, self._on_block_imported, log
+        )
+        self._rewind_epoch = 0
+        self._action_queue: deque[Action | _SetHead | _CompleteRewind | asyncio.Event] = deque()
+        self._actions_queued = asyncio.Event()
+        self._gap_opened = asyncio.Event()
+        self._backfill_task: asyncio.Task[None] | None = None
+        self._resend_task: asyncio.Task[None] | None = None
         self._resend_turn = 0
         self.metrics = FollowerMetrics(
             registry,
@@ -155,21 +157,21 @@ class PreconfFollower:
     async def run(self) -> None:
         """Work until cancelled; an exception is our own bug."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self.in_evm(lambda: warm_up(self.chain)))
+            tasks.create_task(self.run_in_evm_thread(lambda: warm_up(self.chain)))
             tasks.create_task(load_interpreter_when_idle())
-            tasks.create_task(self._carry_out())
-            tasks.create_task(self._tick())
-            tasks.create_task(self._confirm())
+            tasks.create_task(self._action_loop())
+            tasks.create_task(self._tick_loop())
+            tasks.create_task(self._confirm_loop())
             tasks.create_task(self._tasks.wait())
 
     async def close(self) -> None:
         """Let go of sockets, thread and files."""
         await self._tasks.close()
         await self.peers.close()
-        self._evm.shutdown(wait=True, cancel_futures=True)
-        if self._keeper is not None:
-            self._keeper.close()
-            self._keeper = None
+        self._evm_thread.shutdown(wait=True, cancel_futures=True)
+        if self._persistence is not None:
+            self._persistence.close()
+            self._persistence = None
 
     # What others read
 
@@ -186,17 +188,17 @@ class PreconfFollower:
         snapshot = self._snapshot
         return snapshot if snapshot is not None and snapshot.header.parent_hash == head.hash else None
 
-    async def all_told(self) -> None:
+    async def wait_until_published(self) -> None:
         """Until the listeners have heard of everything that can be read here at this moment."""
-        told = asyncio.Event()
-        self._todo.append(told)
-        self._work.set()
-        await told.wait()
+        published = asyncio.Event()
+        self._action_queue.append(published)
+        self._actions_queued.set()
+        await published.wait()
 
     @property
-    def rewound(self) -> int:
+    def rewind_epoch(self) -> int:
         """The epoch of the last rewind that the chain here has followed."""
-        return self._rewound
+        return self._rewind_epoch
 
     def stream_age_s(self) -> float | None:
         """Seconds since the last flashblock; None before the first."""
@@ -212,8 +214,8 @@ class PreconfFollower:
 
     # Facts
 
-    def _link(self, url: str, start: Callable[[], tuple[int, int] | None]) -> FrameClient:
-        on_foreign, secret = self._on_foreign, self._own_secret
+    def _create_stream_client(self, url: str, start: Callable[[], tuple[int, int] | None]) -> FrameClient:
+        on_foreign, secret = self._on_foreign_message, self._own_secret
         return FrameClient(url, self._on_frame, on_foreign=on_foreign, start=start, tasks=self._tasks, secret=secret)
 
     def _on_frame(self, frame: Frame) -> None:
@@ -227,162 +229,166 @@ class PreconfFollower:
             try:
                 arrival = event_from_frame(frame)
             except WireError as error:
-                self._unreadable(error)
+                self._on_malformed_flashblock(error)
                 return
             self.trace.arrived(frame.digest, time.time())
-            self._decide(self.machine.on_flashblock(now, arrival))
+            self._enqueue_actions(self.machine.on_flashblock(now, arrival))
         elif isinstance(frame, RewindFrame):
-            self._decide(self.machine.on_rewind(now, frame, self.chain.canonical_hash(frame.number + 1)))
-            self._todo.append(_Followed(frame.epoch))
-            self._work.set()
+            self._enqueue_actions(self.machine.on_rewind(now, frame, self.chain.canonical_hash(frame.number + 1)))
+            self._action_queue.append(_CompleteRewind(frame.epoch))
+            self._actions_queued.set()
         elif isinstance(frame, SealedFrame):
-            self._decide(self.machine.on_sealed(now, BlockRef(frame.number, frame.block_hash)))
+            self._enqueue_actions(self.machine.on_sealed(now, BlockRef(frame.number, frame.block_hash)))
         elif isinstance(frame, AnnounceGapFrame):
             self._log.warning("gap announced", block=frame.number, first=frame.index_from, last=frame.index_to)
-            self._decide(self.machine.on_gap_announced(now, frame.number, frame.index_from))
+            self._enqueue_actions(self.machine.on_gap_announced(now, frame.number, frame.index_from))
 
-    def _on_foreign(self, message: str | bytes) -> None:
+    def _on_foreign_message(self, message: str | bytes) -> None:
         if not message:
             return  # the original proxies send empty messages as pings
         self.metrics.upstream.count("upstream_messages")
         try:
             arrival = event_from_foreign(self._foreign.read(message))
         except WireError as error:
-            self._unreadable(error)
+            self._on_malformed_flashblock(error)
             return
-        self._decide(self.machine.on_flashblock(time.monotonic(), arrival))
+        self._enqueue_actions(self.machine.on_flashblock(time.monotonic(), arrival))
 
-    def _unreadable(self, error: WireError) -> None:
+    def _on_malformed_flashblock(self, error: WireError) -> None:
         self.metrics.upstream.count("upstream_errors")
         self._log.warning("flashblock refused", error=str(error))
 
-    async def _tick(self) -> None:
+    async def _tick_loop(self) -> None:
         while True:
-            self._gap.clear()
-            self._decide(self.machine.tick(time.monotonic()))
+            self._gap_opened.clear()
+            self._enqueue_actions(self.machine.tick(time.monotonic()))
             if self.machine.has_gap:
                 await asyncio.sleep(TICK_S)
                 continue
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._gap.wait(), QUIET_TICK_S)
+                await asyncio.wait_for(self._gap_opened.wait(), IDLE_TICK_S)
 
-    async def _confirm(self) -> None:
+    async def _confirm_loop(self) -> None:
         """Hear from several execution clients, by turns, which block is their head: nobody is trusted alone."""
         while True:
-            await asyncio.sleep(CONFIRM_S)
+            await asyncio.sleep(CONFIRM_INTERVAL_S)
             urls = self.peers.round_robin()[:CONFIRMING_CLIENTS]
-            await asyncio.gather(*(self._observe(url) for url in urls))
+            await asyncio.gather(*(self._poll_client_head(url) for url in urls))
 
-    async def _observe(self, url: str) -> None:
+    async def _poll_client_head(self, url: str) -> None:
         calls = [("eth_getBlockByNumber", (tag, False)) for tag in ("latest", "safe", "finalized")]
         try:
             latest, safe, finalized = await call_batch(self.peers.client(url), calls)
-            seen = _reference(latest)
+            seen = _parse_block_ref(latest)
         except (RpcNoResponse, RpcRejected):
             seen = None
         if seen is None:
             self.peers.deprioritize(url)
             return
-        self._decide(self.machine.on_client_block(time.monotonic(), url, seen))
-        self._label(_reference(safe), _reference(finalized))
+        self._enqueue_actions(self.machine.on_client_block(time.monotonic(), url, seen))
+        self._update_safe_and_finalized(_parse_block_ref(safe), _parse_block_ref(finalized))
 
-    def _label(self, safe: BlockRef | None, finalized: BlockRef | None) -> None:
+    def _update_safe_and_finalized(self, safe: BlockRef | None, finalized: BlockRef | None) -> None:
         """Take over which of our blocks are safe and finalized; neither goes back, no other chain's block counts."""
         ours = [
             old if new is None or new.number < old.number or self.chain.canonical_hash(new.number) != new.hash else new
-            for old, new in zip(self._labels, (safe, finalized), strict=True)
+            for old, new in zip(self._safe_and_finalized, (safe, finalized), strict=True)
         ]
-        if tuple(ours) != self._labels:
-            self._labels = (ours[0], ours[1])
-            self._todo.append(_SetHead(self.machine.head.hash))
-            self._work.set()
+        if tuple(ours) != self._safe_and_finalized:
+            self._safe_and_finalized = (ours[0], ours[1])
+            self._action_queue.append(_SetHead(self.machine.head.hash))
+            self._actions_queued.set()
 
     # Decisions
 
-    def _decide(self, decisions: Sequence[Action]) -> None:
+    def _enqueue_actions(self, actions: Sequence[Action]) -> None:
         if self.machine.has_gap:
-            self._gap.set()
-        if decisions:
-            self._todo.extend(decisions)
-            self._work.set()
+            self._gap_opened.set()
+        if actions:
+            self._action_queue.extend(actions)
+            self._actions_queued.set()
 
-    async def _carry_out(self) -> None:
+    async def _action_loop(self) -> None:
         while True:
-            while self._todo:
-                await self._carry_out_one(self._todo.popleft())
-            self._work.clear()
-            if not self._todo:
-                await self._work.wait()
+            while self._action_queue:
+                await self._execute_action(self._action_queue.popleft())
+            self._actions_queued.clear()
+            if not self._action_queue:
+                await self._actions_queued.wait()
 
-    async def _carry_out_one(self, decision: Action | _SetHead | _Followed | asyncio.Event) -> None:
-        match decision:
+    async def _execute_action(self, action: Action | _SetHead | _CompleteRewind | asyncio.Event) -> None:
+        match action:
             case ExecuteAction(arrival):
-                await self._execute(arrival)
+                await self._execute_flashblock(arrival)
             case SealAction(block, _, index):
                 self.metrics.upstream.observe("flashblocks_in_block", index + 1)
                 await self._set_head(block.hash)
             case RewindAction(block):
                 self._log.error("a majority went back", block=block.number, hash=block.hash)
-                safe, finalized = (label if label.number < block.number else block for label in self._labels)
-                self._labels = (safe, finalized)
+                safe, finalized = (
+                    label if label.number < block.number else block for label in self._safe_and_finalized
+                )
+                self._safe_and_finalized = (safe, finalized)
                 await self._set_head(block.hash)
-            case _Followed(epoch):
-                self._rewound = max(self._rewound, epoch)
+            case _CompleteRewind(epoch):
+                self._rewind_epoch = max(self._rewind_epoch, epoch)
                 self._publish(ChainRewound(epoch))
             case _SetHead(block_hash):
                 await self._set_head(block_hash)
             case PublishAction(arrival):
-                self._show(arrival)
+                self._publish_flashblock(arrival)
             case asyncio.Event():
-                decision.set()
+                action.set()
             case InvalidateAction():
-                self._withdraw(decision)
+                self._invalidate(action)
             case ReportDropAction(reason, number, index):
                 self.metrics.upstream.count("unexpected_block_order", reason=reason)
                 if reason not in ("duplicate", "stale_block"):
                     self._log.warning("flashblock dropped", reason=reason, block=number, index=index)
             case RequestResendAction(number, index):
-                if self._resending is None or self._resending.done():
-                    self._resending = self._tasks.spawn(self._resend(number, index), "resend")
+                if self._resend_task is None or self._resend_task.done():
+                    self._resend_task = self._tasks.spawn(self._request_resend(number, index), "resend")
             case BackfillAction():
-                if self._backfilling is None or self._backfilling.done():
-                    self._backfilling = self._tasks.spawn(self._blocks.fetch(decision), "backfill")
+                if self._backfill_task is None or self._backfill_task.done():
+                    self._backfill_task = self._tasks.spawn(self._block_fetcher.fetch(action), "backfill")
 
-    async def _execute(self, arrival: FlashblockEvent) -> None:
+    async def _execute_flashblock(self, arrival: FlashblockEvent) -> None:
         assert arrival.flashblock is not None
         flashblock, before = arrival.flashblock, self._snapshot
-        began = time.perf_counter()
+        started_at = time.perf_counter()
         raws, committed = flashblock.diff.transactions, arrival.epoch > 0
         ours = [self._known_transaction(tx_hash) for tx_hash in arrival.transactions]
-        found = await self._blocks.found(flashblock) if committed else EMPTY_RESULT
+        shared_result = await self._block_fetcher.fetch_execution_result(flashblock) if committed else EMPTY_RESULT
 
         def work() -> tuple[ValidationResult, PendingSnapshot | None]:
-            decoded = _decoded(raws, ours)
-            verdict = run_to_completion(
-                self._follower.apply_steps(flashblock, committed=committed, decoded=decoded, shared_result=found)
+            decoded = _decode_transactions(raws, ours)
+            result = run_to_completion(
+                self._follower.apply_steps(
+                    flashblock, committed=committed, decoded=decoded, shared_result=shared_result
+                )
             )
             followed = self._follower.followed_block(flashblock.payload_id)
-            if verdict.status not in ("VALID", "DUPLICATE") or followed is None or arrival.is_single_flashblock:
-                return verdict, None
-            return verdict, PendingSnapshot(followed, flashblock.index, before)
+            if result.status not in ("VALID", "DUPLICATE") or followed is None or arrival.is_single_flashblock:
+                return result, None
+            return result, PendingSnapshot(followed, flashblock.index, before)
 
-        verdict, snapshot = await self.in_evm(work)
-        self.metrics.processing.observe(time.perf_counter() - began)
-        if verdict.error is not None:
+        result, snapshot = await self.run_in_evm_thread(work)
+        self.metrics.processing_duration.observe(time.perf_counter() - started_at)
+        if result.error is not None:
             self.metrics.upstream.count("block_processing_error")
             self._log.warning(
                 "flashblock invalid",
                 block=arrival.number,
                 index=arrival.index,
-                error=verdict.error,
+                error=result.error,
                 traceparent=arrival.traceparent,
             )
         if snapshot is not None:
             self._snapshot = snapshot
-        outcome: ExecutionStatus = verdict.status  # type: ignore[assignment]
-        self._decide(self.machine.on_executed(time.monotonic(), arrival, outcome, verdict.block_hash))
+        outcome: ExecutionStatus = result.status  # type: ignore[assignment]
+        self._enqueue_actions(self.machine.on_executed(time.monotonic(), arrival, outcome, result.block_hash))
 
-    def _revive(self, block_hash: bytes) -> None:
+    def _restore_archived_state(self, block_hash: bytes) -> None:
         """An archive can go back to any block."""
         known = self.chain.block(block_hash)
         if known is not None and self.chain.state(block_hash) is None and self.past is not None:
@@ -391,106 +397,106 @@ class PreconfFollower:
     async def _set_head(self, block_hash: bytes) -> None:
         def work() -> Any:
             self._follower.insert_into_chain(block_hash)
-            self._revive(block_hash)
-            change = self.chain.set_head(block_hash, *(label.hash for label in self._labels))
+            self._restore_archived_state(block_hash)
+            change = self.chain.set_head(block_hash, *(label.hash for label in self._safe_and_finalized))
             self._follower.prune_below(self.chain.head.number)
             for _ in range(MAINTENANCE_SLICES_PER_BLOCK):
-                if self._keeper is None or not self._keeper.maintain(self.chain):
+                if self._persistence is None or not self._persistence.maintain(self.chain):
                     break
             return change
 
-        change = await self.in_evm(work)
+        change = await self.run_in_evm_thread(work)
         if change.added or change.removed:
-            returned_to = None if change.added else self.chain.head
-            self._publish(HeadChanged(change.removed, change.added, returned_to))
+            rewound_to = None if change.added else self.chain.head
+            self._publish(HeadChanged(change.removed, change.added, rewound_to))
             for block in change.added:
                 self.trace.sealed(block.number, block.transaction_hashes(), time.time())
 
-    def _show(self, arrival: FlashblockEvent) -> None:
-        self._trace_shown(arrival)
+    def _publish_flashblock(self, arrival: FlashblockEvent) -> None:
+        self._trace_preconfirmed(arrival)
         snapshot = self._snapshot
         if snapshot is None or (snapshot.payload_id, snapshot.index) != (arrival.payload_id, arrival.index):
             return
-        self._shown.pop(snapshot.number, None)
-        self._shown[snapshot.number] = snapshot
-        while len(self._shown) > SHOWN_BLOCKS_MAX:
-            del self._shown[next(iter(self._shown))]
+        self._published_snapshots.pop(snapshot.number, None)
+        self._published_snapshots[snapshot.number] = snapshot
+        while len(self._published_snapshots) > PUBLISHED_SNAPSHOTS_MAX:
+            del self._published_snapshots[next(iter(self._published_snapshots))]
         self._publish(FlashblockAppended(snapshot))
 
-    def _trace_shown(self, arrival: FlashblockEvent) -> None:
+    def _trace_preconfirmed(self, arrival: FlashblockEvent) -> None:
         number, index, hashes = arrival.number, arrival.index, arrival.transactions
         payload_id, now = arrival.payload_id, time.time()
         self.trace.shown(arrival.traceparent, arrival.digest, number, index, payload_id, hashes, now)
 
-    def _withdraw(self, gone: InvalidateAction) -> None:
-        shown = self._shown.pop(gone.number, None)
-        if self._snapshot is not None and self._snapshot.number >= gone.number:
+    def _invalidate(self, invalidation: InvalidateAction) -> None:
+        snapshot = self._published_snapshots.pop(invalidation.number, None)
+        if self._snapshot is not None and self._snapshot.number >= invalidation.number:
             self._snapshot = None
-        if gone.divergent:
+        if invalidation.divergent:
             self.metrics.divergences.inc()
-        self.metrics.lost.inc(len(gone.lost))
-        if gone.reorg:
+        self.metrics.lost_preconfirmations.inc(len(invalidation.lost))
+        if invalidation.reorg:
             self.metrics.upstream.count("pending_clear_reorg")
         self._log.warning(
             "preconfirmed block replaced",
-            block=gone.number,
-            shown=gone.preconfirmed_hash,
-            sealed=gone.sealed_hash,
-            divergent=gone.divergent,
-            reorg=gone.reorg,
-            lost=len(gone.lost),
+            block=invalidation.number,
+            shown=invalidation.preconfirmed_hash,
+            sealed=invalidation.sealed_hash,
+            divergent=invalidation.divergent,
+            reorg=invalidation.reorg,
+            lost=len(invalidation.lost),
         )
-        self._publish(BlockInvalidated(gone, shown))
+        self._publish(BlockInvalidated(invalidation, snapshot))
 
-    def _publish(self, event: ChainUpdate) -> None:
+    def _publish(self, update: ChainUpdate) -> None:
         for listener in list(self.listeners):
-            listener(event)
+            listener(update)
 
-    async def in_evm(self, work: Callable[[], T]) -> T:
+    async def run_in_evm_thread(self, work: Callable[[], T]) -> T:
         """Run something in the one thread that executes and changes the chain."""
-        return await asyncio.get_running_loop().run_in_executor(self._evm, work)
+        return await asyncio.get_running_loop().run_in_executor(self._evm_thread, work)
 
     # Asking again
 
-    async def _resend(self, number: int, index: int) -> None:
+    async def _request_resend(self, number: int, index: int) -> None:
         """Listen to one proxy for a moment on a second connection that begins at what is missing."""
         if not self._streams:
             return
         self._resend_turn += 1
         url = self._streams[self._resend_turn % len(self._streams)].url
-        again = self._link(url, lambda: (number, index))
+        replay = self._create_stream_client(url, lambda: (number, index))
         self.metrics.resends.inc()
         try:
-            await again.start()
+            await replay.start()
             await asyncio.sleep(RESEND_LISTEN_S)
         finally:
-            await again.close()
+            await replay.close()
 
-    def _settled(self, block: Block) -> None:
+    def _on_block_imported(self, block: Block) -> None:
         known = self.chain.block(block.hash)
         assert known is not None
         hashes = tuple(transaction.hash for transaction in known.transactions)
-        fact = CanonicalBlockEvent(block.header.number, block.hash, block.header.parent_hash, hashes)
+        event = CanonicalBlockEvent(block.header.number, block.hash, block.header.parent_hash, hashes)
         opened = self.machine.open_block
-        decisions = self.machine.on_canonical_block(time.monotonic(), fact)
-        if opened is not None and opened is not self.machine.open_block and opened.number <= fact.number:
+        actions = self.machine.on_canonical_block(time.monotonic(), event)
+        if opened is not None and opened is not self.machine.open_block and opened.number <= event.number:
             self.metrics.upstream.count("pending_clear_catchup")
         if self.machine.head.hash == block.hash:
-            self._todo.append(_SetHead(block.hash))
-            self._work.set()
-        self._decide(decisions)
+            self._action_queue.append(_SetHead(block.hash))
+            self._actions_queued.set()
+        self._enqueue_actions(actions)
 
 
-def _reference(answer: BatchResponse | None) -> BlockRef | None:
+def _parse_block_ref(response: BatchResponse | None) -> BlockRef | None:
     """The block in an answer of eth_getBlockByNumber; None where there is none."""
-    block: Any = answer[0] if answer is not None else None
+    block: Any = response[0] if response is not None else None
     try:
         return BlockRef(to_int(block["number"]), to_bytes(block["hash"], 32))
     except (WireError, TypeError, KeyError):
         return None
 
 
-def _decoded(raws: Sequence[bytes], known: Sequence[Transaction | None]) -> list[Transaction] | None:
+def _decode_transactions(raws: Sequence[bytes], known: Sequence[Transaction | None]) -> list[Transaction] | None:
     """The transactions, decoded where they are not known; None when one is none: whoever applies them will say so."""
     try:
         return [tx or decode_transaction(raw) for raw, tx in zip(raws, known, strict=True)]

@@ -12,8 +12,12 @@ from flashblocks.actors.execution.time_slicing import StepRunner, as_single_step
 from flashblocks.actors.links.jsonrpc.parsing import encode_bounded
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.rpc_node.development import RpcDevelopment
-from flashblocks.actors.rpc_node.filling import Filled, RpcFilling, shown
 from flashblocks.actors.rpc_node.sender import RpcSender
+from flashblocks.actors.rpc_node.transaction_filler import (
+    FilledTransaction,
+    TransactionFiller,
+    unmined_transaction_json,
+)
 from flashblocks.execution.accounts import TEST_ACCOUNTS, FundedAccount
 from flashblocks.execution.primitives.message_digests import text_digest, typed_data_digest
 from flashblocks.execution.primitives.signing import sign_digest, sign_transaction
@@ -27,7 +31,7 @@ MESSAGE_BYTES_MAX = 256 * 1024
 """Of what is signed that is no transaction, as JSON has it."""
 
 
-def held_accounts(host: str, genesis: WorldState) -> tuple[FundedAccount, ...]:
+def unlocked_accounts(host: str, genesis: WorldState) -> tuple[FundedAccount, ...]:
     """Those of the test accounts that the genesis funds; none where others than this machine's users may ask."""
     return tuple(
         one
@@ -42,14 +46,14 @@ class RpcKeys:
     def __init__(
         self,
         accounts: Sequence[FundedAccount],
-        filling: RpcFilling,
+        filler: TransactionFiller,
         sender: RpcSender,
         run: StepRunner,
         development: RpcDevelopment | None = None,
     ) -> None:
         self._keys = {account.address: account.private_key for account in accounts}
-        self._filling, self._sender, self._run = filling, sender, run
-        self._sending, self._development = asyncio.Lock(), development
+        self._filler, self._sender, self._run = filler, sender, run
+        self._send_lock, self._development = asyncio.Lock(), development
 
     def methods(self) -> dict[str, Method]:
         """Name → coroutine, as `RpcServer` takes them; none where nobody could be sent from."""
@@ -67,31 +71,31 @@ class RpcKeys:
 
     async def accounts(self) -> list[str]:
         """eth_accounts: those that sign, and those that need not."""
-        others = [] if self._development is None else self._development.impersonated()
-        return list(dict.fromkeys([*(data(account) for account in self._keys), *others]))
+        impersonated = [] if self._development is None else self._development.impersonated_accounts()
+        return list(dict.fromkeys([*(data(account) for account in self._keys), *impersonated]))
 
     async def send_transaction(self, transaction: Any) -> str:
         """eth_sendTransaction: fill in what is missing, sign, send."""
-        filled = await self._filling.fill(transaction, next(iter(self._keys), bytes(20)))
-        others = self._development
-        if others is not None and filled.sender not in self._keys and others.may_be(filled.sender):
-            return await others.send_as(filled)
-        async with self._sending:  # of two at a time each gets a nonce of its own
-            return await self._sender.send(data(await self._signed(filled)))
+        filled = await self._filler.fill(transaction, next(iter(self._keys), bytes(20)))
+        development = self._development
+        if development is not None and filled.sender not in self._keys and development.can_impersonate(filled.sender):
+            return await development.send_impersonated(filled)
+        async with self._send_lock:  # of two at a time each gets a nonce of its own
+            return await self._sender.send(data(await self._sign_filled(filled)))
 
     async def sign_transaction(self, transaction: Any) -> dict[str, Any]:
         """eth_signTransaction: the same without sending."""
-        filled = await self._filling.fill(transaction, next(iter(self._keys), bytes(20)))
-        raw = await self._signed(filled)
-        return {"raw": data(raw), "tx": shown(raw, filled.sender)}
+        filled = await self._filler.fill(transaction, next(iter(self._keys), bytes(20)))
+        raw = await self._sign_filled(filled)
+        return {"raw": data(raw), "tx": unmined_transaction_json(raw, filled.sender)}
 
-    async def _signed(self, filled: Filled) -> bytes:
-        key = self._key(filled.sender)
-        return sign_transaction(key, nonce=await self._filling.nonce(filled), **filled.fields)
+    async def _sign_filled(self, filled: FilledTransaction) -> bytes:
+        key = self._private_key(filled.sender)
+        return sign_transaction(key, nonce=await self._filler.resolve_nonce(filled), **filled.fields)
 
     async def sign(self, account: Any, message: Any) -> str:
         """eth_sign, of a message with the prefix of EIP-191."""
-        return await self._signature(account, message, lambda: text_digest(to_bytes(message, None, "message")))
+        return await self._sign_message(account, message, lambda: text_digest(to_bytes(message, None, "message")))
 
     async def personal_sign(self, message: Any, account: Any) -> str:
         """eth_sign with its parameters the other way round."""
@@ -106,15 +110,15 @@ class RpcKeys:
             except orjson.JSONDecodeError:
                 raise WireError("typed data: not JSON") from None
 
-        return await self._signature(account, typed, digest)
+        return await self._sign_message(account, typed, digest)
 
-    async def _signature(self, account: Any, message: Any, digest: Callable[[], bytes]) -> str:
-        key = self._key(parse_address(account))
+    async def _sign_message(self, account: Any, message: Any, digest: Callable[[], bytes]) -> str:
+        key = self._private_key(parse_address(account))
         encode_bounded(message, "message", MESSAGE_BYTES_MAX)
         r, s, parity = sign_digest(await self._run(as_single_step(digest)), key)
         return data(r.to_bytes(32, "big") + s.to_bytes(32, "big") + bytes((27 + parity,)))
 
-    def _key(self, account: bytes) -> bytes:
+    def _private_key(self, account: bytes) -> bytes:
         key = self._keys.get(account)
         if key is None:
             raise RpcError(INVALID_PARAMS, f"No Signer available: this node has no key of {data(account)}")

@@ -53,7 +53,7 @@ class FollowerMetrics:
         self.upstream = UpstreamMetrics(PREFIX)
         self.upstream.declare(counters=COUNTERS, summaries=("flashblocks_in_block",))
         registry.register(self.upstream)
-        self.processing = Histogram(
+        self.processing_duration = Histogram(
             PREFIX + "block_processing_duration",
             "Seconds to execute a flashblock",
             buckets=(0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0),
@@ -62,24 +62,24 @@ class FollowerMetrics:
         self.divergences = Counter(
             "flashblocks_divergence", "Blocks sealed with other content than was streamed", registry=registry
         )
-        self.lost = Counter(
+        self.lost_preconfirmations = Counter(
             "flashblocks_preconfirmations_lost", "Transactions shown that the sealed block lacks", registry=registry
         )
         self.resends = Counter("flashblocks_resends", "Times missing flashblocks were asked for", registry=registry)
         age = Gauge("flashblocks_stream_age_seconds", "Seconds since the last flashblock", registry=registry)
         age.set_function(lambda: math.nan if (age_s := stream_age_s()) is None else age_s)
         index = Gauge(PREFIX + "pending_snapshot_fb_index", "Index of the pending flashblock", registry=registry)
-        index.set_function(lambda: shown.index if (shown := snapshot()) else -1)
+        index.set_function(lambda: pending.index if (pending := snapshot()) else -1)
         height = Gauge(PREFIX + "pending_snapshot_height", "Height of the pending block", registry=registry)
-        height.set_function(lambda: shown.number if (shown := snapshot()) else -1)
-        again = Gauge(PREFIX + "reconnect_attempts", "Times a proxy was tried again", registry=registry)
-        again.set_function(reconnects)
+        height.set_function(lambda: pending.number if (pending := snapshot()) else -1)
+        reconnect_attempts = Gauge(PREFIX + "reconnect_attempts", "Times a proxy was tried again", registry=registry)
+        reconnect_attempts.set_function(reconnects)
         latest = Gauge("flashblocks_pending_is_latest", "1 while there is no fresh flashblock", registry=registry)
         latest.set_function(pending_is_latest)
-        ahead = Gauge("flashblocks_unconfirmed_blocks", "Blocks no execution client confirmed", registry=registry)
-        ahead.set_function(unconfirmed_blocks)
+        unconfirmed = Gauge("flashblocks_unconfirmed_blocks", "Blocks no execution client confirmed", registry=registry)
+        unconfirmed.set_function(unconfirmed_blocks)
 
-    def called(self, method: str) -> None:
+    def count_call(self, method: str) -> None:
         """Count a call, where the upstream node does."""
         name = RPC_COUNTERS.get(method)
         if name is not None:

@@ -32,20 +32,20 @@ from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, SERVER_ERROR, RpcError
 from flashblocks.wire.transactions import CODE_ACCEPTED
 
-INGRESS_ANSWER_S_MAX = 3.0
-LINK_ANSWER_S_MAX = 6.0  # with a link it is alive: asking ten clients instead would make a slow machine slower
-INSTEAD_OF_INGRESS_MAX = 32
+INGRESS_RESPONSE_S_MAX = 3.0
+LINK_RESPONSE_S_MAX = 6.0  # with a link it is alive: asking ten clients instead would make a slow machine slower
+DIRECT_FORWARDS_MAX = 32
 """Transactions at once of which a client is told because no ingress answers: where all are slow this makes them slower,
 and an ingress that is slow has them."""
-UNHELD_MAX = 10_000
-NOTE_S = 0.1  # how often is looked at how long taking them in took
-ASK_S_MAX = 0.3  # for what an ingress has in its memory
+BYPASSED_TRANSACTIONS_MAX = 10_000
+LATENCY_SAMPLE_S = 0.1  # how often is looked at how long taking them in took
+INGRESS_QUERY_S_MAX = 0.3  # for what an ingress has in its memory
 SYNC_TIMEOUT_MS_DEFAULT = 6_000
 SYNC_TIMEOUT_MS_MAX = 6_000
-WAITING_MAX = 10_000  # calls that wait for a receipt
-NONCES_ASKED_MAX = 10_000
-WAITING_PER_CLIENT_MAX = 1_000  # of one address
-ETHERS_REMEMBERS_S = 0.25
+RECEIPT_WAITERS_MAX = 10_000  # calls that wait for a receipt
+NONCE_QUERIES_MAX = 10_000
+RECEIPT_WAITERS_PER_CLIENT_MAX = 1_000  # of one address
+ETHERS_NONCE_CACHE_S = 0.25
 """ethers repeats a nonce that it asked for so long (its issue 5165): with a receipt before that, it signs the next
 transaction with the nonce of this one. In Node.js it is the client that names no User-Agent."""
 GAP_GRACE_S = 0.25  # for transactions sent side by side
@@ -75,22 +75,24 @@ class RpcSender:
         self._receipt_s_max, self._trusted_proxies = receipt_s_max, trusted_proxies
         self._view, self._sent, self._peers, self._publish, self._log = view, sent, peers, publish, log
         self._trace = trace
-        self._ingresses = [RpcClient(url, timeout_s=INGRESS_ANSWER_S_MAX) for url in ingress_urls]
+        self._ingresses = [RpcClient(url, timeout_s=INGRESS_RESPONSE_S_MAX) for url in ingress_urls]
         self._links = {
-            url: ForwardingClient(url, partial(self._linked, url), secret=secret, on_dropped=self._gone, is_paced=True)
+            url: ForwardingClient(
+                url, partial(self._on_link_change, url), secret=secret, on_dropped=self._on_dropped, is_paced=True
+            )
             for url in ingress_urls
         }
-        self._unheld = OrderedDict[bytes, Transaction]()  # which no ingress has, as none answered
+        self._bypassed_ingress = OrderedDict[bytes, Transaction]()  # which no ingress has, as none answered
         self._tasks, self._deadlines = Tasks(), Deadlines()
-        self._asked = Counter[str]()  # client → transactions that it has not answered
-        self._waiting: dict[bytes, list[asyncio.Future[None]]] = {}
-        self._waiting_count = 0
-        self._waiting_of = Counter[str]()  # address → calls
-        self._nonce_asked = OrderedDict[bytes, float]()  # account → when, last
+        self._in_flight_by_url = Counter[str]()  # client → transactions that it has not answered
+        self._waiters: dict[bytes, list[asyncio.Future[None]]] = {}
+        self._waiter_count = 0
+        self._waiters_by_client = Counter[str]()  # address → calls
+        self._nonce_queried_at = OrderedDict[bytes, float]()  # account → when, last
         self._overload = LoadShedder()
-        self._on_their_way, self._noted_at = 0, 0.0
-        self._took_s: list[float] = []  # of those that were taken or refused since then
-        follower.listeners.append(self._on_event)
+        self._in_flight, self._sampled_at = 0, 0.0
+        self._latencies_s: list[float] = []  # of those that were taken or refused since then
+        follower.listeners.append(self._on_update)
 
     def methods(self) -> dict[str, Method]:
         """Name → coroutine, as `RpcServer` takes them."""
@@ -116,30 +118,30 @@ class RpcSender:
 
     async def send(self, raw: str) -> str:
         """eth_sendRawTransaction."""
-        return data((await self._send(_read(raw), raw)).hash)
+        return data((await self._forward_and_record(_decode_transaction(raw), raw)).hash)
 
     async def send_and_wait(self, raw: str, timeout_ms: Any = None) -> dict[str, Any]:
         """eth_sendRawTransactionSync (EIP-7966): the receipt, as soon as a flashblock or a block has one."""
-        timeout_s = _timeout_s(timeout_ms)
-        transaction = _read(raw)
+        timeout_s = _parse_timeout_s(timeout_ms)
+        transaction = _decode_transaction(raw)
         client = CALLER.get().client_ip(self._trusted_proxies)
-        if not self._may_wait(client):
+        if not self._has_waiter_capacity(client):
             text = "The transaction was not added to the mempool: the node is busy, too many are waited for."
             raise RpcError(SYNC_NOT_READY, text, data(transaction.hash))
-        await self._refuse_gap(transaction)
+        await self._reject_nonce_gap(transaction)
         # Listening begins before the transaction leaves: its flashblock may be back before the ingress has answered.
-        with self._counted(client), self._inclusion(transaction.hash) as included:
-            await self._send(transaction, raw)
-            place = self._view.find_transaction_for_caller(transaction.hash)
-            if place is None:
+        with self._count_waiter(client), self._watch_inclusion(transaction.hash) as included:
+            await self._forward_and_record(transaction, raw)
+            location = self._view.find_transaction_for_caller(transaction.hash)
+            if location is None:
                 await asyncio.wait((included,), timeout=timeout_s)
-                place = self._view.find_transaction_for_caller(transaction.hash)
-        if place is None and (why := self._sent.drop_reason(transaction.hash)) is not None:
-            raise RpcError(SYNC_NOT_READY, f"The transaction was given up: {why}", data(transaction.hash))
-        if place is None:
+                location = self._view.find_transaction_for_caller(transaction.hash)
+        if location is None and (reason := self._sent.drop_reason(transaction.hash)) is not None:
+            raise RpcError(SYNC_NOT_READY, f"The transaction was given up: {reason}", data(transaction.hash))
+        if location is None:
             text = f"The transaction was added to the mempool but wasn't processed in {timeout_s:g}s."
             raise RpcError(SYNC_TIMED_OUT, text, data(transaction.hash))
-        return receipt_json(*place)
+        return receipt_json(*location)
 
     async def receipt(self, tx_hash: str) -> dict[str, Any] | None:
         """eth_getTransactionReceipt; of what was sent through this node a moment ago, when its flashblock has come.
@@ -149,25 +151,27 @@ class RpcSender:
         wanted = to_bytes(tx_hash, 32)
         sent_at = self._sent.sent_at(wanted)
         if sent_at is not None:
-            await self._hold_receipt(wanted, sent_at)
-        place = self._view.find_transaction_for_caller(wanted)
-        return None if place is None else receipt_json(*place)
+            await self._wait_for_receipt(wanted, sent_at)
+        location = self._view.find_transaction_for_caller(wanted)
+        return None if location is None else receipt_json(*location)
 
     async def transaction_status(self, tx_hash: str) -> dict[str, str]:
         """base_transactionStatus: whether the pool, a flashblock or the chain knows it."""
         wanted = to_bytes(tx_hash, 32)
-        known = self._view.find_transaction(wanted) is not None or await self.waiting_transaction(wanted) is not None
+        known = (
+            self._view.find_transaction(wanted) is not None or await self.find_queued_transaction(wanted) is not None
+        )
         return {"status": "Known" if known else "Unknown"}
 
-    async def waiting_transaction(self, tx_hash: bytes) -> Transaction | None:
+    async def find_queued_transaction(self, tx_hash: bytes) -> Transaction | None:
         """A transaction that waits: sent through this node, or through another one to the same ingresses."""
         sent = self._sent.get(tx_hash)
         if sent is not None:
             return sent
         for ingress in self._ingresses:
             try:
-                raw = await ingress.call("ingress_getTransaction", data(tx_hash), timeout_s=ASK_S_MAX)
-                if raw is not None and (transaction := _read(raw)).hash == tx_hash:
+                raw = await ingress.call("ingress_getTransaction", data(tx_hash), timeout_s=INGRESS_QUERY_S_MAX)
+                if raw is not None and (transaction := _decode_transaction(raw)).hash == tx_hash:
                     return transaction
             except (RpcNoResponse, RpcRejected, RpcError, WireError):
                 continue
@@ -178,97 +182,99 @@ class RpcSender:
 
         Each ingress holds what came while it was the first that answered, so each goes on where the one before ended.
         """
-        self._nonce_asked.pop(sender, None)
-        self._nonce_asked[sender] = time.monotonic()
-        if len(self._nonce_asked) > NONCES_ASKED_MAX:
-            self._nonce_asked.popitem(last=False)
+        self._nonce_queried_at.pop(sender, None)
+        self._nonce_queried_at[sender] = time.monotonic()
+        if len(self._nonce_queried_at) > NONCE_QUERIES_MAX:
+            self._nonce_queried_at.popitem(last=False)
         nonce = self._sent.next_nonce(sender, nonce)
         for ingress in self._ingresses:
             try:
-                answer = await ingress.call("ingress_nextNonce", data(sender), quantity(nonce), timeout_s=ASK_S_MAX)
-                nonce = max(nonce, to_int(answer))
+                response = await ingress.call(
+                    "ingress_nextNonce", data(sender), quantity(nonce), timeout_s=INGRESS_QUERY_S_MAX
+                )
+                nonce = max(nonce, to_int(response))
             except (RpcNoResponse, RpcRejected, WireError):
                 continue
         return nonce
 
-    async def until_shown(self, tx_hash: bytes, seconds: float) -> bool:
+    async def wait_for_inclusion(self, tx_hash: bytes, seconds: float) -> bool:
         """Whether a transaction that was not sent as others are is shown within that time; its caller then knows it."""
-        with self._inclusion(tx_hash) as included:
+        with self._watch_inclusion(tx_hash) as included:
             if self._view.find_transaction(tx_hash) is None:
                 await asyncio.wait((included,), timeout=seconds)
         return self._view.find_transaction_for_caller(tx_hash) is not None
 
     # Sending
 
-    async def _send(self, transaction: Transaction, raw: str) -> Transaction:
+    async def _forward_and_record(self, transaction: Transaction, raw: str) -> Transaction:
         self._sent.clear_drop_reason(transaction.hash)
         if not self._view.is_included(transaction):
-            began, caller = time.time(), CALLER.get().traceparent
+            started_at, caller = time.time(), CALLER.get().traceparent
             # Its flashblock may be shown before the ingress has answered: the trace begins first.
-            self._trace.took(transaction.hash, began, began, caller)
+            self._trace.took(transaction.hash, started_at, started_at, caller)
             try:
-                await self._hand_on_in_time(transaction, raw)
+                await self._forward_unless_overloaded(transaction, raw)
             except RpcError as error:
-                self._trace.refused(transaction.hash, began, time.time(), caller, error.message)
+                self._trace.refused(transaction.hash, started_at, time.time(), caller, error.message)
                 raise
         if self._sent.drop_reason(transaction.hash) is None:
             self._sent.add(transaction, time.monotonic())
         self._publish(TransactionAccepted(transaction))
         return transaction
 
-    async def _hand_on_in_time(self, transaction: Transaction, raw: str) -> None:
+    async def _forward_unless_overloaded(self, transaction: Transaction, raw: str) -> None:
         """Raises RpcError where more is sent than is taken in time; an ingress sees only its own part of the way."""
         now, sender = time.monotonic(), transaction.sender
         if self._overload.is_shedding(now):
             highest = self._sent.highest_nonce(sender)
             if not self._overload.try_admit(now, sender, transaction.nonce, highest):
                 raise RpcError(LIMIT_EXCEEDED, BUSY_MESSAGE)
-        self._on_their_way += 1
+        self._in_flight += 1
         try:
-            await self._hand_on(transaction, raw)
+            await self._forward(transaction, raw)
         finally:
-            self._on_their_way -= 1
-            self._took_s.append(time.monotonic() - now)
-            if now >= self._noted_at + NOTE_S:
-                self._noted_at = now
-                self._overload.record_completed(time.monotonic(), self._took_s, self._on_their_way)
-                self._took_s = []
+            self._in_flight -= 1
+            self._latencies_s.append(time.monotonic() - now)
+            if now >= self._sampled_at + LATENCY_SAMPLE_S:
+                self._sampled_at = now
+                self._overload.record_completed(time.monotonic(), self._latencies_s, self._in_flight)
+                self._latencies_s = []
 
-    async def _hand_on(self, transaction: Transaction, raw: str) -> None:
+    async def _forward(self, transaction: Transaction, raw: str) -> None:
         """One ingress after another; then every execution client at once. A refusal is final, no answer is not."""
         maybe_sent = False
         for ingress in self._ingresses:
             try:
-                await self._hand_to_ingress(ingress, transaction, raw)
+                await self._forward_to_ingress(ingress, transaction, raw)
                 return
-            except RpcRejected as refused:
-                if maybe_sent and "already known" in refused.message:
+            except RpcRejected as rejected:
+                if maybe_sent and "already known" in rejected.message:
                     return
-                raise RpcError(refused.code, refused.message, refused.data) from None
+                raise RpcError(rejected.code, rejected.message, rejected.data) from None
             except RpcNoResponse as unknown:
                 maybe_sent = True
                 self._log.warning("ingress does not answer", error=str(unknown))
-        await self._hand_to_clients(raw, maybe_sent, transaction_root(transaction.hash).traceparent)
+        await self._forward_to_clients(raw, maybe_sent, transaction_root(transaction.hash).traceparent)
         if self._links:
-            self._unheld[transaction.hash] = transaction
-            if len(self._unheld) > UNHELD_MAX:
-                self._unheld.popitem(last=False)
+            self._bypassed_ingress[transaction.hash] = transaction
+            if len(self._bypassed_ingress) > BYPASSED_TRANSACTIONS_MAX:
+                self._bypassed_ingress.popitem(last=False)
 
-    def _linked(self, url: str, up: bool) -> None:
+    def _on_link_change(self, url: str, up: bool) -> None:
         """An ingress is there again: it gets what only the clients' pools have, and sees to it from now on."""
-        if up and self._unheld:
-            unheld, self._unheld = self._unheld, OrderedDict()
-            waiting = [tx for tx_hash, tx in unheld.items() if self._sent.get(tx_hash) is not None]
-            self._tasks.spawn(self._hand_again(self._links[url], waiting), "hand again")
+        if up and self._bypassed_ingress:
+            bypassed, self._bypassed_ingress = self._bypassed_ingress, OrderedDict()
+            waiting = [tx for tx_hash, tx in bypassed.items() if self._sent.get(tx_hash) is not None]
+            self._tasks.spawn(self._forward_bypassed(self._links[url], waiting), "hand again")
 
-    async def _hand_again(self, link: ForwardingClient, transactions: Sequence[Transaction]) -> None:
+    async def _forward_bypassed(self, link: ForwardingClient, transactions: Sequence[Transaction]) -> None:
         for transaction in transactions:
             try:
                 await link.forward([(transaction.raw, transaction.sender, "", True)])
             except RpcNoResponse:
-                self._unheld[transaction.hash] = transaction
+                self._bypassed_ingress[transaction.hash] = transaction
 
-    async def _hand_to_ingress(self, ingress: RpcClient, transaction: Transaction, raw: str) -> None:
+    async def _forward_to_ingress(self, ingress: RpcClient, transaction: Transaction, raw: str) -> None:
         """Over the link, else with a request; raises RpcRefused or RpcUnknown."""
         caller, link = CALLER.get(), self._links[ingress.url]
         origin = caller.client_ip(self._trusted_proxies)
@@ -278,111 +284,114 @@ class RpcSender:
             await ingress.call("eth_sendRawTransaction", raw, headers=headers)
             return
         try:
-            asked = link.forward([(transaction.raw, transaction.sender, origin, True)])
-            (outcome,) = await self._deadlines.wait(asked, time.monotonic() + LINK_ANSWER_S_MAX)
+            response = link.forward([(transaction.raw, transaction.sender, origin, True)])
+            (outcome,) = await self._deadlines.wait(response, time.monotonic() + LINK_RESPONSE_S_MAX)
         except TimeoutError:
             raise RpcNoResponse(f"{ingress.url}: no answer") from None
         if outcome.code != CODE_ACCEPTED:
             raise RpcRejected(outcome.code, outcome.message)
 
-    async def _hand_to_clients(self, raw: str, maybe_sent: bool, traceparent: str) -> None:
+    async def _forward_to_clients(self, raw: str, maybe_sent: bool, traceparent: str) -> None:
         # All of them get it – any of them may lead next –, and the first that takes it decides the answer.
-        urls = [url for url in self._peers.urls if not maybe_sent or self._asked[url] < INSTEAD_OF_INGRESS_MAX]
-        tasks = [asyncio.create_task(self._hand_to_client(url, raw, traceparent)) for url in urls]
-        refusal: RpcRejected | None = None
+        urls = [url for url in self._peers.urls if not maybe_sent or self._in_flight_by_url[url] < DIRECT_FORWARDS_MAX]
+        tasks = [asyncio.create_task(self._forward_to_client(url, raw, traceparent)) for url in urls]
+        rejection: RpcRejected | None = None
         for done in asyncio.as_completed(tasks):
             outcome = await done
             if outcome is None:
                 return
             if isinstance(outcome, RpcRejected):
-                refusal = refusal or outcome
-        if refusal is not None:
-            raise RpcError(refusal.code, refusal.message, refusal.data)
+                rejection = rejection or outcome
+        if rejection is not None:
+            raise RpcError(rejection.code, rejection.message, rejection.data)
         text = "no ingress and no execution client answers"
         raise RpcError(SERVER_ERROR, f"{text}; the transaction may have been sent" if maybe_sent else text)
 
-    async def _hand_to_client(self, url: str, raw: str, traceparent: str) -> RpcRejected | RpcNoResponse | None:
+    async def _forward_to_client(self, url: str, raw: str, traceparent: str) -> RpcRejected | RpcNoResponse | None:
         """What one client says; None is yes."""
-        self._asked[url] += 1
+        self._in_flight_by_url[url] += 1
         try:
             headers = {"traceparent": traceparent}
             await self._peers.client(url).call("eth_sendRawTransaction", raw, headers=headers)
-        except RpcRejected as refused:
-            return None if "already known" in refused.message else refused
+        except RpcRejected as rejected:
+            return None if "already known" in rejected.message else rejected
         except RpcNoResponse as unknown:
             return unknown
         finally:
-            self._asked[url] -= 1
+            self._in_flight_by_url[url] -= 1
         return None
 
     # Waiting
 
-    async def _hold_receipt(self, tx_hash: bytes, sent_at: float) -> None:
+    async def _wait_for_receipt(self, tx_hash: bytes, sent_at: float) -> None:
         """Until the transaction is shown, or ought to have been."""
         caller, transaction = CALLER.get(), self._sent.get(tx_hash)
         client = caller.client_ip(self._trusted_proxies)
-        asked_at = sent_at if transaction is None else self._nonce_asked.get(transaction.sender, sent_at)
-        if not self._may_wait(client):
+        queried_at = sent_at if transaction is None else self._nonce_queried_at.get(transaction.sender, sent_at)
+        if not self._has_waiter_capacity(client):
             return
-        with self._counted(client):
+        with self._count_waiter(client):
             if self._view.find_transaction(tx_hash) is None:
-                with self._inclusion(tx_hash) as included:
+                with self._watch_inclusion(tx_hash) as included:
                     await asyncio.wait((included,), timeout=max(0.0, sent_at + self._receipt_s_max - time.monotonic()))
             if not caller.user_agent:
-                await asyncio.sleep(min(asked_at, sent_at) + ETHERS_REMEMBERS_S - time.monotonic())
+                await asyncio.sleep(min(queried_at, sent_at) + ETHERS_NONCE_CACHE_S - time.monotonic())
 
-    def _may_wait(self, client: str) -> bool:
-        return self._waiting_count < WAITING_MAX and self._waiting_of[client] < WAITING_PER_CLIENT_MAX
+    def _has_waiter_capacity(self, client: str) -> bool:
+        return (
+            self._waiter_count < RECEIPT_WAITERS_MAX
+            and self._waiters_by_client[client] < RECEIPT_WAITERS_PER_CLIENT_MAX
+        )
 
     @contextmanager
-    def _counted(self, client: str) -> Iterator[None]:
+    def _count_waiter(self, client: str) -> Iterator[None]:
         """One more call of this client waits."""
-        self._waiting_of[client] += 1
+        self._waiters_by_client[client] += 1
         try:
             yield
         finally:
-            self._waiting_of[client] -= 1
-            if not self._waiting_of[client]:
-                del self._waiting_of[client]
+            self._waiters_by_client[client] -= 1
+            if not self._waiters_by_client[client]:
+                del self._waiters_by_client[client]
 
     @contextmanager
-    def _inclusion(self, tx_hash: bytes) -> Iterator[asyncio.Future[None]]:
+    def _watch_inclusion(self, tx_hash: bytes) -> Iterator[asyncio.Future[None]]:
         """A future that is done when a flashblock or a block with this transaction is shown, or it is given up."""
         included: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._waiting.setdefault(tx_hash, []).append(included)
-        self._waiting_count += 1
+        self._waiters.setdefault(tx_hash, []).append(included)
+        self._waiter_count += 1
         try:
             yield included
         finally:
-            self._waiting_count -= 1
-            waiting = self._waiting[tx_hash]
+            self._waiter_count -= 1
+            waiting = self._waiters[tx_hash]
             waiting.remove(included)
             if not waiting:
-                del self._waiting[tx_hash]
+                del self._waiters[tx_hash]
 
-    def _on_event(self, event: ChainUpdate) -> None:
-        if isinstance(event, HeadChanged):
-            for block in event.added:
+    def _on_update(self, update: ChainUpdate) -> None:
+        if isinstance(update, HeadChanged):
+            for block in update.added:
                 self._sent.on_sealed(block.transactions)
-                self._wake(tx.hash for tx in block.transactions)
-        elif isinstance(event, FlashblockAppended):
-            self._wake(tx.hash for tx in event.snapshot.transactions[event.snapshot.first_new_position :])
+                self._wake_waiters(tx.hash for tx in block.transactions)
+        elif isinstance(update, FlashblockAppended):
+            self._wake_waiters(tx.hash for tx in update.snapshot.transactions[update.snapshot.first_new_position :])
 
-    def _gone(self, tx_hash: bytes, why: str) -> None:
+    def _on_dropped(self, tx_hash: bytes, reason: str) -> None:
         """An ingress has given it up: who waits for it is answered, and its nonce is free."""
-        if self._sent.on_dropped(tx_hash, why):
-            self._trace.gone(tx_hash, time.time(), why)
-        self._wake([tx_hash])
+        if self._sent.on_dropped(tx_hash, reason):
+            self._trace.gone(tx_hash, time.time(), reason)
+        self._wake_waiters([tx_hash])
 
-    def _wake(self, hashes: Iterable[bytes]) -> None:
-        if not self._waiting:
+    def _wake_waiters(self, hashes: Iterable[bytes]) -> None:
+        if not self._waiters:
             return
         for tx_hash in hashes:
-            for included in self._waiting.get(tx_hash, ()):
+            for included in self._waiters.get(tx_hash, ()):
                 if not included.done():
                     included.set_result(None)
 
-    async def _refuse_gap(self, transaction: Transaction) -> None:
+    async def _reject_nonce_gap(self, transaction: Transaction) -> None:
         """Raise RpcError for one that would wait for another; of those sent side by side each may be a little late."""
         sender, deadline = transaction.sender, time.monotonic() + GAP_GRACE_S
         while True:
@@ -398,16 +407,16 @@ class RpcSender:
             await asyncio.sleep(GAP_POLL_S)
 
 
-def _read(raw: str) -> Transaction:
+def _decode_transaction(raw: str) -> Transaction:
     try:
         transaction = decode_for_pool(to_bytes(raw))
         _ = transaction.sender
-    except InvalidTransaction as refused:
-        raise RpcError(SERVER_ERROR, str(refused)) from None
+    except InvalidTransaction as rejected:
+        raise RpcError(SERVER_ERROR, str(rejected)) from None
     return transaction
 
 
-def _timeout_s(value: Any) -> float:
+def _parse_timeout_s(value: Any) -> float:
     """The time-out in seconds: cut to the maximum, and the default for what is none."""
     try:
         wanted = value if isinstance(value, int) and not isinstance(value, bool) else to_int(value)

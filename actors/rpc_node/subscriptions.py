@@ -28,7 +28,7 @@ SUBSCRIPTIONS_PER_SESSION_MAX = 128
 SUBSCRIPTIONS_PER_CLIENT_MAX = 1_024
 PARAMETER_BYTES_MAX = 64 * 1024
 """Of one subscription or filter, which is kept: a thousand addresses, or as many topics."""
-SUBSCRIPTION_BYTES = 8 * 1024
+SUBSCRIPTION_OVERHEAD_BYTES = 8 * 1024
 """What one counts for besides: at every event it costs time."""
 SUBSCRIPTIONS_BYTES_MAX = 128 * 1024 * 1024
 """Of all; the client that has the most loses a connection."""
@@ -38,28 +38,28 @@ def _new_id() -> int:
     return secrets.randbits(127) | 1 << 127
 
 
-class _Subscribed(NamedTuple):
+class _SessionSubscriptions(NamedTuple):
     """What one WebSocket has subscribed to, each with its weight in bytes."""
 
-    holding: Reservation
-    by_name: dict[str, tuple[Subscription, int]]
+    reservation: Reservation
+    by_id: dict[str, tuple[Subscription, int]]
 
 
-class RpcSubscriber:
+class RpcSubscriptions:
     """All subscriptions and filters of one rpc-node. What several want alike is made once per event."""
 
     def __init__(
         self,
         reads: RpcReads,
         registry: CollectorRegistry,
-        all_told: Callable[[], Awaitable[None]],
+        wait_until_published: Callable[[], Awaitable[None]],
         trusted_proxies: Container[str] = (),
     ) -> None:
-        self._reads, self._all_told, self._trusted_proxies = reads, all_told, trusted_proxies
+        self._reads, self._wait_until_published, self._trusted_proxies = reads, wait_until_published, trusted_proxies
         self._filters = FilterRegistry(_new_id)
-        self._sessions: dict[RpcSession, _Subscribed] = {}
-        self._wanted: dict[Subscription, dict[str, RpcSession]] = {}  # who wants it, by their subscription's id
-        self._held, self._counts = MemoryBudget(SUBSCRIPTIONS_BYTES_MAX), Counter[str]()
+        self._sessions: dict[RpcSession, _SessionSubscriptions] = {}
+        self._subscribers: dict[Subscription, dict[str, RpcSession]] = {}  # who wants it, by their subscription's id
+        self._memory_budget, self._counts = MemoryBudget(SUBSCRIPTIONS_BYTES_MAX), Counter[str]()
         self._first_seen = FirstSeenTracker()
         gauge = Gauge("flashblocks_rpc_subscriptions", "Open subscriptions", registry=registry)
         gauge.set_function(self._counts.total)
@@ -84,58 +84,63 @@ class RpcSubscriber:
     async def subscribe(self, session: RpcSession, kind: Any, parameter: Any = None) -> str:
         """eth_subscribe: the subscription's id."""
         wanted = parse_subscription(kind, parameter)
-        size_bytes = SUBSCRIPTION_BYTES + len(encode_bounded(parameter, "filter", PARAMETER_BYTES_MAX))
-        mine = self._sessions.get(session)
-        if mine is None:
-            mine = self._sessions[session] = _Subscribed(self._held.reserve(self._client(), session.abort), {})
-            session.on_close.append(lambda: self._closed(session))
-        client = mine.holding.address
-        if len(mine.by_name) >= SUBSCRIPTIONS_PER_SESSION_MAX or self._counts[client] >= SUBSCRIPTIONS_PER_CLIENT_MAX:
+        size_bytes = SUBSCRIPTION_OVERHEAD_BYTES + len(encode_bounded(parameter, "filter", PARAMETER_BYTES_MAX))
+        subscribed = self._sessions.get(session)
+        if subscribed is None:
+            subscribed = self._sessions[session] = _SessionSubscriptions(
+                self._memory_budget.reserve(self._client_address(), session.abort), {}
+            )
+            session.on_close.append(lambda: self._on_session_closed(session))
+        client = subscribed.reservation.address
+        if (
+            len(subscribed.by_id) >= SUBSCRIPTIONS_PER_SESSION_MAX
+            or self._counts[client] >= SUBSCRIPTIONS_PER_CLIENT_MAX
+        ):
             raise RpcError(LIMIT_EXCEEDED, "too many subscriptions")
         self._counts[client] += 1
-        name = quantity(_new_id())
-        mine.by_name[name] = wanted, size_bytes
-        self._wanted.setdefault(wanted, {})[name] = session
-        mine.holding.grow(size_bytes)
-        return name
+        subscription_id = quantity(_new_id())
+        subscribed.by_id[subscription_id] = wanted, size_bytes
+        self._subscribers.setdefault(wanted, {})[subscription_id] = session
+        subscribed.reservation.grow(size_bytes)
+        return subscription_id
 
-    async def unsubscribe(self, session: RpcSession, name: Any) -> bool:
+    async def unsubscribe(self, session: RpcSession, subscription_id: Any) -> bool:
         """eth_unsubscribe."""
-        mine = self._sessions.get(session)
-        if mine is None or not isinstance(name, str) or name not in mine.by_name:
+        subscribed = self._sessions.get(session)
+        if subscribed is None or not isinstance(subscription_id, str) or subscription_id not in subscribed.by_id:
             return False
-        mine.holding.shrink(self._end(mine, name))
+        subscribed.reservation.shrink(self._remove_subscription(subscribed, subscription_id))
         return True
 
-    def _closed(self, session: RpcSession) -> None:
-        mine = self._sessions.pop(session)
-        for name in list(mine.by_name):
-            self._end(mine, name)
-        mine.holding.shrink()
+    def _on_session_closed(self, session: RpcSession) -> None:
+        subscribed = self._sessions.pop(session)
+        for subscription_id in list(subscribed.by_id):
+            self._remove_subscription(subscribed, subscription_id)
+        subscribed.reservation.shrink()
 
-    def _end(self, mine: _Subscribed, name: str) -> int:
-        wanted, size_bytes = mine.by_name.pop(name)
-        del self._wanted[wanted][name]
-        if not self._wanted[wanted]:
-            del self._wanted[wanted]
-        self._counts[mine.holding.address] -= 1
-        if not self._counts[mine.holding.address]:
-            del self._counts[mine.holding.address]
+    def _remove_subscription(self, subscribed: _SessionSubscriptions, subscription_id: str) -> int:
+        wanted, size_bytes = subscribed.by_id.pop(subscription_id)
+        del self._subscribers[wanted][subscription_id]
+        if not self._subscribers[wanted]:
+            del self._subscribers[wanted]
+        self._counts[subscribed.reservation.address] -= 1
+        if not self._counts[subscribed.reservation.address]:
+            del self._counts[subscribed.reservation.address]
         return size_bytes
 
-    def event(self, event: ChainUpdate) -> None:
+    def on_update(self, update: ChainUpdate) -> None:
         """Tell everybody who wants to know."""
-        fresh = self._first_seen.extract_new(event)
+        fresh = self._first_seen.extract_new(update)
         if fresh is not None:
-            self._tell(fresh)
-        self._tell(event)
+            self._notify(fresh)
+        self._notify(update)
 
-    def _tell(self, event: ChainUpdate) -> None:
-        self._filters.on_update(event)
-        for wanted, subscribers in list(self._wanted.items()):
-            for result in [orjson.dumps(result) for result in wanted(event)]:
-                for name, session in list(subscribers.items()):
-                    session.send(_notification(name, result))
+    def _notify(self, update: ChainUpdate) -> None:
+        self._filters.on_update(update)
+        for wanted, subscribers in list(self._subscribers.items()):
+            for result in [orjson.dumps(result) for result in wanted(update)]:
+                for subscription_id, session in list(subscribers.items()):
+                    session.send(_encode_notification(subscription_id, result))
 
     # Filters
 
@@ -154,28 +159,28 @@ class RpcSubscriber:
         return self._install(parse_subscription("newPendingTransactions", full))
 
     def _install(self, emit: Emitter, criteria: Any = None) -> str:
-        return self._filters.install(emit, time.monotonic(), self._client(), criteria)
+        return self._filters.install(emit, time.monotonic(), self._client_address(), criteria)
 
-    def _client(self) -> str:
+    def _client_address(self) -> str:
         return CALLER.get().client_ip(self._trusted_proxies)
 
-    async def filter_changes(self, name: Any) -> list[Any]:
+    async def filter_changes(self, filter_id: Any) -> list[Any]:
         """eth_getFilterChanges. Who has a receipt finds its logs and its block here, when that is sealed."""
-        if self._filters.follows_sealed_blocks(name):
+        if self._filters.follows_sealed_blocks(filter_id):
             await self._reads.block_number()
-        await self._all_told()  # a block can be read a moment before its events come
-        return self._filters.poll(name, time.monotonic())
+        await self._wait_until_published()  # a block can be read a moment before its events come
+        return self._filters.poll(filter_id, time.monotonic())
 
-    async def filter_logs(self, name: Any) -> list[Any]:
+    async def filter_logs(self, filter_id: Any) -> list[Any]:
         """eth_getFilterLogs."""
-        return await self._reads.logs(self._filters.get_criteria(name))
+        return await self._reads.logs(self._filters.get_criteria(filter_id))
 
-    async def uninstall_filter(self, name: Any) -> bool:
+    async def uninstall_filter(self, filter_id: Any) -> bool:
         """eth_uninstallFilter."""
-        return self._filters.uninstall(name)
+        return self._filters.uninstall(filter_id)
 
 
-def _notification(name: str, result: bytes) -> bytes:
+def _encode_notification(subscription_id: str, result: bytes) -> bytes:
     """One eth_subscription message around a result that is already encoded."""
-    head = b'{"jsonrpc":"2.0","method":"eth_subscription","params":{"subscription":"' + name.encode()
+    head = b'{"jsonrpc":"2.0","method":"eth_subscription","params":{"subscription":"' + subscription_id.encode()
     return head + b'","result":' + result + b"}}"

@@ -31,12 +31,12 @@ from flashblocks.rpc_node.chain_updates import ChainRewound, ChainUpdate, HeadCh
 from flashblocks.rpc_node.pending_snapshot import PendingSnapshot
 from flashblocks.wire.jsonrpc import REQUEST_TIMED_OUT, RpcError
 
-SEALED_S_MAX = 8.0
+SEAL_WAIT_S = 8.0
 """A block takes two seconds, and some more where its leader dies; libraries give up after ten."""
-SEALED_BLOCKS_MAX = 4  # where blocks take longer
-SEALED_S_LIMIT = 60.0  # the first block after an old genesis seems to take years
+SEAL_WAIT_BLOCKS = 4  # where blocks take longer
+SEAL_WAIT_S_MAX = 60.0  # the first block after an old genesis seems to take years
 
-Rule = Callable[[BlockId, int, BlockPrefix | None, BlockPrefix | None], Resolution]
+Resolver = Callable[[BlockId, int, BlockPrefix | None, BlockPrefix | None], Resolution]
 
 
 class PreconfView(ChainView):
@@ -51,81 +51,81 @@ class PreconfView(ChainView):
     ) -> None:
         super().__init__(follower.chain, past, seen)
         self._follower, self._trusted_proxies = follower, trusted_proxies
-        self._told = ReceiptWatermarks()
-        self._changed: asyncio.Future[None] | None = None
-        follower.listeners.append(self._on_event)
+        self._watermarks = ReceiptWatermarks()
+        self._head_changed: asyncio.Future[None] | None = None
+        follower.listeners.append(self._on_update)
 
     async def find_block(self, name: BlockId) -> RpcBlock | None:
         """The block of this name, when it is sealed if that is what the caller's receipts ask for."""
-        return await self._answer(name, resolve_block)
+        return await self._resolve(name, resolve_block)
 
     async def find_state_block(self, name: BlockId) -> RpcBlock | None:
         """The block whose state is the one of this name."""
-        return await self._answer(name, resolve_state)
+        return await self._resolve(name, resolve_state)
 
     def find_transaction(self, tx_hash: bytes) -> tuple[RpcBlock, int] | None:
         """Where a transaction is: the sealed block first, then the open one."""
         sealed = self.chain.find_transaction(tx_hash)
         if sealed is not None:
             return sealed
-        shown = self._follower.pending()
-        position = None if shown is None else shown.find(tx_hash)
-        if shown is not None and position is not None:
-            return shown, position
+        pending = self._follower.pending()
+        position = None if pending is None else pending.find(tx_hash)
+        if pending is not None and position is not None:
+            return pending, position
         # The thread that seals may have done so between the two looks; what was shown must not seem gone.
         return self.chain.find_transaction(tx_hash)
 
     def is_included(self, transaction: Transaction) -> bool:
         """Whether the open block or a sealed one holds it. In this order: what is sealed meanwhile is not missed."""
-        shown = self._follower.pending()
-        return (shown is not None and shown.find(transaction.hash) is not None) or super().is_included(transaction)
+        pending = self._follower.pending()
+        return (pending is not None and pending.find(transaction.hash) is not None) or super().is_included(transaction)
 
     def find_transaction_for_caller(self, tx_hash: bytes) -> tuple[RpcBlock, int] | None:
         """The same, for an answer to the caller: nothing that it asks next is older."""
-        place = self.find_transaction(tx_hash)
-        if place is not None and isinstance(place[0], PendingSnapshot):
-            self._told.advance(self._client(), BlockPrefix(place[0].number, place[1] + 1))
-        return place
+        location = self.find_transaction(tx_hash)
+        if location is not None and isinstance(location[0], PendingSnapshot):
+            self._watermarks.advance(self._client_address(), BlockPrefix(location[0].number, location[1] + 1))
+        return location
 
-    async def _answer(self, name: BlockId, rule: Rule) -> RpcBlock | None:
+    async def _resolve(self, name: BlockId, resolver: Resolver) -> RpcBlock | None:
         if name.hash is not None or name.tag in ("earliest", "safe", "finalized"):
             return await super().find_block(name)
-        client, loop = self._client(), asyncio.get_running_loop()
-        began = loop.time()
+        client, loop = self._client_address(), asyncio.get_running_loop()
+        started_at = loop.time()
         while True:
             head = self.chain.head
-            shown = self._follower.pending_on(head)
-            place = None if shown is None else BlockPrefix(shown.number, len(shown.transactions))
-            match rule(name, head.number, place, self._told.get(client)):
+            pending = self._follower.pending_on(head)
+            prefix = None if pending is None else BlockPrefix(pending.number, len(pending.transactions))
+            match resolver(name, head.number, prefix, self._watermarks.get(client)):
                 case UseSealedBlock(number):
                     return head if number == head.number else self.chain.by_number(number)
                 case UseOpenBlock():
-                    return shown
+                    return pending
                 case WaitForSeal(number):
-                    block_s = 0 if shown is None else shown.header.timestamp - head.header.timestamp
-                    seconds = min(max(SEALED_S_MAX, SEALED_BLOCKS_MAX * block_s), SEALED_S_LIMIT)
-                    await self._change(began + seconds - loop.time(), number)
+                    block_s = 0 if pending is None else pending.header.timestamp - head.header.timestamp
+                    seconds = min(max(SEAL_WAIT_S, SEAL_WAIT_BLOCKS * block_s), SEAL_WAIT_S_MAX)
+                    await self._wait_for_head_change(started_at + seconds - loop.time(), number)
                 case None:
                     return None
 
-    async def _change(self, seconds: float, number: int) -> None:
+    async def _wait_for_head_change(self, seconds: float, number: int) -> None:
         """Until the chain is another one; raises RpcError after so long."""
-        if self._changed is None:
-            self._changed = asyncio.get_running_loop().create_future()
-        await asyncio.wait((self._changed,), timeout=max(0.0, seconds))
+        if self._head_changed is None:
+            self._head_changed = asyncio.get_running_loop().create_future()
+        await asyncio.wait((self._head_changed,), timeout=max(0.0, seconds))
         if seconds <= 0:
             text = f"block {number}, of which you have a receipt, is not sealed yet: no leader goes on with it"
             raise RpcError(REQUEST_TIMED_OUT, text)
 
-    def _on_event(self, event: ChainUpdate) -> None:
-        if not isinstance(event, HeadChanged | ChainRewound):
+    def _on_update(self, update: ChainUpdate) -> None:
+        if not isinstance(update, HeadChanged | ChainRewound):
             return
-        if isinstance(event, ChainRewound) or event.removed:
-            self._told.clear()
-        self._told.on_sealed(self.chain.head.number)
-        if self._changed is not None:
-            self._changed.set_result(None)
-            self._changed = None
+        if isinstance(update, ChainRewound) or update.removed:
+            self._watermarks.clear()
+        self._watermarks.on_sealed(self.chain.head.number)
+        if self._head_changed is not None:
+            self._head_changed.set_result(None)
+            self._head_changed = None
 
-    def _client(self) -> str:
+    def _client_address(self) -> str:
         return CALLER.get().client_ip(self._trusted_proxies)

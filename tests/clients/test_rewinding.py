@@ -9,7 +9,7 @@ import pytest
 from web3 import Web3
 from web3.exceptions import Web3RPCError
 
-from flashblocks.actors.rpc_node.rewinding import NOT_HERE
+from flashblocks.actors.rpc_node.rewind import NOT_REWINDABLE
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from tests.clients.live_edge import live_edge
 from tests.fuzz.victim import running_group
@@ -94,5 +94,5 @@ async def test_a_chain_that_may_be_taken_back_does_what_test_suites_need(tmp_pat
 def test_any_other_chain_says_what_to_do_instead(tmp_path: Path) -> None:
     with live_edge(tmp_path) as edge:
         for method in ("evm_snapshot", "evm_revert", "anvil_reset"):
-            with pytest.raises(Web3RPCError, match=NOT_HERE[:40]):
+            with pytest.raises(Web3RPCError, match=NOT_REWINDABLE[:40]):
                 Suite(edge.url).ask(method, "0x1")

@@ -11,7 +11,7 @@ from flashblocks.actors.execution.call_executor import CallExecutor
 from flashblocks.actors.execution.calls import RpcCalls
 from flashblocks.actors.execution.view import ChainView
 from flashblocks.actors.links.jsonrpc.limits import CallLimits
-from flashblocks.actors.rpc_node.calls import RpcSimulation
+from flashblocks.actors.rpc_node.simulate import RpcSimulation
 from flashblocks.wire.jsonrpc import RpcError
 from tests.execution.block_factory import BlockFactory
 

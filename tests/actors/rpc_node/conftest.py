@@ -11,13 +11,13 @@ from tests.actors.op_node.single_sequencer import SingleSequencer, following_rpc
 
 @pytest.fixture
 async def sequencer(tmp_path: Path) -> AsyncIterator[SingleSequencer]:
-    made = SingleSequencer(tmp_path)
-    await made.start()
-    yield made
-    await made.close()
+    started = SingleSequencer(tmp_path)
+    await started.start()
+    yield started
+    await started.close()
 
 
 @pytest.fixture
 async def node(sequencer: SingleSequencer) -> AsyncIterator[RpcNode]:
-    async with following_rpc_node(sequencer, stale_after_ms=60_000) as made:
-        yield made
+    async with following_rpc_node(sequencer, stale_after_ms=60_000) as started:
+        yield started

@@ -15,7 +15,7 @@ from websockets.asyncio.server import ServerConnection, serve
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.actors.rpc_node.actor import RpcNode
 from flashblocks.actors.rpc_node.metrics import COUNTERS
-from flashblocks.actors.rpc_node.sender import INSTEAD_OF_INGRESS_MAX
+from flashblocks.actors.rpc_node.sender import DIRECT_FORWARDS_MAX
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.evm import backend
 from flashblocks.execution.pool.pool import LONG_RUNNING_GAS_MIN
@@ -38,7 +38,7 @@ async def wallet(node: RpcNode) -> AsyncIterator[RpcClient]:
     await client.close()
 
 
-async def shown(node: RpcNode, number: int, index: int) -> None:
+async def wait_for_pending(node: RpcNode, number: int, index: int) -> None:
     await until(
         lambda: (s := node.follower.pending()) is not None and (s.number, s.index) == (number, index),
         f"flashblock {number}.{index} is pending",
@@ -54,32 +54,32 @@ async def test_before_any_flashblock_pending_is_latest(wallet: RpcClient, sequen
     assert int(await wallet.call("eth_getBalance", data(ALICE.address), "pending"), 16) == 10_000 * 10**18
 
 
-async def test_what_took_a_judge_long_is_taken_over(
+async def test_reuses_validator_result_for_long_transaction(
     node: RpcNode, wallet: RpcClient, sequencer: SingleSequencer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    taken, take = [], backend.apply_result
-    monkeypatch.setattr(backend, "apply_result", lambda *args, **how: taken.append(args) or take(*args, **how))
-    judge, frame = sequencer.el.client.live, sequencer.start_block()
-    await judge.apply(decode_body(frame.body), committed=False)
-    await shown(node, 1, 0)
+    reused, take = [], backend.apply_result
+    monkeypatch.setattr(backend, "apply_result", lambda *args, **how: reused.append(args) or take(*args, **how))
+    validator, frame = sequencer.el.client.live, sequencer.start_block()
+    await validator.apply(decode_body(frame.body), committed=False)
+    await wait_for_pending(node, 1, 0)
     sequencer.withheld.add((1, 1))
     frame = sequencer.publish_flashblock(sequencer.forge.long_transaction(0, 0, gas=LONG_RUNNING_GAS_MIN))
-    await judge.apply(decode_body(frame.body), committed=False)
+    await validator.apply(decode_body(frame.body), committed=False)
     sequencer.proxy.publish(frame)
-    await shown(node, 1, 1)
-    assert len(taken) == 1
+    await wait_for_pending(node, 1, 1)
+    assert len(reused) == 1
     (_, mined) = (await wallet.call("eth_getBlockByNumber", "pending", False))["transactions"]
     receipt = await wallet.call("eth_getTransactionReceipt", mined)
     assert (receipt["status"], len(receipt["logs"])) == ("0x1", 1)
 
 
-async def test_a_flashblock_is_pending_everywhere_at_once(
+async def test_all_methods_see_a_pending_flashblock(
     node: RpcNode, wallet: RpcClient, sequencer: SingleSequencer
 ) -> None:
     sequencer.start_block()
     raw = sequencer.forge.transfer(0, 0, to=9, value=77)
     frame = sequencer.publish_flashblock(raw)
-    await shown(node, 1, 1)
+    await wait_for_pending(node, 1, 1)
     pending = await wallet.call("eth_getBlockByNumber", "pending", False)
     assert (pending["number"], pending["hash"], len(pending["transactions"])) == ("0x1", ZERO_HASH, 2)
     assert int(await wallet.call("eth_getBalance", data(BOB.address), "latest"), 16) == 10_000 * 10**18
@@ -99,14 +99,12 @@ async def test_a_flashblock_is_pending_everywhere_at_once(
     assert (await wallet.get("/readyz"))[0] == 200
 
 
-async def test_the_next_block_seals_what_was_followed(
-    node: RpcNode, wallet: RpcClient, sequencer: SingleSequencer
-) -> None:
+async def test_next_block_seals_the_pending_block(node: RpcNode, wallet: RpcClient, sequencer: SingleSequencer) -> None:
     sequencer.start_block()
     sequencer.publish_flashblock(sequencer.forge.transfer(0, 0))
     sealed = await sequencer.seal()
     sequencer.start_block()
-    await shown(node, 2, 0)
+    await wait_for_pending(node, 2, 0)
     assert await wallet.call("eth_blockNumber") == "0x1"
     block = await wallet.call("eth_getBlockByNumber", "latest", True)
     assert block["hash"] == data(sealed.header.hash)
@@ -115,9 +113,7 @@ async def test_the_next_block_seals_what_was_followed(
     await until(lambda: node.follower.machine.unconfirmed_blocks == 0, "the client confirms the sealed block")
 
 
-async def test_metrics_have_the_upstream_nodes_names_and_count(
-    node: RpcNode, wallet: RpcClient, sequencer: SingleSequencer
-) -> None:
+async def test_metrics_use_upstream_names(node: RpcNode, wallet: RpcClient, sequencer: SingleSequencer) -> None:
     async def metrics() -> dict[str, float]:
         lines = (await wallet.get("/metrics"))[1].decode().splitlines()
         pairs = (line.rsplit(" ", 1) for line in lines if line.startswith("reth_flashblocks_"))
@@ -128,12 +124,12 @@ async def test_metrics_have_the_upstream_nodes_names_and_count(
     )
     sequencer.start_block()
     sequencer.publish_flashblock(sequencer.forge.transfer(0, 0))
-    await shown(node, 1, 1)
+    await wait_for_pending(node, 1, 1)
     await sequencer.seal()
     sequencer.start_block()
-    await shown(node, 2, 0)
+    await wait_for_pending(node, 2, 0)
     sequencer.publish_flashblock(sequencer.forge.transfer(0, 1))
-    await shown(node, 2, 1)
+    await wait_for_pending(node, 2, 1)
     await wallet.call("eth_getBalance", data(ALICE.address), "pending")
     await wallet.call("eth_call", {"to": data(BOB.address)})
     counted = await metrics()
@@ -159,11 +155,11 @@ async def test_a_foreign_proxy_that_sends_brotli_is_followed(sequencer: SingleSe
     async with serve(speak, "127.0.0.1", 0, compression=None) as foreign:
         url = f"ws://127.0.0.1:{foreign.sockets[0].getsockname()[1]}/ws"
         async with following_rpc_node(sequencer, stale_after_ms=60_000, stream_urls=[url]) as node:
-            await shown(node, 1, 1)
+            await wait_for_pending(node, 1, 1)
             assert node.follower.metrics.upstream.value("upstream_errors") == 0
 
 
-def slim(text: bytes) -> bytes:
+def to_base_dialect(text: bytes) -> bytes:
     """As Base's builder streams it: no state root, the hash of a header without one, metadata with the number alone."""
     message = orjson.loads(text)
     message["diff"] |= {"state_root": ZERO_HASH, "block_hash": "0x" + 64 * "7"}
@@ -171,20 +167,20 @@ def slim(text: bytes) -> bytes:
     return orjson.dumps(message)
 
 
-@pytest.mark.parametrize("dialect", [as_subblock, slim])
-async def test_a_stream_without_hashes_is_judged_by_the_rest_and_settled_by_the_chain(
+@pytest.mark.parametrize("dialect", [as_subblock, to_base_dialect])
+async def test_follows_and_validates_stream_without_hashes(
     sequencer: SingleSequencer, dialect: Callable[[bytes], bytes]
 ) -> None:
     sequencer.start_block()
     sequencer.publish_flashblock(sequencer.forge.transfer(0, 0))
     sealed = await sequencer.seal()
     sequencer.start_block()
-    lie = decode_body(sequencer.publish_flashblock(sequencer.forge.transfer(0, 1)).body)
-    lie = msgspec.structs.replace(lie, diff=msgspec.structs.replace(lie.diff, gas_used=1))
+    tampered = decode_body(sequencer.publish_flashblock(sequencer.forge.transfer(0, 1)).body)
+    tampered = msgspec.structs.replace(tampered, diff=msgspec.structs.replace(tampered.diff, gas_used=1))
     texts = [encode_json(decode_body(frame.body)) for frame in sequencer.frames[:-1]]
 
     async def speak(connection: ServerConnection) -> None:
-        for text in [*texts, *texts, encode_json(lie)]:
+        for text in [*texts, *texts, encode_json(tampered)]:
             await connection.send(dialect(text).decode())
         await connection.wait_closed()
 
@@ -193,22 +189,20 @@ async def test_a_stream_without_hashes_is_judged_by_the_rest_and_settled_by_the_
         async with following_rpc_node(sequencer, stale_after_ms=60_000, stream_urls=[url]) as node:
             counted = node.follower.metrics.upstream.value
             await until(lambda: counted("block_processing_error") == 1, "the lie about the gas is refused")
-            await shown(node, 2, 0)
+            await wait_for_pending(node, 2, 0)
             assert node.follower.chain.head.hash == sealed.header.hash
             assert (counted("upstream_errors"), node.follower.metrics.divergences._value.get()) == (0, 0)
 
 
-async def test_a_gap_is_asked_for_and_filled(node: RpcNode, sequencer: SingleSequencer) -> None:
+async def test_gap_is_filled_by_resend(node: RpcNode, sequencer: SingleSequencer) -> None:
     sequencer.withheld.add((1, 1))
     sequencer.start_block()
     sequencer.publish_flashblock(sequencer.forge.transfer(0, 0))
     sequencer.publish_flashblock(sequencer.forge.transfer(0, 1))
-    await shown(node, 1, 2)
+    await wait_for_pending(node, 1, 2)
 
 
-async def test_joining_mid_block_and_behind_starts_without_a_restart(
-    sequencer: SingleSequencer, tmp_path: Path
-) -> None:
+async def test_late_start_backfills_and_joins_mid_block(sequencer: SingleSequencer, tmp_path: Path) -> None:
     for turn in range(3):
         sequencer.start_block()
         sequencer.publish_flashblock(sequencer.forge.transfer(0, turn))
@@ -218,7 +212,7 @@ async def test_joining_mid_block_and_behind_starts_without_a_restart(
     sequencer.publish_flashblock(sequencer.forge.transfer(0, 3))
     async with following_rpc_node(sequencer, stale_after_ms=60_000) as node:
         sequencer.publish_flashblock(sequencer.forge.transfer(0, 4))
-        await shown(node, 4, 2)
+        await wait_for_pending(node, 4, 2)
         assert node.follower.chain.head.number == 3
 
 
@@ -230,7 +224,7 @@ async def test_a_missing_tail_comes_from_the_sealed_block(node: RpcNode, sequenc
     sequencer.publish_flashblock(sequencer.forge.transfer(0, 1))
     await sequencer.seal()
     sequencer.start_block()
-    await shown(node, 2, 0)
+    await wait_for_pending(node, 2, 0)
     assert node.follower.metrics.divergences._value.get() == 0
     assert node.follower.metrics.upstream.value("pending_clear_catchup") == 1
 
@@ -242,17 +236,17 @@ async def test_divergence_is_counted_and_the_chain_goes_on(
     other = sequencer.forge.seal(header, state, [sequencer.forge.transfer(1, 0)])
     sequencer.start_block()
     sequencer.publish_flashblock(sequencer.forge.transfer(0, 0))
-    await shown(node, 1, 1)
+    await wait_for_pending(node, 1, 1)
     lost = (await wallet.call("eth_getBlockByNumber", "pending", False))["transactions"][1]
     await sequencer.import_sealed(other)
     sequencer.start_block()
-    await shown(node, 2, 0)
+    await wait_for_pending(node, 2, 0)
     assert node.follower.metrics.divergences._value.get() == 1
     assert await wallet.call("eth_getTransactionReceipt", lost) is None
     assert (await wallet.call("eth_getBlockByNumber", "latest", False))["hash"] == data(other.header.hash)
 
 
-async def test_what_pending_showed_stays_while_the_stream_is_silent(sequencer: SingleSequencer) -> None:
+async def test_pending_block_remains_while_stream_is_stale(sequencer: SingleSequencer) -> None:
     async with following_rpc_node(sequencer, stale_after_ms=300) as node:
         client = RpcClient(node.server.url, timeout_s=10)
         sequencer.start_block()
@@ -265,8 +259,8 @@ async def test_what_pending_showed_stays_while_the_stream_is_silent(sequencer: S
         assert b"\nflashblocks_pending_is_latest 1.0\n" in (await client.get("/metrics"))[1]
         pending = await client.call("eth_getBlockByNumber", "pending", False)
         assert (pending["number"], len(pending["transactions"])) == ("0x1", 2)
-        said = await client.call("flashblocks_status")
-        assert (said["pending"], said["pending_reason"]) == ("flashblocks", "stream is stale")
+        node_status = await client.call("flashblocks_status")
+        assert (node_status["pending"], node_status["pending_reason"]) == ("flashblocks", "stream is stale")
         sealed = await sequencer.seal()
         await until(lambda: node.follower.chain.head.number == 1, "the block comes from the client")
         assert (await client.call("eth_getBlockByNumber", "pending", False))["hash"] == data(sealed.header.hash)
@@ -296,7 +290,7 @@ async def test_a_restart_finds_its_chain_on_disk(sequencer: SingleSequencer, tmp
         await until(lambda: node.follower.chain.head.hash == head, "fetched again after the disk was damaged")
 
 
-async def test_with_a_dead_ingress_the_clients_get_the_transaction(sequencer: SingleSequencer) -> None:
+async def test_forwards_to_execution_clients_when_ingress_is_down(sequencer: SingleSequencer) -> None:
     async with following_rpc_node(sequencer, ingress_urls=["http://127.0.0.1:1"]) as node:
         client = RpcClient(node.server.url, timeout_s=10)
         tx_hash = await client.call("eth_sendRawTransaction", data(sequencer.forge.transfer(0, 0)))
@@ -304,7 +298,7 @@ async def test_with_a_dead_ingress_the_clients_get_the_transaction(sequencer: Si
         await client.close()
 
 
-async def test_clients_that_are_slow_as_well_get_no_flood_in_place_of_the_ingress(sequencer: SingleSequencer) -> None:
+async def test_direct_forwards_to_slow_clients_are_bounded(sequencer: SingleSequencer) -> None:
     connected: list[asyncio.StreamWriter] = []
     silent = await asyncio.start_server(lambda _, writer: connected.append(writer), "127.0.0.1")
     url = f"http://127.0.0.1:{silent.sockets[0].getsockname()[1]}"
@@ -314,7 +308,7 @@ async def test_clients_that_are_slow_as_well_get_no_flood_in_place_of_the_ingres
         done, waiting = await asyncio.wait(sent, return_when=asyncio.FIRST_COMPLETED)
         assert waiting
         assert "no execution client answers" in str(done.pop().exception())
-        assert len(connected) <= INSTEAD_OF_INGRESS_MAX + 5, "besides them it asks for blocks"
+        assert len(connected) <= DIRECT_FORWARDS_MAX + 5, "besides them it asks for blocks"
         for task in sent:
             task.cancel()
         await asyncio.gather(*sent, return_exceptions=True)
@@ -324,12 +318,12 @@ async def test_clients_that_are_slow_as_well_get_no_flood_in_place_of_the_ingres
     silent.close()
 
 
-async def test_simulation_on_pending_sees_what_is_preconfirmed(
+async def test_simulation_on_pending_sees_preconfirmed_state(
     node: RpcNode, wallet: RpcClient, sequencer: SingleSequencer
 ) -> None:
     sequencer.start_block()
     sequencer.publish_flashblock(sequencer.forge.transfer(0, 0, to=9, value=5))
-    await shown(node, 1, 1)
+    await wait_for_pending(node, 1, 1)
     spend = {"from": data(BOB.address), "to": data(ALICE.address), "value": hex(10_000 * 10**18 + 5)}
     (block,) = await wallet.call("eth_simulateV1", {"blockStateCalls": [{"calls": [spend]}]}, "pending")
     assert (block["number"], block["calls"][0]["status"]) == ("0x2", "0x1")
@@ -343,15 +337,15 @@ async def test_eth_call_on_pending_runs_in_the_pending_block(
 ) -> None:
     """Code that returns NUMBER and TIMESTAMP sees those of the pending block, not of an older one."""
     sequencer.start_block()
-    await shown(node, 1, 0)
+    await wait_for_pending(node, 1, 0)
     probe = "0x435f5242602052" + "60405ff3"  # NUMBER at 0, TIMESTAMP at 32
     where = "0x" + "77" * 20
     out = await wallet.call("eth_call", {"to": where}, "pending", {where: {"code": probe}})
     pending = await wallet.call("eth_getBlockByNumber", "pending", False)
     assert int(out[2:66], 16) == 1
     assert int(out[66:], 16) == int(pending["timestamp"], 16)
-    pretended = {"number": "0x1234", "time": hex(2**33)}
-    out = await wallet.call("eth_call", {"to": where}, "pending", {where: {"code": probe}}, pretended)
+    block_overrides = {"number": "0x1234", "time": hex(2**33)}
+    out = await wallet.call("eth_call", {"to": where}, "pending", {where: {"code": probe}}, block_overrides)
     assert (int(out[2:66], 16), int(out[66:], 16)) == (0x1234, 2**33)
     spends = {"to": where, "gas": "0xffff"}
     early = "0x42" + "630000ffff" + "11" + "600b57" + "00" + "5b5f5ffd"  # reverts while TIMESTAMP < 0xffff
@@ -363,7 +357,7 @@ async def test_eth_call_on_pending_runs_in_the_pending_block(
         await wallet.call("eth_call", spends, "pending", None, {"withdrawals": []})
     assert int(await wallet.call("eth_estimateGas", {"to": where, "value": "0x0"}), 16) == 21_000
     sequencer.publish_flashblock(sequencer.forge.transfer(0, 0))
-    await shown(node, 1, 1)
+    await wait_for_pending(node, 1, 1)
     for tag in ([], ["pending"], ["latest"]):
         spend = {"from": data(ALICE.address), "to": where, "value": "0x1"}
         assert int(await wallet.call("eth_estimateGas", spend, *tag), 16) == 21_000
@@ -372,12 +366,12 @@ async def test_eth_call_on_pending_runs_in_the_pending_block(
     assert reverted.value.code == 3
 
 
-async def test_proofs_and_access_lists_are_of_the_pending_state(
+async def test_proofs_and_access_lists_use_pending_state(
     node: RpcNode, wallet: RpcClient, sequencer: SingleSequencer
 ) -> None:
     sequencer.start_block()
     sequencer.publish_flashblock(sequencer.forge.transfer(0, 0, to=9, value=5))
-    await shown(node, 1, 1)
+    await wait_for_pending(node, 1, 1)
     pending = await wallet.call("eth_getBlockByNumber", "pending", False)
     proof = await wallet.call("eth_getProof", data(BOB.address), ["0x0"], "pending")
     assert int(proof["balance"], 16) == 10_000 * 10**18 + 5
@@ -385,15 +379,15 @@ async def test_proofs_and_access_lists_are_of_the_pending_state(
     assert [(each["key"], each["value"]) for each in proof["storageProof"]] == [("0x0", "0x0")]
     where = "0x" + "77" * 20
     reads_slot_1 = {where: {"code": "0x600154"}}
-    made = await wallet.call("eth_createAccessList", {"to": where}, "pending", reads_slot_1)
-    assert made["accessList"] == [{"address": where, "storageKeys": ["0x" + "00" * 31 + "01"]}]
+    access_list = await wallet.call("eth_createAccessList", {"to": where}, "pending", reads_slot_1)
+    assert access_list["accessList"] == [{"address": where, "storageKeys": ["0x" + "00" * 31 + "01"]}]
 
 
 async def test_sending_without_an_ingress_reaches_the_clients_pool(
     node: RpcNode, wallet: RpcClient, sequencer: SingleSequencer
 ) -> None:
     sequencer.start_block()
-    await shown(node, 1, 0)
+    await wait_for_pending(node, 1, 0)
     tx_hash = await wallet.call("eth_sendRawTransaction", data(sequencer.forge.transfer(0, 0)))
     assert bytes.fromhex(tx_hash[2:]) in sequencer.el.client.live.pool
     assert await wallet.call("eth_getTransactionCount", data(ALICE.address), "pending") == "0x1"
@@ -402,7 +396,7 @@ async def test_sending_without_an_ingress_reaches_the_clients_pool(
     assert await wallet.call("base_transactionStatus", tx_hash) == {"status": "Known"}
     assert await wallet.call("base_transactionStatus", ZERO_HASH) == {"status": "Unknown"}
     sequencer.publish_flashblock()
-    await shown(node, 1, 1)
+    await wait_for_pending(node, 1, 1)
     assert (await wallet.call("eth_getTransactionReceipt", tx_hash))["status"] == "0x1"
     with pytest.raises(RpcRejected, match="insufficient funds"):
         await wallet.call("eth_sendRawTransaction", data(sequencer.forge.transfer(0, 0, value=10**30)))
@@ -438,7 +432,7 @@ async def test_sending_without_an_ingress_reaches_the_clients_pool(
         ("txpool_status", [], {"pending": "0x0", "queued": "0x0"}),
     ],
 )
-async def test_answers(wallet: RpcClient, method: str, params: list[Any], answer: Any) -> None:
+async def test_simple_method_results(wallet: RpcClient, method: str, params: list[Any], answer: Any) -> None:
     assert await wallet.call(method, *params) == answer
 
 
@@ -459,9 +453,9 @@ async def test_answers(wallet: RpcClient, method: str, params: list[Any], answer
     ],
 )
 async def test_errors_have_the_right_codes(wallet: RpcClient, method: str, params: list[Any], code: int) -> None:
-    with pytest.raises(RpcRejected) as refused:
+    with pytest.raises(RpcRejected) as rejected:
         await wallet.call(method, *params)
-    assert refused.value.code == code
+    assert rejected.value.code == code
 
 
 async def test_fee_history(node: RpcNode, wallet: RpcClient, sequencer: SingleSequencer) -> None:
@@ -469,13 +463,13 @@ async def test_fee_history(node: RpcNode, wallet: RpcClient, sequencer: SingleSe
     sequencer.publish_flashblock(sequencer.forge.transfer(0, 0, tip=5_000))
     await sequencer.seal()
     sequencer.start_block()
-    await shown(node, 2, 0)
+    await wait_for_pending(node, 2, 0)
     history = await wallet.call("eth_feeHistory", "0x5", "latest", [10, 90])
     assert history["oldestBlock"] == "0x0"
     assert len(history["baseFeePerGas"]) == 3
     assert history["reward"][1] == ["0x1388", "0x1388"]
     sequencer.publish_flashblock(sequencer.forge.transfer(0, 1, tip=7_000))
-    await shown(node, 2, 1)
+    await wait_for_pending(node, 2, 1)
     open_block = await wallet.call("eth_getBlockByNumber", "pending", False)
     history = await wallet.call("eth_feeHistory", 2, "pending", [50])
     assert (history["oldestBlock"], history["reward"]) == ("0x1", [["0x1388"], ["0x1b58"]])

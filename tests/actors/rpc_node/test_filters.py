@@ -33,7 +33,7 @@ async def test_polled_filters(node: RpcNode, sequencer: SingleSequencer) -> None
     await client.close()
 
 
-async def test_a_filter_has_the_range_that_was_asked_for(node: RpcNode, sequencer: SingleSequencer) -> None:
+async def test_filter_respects_block_range(node: RpcNode, sequencer: SingleSequencer) -> None:
     client = RpcClient(node.server.url, timeout_s=10)
     ranges = {"0x1-0x1": [10], "0x2-": [20], "0x1-0x2": [10, 20], "-": [10, 20], "0x3-latest": []}
     filters = {}
@@ -50,9 +50,9 @@ async def test_a_filter_has_the_range_that_was_asked_for(node: RpcNode, sequence
         logs = await client.call("eth_getFilterChanges", filters[text])
         assert [int(log["data"], 16) for log in logs] == amounts, text
     for first, last in (("0x5", "0x1"), ("latest", "0x1"), ("pending", "latest")):
-        with pytest.raises(RpcRejected, match="invalid block range params") as refused:
+        with pytest.raises(RpcRejected, match="invalid block range params") as rejected:
             await client.call("eth_newFilter", {"fromBlock": first, "toBlock": last})
-        assert refused.value.code == -32602
+        assert rejected.value.code == -32602
     for kind in ("eth_newBlockFilter", "eth_newPendingTransactionFilter"):
         with pytest.raises(RpcRejected, match="filter not found"):
             await client.call("eth_getFilterLogs", await client.call(kind))
@@ -60,9 +60,7 @@ async def test_a_filter_has_the_range_that_was_asked_for(node: RpcNode, sequence
     await client.close()
 
 
-async def test_logs_from_pending_on_are_those_of_the_open_block_alone(
-    node: RpcNode, sequencer: SingleSequencer
-) -> None:
+async def test_logs_from_pending_cover_only_the_open_block(node: RpcNode, sequencer: SingleSequencer) -> None:
     client = RpcClient(node.server.url, timeout_s=10)
     sequencer.start_block()
     sequencer.publish_flashblock(deployment(), token_transfer(1, 10))

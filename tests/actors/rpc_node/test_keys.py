@@ -10,7 +10,7 @@ from eth_account import Account
 from eth_account.messages import encode_defunct, encode_typed_data
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
-from flashblocks.actors.rpc_node.keys import held_accounts
+from flashblocks.actors.rpc_node.keys import unlocked_accounts
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.wire.hexadecimal import data
@@ -30,37 +30,37 @@ async def wallet(sequencer: SingleSequencer) -> AsyncIterator[RpcClient]:
         await client.close()
 
 
-async def test_what_is_filled_in_can_be_signed_elsewhere(wallet: RpcClient) -> None:
+async def test_filled_transaction_can_be_signed_externally(wallet: RpcClient) -> None:
     filled = (await wallet.call("eth_fillTransaction", {"from": ALICE, "to": BOB, "value": "0x5"}))["tx"]
     assert (filled["nonce"], filled["gas"], filled["value"]) == ("0x0", "0x5208", "0x5")
-    wish = {name: filled[name] for name in ("nonce", "to", "value", "gas", "maxFeePerGas", "maxPriorityFeePerGas")}
-    ours = await wallet.call("eth_signTransaction", {"from": ALICE, **wish})
-    same = {**wish, "to": TEST_ACCOUNTS[1].address, "chainId": 901, "type": 2}
-    theirs = Account.sign_transaction(same, TEST_ACCOUNTS[0].private_key)
-    assert ours["raw"] == data(bytes(theirs.raw_transaction))
+    request = {name: filled[name] for name in ("nonce", "to", "value", "gas", "maxFeePerGas", "maxPriorityFeePerGas")}
+    ours = await wallet.call("eth_signTransaction", {"from": ALICE, **request})
+    same = {**request, "to": TEST_ACCOUNTS[1].address, "chainId": 901, "type": 2}
+    reference = Account.sign_transaction(same, TEST_ACCOUNTS[0].private_key)
+    assert ours["raw"] == data(bytes(reference.raw_transaction))
 
 
 async def test_transactions_are_filled_in_signed_and_sent(wallet: RpcClient, sequencer: SingleSequencer) -> None:
     assert await wallet.call("eth_accounts") == [data(account.address) for account in TEST_ACCOUNTS]
-    wishes: list[dict[str, Any]] = [
+    requests: list[dict[str, Any]] = [
         {"from": ALICE, "to": BOB, "value": "0x5"},
         {"from": ALICE, "to": BOB, "gasPrice": hex(10**9), "gas": "0x5208"},
         {"from": ALICE, "data": "0x5ffd5ffd", "gas": "0x186a0", "maxFeePerGas": hex(10**9)},
         {"to": BOB, "nonce": "0x3", "maxFeePerGas": hex(10**9), "maxPriorityFeePerGas": "0x7", "chainId": "0x385"},
     ]
-    sent = await asyncio.gather(*(wallet.call("eth_sendTransaction", wish) for wish in wishes[:3]))
-    sent.append(await wallet.call("eth_sendTransaction", wishes[3]))
+    sent = await asyncio.gather(*(wallet.call("eth_sendTransaction", request) for request in requests[:3]))
+    sent.append(await wallet.call("eth_sendTransaction", requests[3]))
     sequencer.publish_flashblock()
     receipts = [await wallet.call("eth_getTransactionReceipt", tx_hash) for tx_hash in sent]
     assert [receipt["status"] for receipt in receipts] == ["0x1", "0x1", "0x0", "0x1"]
-    made = [await wallet.call("eth_getTransactionByHash", tx_hash) for tx_hash in sent]
-    assert [transaction["type"] for transaction in made] == ["0x2", "0x0", "0x2", "0x2"]
-    assert {transaction["nonce"] for transaction in made} == {"0x0", "0x1", "0x2", "0x3"}
-    assert made[3]["maxPriorityFeePerGas"] == "0x7"
-    assert {transaction["from"] for transaction in made} == {ALICE}
+    transactions = [await wallet.call("eth_getTransactionByHash", tx_hash) for tx_hash in sent]
+    assert [transaction["type"] for transaction in transactions] == ["0x2", "0x0", "0x2", "0x2"]
+    assert {transaction["nonce"] for transaction in transactions} == {"0x0", "0x1", "0x2", "0x3"}
+    assert transactions[3]["maxPriorityFeePerGas"] == "0x7"
+    assert {transaction["from"] for transaction in transactions} == {ALICE}
 
 
-async def test_messages(wallet: RpcClient) -> None:
+async def test_signs_messages_and_typed_data(wallet: RpcClient) -> None:
     text, key = b"grueezi", TEST_ACCOUNTS[1].private_key
     known = data(bytes(Account.sign_message(encode_defunct(text), key).signature))
     assert await wallet.call("eth_sign", BOB, data(text)) == known
@@ -72,33 +72,33 @@ async def test_messages(wallet: RpcClient) -> None:
     assert await wallet.call("eth_signTypedData_v4", BOB, json.dumps(typed)) == known
 
 
-async def test_a_stranger_and_another_chain_are_refused(wallet: RpcClient) -> None:
-    stranger = "0x" + "11" * 20
+async def test_rejects_unknown_account_and_wrong_chain_id(wallet: RpcClient) -> None:
+    unknown_account = "0x" + "11" * 20
     for method, params in {
-        "eth_sendTransaction": [{"from": stranger, "to": BOB}],
-        "eth_sign": [stranger, "0x"],
-        "personal_sign": ["0x", stranger],
-        "eth_signTypedData_v4": [stranger, {"types": {}, "domain": {}, "primaryType": "EIP712Domain"}],
+        "eth_sendTransaction": [{"from": unknown_account, "to": BOB}],
+        "eth_sign": [unknown_account, "0x"],
+        "personal_sign": ["0x", unknown_account],
+        "eth_signTypedData_v4": [unknown_account, {"types": {}, "domain": {}, "primaryType": "EIP712Domain"}],
     }.items():
-        with pytest.raises(RpcRejected, match="No Signer available") as refused:
+        with pytest.raises(RpcRejected, match="No Signer available") as rejected:
             await wallet.call(method, *params)
-        assert refused.value.code == -32602
+        assert rejected.value.code == -32602
     with pytest.raises(RpcRejected, match="chainId does not match"):
         await wallet.call("eth_sendTransaction", {"from": ALICE, "to": BOB, "chainId": "0x1"})
 
 
-def test_who_holds_keys() -> None:
+def test_accounts_are_unlocked_only_on_loopback_and_if_funded() -> None:
     ours = load_genesis(default_genesis())[2]
     for host in ("127.0.0.1", "localhost", "::1"):
-        assert held_accounts(host, ours) == TEST_ACCOUNTS
+        assert unlocked_accounts(host, ours) == TEST_ACCOUNTS
     for host in ("0.0.0.0", "192.168.1.5", "node.example"):
-        assert held_accounts(host, ours) == ()
-    assert held_accounts("127.0.0.1", load_genesis(default_genesis(funded=()))[2]) == ()
+        assert unlocked_accounts(host, ours) == ()
+    assert unlocked_accounts("127.0.0.1", load_genesis(default_genesis(funded=()))[2]) == ()
 
 
 async def test_a_transaction_without_a_chain_id_is_executed(wallet: RpcClient, sequencer: SingleSequencer) -> None:
-    wish = {"nonce": 0, "gasPrice": 10**9, "gas": 21_000, "to": "0x" + "11" * 20, "value": 1}
-    raw = Account.sign_transaction(wish, TEST_ACCOUNTS[0].private_key).raw_transaction
+    request = {"nonce": 0, "gasPrice": 10**9, "gas": 21_000, "to": "0x" + "11" * 20, "value": 1}
+    raw = Account.sign_transaction(request, TEST_ACCOUNTS[0].private_key).raw_transaction
     tx_hash = await wallet.call("eth_sendRawTransaction", data(bytes(raw)))
     sequencer.publish_flashblock()
     assert (await wallet.call("eth_getTransactionReceipt", tx_hash))["status"] == "0x1"

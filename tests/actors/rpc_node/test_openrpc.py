@@ -22,7 +22,7 @@ OP_RECEIPT = (
     "l1GasPrice l1GasUsed l1Fee l1BaseFeeScalar l1BlobBaseFee l1BlobBaseFeeScalar operatorFeeScalar "
     "operatorFeeConstant daFootprintGasScalar depositNonce depositReceiptVersion"
 )
-NOTHING_TO_SAY = (
+PARAMETERLESS_METHODS = (
     "accounts baseFee blobBaseFee blockNumber capabilities chainId coinbase config gasPrice maxPriorityFeePerGas "
     "newBlockFilter newPendingTransactionFilter syncing"
 )
@@ -42,14 +42,14 @@ def specification() -> dict[str, Any]:
 SPECIFICATION = specification()
 
 
-def check(method: str, answer: Any, schema: Any = None) -> None:
+def assert_matches_schema(method: str, response: Any, schema: Any = None) -> None:
     wanted = SPECIFICATION["results"][method] if schema is None else schema
     validator = Draft202012Validator({**wanted, "components": SPECIFICATION["components"]})
-    errors = [f"{error.json_path}: {error.message[:300]}" for error in validator.iter_errors(answer)]
-    assert not errors, (method, answer, errors)
+    errors = [f"{error.json_path}: {error.message[:300]}" for error in validator.iter_errors(response)]
+    assert not errors, (method, response, errors)
 
 
-class World:
+class SampleChain:
     """Block 1 holds a deposit, a token's creation and its transfer; the open block another transfer; one waits."""
 
     def __init__(self, sequencer: SingleSequencer, wallet: RpcClient) -> None:
@@ -73,28 +73,28 @@ class World:
         self.sequencer.start_block()
         self.sequencer.publish_flashblock(self.signed(**move))
         self.token = data(token)
-        await self.shown(3)
-        self.waiting = await self.wallet.call("eth_sendRawTransaction", data(self.signed(to=token)))
+        await self.wait_for_nonce(3)
+        self.queued_hash = await self.wallet.call("eth_sendRawTransaction", data(self.signed(to=token)))
 
-    async def shown(self, nonce: int) -> None:
+    async def wait_for_nonce(self, nonce: int) -> None:
         while int(await self.wallet.call("eth_getTransactionCount", ALICE, "pending"), 16) < nonce:
             pass
 
 
 @pytest.fixture
-async def world(tmp_path: Path) -> AsyncIterator[World]:
+async def sample_chain(tmp_path: Path) -> AsyncIterator[SampleChain]:
     sequencer = SingleSequencer(tmp_path)
     await sequencer.start()
     async with following_rpc_node(sequencer, stale_after_ms=60_000) as node:
         wallet = RpcClient(node.server.url, timeout_s=10)
-        made = World(sequencer, wallet)
-        await made.build()
-        yield made
+        chain = SampleChain(sequencer, wallet)
+        await chain.build()
+        yield chain
         await wallet.close()
     await sequencer.close()
 
 
-def questions(token: str, hashes: list[str]) -> Iterator[tuple[str, list[Any]]]:
+def sample_requests(token: str, hashes: list[str]) -> Iterator[tuple[str, list[Any]]]:
     """Of each method what there is to ask, at a sealed block and at the open one."""
     call, unsigned = (
         {"to": token, "data": data(erc20.balance_data(TEST_ACCOUNTS[0].address))},
@@ -122,9 +122,9 @@ def questions(token: str, hashes: list[str]) -> Iterator[tuple[str, list[Any]]]:
     yield "txpool_content", []
     yield "txpool_contentFrom", [ALICE]
     yield "eth_sign", [ALICE, "0x1234"]
-    for wish in (unsigned, {**unsigned, "gasPrice": "0x3b9aca00"}):
-        yield "eth_fillTransaction", [wish]
-        yield "eth_signTransaction", [wish]
+    for request in (unsigned, {**unsigned, "gasPrice": "0x3b9aca00"}):
+        yield "eth_fillTransaction", [request]
+        yield "eth_signTransaction", [request]
     for tx_hash in hashes:
         for method in ("eth_getTransactionByHash", "eth_getTransactionReceipt"):
             yield method, [tx_hash]
@@ -155,36 +155,45 @@ def questions(token: str, hashes: list[str]) -> Iterator[tuple[str, list[Any]]]:
         yield "debug_traceBlockByNumber", [tag]
 
 
-async def test_every_answer_is_valid(world: World) -> None:
+async def test_every_response_matches_schema(sample_chain: SampleChain) -> None:
     names = itertools.count()
 
-    async def ask(method: str, *params: Any) -> Any:
+    async def call_as_new_client(method: str, *params: Any) -> Any:
         """As somebody new each time: who has a receipt of the open block waits for it."""
-        return await world.wallet.call(method, *params, headers={"X-Forwarded-For": f"10.0.1.{next(names) % 256}"})
+        return await sample_chain.wallet.call(
+            method, *params, headers={"X-Forwarded-For": f"10.0.1.{next(names) % 256}"}
+        )
 
-    sealed, shown = [await ask("eth_getBlockByNumber", tag, False) for tag in ("latest", "pending")]
-    asked = set()
-    for method, params in questions(world.token, [*sealed["transactions"], *shown["transactions"]]):
-        check(method, await ask(method, *params))
-        asked.add(method)
+    sealed, pending = [await call_as_new_client("eth_getBlockByNumber", tag, False) for tag in ("latest", "pending")]
+    covered = set()
+    for method, params in sample_requests(sample_chain.token, [*sealed["transactions"], *pending["transactions"]]):
+        assert_matches_schema(method, await call_as_new_client(method, *params))
+        covered.add(method)
     for method in ("eth_getBlockByHash", "debug_traceBlockByHash", "eth_getBlockTransactionCountByHash"):
-        check(method, await ask(method, sealed["hash"], *([True] if method == "eth_getBlockByHash" else [])))
-        asked.add(method)
+        assert_matches_schema(
+            method,
+            await call_as_new_client(method, sealed["hash"], *([True] if method == "eth_getBlockByHash" else [])),
+        )
+        covered.add(method)
     indexed = "eth_getTransactionByBlockHashAndIndex"
-    check(indexed, await ask(indexed, sealed["hash"], "0x1"))
+    assert_matches_schema(indexed, await call_as_new_client(indexed, sealed["hash"], "0x1"))
     # The document has no form for one that waits here, but in the pool.
     waiting = {"$ref": "#/components/schemas/PendingTransactionInfo"}
-    check("eth_getTransactionByHash", await ask("eth_getTransactionByHash", world.waiting), waiting)
-    logs = await ask("eth_newFilter", {"fromBlock": "0x0"})
-    check("eth_newFilter", logs)
-    check("eth_getFilterLogs", await ask("eth_getFilterLogs", logs))
-    check("eth_uninstallFilter", await ask("eth_uninstallFilter", logs))
-    sent = await ask("eth_sendTransaction", {"from": BOB, "to": ALICE})
-    check("eth_sendTransaction", sent)
-    asked |= {indexed, "eth_newFilter", "eth_getFilterLogs", "eth_uninstallFilter"}
-    asked |= {"eth_sendTransaction", "eth_sendRawTransaction"}
-    assert set(SPECIFICATION["results"]) - asked == {"eth_getFilterChanges", *NOT_ON_OP}
+    assert_matches_schema(
+        "eth_getTransactionByHash",
+        await call_as_new_client("eth_getTransactionByHash", sample_chain.queued_hash),
+        waiting,
+    )
+    logs = await call_as_new_client("eth_newFilter", {"fromBlock": "0x0"})
+    assert_matches_schema("eth_newFilter", logs)
+    assert_matches_schema("eth_getFilterLogs", await call_as_new_client("eth_getFilterLogs", logs))
+    assert_matches_schema("eth_uninstallFilter", await call_as_new_client("eth_uninstallFilter", logs))
+    sent = await call_as_new_client("eth_sendTransaction", {"from": BOB, "to": ALICE})
+    assert_matches_schema("eth_sendTransaction", sent)
+    covered |= {indexed, "eth_newFilter", "eth_getFilterLogs", "eth_uninstallFilter"}
+    covered |= {"eth_sendTransaction", "eth_sendRawTransaction"}
+    assert set(SPECIFICATION["results"]) - covered == {"eth_getFilterChanges", *NOT_ON_OP}
     for method in NOT_ON_OP:
-        with pytest.raises(RpcRejected) as refused:
-            await ask(method, "latest")
-        assert refused.value.code == -32601
+        with pytest.raises(RpcRejected) as rejected:
+            await call_as_new_client(method, "latest")
+        assert rejected.value.code == -32601

@@ -17,32 +17,32 @@ HEAD, HEAD_TIME_S, BLOCK_TIME_S = 54, 540, 2
 
 def genesis() -> dict[str, Any]:
     """Ours with their accounts."""
-    made = default_genesis(chain_id=RECORDED["chainId"], timestamp=HEAD_TIME_S - HEAD * BLOCK_TIME_S)
-    ours = {address.removeprefix("0x").lower() for address in made["alloc"]}
-    made["alloc"] |= {address: account for address, account in RECORDED["alloc"].items() if address not in ours}
-    return made
+    document = default_genesis(chain_id=RECORDED["chainId"], timestamp=HEAD_TIME_S - HEAD * BLOCK_TIME_S)
+    ours = {address.removeprefix("0x").lower() for address in document["alloc"]}
+    document["alloc"] |= {address: account for address, account in RECORDED["alloc"].items() if address not in ours}
+    return document
 
 
-async def answer(wallet: RpcClient, method: str, params: list[Any], kind: str) -> Any:
+async def call_in_recorded_format(wallet: RpcClient, method: str, params: list[Any], kind: str) -> Any:
     """As it is recorded."""
     try:
         result = await wallet.call(method, *params)
-    except RpcRejected as refused:
-        return {"code": refused.code}
+    except RpcRejected as rejected:
+        return {"code": rejected.code}
     return (
-        {"calls": [[outcome(call) for call in block["calls"]] for block in result]}
+        {"calls": [[summarize_call(call) for call in block["calls"]] for block in result]}
         if kind == "calls"
         else {kind: result}
     )
 
 
-def outcome(call: dict[str, Any]) -> list[Any]:
+def summarize_call(call: dict[str, Any]) -> list[Any]:
     """What a simulated call did."""
     logs = [[log["address"], log["topics"], log["data"]] for log in call.get("logs", [])]
     return [call["status"], call["returnData"], call["gasUsed"], call.get("error", {}).get("code"), logs]
 
 
-async def test_the_same_answers(tmp_path: Path) -> None:
+async def test_responses_match_recorded_examples(tmp_path: Path) -> None:
     sequencer = SingleSequencer(tmp_path, forge=BlockFactory(genesis()))
     await sequencer.start()
     async with following_rpc_node(sequencer, stale_after_ms=60_000) as node:
@@ -53,7 +53,7 @@ async def test_the_same_answers(tmp_path: Path) -> None:
         await until(lambda: node.follower.chain.head.number == HEAD, "all blocks are here")
         wallet, differ = RpcClient(node.server.url, timeout_s=20), []
         for name, method, params, expected in RECORDED["examples"]:
-            found = await answer(wallet, method, params, next(iter(expected)))
+            found = await call_in_recorded_format(wallet, method, params, next(iter(expected)))
             if found != expected:
                 differ.append((name, expected, found))
         await wallet.close()

@@ -20,13 +20,13 @@ from tests.actors.rpc_node.token import ALICE, TOKEN, TRANSFER_TOPIC, deployment
 from tests.waiting import until
 
 
-class Socket:
+class WebSocketClient:
     """A WebSocket client: calls, and notifications by subscription."""
 
     def __init__(self, connection: websockets.ClientConnection) -> None:
         self._connection = connection
-        self._answers: dict[int, asyncio.Future[Any]] = {}
-        self.notified: dict[str, list[Any]] = defaultdict(list)
+        self._responses: dict[int, asyncio.Future[Any]] = {}
+        self.notifications: dict[str, list[Any]] = defaultdict(list)
         self._reader = asyncio.create_task(self._read())
         self._next = 0
 
@@ -34,17 +34,17 @@ class Socket:
         async for message in self._connection:
             obj = orjson.loads(message)
             if "id" in obj:
-                self._answers.pop(obj["id"]).set_result(obj)
+                self._responses.pop(obj["id"]).set_result(obj)
             else:
-                self.notified[obj["params"]["subscription"]].append(obj["params"]["result"])
+                self.notifications[obj["params"]["subscription"]].append(obj["params"]["result"])
 
     async def call(self, method: str, *params: Any) -> Any:
         self._next += 1
-        answer = self._answers[self._next] = asyncio.get_running_loop().create_future()
+        response = self._responses[self._next] = asyncio.get_running_loop().create_future()
         await self._connection.send(
             orjson.dumps({"jsonrpc": "2.0", "id": self._next, "method": method, "params": params}).decode()
         )
-        obj = await answer
+        obj = await response
         if "error" in obj:
             raise RpcRejected(obj["error"]["code"], obj["error"]["message"], obj["error"].get("data"))
         return obj["result"]
@@ -55,13 +55,15 @@ class Socket:
 
 
 @pytest.fixture
-async def socket(node: RpcNode) -> AsyncIterator[Socket]:
-    made = Socket(await websockets.connect(f"ws://127.0.0.1:{node.server.port}"))
-    yield made
-    await made.close()
+async def socket(node: RpcNode) -> AsyncIterator[WebSocketClient]:
+    client = WebSocketClient(await websockets.connect(f"ws://127.0.0.1:{node.server.port}"))
+    yield client
+    await client.close()
 
 
-async def test_every_kind_emits_what_it_says(socket: Socket, sequencer: SingleSequencer) -> None:
+async def test_each_subscription_kind_emits_its_notifications(
+    socket: WebSocketClient, sequencer: SingleSequencer
+) -> None:
     kinds = {
         "heads": ("newHeads",),
         "logs": ("logs", {"address": data(TOKEN), "topics": [TRANSFER_TOPIC]}),
@@ -75,7 +77,7 @@ async def test_every_kind_emits_what_it_says(socket: Socket, sequencer: SingleSe
     ids = {name: await socket.call("eth_subscribe", *arguments) for name, arguments in kinds.items()}
 
     def got(name: str) -> list[Any]:
-        return socket.notified[ids[name]]
+        return socket.notifications[ids[name]]
 
     sequencer.start_block()
     sequencer.publish_flashblock(deployment(), token_transfer(1, 10))
@@ -99,8 +101,8 @@ async def test_every_kind_emits_what_it_says(socket: Socket, sequencer: SingleSe
     assert got("logs")[0]["blockHash"] == data(sealed.header.hash)
 
 
-async def test_preconfirmed_transactions_come_with_their_receipt_and_by_their_logs(
-    socket: Socket, sequencer: SingleSequencer
+async def test_flashblock_transactions_include_receipt_and_filter_by_logs(
+    socket: WebSocketClient, sequencer: SingleSequencer
 ) -> None:
     """As apps written for Base read them."""
     full = await socket.call("eth_subscribe", "newFlashblockTransactions", True)
@@ -110,23 +112,25 @@ async def test_preconfirmed_transactions_come_with_their_receipt_and_by_their_lo
     sequencer.start_block()
     sequencer.publish_flashblock(deployment())
     sequencer.publish_flashblock(token_transfer(1, 10))
-    await until(lambda: len(socket.notified[full]) == 3, "the deposit and two others")
-    _, made, moved = socket.notified[full]
-    assert (made["contractAddress"], moved["contractAddress"]) == (data(TOKEN), None)
-    for item in (made, moved):
+    await until(lambda: len(socket.notifications[full]) == 3, "the deposit and two others")
+    _, created, moved = socket.notifications[full]
+    assert (created["contractAddress"], moved["contractAddress"]) == (data(TOKEN), None)
+    for item in (created, moved):
         receipt = await socket.call("eth_getTransactionReceipt", item["hash"])
         assert item["gasUsed"] == int(receipt["gasUsed"], 16)
         for name in ("status", "cumulativeGasUsed", "contractAddress", "logsBloom", "logs"):
             assert item[name] == receipt[name], name
-    assert socket.notified[filtered] == [moved]
+    assert socket.notifications[filtered] == [moved]
     assert len(moved["logs"]) == 1
-    assert socket.notified[others] == []
+    assert socket.notifications[others] == []
 
 
-async def test_receipts_of_sealed_blocks_come_together(socket: Socket, sequencer: SingleSequencer) -> None:
+async def test_receipts_of_a_sealed_block_arrive_in_one_notification(
+    socket: WebSocketClient, sequencer: SingleSequencer
+) -> None:
     """As go-ethereum's ethclient asks for them."""
     wanted = [data(keccak256(token_transfer(1, 10)))]
-    every = [await socket.call("eth_subscribe", "transactionReceipts", *wish) for wish in ((), ({},), (None,))]
+    every = [await socket.call("eth_subscribe", "transactionReceipts", *criteria) for criteria in ((), ({},), (None,))]
     one = await socket.call("eth_subscribe", "transactionReceipts", {"transactionHashes": wanted})
     sequencer.start_block()
     sequencer.publish_flashblock(deployment(), token_transfer(1, 10))
@@ -134,57 +138,65 @@ async def test_receipts_of_sealed_blocks_come_together(socket: Socket, sequencer
     sequencer.start_block()
     await sequencer.seal()
     sequencer.start_block()
-    await until(lambda: len(socket.notified[every[0]]) == 2, "two blocks")
-    first, second = socket.notified[every[0]]
+    await until(lambda: len(socket.notifications[every[0]]) == 2, "two blocks")
+    first, second = socket.notifications[every[0]]
     assert ([len(first), len(second)], first[0]["blockHash"]) == ([3, 1], data(sealed.header.hash))
-    assert [socket.notified[name] for name in every] == [[first, second]] * 3
-    assert socket.notified[one] == [[first[2]]]
+    assert [socket.notifications[name] for name in every] == [[first, second]] * 3
+    assert socket.notifications[one] == [[first[2]]]
     assert first[2] == await socket.call("eth_getTransactionReceipt", wanted[0])
 
 
-async def test_a_withdrawn_preconfirmation_is_told(socket: Socket, node: RpcNode, sequencer: SingleSequencer) -> None:
+async def test_invalidated_preconfirmation_is_notified(
+    socket: WebSocketClient, node: RpcNode, sequencer: SingleSequencer
+) -> None:
     logs = await socket.call("eth_subscribe", "pendingLogs")
     full = await socket.call("eth_subscribe", "newFlashblockTransactions", True)
-    gone = await socket.call("eth_subscribe", "flashblockInvalidations")
+    invalidations = await socket.call("eth_subscribe", "flashblockInvalidations")
     header, state = sequencer.parent()
     empty = sequencer.forge.seal(header, state)
     sequencer.start_block()
     sequencer.publish_flashblock(deployment(), token_transfer(1, 10))
-    await until(lambda: socket.notified[logs], "the log is shown")
+    await until(lambda: socket.notifications[logs], "the log is shown")
     await sequencer.import_sealed(empty)
     sequencer.start_block()
-    await until(lambda: socket.notified[gone], "the withdrawal is told")
-    (told,) = socket.notified[gone]
-    assert (told["blockNumber"], told["divergent"], told["sealedHash"]) == ("0x1", True, data(empty.header.hash))
-    assert told["transactions"] == [data(keccak256(deployment())), data(keccak256(token_transfer(1, 10)))]
-    await until(lambda: len(socket.notified[logs]) == 2, "the log is removed")
-    assert [log["removed"] for log in socket.notified[logs]] == [False, True]
-    removed = [transaction["hash"] for transaction in socket.notified[full] if transaction.get("removed")]
-    assert removed == told["transactions"]
+    await until(lambda: socket.notifications[invalidations], "the withdrawal is told")
+    (invalidation,) = socket.notifications[invalidations]
+    assert (invalidation["blockNumber"], invalidation["divergent"], invalidation["sealedHash"]) == (
+        "0x1",
+        True,
+        data(empty.header.hash),
+    )
+    assert invalidation["transactions"] == [data(keccak256(deployment())), data(keccak256(token_transfer(1, 10)))]
+    await until(lambda: len(socket.notifications[logs]) == 2, "the log is removed")
+    assert [log["removed"] for log in socket.notifications[logs]] == [False, True]
+    removed = [transaction["hash"] for transaction in socket.notifications[full] if transaction.get("removed")]
+    assert removed == invalidation["transactions"]
 
 
-async def test_unsubscribing_and_leaving_end_a_subscription(node: RpcNode, socket: Socket) -> None:
+async def test_unsubscribe_and_disconnect_remove_subscription(node: RpcNode, socket: WebSocketClient) -> None:
     name = await socket.call("eth_subscribe", "newHeads")
     assert await socket.call("eth_unsubscribe", name) is True
     assert await socket.call("eth_unsubscribe", name) is False
-    other = Socket(await websockets.connect(f"ws://127.0.0.1:{node.server.port}"))
+    other = WebSocketClient(await websockets.connect(f"ws://127.0.0.1:{node.server.port}"))
     await other.call("eth_subscribe", "newHeads")
     assert node._subscriber._counts.total() == 1
     await other.close()
     await until(lambda: node._subscriber._counts.total() == 0, "the session's subscriptions end with it")
-    assert node._subscriber._wanted == {}
+    assert node._subscriber._subscribers == {}
 
 
-async def test_one_client_leaves_room_for_others(
-    node: RpcNode, socket: Socket, monkeypatch: pytest.MonkeyPatch
+async def test_subscriptions_are_limited_per_client(
+    node: RpcNode, socket: WebSocketClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("flashblocks.actors.rpc_node.subscriptions.SUBSCRIPTIONS_PER_CLIENT_MAX", 3)
-    second = Socket(await websockets.connect(f"ws://127.0.0.1:{node.server.port}"))
+    second = WebSocketClient(await websockets.connect(f"ws://127.0.0.1:{node.server.port}"))
     names = [await each.call("eth_subscribe", "newHeads") for each in (socket, second, second)]
     with pytest.raises(RpcRejected, match="too many subscriptions"):
         await socket.call("eth_subscribe", "newHeads")
     elsewhere = {"X-Forwarded-For": "10.0.0.1"}  # behind a proxy that is trusted
-    other = Socket(await websockets.connect(f"ws://127.0.0.1:{node.server.port}", additional_headers=elsewhere))
+    other = WebSocketClient(
+        await websockets.connect(f"ws://127.0.0.1:{node.server.port}", additional_headers=elsewhere)
+    )
     assert await other.call("eth_subscribe", "newHeads")
     assert await second.call("eth_unsubscribe", names[1])
     assert await socket.call("eth_subscribe", "newHeads")
@@ -206,23 +218,21 @@ async def test_one_client_leaves_room_for_others(
         ((), -32602),
     ],
 )
-async def test_a_wrong_subscription_is_refused(socket: Socket, arguments: tuple[Any, ...], code: int) -> None:
-    with pytest.raises(RpcRejected) as refused:
+async def test_rejects_invalid_subscription(socket: WebSocketClient, arguments: tuple[Any, ...], code: int) -> None:
+    with pytest.raises(RpcRejected) as rejected:
         await socket.call("eth_subscribe", *arguments)
-    assert refused.value.code == code
+    assert rejected.value.code == code
 
 
 async def test_subscribing_needs_a_websocket(node: RpcNode) -> None:
     client = RpcClient(node.server.url)
-    with pytest.raises(RpcRejected) as refused:
+    with pytest.raises(RpcRejected) as rejected:
         await client.call("eth_subscribe", "newHeads")
-    assert refused.value.code == -32601
+    assert rejected.value.code == -32601
     await client.close()
 
 
-async def test_sending_and_waiting_answers_with_the_preconfirmed_receipt(
-    node: RpcNode, sequencer: SingleSequencer
-) -> None:
+async def test_sync_send_returns_preconfirmed_receipt(node: RpcNode, sequencer: SingleSequencer) -> None:
     client = RpcClient(node.server.url, timeout_s=10)
     sequencer.start_block()
     raw = data(sequencer.forge.transfer(0, 0))
@@ -236,7 +246,7 @@ async def test_sending_and_waiting_answers_with_the_preconfirmed_receipt(
     await client.close()
 
 
-async def test_side_by_side_each_waits_for_the_nonce_before(node: RpcNode, sequencer: SingleSequencer) -> None:
+async def test_concurrent_sync_sends_wait_for_earlier_nonces(node: RpcNode, sequencer: SingleSequencer) -> None:
     """Whichever comes first; a time-out above the maximum is that, and one that is none the default."""
     client = RpcClient(node.server.url, timeout_s=10)
     sequencer.start_block()
@@ -251,7 +261,7 @@ async def test_side_by_side_each_waits_for_the_nonce_before(node: RpcNode, seque
     await client.close()
 
 
-async def test_sending_and_waiting_in_vain_has_the_codes_of_the_eip(
+async def test_sync_send_errors_use_eip_7966_codes(
     node: RpcNode, sequencer: SingleSequencer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client = RpcClient(node.server.url, timeout_s=10)
@@ -261,11 +271,11 @@ async def test_sending_and_waiting_in_vain_has_the_codes_of_the_eip(
         await client.call("eth_sendRawTransactionSync", data(raw), "0x32")
     assert (timed_out.value.code, timed_out.value.data) == (4, data(keccak256(raw)))
     gap = sequencer.forge.transfer(0, 5)
-    with pytest.raises(RpcRejected, match="nonce gap: the next nonce is 1") as ahead:
+    with pytest.raises(RpcRejected, match="nonce gap: the next nonce is 1") as nonce_gap:
         await client.call("eth_sendRawTransactionSync", data(gap))
-    assert (ahead.value.code, ahead.value.data) == (6, "0x1")
+    assert (nonce_gap.value.code, nonce_gap.value.data) == (6, "0x1")
     assert keccak256(gap) not in sequencer.el.client.live.pool
-    monkeypatch.setattr("flashblocks.actors.rpc_node.sender.WAITING_MAX", 0)
+    monkeypatch.setattr("flashblocks.actors.rpc_node.sender.RECEIPT_WAITERS_MAX", 0)
     with pytest.raises(RpcRejected, match="was not added to the mempool") as busy:
         await client.call("eth_sendRawTransactionSync", data(sequencer.forge.transfer(0, 1)))
     assert (busy.value.code, busy.value.data) == (5, data(keccak256(sequencer.forge.transfer(0, 1))))
@@ -273,29 +283,27 @@ async def test_sending_and_waiting_in_vain_has_the_codes_of_the_eip(
     await client.close()
 
 
-async def test_a_receipt_asked_for_at_once_is_answered_with_its_flashblock(
-    node: RpcNode, sequencer: SingleSequencer
-) -> None:
+async def test_early_receipt_request_waits_for_flashblock(node: RpcNode, sequencer: SingleSequencer) -> None:
     client = RpcClient(node.server.url, timeout_s=10)
     sequencer.start_block()
     tx_hash = await client.call("eth_sendRawTransaction", data(sequencer.forge.transfer(0, 0)))
-    asked = asyncio.create_task(client.call("eth_getTransactionReceipt", tx_hash))
+    request = asyncio.create_task(client.call("eth_getTransactionReceipt", tx_hash))
     assert (
         await client.call("eth_getTransactionReceipt", data(bytes(32))) is None
     )  # nobody sent it: nothing to wait for
-    await until(lambda: node._sender._waiting_count == 1, "it is held")
+    await until(lambda: node._sender._waiter_count == 1, "it is held")
     sequencer.publish_flashblock()
-    assert (await asked)["transactionHash"] == tx_hash
+    assert (await request)["transactionHash"] == tx_hash
     await client.close()
 
 
-async def test_a_receipt_is_waited_for_a_moment_after_the_sending_and_no_longer(sequencer: SingleSequencer) -> None:
+async def test_receipt_wait_is_bounded_from_send_time(sequencer: SingleSequencer) -> None:
     async with following_rpc_node(sequencer, flashblock_time_ms=100, stale_after_ms=60_000) as node:
         client, sender = RpcClient(node.server.url, timeout_s=10), node._sender
         tx_hash = await client.call("eth_sendRawTransaction", data(sequencer.forge.transfer(0, 0)))
-        asked = asyncio.create_task(client.call("eth_getTransactionReceipt", tx_hash))
-        await until(lambda: sender._waiting_count, "it is held")
-        assert await asked is None
+        request = asyncio.create_task(client.call("eth_getTransactionReceipt", tx_hash))
+        await until(lambda: sender._waiter_count, "it is held")
+        assert await request is None
         # Sent an hour ago, with as long to wait from then on: whoever waited from now on would not answer in time.
         transaction, sent_at = node._sent._sent[to_bytes(tx_hash)]
         node._sent._sent[to_bytes(tx_hash)] = transaction, sent_at - 3600
@@ -304,10 +312,10 @@ async def test_a_receipt_is_waited_for_a_moment_after_the_sending_and_no_longer(
         await client.close()
 
 
-async def test_ethers_gets_a_receipt_when_it_has_forgotten_the_nonce(
+async def test_ethers_receipt_is_delayed_until_its_nonce_cache_expires(
     node: RpcNode, sequencer: SingleSequencer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("flashblocks.actors.rpc_node.sender.ETHERS_REMEMBERS_S", 3.0)
+    monkeypatch.setattr("flashblocks.actors.rpc_node.sender.ETHERS_NONCE_CACHE_S", 3.0)
     client = RpcClient(node.server.url, timeout_s=10)
     sequencer.start_block()
     await client.call("eth_getTransactionCount", data(ALICE.address), "pending")
@@ -320,45 +328,45 @@ async def test_ethers_gets_a_receipt_when_it_has_forgotten_the_nonce(
     await client.close()
 
 
-async def test_who_hangs_up_while_a_receipt_is_held_is_no_error(
+async def test_disconnect_while_waiting_for_receipt_logs_no_error(
     node: RpcNode, sequencer: SingleSequencer, caplog: pytest.LogCaptureFixture
 ) -> None:
     client = RpcClient(node.server.url, timeout_s=10)
     sequencer.start_block()
     tx_hash = await client.call("eth_sendRawTransaction", data(sequencer.forge.transfer(0, 0)))
-    asked = asyncio.create_task(client.call("eth_getTransactionReceipt", tx_hash))
-    await until(lambda: node._sender._waiting_count == 1, "it is held")
-    asked.cancel()
+    request = asyncio.create_task(client.call("eth_getTransactionReceipt", tx_hash))
+    await until(lambda: node._sender._waiter_count == 1, "it is held")
+    request.cancel()
     await client.close()
     sequencer.publish_flashblock()
     await until(lambda: (s := node.follower.pending()) and s.index == 1, "pending")
-    await until(lambda: node._sender._waiting_count == 0, "nobody waits any more")
+    await until(lambda: node._sender._waiter_count == 0, "nobody waits any more")
     await node.server.close()  # its answers have ended
     assert [record for record in caplog.records if record.name == "aiohttp.server"] == []
 
 
-async def test_held_receipts_are_bounded_per_client(
+async def test_receipt_waiters_are_bounded_per_client(
     node: RpcNode, sequencer: SingleSequencer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("flashblocks.actors.rpc_node.sender.WAITING_PER_CLIENT_MAX", 2)
+    monkeypatch.setattr("flashblocks.actors.rpc_node.sender.RECEIPT_WAITERS_PER_CLIENT_MAX", 2)
     client = RpcClient(node.server.url, timeout_s=10)
     sequencer.start_block()
     tx_hash = await client.call("eth_sendRawTransaction", data(sequencer.forge.transfer(0, 0)))
-    asked = [asyncio.create_task(client.call("eth_getTransactionReceipt", tx_hash)) for _ in range(3)]
-    done, held = await asyncio.wait(asked, return_when=asyncio.FIRST_COMPLETED)
-    assert ([task.result() for task in done], len(held)) == ([None], 2)
+    request = [asyncio.create_task(client.call("eth_getTransactionReceipt", tx_hash)) for _ in range(3)]
+    done, waiting = await asyncio.wait(request, return_when=asyncio.FIRST_COMPLETED)
+    assert ([task.result() for task in done], len(waiting)) == ([None], 2)
     sequencer.publish_flashblock()
-    assert [receipt["status"] for receipt in await asyncio.gather(*held)] == ["0x1", "0x1"]
+    assert [receipt["status"] for receipt in await asyncio.gather(*waiting)] == ["0x1", "0x1"]
     await client.close()
 
 
-async def test_http_manners(node: RpcNode) -> None:
+async def test_http_batches_cors_and_errors(node: RpcNode) -> None:
     """Batches, CORS, sizes and parse errors as browsers and libraries expect them."""
     async with aiohttp.ClientSession() as session:
         batch = [{"jsonrpc": "2.0", "id": n, "method": "eth_chainId", "params": []} for n in range(3)]
-        async with session.post(node.server.url, json=batch) as answer:
-            assert [each["id"] for each in await answer.json()] == [0, 1, 2]
-            assert answer.headers["Access-Control-Allow-Origin"] == "*"
+        async with session.post(node.server.url, json=batch) as response:
+            assert [each["id"] for each in await response.json()] == [0, 1, 2]
+            assert response.headers["Access-Control-Allow-Origin"] == "*"
         async with session.options(node.server.url) as preflight:
             assert preflight.status == 204
             assert "Content-Type" in preflight.headers["Access-Control-Allow-Headers"]
@@ -368,27 +376,27 @@ async def test_http_manners(node: RpcNode) -> None:
             assert large.status == 413
 
 
-async def test_too_many_calls_from_one_address_are_refused(sequencer: SingleSequencer) -> None:
+async def test_rate_limits_calls_per_address(sequencer: SingleSequencer) -> None:
     async with following_rpc_node(sequencer, per_ip_rate=0.001, per_ip_burst=3) as node:
         client = RpcClient(node.server.url)
         for _ in range(3):
             await client.call("eth_chainId")
-        with pytest.raises(RpcRejected) as refused:
+        with pytest.raises(RpcRejected) as rejected:
             await client.call("eth_chainId")
-        assert refused.value.code == -32005
+        assert rejected.value.code == -32005
         await client.close()
 
 
 @pytest.mark.parametrize("trusted", [True, False])
-async def test_who_calls_is_what_a_trusted_hop_says_and_no_other(sequencer: SingleSequencer, trusted: bool) -> None:
+async def test_forwarded_for_is_used_only_from_trusted_proxy(sequencer: SingleSequencer, trusted: bool) -> None:
     hops = ("127.0.0.1",) if trusted else ("10.0.0.9",)
     async with following_rpc_node(sequencer, per_ip_rate=0.001, per_ip_burst=1, trusted_proxy_addresses=hops) as node:
         client = RpcClient(node.server.url)
-        refused = 0
-        for said in ("10.0.0.1", "1.1.1.1, 10.0.0.2", "10.0.0.2"):
+        rejected = 0
+        for forwarded_for in ("10.0.0.1", "1.1.1.1, 10.0.0.2", "10.0.0.2"):
             try:
-                await client.call("eth_chainId", headers={"X-Forwarded-For": said})
+                await client.call("eth_chainId", headers={"X-Forwarded-For": forwarded_for})
             except RpcRejected:
-                refused += 1
-        assert refused == (1 if trusted else 2)
+                rejected += 1
+        assert rejected == (1 if trusted else 2)
         await client.close()

@@ -21,21 +21,21 @@ from tests.waiting import until
 
 ALICE = TEST_ACCOUNTS[0]
 TOKEN = "0x5fbdb2315678afecb367f032d93f642f64180aa3"  # Alice's first contract
-OWNED = {"to": TOKEN, "data": "0x70a08231" + data(ALICE.address)[2:].rjust(64, "0")}
-STRANGER = {"X-Forwarded-For": "10.1.2.3"}
+BALANCE_OF_ALICE = {"to": TOKEN, "data": "0x70a08231" + data(ALICE.address)[2:].rjust(64, "0")}
+OTHER_CLIENT = {"X-Forwarded-For": "10.1.2.3"}
 
 
 @pytest.fixture
 async def node(sequencer: SingleSequencer) -> AsyncIterator[RpcNode]:
-    async with following_rpc_node(sequencer, stale_after_ms=60_000) as made:
-        yield made
+    async with following_rpc_node(sequencer, stale_after_ms=60_000) as started:
+        yield started
 
 
 @pytest.fixture
 async def client(node: RpcNode) -> AsyncIterator[RpcClient]:
-    made = RpcClient(node.server.url, timeout_s=15)
-    yield made
-    await made.close()
+    started = RpcClient(node.server.url, timeout_s=15)
+    yield started
+    await started.close()
 
 
 def signed(nonce: int, to: str | None, code: bytes) -> bytes:
@@ -51,10 +51,13 @@ def signed(nonce: int, to: str | None, code: bytes) -> bytes:
     )
 
 
-DEPLOYED, PAID = signed(0, None, deployment_code()), signed(1, TOKEN, transfer_data(TEST_ACCOUNTS[9].address, 10))
+DEPLOY_TX, TRANSFER_TX = (
+    signed(0, None, deployment_code()),
+    signed(1, TOKEN, transfer_data(TEST_ACCOUNTS[9].address, 10)),
+)
 
 
-async def is_shown(node: RpcNode, number: int, index: int) -> None:
+async def wait_for_pending(node: RpcNode, number: int, index: int) -> None:
     await until(
         lambda: (s := node.follower.pending()) is not None and (s.number, s.index) == (number, index),
         f"flashblock {number}.{index} is pending",
@@ -65,39 +68,37 @@ async def is_shown(node: RpcNode, number: int, index: int) -> None:
 async def receipt(node: RpcNode, sequencer: SingleSequencer, client: RpcClient) -> dict[str, Any]:
     """Of a token transfer in flashblock 1.1; the token itself is there since the same flashblock."""
     sequencer.start_block()
-    sequencer.publish_flashblock(DEPLOYED, PAID)
-    await is_shown(node, 1, 1)
-    told: dict[str, Any] = await client.call("eth_getTransactionReceipt", data(keccak256(PAID)))
-    assert (told["blockNumber"], told["blockHash"], len(told["logs"])) == ("0x1", "0x" + "00" * 32, 1)
-    return told
+    sequencer.publish_flashblock(DEPLOY_TX, TRANSFER_TX)
+    await wait_for_pending(node, 1, 1)
+    result: dict[str, Any] = await client.call("eth_getTransactionReceipt", data(keccak256(TRANSFER_TX)))
+    assert (result["blockNumber"], result["blockHash"], len(result["logs"])) == ("0x1", "0x" + "00" * 32, 1)
+    return result
 
 
-async def test_state_at_latest_has_what_the_receipt_says_at_once_and_for_its_owner(
-    client: RpcClient, receipt: dict[str, Any]
-) -> None:
+async def test_latest_state_reflects_receipt_only_for_its_client(client: RpcClient, receipt: dict[str, Any]) -> None:
     """Deploy, wait, call, send again, with nothing said about blocks: what every test suite does, and cast."""
     alice = data(ALICE.address)
     for method, params in {
         "eth_getTransactionCount": (alice,),
         "eth_getCode": (TOKEN,),
-        "eth_call": (OWNED,),
+        "eth_call": (BALANCE_OF_ALICE,),
         "eth_getBalance": (alice,),
         "eth_getStorageAt": (TOKEN, "0x0"),
-        "eth_simulateV1": ({"blockStateCalls": [{"calls": [OWNED]}]},),
-        "eth_estimateGas": (OWNED,),
-        "eth_createAccessList": (OWNED,),
+        "eth_simulateV1": ({"blockStateCalls": [{"calls": [BALANCE_OF_ALICE]}]},),
+        "eth_estimateGas": (BALANCE_OF_ALICE,),
+        "eth_createAccessList": (BALANCE_OF_ALICE,),
         "eth_feeHistory": ("0x2",),
         "eth_getAccountInfo": (alice,),
-        "debug_traceCall": (OWNED,),
+        "debug_traceCall": (BALANCE_OF_ALICE,),
     }.items():
         pending = await client.call(method, *params, "pending")
         assert await client.call(method, *params, "latest") == pending, method
         if method not in ("eth_estimateGas", "debug_traceCall", "eth_getStorageAt"):
-            assert await client.call(method, *params, "latest", headers=STRANGER) != pending, method
+            assert await client.call(method, *params, "latest", headers=OTHER_CLIENT) != pending, method
 
 
 @pytest.mark.parametrize("name", ["latest", "0x1"])
-async def test_blocks_and_what_is_in_them_are_answered_when_they_are_sealed(
+async def test_block_reads_after_a_receipt_wait_for_the_seal(
     node: RpcNode,
     sequencer: SingleSequencer,
     client: RpcClient,
@@ -108,7 +109,7 @@ async def test_blocks_and_what_is_in_them_are_answered_when_they_are_sealed(
     """Also while the stream is silent, and through several connections at once."""
     account = data(ALICE.address)
     range_of = {"fromBlock": "0x1", "toBlock": name}
-    questions: dict[str, tuple[Any, ...]] = {
+    requests: dict[str, tuple[Any, ...]] = {
         "eth_blockNumber": (),
         "eth_getBlockByNumber": (name, True),
         "eth_getHeaderByNumber": (name,),
@@ -122,45 +123,45 @@ async def test_blocks_and_what_is_in_them_are_answered_when_they_are_sealed(
         "debug_traceBlockByNumber": (name,),
         "eth_capabilities": (),
         "eth_getTransactionCount": (account, "0x1"),
-        "eth_call": (OWNED, "0x1"),
+        "eth_call": (BALANCE_OF_ALICE, "0x1"),
     }
-    asked = {method: asyncio.create_task(client.call(method, *params)) for method, params in questions.items()}
-    strangers = {m: await client.call(m, headers=STRANGER) for m in ("eth_blockNumber",)}
-    assert strangers == {"eth_blockNumber": "0x0"}
-    assert await client.call("eth_getBlockByNumber", "0x1", False, headers=STRANGER) is None
+    in_flight = {method: asyncio.create_task(client.call(method, *params)) for method, params in requests.items()}
+    other_results = {m: await client.call(m, headers=OTHER_CLIENT) for m in ("eth_blockNumber",)}
+    assert other_results == {"eth_blockNumber": "0x0"}
+    assert await client.call("eth_getBlockByNumber", "0x1", False, headers=OTHER_CLIENT) is None
     assert await client.call("eth_getBlockByNumber", "0x2", False) is None
     monkeypatch.setattr(node.follower.machine, "_stale_after_s", 0.1)
     await until(lambda: node.follower.machine.is_stale(asyncio.get_running_loop().time()), "silence")
-    assert [method for method, task in asked.items() if task.done()] == []
+    assert [method for method, task in in_flight.items() if task.done()] == []
     sealed = await sequencer.seal()
     sequencer.start_block()
-    told = dict(zip(asked, await asyncio.gather(*asked.values()), strict=True))
+    result = dict(zip(in_flight, await asyncio.gather(*in_flight.values()), strict=True))
     block_hash = data(sealed.header.hash)
-    assert told["eth_blockNumber"] == told["eth_capabilities"]["head"]["number"] == "0x1"
-    assert told["eth_getBlockByNumber"]["hash"] == told["eth_getHeaderByNumber"]["hash"] == block_hash
-    assert told["eth_getBlockReceipts"][2]["blockHash"] == block_hash
-    assert told["eth_getBlockTransactionCountByNumber"] == "0x3"
-    assert told["eth_getTransactionByBlockNumberAndIndex"]["hash"] == receipt["transactionHash"]
-    assert [log["blockHash"] for log in told["eth_getLogs"]] == [block_hash]
-    root = data(keccak256(bytes.fromhex(told["eth_getProof"]["accountProof"][0][2:])))
-    assert root == told["eth_getBlockByNumber"]["stateRoot"]
-    assert told["eth_getTransactionCount"] == "0x2"
-    for method, answer in told.items():
-        assert await client.call(method, *questions[method]) == answer, method
+    assert result["eth_blockNumber"] == result["eth_capabilities"]["head"]["number"] == "0x1"
+    assert result["eth_getBlockByNumber"]["hash"] == result["eth_getHeaderByNumber"]["hash"] == block_hash
+    assert result["eth_getBlockReceipts"][2]["blockHash"] == block_hash
+    assert result["eth_getBlockTransactionCountByNumber"] == "0x3"
+    assert result["eth_getTransactionByBlockNumberAndIndex"]["hash"] == receipt["transactionHash"]
+    assert [log["blockHash"] for log in result["eth_getLogs"]] == [block_hash]
+    root = data(keccak256(bytes.fromhex(result["eth_getProof"]["accountProof"][0][2:])))
+    assert root == result["eth_getBlockByNumber"]["stateRoot"]
+    assert result["eth_getTransactionCount"] == "0x2"
+    for method, response in result.items():
+        assert await client.call(method, *requests[method]) == response, method
 
 
-async def test_a_batch_is_answered_in_order_and_contains_its_own_receipt(
+async def test_receipt_in_a_batch_affects_only_later_calls(
     node: RpcNode, sequencer: SingleSequencer, client: RpcClient
 ) -> None:
     sequencer.start_block()
-    sequencer.publish_flashblock(DEPLOYED)
-    await is_shown(node, 1, 1)
-    has_receipt = ("eth_getTransactionReceipt", (data(keccak256(DEPLOYED)),))
-    asked = asyncio.create_task(call_batch(client, [("eth_blockNumber", ()), has_receipt, ("eth_blockNumber", ())]))
+    sequencer.publish_flashblock(DEPLOY_TX)
+    await wait_for_pending(node, 1, 1)
+    has_receipt = ("eth_getTransactionReceipt", (data(keccak256(DEPLOY_TX)),))
+    in_flight = asyncio.create_task(call_batch(client, [("eth_blockNumber", ()), has_receipt, ("eth_blockNumber", ())]))
     await until(lambda: node.follower.metrics.upstream.value("rpc_get_transaction_receipt"), "the batch is there")
     await sequencer.seal()
     sequencer.start_block()
-    before, receipt, after = [answer[0] for answer in await asked if answer is not None]
+    before, receipt, after = [response[0] for response in await in_flight if response is not None]
     assert (before, receipt["blockNumber"], after) == ("0x0", "0x1", "0x1")
 
 
@@ -169,18 +170,18 @@ async def test_polled_filters_have_the_log_of_a_receipt(
 ) -> None:
     logs, blocks = await client.call("eth_newFilter", {"address": TOKEN}), await client.call("eth_newBlockFilter")
     sequencer.start_block()
-    sequencer.publish_flashblock(DEPLOYED, PAID)
-    await is_shown(node, 1, 1)
+    sequencer.publish_flashblock(DEPLOY_TX, TRANSFER_TX)
+    await wait_for_pending(node, 1, 1)
     assert await client.call("eth_getFilterChanges", logs) == []
-    await client.call("eth_getTransactionReceipt", data(keccak256(PAID)))
-    asked = [asyncio.create_task(client.call("eth_getFilterChanges", name)) for name in (logs, blocks)]
+    await client.call("eth_getTransactionReceipt", data(keccak256(TRANSFER_TX)))
+    in_flight = [asyncio.create_task(client.call("eth_getFilterChanges", name)) for name in (logs, blocks)]
     sealed = await sequencer.seal()
     sequencer.start_block()
-    (log,), (block_hash,) = await asyncio.gather(*asked)
+    (log,), (block_hash,) = await asyncio.gather(*in_flight)
     assert log["blockHash"] == block_hash == data(sealed.header.hash)
 
 
-async def test_who_can_read_a_block_finds_it_in_polled_filters(
+async def test_readable_block_appears_in_polled_filters(
     node: RpcNode, sequencer: SingleSequencer, client: RpcClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     logs, blocks = await client.call("eth_newFilter", {"address": TOKEN}), await client.call("eth_newBlockFilter")
@@ -194,7 +195,7 @@ async def test_who_can_read_a_block_finds_it_in_polled_filters(
 
     monkeypatch.setattr(node.follower.chain, "set_head", slowly)
     sequencer.start_block()
-    sequencer.publish_flashblock(DEPLOYED, PAID)
+    sequencer.publish_flashblock(DEPLOY_TX, TRANSFER_TX)
     sealed = await sequencer.seal()
     sequencer.start_block()
     await until(lambda: node.follower.chain.head.number == 1, "the block can be read")
@@ -203,54 +204,52 @@ async def test_who_can_read_a_block_finds_it_in_polled_filters(
     assert log["blockHash"] == block_hash == data(sealed.header.hash)
 
 
-async def test_a_poller_gets_each_log_once_and_no_error_while_nothing_happens(
-    node: RpcNode, sequencer: SingleSequencer, client: RpcClient
-) -> None:
+async def test_log_polling_returns_each_log_once(node: RpcNode, sequencer: SingleSequencer, client: RpcClient) -> None:
     async def poll(after: int) -> list[int]:
         criteria = {"address": TOKEN, "fromBlock": hex(after + 1), "toBlock": "latest"}
         return [int(log["blockNumber"], 16) for log in await client.call("eth_getLogs", criteria)]
 
     assert await poll(0) == []
     sequencer.start_block()
-    sequencer.publish_flashblock(DEPLOYED, PAID)
-    await is_shown(node, 1, 1)
+    sequencer.publish_flashblock(DEPLOY_TX, TRANSFER_TX)
+    await wait_for_pending(node, 1, 1)
     assert await poll(0) == []
     await sequencer.seal()
     sequencer.start_block()
-    await is_shown(node, 2, 0)
+    await wait_for_pending(node, 2, 0)
     assert (await poll(0), await poll(1), await poll(40)) == ([1], [], [])
     for criteria in ({"fromBlock": "0x5", "toBlock": "0x1"}, {"fromBlock": "0x0", "toBlock": "0x2"}):
-        with pytest.raises(RpcRejected, match="block range") as refused:
+        with pytest.raises(RpcRejected, match="block range") as rejected:
             await client.call("eth_getLogs", criteria)
-        assert refused.value.code == -32602
+        assert rejected.value.code == -32602
 
 
-async def test_after_a_rewind_nobody_waits_for_what_was_taken_back(
+async def test_rewind_releases_reads_that_wait_for_a_seal(
     sequencer: SingleSequencer, client: RpcClient, receipt: dict[str, Any]
 ) -> None:
-    asked = asyncio.create_task(client.call("eth_blockNumber"))
+    in_flight = asyncio.create_task(client.call("eth_blockNumber"))
     genesis = sequencer.el.client.live.chain.head.hash
     sequencer.proxy.publish(RewindFrame(2, 0, genesis, 1, "a revert"))
-    assert await asked == await client.call("eth_blockNumber") == "0x0"
+    assert await in_flight == await client.call("eth_blockNumber") == "0x0"
     assert await client.call("eth_getCode", TOKEN) == "0x"
     assert await client.call("eth_getTransactionReceipt", receipt["transactionHash"]) is None
 
 
-async def test_the_receipts_of_the_open_block_are_receipts(
+async def test_pending_block_receipts_advance_the_watermark(
     node: RpcNode, sequencer: SingleSequencer, client: RpcClient
 ) -> None:
     sequencer.start_block()
-    sequencer.publish_flashblock(DEPLOYED)
-    await is_shown(node, 1, 1)
+    sequencer.publish_flashblock(DEPLOY_TX)
+    await wait_for_pending(node, 1, 1)
     assert await client.call("eth_getCode", TOKEN) == "0x"
     assert (await client.call("eth_getBlockReceipts", "pending"))[1]["contractAddress"] == TOKEN
     assert await client.call("eth_getCode", TOKEN) != "0x"
 
 
-async def test_a_block_that_nobody_seals_is_an_error_and_not_an_older_one(
+async def test_seal_timeout_is_an_error_not_an_older_block(
     client: RpcClient, receipt: dict[str, Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("flashblocks.actors.rpc_node.view.SEALED_S_LIMIT", 0.2)
+    monkeypatch.setattr("flashblocks.actors.rpc_node.view.SEAL_WAIT_S_MAX", 0.2)
     with pytest.raises(RpcRejected, match="block 1, of which you have a receipt, is not sealed yet"):
         await client.call("eth_blockNumber")
     assert await client.call("eth_getCode", TOKEN) != "0x"

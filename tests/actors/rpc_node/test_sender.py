@@ -25,57 +25,57 @@ from tests.waiting import until
 ALICE = data(TEST_ACCOUNTS[0].address)
 
 
-class Giver:
+class FakeIngress:
     """An ingress that takes everything, until it is told to give it up."""
 
     def __init__(self) -> None:
-        self.taken: list[bytes] = []
-        self.port = ForwardingEndpoint(self._take)
+        self.received: list[bytes] = []
+        self.port = ForwardingEndpoint(self._on_forwarded)
         links = {PATH: self.port}
         self.server = RpcServer("127.0.0.1", 0, {}, name="ingress", log=structlog.get_logger(), links=links)
 
-    async def _take(
+    async def _on_forwarded(
         self,
-        handed: tuple[ForwardedTransaction, ...],
+        forwarded: tuple[ForwardedTransaction, ...],
         _trusted: bool,
         answer: Callable[[Sequence[ForwardResult]], None],
     ) -> None:
-        self.taken += [keccak256(each.raw) for each in handed]
-        answer([ForwardResult(each.number) for each in handed])
+        self.received += [keccak256(each.raw) for each in forwarded]
+        answer([ForwardResult(each.number) for each in forwarded])
 
-    def give_up(self, why: str) -> None:
-        for tx_hash in self.taken:
-            self.port.notify_dropped(tx_hash, why)
+    def drop_all(self, reason: str) -> None:
+        for tx_hash in self.received:
+            self.port.notify_dropped(tx_hash, reason)
 
 
 @pytest.fixture
-async def ingress() -> AsyncIterator[Giver]:
-    made = Giver()
-    await made.server.start()
-    yield made
-    await made.server.close()
+async def ingress() -> AsyncIterator[FakeIngress]:
+    fake = FakeIngress()
+    await fake.server.start()
+    yield fake
+    await fake.server.close()
 
 
-async def test_who_waits_is_answered_and_the_nonce_is_free(sequencer: SingleSequencer, ingress: Giver) -> None:
+async def test_ingress_drop_fails_sync_call_and_frees_nonce(sequencer: SingleSequencer, ingress: FakeIngress) -> None:
     async with following_rpc_node(sequencer, ingress_urls=[ingress.server.url], stale_after_ms=60_000) as node:
         wallet, raw = RpcClient(node.server.url, timeout_s=30), data(sequencer.forge.transfer(0, 0))
         await until(lambda: all(link.connected for link in node._sender._links.values()), "the link is there")
         waiting = asyncio.create_task(wallet.call("eth_sendRawTransactionSync", raw))
-        await until(lambda: ingress.taken, "it is on its way")
+        await until(lambda: ingress.received, "it is on its way")
         assert await wallet.call("eth_getTransactionCount", ALICE, "pending") == "0x1"
-        ingress.give_up("another transaction has used its nonce, 0")
-        with pytest.raises(RpcRejected, match="given up: another transaction has used its nonce") as refused:
+        ingress.drop_all("another transaction has used its nonce, 0")
+        with pytest.raises(RpcRejected, match="given up: another transaction has used its nonce") as rejected:
             await waiting
-        assert refused.value.code == SYNC_NOT_READY
+        assert rejected.value.code == SYNC_NOT_READY
         assert await wallet.call("eth_getTransactionCount", ALICE, "pending") == "0x0"
-        assert await wallet.call("eth_getTransactionByHash", data(ingress.taken[0])) is None
+        assert await wallet.call("eth_getTransactionByHash", data(ingress.received[0])) is None
         await wallet.call("eth_sendRawTransaction", raw)
         assert await wallet.call("eth_getTransactionCount", ALICE, "pending") == "0x1", "it may be sent again"
         await wallet.close()
 
 
-async def test_an_ingress_that_comes_back_gets_what_only_the_pools_have(sequencer: SingleSequencer) -> None:
-    late = Giver()
+async def test_recovered_ingress_receives_bypassed_transactions(sequencer: SingleSequencer) -> None:
+    late = FakeIngress()
     await late.server.start()
     port = late.server.port
     await late.server.close()
@@ -85,31 +85,31 @@ async def test_an_ingress_that_comes_back_gets_what_only_the_pools_have(sequence
         links = {PATH: late.port}
         server = RpcServer("127.0.0.1", port, {}, name="ingress", log=structlog.get_logger(), links=links)
         await server.start()
-        await until(lambda: late.taken, "the ingress sees to it from now on")
-        assert data(late.taken[0]) == tx_hash
+        await until(lambda: late.received, "the ingress sees to it from now on")
+        assert data(late.received[0]) == tx_hash
         await wallet.close()
         await server.close()
 
 
-async def test_where_more_comes_than_is_taken_in_time_the_rest_is_refused(
-    sequencer: SingleSequencer, ingress: Giver, monkeypatch: pytest.MonkeyPatch
+async def test_rejects_transactions_when_forwarding_is_overloaded(
+    sequencer: SingleSequencer, ingress: FakeIngress, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for bound in ("TARGET_WAIT_S", "BACKLOG_S_MAX", "SHED_AFTER_S"):  # whatever is on its way is late
         monkeypatch.setattr(load_shedding, bound, 0.0)
     async with following_rpc_node(sequencer, ingress_urls=[ingress.server.url]) as node:
         wallet = RpcClient(node.server.url, timeout_s=30)
         await until(lambda: all(link.connected for link in node._sender._links.values()), "the link is there")
-        refused: list[RpcRejected] = []
+        rejected: list[RpcRejected] = []
 
         async def send(nonce: int) -> None:
             try:
                 await wallet.call("eth_sendRawTransaction", data(sequencer.forge.transfer(0, nonce)))
             except RpcRejected as error:
-                refused.append(error)
+                rejected.append(error)
 
         nonces = iter(range(0, 2_000, 20))
-        while not refused:
+        while not rejected:
             first = next(nonces)
             await asyncio.gather(*(send(nonce) for nonce in range(first, first + 20)))
-        assert {(error.code, error.message) for error in refused} == {(LIMIT_EXCEEDED, load_shedding.BUSY_MESSAGE)}
+        assert {(error.code, error.message) for error in rejected} == {(LIMIT_EXCEEDED, load_shedding.BUSY_MESSAGE)}
         await wallet.close()

@@ -23,11 +23,11 @@ from flashblocks.execution.rpc.serialization import transaction_json
 from flashblocks.wire.hexadecimal import data, to_int, to_object
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, SERVER_ERROR, RpcError
 
-WISH_BYTES_MAX = 512 * 1024
+REQUEST_BYTES_MAX = 512 * 1024
 """Of one, as JSON: no pool takes a transaction of more than 128 KiB."""
 
 
-class Filled(msgspec.Struct, frozen=True):
+class FilledTransaction(msgspec.Struct, frozen=True):
     """`fields` are the arguments of `sign_transaction`; `nonce` is None where the caller named none."""
 
     sender: bytes
@@ -35,7 +35,7 @@ class Filled(msgspec.Struct, frozen=True):
     fields: dict[str, Any]
 
 
-class RpcFilling:
+class TransactionFiller:
     """eth_fillTransaction, and `fill` for the node's own keys."""
 
     def __init__(self, chain_id: int, reads: RpcReads, calls: RpcCalls) -> None:
@@ -48,56 +48,56 @@ class RpcFilling:
     async def fill_transaction(self, transaction: Any) -> dict[str, Any]:
         """eth_fillTransaction: `{raw, tx}`, to be signed by whoever asked."""
         filled = await self.fill(transaction, bytes(20))
-        raw = sign_transaction(None, nonce=await self.nonce(filled), **filled.fields)
-        return {"raw": data(raw), "tx": shown(raw, filled.sender)}
+        raw = sign_transaction(None, nonce=await self.resolve_nonce(filled), **filled.fields)
+        return {"raw": data(raw), "tx": unmined_transaction_json(raw, filled.sender)}
 
-    async def nonce(self, filled: Filled) -> int:
+    async def resolve_nonce(self, filled: FilledTransaction) -> int:
         """The sender's next one, where none was named."""
         if filled.nonce is not None:
             return filled.nonce
         return to_int(await self._reads.nonce(data(filled.sender), "pending"), "nonce")
 
-    async def fill(self, transaction: Any, default_sender: bytes) -> Filled:
+    async def fill(self, transaction: Any, default_sender: bytes) -> FilledTransaction:
         """Everything but the nonce. Raises RpcError, WireError."""
         given = to_object(transaction, "transaction")
-        if len(orjson.dumps(given)) > WISH_BYTES_MAX:
+        if len(orjson.dumps(given)) > REQUEST_BYTES_MAX:
             raise RpcError(SERVER_ERROR, "oversized data")
-        wish = parse_call_arguments(transaction)
-        sender = wish.pop("sender", default_sender)
+        fields = parse_call_arguments(transaction)
+        sender = fields.pop("sender", default_sender)
         if given.get("chainId") is not None and to_int(given["chainId"], "chainId") != self._chain_id:
             raise RpcError(
                 INVALID_PARAMS, f"chainId does not match node's (have={given['chainId']}, want={self._chain_id})"
             )
-        price, wanted_tip, kind = wish.pop("gas_price", None), wish.pop("tip", None), DYNAMIC_FEE_TYPE
+        price, wanted_tip, kind = fields.pop("gas_price", None), fields.pop("tip", None), DYNAMIC_FEE_TYPE
         if given.get("maxFeePerGas") is None and wanted_tip is not None:
             price = None
         if price is not None and wanted_tip is not None and wanted_tip > price:
             raise RpcError(SERVER_ERROR, f"maxFeePerGas ({price}) < maxPriorityFeePerGas ({wanted_tip})")
-        if wish.get("authorization_list"):
+        if fields.get("authorization_list"):
             kind = SET_CODE_TYPE
         elif given.get("gasPrice") is not None and wanted_tip is None:
             kind = LEGACY_TYPE
         tip = to_int(given.get("maxPriorityFeePerGas") or await self._reads.max_priority_fee(), "maxPriorityFeePerGas")
         if price is None:
             price = 2 * to_int(await self._reads.gas_price()) + tip
-        gas = wish.pop("gas", None)
+        gas = fields.pop("gas", None)
         if gas is None:
             message = {**given, "from": data(sender), "maxPriorityFeePerGas": None}
             gas = to_int(await self._calls.estimate_gas(message, "pending"))
         nonce = given.get("nonce")
         prices = {"max_fee_per_gas": price, "max_priority_fee_per_gas": min(tip, price)}
-        return Filled(
+        return FilledTransaction(
             sender,
             None if nonce is None else to_int(nonce, "nonce"),
-            {**wish, **prices, "gas_limit": gas, "kind": kind, "chain_id": self._chain_id},
+            {**fields, **prices, "gas_limit": gas, "kind": kind, "chain_id": self._chain_id},
         )
 
 
-def shown(raw: bytes, sender: bytes) -> dict[str, Any]:
+def unmined_transaction_json(raw: bytes, sender: bytes) -> dict[str, Any]:
     """A transaction as it was made here, in no block. Raises RpcError for one that no block could hold."""
     try:
         tx = decode_transaction(raw)
-    except InvalidTransaction as refused:
-        raise RpcError(SERVER_ERROR, str(refused)) from None
+    except InvalidTransaction as error:
+        raise RpcError(SERVER_ERROR, str(error)) from None
     tx._sender = sender
     return transaction_json(tx)

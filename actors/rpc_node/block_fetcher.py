@@ -19,13 +19,13 @@ from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to
 T = TypeVar("T")
 
 BACKFILL_BATCH_BLOCKS = 8
-BACKFILL_ANSWER_S_MAX = 15.0  # full blocks are megabytes, and a busy client is slow
+BACKFILL_RESPONSE_S_MAX = 15.0  # full blocks are megabytes, and a busy client is slow
 BACKFILL_TRIES_MAX = 4
 FORK_DEPTH_BLOCKS_MAX = 64
-FOUND_S_MAX = 0.1  # to execute it takes about as long
+EXECUTION_RESULT_S_MAX = 0.1  # to execute it takes about as long
 
 
-class InEvm(Protocol):
+class EvmThreadRunner(Protocol):
     """Runs something in the one thread that executes and changes the chain."""
 
     def __call__(self, work: Callable[[], T]) -> Awaitable[T]:
@@ -39,18 +39,18 @@ class BlockFetcher:
         self,
         peers: ExecutionPeers,
         follower: PayloadFollower,
-        in_evm: InEvm,
-        settled: Callable[[Block], None],
+        run_in_evm_thread: EvmThreadRunner,
+        on_imported: Callable[[Block], None],
         log: Any,
     ) -> None:
-        self._peers, self._follower, self._in_evm = peers, follower, in_evm
-        self._settled, self._log = settled, log
+        self._peers, self._follower, self._run_in_evm_thread = peers, follower, run_in_evm_thread
+        self._on_imported, self._log = on_imported, log
 
-    async def fetch(self, wanted: BackfillAction) -> None:
+    async def fetch(self, request: BackfillAction) -> None:
         """Fetch a range from one client after another until one has it, and import it, oldest first."""
         for url in self._peers.round_robin()[:BACKFILL_TRIES_MAX]:
             try:
-                if await self._fetch_from(url, wanted):
+                if await self._fetch_from(url, request):
                     return
             except (RpcNoResponse, RpcRejected):
                 self._peers.deprioritize(url)
@@ -58,44 +58,44 @@ class BlockFetcher:
                 self._log.warning("backfill refused", url=url, error=str(error))
                 self._peers.deprioritize(url)
 
-    async def found(self, flashblock: Flashblock) -> ExecutionResult:
+    async def fetch_execution_result(self, flashblock: Flashblock) -> ExecutionResult:
         """What took a judge long need not take as long here: it has been executed before it came."""
         if self._follower.max_transaction_gas(flashblock) < LONG_RUNNING_GAS_MIN:
             return EMPTY_RESULT
-        place = data(flashblock.payload_id), flashblock.index
-        raw = await self._peers.query_all(EXECUTION_RESULT_METHOD, *place, timeout_s=FOUND_S_MAX)
+        position = data(flashblock.payload_id), flashblock.index
+        raw = await self._peers.query_all(EXECUTION_RESULT_METHOD, *position, timeout_s=EXECUTION_RESULT_S_MAX)
         try:
             return EMPTY_RESULT if raw is None else ExecutionResult.from_bytes(to_bytes(raw))
         except (ExecutionError, WireError) as error:
             self._log.warning("what was found elsewhere cannot be read", error=str(error))
             return EMPTY_RESULT
 
-    async def _fetch_from(self, url: str, wanted: BackfillAction) -> bool:
+    async def _fetch_from(self, url: str, request: BackfillAction) -> bool:
         """Whether this client had what was wanted."""
-        client, last = self._peers.client(url), wanted.last
+        client, last = self._peers.client(url), request.last
         if last is None:
             last = to_int(await client.call("eth_blockNumber"))
-            if last < wanted.first:
+            if last < request.first:
                 return False
-        for start in range(wanted.first, last + 1, BACKFILL_BATCH_BLOCKS):
+        for start in range(request.first, last + 1, BACKFILL_BATCH_BLOCKS):
             numbers = range(start, min(start + BACKFILL_BATCH_BLOCKS, last + 1))
             calls = [("debug_getRawBlock", (quantity(number),)) for number in numbers]
-            answers = await call_batch(client, calls, BACKFILL_ANSWER_S_MAX)
-            for number, answer in zip(numbers, answers, strict=True):
-                if answer is None or answer[1] is not None or not isinstance(answer[0], str):
+            responses = await call_batch(client, calls, BACKFILL_RESPONSE_S_MAX)
+            for number, response in zip(numbers, responses, strict=True):
+                if response is None or response[1] is not None or not isinstance(response[0], str):
                     return False
-                block = Block.from_rlp(to_bytes(answer[0]))
-                if number == wanted.last and wanted.tip_hash not in (None, block.hash):
+                block = Block.from_rlp(to_bytes(response[0]))
+                if number == request.last and request.tip_hash not in (None, block.hash):
                     return False
-                if not await self._import(url, block):
+                if not await self._import_with_ancestors(url, block):
                     return False
         return True
 
-    async def _import(self, url: str, block: Block) -> bool:
+    async def _import_with_ancestors(self, url: str, block: Block) -> bool:
         """Import a block and, where it lies on another branch, the ancestors that are missing; oldest first."""
         branch = [block]
-        while await self._in_evm(lambda: self._follower.chain.state(branch[-1].header.parent_hash)) is None:
-            if await self._in_evm(lambda: self._follower.insert_into_chain(branch[-1].header.parent_hash)):
+        while await self._run_in_evm_thread(lambda: self._follower.chain.state(branch[-1].header.parent_hash)) is None:
+            if await self._run_in_evm_thread(lambda: self._follower.insert_into_chain(branch[-1].header.parent_hash)):
                 break
             if len(branch) >= FORK_DEPTH_BLOCKS_MAX:
                 return False
@@ -106,9 +106,9 @@ class BlockFetcher:
                 return False
             branch.append(parent)
         for each in reversed(branch):
-            imported = await self._in_evm(lambda each=each: self._follower.import_block(each))  # type: ignore[misc]
+            imported = await self._run_in_evm_thread(lambda each=each: self._follower.import_block(each))  # type: ignore[misc]
             if imported.status != "VALID":
                 self._log.warning("block refused", block=each.header.number, error=imported.error, url=url)
                 return False
-            self._settled(each)
+            self._on_imported(each)
         return True

@@ -25,14 +25,16 @@ from flashblocks.rpc_node.sent_transactions import SentTransactions
 from flashblocks.wire.hexadecimal import data, quantity, to_int
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, SERVER_ERROR, RpcError
 
-ANSWER_S_MAX = 3.0
-FOLLOWED_S_MAX = 30.0
-EVERYBODY_S_MAX = 10.0
-ASK_AGAIN_S = 0.05
-NOT_HERE = "this chain keeps what it has shown; one that can be taken back is started with: flashblocks up --rewindable"
+RESPONSE_S_MAX = 3.0
+REWIND_S_MAX = 30.0
+PROPAGATION_S_MAX = 10.0
+POLL_INTERVAL_S = 0.05
+NOT_REWINDABLE = (
+    "this chain keeps what it has shown; one that can be taken back is started with: flashblocks up --rewindable"
+)
 
 
-class RpcRewinding:
+class RpcRewind:
     """The methods. `conductor_urls` empty: the chain is none of those."""
 
     def __init__(
@@ -47,17 +49,17 @@ class RpcRewinding:
     ) -> None:
         self._follower, self._sender, self._sent = follower, sender, sent
         self._genesis = BlockRef(genesis.number, genesis.hash)
-        self._conductors = [RpcClient(url, jwt_secret=jwt_secret, timeout_s=ANSWER_S_MAX) for url in conductor_urls]
-        self._ingresses = [RpcClient(url, jwt_secret=jwt_secret, timeout_s=ANSWER_S_MAX) for url in ingress_urls]
+        self._conductors = [RpcClient(url, jwt_secret=jwt_secret, timeout_s=RESPONSE_S_MAX) for url in conductor_urls]
+        self._ingresses = [RpcClient(url, jwt_secret=jwt_secret, timeout_s=RESPONSE_S_MAX) for url in ingress_urls]
         self._snapshots = EvmSnapshots()
-        self._changing = asyncio.Lock()
-        self._changed = asyncio.Event()
-        follower.listeners.append(self._on_event)
+        self._lock = asyncio.Lock()
+        self._chain_changed = asyncio.Event()
+        follower.listeners.append(self._on_update)
 
     def methods(self) -> dict[str, Method]:
         """Name → coroutine, as `RpcServer` takes them."""
         if not self._conductors:
-            return dict.fromkeys(("evm_snapshot", "evm_revert", "anvil_reset", "hardhat_reset"), self.refuse)
+            return dict.fromkeys(("evm_snapshot", "evm_revert", "anvil_reset", "hardhat_reset"), self.reject)
         return {
             "evm_snapshot": self.snapshot,
             "evm_revert": self.revert,
@@ -69,16 +71,16 @@ class RpcRewinding:
         """Close the connections."""
         await asyncio.gather(*(client.close() for client in (*self._conductors, *self._ingresses)))
 
-    async def refuse(self, *_: Any) -> NoReturn:
+    async def reject(self, *_: Any) -> NoReturn:
         """On a chain that is not taken back."""
-        raise RpcError(SERVER_ERROR, NOT_HERE)
+        raise RpcError(SERVER_ERROR, NOT_REWINDABLE)
 
     async def snapshot(self) -> str:
         """evm_snapshot: an id. What is preconfirmed belongs to it: its block is awaited, where it holds anything."""
-        async with self._changing:
-            shown = self._follower.pending()
-            if shown is not None and any(not transaction.is_deposit for transaction in shown.transactions):
-                await self._until(lambda: self._follower.chain.head.number >= shown.number)
+        async with self._lock:
+            pending = self._follower.pending()
+            if pending is not None and any(not transaction.is_deposit for transaction in pending.transactions):
+                await self._wait_until(lambda: self._follower.chain.head.number >= pending.number)
             head = self._follower.chain.head
             waiting = (self._sent.get(tx_hash) for tx_hash in self._sent.hashes())
             raws = tuple(transaction.raw for transaction in waiting if transaction is not None)
@@ -87,11 +89,11 @@ class RpcRewinding:
     async def revert(self, name: Any) -> bool:
         """evm_revert: whether there was such a snapshot. The chain, and what waits, are as they were then."""
         number = to_int(name, "snapshot id") if not isinstance(name, int) else name
-        async with self._changing:
+        async with self._lock:
             snapshot = self._snapshots.get(number)
             if snapshot is None:
                 return False
-            await self._go_back(snapshot.block, f"evm_revert to snapshot {quantity(number)}")
+            await self._rewind_to(snapshot.block, f"evm_revert to snapshot {quantity(number)}")
             self._snapshots.discard_from(number)
             for raw in snapshot.queued:
                 try:
@@ -105,53 +107,53 @@ class RpcRewinding:
         forking = options.get("forking") if isinstance(options, dict) else None
         if isinstance(forking, dict) and forking.get("jsonRpcUrl"):
             raise RpcError(INVALID_PARAMS, "this chain cannot become a fork of another; without forking it is reset")
-        async with self._changing:
-            await self._go_back(self._genesis, "anvil_reset")
+        async with self._lock:
+            await self._rewind_to(self._genesis, "anvil_reset")
             self._snapshots.clear()
 
-    async def _go_back(self, block: BlockRef, reason: str) -> None:
-        await asyncio.gather(*(self._empty(ingress) for ingress in self._ingresses))
-        epoch = await self._have_it_rewound(block, reason)
+    async def _rewind_to(self, block: BlockRef, reason: str) -> None:
+        await asyncio.gather(*(self._clear_ingress(ingress) for ingress in self._ingresses))
+        epoch = await self._request_rewind(block, reason)
         follower = self._follower
-        await self._until(lambda: follower.rewound >= epoch and _begun_on(follower, block))
+        await self._wait_until(lambda: follower.rewind_epoch >= epoch and _next_block_started(follower, block))
         with suppress(TimeoutError):  # who is paused or slow keeps nobody waiting for long
-            async with asyncio.timeout(EVERYBODY_S_MAX):
-                await self._followed_by_everybody(epoch, block.number + 1)
+            async with asyncio.timeout(PROPAGATION_S_MAX):
+                await self._wait_for_propagation(epoch, block.number + 1)
         for tx_hash in self._sent.hashes():
             self._sent.discard(tx_hash)
 
-    async def _empty(self, ingress: RpcClient) -> None:
+    async def _clear_ingress(self, ingress: RpcClient) -> None:
         """What is on its way to a pool must not arrive there after the rewind. It answers when every pool has."""
         try:
             await ingress.call("admin_clearTxpool")
         except (RpcRejected, RpcNoResponse):
             pass  # a pool is away: it comes back empty
 
-    async def _followed_by_everybody(self, epoch: int, first_number: int) -> None:
+    async def _wait_for_propagation(self, epoch: int, first_number: int) -> None:
         """Return when no ingress and no client that it may ask tells nonces and balances of what was withdrawn."""
         chain, peers = self._follower.chain, self._follower.peers
 
-        async def ingress_has(ingress: RpcClient) -> bool:
+        async def ingress_rewound(ingress: RpcClient) -> bool:
             return int((await ingress.call("flashblocks_status")).get("rewound", epoch)) >= epoch
 
-        async def client_has(client: RpcClient) -> bool:
+        async def client_rewound(client: RpcClient) -> bool:
             block = await client.call("eth_getBlockByNumber", quantity(first_number), False)
             ours = chain.canonical_hash(first_number)
             return block is None or (ours is not None and block["hash"] == data(ours))
 
-        async def wait_for(has: Callable[[RpcClient], Awaitable[bool]], client: RpcClient) -> None:
+        async def wait_for(is_rewound: Callable[[RpcClient], Awaitable[bool]], client: RpcClient) -> None:
             with suppress(RpcRejected, RpcNoResponse):  # who is away asks what to follow when it is back
-                while not await has(client):  # noqa: ASYNC110 – nobody tells
-                    await asyncio.sleep(ASK_AGAIN_S)
+                while not await is_rewound(client):  # noqa: ASYNC110 – nobody tells
+                    await asyncio.sleep(POLL_INTERVAL_S)
 
         await asyncio.gather(
-            *(wait_for(ingress_has, ingress) for ingress in self._ingresses),
-            *(wait_for(client_has, peers.client(url)) for url in peers.urls),
+            *(wait_for(ingress_rewound, ingress) for ingress in self._ingresses),
+            *(wait_for(client_rewound, peers.client(url)) for url in peers.urls),
         )
 
-    async def _have_it_rewound(self, block: BlockRef, reason: str) -> int:
+    async def _request_rewind(self, block: BlockRef, reason: str) -> int:
         """Ask the conductors in turn until the leader has done it: the epoch since which it is so."""
-        deadline = time.monotonic() + FOLLOWED_S_MAX
+        deadline = time.monotonic() + REWIND_S_MAX
         problem = ""
         while time.monotonic() < deadline:
             for conductor in self._conductors:
@@ -163,26 +165,26 @@ class RpcRewinding:
                     if isinstance(error, RpcRejected) and "unknown_head" in error.message:
                         raise RpcError(SERVER_ERROR, f"that is too long ago: {error.message}") from None
                     problem = str(error)
-            await asyncio.sleep(ASK_AGAIN_S)
+            await asyncio.sleep(POLL_INTERVAL_S)
         raise RpcError(SERVER_ERROR, f"no leader takes the chain back: {problem}")
 
-    async def _until(self, condition: Any) -> None:
+    async def _wait_until(self, condition: Any) -> None:
         try:
-            async with asyncio.timeout(FOLLOWED_S_MAX):
+            async with asyncio.timeout(REWIND_S_MAX):
                 while not condition():
-                    self._changed.clear()
-                    await self._changed.wait()
+                    self._chain_changed.clear()
+                    await self._chain_changed.wait()
         except TimeoutError:
             raise RpcError(SERVER_ERROR, "the chain does not go on; see: flashblocks status") from None
 
-    def _on_event(self, event: ChainUpdate) -> None:
-        if isinstance(event, FlashblockAppended | HeadChanged | BlockInvalidated):
-            self._changed.set()
+    def _on_update(self, update: ChainUpdate) -> None:
+        if isinstance(update, FlashblockAppended | HeadChanged | BlockInvalidated):
+            self._chain_changed.set()
 
 
-def _begun_on(follower: PreconfFollower, block: BlockRef) -> bool:
+def _next_block_started(follower: PreconfFollower, block: BlockRef) -> bool:
     """Whether the next block is begun on this one, or sealed already: what is sent now builds on it."""
-    shown, chain = follower.pending(), follower.chain
+    pending, chain = follower.pending(), follower.chain
     if chain.canonical_hash(block.number) != block.hash:
         return False
-    return chain.head.number > block.number or (shown is not None and shown.number == block.number + 1)
+    return chain.head.number > block.number or (pending is not None and pending.number == block.number + 1)

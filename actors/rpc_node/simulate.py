@@ -15,8 +15,8 @@ from flashblocks.rpc_node.simulate import parse_simulation, simulate
 class RpcSimulation:
     """eth_simulateV1 of one rpc-node."""
 
-    def __init__(self, view: ChainView, beside: CallExecutor, limits: CallLimits) -> None:
-        self._view, self._beside, self._limits = view, beside, limits
+    def __init__(self, view: ChainView, background: CallExecutor, limits: CallLimits) -> None:
+        self._view, self._background, self._limits = view, background, limits
 
     def methods(self) -> dict[str, Method]:
         """Name → coroutine, as `RpcServer` takes them."""
@@ -27,7 +27,7 @@ class RpcSimulation:
         header, state = await self._view.state(block)
         hashes = self._view.chain.ancestor_hashes(header.parent_hash)
         return await run_with_timeout(
-            self._beside,
+            self._background,
             self._limits.call_s_max,
             lambda deadline, clock: simulate(
                 self._view.spec,

@@ -6,21 +6,21 @@ import structlog
 
 from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers
 from flashblocks.actors.links.jsonrpc.server import RpcServer
-from flashblocks.actors.rpc_node.rewinding import RpcRewinding
+from flashblocks.actors.rpc_node.rewind import RpcRewind
 from flashblocks.rpc_node.actions import BlockRef
 
-EPOCH, WITHDRAWN = 7, 5
+EPOCH, FIRST_REWOUND_NUMBER = 7, 5
 
 
-async def test_ingresses_and_clients_that_follow_late_are_waited_for():
-    told = {"ingress": [{"rewound": 3}, {"rewound": EPOCH}], "client": [{"hash": "0x" + "11" * 32}, None]}
+async def test_rewind_waits_for_lagging_ingresses_and_clients():
+    responses = {"ingress": [{"rewound": 3}, {"rewound": EPOCH}], "client": [{"hash": "0x" + "11" * 32}, None]}
 
     async def status():
-        return told["ingress"].pop(0)
+        return responses["ingress"].pop(0)
 
     async def block(number, _full):
-        assert number == hex(WITHDRAWN)
-        return told["client"].pop(0)
+        assert number == hex(FIRST_REWOUND_NUMBER)
+        return responses["client"].pop(0)
 
     log = structlog.get_logger()
     ingress = RpcServer("127.0.0.1", 0, {"flashblocks_status": status}, name="ingress", log=log)
@@ -30,9 +30,9 @@ async def test_ingresses_and_clients_that_follow_late_are_waited_for():
     peers = ExecutionPeers([client.url])
     follower = SimpleNamespace(listeners=[], peers=peers, chain=SimpleNamespace(canonical_hash=lambda _: None))
     genesis = BlockRef(0, bytes(32))
-    rewinding = RpcRewinding(follower, None, None, genesis, [ingress.url], [], None)
-    await rewinding._followed_by_everybody(EPOCH, WITHDRAWN)
-    assert told == {"ingress": [], "client": []}
+    rewinding = RpcRewind(follower, None, None, genesis, [ingress.url], [], None)
+    await rewinding._wait_for_propagation(EPOCH, FIRST_REWOUND_NUMBER)
+    assert responses == {"ingress": [], "client": []}
     await rewinding.close()
     await peers.close()
     for server in (ingress, client):
