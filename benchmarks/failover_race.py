@@ -26,7 +26,7 @@ from typing import Any
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from flashblocks.actors.cluster.run_directory import running_clusters
-from flashblocks.actors.seats.programs import KNOWN
+from flashblocks.actors.external.programs import KNOWN_PROGRAMS
 from flashblocks.chaos import history
 from flashblocks.chaos.history import Event, Fault, SealedBlock, Seen, Sent
 from flashblocks.chaos.judgement import percentile
@@ -147,7 +147,7 @@ def main() -> None:
         if shutil.which(program) is None:
             print(f"the race is off: no {program} here")
             return
-    tuned = KNOWN["conductor"]["op-conductor"].command.replace("{program}", options.op_conductor) + TUNED
+    tuned = KNOWN_PROGRAMS["conductor"]["op-conductor"].command.replace("{program}", options.op_conductor) + TUNED
     table = {
         "op-conductor": race(options, ["--conductor", options.op_conductor]),
         "tuned": race(options, ["--conductor", tuned]),

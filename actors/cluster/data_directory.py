@@ -21,7 +21,7 @@ from flashblocks.actors.cluster.plan import (
     OptionsError,
 )
 from flashblocks.actors.component.chain_files import CHAIN_FILE, RUN_ID_BYTES
-from flashblocks.actors.seats.programs import L1_CHAIN_FILE, ROLLUP_FILE
+from flashblocks.actors.external.programs import L1_CHAIN_FILE, ROLLUP_FILE
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis_files import (
     activation_time,

@@ -25,7 +25,14 @@ from flashblocks.actors.cluster.ports import (
 )
 from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE
 from flashblocks.actors.component.log_levels import LOG_LEVELS
-from flashblocks.actors.seats.programs import L1_CHAIN_FILE, ROLLUP_FILE, SeatError, chosen, groups_of, seat_settings
+from flashblocks.actors.external.programs import (
+    L1_CHAIN_FILE,
+    ROLLUP_FILE,
+    ExternalBinaryError,
+    external_settings,
+    groups_in_spec,
+    spec_for_group,
+)
 from flashblocks.l1.headers import BATCHER
 from flashblocks.wire.forwarded_for import is_loopback
 
@@ -116,7 +123,7 @@ class ClusterOptions(msgspec.Struct, frozen=True, kw_only=True):
             raise OptionsError(f"--log-level {self.log_level}: must be one of {', '.join(LOG_LEVELS)}")
 
     def _check_external_groups(self, component: str, choice: str) -> None:
-        named = groups_of(choice)
+        named = groups_in_spec(choice)
         beyond = [group for group in named if group >= self.groups]
         if beyond:
             has = "there is only group 0" if self.groups == 1 else f"there are groups 0 to {self.groups - 1}"
@@ -133,7 +140,7 @@ class ClusterOptions(msgspec.Struct, frozen=True, kw_only=True):
         return SLOW_BLOCK_TIME_S if self.single_flashblock_blocks else int(self.block_time_s)
 
     def _is_external_in_all_groups(self, component: str) -> bool:
-        return all(chosen(self.seats.get(component, []), group) for group in range(self.groups))
+        return all(spec_for_group(self.seats.get(component, []), group) for group in range(self.groups))
 
 
 class ComponentPlan(msgspec.Struct, frozen=True, kw_only=True):
@@ -479,7 +486,7 @@ class _PlanBuilder:
 
     def with_external_binary(self, plan: ComponentPlan) -> ComponentPlan:
         """The same component, or whose program sits in its place."""
-        choice = chosen(self.options.seats.get(plan.component, []), plan.group)
+        choice = spec_for_group(self.options.seats.get(plan.component, []), plan.group)
         if not choice:
             return plan
         chain = {
@@ -490,7 +497,7 @@ class _PlanBuilder:
             "l1_url": self.options.l1 or http_url(self.placement.proxies[0], self.ports.l1),
         }
         if plan.component == "op-node":
-            from flashblocks.actors.seats.gossip import gossip_flags
+            from flashblocks.actors.external.gossip import gossip_flags
 
             listening = [
                 (at, own.op_node_p2p) for at, own in zip(self.placement.groups, self.ports.groups, strict=True)
@@ -498,8 +505,8 @@ class _PlanBuilder:
             chain |= gossip_flags(listening, plan.group, disabled=not self._has_external_conductors)
         log_path = str(self.data_dir / LOG_DIRECTORY / f"{plan.component}-{plan.group}.log")
         try:
-            settings = seat_settings(plan.component, choice, plan.settings, chain, log_path)
-        except SeatError as error:
+            settings = external_settings(plan.component, choice, plan.settings, chain, log_path)
+        except ExternalBinaryError as error:
             raise OptionsError(str(error)) from None
         return msgspec.structs.replace(plan, settings=settings)
 

@@ -10,7 +10,7 @@ from pathlib import Path
 from flashblocks.actors.cluster.plan import ClusterOptions, OptionsError
 from flashblocks.actors.cluster.ports import can_listen
 from flashblocks.actors.cluster.run_directory import running_clusters
-from flashblocks.actors.seats.programs import executable_of
+from flashblocks.actors.external.programs import executable_in_spec
 
 FREE_BYTES_MIN = 500 * 1000 * 1000
 """Five groups take half of it in their first minutes."""
@@ -66,7 +66,7 @@ def check_disk_space(*directories: Path) -> None:
 def check_external_binaries(options: ClusterOptions) -> None:
     """Raise `OptionsError` for a program that is to sit here and is not there, or may not be run."""
     for component, choices in options.seats.items():
-        for program in map(executable_of, choices):
+        for program in map(executable_in_spec, choices):
             if program and shutil.which(program) is None:
                 raise OptionsError(f"--{component} {program}: there is no such program here, or it may not be run")
 

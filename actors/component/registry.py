@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 PROGRAM_KEY = "program"
-EXTERNAL_COMPONENT = "flashblocks.actors.seats.actor:Seat"
+EXTERNAL_COMPONENT = "flashblocks.actors.external.actor:ExternalBinary"
 # What each component is made of; "module:Class", imported only where it runs.
 COMPONENTS: Mapping[str, str] = {
     "op-node": "flashblocks.actors.op_node.actor:OpNode",

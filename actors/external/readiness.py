@@ -6,12 +6,12 @@ import asyncio
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 
-ASK_EVERY_S = 0.25
+POLL_INTERVAL_S = 0.25
 
 
-async def until_answered(question: str) -> None:
+async def wait_until_ready(probe: str) -> None:
     """`METHOD URL,URL`: return as soon as one of these answers with something that is not false or null."""
-    method, urls = question.split()
+    method, urls = probe.split()
     clients = [RpcClient(url) for url in urls.split(",")]
     try:
         while True:
@@ -21,6 +21,6 @@ async def until_answered(question: str) -> None:
                         return
                 except (RpcRejected, RpcNoResponse):
                     continue
-            await asyncio.sleep(ASK_EVERY_S)
+            await asyncio.sleep(POLL_INTERVAL_S)
     finally:
         await asyncio.gather(*(client.close() for client in clients))

@@ -9,15 +9,17 @@ import pytest
 import structlog
 
 from flashblocks.actors.component.process import CannotStart, create_component
+from flashblocks.actors.external import relay
+from flashblocks.actors.external.readiness import wait_until_ready
 from flashblocks.actors.links.jsonrpc.server import RpcServer
-from flashblocks.actors.seats import relay
-from flashblocks.actors.seats.waiting import until_answered
 from tests.ports import free_ports
 
-SERVES = "import http.server as h; h.HTTPServer(('127.0.0.1', {port}), h.BaseHTTPRequestHandler).serve_forever()"
+HTTP_SERVER_CODE = (
+    "import http.server as h; h.HTTPServer(('127.0.0.1', {port}), h.BaseHTTPRequestHandler).serve_forever()"
+)
 
 
-def seat(directory: Path, port: int, code: str, prepare: str = "") -> Any:
+def create_external(directory: Path, port: int, code: str, prepare: str = "") -> Any:
     hosted = {
         "seat": "op-node",
         "prepare": [sys.executable, "-c", prepare] if prepare else [],
@@ -29,17 +31,17 @@ def seat(directory: Path, port: int, code: str, prepare: str = "") -> Any:
     return create_component("op-node", values, structlog.get_logger())
 
 
-async def test_the_program_serves_and_its_end_is_the_seat_s(tmp_path: Path) -> None:
+async def test_program_exit_fails_the_actor_and_prepare_runs_once(tmp_path: Path) -> None:
     (port,) = free_ports(1)
-    made = seat(tmp_path, port, SERVES.format(port=port), prepare="print('prepared')")
-    await made.start()
-    running = asyncio.create_task(made.run())
+    external = create_external(tmp_path, port, HTTP_SERVER_CODE.format(port=port), prepare="print('prepared')")
+    await external.start()
+    running = asyncio.create_task(external.run())
     await asyncio.sleep(0)
     assert not running.done()
-    await made.close()
+    await external.close()
     with pytest.raises(CannotStart, match="ended with status -15"):
         await running
-    again = seat(tmp_path, port, SERVES.format(port=port), prepare="print('prepared')")
+    again = create_external(tmp_path, port, HTTP_SERVER_CODE.format(port=port), prepare="print('prepared')")
     await again.start()
     await again.close()
     assert (tmp_path / "program.log").read_text().count("prepared") == 1
@@ -52,21 +54,21 @@ async def test_the_program_serves_and_its_end_is_the_seat_s(tmp_path: Path) -> N
         ("", "raise SystemExit('no genesis')", "status 1; the end of .*\n  no genesis"),
     ],
 )
-async def test_one_that_does_not_start_says_why(tmp_path: Path, code: str, prepare: str, text: str) -> None:
-    made = seat(tmp_path, 1, code, prepare)
+async def test_start_failure_includes_the_log_tail(tmp_path: Path, code: str, prepare: str, text: str) -> None:
+    external = create_external(tmp_path, 1, code, prepare)
     with pytest.raises(CannotStart, match=text):
-        await made.start()
-    await made.close()
+        await external.start()
+    await external.close()
 
 
-async def test_a_program_that_is_not_there_is_named(tmp_path: Path) -> None:
-    made = seat(tmp_path, 1, "")
-    made._hosted.command[0] = "/no/such/op-node"
+async def test_missing_executable_is_reported(tmp_path: Path) -> None:
+    external = create_external(tmp_path, 1, "")
+    external._program.command[0] = "/no/such/op-node"
     with pytest.raises(CannotStart, match="/no/such/op-node: there is no such program"):
-        await made.start()
+        await external.start()
 
 
-async def test_a_relay_passes_both_directions_on_and_closes_while_nobody_is_there() -> None:
+async def test_relay_copies_both_directions_and_resets_when_target_is_down() -> None:
     here, there = (f"127.0.0.1:{port}" for port in free_ports(2))
 
     async def echo(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -89,24 +91,24 @@ async def test_a_relay_passes_both_directions_on_and_closes_while_nobody_is_ther
             assert await ask() == b"A" * 200_000
 
 
-async def test_a_program_waits_for_a_yes_of_those_it_needs() -> None:
+async def test_readiness_probe_waits_for_a_truthy_result() -> None:
     answers = iter([False, "v1"])
-    asked = []
+    returned = []
 
     async def version() -> Any:
-        asked.append(next(answers))
-        return asked[-1]
+        returned.append(next(answers))
+        return returned[-1]
 
     server = RpcServer("127.0.0.1", 0, {"optimism_version": version}, name="op-node", log=structlog.get_logger())
     await server.start()
-    (nobody,) = free_ports(1)
-    await until_answered(f"optimism_version http://127.0.0.1:{nobody},{server.url}")
-    assert asked == [False, "v1"]
+    (unused_port,) = free_ports(1)
+    await wait_until_ready(f"optimism_version http://127.0.0.1:{unused_port},{server.url}")
+    assert returned == [False, "v1"]
     await server.close()
 
 
-async def test_a_flag_that_this_release_does_not_have_is_left_out(tmp_path: Path) -> None:
-    made = seat(tmp_path, 1, "")
-    made._hosted.if_known.extend(["--rollup.config", "--help-env"])  # python --help names the second
+async def test_unsupported_optional_flag_is_dropped(tmp_path: Path) -> None:
+    external = create_external(tmp_path, 1, "")
+    external._program.if_known.extend(["--rollup.config", "--help-env"])  # python --help names the second
     command = [sys.executable, "--rollup.config=a", "--help-env=b", "--other=c"]
-    assert made._known(command) == [sys.executable, "--help-env=b", "--other=c"]
+    assert external._drop_unsupported_flags(command) == [sys.executable, "--help-env=b", "--other=c"]

@@ -23,7 +23,7 @@ from tests.ports import free_ports
 LISTENING, UDP_OPEN = "0A", "07"  # Linux, include/net/tcp_states.h
 
 
-def addresses_of(pid: int) -> Iterator[str]:
+def listen_addresses(pid: int) -> Iterator[str]:
     """The addresses on which a process waits for others, TCP and UDP."""
     links = [os.readlink(each) for each in Path(f"/proc/{pid}/fd").iterdir()]
     own = {found[1] for link in links if (found := re.fullmatch(r"socket:\[(\d+)\]", link))}
@@ -36,21 +36,21 @@ def addresses_of(pid: int) -> Iterator[str]:
                 yield str(ip_address(packed))
 
 
-async def test_what_a_program_opens_to_others_is_seen() -> None:
+async def test_helper_detects_a_public_listener() -> None:
     (port,) = free_ports(1)
     code = f"import socket, time; s = socket.create_server(('', {port})); print(flush=True); time.sleep(60)"
     program = await asyncio.create_subprocess_exec(sys.executable, "-c", code, stdout=asyncio.subprocess.PIPE)
     try:
         assert program.stdout is not None
         await program.stdout.readline()
-        assert list(addresses_of(program.pid)) == ["0.0.0.0"]
+        assert list(listen_addresses(program.pid)) == ["0.0.0.0"]
     finally:
         program.kill()
         await program.wait()
 
 
 @pytest.mark.long
-async def test_an_execution_client_in_a_seat_is_reached_from_this_machine_alone(tmp_path: Path) -> None:
+async def test_external_geth_listens_on_loopback_only(tmp_path: Path) -> None:
     path = shutil.which("op-geth")
     if path is None:
         pytest.skip("no op-geth on the PATH")
@@ -66,10 +66,10 @@ async def test_an_execution_client_in_a_seat_is_reached_from_this_machine_alone(
         is_free=lambda port: can_listen(LOOPBACK, port),
     )
     plan = next(each for each in build_plan(options, ports, tmp_path) if each.component == "fallback-el")
-    seat = create_component(plan.component, plan.settings, structlog.get_logger())
-    await seat.start()
+    external = create_component(plan.component, plan.settings, structlog.get_logger())
+    await external.start()
     try:
-        found = set(addresses_of(seat.pid))
+        found = set(listen_addresses(external.pid))
         assert found and found <= {LOOPBACK, "::1"}
     finally:
-        await seat.close()
+        await external.close()

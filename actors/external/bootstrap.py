@@ -10,13 +10,13 @@ from typing import Any
 
 import msgspec
 
+from flashblocks.actors.external.readiness import wait_until_ready
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
-from flashblocks.actors.seats.waiting import until_answered
 
 RETRY_S = 0.5
 
 
-class Founding(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class BootstrapSpec(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Where the first conductor and its op-node answer, and the others' Raft addresses by name."""
 
     rpc_url: str
@@ -24,14 +24,14 @@ class Founding(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     members: dict[str, str]
 
 
-async def found(founding: Founding, log: Any) -> None:
+async def bootstrap_cluster(spec: BootstrapSpec, log: Any) -> None:
     """Return when the cluster runs: at once where it was founded before."""
-    conductor, op_node = RpcClient(founding.rpc_url), RpcClient(founding.op_node_url)
+    conductor, op_node = RpcClient(spec.rpc_url), RpcClient(spec.op_node_url)
     try:
         while True:
             try:
                 if await conductor.call("conductor_paused"):
-                    await _found(conductor, op_node, founding.members)
+                    await _add_voters_and_start(conductor, op_node, spec.members)
                 return
             except (RpcRejected, RpcNoResponse) as error:
                 log.info("the conductors are not together yet", error=str(error))
@@ -40,11 +40,11 @@ async def found(founding: Founding, log: Any) -> None:
         await asyncio.gather(conductor.close(), op_node.close())
 
 
-async def _found(conductor: RpcClient, op_node: RpcClient, members: dict[str, str]) -> None:
+async def _add_voters_and_start(conductor: RpcClient, op_node: RpcClient, members: dict[str, str]) -> None:
     for name, address in members.items():
         await conductor.call("conductor_addServerAsVoter", name, address, 0)
     if not await op_node.call("admin_sequencerActive"):
         head = (await op_node.call("optimism_syncStatus"))["unsafe_l2"]["hash"]
         await op_node.call("admin_startSequencer", head)
-    await until_answered(f"conductor_sequencerHealthy {conductor.url}")  # it would stop what is still catching up
+    await wait_until_ready(f"conductor_sequencerHealthy {conductor.url}")  # it would stop what is still catching up
     await conductor.call("conductor_resume")

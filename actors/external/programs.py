@@ -21,7 +21,7 @@ import msgspec
 
 ROLLUP_FILE: Final = "rollup.json"
 L1_CHAIN_FILE: Final = "l1-chain.json"
-OF_GROUPS: Final = re.compile(r"(\d+(?:,\d+)*)=(.+)", re.DOTALL)
+GROUP_PREFIX_PATTERN: Final = re.compile(r"(\d+(?:,\d+)*)=(.+)", re.DOTALL)
 
 
 class Program(msgspec.Struct, frozen=True):
@@ -43,7 +43,7 @@ RETH: Final = """{program} node --datadir={data_dir} --chain={genesis_path} --au
     --http.port={rpc_port} --http.api=eth,net,web3,debug,txpool,miner --disable-discovery --port=0 --ipcdisable
     --rollup.disable-tx-pool-gossip --addr={host} --nat=none"""
 GETH_CONFIG: Final = "geth.toml"
-KNOWN: Final[Mapping[str, Mapping[str, Program]]] = {
+KNOWN_PROGRAMS: Final[Mapping[str, Mapping[str, Program]]] = {
     "op-node": {
         "op-node": Program(
             """{program} --l1={l1_url} --l1.beacon.ignore --l1.http-poll-interval=500ms --l1.epoch-poll-interval=12s
@@ -109,108 +109,116 @@ KNOWN: Final[Mapping[str, Mapping[str, Program]]] = {
     },
 }
 """By seat, then by a word in the program's file name; the first is taken where none fits."""
-ELSEWHERE: Final = {
+LISTEN_ADDRESS_SETTINGS: Final = {
     "op-node": [("host", "rpc_port")],
     "fallback-el": [("host", "rpc_port"), ("engine_host", "engine_port")],
 }
 """Where a program listens: as many addresses does it have when its operator runs it himself."""
 
 
-class SeatError(ValueError):
+class ExternalBinaryError(ValueError):
     """The program cannot sit there; the text says why."""
 
 
-def chosen(wishes: Sequence[str], group: int) -> str:
+def spec_for_group(specs: Sequence[str], group: int) -> str:
     """What an operator wishes for a group: `PROGRAM` is for all, `0,2=PROGRAM` for some; the last that fits counts."""
     found = ""
-    for wish in wishes:
-        some = OF_GROUPS.fullmatch(wish)
-        if some is None:
-            found = wish
-        elif str(group) in some[1].split(","):
-            found = some[2]
+    for spec in specs:
+        match = GROUP_PREFIX_PATTERN.fullmatch(spec)
+        if match is None:
+            found = spec
+        elif str(group) in match[1].split(","):
+            found = match[2]
     return found
 
 
-def groups_of(wish: str) -> list[int]:
+def groups_in_spec(spec: str) -> list[int]:
     """The groups that a wish names; none where it is for all."""
-    some = OF_GROUPS.fullmatch(wish)
-    return [int(group) for group in some[1].split(",")] if some is not None else []
+    match = GROUP_PREFIX_PATTERN.fullmatch(spec)
+    return [int(group) for group in match[1].split(",")] if match is not None else []
 
 
-def executable_of(wish: str) -> str:
+def executable_in_spec(spec: str) -> str:
     """The program that has to be there for a wish; empty where it runs elsewhere, or depends on the seat."""
-    some = OF_GROUPS.fullmatch(wish)
-    wish = wish if some is None else some[2]
-    first = shlex.split(wish)[0] if "{" in wish else wish
-    return "" if wish.startswith("http://") or "{" in first else first
+    match = GROUP_PREFIX_PATTERN.fullmatch(spec)
+    spec = spec if match is None else match[2]
+    first = shlex.split(spec)[0] if "{" in spec else spec
+    return "" if spec.startswith("http://") or "{" in first else first
 
 
-def program_for(seat: str, wish: str) -> tuple[Program, str]:
+def program_for(component: str, spec: str) -> tuple[Program, str]:
     """The program and its path: a known one by its path alone, any other by a whole command."""
-    known, name = KNOWN[seat], PurePath(wish).name
+    known, name = KNOWN_PROGRAMS[component], PurePath(spec).name
     usual = next(iter(known.values()))
-    if "{" in wish:
-        return Program(wish, url=usual.url, after=usual.after), ""
-    return next((program for word, program in known.items() if word in name), usual), wish
+    if "{" in spec:
+        return Program(spec, url=usual.url, after=usual.after), ""
+    return next((program for word, program in known.items() if word in name), usual), spec
 
 
-def filled(text: str, values: Mapping[str, Any]) -> list[str]:
+def expand_placeholders(text: str, values: Mapping[str, Any]) -> list[str]:
     """The words of a command with their placeholders filled in; raises SeatError for one that is unknown."""
     try:
         return [word.format_map(values) for word in shlex.split(text)]
     except (KeyError, IndexError, ValueError) as error:
-        raise SeatError(f"{text!r}: no placeholder {error}; known: {', '.join(sorted(values))}") from None
+        raise ExternalBinaryError(f"{text!r}: no placeholder {error}; known: {', '.join(sorted(values))}") from None
 
 
-def seat_settings(
-    seat: str, wish: str, own: Mapping[str, Any], chain: Mapping[str, Any], log_path: str
+def external_settings(
+    component: str, spec: str, own: Mapping[str, Any], chain: Mapping[str, Any], log_path: str
 ) -> dict[str, Any]:
     """The settings of the actor that hosts the program in the place of ours, which would have the settings `own`."""
     values = {**own, **chain}
-    hosted = relayed(seat, wish, values) if wish.startswith("http://") else seated(seat, wish, values)
+    hosted = (
+        _relayed_program(component, spec, values)
+        if spec.startswith("http://")
+        else _managed_program(component, spec, values)
+    )
     return {
         **{name: own[name] for name in ("name", "group", "host", "data_dir", "log_level")},
-        "program": {"seat": seat, "log_path": log_path, **hosted},
+        "program": {"seat": component, "log_path": log_path, **hosted},
     }
 
 
-def seated(seat: str, wish: str, values: Mapping[str, Any]) -> dict[str, Any]:
+def _managed_program(component: str, spec: str, values: Mapping[str, Any]) -> dict[str, Any]:
     """A program that the seat starts. Raises SeatError."""
-    program, path = program_for(seat, wish)
+    program, path = program_for(component, spec)
     first = values["group"] == 0
     values = {**values, "program": path, "founds": str(first).lower()}
     return {
-        "prepare": filled(program.prepare, values),
-        "command": filled(program.command, values),
+        "prepare": expand_placeholders(program.prepare, values),
+        "command": expand_placeholders(program.command, values),
         "url": program.url.format_map(values),
         "files": dict(program.files),
         "if_known": list(program.if_known),
         "after": program.after.format_map(values),
-        "founding": _founding(values) if first and "{founds}" in program.command else None,
+        "founding": _bootstrap_spec(values) if first and "{founds}" in program.command else None,
     }
 
 
-def relayed(seat: str, wish: str, values: Mapping[str, Any]) -> dict[str, Any]:
+def _relayed_program(component: str, spec: str, values: Mapping[str, Any]) -> dict[str, Any]:
     """A relay to the addresses in `wish`, and how the operator may start his program there. Raises SeatError."""
     from yarl import URL
 
-    urls, places = [URL(each) for each in wish.split(",")], ELSEWHERE.get(seat, [])
+    urls, places = [URL(each) for each in spec.split(",")], LISTEN_ADDRESS_SETTINGS.get(component, [])
     if len(urls) != len(places) or not all(url.host for url in urls):
-        raise SeatError(
-            f"--{seat} {wish}: a program that runs elsewhere is --op-node http://HOST:PORT, or "
+        raise ExternalBinaryError(
+            f"--{component} {spec}: a program that runs elsewhere is --op-node http://HOST:PORT, or "
             "--fallback-el http://HOST:RPC-PORT,http://HOST:ENGINE-PORT"
         )
-    pairs, there = [], dict(values)
+    pairs, remote = [], dict(values)
     for (host, port), url in zip(places, urls, strict=True):
         pairs.append(f"{values[host]}:{values[port]}={url.host}:{url.port}")
-        there |= {host: url.host, port: url.port}
-    name, known = next(iter(KNOWN[seat].items()))
-    there["program"] = name
-    commands = (_without_files(filled(text, there), known.files) for text in (known.prepare, known.command) if text)
+        remote |= {host: url.host, port: url.port}
+    name, known = next(iter(KNOWN_PROGRAMS[component].items()))
+    remote["program"] = name
+    commands = (
+        _without_files(expand_placeholders(text, remote), known.files)
+        for text in (known.prepare, known.command)
+        if text
+    )
     return {
         "prepare": [],
-        "command": [sys.executable, "-m", "flashblocks.actors.seats.relay", *pairs],
+        "command": [sys.executable, "-m", "flashblocks.actors.external.relay", *pairs],
         "url": known.url.format_map(values),
         "awaited": " && ".join(map(shlex.join, commands)),
     }
@@ -221,7 +229,7 @@ def _without_files(words: Sequence[str], names: Iterable[str]) -> list[str]:
     return [word for word in words if not any(word.endswith(f"/{name}") for name in names)]
 
 
-def _founding(own: Mapping[str, Any]) -> dict[str, Any]:
+def _bootstrap_spec(own: Mapping[str, Any]) -> dict[str, Any]:
     """Whom the first conductor takes in, as `flashblocks.actors.seats.founding` wants it."""
     others = {name: address for name, address in own["raft_peers"].items() if name != own["name"]}
     return {"rpc_url": f"http://{own['host']}:{own['rpc_port']}", "op_node_url": own["op_node_url"], "members": others}

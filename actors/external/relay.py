@@ -19,12 +19,12 @@ async def serve(listen: str, target: str) -> asyncio.Server:
     async def relay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
             async with asyncio.timeout(CONNECT_S_MAX):
-                there, back = await asyncio.open_connection(*_address(target))
+                target_reader, target_writer = await asyncio.open_connection(*_address(target))
         except (OSError, TimeoutError):
             writer.transport.abort()
             return
-        await asyncio.gather(_copy(reader, back), _copy(there, writer))
-        back.close()
+        await asyncio.gather(_copy(reader, target_writer), _copy(target_reader, writer))
+        target_writer.close()
         writer.close()
 
     return await asyncio.start_server(relay, *_address(listen))
