@@ -22,10 +22,15 @@ from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.actors.links.websocket.connections import ACCEPT, AUTHORIZATION, HttpReply, Query, json_reply
 from flashblocks.actors.links.websocket.frame_client import FrameClient
 from flashblocks.actors.links.websocket.stream_server import HttpRoutesServer, split_address
-from flashblocks.actors.websocket_proxy.history import HistorySearch
-from flashblocks.actors.websocket_proxy.metrics import as_openmetrics, exposition, labelled
+from flashblocks.actors.websocket_proxy.history import HistoryFetcher
+from flashblocks.actors.websocket_proxy.metrics import add_global_labels, as_openmetrics, render_metrics
 from flashblocks.actors.websocket_proxy.settings import Settings
-from flashblocks.actors.websocket_proxy.subscribers import Announced, Outgoing, ServingOptions, Subscribers
+from flashblocks.actors.websocket_proxy.subscribers import (
+    AnnouncementFrame,
+    OutgoingFlashblock,
+    ServingOptions,
+    SubscriberServer,
+)
 from flashblocks.tracing import names
 from flashblocks.tracing.exposition import encoder_for
 from flashblocks.tracing.logs import Logger
@@ -51,7 +56,7 @@ from flashblocks.wire.frames import AnnounceGapFrame, FlashblockFrame, Frame, Re
 from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.jwt import derive_stream_secret, has_valid_token
 
-PATIENCE_POLL_S = 0.01
+RESUME_POLL_S = 0.01
 
 
 class _Upstream:
@@ -61,7 +66,7 @@ class _Upstream:
         self.url = url
         self.link: FrameClient | None = None
         self.replay: FrameClient | None = None
-        self.spoke_frames: bool | None = None
+        self.supports_frames: bool | None = None
         """Whether it spoke our sub-protocol when it was last connected; None before."""
         self.malformed = 0
 
@@ -74,7 +79,7 @@ class WebsocketProxy:
         settings: Settings,
         log: Logger,
         platform: Platform = REAL_PLATFORM,
-        subscribers: type[Subscribers] = Subscribers,
+        subscribers: type[SubscriberServer] = SubscriberServer,
     ) -> None:
         self._settings, self._frame_client = settings, platform.frame_client
         self._log = log
@@ -88,7 +93,7 @@ class WebsocketProxy:
                 restart_wait_s=settings.restart_wait_ms / 1000,
             )
         )
-        self._backlog: Backlog[Outgoing] = Backlog(
+        self._backlog: Backlog[OutgoingFlashblock] = Backlog(
             blocks_max=settings.backlog_blocks,
             bytes_max=settings.backlog_bytes_max,
             flashblocks_min=settings.backlog_blocks * BLOCKS_IN_TWO_SECONDS,
@@ -103,8 +108,8 @@ class WebsocketProxy:
                 api_keys=parse_api_keys(settings.api_keys),
             ),
             _serving_options(settings, self._own_secret, log),
-            self._greeting,
-            self._patience,
+            self._initial_messages,
+            self._wait_until_resumable,
             {
                 "/healthz": self._healthz,
                 "/readyz": self._readyz,
@@ -115,15 +120,15 @@ class WebsocketProxy:
             },
         )
         self._rewinds: tuple[RewindFrame, ...] = ()
-        self._history = HistorySearch(
+        self._history = HistoryFetcher(
             blocks=settings.backlog_blocks - 1,
             wait_s=settings.history_wait_ms / 1000,
-            give_up_s=settings.resume_wait_ms / 1000,
+            timeout_s=settings.resume_wait_ms / 1000,
             tasks=self._tasks,
             own_secret=self._own_secret,
             frame_client=platform.frame_client,
-            upstreams=self._who_knows_history,
-            found=self._on_history,
+            upstreams=self._history_upstreams,
+            on_found=self._on_history,
         )
         self._labels = dict(settings.metrics_global_labels)
         if settings.metrics_host_label:
@@ -156,7 +161,7 @@ class WebsocketProxy:
         if self._metrics_server is not None:
             await self._metrics_server.start()
         for number, upstream in enumerate(self._upstreams):
-            upstream.link = self._link(number, upstream)
+            upstream.link = self._create_link(number, upstream)
             await upstream.link.start()
 
     async def run(self) -> None:
@@ -183,7 +188,7 @@ class WebsocketProxy:
             "name": self._settings.name,
             "group": self._settings.group,
             "pid": os.getpid(),
-            "ready": self._why_not_ready() is None,
+            "ready": self._not_ready_reason() is None,
             "epoch": self.core.ordering.epoch,
             "number": last.number if last is not None else None,
             "index": last.index if last is not None else None,
@@ -193,7 +198,7 @@ class WebsocketProxy:
                 {
                     "url": upstream.url,
                     "connected": upstream.link is not None and upstream.link.connected,
-                    "frames": bool(upstream.spoke_frames),
+                    "frames": bool(upstream.supports_frames),
                     "messages": upstream.link.counters.received if upstream.link is not None else 0,
                 }
                 for upstream in self._upstreams
@@ -216,16 +221,16 @@ class WebsocketProxy:
 
     # Upstream side.
 
-    def _link(self, number: int, upstream: _Upstream, replay_from: tuple[int, int] | None = None) -> FrameClient:
+    def _create_link(self, number: int, upstream: _Upstream, replay_from: tuple[int, int] | None = None) -> FrameClient:
         """Make a link: the running one, or (with a place to replay from) a second one that fills a gap."""
         settings = self._settings
         replays = replay_from is not None
         return self._frame_client(
             upstream.url,
             partial(self._on_frame, number, replays),
-            None if replays else partial(self._on_change, number),
-            on_foreign=None if replays else partial(self._on_foreign, number, ExternalStreamDecoder()),
-            start=(lambda: replay_from) if replays else partial(self._resume_place, upstream),
+            None if replays else partial(self._on_link_change, number),
+            on_foreign=None if replays else partial(self._on_foreign_message, number, ExternalStreamDecoder()),
+            start=(lambda: replay_from) if replays else partial(self._resume_position, upstream),
             ping_interval_s=settings.subscriber_ping_interval_ms / 1000,
             pong_timeout_s=settings.subscriber_pong_timeout_ms / 1000,
             retry_max_s=settings.subscriber_max_interval_ms / 1000,
@@ -233,30 +238,30 @@ class WebsocketProxy:
             secret=self._own_secret,
         )
 
-    def _resume_place(self, upstream: _Upstream) -> tuple[int, int] | None:
+    def _resume_position(self, upstream: _Upstream) -> tuple[int, int] | None:
         # A stream that is not ours does not know `?from=`, and might mind it; a stranger is judged by its neighbours.
-        speaks = upstream.spoke_frames
-        if speaks is None:
-            speaks = any(other.spoke_frames for other in self._upstreams)
-        return self.core.ordering.next_position if speaks else None
+        supports_frames = upstream.supports_frames
+        if supports_frames is None:
+            supports_frames = any(other.supports_frames for other in self._upstreams)
+        return self.core.ordering.next_position if supports_frames else None
 
-    def _on_change(self, number: int, up: bool) -> None:
+    def _on_link_change(self, number: int, up: bool) -> None:
         upstream = self._upstreams[number]
         assert upstream.link is not None
         self._log.info("upstream connected" if up else "upstream lost", upstream=upstream.url)
         if up:
-            upstream.spoke_frames = upstream.link.speaks_frames
-            self._tell(UpstreamUpEvent(number, upstream.spoke_frames))
+            upstream.supports_frames = upstream.link.speaks_frames
+            self._handle_event(UpstreamUpEvent(number, upstream.supports_frames))
         else:
-            self._tell(UpstreamDownEvent(number))
+            self._handle_event(UpstreamDownEvent(number))
 
     def _on_frame(self, number: int, replay: bool, frame: Frame) -> None:
         if isinstance(frame, FlashblockFrame):
-            self._arrive(event_from_frame(number, frame, replay=replay))
+            self._on_flashblock(event_from_frame(number, frame, replay=replay))
         elif isinstance(frame, RewindFrame):
-            self._tell(frame)
+            self._handle_event(frame)
 
-    def _on_foreign(self, number: int, stream: ExternalStreamDecoder, message: str | bytes) -> None:
+    def _on_foreign_message(self, number: int, stream: ExternalStreamDecoder, message: str | bytes) -> None:
         if not message:
             return  # the original proxies send empty messages as pings
         try:
@@ -265,11 +270,11 @@ class WebsocketProxy:
             self._upstreams[number].malformed += 1
             self._log.warning("malformed upstream message", upstream=self._upstreams[number].url, error=str(error))
             return
-        self._arrive(arrival)
+        self._on_flashblock(arrival)
 
-    def _arrive(self, arrival: FlashblockEvent) -> None:
+    def _on_flashblock(self, arrival: FlashblockEvent) -> None:
         equivocations = self.core.ordering.counters.equivocations
-        self._tell(arrival)
+        self._handle_event(arrival)
         if self.core.ordering.counters.equivocations > equivocations:
             self._log.error(
                 "equivocation dropped",
@@ -281,15 +286,15 @@ class WebsocketProxy:
                 digest=arrival.digest,
             )
 
-    def _tell(self, fact: Event) -> None:
+    def _handle_event(self, event: Event) -> None:
         """Give the core a fact and carry out what it decides."""
-        self._act(self.core.step(fact, self._now()))
+        self._execute_actions(self.core.step(event, self._now()))
 
-    def _act(self, decisions: list[Action]) -> None:
+    def _execute_actions(self, actions: list[Action]) -> None:
         if self._closing:
             return  # losing every upstream is no news while we are leaving ourselves
-        for decision in decisions:
-            match decision:
+        for action in actions:
+            match action:
                 case DeliverAction(arrival=arrival):
                     self._deliver(arrival)
                 case AnnounceGapAction(number=number, index_from=index_from, index_to=index_to):
@@ -297,7 +302,7 @@ class WebsocketProxy:
                     self._predecessors.record(number, index_to)
                     self._subscribers.announce(AnnounceGapFrame(number, index_from, index_to))
                 case RequestReplayAction(upstream=number, start=start):
-                    self._ask(number, start)
+                    self._start_replay(number, start)
                 case RewindAction(rewind):
                     self._log.error("withdrawn", above=rewind.number, epoch=rewind.epoch, reason=rewind.reason)
                     self._backlog.truncate_after(rewind.number)
@@ -309,22 +314,22 @@ class WebsocketProxy:
                     self._backlog.clear()
                     self._predecessors = PredecessorTracker()
         if not self.core.ordering.gap_open:
-            self._end_replays()
+            self._stop_replays()
         self._set_timer()
 
     def _deliver(self, arrival: FlashblockEvent) -> None:
-        outgoing, began = self._outgoing(arrival), time.perf_counter()
+        outgoing, started_at = self._build_outgoing(arrival), time.perf_counter()
         if self._last_flashblock_at is None:
-            self._history.begin(arrival)
+            self._history.start(arrival)
         self._last_flashblock_at = self._now()
         self._subscribers.publish(outgoing)
-        took_s, more = time.perf_counter() - began, {names.SUBSCRIBERS: len(self._subscribers)}
-        self._fan_outs, self._fan_out_s = self._fan_outs + 1, self._fan_out_s + took_s
+        duration_s, more = time.perf_counter() - started_at, {names.SUBSCRIBERS: len(self._subscribers)}
+        self._fan_outs, self._fan_out_s = self._fan_outs + 1, self._fan_out_s + duration_s
         number, index, now = arrival.number, arrival.index, time.time()
         self._stages.flashblock(
             outgoing.traceparent,
             names.FAN_OUT,
-            now - took_s,
+            now - duration_s,
             now,
             number=number,
             index=index,
@@ -333,24 +338,24 @@ class WebsocketProxy:
         )
         self._backlog.add(number, index, outgoing.size_bytes, outgoing)
 
-    def _outgoing(self, arrival: FlashblockEvent) -> Outgoing:
+    def _build_outgoing(self, arrival: FlashblockEvent) -> OutgoingFlashblock:
         self._predecessors.record(arrival.number, arrival.index)
         previous = self._predecessors.predecessor(arrival.number, arrival.index)
         settings = self._settings
-        return Outgoing(arrival, settings.stream_dialect, previous, traced=settings.traceparent_in_metadata)
+        return OutgoingFlashblock(arrival, settings.stream_dialect, previous, traced=settings.traceparent_in_metadata)
 
-    def _ask(self, number: int, start: tuple[int, int]) -> None:
+    def _start_replay(self, number: int, start: tuple[int, int]) -> None:
         upstream = self._upstreams[number]
         self._log.info("gap", upstream=upstream.url, block=start[0], index=start[1])
-        self._end_replay(upstream)
-        upstream.replay = self._link(number, upstream, start)
+        self._stop_replay(upstream)
+        upstream.replay = self._create_link(number, upstream, start)
         self._tasks.spawn(upstream.replay.start())
 
-    def _end_replays(self) -> None:
+    def _stop_replays(self) -> None:
         for upstream in self._upstreams:
-            self._end_replay(upstream)
+            self._stop_replay(upstream)
 
-    def _end_replay(self, upstream: _Upstream) -> None:
+    def _stop_replay(self, upstream: _Upstream) -> None:
         replay, upstream.replay = upstream.replay, None
         if replay is not None:
             self._tasks.spawn(replay.close())
@@ -365,7 +370,7 @@ class WebsocketProxy:
 
     def _tick(self) -> None:
         try:
-            self._tell(TickEvent())
+            self._handle_event(TickEvent())
         except Exception as bug:
             self._tasks.fail(bug)
 
@@ -373,17 +378,17 @@ class WebsocketProxy:
     def _now() -> float:
         return asyncio.get_running_loop().time()
 
-    def _who_knows_history(self) -> list[tuple[int, str]]:
+    def _history_upstreams(self) -> list[tuple[int, str]]:
         return [(n, up.url) for n, up in enumerate(self._upstreams) if up.link is not None and up.link.speaks_frames]
 
     def _on_history(self, arrivals: list[FlashblockEvent]) -> None:
-        older = [(arrival.key, self._outgoing(arrival)) for arrival in arrivals]
+        older = [(arrival.key, self._build_outgoing(arrival)) for arrival in arrivals]
         self._backlog.prepend([(key, outgoing.size_bytes, outgoing) for key, outgoing in older])
         self._log.info("history", flashblocks=len(older))
 
     # Subscriber side.
 
-    async def _patience(self, query: Query) -> None:
+    async def _wait_until_resumable(self, query: Query) -> None:
         """Let one who resumes right after our start wait a moment: for the history, and until we are where it is."""
         start, oldest = query.start, self._backlog.oldest
         if start is None:
@@ -393,7 +398,7 @@ class WebsocketProxy:
                 if oldest is None or start < oldest:
                     await self._history.done.wait()
                 while not self._rewinds and self._is_behind(start):  # noqa: ASYNC110 – seldom, and soon over
-                    await asyncio.sleep(PATIENCE_POLL_S)
+                    await asyncio.sleep(RESUME_POLL_S)
         except TimeoutError:
             pass
 
@@ -402,22 +407,22 @@ class WebsocketProxy:
         wanted = self.core.ordering.next_position
         return wanted is not None and wanted < start
 
-    def _greeting(self, query: Query) -> tuple[list[Outgoing], list[Announced]]:
+    def _initial_messages(self, query: Query) -> tuple[list[OutgoingFlashblock], list[AnnouncementFrame]]:
         if self._closing:
             return [], []  # it is about to be sent away, and must not hear of gaps that our successor has not
-        owed = self._backlog.catch_up_from(query.start)
-        missing = [AnnounceGapFrame(*owed.missing, owed.missing[1])] if owed.missing is not None else []
-        return owed.items, [*self._rewinds, *missing]
+        catch_up = self._backlog.catch_up_from(query.start)
+        missing = [AnnounceGapFrame(*catch_up.missing, catch_up.missing[1])] if catch_up.missing is not None else []
+        return catch_up.items, [*self._rewinds, *missing]
 
     def _age_s(self) -> float | None:
         return self._now() - self._last_flashblock_at if self._last_flashblock_at is not None else None
 
-    def _connected(self) -> int:
+    def _connected_upstream_count(self) -> int:
         return sum(upstream.link is not None and upstream.link.connected for upstream in self._upstreams)
 
-    def _why_not_ready(self) -> str | None:
+    def _not_ready_reason(self) -> str | None:
         age_s = self._age_s()
-        if not self._connected():
+        if not self._connected_upstream_count():
             return "no upstream is connected"
         if age_s is None:
             return "no flashblock yet"
@@ -426,12 +431,14 @@ class WebsocketProxy:
         return None
 
     def _healthz(self) -> HttpReply:
-        connected = self._connected()  # alive it is also without any, as the original; who wants to know asks /readyz
+        connected = (
+            self._connected_upstream_count()
+        )  # alive it is also without any, as the original; who wants to know asks /readyz
         return json_reply(200, {"upstreams": len(self._upstreams), "connected": connected})
 
     def _readyz(self) -> HttpReply:
-        why_not = self._why_not_ready()
-        return json_reply(200 if why_not is None else 503, {"ready": why_not is None, "reason": why_not})
+        reason = self._not_ready_reason()
+        return json_reply(200 if reason is None else 503, {"ready": reason is None, "reason": reason})
 
     def _story(self) -> HttpReply:
         """What the core took in last and decided, for who shows a token of the cluster's."""
@@ -441,7 +448,7 @@ class WebsocketProxy:
         return HttpReply(200, b"\n".join(lines), "application/x-ndjson")
 
     def _metrics(self, *, public: bool = False) -> HttpReply:
-        text = exposition(
+        text = render_metrics(
             serving=self._subscribers.counters,
             stream=self.core.ordering.counters,
             links=[
@@ -459,7 +466,7 @@ class WebsocketProxy:
         encode, content_type = encoder_for(ACCEPT.get())
         if "openmetrics" in content_type:
             text = as_openmetrics(text)
-        return HttpReply(200, labelled(text + encode(self._registry), self._labels), content_type)
+        return HttpReply(200, add_global_labels(text + encode(self._registry), self._labels), content_type)
 
 
 def _public_name(number: int) -> str:

@@ -11,7 +11,7 @@ from flashblocks.websocket_proxy.ordering import OrderCounters
 PREFIX = "websocket_proxy_"
 
 
-def exposition(
+def render_metrics(
     *,
     serving: ServingCounters,
     stream: OrderCounters,
@@ -30,26 +30,28 @@ def exposition(
     counters = [link.counters for _, link, _ in links]
     lines: list[str] = []
     for name, value in msgspec.to_builtins(serving).items():
-        lines += _metric(name, "counter", [("", value)])
-    lines += _metric("active_connections", "gauge", [("", active)])
-    lines += _metric("connections_by_app", "counter", [(_label("app", app), count) for app, count in by_app.items()])
+        lines += _format_metric(name, "counter", [("", value)])
+    lines += _format_metric("active_connections", "gauge", [("", active)])
+    lines += _format_metric(
+        "connections_by_app", "counter", [(_format_label("app", app), count) for app, count in by_app.items()]
+    )
     connected = sum(link.connected for _, link, _ in links)
-    lines += _metric("upstream_connections", "gauge", [("", connected)])
+    lines += _format_metric("upstream_connections", "gauge", [("", connected)])
     attempts, successes = sum(c.attempts for c in counters), sum(c.connects for c in counters)
-    lines += _metric("upstream_connection_attempts", "counter", [("", attempts)])
-    lines += _metric("upstream_connection_successes", "counter", [("", successes)])
-    lines += _metric("upstream_connection_failures", "counter", [("", attempts - successes)])
+    lines += _format_metric("upstream_connection_attempts", "counter", [("", attempts)])
+    lines += _format_metric("upstream_connection_successes", "counter", [("", successes)])
+    lines += _format_metric("upstream_connection_failures", "counter", [("", attempts - successes)])
     errors = sum(c.losses + c.malformed for c in counters) + sum(malformed for _, _, malformed in links)
-    lines += _metric("upstream_errors", "counter", [("", errors)])
-    messages = [(_label("upstream", url), link.counters.received) for url, link, _ in links]
-    lines += _metric("upstream_messages", "counter", messages)
+    lines += _format_metric("upstream_errors", "counter", [("", errors)])
+    messages = [(_format_label("upstream", url), link.counters.received) for url, link, _ in links]
+    lines += _format_metric("upstream_messages", "counter", messages)
     count, seconds = fan_outs
-    lines += _metric("broadcast_queue_size", "gauge", [("", queued_max)])
-    lines += _metric("message_send_duration", "summary", [("_sum", round(seconds, 6)), ("_count", count)])
+    lines += _format_metric("broadcast_queue_size", "gauge", [("", queued_max)])
+    lines += _format_metric("message_send_duration", "summary", [("_sum", round(seconds, 6)), ("_count", count)])
     for name, value in msgspec.to_builtins(stream).items():
-        lines += _metric(f"stream_{name}", "counter", [("", value)])
+        lines += _format_metric(f"stream_{name}", "counter", [("", value)])
     if age_s is not None:
-        lines += _metric("last_flashblock_age_seconds", "gauge", [("", round(age_s, 3))])
+        lines += _format_metric("last_flashblock_age_seconds", "gauge", [("", round(age_s, 3))])
     return ("\n".join(lines) + "\n").encode()
 
 
@@ -58,20 +60,20 @@ def as_openmetrics(text: bytes) -> bytes:
     return text.replace(b" counter\n", b" unknown\n")
 
 
-def _metric(name: str, kind: str, samples: Iterable[tuple[str, float]]) -> list[str]:
+def _format_metric(name: str, kind: str, samples: Iterable[tuple[str, float]]) -> list[str]:
     return [f"# TYPE {PREFIX}{name} {kind}", *(f"{PREFIX}{name}{label} {value}" for label, value in samples)]
 
 
-def _label(name: str, value: str) -> str:
+def _format_label(name: str, value: str) -> str:
     escaped = value.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n")
     return f'{{{name}="{escaped}"}}'
 
 
-def labelled(text: bytes, labels: Mapping[str, str]) -> bytes:
+def add_global_labels(text: bytes, labels: Mapping[str, str]) -> bytes:
     """The exposition with these labels at every sample."""
     if not labels:
         return text
-    more = ",".join(_label(name, value)[1:-1] for name, value in labels.items())
+    more = ",".join(_format_label(name, value)[1:-1] for name, value in labels.items())
     return b"\n".join(_with_labels(line, more) for line in text.split(b"\n"))
 
 

@@ -55,7 +55,7 @@ BROTLI_WINDOW_LOG2 = 22
 CLIENT_MESSAGE_BYTES_MAX = 64 * 1024
 
 
-class Outgoing:
+class OutgoingFlashblock:
     """A flashblock on its way out: each form is made when the first subscriber needs it, and kept for the others.
 
     So a foreign one is opened only for those who want frames or filter. If it then proves to be none, to them it is one
@@ -68,7 +68,7 @@ class Outgoing:
         self._arrival = arrival
         self._item: FlashblockFrame | ExternalFlashblock = arrival.item
         self._dialect, self._previous, self._traced = dialect, previous, traced
-        self._made: dict[Format, bytes] = {}
+        self._encoded: dict[Format, bytes] = {}
 
     @property
     def traceparent(self) -> str:
@@ -87,14 +87,14 @@ class Outgoing:
         A foreign one is passed on exactly as it came, if it need not lose its hashes.
         """
         if isinstance(self._item, ExternalFlashblock):
-            text, told = self._item.text, self._item.block_hash != b""
+            text, has_hashes = self._item.text, self._item.block_hash != b""
         else:
             traceparent = traceparent_of(self._item.traceparent) if self._traced else ""
-            text, told = encode_json(decode_body(self._item.body), traceparent, self._previous), True
-        return as_subblock(text) if told and self._dialect == "subblocks" else text
+            text, has_hashes = encode_json(decode_body(self._item.body), traceparent, self._previous), True
+        return as_subblock(text) if has_hashes and self._dialect == "subblocks" else text
 
     @cached_property
-    def touched(self) -> FlashblockIndex:
+    def filter_index(self) -> FlashblockIndex:
         """What filters ask."""
         item = self._item
         try:
@@ -111,15 +111,15 @@ class Outgoing:
         epoch = self._arrival.epoch or 0
         return frame if frame.epoch == epoch else msgspec.structs.replace(frame, epoch=epoch)
 
-    def message(self, form: Format) -> bytes:
+    def message(self, message_format: Format) -> bytes:
         """The whole WebSocket message in one format."""
-        made = self._made.get(form)
-        if made is None:
-            made = self._made[form] = self._make(form)
-        return made
+        encoded = self._encoded.get(message_format)
+        if encoded is None:
+            encoded = self._encoded[message_format] = self._encode(message_format)
+        return encoded
 
-    def _make(self, form: Format) -> bytes:
-        match form:
+    def _encode(self, message_format: Format) -> bytes:
+        match message_format:
             case "frame":
                 return binary_message(encode_frame(self.frame()))
             case "text":
@@ -131,31 +131,31 @@ class Outgoing:
                 return binary_message(packed)
 
 
-Announced = AnnounceGapFrame | RewindFrame
+AnnouncementFrame = AnnounceGapFrame | RewindFrame
 
 
 class Announcement:
     """A gap or a rewind on its way out: a frame for our own, JSON for those who asked for announcements."""
 
-    def __init__(self, told: Announced) -> None:
-        text = orjson.dumps(_announcement_json(told))
-        self._made: dict[Format, bytes] = {
-            "frame": binary_message(encode_frame(told)),
+    def __init__(self, frame: AnnouncementFrame) -> None:
+        text = orjson.dumps(_announcement_json(frame))
+        self._encoded: dict[Format, bytes] = {
+            "frame": binary_message(encode_frame(frame)),
             "text": text_message(text),
             "binary": binary_message(text),
             "brotli": binary_message(brotli.compress(text, quality=BROTLI_QUALITY, lgwin=BROTLI_WINDOW_LOG2)),
         }
 
-    def message(self, form: Format) -> bytes:
+    def message(self, message_format: Format) -> bytes:
         """The whole WebSocket message in one format."""
-        return self._made[form]
+        return self._encoded[message_format]
 
 
-def _announcement_json(told: Announced) -> dict[str, Any]:
-    if isinstance(told, AnnounceGapFrame):
-        return {"gap": {"block_number": told.number, "index_from": told.index_from, "index_to": told.index_to}}
-    block = {"block_number": told.number, "block_hash": data(told.block_hash)}
-    return {"rewind": {**block, "epoch": told.epoch, "reason": told.reason}}
+def _announcement_json(frame: AnnouncementFrame) -> dict[str, Any]:
+    if isinstance(frame, AnnounceGapFrame):
+        return {"gap": {"block_number": frame.number, "index_from": frame.index_from, "index_to": frame.index_to}}
+    block = {"block_number": frame.number, "block_hash": data(frame.block_hash)}
+    return {"rewind": {**block, "epoch": frame.epoch, "reason": frame.reason}}
 
 
 class ServingCounters(msgspec.Struct):
@@ -192,9 +192,9 @@ class ServingOptions(msgspec.Struct, frozen=True, kw_only=True):
 class ProxyConnection(SubscriberConnection):
     """A subscriber's connection, with its place in the limits, its door and its wishes."""
 
-    ticket: ConnectionSlot | None = None
-    door: StreamRequest
-    form: Format = "text"
+    slot: ConnectionSlot | None = None
+    stream_request: StreamRequest
+    message_format: Format = "text"
     on_lost: Callable[["ProxyConnection"], None] | None = None
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -204,11 +204,11 @@ class ProxyConnection(SubscriberConnection):
             self.on_lost(self)
 
 
-Greeting = Callable[[Query], tuple[list[Outgoing], list[Announced]]]
-Patience = Callable[[Query], Awaitable[None]]
+InitialMessages = Callable[[Query], tuple[list[OutgoingFlashblock], list[AnnouncementFrame]]]
+ResumeWaiter = Callable[[Query], Awaitable[None]]
 
 
-class Subscribers:
+class SubscriberServer:
     """The server on the public port.
 
     `greeting(query)` tells what a new subscriber is owed; `patience(query)` is awaited before it is asked.
@@ -220,15 +220,15 @@ class Subscribers:
         port: int,
         limits: ConnectionLimits,
         options: ServingOptions,
-        greeting: Greeting,
-        patience: Patience,
+        initial_messages: InitialMessages,
+        wait_until_resumable: ResumeWaiter,
         routes: Routes,
     ) -> None:
         self.counters = ServingCounters()
         self.limits = limits
         self._options = options
-        self._greeting = greeting
-        self._patience = patience
+        self._initial_messages = initial_messages
+        self._wait_until_resumable = wait_until_resumable
         self._routes = routes
         self._server = StreamServer(
             host,
@@ -236,14 +236,14 @@ class Subscribers:
             ProxyConnection,
             self._serve_client,
             self._process_request,
-            _pick,
+            _select_subprotocol,
             ping_interval_s=options.ping_interval_s,
             pong_timeout_s=options.pong_timeout_s,
             message_bytes_max=CLIENT_MESSAGE_BYTES_MAX,
         )
-        self._plain: dict[Format, BroadcastGroup[ProxyConnection]] = defaultdict(BroadcastGroup)
+        self._unfiltered: dict[Format, BroadcastGroup[ProxyConnection]] = defaultdict(BroadcastGroup)
         self._filtered: dict[ProxyConnection, None] = {}
-        self._announced: dict[ProxyConnection, None] = {}
+        self._announcement_subscribers: dict[ProxyConnection, None] = {}
 
     @property
     def port(self) -> int:
@@ -251,12 +251,12 @@ class Subscribers:
         return self._server.port
 
     def __len__(self) -> int:
-        return len(self._filtered) + sum(map(len, self._plain.values()))
+        return len(self._filtered) + sum(map(len, self._unfiltered.values()))
 
     @property
     def queued_max(self) -> int:
         """How many messages the slowest subscriber has still to take."""
-        connections = [*self._filtered, *(each for group in self._plain.values() for each in group)]
+        connections = [*self._filtered, *(each for group in self._unfiltered.values() for each in group)]
         return max((connection.queued for connection in connections), default=0)
 
     async def start(self) -> None:
@@ -267,39 +267,39 @@ class Subscribers:
         """Say goodbye to everybody (1001) and free the port. Bounded by the close time-out; idempotent."""
         await self._server.close()
 
-    def publish(self, outgoing: Outgoing) -> None:
+    def publish(self, outgoing: OutgoingFlashblock) -> None:
         """Give a flashblock to everybody who wants it: no await, no copy, one write each."""
-        for form, group in self._plain.items():
+        for message_format, group in self._unfiltered.items():
             if count := len(group):
-                message = outgoing.message(form)
-                self._offered(message, count, group.broadcast(message))
+                message = outgoing.message(message_format)
+                self._record_writes(message, count, group.broadcast(message))
         if self._filtered:
-            touched = outgoing.touched
-            wishes = [each.door.filter for each in self._filtered if each.door.filter is not None]
-            touched.search_addresses(address for wish in wishes for address in wish.addresses)
+            index = outgoing.filter_index
+            filters = [each.stream_request.filter for each in self._filtered if each.stream_request.filter is not None]
+            index.search_addresses(address for stream_filter in filters for address in stream_filter.addresses)
             for connection in list(self._filtered):
-                wish = connection.door.filter
-                if wish is None or wish.matches(touched):
-                    self._write(connection, outgoing.message(connection.form))
+                stream_filter = connection.stream_request.filter
+                if stream_filter is None or stream_filter.matches(index):
+                    self._write(connection, outgoing.message(connection.message_format))
 
-    def announce(self, told: Announced) -> None:
+    def announce(self, frame: AnnouncementFrame) -> None:
         """Tell of a gap or a rewind to those who understand it."""
-        made = Announcement(told)
-        for connection in list(self._announced):
-            self._write(connection, made.message(connection.form))
+        announcement = Announcement(frame)
+        for connection in list(self._announcement_subscribers):
+            self._write(connection, announcement.message(connection.message_format))
 
     def _write(self, connection: ProxyConnection, message: bytes) -> None:
-        self._offered(message, 1, () if connection.try_send(message) else (connection,))
+        self._record_writes(message, 1, () if connection.try_send(message) else (connection,))
 
-    def _offered(self, message: bytes, count: int, slow: Sequence[ProxyConnection]) -> None:
+    def _record_writes(self, message: bytes, count: int, slow: Sequence[ProxyConnection]) -> None:
         count -= len(slow)
         self.counters.sent_messages += count
         self.counters.bytes_broadcasted += count * len(message)
         for connection in slow:
-            self._shed(connection)
+            self._disconnect_slow(connection)
 
-    def _shed(self, connection: ProxyConnection) -> None:
-        self._forget(connection)
+    def _disconnect_slow(self, connection: ProxyConnection) -> None:
+        self._unregister(connection)
         self.counters.lagged_connections += 1
         self.counters.failed_messages += connection.queued + 1
         reason = f"too slow: {connection.queued} messages behind; resume with ?from=<block>.<index>"
@@ -310,84 +310,92 @@ class Subscribers:
         try:
             query = parse_query(request.path)
         except BadQuery as error:
-            return _refusal(Rejection(400, str(error)))
+            return _rejection_response(Rejection(400, str(error)))
         route = self._routes.get(query.path)
         if route is not None:
             return call_route(route, request)
-        own = has_valid_token(self._options.own_secret, get_header(request, "Authorization"), time.time())
-        door = parse_stream_request(query.path, dict(query.parameters), self.limits, public=own or self._options.public)
-        if isinstance(door, Rejection):
-            return _refusal(door)
-        ticket = (
-            self.limits.acquire_internal() if own else self.limits.acquire(self._ip_of(connection, request), door.key)
+        internal = has_valid_token(self._options.own_secret, get_header(request, "Authorization"), time.time())
+        stream_request = parse_stream_request(
+            query.path, dict(query.parameters), self.limits, public=internal or self._options.public
         )
-        if isinstance(ticket, Rejection):
-            if ticket.status == 401:
+        if isinstance(stream_request, Rejection):
+            return _rejection_response(stream_request)
+        slot = (
+            self.limits.acquire_internal()
+            if internal
+            else self.limits.acquire(self._client_ip(connection, request), stream_request.key)
+        )
+        if isinstance(slot, Rejection):
+            if slot.status == 401:
                 self.counters.unauthorized_requests += 1
             else:
                 self.counters.rate_limited_requests += 1
-                self.counters.per_ip_rate_limited_requests += ticket.message == PER_IP_LIMIT
-                self.counters.global_rate_limited_requests += ticket.message == INSTANCE_LIMIT
-            return _refusal(ticket)
-        connection.ticket, connection.door, connection.on_lost = ticket, door, self._lost
+                self.counters.per_ip_rate_limited_requests += slot.message == PER_IP_LIMIT
+                self.counters.global_rate_limited_requests += slot.message == INSTANCE_LIMIT
+            return _rejection_response(slot)
+        connection.slot, connection.stream_request, connection.on_lost = slot, stream_request, self._on_connection_lost
         return None
 
-    def _ip_of(self, connection: ProxyConnection, request: Request) -> str:
+    def _client_ip(self, connection: ProxyConnection, request: Request) -> str:
         address = connection.remote_address
-        said = get_header(request, self._options.ip_header) or ""
-        return client_address(str(address[0]) if address else "", said, self._options.trusted_proxies)
+        forwarded_for = get_header(request, self._options.ip_header) or ""
+        return client_address(str(address[0]) if address else "", forwarded_for, self._options.trusted_proxies)
 
-    def _lost(self, connection: ProxyConnection) -> None:
-        ticket, connection.ticket = connection.ticket, None
-        if ticket is not None:
-            self.limits.release(ticket)
+    def _on_connection_lost(self, connection: ProxyConnection) -> None:
+        slot, connection.slot = connection.slot, None
+        if slot is not None:
+            self.limits.release(slot)
 
     async def _serve_client(self, connection: ServerConnection) -> None:
         assert isinstance(connection, ProxyConnection) and connection.request is not None
         connection.queue_messages_max = self._options.queue_messages_max
         connection.send_timeout_s = self._options.send_timeout_s
         named = subprotocols.get(connection.subprotocol or "")
-        connection.form = named or connection.door.format or self._options.default_format
+        connection.message_format = named or connection.stream_request.format or self._options.default_format
         try:
             query = parse_query(connection.request.path)
-            await self._patience(query)
-            self._welcome(connection, query)
+            await self._wait_until_resumable(query)
+            self._register(connection, query)
             async for _ in connection:
                 pass  # subscribers have nothing to say; what they say is read and dropped
         except ConnectionClosed:
             pass
         finally:
-            self._forget(connection)
+            self._unregister(connection)
             self.counters.closed_connections += 1
             sent = connection.protocol.close_sent
             if sent is not None and sent.reason == "keepalive ping timeout":
                 self.counters.client_pong_disconnects += 1
 
-    def _welcome(self, connection: ProxyConnection, query: Query) -> None:
+    def _register(self, connection: ProxyConnection, query: Query) -> None:
         # No await between the greeting and the registration: nothing published can fall in between.
         self.counters.new_connections += 1
-        owed, told = self._greeting(query)
-        wish = connection.door.filter
-        messages = [each.message(connection.form) for each in owed if wish is None or wish.matches(each.touched)]
-        if connection.form == "frame" or connection.door.announcements:
-            self._announced[connection] = None
-            messages = [*(Announcement(each).message(connection.form) for each in told), *messages]
+        flashblocks, announcements = self._initial_messages(query)
+        stream_filter = connection.stream_request.filter
+        messages = [
+            each.message(connection.message_format)
+            for each in flashblocks
+            if stream_filter is None or stream_filter.matches(each.filter_index)
+        ]
+        if connection.message_format == "frame" or connection.stream_request.announcements:
+            self._announcement_subscribers[connection] = None
+            messages = [*(Announcement(each).message(connection.message_format) for each in announcements), *messages]
         connection.send_backlog(messages)
-        if wish is None:
-            self._plain[connection.form].add(connection)
+        if stream_filter is None:
+            self._unfiltered[connection.message_format].add(connection)
         else:
             self._filtered[connection] = None
 
-    def _forget(self, connection: ProxyConnection) -> None:
-        self._plain[connection.form].discard(connection)
+    def _unregister(self, connection: ProxyConnection) -> None:
+        self._unfiltered[connection.message_format].discard(connection)
         self._filtered.pop(connection, None)
-        self._announced.pop(connection, None)
+        self._announcement_subscribers.pop(connection, None)
 
 
-def _refusal(refused: Rejection) -> Response:
-    return to_response(json_reply(refused.status, {"message": refused.message}))
+def _rejection_response(rejection: Rejection) -> Response:
+    return to_response(json_reply(rejection.status, {"message": rejection.message}))
 
 
-def _pick(_connection: ServerConnection, offered: Sequence[Subprotocol]) -> Subprotocol | None:
+def _select_subprotocol(_connection: ServerConnection, offered: Sequence[Subprotocol]) -> Subprotocol | None:
     picked = pick_subprotocol(list(offered))
     return Subprotocol(picked) if picked is not None else None

@@ -6,10 +6,10 @@ from typing import Any
 
 from flashblocks.actors.links.websocket.connections import Query
 from flashblocks.actors.websocket_proxy.subscribers import (
-    Announced,
-    Greeting,
-    Outgoing,
-    Patience,
+    AnnouncementFrame,
+    InitialMessages,
+    OutgoingFlashblock,
+    ResumeWaiter,
     ServingCounters,
     ServingOptions,
 )
@@ -32,8 +32,8 @@ class Subscribers:
         port: int,
         limits: ConnectionLimits,
         options: ServingOptions,
-        greeting: Greeting,
-        patience: Patience,
+        greeting: InitialMessages,
+        patience: ResumeWaiter,
         routes: Any,
     ) -> None:
         self.port, self.limits, self.counters = port, limits, ServingCounters()
@@ -47,16 +47,16 @@ class Subscribers:
         """Serve."""
         self._process.ports[str(self.port)] = self
 
-    def publish(self, outgoing: Outgoing) -> None:
+    def publish(self, outgoing: OutgoingFlashblock) -> None:
         """Give a flashblock to everybody."""
         frame = outgoing.frame()
         for peer in self._peers:
             peer.to_client(frame)
 
-    def announce(self, told: Announced) -> None:
+    def announce(self, frame: AnnouncementFrame) -> None:
         """Tell of a gap or a rewind."""
         for peer in self._peers:
-            peer.to_client(told)
+            peer.to_client(frame)
 
     def on_peer(self, peer: Connection, start: tuple[int, int] | None) -> None:
         """Somebody connected."""

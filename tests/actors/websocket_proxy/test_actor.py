@@ -25,14 +25,14 @@ from flashblocks.wire.flashblock_json import encode_json
 from flashblocks.wire.frames import AnnounceGapFrame, decode_frame
 from flashblocks.wire.jwt import bearer_header, derive_stream_secret
 from tests.actors.websocket_proxy.upstreams import (
-    UNTOLD_NAMES,
     ZERO,
-    Cluster,
-    Conductor,
+    ZEROED_FIELDS,
+    FakeConductor,
+    ProxyHarness,
     alice,
     flashblock_frame,
     last_index,
-    place,
+    position_of,
     text_of,
     token,
     topic,
@@ -40,21 +40,21 @@ from tests.actors.websocket_proxy.upstreams import (
 
 
 @pytest.fixture(autouse=True)
-def quiet():
+def silence_logs():
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(50))
     yield
     structlog.reset_defaults()
 
 
 async def test_the_stream_is_json_text_exactly_as_specified():
-    async with Cluster() as cluster, connect(cluster.url) as client:
+    async with ProxyHarness() as cluster, connect(cluster.url) as client:
         frames = [flashblock_frame(7, 0), flashblock_frame(7, 1)]
         cluster.conductors[0].publish(*frames)
         assert [await client.recv() for _ in frames] == [text_of(frames[0]), text_of(frames[1], (7, 0))]
 
 
 @pytest.mark.parametrize("upstream", ["ours", "foreign"])
-async def test_subblocks_are_made_for_those_who_read_json_and_frames_keep_the_hashes(upstream):
+async def test_subblocks_dialect_applies_to_json_but_not_frames(upstream):
     frames = [flashblock_frame(n, i, epoch=int(upstream == "ours")) for n in (7, 8) for i in range(last_index + 1)]
 
     async def speak(connection):
@@ -62,16 +62,16 @@ async def test_subblocks_are_made_for_those_who_read_json_and_frames_keep_the_ha
             await connection.send(text_of(frame, previous and previous.key))
         await connection.wait_closed()
 
-    async with serve(speak, "127.0.0.1", 0) as foreign, Cluster(stream_dialect="subblocks") as cluster:
+    async with serve(speak, "127.0.0.1", 0) as foreign, ProxyHarness(stream_dialect="subblocks") as cluster:
         if upstream == "foreign":
-            await cluster.follow(f"ws://127.0.0.1:{foreign.sockets[0].getsockname()[1]}", "subblocks")
+            await cluster.replace_proxy(f"ws://127.0.0.1:{foreign.sockets[0].getsockname()[1]}", "subblocks")
         cluster.conductors[0].publish(*frames)
         async with connect(cluster.url + "?from=7.0") as reader:
             texts = [await reader.recv() for _ in frames]
         async with connect(cluster.url + "?from=7.0", subprotocols=["flashblocks.frame.v1"]) as ours:
             assert [decode_frame(await ours.recv()) for _ in frames] == frames
     messages = [orjson.loads(text) for text in texts]
-    assert all(message["diff"][name] == ZERO for message in messages for name in UNTOLD_NAMES)
+    assert all(message["diff"][name] == ZERO for message in messages for name in ZEROED_FIELDS)
     ids = [message["metadata"].get("prev_flashblock_id") for message in messages]
     assert ids == [None, "7-0", "7-1", "7-2", "8-0", "8-1"]
     for text, frame in zip(texts, frames, strict=True):
@@ -79,7 +79,7 @@ async def test_subblocks_are_made_for_those_who_read_json_and_frames_keep_the_ha
 
 
 async def test_every_format_by_subprotocol_and_by_query():
-    async with Cluster() as cluster:
+    async with ProxyHarness() as cluster:
         frame = flashblock_frame(7, 0)
         text = text_of(frame)
         unpack = {
@@ -101,8 +101,8 @@ async def test_every_format_by_subprotocol_and_by_query():
 
 
 @pytest.mark.parametrize("option", ["enable_compression", "binary_messages"])
-async def test_the_operator_chooses_the_format_of_those_who_ask_for_none(option):
-    async with Cluster(**{option: True}) as cluster, connect(cluster.url) as client:
+async def test_default_format_is_configurable(option):
+    async with ProxyHarness(**{option: True}) as cluster, connect(cluster.url) as client:
         cluster.conductors[0].publish(frame := flashblock_frame(7, 0))
         message = await client.recv()
         assert isinstance(message, bytes)
@@ -111,20 +111,20 @@ async def test_the_operator_chooses_the_format_of_those_who_ask_for_none(option)
 
 
 @pytest.mark.parametrize("wanted", [False, True])
-async def test_subscribers_of_json_are_told_the_trace_only_where_that_is_wanted(wanted):
+async def test_json_includes_traceparent_only_if_enabled(wanted):
     own = TraceRoot(7 << 64, 9).traceparent
     frame = msgspec.structs.replace(flashblock_frame(7, 0), traceparent=f"{own} {'ab' * 32}")
-    async with Cluster(traceparent_in_metadata=wanted) as cluster, connect(cluster.url) as client:
+    async with ProxyHarness(traceparent_in_metadata=wanted) as cluster, connect(cluster.url) as client:
         cluster.conductors[0].publish(frame)
         text = await client.recv()
     assert text == encode_json(decode_body(frame.body), own if wanted else "").decode()
     assert orjson.loads(text)["metadata"].get("traceparent") == (own if wanted else None)
 
 
-async def test_the_fan_outs_duration_has_its_trace_as_exemplar(tmp_path):
+async def test_fan_out_duration_has_trace_exemplar(tmp_path):
     own = TraceRoot(7 << 64, 9)
     frame = msgspec.structs.replace(flashblock_frame(7, 0), traceparent=own.traceparent)
-    async with Cluster(data_dir=str(tmp_path)) as cluster, connect(cluster.url) as client:
+    async with ProxyHarness(data_dir=str(tmp_path)) as cluster, connect(cluster.url) as client:
         cluster.conductors[0].publish(frame)
         await client.recv()
         plain = (await cluster.get("/metrics"))[1].decode()
@@ -138,35 +138,35 @@ async def test_the_fan_outs_duration_has_its_trace_as_exemplar(tmp_path):
 
 
 async def test_a_leader_dies_and_the_subscriber_sees_each_flashblock_once():
-    async with Cluster(conductors=2) as cluster, connect(cluster.url) as client:
+    async with ProxyHarness(conductors=2) as cluster, connect(cluster.url) as client:
         old, new = cluster.conductors
         old.publish(*(flashblock_frame(7, i) for i in range(2)))
-        assert [place(await client.recv()) for _ in range(2)] == [(7, 0), (7, 1)]
+        assert [position_of(await client.recv()) for _ in range(2)] == [(7, 0), (7, 1)]
         await old.server.close()
         new.publish(*(flashblock_frame(7, i, epoch=2) for i in range(3)), flashblock_frame(8, 0, epoch=2))
-        assert [place(await client.recv()) for _ in range(2)] == [(7, 2), (8, 0)]
+        assert [position_of(await client.recv()) for _ in range(2)] == [(7, 2), (8, 0)]
         status = cluster.proxy.status()
         assert (status["epoch"], status["stream"]["duplicates"]) == (2, 2)
         assert status["stream"]["gaps"] == 0
 
 
 async def test_a_gap_is_filled_over_a_second_link_without_touching_the_first():
-    async with Cluster(conductors=1) as cluster, connect(cluster.url) as client:
+    async with ProxyHarness(conductors=1) as cluster, connect(cluster.url) as client:
         conductor = cluster.conductors[0]
         conductor.publish(flashblock_frame(7, 0))
         lost = flashblock_frame(7, 1)
-        conductor.ledger.append(lost)
+        conductor.committed.append(lost)
         conductor.publish(flashblock_frame(7, 2))
-        assert [place(await client.recv()) for _ in range(3)] == [(7, 0), (7, 1), (7, 2)]
+        assert [position_of(await client.recv()) for _ in range(3)] == [(7, 0), (7, 1), (7, 2)]
         assert conductor.starts == [None, (0, 0), (7, 1)]  # its stream, the history of a fresh proxy, the gap
         assert cluster.proxy.status()["stream"]["gaps_filled"] == 1
 
 
-async def test_a_gap_that_nobody_can_fill_is_announced_to_those_who_understand():
+async def test_unfillable_gap_is_announced_to_opted_in_subscribers():
     async with (
-        Cluster(gap_wait_ms=30) as cluster,
+        ProxyHarness(gap_wait_ms=30) as cluster,
         connect(cluster.url, subprotocols=["flashblocks.frame.v1"]) as ours,
-        connect(cluster.url + "?announce=1") as curious,
+        connect(cluster.url + "?announce=1") as opted_in,
         connect(cluster.url) as plain,
     ):
         conductor = cluster.conductors[0]
@@ -175,92 +175,92 @@ async def test_a_gap_that_nobody_can_fill_is_announced_to_those_who_understand()
         assert decode_frame(await ours.recv()).key == (7, 0)
         assert decode_frame(await ours.recv()) == AnnounceGapFrame(7, 1, 2)
         assert decode_frame(await ours.recv()).key == (7, 3)
-        await curious.recv()
+        await opted_in.recv()
         gap = {"gap": {"block_number": 7, "index_from": 1, "index_to": 2}}
-        assert orjson.loads(await curious.recv()) == gap
-        assert [place(await plain.recv()) for _ in range(2)] == [(7, 0), (7, 3)]
+        assert orjson.loads(await opted_in.recv()) == gap
+        assert [position_of(await plain.recv()) for _ in range(2)] == [(7, 0), (7, 3)]
 
 
 async def test_joining_mid_block_and_resuming():
-    async with Cluster() as cluster:
+    async with ProxyHarness() as cluster:
         published = [flashblock_frame(n, i) for n in (7, 8) for i in range(3)]
         cluster.conductors[0].publish(*published)
         async with connect(cluster.url) as client:
-            assert [place(await client.recv()) for _ in range(3)] == [(8, 0), (8, 1), (8, 2)]
+            assert [position_of(await client.recv()) for _ in range(3)] == [(8, 0), (8, 1), (8, 2)]
             cluster.conductors[0].publish(flashblock_frame(9, 0))
-            assert place(await client.recv()) == (9, 0)
+            assert position_of(await client.recv()) == (9, 0)
         async with connect(cluster.url + "?from=7.1") as client:
-            assert [place(await client.recv()) for _ in range(3)] == [(7, 1), (7, 2), (8, 0)]
+            assert [position_of(await client.recv()) for _ in range(3)] == [(7, 1), (7, 2), (8, 0)]
         async with connect(cluster.url + "?from=3.0", subprotocols=["flashblocks.frame.v1"]) as client:
             assert decode_frame(await client.recv()) == AnnounceGapFrame(3, 0, 0)
             assert decode_frame(await client.recv()).key == (7, 0)
 
 
-async def test_a_proxy_that_just_started_knows_the_blocks_before():
+async def test_new_proxy_fetches_history_for_resuming_subscribers():
     """So that a subscriber who resumes does not notice the restart of a proxy, whichever conductor it asks."""
-    conductors = [Conductor() for _ in range(3)]
+    conductors = [FakeConductor() for _ in range(3)]
     urls = [await conductor.start() for conductor in conductors]
     past = [flashblock_frame(n, i) for n in (5, 6, 7) for i in range(3)]
-    conductors[0].ledger, conductors[1].ledger = list(past), list(past)  # the third one has lost its memory
+    conductors[0].committed, conductors[1].committed = list(past), list(past)  # the third one has lost its memory
     proxy = WebsocketProxy(Settings(port=0, upstream_ws=urls, backlog_blocks=3), structlog.get_logger())
     await proxy.start()
     async with connect(f"ws://127.0.0.1:{proxy.port}/ws?from=6.2") as resuming:
         for conductor in conductors:
-            await conductor.have_peers(1)
+            await conductor.wait_for_peers(1)
         conductors[0].publish(flashblock_frame(8, 0))
-        assert [place(await resuming.recv()) for _ in range(5)] == [(6, 2), (7, 0), (7, 1), (7, 2), (8, 0)]
+        assert [position_of(await resuming.recv()) for _ in range(5)] == [(6, 2), (7, 0), (7, 1), (7, 2), (8, 0)]
     async with connect(f"ws://127.0.0.1:{proxy.port}/ws") as fresh:
-        assert place(await fresh.recv()) == (8, 0)
+        assert position_of(await fresh.recv()) == (8, 0)
     async with connect(f"ws://127.0.0.1:{proxy.port}/ws?from=5.1&announce=1") as late:
         assert orjson.loads(await late.recv())["gap"]["block_number"] == 5
-        assert place(await late.recv()) == (6, 0)
+        assert position_of(await late.recv()) == (6, 0)
     await proxy.close()
     for conductor in conductors:
         await conductor.server.close()
 
 
-async def test_one_who_resumes_ahead_of_a_proxy_that_catches_up_is_told_nothing_twice():
-    async with Cluster() as cluster:
+async def test_subscriber_resuming_ahead_of_proxy_gets_no_duplicates():
+    async with ProxyHarness() as cluster:
         conductor = cluster.conductors[0]
         conductor.publish(flashblock_frame(7, 0))
         async with connect(cluster.url) as other, connect(cluster.url + "?from=7.2") as ahead:
-            assert place(await other.recv()) == (7, 0)
+            assert position_of(await other.recv()) == (7, 0)
             conductor.publish(flashblock_frame(7, 1))
-            assert place(await other.recv()) == (7, 1)
+            assert position_of(await other.recv()) == (7, 1)
             conductor.publish(flashblock_frame(7, 2))
-            assert place(await ahead.recv()) == (7, 2)
+            assert position_of(await ahead.recv()) == (7, 2)
 
 
 async def test_a_slow_subscriber_is_closed_with_1013_and_can_resume():
-    async with Cluster(message_buffer_size=2) as cluster, connect(cluster.url, max_size=None) as quick:
+    async with ProxyHarness(message_buffer_size=2) as cluster, connect(cluster.url, max_size=None) as quick:
         # A subscriber whose buffers are full after a few messages, because nobody takes them out.
         slow = await connect(cluster.url, max_queue=1, max_size=None, create_connection=LinkClientConnection)
         index = 0
         while not cluster.proxy.status()["serving"]["lagged_connections"]:
             assert index < 200
             cluster.conductors[0].publish(flashblock_frame(7, index, size=500_000))
-            assert place(await quick.recv()) == (7, index)
+            assert position_of(await quick.recv()) == (7, index)
             index += 1
         seen = []
         with pytest.raises(ConnectionClosed) as closed:
             while True:
-                seen.append(place(await slow.recv()))
+                seen.append(position_of(await slow.recv()))
         assert closed.value.rcvd is not None and closed.value.rcvd.code == 1013
         assert "resume" in closed.value.rcvd.reason
         assert seen == [(7, i) for i in range(len(seen))]
         async with connect(f"{cluster.url}?from=7.{len(seen)}", max_size=None) as again:
-            assert place(await again.recv()) == (7, len(seen))
+            assert position_of(await again.recv()) == (7, len(seen))
 
 
-async def test_a_socket_that_stays_full_is_given_up_by_time_too():
-    async with Cluster(message_buffer_size=1000, client_send_timeout_ms=0) as cluster:
+async def test_send_timeout_disconnects_stuck_subscriber():
+    async with ProxyHarness(message_buffer_size=1000, client_send_timeout_ms=0) as cluster:
         stuck = await connect(cluster.url, max_queue=1, max_size=None, create_connection=LinkClientConnection)
         index = 0
         async with connect(cluster.url, max_size=None) as quick:
             while not cluster.proxy.status()["serving"]["lagged_connections"]:
                 assert index < 200
                 cluster.conductors[0].publish(flashblock_frame(7, index, size=500_000))
-                assert place(await quick.recv()) == (7, index)
+                assert position_of(await quick.recv()) == (7, index)
                 index += 1
         with pytest.raises(ConnectionClosed) as closed:
             while True:
@@ -268,8 +268,8 @@ async def test_a_socket_that_stays_full_is_given_up_by_time_too():
         assert closed.value.rcvd is not None and closed.value.rcvd.code == 1013
 
 
-async def test_a_proxy_may_stand_behind_a_proxy():
-    async with Cluster() as cluster:
+async def test_proxies_can_be_chained():
+    async with ProxyHarness() as cluster:
         second = WebsocketProxy(Settings(port=0, upstream_ws=[cluster.url]), structlog.get_logger())
         await second.start()
         conductor = cluster.conductors[0]
@@ -281,19 +281,19 @@ async def test_a_proxy_may_stand_behind_a_proxy():
         await second.close()
 
 
-async def test_limits_answer_before_the_upgrade_and_free_their_slots():
+async def test_limits_reject_before_upgrade_and_free_slots():
     keys = ["shop:k1:1", "desk:k2"]
-    async with Cluster(api_keys=keys, instance_connection_limit=3, per_ip_connection_limit=2) as cluster:
+    async with ProxyHarness(api_keys=keys, instance_connection_limit=3, per_ip_connection_limit=2) as cluster:
         assert await cluster.get("/ws") == (404, b'{"message":"not found"}')
         assert await cluster.get("/ws/guess") == (401, b'{"message":"Invalid API key"}')
         from_elsewhere = {"additional_headers": {"X-Forwarded-For": "10.0.0.1, 10.0.0.2"}}
-        refused = {}
+        rejected = {}
         async with connect(cluster.url + "/k1"), connect(cluster.url + "/k2") as second:
             for key, extra in (("k1", from_elsewhere), ("k2", {})):
                 with pytest.raises(InvalidStatus) as error:
                     await connect(f"{cluster.url}/{key}", **extra)
-                refused[key] = (error.value.response.status_code, orjson.loads(error.value.response.body)["message"])
-            assert refused == {"k1": (429, "App limit exceeded"), "k2": (429, "IP limit exceeded")}
+                rejected[key] = (error.value.response.status_code, orjson.loads(error.value.response.body)["message"])
+            assert rejected == {"k1": (429, "App limit exceeded"), "k2": (429, "IP limit exceeded")}
             async with connect(cluster.url + "/k2", **from_elsewhere):
                 with pytest.raises(InvalidStatus) as error:
                     await connect(cluster.url + "/k2", **from_elsewhere)
@@ -311,12 +311,12 @@ async def test_limits_answer_before_the_upgrade_and_free_their_slots():
         assert '\nwebsocket_proxy_connections_by_app{app="shop"} 1\n' in metrics
 
 
-async def test_no_stranger_takes_the_places_of_the_clusters_own(tmp_path):
+async def test_reserved_slots_require_valid_token(tmp_path):
     secret = bytes(range(32))
     (tmp_path / "jwt.hex").write_text(secret.hex())
     token = bearer_header(derive_stream_secret(secret), time.time())
     settings = {"instance_connection_limit": 1, "jwt_secret_path": str(tmp_path / "jwt.hex")}
-    async with Cluster(**settings) as cluster, connect(cluster.url):
+    async with ProxyHarness(**settings) as cluster, connect(cluster.url):
         for headers in (
             {},
             bearer_header(secret, time.time()),
@@ -328,8 +328,8 @@ async def test_no_stranger_takes_the_places_of_the_clusters_own(tmp_path):
             pass
 
 
-async def test_public_pages_name_no_upstream():
-    async with Cluster() as cluster:
+async def test_public_pages_hide_upstream_urls():
+    async with ProxyHarness() as cluster:
         for path in ("/status", "/metrics", "/healthz", "/readyz"):
             page = (await cluster.get(path))[1]
             assert not any(str(conductor.server.port).encode() in page for conductor in cluster.conductors), page
@@ -337,17 +337,17 @@ async def test_public_pages_name_no_upstream():
 
 
 async def test_a_request_that_never_becomes_a_websocket_frees_its_slot():
-    async with Cluster(instance_connection_limit=1) as cluster:
+    async with ProxyHarness(instance_connection_limit=1) as cluster:
         for _ in range(3):
             assert (await cluster.get("/ws"))[0] == 426
         async with connect(cluster.url):
             pass
 
 
-async def test_filters_match_the_receipts_of_today():
+async def test_filters_match_current_receipt_format():
     log = FlashblockLog(token, (topic,), b"")
     async with (
-        Cluster(api_keys=["desk:k"]) as cluster,
+        ProxyHarness(api_keys=["desk:k"]) as cluster,
         connect(f"{cluster.url}/k/filter?addresses=0x{token.hex()}") as by_emitter,
         connect(f"{cluster.url}/k/filter?topics=0x{topic.hex()}&addresses=0x{alice.hex()}&match=all") as by_all,
     ):
@@ -357,14 +357,14 @@ async def test_filters_match_the_receipts_of_today():
             flashblock_frame(7, 1, logs=(log,)),
             flashblock_frame(7, 2, logs=(log,), transaction=to_alice),
         )
-        assert place(await by_emitter.recv()) == (7, 1)
-        assert place(await by_emitter.recv()) == (7, 2)
-        assert place(await by_all.recv()) == (7, 2)
+        assert position_of(await by_emitter.recv()) == (7, 1)
+        assert position_of(await by_emitter.recv()) == (7, 2)
+        assert position_of(await by_all.recv()) == (7, 2)
         assert (await cluster.get("/ws/k/filter?addresses=0x12"))[0] == 400
 
 
-async def test_probes_tell_the_truth():
-    async with Cluster(stale_after_ms=60_000) as cluster:
+async def test_health_probes_reflect_upstream_state():
+    async with ProxyHarness(stale_after_ms=60_000) as cluster:
         assert (await cluster.get("/healthz"))[0] == 200
         code, body = await cluster.get("/readyz")
         assert (code, orjson.loads(body)["reason"]) == (503, "no flashblock yet")
@@ -409,8 +409,8 @@ async def test_foreign_upstreams_text_binary_and_brotli_are_one_stream():
         await proxy.close()
 
 
-async def test_a_request_with_repeated_headers_cuts_nobody_off():
-    async with Cluster() as cluster, connect(cluster.url) as client:
+async def test_repeated_headers_do_not_disconnect_subscribers():
+    async with ProxyHarness() as cluster, connect(cluster.url) as client:
         for path in ("/healthz", "/metrics", "/ws", "/nothing"):
             reader, writer = await asyncio.open_connection("127.0.0.1", cluster.proxy.port)
             twice = b"".join(b"%s: a\r\n" % name * 2 for name in (b"Accept", b"X-Forwarded-For", b"Origin", b"Upgrade"))

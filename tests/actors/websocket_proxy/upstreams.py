@@ -26,7 +26,7 @@ from flashblocks.wire.keccak import keccak256
 alice, token, topic = b"\xa1" * 20, b"\x70" * 20, b"\x01" * 32
 last_index = 2
 ZERO = "0x" + 64 * "0"
-UNTOLD_NAMES = ("state_root", "block_hash", "withdrawals_root")
+ZEROED_FIELDS = ("state_root", "block_hash", "withdrawals_root")
 
 
 def block_hash(number, index):
@@ -48,47 +48,47 @@ def text_of(frame, previous=None):
     return encode_json(decode_body(frame.body), previous=previous).decode()
 
 
-def place(message):
+def position_of(message):
     obj = orjson.loads(message)
     return obj["metadata"]["block_number"], obj["index"]
 
 
-class Conductor:
+class FakeConductor:
     """A real frame server over a ledger in memory: publishes, and replays with `?from=`."""
 
     def __init__(self, resumable=True):
-        self.ledger = []
+        self.committed = []
         self.starts = []
         self.resumable = resumable
-        self.server = FrameServer("127.0.0.1", 0, greet=self._greet, on_peer=lambda *_: self._changed.set())
+        self.server = FrameServer("127.0.0.1", 0, greet=self._replay_frames, on_peer=lambda *_: self._changed.set())
         self._changed = asyncio.Event()
 
-    def _greet(self, query):
+    def _replay_frames(self, query):
         self.starts.append(query.start)
         if query.start is None or not self.resumable:
             return []
-        return [frame for frame in self.ledger if frame.key >= query.start]
+        return [frame for frame in self.committed if frame.key >= query.start]
 
     async def start(self):
         await self.server.start()
         return f"ws://127.0.0.1:{self.server.port}/ws"
 
-    async def have_peers(self, count):
+    async def wait_for_peers(self, count):
         while len(self.server.peers) < count:
             self._changed.clear()
             await self._changed.wait()
 
     def publish(self, *frames):
-        self.ledger += frames
+        self.committed += frames
         for frame in frames:
             self.server.publish(frame)
 
 
-class Cluster:
+class ProxyHarness:
     """Some conductors and one proxy in front of them."""
 
     def __init__(self, conductors=1, **settings):
-        self.conductors = [Conductor() for _ in range(conductors)]
+        self.conductors = [FakeConductor() for _ in range(conductors)]
         self._settings = settings
 
     async def __aenter__(self):
@@ -96,7 +96,7 @@ class Cluster:
         self.proxy = WebsocketProxy(Settings(port=0, upstream_ws=urls, **self._settings), structlog.get_logger())
         await self.proxy.start()
         for conductor in self.conductors:
-            await conductor.have_peers(1)
+            await conductor.wait_for_peers(1)
         self.url = f"ws://127.0.0.1:{self.proxy.port}/ws"
         return self
 
@@ -105,7 +105,7 @@ class Cluster:
         for conductor in self.conductors:
             await conductor.server.close()
 
-    async def follow(self, url, dialect):
+    async def replace_proxy(self, url, dialect):
         """Let another proxy, of that dialect, take the place of ours, behind a stream that is not ours."""
         await self.proxy.close()
         settings = Settings(port=0, upstream_ws=[url], stream_dialect=dialect)

@@ -7,7 +7,7 @@ import structlog
 from flashblocks.actors.links.websocket.connections import HttpReply
 from flashblocks.actors.links.websocket.stream_server import HttpRoutesServer, split_address
 from flashblocks.actors.websocket_proxy.actor import WebsocketProxy
-from flashblocks.actors.websocket_proxy.metrics import labelled
+from flashblocks.actors.websocket_proxy.metrics import add_global_labels
 from flashblocks.actors.websocket_proxy.settings import Settings
 
 
@@ -45,9 +45,9 @@ async def test_routes_server_serves_gets_and_rejects_upgrades() -> None:
 
 def test_labels_are_added_to_every_sample() -> None:
     text = b'# TYPE a counter\na 1\nb{app="x"} 2.5\n\n'
-    assert labelled(text, {}) == text
+    assert add_global_labels(text, {}) == text
     expected = b'# TYPE a counter\na{env="t\\"",zone="z"} 1\nb{env="t\\"",zone="z",app="x"} 2.5\n\n'
-    assert labelled(text, {"env": 't"', "zone": "z"}) == expected
+    assert add_global_labels(text, {"env": 't"', "zone": "z"}) == expected
 
 
 async def test_proxy_serves_metrics_on_both_ports() -> None:
