@@ -24,7 +24,7 @@ from flashblocks.execution.primitives.transaction import decode_transaction
 from flashblocks.op_node.deposits import L1Info, encode_l1_info
 from flashblocks.wire.engine import PayloadAttributes
 
-ASKED = 20
+STATE_SAMPLES = 20
 
 
 def main() -> None:
@@ -37,11 +37,11 @@ def main() -> None:
 
 
 def measure(directory: Path, blocks: int, transactions: int) -> None:
-    keeper = ChainPersistence(ChainStore(directory), archive=True)
-    chain = keeper.open(*load_genesis(default_genesis()))
+    persistence = ChainPersistence(ChainStore(directory), archive=True)
+    chain = persistence.open(*load_genesis(default_genesis()))
     for number in range(blocks):
-        extend(chain, [transfer(number * transactions + nonce) for nonce in range(transactions)])
-        while keeper.maintain(chain):
+        append_block(chain, [sign_transfer(number * transactions + nonce) for nonce in range(transactions)])
+        while persistence.maintain(chain):
             pass
     for what, pattern in (
         ("log", "blocks-*.log"),
@@ -50,19 +50,19 @@ def measure(directory: Path, blocks: int, transactions: int) -> None:
     ):
         size = sum(path.stat().st_size for path in directory.glob(pattern))
         print(f"{what}: {size / blocks:.0f} bytes/block")
-    assert keeper.historical_states is not None
+    assert persistence.historical_states is not None
     seconds = []
-    for number in random.Random(1).sample(range(blocks - 200), ASKED):
+    for number in random.Random(1).sample(range(blocks - 200), STATE_SAMPLES):
         block = chain.by_number(number)
         assert block is not None
-        began = time.process_time()
-        run_to_completion(keeper.historical_states.rebuild_steps(chain, block))
-        seconds.append(time.process_time() - began)
+        started_at = time.process_time()
+        run_to_completion(persistence.historical_states.rebuild_steps(chain, block))
+        seconds.append(time.process_time() - started_at)
     print(f"an old state: p50 {statistics.median(seconds):.2f} s, max {max(seconds):.2f} s of processor time")
-    keeper.close()
+    persistence.close()
 
 
-def extend(chain: Chain, transactions: list[bytes]) -> None:
+def append_block(chain: Chain, transactions: list[bytes]) -> None:
     head = chain.head
     assert head.state is not None
     timestamp = head.header.timestamp + 2
@@ -100,7 +100,7 @@ def extend(chain: Chain, transactions: list[bytes]) -> None:
     chain.set_head(sealed.header.hash)
 
 
-def transfer(sent: int) -> bytes:
+def sign_transfer(sent: int) -> bytes:
     nonce, wallet = divmod(sent, len(TEST_ACCOUNTS))
     return sign_transaction(
         TEST_ACCOUNTS[wallet].private_key,

@@ -20,7 +20,14 @@ from typing import Any
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from execution_workloads import HOSTILE, TOKEN, World, erc20_transfer, hostile_transaction, world
+from execution_workloads import (
+    HOSTILE_CONTRACTS,
+    TOKEN,
+    BenchmarkChain,
+    create_chain,
+    erc20_transfer,
+    hostile_transaction,
+)
 
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.open_block import OpenBlock
@@ -42,7 +49,7 @@ TRIES = 3
 TRANSACTION_S = 0.15  # what is left of a flashblock for one transaction
 
 
-def cpu(run: Callable[[], Any]) -> float:
+def cpu_seconds(run: Callable[[], Any]) -> float:
     """CPU seconds of one call, without the collector."""
     gc.collect()
     gc.disable()
@@ -68,19 +75,19 @@ def real_blocks(repeats: int) -> dict[str, Any]:
         assert [header.hash for header in headers] == [fixture.expected_hash for fixture in fixtures]
         gas = sum(header.gas_used for header in headers)
 
-    cold = cpu(all_blocks)
-    warm = statistics.median(cpu(all_blocks) for _ in range(repeats))
-    stock = cpu(lambda: [build_stock(fixture, 10) for fixture in fixtures])
+    cold = cpu_seconds(all_blocks)
+    warm = statistics.median(cpu_seconds(all_blocks) for _ in range(repeats))
+    stock = cpu_seconds(lambda: [build_stock(fixture, 10) for fixture in fixtures])
     engine = backend.selected_module()
     backend.select_module(None)
-    interpreted = cpu(all_blocks)
+    interpreted = cpu_seconds(all_blocks)
     backend.select_module(engine)
     speeds = {"first sight": cold, "again": warm, "interpreter": interpreted, "stock": stock}
     found: dict[str, Any] = {f"{name} Mgas/s": round(gas / seconds / 1e6, 1) for name, seconds in speeds.items()}
     return found | {"ratio to stock": round(stock / warm, 1)}
 
 
-def mixed(chain: World, count: int) -> list[bytes]:
+def mixed_transactions(chain: BenchmarkChain, count: int) -> list[bytes]:
     """Transfers and ERC-20 transfers, one of each in turn."""
     raws = []
     for index in range(count):
@@ -93,11 +100,11 @@ def mixed(chain: World, count: int) -> list[bytes]:
     return raws
 
 
-def build_time(chain: World, raws: Sequence[bytes], pieces: int) -> tuple[list[float], list[float], OpenBlock]:
+def build_time(chain: BenchmarkChain, raws: Sequence[bytes], pieces: int) -> tuple[list[float], list[float], OpenBlock]:
     """Seconds per flashblock (execute and seal), and per transaction for decoding and recovery before it."""
     admitted: list[Transaction] = []
-    before = cpu(lambda: admitted.extend(decode_transaction(raw) for raw in raws))
-    before += cpu(lambda: [(recover_sender(tx), tx.hash, tx.fastlz_size) for tx in admitted])
+    before = cpu_seconds(lambda: admitted.extend(decode_transaction(raw) for raw in raws))
+    before += cpu_seconds(lambda: [(recover_sender(tx), tx.hash, tx.fastlz_size) for tx in admitted])
     block = chain.open()
     block.seal()
     times = []
@@ -110,19 +117,19 @@ def build_time(chain: World, raws: Sequence[bytes], pieces: int) -> tuple[list[f
         block.new_account_balances()
 
     for first in range(0, size * pieces, size):
-        times.append(cpu(lambda first=first: one(first)))  # type: ignore[misc]
+        times.append(cpu_seconds(lambda first=first: one(first)))  # type: ignore[misc]
     return times, [before / len(raws)], block
 
 
 def flashblocks() -> dict[str, Any]:
     """Ten flashblocks of 14 Mgas and ten at 200 tx/s; the same transactions on stock py-evm."""
-    chain = world()
-    raws = mixed(chain, 4_400)
+    chain = create_chain()
+    raws = mixed_transactions(chain, 4_400)
     times, admission, block = build_time(chain, raws, 10)
-    small_chain = world()
-    small, _, _ = build_time(small_chain, mixed(small_chain, 400), 10)
-    stock_chain = world()
-    few = mixed(stock_chain, 200)
+    small_chain = create_chain()
+    small, _, _ = build_time(small_chain, mixed_transactions(small_chain, 400), 10)
+    stock_chain = create_chain()
+    few = mixed_transactions(stock_chain, 200)
     stock = StockBlock(stock_chain.spec, stock_chain.head, stock_chain.nodes(), stock_chain.attributes())
     stock.append(stock_chain.l1_deposit())
 
@@ -131,7 +138,7 @@ def flashblocks() -> dict[str, Any]:
             stock.append(raw)
         stock.seal()
 
-    stock_each = cpu(on_stock) / len(few)
+    stock_each = cpu_seconds(on_stock) / len(few)
     each = sum(times) / len(raws)
     return {
         "Mgas per flashblock": round(block.gas_used / 10 / 1e6, 1),
@@ -156,10 +163,10 @@ def state_root() -> dict[str, Any]:
     found: dict[str, Any] = {"bytes per account": round(per_account)}
     for touched in (100, 300, 1000):
         changes = {keys[(n * 7919) % STATE_ACCOUNTS]: Account(n, 5, NO_CODE, None) for n in range(touched)}
-        seconds = statistics.median(cpu(lambda c=changes: state.with_accounts(c).root) for _ in range(7))  # type: ignore[misc]
+        seconds = statistics.median(cpu_seconds(lambda c=changes: state.with_accounts(c).root) for _ in range(7))  # type: ignore[misc]
         found[f"us per account of {touched}"] = round(seconds / touched * 1e6, 1)
     values = [b"\xaa" * 120] * 1000
-    found["us per transaction-root leaf"] = round(cpu(lambda: ordered_root(values)) / 1000 * 1e6, 1)
+    found["us per transaction-root leaf"] = round(cpu_seconds(lambda: ordered_root(values)) / 1000 * 1e6, 1)
     assert encode_uint(0) == b"\x80"
     gc.unfreeze()
     return found
@@ -170,7 +177,7 @@ def resident_bytes() -> int:
     return int(Path("/proc/self/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 
 
-def hostile() -> dict[str, Any]:
+def hostile_code() -> dict[str, Any]:
     """Code that was written to be slow, as much of it as one transaction may have (EIP-7825), under Karst's rules.
 
     Names what takes longer than `TRANSACTION_S`, and how far a deadline of that length is overrun by it. Long hashes
@@ -180,8 +187,8 @@ def hostile() -> dict[str, Any]:
     precompiles.warm_up()
     found: dict[str, Any] = {}
     slow: dict[str, int] = {}
-    for name in HOSTILE:
-        chain = world(hostile=name)
+    for name in HOSTILE_CONTRACTS:
+        chain = create_chain(hostile=name)
         block = chain.open()
         tx = decode_transaction(hostile_transaction(chain, gas_limit=TRANSACTION_GAS_MAX))
         recover_sender(tx)
@@ -195,7 +202,9 @@ def hostile() -> dict[str, Any]:
             block.rollback(mark)
             found[name]["ms beyond a deadline"] = round(1e3 * overrun(block, tx), 1)
         if name == LONG_HASHES:
-            found[name]["ms for as many bytes by OpenSSL"] = round(1e3 * cpu(lambda gas=used: openssl_hashes(gas)))  # type: ignore[misc]
+            found[name]["ms for as many bytes by OpenSSL"] = round(
+                1e3 * cpu_seconds(lambda gas=used: openssl_hashes(gas))
+            )  # type: ignore[misc]
     return found | {f"above {TRANSACTION_S * 1e3:.0f} ms": slow}
 
 
@@ -207,7 +216,7 @@ def best_time(block: OpenBlock, tx: Transaction) -> float:
     mark, times = block.checkpoint(), [math.inf]
     while len(times) <= TRIES and min(times) > TRANSACTION_S:
         block.rollback(mark)
-        times.append(cpu(lambda: block.append(tx)))
+        times.append(cpu_seconds(lambda: block.append(tx)))
     return min(times)
 
 
@@ -230,7 +239,7 @@ SECTIONS: dict[str, Callable[[], dict[str, Any]]] = {
     "real blocks": lambda: real_blocks(3),
     "flashblocks": flashblocks,
     "state root": state_root,
-    "hostile": hostile,
+    "hostile": hostile_code,
 }
 
 

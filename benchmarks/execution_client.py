@@ -74,31 +74,35 @@ def measure(directory: Path, accounts: int, transactions: int, blocks: int) -> N
     funded = [account.address for account in TEST_ACCOUNTS]
     funded += [(FIRST_ACCOUNT + number).to_bytes(20, "big") for number in range(accounts)]
     genesis = default_genesis(funded=funded)
-    keeper = ChainPersistence(ChainStore(directory))
-    chain = keeper.open(*load_genesis(genesis))
+    persistence = ChainPersistence(ChainStore(directory))
+    chain = persistence.open(*load_genesis(genesis))
     follower, wallets = PayloadFollower(chain), Wallets(accounts)
-    judged: list[float] = []
-    taken: list[float] = []
-    again: list[float] = []
-    first_size = size_of(directory)
+    validation_s: list[float] = []
+    import_s: list[float] = []
+    reexecution_s: list[float] = []
+    first_size = log_size_bytes(directory)
     gc.collect()
     gc.disable()
     for _ in range(blocks):
-        made = build(chain, [[wallets.transfer() for _ in range(transactions)] for _ in range(FLASHBLOCKS_PER_BLOCK)])
-        judged += [judge(follower, flashblock) for flashblock in made][1:]
-        block = block_from_envelope(chain.spec, assemble(made))
-        again.append(execute_again(chain, block))
-        began = time.process_time()
+        flashblocks = build(
+            chain, [[wallets.transfer() for _ in range(transactions)] for _ in range(FLASHBLOCKS_PER_BLOCK)]
+        )
+        validation_s += [time_validation(follower, flashblock) for flashblock in flashblocks][1:]
+        block = block_from_envelope(chain.spec, assemble(flashblocks))
+        reexecution_s.append(time_reexecution(chain, block))
+        started_at = time.process_time()
         assert follower.import_block(block).status == "VALID"
-        taken.append(time.process_time() - began)
+        import_s.append(time.process_time() - started_at)
         chain.set_head(block.hash)
         follower.prune_below(chain.head.number + 1)
-    report("judge a flashblock", judged)
-    report("take and store a followed block", taken)
-    report("execute that block again", again)
-    print(f"ratio: taking a followed block is {statistics.median(again) / statistics.median(taken):.0f}× cheaper")
-    print(f"log: {(size_of(directory) - first_size) / wallets.sent:.0f} bytes/transaction")
-    report_disk(keeper, chain, genesis)
+    report("judge a flashblock", validation_s)
+    report("take and store a followed block", import_s)
+    report("execute that block again", reexecution_s)
+    print(
+        f"ratio: taking a followed block is {statistics.median(reexecution_s) / statistics.median(import_s):.0f}× cheaper"
+    )
+    print(f"log: {(log_size_bytes(directory) - first_size) / wallets.sent:.0f} bytes/transaction")
+    report_disk(persistence, chain, genesis)
 
 
 def build(chain: Chain, pieces: Sequence[Sequence[bytes]]) -> list[Flashblock]:
@@ -106,15 +110,15 @@ def build(chain: Chain, pieces: Sequence[Sequence[bytes]]) -> list[Flashblock]:
     assert head.state is not None
     attributes = attributes_after(head.header)
     working = OpenBlock.start(chain.spec, head.header, head.state, attributes)
-    made = []
+    flashblocks = []
     for index, piece in enumerate([attributes.transactions, *pieces]):
         before = working.transaction_count
         for raw in piece:
             working.append(raw)
         balances = working.new_account_balances()
         flashblock = build_flashblock(PAYLOAD_ID, index, working.seal(), balances, before)
-        made.append(decode_body(encode_body(flashblock)))
-    return made
+        flashblocks.append(decode_body(encode_body(flashblock)))
+    return flashblocks
 
 
 def with_senders(raws: Sequence[bytes]) -> tuple[Transaction, ...]:
@@ -124,38 +128,38 @@ def with_senders(raws: Sequence[bytes]) -> tuple[Transaction, ...]:
     return decoded
 
 
-def judge(follower: PayloadFollower, flashblock: Flashblock) -> float:
+def time_validation(follower: PayloadFollower, flashblock: Flashblock) -> float:
     decoded = with_senders(flashblock.diff.transactions)
-    began = time.process_time()
+    started_at = time.process_time()
     assert follower.apply(flashblock, decoded=decoded).status == "VALID"
-    return time.process_time() - began
+    return time.process_time() - started_at
 
 
-def execute_again(chain: Chain, block: Block) -> float:
+def time_reexecution(chain: Chain, block: Block) -> float:
     assert chain.head.state is not None
     decoded = with_senders(block.transactions)
-    began = time.process_time()
+    started_at = time.process_time()
     execute_block(chain.spec, chain.head.header, chain.head.state, block, decoded=decoded)
-    return time.process_time() - began
+    return time.process_time() - started_at
 
 
-def report_disk(keeper: ChainPersistence, chain: Chain, genesis: dict[str, Any]) -> None:
-    head, directory = chain.head, keeper.store.directory
+def report_disk(persistence: ChainPersistence, chain: Chain, genesis: dict[str, Any]) -> None:
+    head, directory = chain.head, persistence.store.directory
     assert head.state is not None
     writer = SnapshotWriter(directory, SnapshotMetadata(head.number, head.hash, head.header.state_root), head.state)
     slices: list[float] = []
     done = False
     while not done:
-        began = time.process_time()
+        started_at = time.process_time()
         done = writer.step()
-        slices.append(time.process_time() - began)
+        slices.append(time.process_time() - started_at)
     report(f"snapshot, each of {len(slices)} slices", slices)
-    keeper.close()
+    persistence.close()
     parts = load_genesis(genesis)
-    began = time.process_time()
+    started_at = time.process_time()
     reopened = ChainPersistence(ChainStore(directory))
     reopened.open(*parts)
-    report("reopen from the snapshot", [time.process_time() - began])
+    report("reopen from the snapshot", [time.process_time() - started_at])
     reopened.close()
 
 
@@ -180,7 +184,7 @@ def attributes_after(parent: Header) -> PayloadAttributes:
     )
 
 
-def size_of(directory: Path) -> int:
+def log_size_bytes(directory: Path) -> int:
     return sum(path.stat().st_size for path in directory.glob("blocks-*.log"))
 
 

@@ -64,7 +64,7 @@ def call_precompile(number: int, size: int, prepare: str = "", output: int = 32)
     return loop(f"{output} 4096 {size} push0 0x{number:040x} gas staticcall pop", prepare)  # the input stays
 
 
-def words(data: bytes) -> str:
+def store_in_memory(data: bytes) -> str:
     """Instructions that write `data` to memory from 0 on."""
     padded = data + bytes(-len(data) % 32)
     return " ".join(f"0x{padded[at : at + 32].hex()} {at} mstore" for at in range(0, len(padded), 32))
@@ -159,7 +159,7 @@ def _p256_input() -> bytes:
     return b"\x21" * 32 + b"".join(n.to_bytes(32, "big") for n in (r, s, point.x, point.y))
 
 
-def _hostile() -> dict[str, bytes]:
+def _hostile_contracts() -> dict[str, bytes]:
     g1_msm, bls_pairing = _bls_inputs()
     self_call = f"push0 push0 push0 push0 push0 0x{ATTACKER.hex()} gas call pop stop"
     return {
@@ -193,27 +193,27 @@ def _hostile() -> dict[str, bytes]:
         "large initcodes of jump destinations": large_initcode(b"\x5b"),
         "large initcodes of pushes": large_initcode(b"\x60\x00"),
         "large contracts met once": many_contracts(),
-        "ecrecover": call_precompile(1, 128, words(b"\x14" * 32 + bytes(31) + b"\x1b" + b"\x15" * 64)),
+        "ecrecover": call_precompile(1, 128, store_in_memory(b"\x14" * 32 + bytes(31) + b"\x1b" + b"\x15" * 64)),
         "sha256 of 1 kB": call_precompile(2, 1024),
         "ripemd160 of 1 kB": call_precompile(3, 1024),
-        "modexp of one word": call_precompile(5, len(MODEXP_ONE_WORD), words(MODEXP_ONE_WORD), 8),
-        "modexp": call_precompile(5, len(MODEXP_INPUT), words(MODEXP_INPUT), 128),
-        "bn254 addition": call_precompile(6, 128, words(BN_G1 + BN_G1), 64),
-        "bn254 multiplication": call_precompile(7, 96, words(BN_G1 + b"\xfe" * 32), 64),
-        "bn254 pairing": call_precompile(8, 384, words((BN_G1 + BN_G2) * 2)),
-        "blake2f": call_precompile(9, len(BLAKE2_INPUT), words(BLAKE2_INPUT), 64),
-        "bls g1 msm": call_precompile(0x0C, len(g1_msm), words(g1_msm), 128),
-        "bls pairing": call_precompile(0x0F, len(bls_pairing), words(bls_pairing)),
-        "point evaluation": call_precompile(10, 192, words(_kzg_input())),
-        "p256": call_precompile(0x100, 160, words(_p256_input())),
+        "modexp of one word": call_precompile(5, len(MODEXP_ONE_WORD), store_in_memory(MODEXP_ONE_WORD), 8),
+        "modexp": call_precompile(5, len(MODEXP_INPUT), store_in_memory(MODEXP_INPUT), 128),
+        "bn254 addition": call_precompile(6, 128, store_in_memory(BN_G1 + BN_G1), 64),
+        "bn254 multiplication": call_precompile(7, 96, store_in_memory(BN_G1 + b"\xfe" * 32), 64),
+        "bn254 pairing": call_precompile(8, 384, store_in_memory((BN_G1 + BN_G2) * 2)),
+        "blake2f": call_precompile(9, len(BLAKE2_INPUT), store_in_memory(BLAKE2_INPUT), 64),
+        "bls g1 msm": call_precompile(0x0C, len(g1_msm), store_in_memory(g1_msm), 128),
+        "bls pairing": call_precompile(0x0F, len(bls_pairing), store_in_memory(bls_pairing)),
+        "point evaluation": call_precompile(10, 192, store_in_memory(_kzg_input())),
+        "p256": call_precompile(0x100, 160, store_in_memory(_p256_input())),
     }
 
 
-HOSTILE = _hostile()
+HOSTILE_CONTRACTS = _hostile_contracts()
 
 
 @dataclass
-class World:
+class BenchmarkChain:
     """A chain to build one block on."""
 
     spec: ChainSpec
@@ -262,23 +262,23 @@ class World:
         return nodes
 
 
-def world(hostile: str | None = None) -> World:
+def create_chain(hostile: str | None = None) -> BenchmarkChain:
     """The default genesis with a token that everybody owns, and perhaps one hostile contract."""
     times = {"jovian_time": 0, "karst_time": 0} if hostile else {}  # stock py-evm ends before Karst
     spec, block, state = load_genesis(default_genesis(gas_limit=10**9, **times))
     slots = {hashed_slot(balance_slot(account.address)): 10**18 for account in TEST_ACCOUNTS}
     accounts = {TOKEN: Account(1, 0, Code.from_bytes(TOKEN_CODE), trie.update(None, dict(slots)))}
     if hostile:
-        accounts[ATTACKER] = Account(1, 10**18, Code.from_bytes(HOSTILE[hostile]), None)
+        accounts[ATTACKER] = Account(1, 10**18, Code.from_bytes(HOSTILE_CONTRACTS[hostile]), None)
     if hostile == "large contracts met once":
         first = int.from_bytes(FIRST_OF_MANY, "big")
         for index in range(1, MANY_CONTRACTS):
             address = (first + index).to_bytes(20, "big")
             accounts[address] = Account(1, 0, Code.from_bytes(contract_of_many(index)), None)
     state = state.with_accounts({hashed_address(address): account for address, account in accounts.items()})
-    return World(spec, msgspec.structs.replace(block.header, state_root=state.root), state)
+    return BenchmarkChain(spec, msgspec.structs.replace(block.header, state_root=state.root), state)
 
 
-def hostile_transaction(chain: World, gas_limit: int) -> bytes:
+def hostile_transaction(chain: BenchmarkChain, gas_limit: int) -> bytes:
     """A call that spends all its gas on the hostile contract."""
     return chain.send(0, ATTACKER, gas_limit=gas_limit)

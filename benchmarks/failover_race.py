@@ -35,38 +35,38 @@ from flashblocks.chaos.target import Target
 NAME = "race"
 POLL_S = 0.1
 """How often the heads are asked for: often enough for pauses of seconds, and no burden."""
-ON_ITS_WAY_S = 0.05
+IN_FLIGHT_S = 0.05
 """What the dead one had sent has arrived; its successor has not begun."""
 TUNED = " --raft.heartbeat-timeout=200ms --raft.lease-timeout=100ms"
 """A fifth of op-conductor's defaults: what hosts beside each other bear."""
 FLASHBLOCKS = (sys.executable, "-m", "flashblocks.cli.main")
 
 
-def race(options: argparse.Namespace, conductor: Sequence[str]) -> dict[str, Any]:
+def measure_failovers(options: argparse.Namespace, conductor: Sequence[str]) -> dict[str, Any]:
     """One cluster, one leader killed after the other; how long what stood still, and which preconfirmations held."""
-    seats = ["--op-node", options.op_node, *conductor]
+    binaries = ["--op-node", options.op_node, *conductor]
     if options.fallback_el:
-        seats += ["--fallback-el", options.fallback_el]
-    with tempfile.TemporaryDirectory() as place:
-        written = Path(place, "history")
+        binaries += ["--fallback-el", options.fallback_el]
+    with tempfile.TemporaryDirectory() as location:
+        written = Path(location, "history")
         up = ["up", "--detach", "--no-page", "--groups=3", "--name", NAME]
-        subprocess.run([*FLASHBLOCKS, *up, *seats], check=True, stdout=sys.stderr)
+        subprocess.run([*FLASHBLOCKS, *up, *binaries], check=True, stdout=sys.stderr)
         try:
             drill = ["drill", "kill-leader", "--name", NAME, "--tps=10", f"--count={options.kills}"]
-            drilling = subprocess.Popen(
-                [*FLASHBLOCKS, *drill, "--history", str(written), "--report", place], stdout=sys.stderr
+            drill_process = subprocess.Popen(
+                [*FLASHBLOCKS, *drill, "--history", str(written), "--report", location], stdout=sys.stderr
             )
-            heads = asyncio.run(watch_heads(Target(running_clusters()[NAME].endpoints), drilling))
+            heads = asyncio.run(watch_heads(Target(running_clusters()[NAME].endpoints), drill_process))
         finally:
             subprocess.run([*FLASHBLOCKS, "down", "--name", NAME], check=True, stdout=sys.stderr)
-        return figures(list(history.read(written)), heads)
+        return summarize(list(history.read(written)), heads)
 
 
-async def watch_heads(target: Target, drilling: subprocess.Popen[bytes]) -> list[float]:
+async def watch_heads(target: Target, drill_process: subprocess.Popen[bytes]) -> list[float]:
     """When the chain got a new block, by whichever execution client had it first, for as long as the drill runs."""
     urls = [group["actors"]["fallback-el"]["rpc"] for group in target.groups()]
     newest, times = 0, []
-    while drilling.poll() is None:
+    while drill_process.poll() is None:
         found = await asyncio.gather(*(target.head(url) for url in urls))
         best = max((number for number in found if number is not None), default=0)
         if best > newest:
@@ -77,37 +77,39 @@ async def watch_heads(target: Target, drilling: subprocess.Popen[bytes]) -> list
     return times
 
 
-def figures(events: list[Event], heads: list[float]) -> dict[str, Any]:
+def summarize(events: list[Event], heads: list[float]) -> dict[str, Any]:
     """One column of the table."""
     kills = [event for event in events if isinstance(event, Fault)]
     ends = [*(kill.at for kill in kills[1:]), float("inf")]
-    told = [event for event in events if isinstance(event, Seen) and not event.edge]
+    published = [event for event in events if isinstance(event, Seen) and not event.edge]
     pauses = [
         max(after - before for before, after in pairwise(heads) if kill.at < after <= end)
         for kill, end in zip(kills, ends, strict=True)
     ]
-    shown, kept = promised(events, told)
+    shown, kept = count_preconfirmations(events, published)
     return {
         "leaders killed": len(kills),
-        "next flashblock after, s (p50 / worst)": spread([next_flashblock(told, kill) for kill in kills]),
-        "longest pause between blocks, s (p50 / worst)": spread(pauses),
+        "next flashblock after, s (p50 / worst)": format_median_and_max(
+            [time_to_next_flashblock(published, kill) for kill in kills]
+        ),
+        "longest pause between blocks, s (p50 / worst)": format_median_and_max(pauses),
         "preconfirmed transactions": shown,
         "of them in another block or order": shown - kept,
     }
 
 
-def next_flashblock(told: list[Seen], kill: Fault) -> float:
+def time_to_next_flashblock(published: list[Seen], kill: Fault) -> float:
     """Seconds until a conductor told its subscribers what comes after all that had been seen."""
-    seen = max((event.number, event.index) for event in told if event.at <= kill.at)
+    seen = max((event.number, event.index) for event in published if event.at <= kill.at)
     killed = f"{kill.group}/{kill.actor}"
     return next(
         event.at - kill.at
-        for event in told
-        if (event.number, event.index) > seen and event.at > kill.at + (ON_ITS_WAY_S if event.source == killed else 0.0)
+        for event in published
+        if (event.number, event.index) > seen and event.at > kill.at + (IN_FLIGHT_S if event.source == killed else 0.0)
     )
 
 
-def promised(events: list[Event], told: list[Seen]) -> tuple[int, int]:
+def count_preconfirmations(events: list[Event], published: list[Seen]) -> tuple[int, int]:
     """How many of our transactions the conductors' streams showed, and how many the chain has as they were shown first.
 
     Of those that changed places within a block the fewest are counted whose move explains it.
@@ -115,7 +117,7 @@ def promised(events: list[Event], told: list[Seen]) -> tuple[int, int]:
     ours = {event.transaction for event in events if isinstance(event, Sent)}
     chain = {event.number: event.transactions for event in events if isinstance(event, SealedBlock)}
     first: dict[str, int] = {}
-    for event in told:
+    for event in published:
         if event.number in chain:
             for transaction in event.transactions:
                 if transaction in ours:
@@ -123,13 +125,13 @@ def promised(events: list[Event], told: list[Seen]) -> tuple[int, int]:
     rising: list[tuple[int, int]] = []
     for transaction, number in first.items():
         if transaction in chain[number]:
-            place = number, chain[number].index(transaction)
-            at = bisect_left(rising, place)
-            rising[at : at + 1] = [place]
+            location = number, chain[number].index(transaction)
+            at = bisect_left(rising, location)
+            rising[at : at + 1] = [location]
     return len(first), len(rising)
 
 
-def spread(values: Sequence[float]) -> str:
+def format_median_and_max(values: Sequence[float]) -> str:
     """The middle and the worst."""
     ordered = sorted(values)
     return f"{percentile(ordered, 50):.2f} / {percentile(ordered, 100):.2f}"
@@ -149,9 +151,9 @@ def main() -> None:
             return
     tuned = KNOWN_PROGRAMS["conductor"]["op-conductor"].command.replace("{program}", options.op_conductor) + TUNED
     table = {
-        "op-conductor": race(options, ["--conductor", options.op_conductor]),
-        "tuned": race(options, ["--conductor", tuned]),
-        "ours": race(options, []),
+        "op-conductor": measure_failovers(options, ["--conductor", options.op_conductor]),
+        "tuned": measure_failovers(options, ["--conductor", tuned]),
+        "ours": measure_failovers(options, []),
     }
     if options.json:
         print(json.dumps(table, indent=2))

@@ -30,7 +30,7 @@ from typing import Any
 
 import msgspec
 import orjson
-from beside import ControlClock, Wallets, cpu_s, quantiles
+from helpers import ControlClock, Wallets, cpu_s, quantiles
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse
 from flashblocks.actors.links.jsonrpc.engine_client import EngineClient
@@ -78,14 +78,14 @@ class Bench:
         self.ports = dict(zip(names, free_ports(len(names)), strict=True))
         self.processes: list[subprocess.Popen[bytes]] = []
         self.published: dict[tuple[int, int], float] = {}
-        self.offered: dict[tuple[int, int], float] = {}
+        self.submitted: dict[tuple[int, int], float] = {}
         self.due: dict[tuple[int, int], float] = {}
         self.get_payload_ms: list[float] = []
         self.transactions = 0
         self.control = ControlClock()
         self.cpu_from: dict[str, float] = {}
         self.cpu_ms: dict[str, float] = {}
-        self.own_ms: dict[str, float] = {}
+        self.component_ms: dict[str, float] = {}
 
     def start(self) -> None:
         ports, common = self.ports, {"data_dir": "", "jwt_secret_path": str(self.jwt_path), "log_level": "error"}
@@ -132,26 +132,29 @@ class Bench:
                 process.kill()
                 process.wait()
 
-    def from_builder(self, frame: Frame) -> None:
+    def on_builder_frame(self, frame: Frame) -> None:
         if isinstance(frame, FlashblockFrame):
             self.published.setdefault(frame.key, time.time())
 
-    def from_boost(self, frame: Frame) -> None:
+    def on_boost_frame(self, frame: Frame) -> None:
         if isinstance(frame, FlashblockFrame):
-            self.offered.setdefault(frame.key, time.time())
-            self.ledger.send(CommittedFrame(msgspec.structs.replace(frame, epoch=1)))
+            self.submitted.setdefault(frame.key, time.time())
+            self.conductor.send(CommittedFrame(msgspec.structs.replace(frame, epoch=1)))
 
-    def lead(self, up: bool) -> None:
+    def announce_leadership(self, up: bool) -> None:
         if up:
-            self.ledger.send(LeadershipFrame(1, True))
+            self.conductor.send(LeadershipFrame(1, True))
 
     async def run(self, blocks: int) -> None:
         self.engine = EngineClient(RpcClient(f"http://127.0.0.1:{self.ports['boost']}", jwt_secret=self.secret))
-        builder = FrameClient(f"ws://127.0.0.1:{self.ports['builder_ws']}", self.from_builder)
-        self.ledger = FrameClient(
-            f"ws://127.0.0.1:{self.ports['boost_ws']}", self.from_boost, self.lead, secret=self.secret
+        builder = FrameClient(f"ws://127.0.0.1:{self.ports['builder_ws']}", self.on_builder_frame)
+        self.conductor = FrameClient(
+            f"ws://127.0.0.1:{self.ports['boost_ws']}",
+            self.on_boost_frame,
+            self.announce_leadership,
+            secret=self.secret,
         )
-        links = (builder, self.ledger)
+        links = (builder, self.conductor)
         for link in links:
             await link.start()
         end = time.monotonic() + start_s_max
@@ -174,11 +177,11 @@ class Bench:
             if self.fault and number == warm_up_blocks + blocks // 2 + 1:
                 sign = signal.SIGKILL if self.fault == "dead" else signal.SIGSTOP
                 asyncio.get_running_loop().call_later(block_time_s / 2, self.processes[1].send_signal, sign)
-            await self.block(number, slot)
+            await self.build_block(number, slot)
         self.cpu_ms = {name: 1000 * (used - self.cpu_from[name]) for name, used in self.cpu().items()}
         if self.tps:
             wallets.stop()
-        self.own_ms = await self.own_figures()
+        self.component_ms = await self.read_component_metrics()
         for link in links:
             await link.close()
         await self.engine.close()
@@ -186,7 +189,7 @@ class Bench:
     def cpu(self) -> dict[str, float]:
         return {name: cpu_s(process.pid) for name, process in zip(components, self.processes, strict=True)}
 
-    async def own_figures(self) -> dict[str, float]:
+    async def read_component_metrics(self) -> dict[str, float]:
         """What builder and rollup-boost measured themselves: the worst quantiles of their summaries, in ms."""
         found: dict[str, float] = {}
         for port, name, factor in (
@@ -207,7 +210,7 @@ class Bench:
                     found[key] = max(found.get(key, 0.0), round(float(line.split()[-1]) * factor, 1))
         return found
 
-    async def block(self, number: int, timestamp: int) -> None:
+    async def build_block(self, number: int, timestamp: int) -> None:
         deposit = encode_deposit(
             source_hash=number.to_bytes(32, "big"),
             sender=bytes.fromhex("deaddeaddeaddeaddeaddeaddeaddeaddead0001"),
@@ -230,15 +233,15 @@ class Bench:
             begins = timestamp - block_time_s
             due = [begins + trigger / 1000 for trigger in triggers_ms(timing, timing.block_time_ms)]
             self.due |= {(number, index): due_s for index, due_s in enumerate(due, 1)}
-            self.control.note(due)
+            self.control.schedule(due)
         payload_id = await self.engine.start_build(ForkchoiceState(self.head, bytes(32), bytes(32)), attributes)
         await asyncio.sleep(max(0.0, timestamp - seal_before_s - time.time()))
-        began = time.perf_counter()
+        started_at = time.perf_counter()
         envelope = await self.engine.get_payload(payload_id)
         if number > warm_up_blocks:
-            self.get_payload_ms.append((time.perf_counter() - began) * 1000)
+            self.get_payload_ms.append((time.perf_counter() - started_at) * 1000)
             self.transactions += len(envelope.payload.transactions) - 1
-        self.ledger.send(SealedFrame(number, envelope.payload.block_hash))
+        self.conductor.send(SealedFrame(number, envelope.payload.block_hash))
         await self.engine.new_payload(envelope)
         self.head = envelope.payload.block_hash
         await self.engine.set_head(ForkchoiceState(self.head, bytes(32), bytes(32)))
@@ -249,7 +252,7 @@ class Bench:
         keys = [key for key in self.due if key in self.published]
         triggers = sorted(self.due.values())
         publish = {key: (at - triggers[bisect(triggers, at) - 1]) * 1000 for key in keys if (at := self.published[key])}
-        judge = [(self.offered[key] - self.published[key]) * 1000 for key in keys if key in self.offered]
+        validation = [(self.submitted[key] - self.published[key]) * 1000 for key in keys if key in self.submitted]
         quiet = [publish[key] for key in keys if control[self.due[key]] < quiet_s]
         transactions = max(1, self.transactions)
         return {
@@ -258,13 +261,13 @@ class Bench:
             "transactions_included": self.transactions,
             "flashblocks_due": len(self.due),
             "flashblocks_published": len(keys),
-            "flashblocks_offered": len(judge),
+            "flashblocks_offered": len(validation),
             "publish_delay": quantiles(list(publish.values())),
             "publish_delay_control": quantiles([late_s * 1000 for late_s in control.values()]),
             "publish_delay_quiet": {**quantiles(quiet), "count": len(quiet)},
-            "judge_and_offer": quantiles(judge),
+            "judge_and_offer": quantiles(validation),
             "get_payload": quantiles(self.get_payload_ms),
-            "own": self.own_ms,
+            "own": self.component_ms,
             "cpu_per_transaction": {name: round(used / transactions, 2) for name, used in self.cpu_ms.items()},
         }
 

@@ -30,19 +30,19 @@ KILOBYTES = (19, 189)
 SUBPROTOCOLS = {"passed on": "flashblocks.json.v1", "opened": "flashblocks.frame.v1"}
 
 
-async def outside(kilobytes: int, rounds: int, subprotocol: str) -> None:
+async def run_peer_process(kilobytes: int, rounds: int, subprotocol: str) -> None:
     """The second process: upstream and subscriber of the proxy whose port is read from stdin."""
     texts = [encode_json(decode_body(frame.body)).decode() for frame in make_frames(rounds, kilobytes)]
     begin = asyncio.Event()
 
-    async def speak(connection) -> None:
+    async def send_flashblocks(connection) -> None:
         await begin.wait()
         for text in texts:
             await connection.send(text)
             await asyncio.sleep(0.002)
         await connection.wait_closed()
 
-    async with serve(speak, "127.0.0.1", 0, compression=None) as server:
+    async with serve(send_flashblocks, "127.0.0.1", 0, compression=None) as server:
         print(server.sockets[0].getsockname()[1], flush=True)
         port = await asyncio.to_thread(sys.stdin.readline)
         url = f"ws://127.0.0.1:{port.strip()}/ws"
@@ -54,7 +54,7 @@ async def outside(kilobytes: int, rounds: int, subprotocol: str) -> None:
             print("done", flush=True)
 
 
-async def turn(kilobytes: int, rounds: int, subprotocol: str) -> float:
+async def measure_once(kilobytes: int, rounds: int, subprotocol: str) -> float:
     """Milliseconds of processor time for one flashblock."""
     arguments = [sys.executable, __file__, "--outside", str(kilobytes), str(rounds), subprotocol]
     process = await asyncio.create_subprocess_exec(*arguments, stdin=PIPE, stdout=PIPE)
@@ -79,7 +79,7 @@ async def main(options: argparse.Namespace) -> None:
         taken: dict[str, list[float]] = {name: [] for name in SUBPROTOCOLS}
         for _ in range(options.turns):
             for name, subprotocol in SUBPROTOCOLS.items():
-                taken[name].append(await turn(kilobytes, options.rounds, subprotocol))
+                taken[name].append(await measure_once(kilobytes, options.rounds, subprotocol))
         medians = {name: round(statistics.median(times), 2) for name, times in taken.items()}
         report[f"{kilobytes} KB, ms"] = medians | {"ratio": round(medians["opened"] / medians["passed on"], 1)}
     print(json.dumps(report, indent=2))
@@ -87,7 +87,7 @@ async def main(options: argparse.Namespace) -> None:
 
 if __name__ == "__main__":
     if sys.argv[1:2] == ["--outside"]:
-        asyncio.run(outside(int(sys.argv[2]), int(sys.argv[3]), sys.argv[4]))
+        asyncio.run(run_peer_process(int(sys.argv[2]), int(sys.argv[3]), sys.argv[4]))
     else:
         parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
         parser.add_argument("--rounds", type=int, default=220)

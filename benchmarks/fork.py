@@ -62,9 +62,9 @@ async def swap(exchange: Exchange, rpc: RpcClient) -> str:
     async def transfers() -> None:
         nonlocal slowest_s
         while True:
-            began = time.monotonic()
+            started_at = time.monotonic()
             await send(exchange, rpc, CAROL, data(TEST_ACCOUNTS[CAROL].address), value=1)
-            slowest_s = max(slowest_s, time.monotonic() - began)
+            slowest_s = max(slowest_s, time.monotonic() - started_at)
 
     others = asyncio.create_task(transfers())
     try:
@@ -82,9 +82,9 @@ class Meter:
         self._exchange = exchange
 
     async def __call__(self, who: str, what: str, work: Callable[[], Awaitable[T]]) -> T:
-        done, began = len(self._exchange.live.rounds), time.monotonic()
+        done, started_at = len(self._exchange.live.rounds), time.monotonic()
         result = await work()
-        seconds = time.monotonic() - began
+        seconds = time.monotonic() - started_at
         # anvil hands on who waits for a receipt: that says nothing of how it reads.
         rounds = self._exchange.live.rounds[done:]
         read = sum(calls[0]["method"] != "eth_getTransactionReceipt" for calls in rounds)
@@ -93,7 +93,7 @@ class Meter:
         return result
 
 
-async def ours(exchange: Exchange, meter: Meter, directory: Path, groups: int) -> None:
+async def measure_flashblocks(exchange: Exchange, meter: Meter, directory: Path, groups: int) -> None:
     """Twice the same fork, the second time with what is on disk."""
     cache = str(directory / "cache")
     environment = {**os.environ, "FLASHBLOCKS_RUN_ROOT": str(directory)}
@@ -102,9 +102,9 @@ async def ours(exchange: Exchange, meter: Meter, directory: Path, groups: int) -
 
     async def start() -> dict[str, Any]:
         process = await asyncio.create_subprocess_exec(*up, env=environment, stdout=asyncio.subprocess.PIPE)
-        said, _ = await process.communicate()
+        stdout, _ = await process.communicate()
         assert process.returncode == 0
-        endpoints: dict[str, Any] = json.loads(said)
+        endpoints: dict[str, Any] = json.loads(stdout)
         return endpoints
 
     for how in ("cold", "warm"):
@@ -120,7 +120,7 @@ async def ours(exchange: Exchange, meter: Meter, directory: Path, groups: int) -
             await (await asyncio.create_subprocess_exec(*down, env=environment)).wait()
 
 
-async def anvils(exchange: Exchange, meter: Meter, directory: Path, anvil: str) -> None:
+async def measure_anvil(exchange: Exchange, meter: Meter, directory: Path, anvil: str) -> None:
     """The same with anvil, whose cache lies in its home directory."""
     environment = {**os.environ, "HOME": str(directory)}
     for how in ("cold", "warm"):
@@ -159,8 +159,8 @@ async def measure(delay_s: float, groups: int, anvil: str | None) -> None:
             if anvil is None:
                 print("no anvil on the path: its half is left out")
             else:
-                await anvils(exchange, meter, Path(directory), anvil)
-            await ours(exchange, meter, Path(directory), groups)
+                await measure_anvil(exchange, meter, Path(directory), anvil)
+            await measure_flashblocks(exchange, meter, Path(directory), groups)
 
 
 def main() -> None:

@@ -72,7 +72,7 @@ def bucket_quantile(before: dict[float, float], after: dict[float, float], share
     return float("nan")
 
 
-async def steady(deployment: Deployment, seconds: float) -> dict[str, Any]:
+async def measure_steady_state(deployment: Deployment, seconds: float) -> dict[str, Any]:
     """Commits and transactions under load while nothing is hurt; `epochs` is how often leadership moved."""
     target = deployment.target()
     try:
@@ -113,7 +113,7 @@ def measure(deployment: Deployment, delay_ms: float, options: argparse.Namespace
     network = deployment.machines.network
     hosts = (HEAD, *SEQUENCERS, EDGE)
 
-    def apart() -> None:
+    def apply_delay() -> None:
         network.heal()
         for host in hosts:
             network.slow([host], [other for other in hosts if other != host], delay_s=delay_ms / 1000, both=False)
@@ -122,10 +122,10 @@ def measure(deployment: Deployment, delay_ms: float, options: argparse.Namespace
         """Healing takes the delay away too; put it back at once."""
 
         def abandon(self) -> None:
-            apart()
+            apply_delay()
 
-    apart()
-    row = {"delay_ms": delay_ms, "began": time.time(), **asyncio.run(steady(deployment, options.seconds))}
+    apply_delay()
+    row = {"delay_ms": delay_ms, "began": time.time(), **asyncio.run(measure_steady_state(deployment, options.seconds))}
     if options.kills:
         row["killed"] = failover(
             deployment,
@@ -143,7 +143,7 @@ def measure(deployment: Deployment, delay_ms: float, options: argparse.Namespace
     return row
 
 
-async def members_apart(machines: Machines, delay_ms: float, options: argparse.Namespace) -> dict[str, Any]:
+async def measure_raft_only(machines: Machines, delay_ms: float, options: argparse.Namespace) -> dict[str, Any]:
     """One row of the members' table: commits of 10 KB as the leader counts them, and the leader killed."""
     machines.network.heal()
     machines.network.slow_everywhere(delay_ms / 1000)
@@ -152,12 +152,12 @@ async def members_apart(machines: Machines, delay_ms: float, options: argparse.N
         await asyncio.sleep(MEMBERS_SETTLE_S)
         first = len(cluster.acked)
         await asyncio.sleep(options.seconds / 3)
-        commits = sorted(fact["latency_s"] * 1000 for _, fact in cluster.acked[first:])
+        commits = sorted(record["latency_s"] * 1000 for _, record in cluster.acked[first:])
         gaps = []
         for _ in range(options.kills):
             killed_at = await cluster.kill(leader)
-            successor, fact = await cluster.acked_after(killed_at, SETTLE_S_MAX, but=leader)
-            gaps.append((fact["at"] - killed_at) * 1000)
+            successor, record = await cluster.acked_after(killed_at, SETTLE_S_MAX, but=leader)
+            gaps.append((record["at"] - killed_at) * 1000)
             await cluster.start(leader)
             leader = successor
             await asyncio.sleep(MEMBERS_SETTLE_S)
@@ -173,11 +173,13 @@ def members_table(rows: list[dict[str, Any]]) -> str:
     """The members' rows as Markdown; times are p50 / p99 in milliseconds."""
     lines = ["| one-way delay | commit of 10 KB | leader killed |", "|---|---|---|"]
     for row in rows:
-        lines.append(f"| {row['delay_ms']:.0f} ms | {pair(row['commit_ms'])} ms | {pair(row['killed'])} ms |")
+        lines.append(
+            f"| {row['delay_ms']:.0f} ms | {format_quantiles(row['commit_ms'])} ms | {format_quantiles(row['killed'])} ms |"
+        )
     return "\n".join(lines)
 
 
-def pair(values: dict[str, Any] | None) -> str:
+def format_quantiles(values: dict[str, Any] | None) -> str:
     """p50 / p99, whole milliseconds above ten."""
     if values is None:
         return "–"
@@ -200,8 +202,8 @@ def table(rows: list[dict[str, Any]]) -> str:
     for row in rows:
         verdicts = {row[kind]["verdict"] for kind in ("killed", "pulled") if kind in row}
         lines.append(
-            f"| {row['delay_ms']:.0f} ms | {pair(row['commit_ms'])} ms | {pair(row['preconfirmed_ms'])} ms "
-            f"| {pair(row.get('killed'))} ms | {pair(row.get('pulled'))} ms | {row['epochs']} "
+            f"| {row['delay_ms']:.0f} ms | {format_quantiles(row['commit_ms'])} ms | {format_quantiles(row['preconfirmed_ms'])} ms "
+            f"| {format_quantiles(row.get('killed'))} ms | {format_quantiles(row.get('pulled'))} ms | {row['epochs']} "
             f"| {', '.join(sorted(verdicts)) or '–'} |"
         )
     return "\n".join(lines)
@@ -223,7 +225,7 @@ def main() -> None:
     members = []
     with Machines(SEQUENCERS) as machines:
         for delay_ms in options.delays:
-            members.append(asyncio.run(members_apart(machines, delay_ms, options)))
+            members.append(asyncio.run(measure_raft_only(machines, delay_ms, options)))
     print(members_table(members), flush=True)
     if options.members_only:
         return

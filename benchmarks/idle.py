@@ -21,7 +21,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from beside import cpu_s
+from helpers import cpu_s
 
 from flashblocks.tracing.logs import LOG_FILE_BYTES_MAX
 from flashblocks.tracing.otlp_json import FILE_SIZE_BYTES_MAX, FILES_KEPT_MAX
@@ -32,7 +32,7 @@ COMMAND_S_MAX = 300.0
 WARM_UP_S = 15
 DAY_S = 86_400
 
-Written = dict[str, Counter[str]]
+BytesWritten = dict[str, Counter[str]]
 """Bytes by group and kind of file."""
 _PLACE = r"sequencer-(?P<group>\d+)/(?P<component>[^/]+)/"
 KINDS = {
@@ -47,10 +47,10 @@ RAFT_BYTES_MAX = 2 * 32 * 2**20 + 6 * 2**20
 """Two preallocated segments and a snapshot: every 2,000 entries the log is cut, and a segment holds 25,000 of them."""
 
 
-def run(directory: str, *words: str) -> str:
+def run(directory: str, *arguments: str) -> str:
     """One command; its output."""
     environment = {**os.environ, "FLASHBLOCKS_RUN_ROOT": directory}
-    command = [FLASHBLOCKS, *words, "--name", NAME]
+    command = [FLASHBLOCKS, *arguments, "--name", NAME]
     done = subprocess.run(
         command, env=environment, stdout=subprocess.PIPE, text=True, timeout=COMMAND_S_MAX, check=True
     )
@@ -67,7 +67,7 @@ def processes(endpoints: dict[str, Any]) -> dict[int, str]:
     return found
 
 
-def sizes_of(data_dir: Path) -> dict[tuple[str, str, str], int]:
+def file_sizes(data_dir: Path) -> dict[tuple[str, str, str], int]:
     """Bytes by group, component and kind of file."""
     sizes: Counter[tuple[str, str, str]] = Counter()
     for path in data_dir.rglob("*"):
@@ -79,9 +79,11 @@ def sizes_of(data_dir: Path) -> dict[tuple[str, str, str], int]:
     return sizes
 
 
-def day_bytes(before: dict[tuple[str, str, str], int], after: dict[tuple[str, str, str], int], took: float) -> Written:
+def extrapolate_to_day(
+    before: dict[tuple[str, str, str], int], after: dict[tuple[str, str, str], int], took: float
+) -> BytesWritten:
     """What a day leaves of each kind, by group: what grew meanwhile goes on growing, up to the kind's ceiling."""
-    days: Written = defaultdict(Counter)
+    days: BytesWritten = defaultdict(Counter)
     for place, size in after.items():
         group, _, kind = place
         grown = size + (size - before.get(place, 0)) * DAY_S / took
@@ -97,13 +99,13 @@ def measure(block_time: str, groups: int, seconds: int) -> float:
         try:
             endpoints = json.loads(run(directory, *up, "--block-time", block_time))
             time.sleep(WARM_UP_S)
-            kinds, sizes, began = processes(endpoints), sizes_of(data_dir), time.monotonic()
+            kinds, sizes, started_at = processes(endpoints), file_sizes(data_dir), time.monotonic()
             used = {pid: -cpu_s(pid) for pid in kinds}
             time.sleep(seconds)
-            took = time.monotonic() - began
+            took = time.monotonic() - started_at
             for pid in kinds:
                 used[pid] += cpu_s(pid)
-            days = day_bytes(sizes, sizes_of(data_dir), took)
+            days = extrapolate_to_day(sizes, file_sizes(data_dir), took)
         finally:
             run(directory, "down")
     by_kind: Counter[str] = Counter()

@@ -26,8 +26,8 @@ import time
 from pathlib import Path
 
 import orjson
-from beside import quantiles
 from flashblock_path import free_ports, run_one
+from helpers import quantiles
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.chaos.erc20 import TRANSFER_GAS, transfer_data
@@ -42,10 +42,10 @@ SETTLE_S = 1.0
 IDLE_S = 4.0
 STOP_S_MAX = 10.0
 CONNECTIONS = 64
-YARDSTICK_CALLS = 2_000
+BASELINE_CALLS = 2_000
 
 
-def signed(count: int) -> list[str]:
+def sign_transactions(count: int) -> list[str]:
     """Transactions of the ten test accounts in turn: transfers and ERC-20 calls alternate."""
     raws = []
     for number in range(count):
@@ -90,7 +90,7 @@ class Bench:
                 "per_sender_rate": 0.0,
             },
         )
-        self.door = self.ingress if straight else self.start_rpc_node()
+        self.entry_url = self.ingress if straight else self.start_rpc_node()
 
     def start_pool(self, index: int) -> str:
         builder = index % 2 == 0
@@ -138,9 +138,9 @@ class Bench:
         used = {name: time.clock_gettime(~process.pid << 3 | 2) for name, process in self.processes.items()}
         return {**used, "wallets": time.process_time()}  # Linux: the clock of another process (sched, per process)
 
-    async def ready(self) -> None:
+    async def wait_until_ready(self) -> None:
         deadline = time.monotonic() + START_S_MAX
-        for url in [*self.pool_urls, self.ingress, self.door]:
+        for url in [*self.pool_urls, self.ingress, self.entry_url]:
             rpc = RpcClient(url, timeout_s=2)
             while True:
                 try:
@@ -153,50 +153,50 @@ class Bench:
             await rpc.close()
         await asyncio.sleep(SETTLE_S)  # links come up, caches fill
 
-    async def arrived(self, count: int) -> float:
+    async def wait_until_pooled(self, count: int) -> float:
         """Wait until every pool has all; when that was (monotonic), or end with what is missing."""
         rpcs = [RpcClient(url, timeout_s=5) for url in self.pool_urls]
         deadline = time.monotonic() + ARRIVE_S_MAX
-        held: list[int] = []
+        pooled: list[int] = []
         while time.monotonic() < deadline:
-            held = []
+            pooled = []
             for rpc in rpcs:
                 status = await rpc.call("txpool_status")
-                held.append(int(status["pending"], 16) + int(status["queued"], 16))
-            if min(held) >= count:
+                pooled.append(int(status["pending"], 16) + int(status["queued"], 16))
+            if min(pooled) >= count:
                 break
             await asyncio.sleep(0.05)
         done = time.monotonic()
         await asyncio.gather(*(rpc.close() for rpc in rpcs))
-        print(f"in the pools: {min(held)} of {count} (fewest), {max(held)} (most): ", end="")
-        print("nothing lost" if min(held) >= count else f"{count - min(held)} LOST")
+        print(f"in the pools: {min(pooled)} of {count} (fewest), {max(pooled)} (most): ", end="")
+        print("nothing lost" if min(pooled) >= count else f"{count - min(pooled)} LOST")
         return done
 
 
-async def yardstick(url: str) -> float:
+async def measure_http_baseline(url: str) -> float:
     """Processor time of one HTTP request and its answer at a client of ours, in microseconds."""
     rpc = RpcClient(url)
     await rpc.call("eth_chainId")
-    began = time.process_time()
-    for _ in range(YARDSTICK_CALLS):
+    started_at = time.process_time()
+    for _ in range(BASELINE_CALLS):
         await rpc.call("eth_chainId")
-    took = time.process_time() - began
+    took = time.process_time() - started_at
     await rpc.close()
-    return took / YARDSTICK_CALLS * 1e6
+    return took / BASELINE_CALLS * 1e6
 
 
 async def run(bench: Bench, tps: float, seconds: float) -> None:
-    raws = signed(round(tps * seconds))
-    await bench.ready()
+    raws = sign_transactions(round(tps * seconds))
+    await bench.wait_until_ready()
     before = bench.cpu_s()
-    one_request_us = await yardstick(bench.pool_urls[0])
-    served = (bench.cpu_s()[next(iter(bench.processes))] - before[next(iter(bench.processes))]) / YARDSTICK_CALLS * 1e6
+    one_request_us = await measure_http_baseline(bench.pool_urls[0])
+    served = (bench.cpu_s()[next(iter(bench.processes))] - before[next(iter(bench.processes))]) / BASELINE_CALLS * 1e6
     idle_from, idle_at = bench.cpu_s(), time.monotonic()
     await asyncio.sleep(IDLE_S)
     idle_to, idle_s = bench.cpu_s(), time.monotonic() - idle_at
     idle = {name: (idle_to[name] - idle_from[name]) / idle_s for name in idle_to}
 
-    rpc = RpcClient(bench.door, timeout_s=30, connections_max=CONNECTIONS)
+    rpc = RpcClient(bench.entry_url, timeout_s=30, connections_max=CONNECTIONS)
     took_ms: list[float] = []
     errors: list[str] = []
 
@@ -207,14 +207,14 @@ async def run(bench: Bench, tps: float, seconds: float) -> None:
         except (RpcNoResponse, RpcRejected) as error:
             errors.append(str(error))
 
-    cpu_from, began = bench.cpu_s(), time.monotonic()
+    cpu_from, started_at = bench.cpu_s(), time.monotonic()
     async with asyncio.TaskGroup() as tasks:
         for number, raw in enumerate(raws):
-            due = began + number / tps
+            due = started_at + number / tps
             await asyncio.sleep(max(0.0, due - time.monotonic()))
             tasks.create_task(send(raw, due))
-    accepted_s = time.monotonic() - began
-    arrived_s = await bench.arrived(len(took_ms)) - began
+    accepted_s = time.monotonic() - started_at
+    arrived_s = await bench.wait_until_pooled(len(took_ms)) - started_at
     cpu_to = bench.cpu_s()
     await rpc.close()
 

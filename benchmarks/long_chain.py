@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
-from beside import quantiles
+from helpers import quantiles
 
 from flashblocks.actors.execution.reads import RpcReads
 from flashblocks.actors.execution.time_slicing import run_in_slices
@@ -42,7 +42,7 @@ from flashblocks.wire.engine import PayloadAttributes
 EVENTS = 100
 CONTRACT = b"\x70" * 20
 EVENT = Log(CONTRACT, (b"\x11" * 32,), b"")
-INDEXED_AT_ONCE = 1_000
+INDEX_BATCH_BLOCKS = 1_000
 GENESIS = load_genesis(default_genesis(jovian_time=0, karst_time=0, denim_time=0))
 L1 = L1Info(
     number=1,
@@ -60,14 +60,14 @@ L1 = L1Info(
 )
 
 
-def time_of(number: int) -> tuple[int, int]:
+def block_time(number: int) -> tuple[int, int]:
     """Second and milliseconds of a block."""
     return divmod(1000 * GENESIS[1].header.timestamp + BLOCK_TIME_MS * number, 1000)
 
 
-def extend(chain: Chain) -> ChainBlock:
+def append_block(chain: Chain) -> ChainBlock:
     """The next block, executed as every client does it."""
-    head, (second, part_ms) = chain.head, time_of(chain.head.number + 1)
+    head, (second, part_ms) = chain.head, block_time(chain.head.number + 1)
     assert head.state is not None
     attributes = PayloadAttributes(
         timestamp=second,
@@ -84,15 +84,15 @@ def extend(chain: Chain) -> ChainBlock:
     for transaction in decoded:
         block.append(transaction)
     sealed = block.seal()
-    made = chain.insert(sealed.header, decoded, sealed.receipts, sealed.state)
-    chain.set_head(made.hash)
-    return made
+    inserted = chain.insert(sealed.header, decoded, sealed.receipts, sealed.state)
+    chain.set_head(inserted.hash)
+    return inserted
 
 
-def like(block: ChainBlock, parent: ChainBlock, *, event: bool) -> ChainBlock:
+def clone_block(block: ChainBlock, parent: ChainBlock, *, event: bool) -> ChainBlock:
     """A block after `parent` that does what this one does; its state is the same."""
     number = parent.number + 1
-    second, part_ms = time_of(number)
+    second, part_ms = block_time(number)
     logs = (EVENT,) if event else ()
     base_time: Transaction = decode_transaction(encode_base_time(number, part_ms))
     header = msgspec.structs.replace(
@@ -106,23 +106,23 @@ def like(block: ChainBlock, parent: ChainBlock, *, event: bool) -> ChainBlock:
     return ChainBlock(header, (block.transactions[0], base_time), receipts, block.state)
 
 
-def write(directory: Path, blocks: int) -> None:
+def write_chain(directory: Path, blocks: int) -> None:
     """A chain of so many blocks."""
     store = ChainStore(directory)
-    keeper = ChainPersistence(store)
-    chain = keeper.open(*GENESIS)
-    first = block = extend(chain)
+    persistence = ChainPersistence(store)
+    chain = persistence.open(*GENESIS)
+    first = block = append_block(chain)
     assert first.state is not None
-    index, indexed = keeper.transaction_index, list[IndexEntry]()
+    index, indexed = persistence.transaction_index, list[IndexEntry]()
     blocks += first.number - blocks % len(
         MILLIS_PARTS
     )  # the next one follows it by what the state says of the milliseconds
     while block.number < blocks:
         event = block.number % (blocks // EVENTS) == 0
-        block = like(first, block, event=event)
-        keeper.store_block(block, first.state)
+        block = clone_block(first, block, event=event)
+        persistence.store_block(block, first.state)
         indexed.append(IndexEntry(block.number, [tx.hash for tx in block.transactions], [CONTRACT] if event else []))
-        if len(indexed) == INDEXED_AT_ONCE or block.number == blocks:
+        if len(indexed) == INDEX_BATCH_BLOCKS or block.number == blocks:
             index.add(indexed)
             indexed = []
         if block.number == blocks - SNAPSHOT_DEPTH_BLOCKS:
@@ -132,23 +132,23 @@ def write(directory: Path, blocks: int) -> None:
             while not writer.step():
                 pass
     store.append_forkchoice(StoredForkchoice(block.hash, bytes(32), bytes(32)))
-    keeper.close()
+    persistence.close()
 
 
-async def timed(times: int, ask: Callable[[int], Awaitable[Any]]) -> str:
+async def time_queries(times: int, query: Callable[[int], Awaitable[Any]]) -> str:
     """Median and worst of so many."""
     took = []
     for turn in range(times):
-        began = time.perf_counter()
-        await ask(turn)
-        took.append(1000 * (time.perf_counter() - began))
+        started_at = time.perf_counter()
+        await query(turn)
+        took.append(1000 * (time.perf_counter() - started_at))
     points = quantiles(took)
     return f"p50 {points['p50']:7.1f}   p99 {points['p99']:7.1f} ms"
 
 
-async def ask(keeper: ChainPersistence, chain: Chain) -> None:
+async def measure_queries(persistence: ChainPersistence, chain: Chain) -> None:
     """What serving it costs."""
-    chance, last = random.Random(1), chain.head.number
+    rng, last = random.Random(1), chain.head.number
 
     async def nonce(sender: bytes, first: int) -> int:
         return first
@@ -159,8 +159,8 @@ async def ask(keeper: ChainPersistence, chain: Chain) -> None:
     reads = RpcReads(ChainView(chain), run_in_slices, nonce, waiting)
 
     async def next_block(turn: int) -> None:
-        extend(chain)
-        while keeper.maintain(chain):
+        append_block(chain)
+        while persistence.maintain(chain):
             pass
 
     async def events(turn: int) -> None:
@@ -168,45 +168,45 @@ async def ask(keeper: ChainPersistence, chain: Chain) -> None:
         assert len(found) == EVENTS
 
     async def any_event(turn: int) -> None:
-        first = chance.randrange(last - 1_000)
+        first = rng.randrange(last - 1_000)
         await reads.logs({"fromBlock": hex(first), "toBlock": hex(first + 999)})
 
     async def old_block(turn: int) -> None:
-        assert await reads.block_by_number(hex(chance.randrange(last)), True)
+        assert await reads.block_by_number(hex(rng.randrange(last)), True)
 
     async def old_transaction(turn: int) -> None:
-        number = chance.randrange(2, last)
-        wanted = decode_transaction(encode_base_time(number, time_of(number)[1])).hash
+        number = rng.randrange(2, last)
+        wanted = decode_transaction(encode_base_time(number, block_time(number)[1])).hash
         assert await reads.receipt("0x" + wanted.hex())
 
-    print(f"  the next block          {await timed(300, next_block)}")
-    print(f"  a contract's events     {await timed(10, events)}   (all {EVENTS} of the whole chain)")
-    print(f"  all events              {await timed(50, any_event)}   (of a thousand blocks)")
-    print(f"  a block, full           {await timed(300, old_block)}")
-    print(f"  a receipt               {await timed(300, old_transaction)}")
+    print(f"  the next block          {await time_queries(300, next_block)}")
+    print(f"  a contract's events     {await time_queries(10, events)}   (all {EVENTS} of the whole chain)")
+    print(f"  all events              {await time_queries(50, any_event)}   (of a thousand blocks)")
+    print(f"  a block, full           {await time_queries(300, old_block)}")
+    print(f"  a receipt               {await time_queries(300, old_transaction)}")
 
 
 def measure(blocks: int) -> None:
     """Write, open and ask."""
     with tempfile.TemporaryDirectory(prefix="flashblocks-long-") as place:
         directory = Path(place)
-        began = time.perf_counter()
-        write(directory, blocks)
+        started_at = time.perf_counter()
+        write_chain(directory, blocks)
         size = sum(path.stat().st_size for path in directory.iterdir())
-        took = time.perf_counter() - began
+        took = time.perf_counter() - started_at
         print(f"{blocks:,} blocks: {size / blocks:.0f} bytes each, written in {took:.0f} s", flush=True)
         pid = os.fork()  # a process of its own, whose memory is the chain's
         if pid:
             os.waitpid(pid, 0)
             return
         before = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-        began = time.perf_counter()
-        keeper = ChainPersistence(ChainStore(directory))
-        chain = keeper.open(*GENESIS)
+        started_at = time.perf_counter()
+        persistence = ChainPersistence(ChainStore(directory))
+        chain = persistence.open(*GENESIS)
         memory = (resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before) / 1024
-        print(f"  opened in {time.perf_counter() - began:.1f} s, {memory:.0f} MB of memory more")
-        asyncio.run(ask(keeper, chain))
-        keeper.close()
+        print(f"  opened in {time.perf_counter() - started_at:.1f} s, {memory:.0f} MB of memory more")
+        asyncio.run(measure_queries(persistence, chain))
+        persistence.close()
         os._exit(0)
 
 

@@ -37,7 +37,7 @@ CODES = {
 GAS = {"hashes": 14_000_000, "powers": 15_500_000}
 
 
-async def ask(session: aiohttp.ClientSession, url: str, method: str, *params: object) -> Any:
+async def rpc_call(session: aiohttp.ClientSession, url: str, method: str, *params: object) -> Any:
     """The result of one call."""
     async with session.post(url, json={"jsonrpc": "2.0", "id": 1, "method": method, "params": params}) as response:
         answer = await response.json()
@@ -49,7 +49,7 @@ async def ask(session: aiohttp.ClientSession, url: str, method: str, *params: ob
 async def included_after_s(session: aiohttp.ClientSession, url: str, code: str, nonce: int) -> float | None:
     """Send one long transaction: how long until its receipt is there, or None."""
     fields = {
-        "chainId": int(await ask(session, url, "eth_chainId"), 16),
+        "chainId": int(await rpc_call(session, url, "eth_chainId"), 16),
         "nonce": nonce,
         "gas": GAS[code],
         "data": CODES[code],
@@ -57,23 +57,23 @@ async def included_after_s(session: aiohttp.ClientSession, url: str, code: str, 
         "maxFeePerGas": 10**9,
         "maxPriorityFeePerGas": 10**6,
     }
-    began = time.monotonic()
-    sent = await ask(
+    started_at = time.monotonic()
+    sent = await rpc_call(
         session, url, "eth_sendRawTransaction", "0x" + SENDER.sign_transaction(fields).raw_transaction.hex()
     )
-    while time.monotonic() < began + RECEIPT_S_MAX:
-        receipt = await ask(session, url, "eth_getTransactionReceipt", sent)
+    while time.monotonic() < started_at + RECEIPT_S_MAX:
+        receipt = await rpc_call(session, url, "eth_getTransactionReceipt", sent)
         if receipt is not None:
             assert int(receipt["status"], 16) == 1, "it has gas enough"
-            return time.monotonic() - began
+            return time.monotonic() - started_at
         await asyncio.sleep(0.05)
     return None
 
 
-async def send_long_ones(url: str, code: str, every_s: float, duration_s: float) -> list[float | None]:
+async def send_long_transactions(url: str, code: str, every_s: float, duration_s: float) -> list[float | None]:
     """One every so often; how long each took."""
     async with aiohttp.ClientSession() as session:
-        await ask(session, url, "anvil_setBalance", SENDER.address, hex(WEI))
+        await rpc_call(session, url, "anvil_setBalance", SENDER.address, hex(WEI))
         took = []
         for nonce in range(int(duration_s / every_s)):
             took.append(asyncio.create_task(included_after_s(session, url, code, nonce)))
@@ -81,14 +81,14 @@ async def send_long_ones(url: str, code: str, every_s: float, duration_s: float)
         return await asyncio.gather(*took)
 
 
-async def runs_for_s(url: str, code: str) -> float:
+async def measure_execution_s(url: str, code: str) -> float:
     """How long an rpc-node executes the code, asked while nothing else happens; the best of three."""
     took = []
     async with aiohttp.ClientSession() as session:
         for _ in range(3):
-            began = time.monotonic()
-            await ask(session, url, "eth_call", {"data": CODES[code], "gas": hex(GAS[code])}, "latest")
-            took.append(time.monotonic() - began)
+            started_at = time.monotonic()
+            await rpc_call(session, url, "eth_call", {"data": CODES[code], "gas": hex(GAS[code])}, "latest")
+            took.append(time.monotonic() - started_at)
     return min(took)
 
 
@@ -98,23 +98,23 @@ def measure(endpoints: dict[str, Any], options: argparse.Namespace, environment:
     subprocess.run([*load, str(WARM_UP_S)], env=environment, check=True, stdout=subprocess.DEVNULL)
     load.append(str(options.duration))
     url = endpoints["rpc"]["http"]
-    alone = [asyncio.run(runs_for_s(url, options.code))]
+    alone = [asyncio.run(measure_execution_s(url, options.code))]
     with subprocess.Popen(load, env=environment, stdout=subprocess.PIPE) as transfers:
-        took = asyncio.run(send_long_ones(url, options.code, options.every, options.duration))
-        said, _ = transfers.communicate()
-    report = json.loads(said)
+        took = asyncio.run(send_long_transactions(url, options.code, options.every, options.duration))
+        stdout, _ = transfers.communicate()
+    report = json.loads(stdout)
     seen = report["preconfirmed_ms"]
     counts = f"{report['sealed']} of {report['due']} included"
     print(f"transfers: {counts}, seen after p50 {seen['p50']:.0f}, p99 {seen['p99']:.0f} ms")
-    here = sorted(each for each in took if each is not None)
+    included = sorted(each for each in took if each is not None)
     print(
-        f"{options.code}: {len(here)} of {len(took)} included after {here[0]:.2f} to {here[-1]:.2f} s"
-        if here
+        f"{options.code}: {len(included)} of {len(took)} included after {included[0]:.2f} to {included[-1]:.2f} s"
+        if included
         else "none"
     )
-    alone.append(asyncio.run(runs_for_s(url, options.code)))
+    alone.append(asyncio.run(measure_execution_s(url, options.code)))
     print(f"the code alone runs for {alone[0]:.2f} s before, {alone[1]:.2f} s afterwards")
-    return len(here) == len(took) and transfers.returncode == 0
+    return len(included) == len(took) and transfers.returncode == 0
 
 
 def main() -> int:

@@ -68,7 +68,7 @@ def make_frames(rounds: int, kilobytes: int):
     return frames
 
 
-def read_everything(port: int, count: int, messages: int, query: str) -> None:
+def run_subscribers(port: int, count: int, messages: int, query: str) -> None:
     """The subscribers' process: note when the last byte of each message came, per subscriber; write it to stdout."""
     poll = select.epoll()
     readers: dict[int, tuple[socket.socket, list[int]]] = {}
@@ -121,7 +121,7 @@ def message_length(head: bytes) -> int:
     return struct.unpack(">Q", head[2:10])[0] if len(head) == 10 else 0
 
 
-class Audience:
+class SubscriberProcess:
     """The second process."""
 
     def __init__(self, port: int, count: int, messages: int, query: str = "") -> None:
@@ -139,7 +139,7 @@ class Audience:
         return [times[i : i + self._count] for i in range(0, len(times), self._count)]
 
 
-async def paced(rounds: int, interval_s: float, publish) -> tuple[list[int], float]:
+async def publish_at_interval(rounds: int, interval_s: float, publish) -> tuple[list[int], float]:
     """Publish at a steady pace; returns the times before each publication and the CPU seconds of this process."""
     began_at, cpu = [], time.process_time()
     for number in range(rounds):
@@ -164,10 +164,12 @@ async def run_proxy(frames, options) -> tuple[list[float], float]:
     await proxy.start()
     await connected.wait()
     query = f"?format={options.format}"
-    audience = Audience(proxy.port, options.subscribers, len(frames), query)
-    await audience.ready()
-    began_at, cpu_s = await paced(len(frames), options.interval_ms / 1000, lambda n: upstream.publish(frames[n]))
-    times = await audience.times_ns()
+    subscriber_process = SubscriberProcess(proxy.port, options.subscribers, len(frames), query)
+    await subscriber_process.ready()
+    began_at, cpu_s = await publish_at_interval(
+        len(frames), options.interval_ms / 1000, lambda n: upstream.publish(frames[n])
+    )
+    times = await subscriber_process.times_ns()
     assert proxy.status()["serving"]["lagged_connections"] == 0
     await proxy.close()
     await upstream.close()
@@ -182,19 +184,19 @@ async def run_reference(frames, options) -> tuple[list[float], float]:
 
     async with serve(hold, "127.0.0.1", 0, compression=None, ping_interval=None) as server:
         port = server.sockets[0].getsockname()[1]
-        audience = Audience(port, options.subscribers, len(frames))
-        await audience.ready()
+        subscriber_process = SubscriberProcess(port, options.subscribers, len(frames))
+        await subscriber_process.ready()
         connections = server.connections
 
         def publish(number):
             broadcast(connections, texts[number], text=True)
 
-        began_at, cpu_s = await paced(len(frames), options.interval_ms / 1000, publish)
-        times = await audience.times_ns()
+        began_at, cpu_s = await publish_at_interval(len(frames), options.interval_ms / 1000, publish)
+        times = await subscriber_process.times_ns()
     return delays_ms(began_at, times), cpu_s
 
 
-class Bare(asyncio.Protocol):
+class BareSocketProtocol(asyncio.Protocol):
     """Answers the handshake, whatever it says; its transport is then written to."""
 
     open: ClassVar[list[asyncio.Transport]] = []
@@ -212,16 +214,16 @@ class Bare(asyncio.Protocol):
 
 async def run_bare(frames, options) -> tuple[list[float], float]:
     messages = [text_message(encode_json(decode_body(frame.body))) for frame in frames]
-    server = await asyncio.get_running_loop().create_server(Bare, "127.0.0.1", 0)
-    audience = Audience(server.sockets[0].getsockname()[1], options.subscribers, len(frames))
-    await audience.ready()
+    server = await asyncio.get_running_loop().create_server(BareSocketProtocol, "127.0.0.1", 0)
+    subscriber_process = SubscriberProcess(server.sockets[0].getsockname()[1], options.subscribers, len(frames))
+    await subscriber_process.ready()
 
     def publish(number):
-        for transport in Bare.open:
+        for transport in BareSocketProtocol.open:
             transport.write(messages[number])
 
-    began_at, cpu_s = await paced(len(frames), options.interval_ms / 1000, publish)
-    times = await audience.times_ns()
+    began_at, cpu_s = await publish_at_interval(len(frames), options.interval_ms / 1000, publish)
+    times = await subscriber_process.times_ns()
     server.close()
     await server.wait_closed()
     return delays_ms(began_at, times), cpu_s
@@ -266,7 +268,7 @@ if __name__ == "__main__":
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     if sys.argv[1:2] == ["--read"]:
-        read_everything(int(sys.argv[2]), int(sys.argv[3]), int(sys.argv[4]), sys.argv[5])
+        run_subscribers(int(sys.argv[2]), int(sys.argv[3]), int(sys.argv[4]), sys.argv[5])
     else:
         parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
         parser.add_argument("--subscribers", type=int, default=1000)

@@ -14,22 +14,22 @@ import subprocess
 import sys
 from pathlib import Path
 
-from beside import cpu_s
 from flashblock_path import free_ports
-from proxy_fanout import Audience, make_frames
+from helpers import cpu_s
+from proxy_fanout import SubscriberProcess, make_frames
 from websockets.asyncio.server import broadcast, serve
 
 from flashblocks.actors.component.open_files import raise_open_files_limit
 from flashblocks.wire.flashblock import decode_body
 from flashblocks.wire.flashblock_json import encode_json
 
-OURS = [str(Path(sys.executable).with_name("flashblocks")), "run", "websocket-proxy"]
+PROXY_COMMAND = [str(Path(sys.executable).with_name("flashblocks")), "run", "websocket-proxy"]
 INTERVAL_S = 0.2
 START_S_MAX = 30.0
-FIRST_ROUNDS = 11  # are not counted: the sockets' buffers still grow
+WARM_UP_ROUNDS = 11  # are not counted: the sockets' buffers still grow
 
 
-async def turn(command: list[str], subscribers: int, texts: list[bytes]) -> float:
+async def measure_once(command: list[str], subscribers: int, texts: list[bytes]) -> float:
     """Microseconds for one delivery."""
     connected, (port, metrics_port) = asyncio.Event(), free_ports(2)
 
@@ -50,37 +50,39 @@ async def turn(command: list[str], subscribers: int, texts: list[bytes]) -> floa
         proxy = await asyncio.create_subprocess_exec(*command, env=settings, stdout=subprocess.DEVNULL)
         try:
             await asyncio.wait_for(connected.wait(), START_S_MAX)
-            audience = Audience(port, subscribers, len(texts))
-            await audience.ready()
+            subscriber_process = SubscriberProcess(port, subscribers, len(texts))
+            await subscriber_process.ready()
             used_s = []
             for text in texts:
                 await asyncio.sleep(INTERVAL_S)
                 used_s.append(cpu_s(proxy.pid))  # before each: after the last one the subscribers leave
                 broadcast(upstream.connections, text, text=True)
-            await audience.times_ns()
+            await subscriber_process.times_ns()
         finally:
             proxy.kill()
             await proxy.wait()
-    return 1e6 * (used_s[-1] - used_s[FIRST_ROUNDS]) / (len(texts) - 1 - FIRST_ROUNDS) / subscribers
+    return 1e6 * (used_s[-1] - used_s[WARM_UP_ROUNDS]) / (len(texts) - 1 - WARM_UP_ROUNDS) / subscribers
 
 
 async def main(options: argparse.Namespace) -> None:
-    commands = {"ours": OURS}
+    commands = {"ours": PROXY_COMMAND}
     if original := shutil.which(options.original):
         commands["the original"] = [original]
     else:
         print(f"no {options.original} here (name it with --original): ours alone")
     for case in options.cases.split(","):
         subscribers, kilobytes = map(int, case.split("x"))
-        frames = make_frames(FIRST_ROUNDS + options.rounds + 1, kilobytes)
+        frames = make_frames(WARM_UP_ROUNDS + options.rounds + 1, kilobytes)
         texts = [encode_json(decode_body(frame.body)) for frame in frames]
-        turns = [[await turn(each, subscribers, texts) for each in commands.values()] for _ in range(options.turns)]
+        turns = [
+            [await measure_once(each, subscribers, texts) for each in commands.values()] for _ in range(options.turns)
+        ]
         medians = [statistics.median(taken) for taken in zip(*turns, strict=True)]
-        said = ", ".join(f"{name} {median:.1f} µs" for name, median in zip(commands, medians, strict=True))
+        summary = ", ".join(f"{name} {median:.1f} µs" for name, median in zip(commands, medians, strict=True))
         if original:
             ratios = sorted(ours / theirs for ours, theirs in turns)
-            said += f"; ratio {statistics.median(ratios):.2f} ({ratios[0]:.2f} to {ratios[-1]:.2f})"
-        print(f"{subscribers} × {kilobytes} KB: {said}", flush=True)
+            summary += f"; ratio {statistics.median(ratios):.2f} ({ratios[0]:.2f} to {ratios[-1]:.2f})"
+        print(f"{subscribers} × {kilobytes} KB: {summary}", flush=True)
 
 
 if __name__ == "__main__":

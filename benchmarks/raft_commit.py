@@ -41,25 +41,25 @@ class PlainChannel:
         self._nonce = nonce
         self._buffer = bytearray()
         self._space = bytearray(256 * 1024)
-        self.keyed = self.proven = False
+        self.has_keys = self.authenticated = False
 
     def hello(self) -> bytes:
         return MAGIC + self._nonce
 
-    def seal(self, message: bytes) -> tuple[bytes, bytes]:
+    def encrypt(self, message: bytes) -> tuple[bytes, bytes]:
         sealed = self.protect(message)
         return len(sealed).to_bytes(LENGTH_BYTES, "big"), sealed
 
-    def space(self) -> memoryview:
+    def receive_buffer(self) -> memoryview:
         return memoryview(self._space)
 
     def advance(self, count: int) -> list[bytes]:
         self._buffer += memoryview(self._space)[:count]
-        if not self.keyed:
+        if not self.has_keys:
             if len(self._buffer) < HELLO_BYTES:
                 return []
             del self._buffer[: len(MAGIC) + NONCE_BYTES]
-            self.keyed = self.proven = True
+            self.has_keys = self.authenticated = True
         messages = []
         while len(self._buffer) >= LENGTH_BYTES:
             end = LENGTH_BYTES + int.from_bytes(self._buffer[:LENGTH_BYTES], "big")
@@ -99,8 +99,8 @@ def quantile(values: list[float], share: float) -> float:
     return ordered[min(len(ordered) - 1, int(share * len(ordered)))] if ordered else float("nan")
 
 
-def elections(cluster: LocalCluster) -> int:
-    return sum(fact.get("leading") is True for member in cluster.members.values() for fact in member.facts)
+def count_elections(cluster: LocalCluster) -> int:
+    return sum(record.get("leading") is True for member in cluster.members.values() for record in member.facts)
 
 
 async def measure_slice(cluster: LocalCluster, body_bytes: int, interval_s: float) -> list[float]:
@@ -110,7 +110,7 @@ async def measure_slice(cluster: LocalCluster, body_bytes: int, interval_s: floa
     await asyncio.sleep(0.2)
     start = len(cluster.acked)
     await asyncio.sleep(SLICE_S)
-    latencies = [fact["latency_s"] * 1000 for _, fact in cluster.acked[start:]]
+    latencies = [record["latency_s"] * 1000 for _, record in cluster.acked[start:]]
     await cluster.set_load(Load(body_bytes, interval_s, leads=False))
     await asyncio.sleep(0.05)
     return latencies
@@ -120,7 +120,7 @@ async def measure_commits(clusters: dict[str, LocalCluster], seconds: float) -> 
     rows = []
     for body_bytes, interval_s in PACES:
         latencies: dict[str, list[float]] = {name: [] for name in clusters}
-        before = {name: elections(cluster) for name, cluster in clusters.items()}
+        before = {name: count_elections(cluster) for name, cluster in clusters.items()}
         for _ in range(max(1, round(seconds / SLICE_S))):
             for name, cluster in clusters.items():
                 latencies[name] += await measure_slice(cluster, body_bytes, interval_s)
@@ -135,7 +135,7 @@ async def measure_commits(clusters: dict[str, LocalCluster], seconds: float) -> 
                     "p50_ms": round(quantile(latencies[name], 0.5), 2),
                     "p99_ms": round(quantile(latencies[name], 0.99), 2),
                     "p50_to_plain": round(quantile(latencies[name], 0.5) / plain, 2),
-                    "elections": elections(cluster) - before[name],
+                    "elections": count_elections(cluster) - before[name],
                 }
             )
             show(rows[-1])
@@ -150,8 +150,8 @@ async def measure_kills(cluster: LocalCluster, kills: int) -> list[float]:
         await cluster.acked_after(cluster.acked[-1][1]["at"], COMMIT_TIMEOUT_S)
         leader = cluster.acked[-1][0]
         killed_at = await cluster.kill(leader)
-        _, fact = await cluster.acked_after(killed_at, COMMIT_TIMEOUT_S, but=leader)
-        gaps.append((fact["at"] - killed_at) * 1000)
+        _, record = await cluster.acked_after(killed_at, COMMIT_TIMEOUT_S, but=leader)
+        gaps.append((record["at"] - killed_at) * 1000)
         await cluster.start(leader)
         await asyncio.sleep(ELECTION_SETTLE_S)
     return gaps

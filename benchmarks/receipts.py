@@ -31,7 +31,7 @@ FLASHBLOCKS = Path(sys.executable).with_name("flashblocks")
 ROOT = Path(__file__).parents[1]
 NODE_CLIENTS = ROOT / "tests" / "clients" / "node" / "waits.mjs"
 NAME = "receipts"
-SENDS = ("eth_sendRawTransaction", "eth_sendRawTransactionSync", "eth_sendTransaction")
+SEND_METHODS = ("eth_sendRawTransaction", "eth_sendRawTransactionSync", "eth_sendTransaction")
 WEI = 10**18
 WARM_UP_S = 5
 TO = "0x" + "11" * 20
@@ -48,22 +48,22 @@ for _ in range(int(sys.argv[3])):
 """
 
 
-class Meter:
+class TimingProxy:
     """Passes everything on as it is; `sent` are the times of the sendings, `told_at` when a receipt was last passed."""
 
     def __init__(self, url: str) -> None:
-        self._url, self.sent, self.told_at = url, list[float](), 0.0
+        self._url, self.sent, self.receipt_at = url, list[float](), 0.0
 
     async def __call__(self, request: web.Request) -> web.Response:
         body = await request.read()
-        if any(f'"{method}"'.encode() in body for method in SENDS):
+        if any(f'"{method}"'.encode() in body for method in SEND_METHODS):
             self.sent.append(time.time())
         # ethers is known by the User-Agent that it does not send.
         headers = {name: value for name, value in request.headers.items() if name in ("User-Agent", "Content-Type")}
         async with self._session.post(self._url, data=body, headers=headers) as response:
             answer = await response.read()
         if b'"transactionHash"' in answer:
-            self.told_at = time.time()
+            self.receipt_at = time.time()
         return web.Response(body=answer, content_type="application/json")
 
     async def context(self, app: web.Application) -> AsyncIterator[None]:
@@ -71,17 +71,17 @@ class Meter:
             yield
 
 
-async def waits_ms(meter: Meter, command: list[str], project: Path, *, tool: bool = False) -> list[float]:
+async def waits_ms(proxy: TimingProxy, command: list[str], project: Path, *, tool: bool = False) -> list[float]:
     """How long each transaction of a program was waited for; of a tool, the last one."""
-    meter.sent.clear()
+    proxy.sent.clear()
     process = await asyncio.create_subprocess_exec(*command, stdout=subprocess.PIPE, cwd=project)
-    said, _ = await process.communicate()
-    if process.returncode or not meter.sent:
+    stdout, _ = await process.communicate()
+    if process.returncode or not proxy.sent:
         raise RuntimeError(f"{command[0]} has sent nothing: see above")
     if tool:
-        return [1000 * (meter.told_at - meter.sent[-1])]
-    had = [float(line) for line in said.decode().split()]
-    return [1000 * (after - before) for before, after in zip(meter.sent, had, strict=True)]
+        return [1000 * (proxy.receipt_at - proxy.sent[-1])]
+    had = [float(line) for line in stdout.decode().split()]
+    return [1000 * (after - before) for before, after in zip(proxy.sent, had, strict=True)]
 
 
 def clients(url: str, key: str, count: int) -> dict[str, tuple[list[str], int]]:
@@ -102,10 +102,10 @@ async def measure(endpoints: dict[str, object], project: Path, count: int, only:
     """Median and p99 of each client."""
     found = {}
     url = endpoints["rpc"]["http"]  # type: ignore[index]
-    meter = Meter(url)
+    proxy = TimingProxy(url)
     app = web.Application(client_max_size=2**24)
-    app.router.add_post("/", meter)
-    app.cleanup_ctx.append(meter.context)
+    app.router.add_post("/", proxy)
+    app.cleanup_ctx.append(proxy.context)
     runner = web.AppRunner(app)
     await runner.setup()
     await web.TCPSite(runner, "127.0.0.1", 0).start()
@@ -124,7 +124,7 @@ async def measure(endpoints: dict[str, object], project: Path, count: int, only:
             continue
         took = []
         for _ in range(times or 1):
-            took += await waits_ms(meter, command, project, tool=times > 0)
+            took += await waits_ms(proxy, command, project, tool=times > 0)
         took = sorted(took[1:])  # the first one finds nothing warm
         p99 = took[min(len(took) - 1, len(took) * 99 // 100)]
         found[name] = f"{statistics.median(took):.0f} / {p99:.0f} ms"

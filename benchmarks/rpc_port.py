@@ -12,13 +12,13 @@ import multiprocessing
 import statistics
 
 import structlog
-from beside import cpu_s
+from helpers import cpu_s
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient
 from flashblocks.actors.links.jsonrpc.server import RpcServer
 
 PAUSES_S = (0.002, 0.0)
-WAYS = {"plain": {}, "aiohttp": {"Origin": "http://localhost"}}
+HEADERS_BY_PATH = {"plain": {}, "aiohttp": {"Origin": "http://localhost"}}
 
 
 def serve(pipe) -> None:
@@ -38,13 +38,13 @@ def serve(pipe) -> None:
     asyncio.run(run())
 
 
-async def ask(url: str, pid: int, way: str, pause_s: float, calls: int) -> float:
+async def measure_calls(url: str, pid: int, way: str, pause_s: float, calls: int) -> float:
     """Microseconds of the server's process for each call."""
     client = RpcClient(url)
-    await client.call("eth_chainId", headers=WAYS[way])
+    await client.call("eth_chainId", headers=HEADERS_BY_PATH[way])
     before = cpu_s(pid)
     for _ in range(calls):
-        await client.call("eth_chainId", headers=WAYS[way])
+        await client.call("eth_chainId", headers=HEADERS_BY_PATH[way])
         if pause_s:
             await asyncio.sleep(pause_s)
     took_s = cpu_s(pid) - before
@@ -59,19 +59,19 @@ def main() -> None:
     parser.add_argument("--turns", type=int, default=3)
     options = parser.parse_args()
     context = multiprocessing.get_context("spawn")
-    ours, theirs = context.Pipe()
-    server = context.Process(target=serve, args=(theirs,), daemon=True)
+    pipe, child_pipe = context.Pipe()
+    server = context.Process(target=serve, args=(child_pipe,), daemon=True)
     server.start()
-    url = ours.recv()
+    url = pipe.recv()
     for pause_s in PAUSES_S:
-        took: dict[str, list[float]] = {way: [] for way in WAYS}
+        took: dict[str, list[float]] = {way: [] for way in HEADERS_BY_PATH}
         for _ in range(options.turns):
-            for way in WAYS:
-                took[way].append(asyncio.run(ask(url, server.pid, way, pause_s, options.calls)))
-        plain, other = (statistics.median(took[way]) for way in WAYS)
+            for way in HEADERS_BY_PATH:
+                took[way].append(asyncio.run(measure_calls(url, server.pid, way, pause_s, options.calls)))
+        plain, other = (statistics.median(took[way]) for way in HEADERS_BY_PATH)
         ratio = f", ratio {plain / other:.2f}" if other else ""
         print(f"a call every {1000 * pause_s:g} ms: {plain:.0f} µs, through aiohttp {other:.0f} µs{ratio}", flush=True)
-    ours.close()
+    pipe.close()
     server.join()
 
 

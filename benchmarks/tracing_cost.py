@@ -47,13 +47,13 @@ TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 def cost_per_span_us(tracer: Tracer) -> float:
     """Processor time of one span with four attributes, in microseconds, its export included."""
     trace = transaction_root(b"\1" * 32)
-    began = time.process_time()
+    started_at = time.process_time()
     for number in range(SPANS):
         tracer.span(trace, names.JUDGE, 1.0, 2.0, {"block.number": number, "flashblock.index": 1, "a": "b", "c": 3})
         if number % 4_000 == 0:
             tracer.flush()
     tracer.flush()
-    return (time.process_time() - began) / SPANS * 1e6
+    return (time.process_time() - started_at) / SPANS * 1e6
 
 
 def cost_per_second_ms(tracer: Tracer, *, all_traced: bool) -> float:
@@ -63,7 +63,7 @@ def cost_per_second_ms(tracer: Tracer, *, all_traced: bool) -> float:
     hashes = [number.to_bytes(32, "big") for number in range(TRANSACTIONS)]
     per_flashblock = TPS // FLASHBLOCKS_PER_S
     payload_id, now = b"\1" * 8, time.time()
-    began = time.process_time()
+    started_at = time.process_time()
     for index, first in enumerate(range(0, TRANSACTIONS, per_flashblock), 1):
         own = hashes[first : first + per_flashblock]
         for tx_hash in own:
@@ -81,7 +81,7 @@ def cost_per_second_ms(tracer: Tracer, *, all_traced: bool) -> float:
         if index % 10 == 0:
             tracer.flush()
     tracer.flush()
-    return (time.process_time() - began) / (TRANSACTIONS / TPS) * 1000
+    return (time.process_time() - started_at) / (TRANSACTIONS / TPS) * 1000
 
 
 class Cluster:
@@ -100,10 +100,10 @@ class Cluster:
     def __exit__(self, *_: object) -> None:
         self.run("down")
 
-    def run(self, *words: str) -> str:
+    def run(self, *arguments: str) -> str:
         """One command; its output."""
         done = subprocess.run(
-            [FLASHBLOCKS, *words, "--name", NAME],
+            [FLASHBLOCKS, *arguments, "--name", NAME],
             env=self._environment,
             capture_output=True,
             text=True,
@@ -111,7 +111,7 @@ class Cluster:
             check=False,
         )
         if done.returncode:
-            raise RuntimeError(f"flashblocks {' '.join(words)}: {done.stdout}{done.stderr}")
+            raise RuntimeError(f"flashblocks {' '.join(arguments)}: {done.stdout}{done.stderr}")
         return done.stdout
 
     def load(self, seconds: int) -> int:
@@ -145,9 +145,9 @@ def share_of_a_core(directory: Path, groups: int, seconds: int, *, traced: bool)
     """What a whole cluster uses while TPS transactions a second go through it, in cores."""
     with Cluster(directory, groups, traced=traced) as cluster:
         cluster.load(WARM_UP_S)
-        before, began = cluster.processor_s(), time.monotonic()
+        before, started_at = cluster.processor_s(), time.monotonic()
         sealed = cluster.load(seconds)
-        used, took = cluster.processor_s() - before, time.monotonic() - began
+        used, took = cluster.processor_s() - before, time.monotonic() - started_at
         if sealed < TPS * seconds:
             print(f"  only {sealed} of {TPS * seconds} transactions were sealed")
         return used / took

@@ -8,7 +8,7 @@ import pytest
 
 FOLDER = Path(__file__).parents[2] / "benchmarks"
 RUN_S_MAX = 170.0
-SHORT = {
+SHORT_RUN_ARGUMENTS = {
     "cluster_cost": "--groups 1 --tps 5 --seconds 3 --rates 5",
     "fork": "--delay-ms 1 --groups 1",
     "idle": "--block-times 0.2 --groups 1 --seconds 3",
@@ -28,19 +28,19 @@ SHORT = {
     "raft_commit": "--seconds 0.2 --kills 1",
     "tracing_cost": "",
 }
-IMPORTED = ("beside", "execution_workloads")
-AS_ROOT_ON_HOSTS = "hosts"
+HELPER_MODULES = ("helpers", "execution_workloads")
+NEEDS_ROOT = "hosts"
 
 
 @pytest.mark.cluster  # one at a time: each wants the machine for itself
 @pytest.mark.long
-@pytest.mark.parametrize(("name", "words"), SHORT.items())
-def test_a_benchmark_runs_to_its_end(name: str, words: str) -> None:
+@pytest.mark.parametrize(("name", "words"), SHORT_RUN_ARGUMENTS.items())
+def test_benchmark_runs_to_completion(name: str, words: str) -> None:
     command = [sys.executable, str(FOLDER / f"{name}.py"), *words.split()]
     done = subprocess.run(command, capture_output=True, text=True, timeout=RUN_S_MAX, check=False)
     assert done.returncode == 0, done.stderr[-3000:]
     assert done.stdout.strip()
 
 
-def test_none_is_left_out() -> None:
-    assert {path.stem for path in FOLDER.glob("*.py")} == {*SHORT, *IMPORTED, AS_ROOT_ON_HOSTS}
+def test_every_benchmark_is_listed() -> None:
+    assert {path.stem for path in FOLDER.glob("*.py")} == {*SHORT_RUN_ARGUMENTS, *HELPER_MODULES, NEEDS_ROOT}

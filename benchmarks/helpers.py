@@ -14,32 +14,34 @@ from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction
 from flashblocks.ingress.outbox import BATCH_INTERVAL_S, BATCH_TRANSACTIONS_MAX
 
-WAITING_MAX = 20_000
+QUEUED_MAX = 20_000
 
 
 class ControlClock:
     """A process that sleeps until given times and notes how late it woke: what the machine does to anybody."""
 
     def __init__(self) -> None:
-        self._ours, theirs = multiprocessing.get_context("spawn").Pipe()
-        self._process = multiprocessing.get_context("spawn").Process(target=_keep_time, args=(theirs,), daemon=True)
+        self._pipe, child_pipe = multiprocessing.get_context("spawn").Pipe()
+        self._process = multiprocessing.get_context("spawn").Process(
+            target=_measure_wakeups, args=(child_pipe,), daemon=True
+        )
 
     def start(self) -> None:
         self._process.start()
 
-    def note(self, at_s: list[float]) -> None:
+    def schedule(self, at_s: list[float]) -> None:
         """Wake at these times (Unix seconds, rising, later than those given before)."""
-        self._ours.send(at_s)
+        self._pipe.send(at_s)
 
     def stop(self) -> dict[float, float]:
         """How late it woke (seconds), by the time it was due."""
-        self._ours.send(None)
-        late: dict[float, float] = self._ours.recv()
+        self._pipe.send(None)
+        late: dict[float, float] = self._pipe.recv()
         self._process.join()
         return late
 
 
-def _keep_time(pipe: Connection) -> None:
+def _measure_wakeups(pipe: Connection) -> None:
     late: dict[float, float] = {}
     while (times := pipe.recv()) is not None:
         for due_s in times:
@@ -56,7 +58,7 @@ class Wallets:
 
     def __init__(self, urls: list[str], secret: bytes, chain_id: int, tps: float) -> None:
         self._process = multiprocessing.get_context("spawn").Process(
-            target=_send_for_ever, args=(urls, secret, chain_id, tps), daemon=True
+            target=_run_sender, args=(urls, secret, chain_id, tps), daemon=True
         )
 
     def start(self) -> None:
@@ -67,19 +69,19 @@ class Wallets:
         self._process.join()
 
 
-def _send_for_ever(urls: list[str], secret: bytes, chain_id: int, tps: float) -> None:
+def _run_sender(urls: list[str], secret: bytes, chain_id: int, tps: float) -> None:
     asyncio.run(_send(urls, secret, chain_id, tps))
 
 
 async def _send(urls: list[str], secret: bytes, chain_id: int, tps: float) -> None:
-    queues: list[deque[Transaction]] = [deque(maxlen=WAITING_MAX) for _ in urls]
+    queues: list[deque[Transaction]] = [deque(maxlen=QUEUED_MAX) for _ in urls]
     async with asyncio.TaskGroup() as tasks:
         for url, queue in zip(urls, queues, strict=True):
-            tasks.create_task(_hand_over(url, secret, queue))
+            tasks.create_task(_forward(url, secret, queue))
         nonces = [0] * len(TEST_ACCOUNTS)
-        began, sent = time.perf_counter(), 0
+        started_at, sent = time.perf_counter(), 0
         while True:
-            await asyncio.sleep(max(0.0, began + sent / tps - time.perf_counter()))
+            await asyncio.sleep(max(0.0, started_at + sent / tps - time.perf_counter()))
             account = sent % len(TEST_ACCOUNTS)
             raw = sign_transaction(
                 TEST_ACCOUNTS[account].private_key,
@@ -97,7 +99,7 @@ async def _send(urls: list[str], secret: bytes, chain_id: int, tps: float) -> No
                 queue.append(transaction)
 
 
-async def _hand_over(url: str, secret: bytes, queue: deque[Transaction]) -> None:
+async def _forward(url: str, secret: bytes, queue: deque[Transaction]) -> None:
     target = PoolTarget(url, lambda up: None, secret)
     target.start()
     while True:
