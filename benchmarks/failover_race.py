@@ -28,9 +28,9 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 from flashblocks.actors.cluster.run_directory import running_clusters
 from flashblocks.actors.external.programs import KNOWN_PROGRAMS
 from flashblocks.chaos import history
-from flashblocks.chaos.history import Event, Fault, SealedBlock, Seen, Sent
-from flashblocks.chaos.judgement import percentile
-from flashblocks.chaos.target import Target
+from flashblocks.chaos.evaluation import percentile
+from flashblocks.chaos.history import FaultInjected, FlashblockSeen, HistoryEvent, SealedBlock, TransactionSent
+from flashblocks.chaos.target import ClusterClient
 
 NAME = "race"
 POLL_S = 0.1
@@ -56,13 +56,13 @@ def measure_failovers(options: argparse.Namespace, conductor: Sequence[str]) -> 
             drill_process = subprocess.Popen(
                 [*FLASHBLOCKS, *drill, "--history", str(written), "--report", location], stdout=sys.stderr
             )
-            heads = asyncio.run(watch_heads(Target(running_clusters()[NAME].endpoints), drill_process))
+            heads = asyncio.run(watch_heads(ClusterClient(running_clusters()[NAME].endpoints), drill_process))
         finally:
             subprocess.run([*FLASHBLOCKS, "down", "--name", NAME], check=True, stdout=sys.stderr)
         return summarize(list(history.read(written)), heads)
 
 
-async def watch_heads(target: Target, drill_process: subprocess.Popen[bytes]) -> list[float]:
+async def watch_heads(target: ClusterClient, drill_process: subprocess.Popen[bytes]) -> list[float]:
     """When the chain got a new block, by whichever execution client had it first, for as long as the drill runs."""
     urls = [group["actors"]["fallback-el"]["rpc"] for group in target.groups()]
     newest, times = 0, []
@@ -77,11 +77,11 @@ async def watch_heads(target: Target, drill_process: subprocess.Popen[bytes]) ->
     return times
 
 
-def summarize(events: list[Event], heads: list[float]) -> dict[str, Any]:
+def summarize(events: list[HistoryEvent], heads: list[float]) -> dict[str, Any]:
     """One column of the table."""
-    kills = [event for event in events if isinstance(event, Fault)]
+    kills = [event for event in events if isinstance(event, FaultInjected)]
     ends = [*(kill.at for kill in kills[1:]), float("inf")]
-    published = [event for event in events if isinstance(event, Seen) and not event.edge]
+    published = [event for event in events if isinstance(event, FlashblockSeen) and not event.edge]
     pauses = [
         max(after - before for before, after in pairwise(heads) if kill.at < after <= end)
         for kill, end in zip(kills, ends, strict=True)
@@ -98,7 +98,7 @@ def summarize(events: list[Event], heads: list[float]) -> dict[str, Any]:
     }
 
 
-def time_to_next_flashblock(published: list[Seen], kill: Fault) -> float:
+def time_to_next_flashblock(published: list[FlashblockSeen], kill: FaultInjected) -> float:
     """Seconds until a conductor told its subscribers what comes after all that had been seen."""
     seen = max((event.number, event.index) for event in published if event.at <= kill.at)
     killed = f"{kill.group}/{kill.actor}"
@@ -109,12 +109,12 @@ def time_to_next_flashblock(published: list[Seen], kill: Fault) -> float:
     )
 
 
-def count_preconfirmations(events: list[Event], published: list[Seen]) -> tuple[int, int]:
+def count_preconfirmations(events: list[HistoryEvent], published: list[FlashblockSeen]) -> tuple[int, int]:
     """How many of our transactions the conductors' streams showed, and how many the chain has as they were shown first.
 
     Of those that changed places within a block the fewest are counted whose move explains it.
     """
-    ours = {event.transaction for event in events if isinstance(event, Sent)}
+    ours = {event.transaction for event in events if isinstance(event, TransactionSent)}
     chain = {event.number: event.transactions for event in events if isinstance(event, SealedBlock)}
     first: dict[str, int] = {}
     for event in published:

@@ -24,10 +24,10 @@ from typing import Any
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient
-from flashblocks.chaos.drill import Scene
+from flashblocks.chaos.drill import FaultContext
+from flashblocks.chaos.evaluation import DrillResult, percentile
 from flashblocks.chaos.faults import Fault
-from flashblocks.chaos.judgement import Result, percentile
-from flashblocks.chaos.load import Load, LoadOptions
+from flashblocks.chaos.load import LoadGenerator, LoadOptions
 from flashblocks.tracing import names
 from flashblocks.tracing.stages import METRIC
 from tests.hosts.deployment import EDGE, HEAD, SEQUENCERS, Deployment, deployed
@@ -78,7 +78,7 @@ async def measure_steady_state(deployment: Deployment, seconds: float) -> dict[s
     try:
         _, status = await target.wait_for_leader(SETTLE_S_MAX)
         before = await commit_buckets(deployment)
-        report = await Load(target.endpoints(), LoadOptions(tps=TPS, duration_s=seconds)).run()
+        report = await LoadGenerator(target.endpoints(), LoadOptions(tps=TPS, duration_s=seconds)).run()
         after = await commit_buckets(deployment)
         _, status_after = await target.wait_for_leader(SETTLE_S_MAX)
     finally:
@@ -95,9 +95,9 @@ async def measure_steady_state(deployment: Deployment, seconds: float) -> dict[s
 QUANTILES = {"p50": 0.5, "p99": 0.99}
 
 
-def failover(deployment: Deployment, name: str, count: int, fault: Callable[[Scene], Fault]) -> dict[str, Any]:
+def failover(deployment: Deployment, name: str, count: int, fault: Callable[[FaultContext], Fault]) -> dict[str, Any]:
     """Do something to the leader `count` times; how long until the next flashblock, and the checker's verdict."""
-    result: Result = asyncio.run(drilled(deployment, name, fault, count=count, tps=TPS))
+    result: DrillResult = asyncio.run(drilled(deployment, name, fault, count=count, tps=TPS))
     gaps = sorted(run.gap_ms for run in result.runs)
     return {
         "p50": percentile(gaps, 50),

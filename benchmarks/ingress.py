@@ -30,7 +30,7 @@ from flashblock_path import free_ports, run_one
 from helpers import quantiles
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
-from flashblocks.chaos.erc20 import TRANSFER_GAS, transfer_data
+from flashblocks.chaos.erc20 import TRANSFER_GAS, transfer_calldata
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import default_genesis
 from flashblocks.execution.primitives.signing import sign_transaction
@@ -57,7 +57,7 @@ def sign_transactions(count: int) -> list[str]:
             nonce=number // len(TEST_ACCOUNTS),
             to=b"\x22" * 20,
             value=0 if token else 1,
-            data=transfer_data(secrets.token_bytes(20), 1) if token else b"",
+            data=transfer_calldata(secrets.token_bytes(20), 1) if token else b"",
             gas_limit=TRANSFER_GAS if token else 21_000,
             max_fee_per_gas=10**10,
             max_priority_fee_per_gas=10**6,

@@ -13,17 +13,17 @@ from collections.abc import Iterable, Mapping, Sequence, Set
 import msgspec
 
 from flashblocks.chaos.history import (
-    Event,
+    ConnectionChanged,
+    FlashblockSeen,
     GapAnnounced,
-    Invalidated,
-    Link,
+    HistoryEvent,
     PendingRead,
-    Preconfirmed,
-    Rewound,
+    PreconfirmationInvalidated,
+    RewindAnnounced,
     SealedBlock,
-    Seen,
+    TransactionPreconfirmed,
 )
-from flashblocks.chaos.rewinds import Withdrawals
+from flashblocks.chaos.rewinds import RewindIndex
 
 EQUIVOCATION = "equivocation"
 LOST_FLASHBLOCK = "lost flashblock"
@@ -37,9 +37,9 @@ NULL_PENDING = "null pending"
 STALE_PENDING = "stale pending"
 PENDING_DIVERGES = "pending diverges"
 WITHDRAWN = "withdrawn"
-UNANSWERED = "nothing seen"
+NOTHING_SEEN = "nothing seen"
 
-PROMISES = {
+RULES_BY_GUARANTEE = {
     1: (EQUIVOCATION,),
     2: (LOST_FLASHBLOCK, LOST_TRANSACTION, REORDERED, WITHDRAWN),
     3: (FORK,),
@@ -49,7 +49,7 @@ PROMISES = {
 }
 """Which rules decide on which promise; UNANSWERED decides on none, it says that nothing was tested."""
 
-Place = tuple[int, int]
+Position = tuple[int, int]
 """(block number, index), or how many transactions of it."""
 
 
@@ -60,7 +60,7 @@ class Violation(msgspec.Struct, frozen=True):
     text: str
 
 
-class Report(msgspec.Struct, frozen=True):
+class CheckReport(msgspec.Struct, frozen=True):
     """The checker's verdict over one history."""
 
     violations: tuple[Violation, ...]
@@ -73,53 +73,56 @@ class Report(msgspec.Struct, frozen=True):
         """True when no promise was broken."""
         return not self.violations
 
-    def broken(self) -> tuple[int, ...]:
+    def violated_guarantees(self) -> tuple[int, ...]:
         """The numbers of the promises that were broken."""
-        return tuple(number for number, rules in PROMISES.items() if self.count(*rules))
+        return tuple(number for number, rules in RULES_BY_GUARANTEE.items() if self.count(*rules))
 
     def count(self, *rules: str) -> int:
         """How many violations of these rules there are."""
         return sum(violation.rule in rules for violation in self.violations)
 
 
-def check(history: Iterable[Event]) -> Report:
+def check(history: Iterable[HistoryEvent]) -> CheckReport:
     """Judge a history by every rule."""
     events = list(history)
-    seen = [event for event in events if isinstance(event, Seen)]
+    seen = [event for event in events if isinstance(event, FlashblockSeen)]
     sealed = [event for event in events if isinstance(event, SealedBlock)]
-    chain, forks = one_chain(sealed)
-    withdrawals = Withdrawals(events)
-    standing = withdrawals.standing(seen)
-    violations = [*forks, *no_equivocation(standing), *_no_stale_publisher(standing)]
+    chain, forks = check_single_chain(sealed)
+    rewinds = RewindIndex(events)
+    not_rewound = rewinds.not_rewound(seen)
+    violations = [*forks, *check_no_equivocation(not_rewound), *_check_no_stale_publisher(not_rewound)]
     for source in sorted({event.source for event in seen if event.edge}):
-        own = withdrawals.stream_of(source)
+        stream = rewinds.stream_of(source)
         announced = {
             (event.number, index)
             for event in events
             if isinstance(event, GapAnnounced) and event.source == source
             for index in range(event.index_from, event.index_to + 1)
         }
-        order = Order(source)
-        violations += [each for event in own for each in order.follow(event, announced, chain)]
-        violations += _epochs_grow(source, own)
+        order = OrderChecker(source)
+        violations += [each for event in stream for each in order.check_next(event, announced, chain)]
+        violations += _check_epochs_monotonic(source, stream)
     # what a conductor said and no proxy passed on, nobody outside was promised
-    violations += nothing_lost([event for event in standing if event.edge], chain)
-    answered = [
+    violations += check_nothing_lost([event for event in not_rewound if event.edge], chain)
+    rpc_events = [
         event
         for event in events
-        if isinstance(event, Preconfirmed | Invalidated) and not withdrawals.took_back(event.number, event.at)
+        if isinstance(event, TransactionPreconfirmed | PreconfirmationInvalidated)
+        and not rewinds.was_block_rewound(event.number, event.at)
     ]
-    violations += _receipts_kept([event for event in answered if isinstance(event, Preconfirmed)], chain)
-    violations += _nothing_withdrawn([event for event in answered if isinstance(event, Invalidated)])
-    violations += _pending_answers(events, chain, withdrawals)
+    violations += _check_receipts([event for event in rpc_events if isinstance(event, TransactionPreconfirmed)], chain)
+    violations += _check_no_invalidations(
+        [event for event in rpc_events if isinstance(event, PreconfirmationInvalidated)]
+    )
+    violations += _check_pending_reads(events, chain, rewinds)
     if not seen:
-        violations.append(Violation(UNANSWERED, "no subscriber saw a single flashblock: nothing was tested"))
-    places = {(event.number, event.index) for event in seen}
+        violations.append(Violation(NOTHING_SEEN, "no subscriber saw a single flashblock: nothing was tested"))
+    positions = {(event.number, event.index) for event in seen}
     transactions = {transaction for event in seen for transaction in event.transactions}
-    return Report(tuple(violations), len(places), len(chain), len(transactions))
+    return CheckReport(tuple(violations), len(positions), len(chain), len(transactions))
 
 
-def one_chain(sealed: Sequence[SealedBlock]) -> tuple[dict[int, SealedBlock], list[Violation]]:
+def check_single_chain(sealed: Sequence[SealedBlock]) -> tuple[dict[int, SealedBlock], list[Violation]]:
     """The blocks by number, and where two of them contradict each other."""
     chain: dict[int, SealedBlock] = {}
     violations = []
@@ -135,9 +138,9 @@ def one_chain(sealed: Sequence[SealedBlock]) -> tuple[dict[int, SealedBlock], li
     return chain, violations
 
 
-def no_equivocation(seen: Sequence[Seen]) -> list[Violation]:
+def check_no_equivocation(seen: Sequence[FlashblockSeen]) -> list[Violation]:
     """One body per (block, index), whoever told it."""
-    bodies: dict[tuple[int, int], Seen] = {}
+    bodies: dict[tuple[int, int], FlashblockSeen] = {}
     violations = []
     for event in seen:
         known = bodies.setdefault((event.number, event.index), event)
@@ -149,7 +152,7 @@ def no_equivocation(seen: Sequence[Seen]) -> list[Violation]:
     return violations
 
 
-class Order:
+class OrderChecker:
     """Whether one subscriber gets every index once and in order; it is told one event after the other.
 
     Only a rewind that it was told of lets places come again.
@@ -157,43 +160,51 @@ class Order:
 
     def __init__(self, source: str) -> None:
         self._source = source
-        self._shown: dict[Place, Seen] = {}
-        self._last: Seen | None = None
-        self._ending = ""  # the last transaction seen of the last block
+        self._seen: dict[Position, FlashblockSeen] = {}
+        self._last: FlashblockSeen | None = None
+        self._last_transaction = ""  # the last transaction seen of the last block
 
-    def knows(self, event: Seen) -> bool:
+    def has_seen(self, event: FlashblockSeen) -> bool:
         """Whether there was one at this place."""
-        return (event.number, event.index) in self._shown
+        return (event.number, event.index) in self._seen
 
-    def follow(self, event: Seen | Rewound, announced: Set[Place], chain: Mapping[int, SealedBlock]) -> list[Violation]:
+    def check_next(
+        self, event: FlashblockSeen | RewindAnnounced, announced: Set[Position], chain: Mapping[int, SealedBlock]
+    ) -> list[Violation]:
         """Judge the next one; the chain should have the block of the one before."""
-        if isinstance(event, Rewound):
-            self._shown = {place: each for place, each in self._shown.items() if each.number <= event.number}
-            left = [each for _, each in sorted(self._shown.items())]
-            self._last = left[-1] if left else None
-            self._ending = next((each.transactions[-1] for each in reversed(left) if each.transactions), "")
+        if isinstance(event, RewindAnnounced):
+            self._seen = {position: each for position, each in self._seen.items() if each.number <= event.number}
+            remaining = [each for _, each in sorted(self._seen.items())]
+            self._last = remaining[-1] if remaining else None
+            self._last_transaction = next(
+                (each.transactions[-1] for each in reversed(remaining) if each.transactions), ""
+            )
             return []
-        if self.knows(event):
+        if self.has_seen(event):
             return [Violation(DUPLICATE, f"{self._source} saw {event.number}/{event.index} twice")]
-        self._shown[event.number, event.index] = event
-        last, ending = self._last, self._ending
+        self._seen[event.number, event.index] = event
+        last, last_transaction = self._last, self._last_transaction
         if last is None or (event.number, event.index) > (last.number, last.index):
-            shown = event.transactions[-1] if event.transactions else ending
-            self._last, self._ending = event, event.post_exec or shown
-        texts = [] if last is None else _missing(last, ending, event, announced, chain)
+            last_streamed = event.transactions[-1] if event.transactions else last_transaction
+            self._last, self._last_transaction = event, event.post_exec or last_streamed
+        texts = [] if last is None else _describe_gaps(last, last_transaction, event, announced, chain)
         return [Violation(GAP, f"{self._source}: {text}") for text in texts]
 
-    def join_anew(self) -> None:
+    def on_reconnect(self) -> None:
         """The subscriber was away: what it missed meanwhile is no gap."""
         self._last = None
 
-    def forget_below(self, number: int) -> None:
+    def prune_below(self, number: int) -> None:
         """Repetitions of older blocks will not be noticed."""
-        self._shown = {place: each for place, each in self._shown.items() if place[0] >= number}
+        self._seen = {position: each for position, each in self._seen.items() if position[0] >= number}
 
 
-def _missing(
-    last: Seen, ending: str, event: Seen, announced: Set[Place], chain: Mapping[int, SealedBlock]
+def _describe_gaps(
+    last: FlashblockSeen,
+    last_transaction: str,
+    event: FlashblockSeen,
+    announced: Set[Position],
+    chain: Mapping[int, SealedBlock],
 ) -> list[str]:
     """Say what lies between two consecutive flashblocks of one subscriber and was neither seen nor announced."""
     if event.number == last.number:
@@ -208,20 +219,22 @@ def _missing(
     ]
     # Where nobody knows how many are missing – whole blocks, the end of one – the first of them is announced alone.
     unstreamed = [chain.get(number) for number in range(last.number + 1, event.number)]
-    silent = [block for block in unstreamed if block is not None and block.deposits_only]
+    deposit_only = [block for block in unstreamed if block is not None and block.deposits_only]
     # A later rewind may have put other blocks there: of those it stood on when it was seen, nothing is known then.
-    ground = unstreamed[-1] if unstreamed else None
-    replaced = ground is not None and event.parent_hash not in (None, ground.block_hash)
-    if len(silent) < len(unstreamed) and not replaced and (last.number + 1, 0) not in announced:
+    parent = unstreamed[-1] if unstreamed else None
+    replaced = parent is not None and event.parent_hash not in (None, parent.block_hash)
+    if len(deposit_only) < len(unstreamed) and not replaced and (last.number + 1, 0) not in announced:
         missing.append(f"nothing of blocks {last.number + 1} to {event.number - 1} was streamed")
-    adjacent = len(silent) == len(unstreamed) and not replaced and (last.number, last.index + 1) not in announced
-    parent_hash = silent[0].parent_hash if silent else event.parent_hash
-    if adjacent and _went_on(last, ending, parent_hash, chain.get(last.number)):
+    adjacent = len(deposit_only) == len(unstreamed) and not replaced and (last.number, last.index + 1) not in announced
+    parent_hash = deposit_only[0].parent_hash if deposit_only else event.parent_hash
+    if adjacent and _has_unseen_tail(last, last_transaction, parent_hash, chain.get(last.number)):
         missing.append(f"block {last.number} went on after {last.number}/{last.index}, unseen")
     return missing
 
 
-def _went_on(last: Seen, ending: str, parent_hash: str | None, block: SealedBlock | None) -> bool:
+def _has_unseen_tail(
+    last: FlashblockSeen, last_transaction: str, parent_hash: str | None, block: SealedBlock | None
+) -> bool:
     """Whether a block had more than its last flashblock seen: the next one's parent says so, and the block itself.
 
     A stream that tells no hashes leaves the block alone to say it: there are transactions after the last one seen.
@@ -229,10 +242,10 @@ def _went_on(last: Seen, ending: str, parent_hash: str | None, block: SealedBloc
     if last.block_hash:
         follows = parent_hash in (None, last.block_hash)
         return not follows and (block is None or block.block_hash != last.block_hash)
-    return block is not None and ending in block.transactions[:-1]
+    return block is not None and last_transaction in block.transactions[:-1]
 
 
-def _no_stale_publisher(seen: Sequence[Seen]) -> list[Violation]:
+def _check_no_stale_publisher(seen: Sequence[FlashblockSeen]) -> list[Violation]:
     """What nobody had seen before must not come from an epoch older than one already seen: a deposed leader spoke.
 
     Unless a majority had it before the claim, and it was on its way when the leader was deposed: a new leader repeats
@@ -243,27 +256,27 @@ def _no_stale_publisher(seen: Sequence[Seen]) -> list[Violation]:
     for number, index, _, epoch in repeated:
         repeated_from[epoch] = min((number, index), repeated_from.get(epoch, (number, index)))
     violations = []
-    places: set[tuple[int, int]] = set()
+    positions: set[tuple[int, int]] = set()
     newest = 0
     for event in seen:
         if not event.epoch:
             continue
-        place = (event.number, event.index)
-        before_claim = place < repeated_from.get(newest, place)
-        on_its_way = before_claim or (*place, event.block_hash, newest) in repeated
-        if place not in places and event.epoch < newest and not on_its_way:
+        position = (event.number, event.index)
+        before_claim = position < repeated_from.get(newest, position)
+        in_flight = before_claim or (*position, event.block_hash, newest) in repeated
+        if position not in positions and event.epoch < newest and not in_flight:
             text = f"{event.source} published {event.number}/{event.index} in epoch {event.epoch} after epoch {newest}"
             violations.append(Violation(STALE_EPOCH, text))
-        places.add(place)
+        positions.add(position)
         newest = max(newest, event.epoch)
     return violations
 
 
-def _epochs_grow(source: str, own: Sequence[Seen | Rewound]) -> list[Violation]:
+def _check_epochs_monotonic(source: str, stream: Sequence[FlashblockSeen | RewindAnnounced]) -> list[Violation]:
     violations = []
     newest = 0
-    for event in own:
-        if isinstance(event, Rewound):
+    for event in stream:
+        if isinstance(event, RewindAnnounced):
             continue
         if event.epoch and event.epoch < newest:
             text = f"{source} got {event.number}/{event.index} of epoch {event.epoch} after epoch {newest}"
@@ -272,9 +285,9 @@ def _epochs_grow(source: str, own: Sequence[Seen | Rewound]) -> list[Violation]:
     return violations
 
 
-def nothing_lost(seen: Sequence[Seen], chain: Mapping[int, SealedBlock]) -> list[Violation]:
+def check_nothing_lost(seen: Sequence[FlashblockSeen], chain: Mapping[int, SealedBlock]) -> list[Violation]:
     """What was seen is in the sealed block, in that order."""
-    by_block: dict[int, dict[int, Seen]] = defaultdict(dict)
+    by_block: dict[int, dict[int, FlashblockSeen]] = defaultdict(dict)
     for event in seen:
         by_block[event.number].setdefault(event.index, event)
     violations = []
@@ -287,30 +300,30 @@ def nothing_lost(seen: Sequence[Seen], chain: Mapping[int, SealedBlock]) -> list
             text = f"block {number} is not in the chain, {len(flashblocks)} of its flashblocks were seen"
             violations.append(Violation(LOST_FLASHBLOCK, text))
             continue
-        violations += _block_keeps(block, flashblocks)
+        violations += _check_block_contents(block, flashblocks)
     return violations
 
 
-def _block_keeps(block: SealedBlock, flashblocks: dict[int, Seen]) -> list[Violation]:
+def _check_block_contents(block: SealedBlock, flashblocks: dict[int, FlashblockSeen]) -> list[Violation]:
     violations = []
-    places = {transaction: place for place, transaction in enumerate(block.transactions)}
-    last_place = -1
+    positions = {transaction: position for position, transaction in enumerate(block.transactions)}
+    last_position = -1
     for index, event in sorted(flashblocks.items()):
-        lost = [transaction for transaction in event.transactions if transaction not in places]
+        lost = [transaction for transaction in event.transactions if transaction not in positions]
         violations += [
             Violation(LOST_TRANSACTION, f"{block.number}/{index}: {transaction} is not in the sealed block")
             for transaction in lost
         ]
         if lost:
             violations.append(Violation(LOST_FLASHBLOCK, f"{block.number}/{index} was seen and is not in the block"))
-        for place, transaction in [(places[each], each) for each in event.transactions if each in places]:
-            if place <= last_place:
+        for position, transaction in [(positions[each], each) for each in event.transactions if each in positions]:
+            if position <= last_position:
                 violations.append(Violation(REORDERED, f"{block.number}/{index}: {transaction} changed its place"))
-            last_place = max(last_place, place)
+            last_position = max(last_position, position)
     return violations
 
 
-def _receipts_kept(preconfirmed: Sequence[Preconfirmed], chain: dict[int, SealedBlock]) -> list[Violation]:
+def _check_receipts(preconfirmed: Sequence[TransactionPreconfirmed], chain: dict[int, SealedBlock]) -> list[Violation]:
     head = max(chain, default=-1)
     violations = []
     for event in preconfirmed:
@@ -324,7 +337,7 @@ def _receipts_kept(preconfirmed: Sequence[Preconfirmed], chain: dict[int, Sealed
     return violations
 
 
-def _nothing_withdrawn(invalidated: Sequence[Invalidated]) -> list[Violation]:
+def _check_no_invalidations(invalidated: Sequence[PreconfirmationInvalidated]) -> list[Violation]:
     return [
         Violation(WITHDRAWN, f"{event.source} took {transaction} of block {event.number} back")
         for event in invalidated
@@ -332,23 +345,23 @@ def _nothing_withdrawn(invalidated: Sequence[Invalidated]) -> list[Violation]:
     ]
 
 
-def _pending_answers(
-    events: Sequence[Event], chain: dict[int, SealedBlock], withdrawals: Withdrawals
+def _check_pending_reads(
+    events: Sequence[HistoryEvent], chain: dict[int, SealedBlock], rewinds: RewindIndex
 ) -> list[Violation]:
     violations = []
-    shown: dict[str, Place] = {}  # how much of which block each node has answered
+    shown: dict[str, Position] = {}  # how much of which block each node has answered
     for event in events:
-        if isinstance(event, Rewound):
+        if isinstance(event, RewindAnnounced):
             shown.clear()
-        elif isinstance(event, Link) and not event.up:
+        elif isinstance(event, ConnectionChanged) and not event.up:
             shown.pop(event.source, None)  # it was restarted, perhaps
-        elif isinstance(event, PendingRead) and not withdrawals.took_back(event.number or event.latest, event.at):
-            violations += _pending_answer(event, shown.get(event.source, (-1, 0)), chain)
+        elif isinstance(event, PendingRead) and not rewinds.was_block_rewound(event.number or event.latest, event.at):
+            violations += _check_pending_read(event, shown.get(event.source, (-1, 0)), chain)
             shown[event.source] = event.number or -1, len(event.transactions)
     return violations
 
 
-def _pending_answer(read: PendingRead, before: Place, chain: dict[int, SealedBlock]) -> list[Violation]:
+def _check_pending_read(read: PendingRead, before: Position, chain: dict[int, SealedBlock]) -> list[Violation]:
     if read.number is None:
         return [Violation(NULL_PENDING, f"{read.source} answered null after latest was {read.latest}")]
     if read.number < read.latest:

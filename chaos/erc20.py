@@ -52,11 +52,11 @@ def deployment_code() -> bytes:
     return assemble(f"{head} {length} 0x{before:04x} push0 codecopy {length} push0 return") + runtime
 
 
-def transfer_data(to: bytes, amount: int) -> bytes:
+def transfer_calldata(to: bytes, amount: int) -> bytes:
     """Calldata of ``transfer(to, amount)``."""
     return selector("transfer(address,uint256)") + to.rjust(32, b"\0") + amount.to_bytes(32, "big")
 
 
-def balance_data(owner: bytes) -> bytes:
+def balance_of_calldata(owner: bytes) -> bytes:
     """Calldata of ``balanceOf(owner)``."""
     return selector("balanceOf(address)") + owner.rjust(32, b"\0")

@@ -12,12 +12,12 @@ from typing import Any
 
 import msgspec
 
-from flashblocks.chaos.expectation import Bound, Expect
+from flashblocks.chaos.expectation import RecoveryBound, StreamExpectation
 from flashblocks.wire.files import read_text
 from flashblocks.wire.hexadecimal import WireError, to_int
 
 
-class Began(msgspec.Struct, frozen=True, tag="began", kw_only=True):
+class DrillStarted(msgspec.Struct, frozen=True, tag="began", kw_only=True):
     """A drill began: how many faults, with which seed, under how much load, and what it expects of the stream.
 
     With this a history can be judged by itself.
@@ -28,11 +28,11 @@ class Began(msgspec.Struct, frozen=True, tag="began", kw_only=True):
     count: int
     seed: int
     tps: float
-    expect: Expect = Expect.GOES_ON
-    bound: Bound | None = None
+    expect: StreamExpectation = StreamExpectation.CONTINUES
+    bound: RecoveryBound | None = None
 
 
-class Seen(msgspec.Struct, frozen=True, tag="seen"):
+class FlashblockSeen(msgspec.Struct, frozen=True, tag="seen"):
     """A subscriber of `source` got a flashblock; `epoch` is 0 on streams that carry none.
 
     `edge` is true at a proxy, where every index comes once and in order; a conductor republishes when it is elected.
@@ -62,7 +62,7 @@ class GapAnnounced(msgspec.Struct, frozen=True, tag="gap"):
     index_to: int
 
 
-class Rewound(msgspec.Struct, frozen=True, tag="rewound"):
+class RewindAnnounced(msgspec.Struct, frozen=True, tag="rewound"):
     """A subscriber was told that a majority withdrew whatever came after this block."""
 
     at: float
@@ -71,14 +71,14 @@ class Rewound(msgspec.Struct, frozen=True, tag="rewound"):
     number: int
 
 
-class GaveUp(msgspec.Struct, frozen=True, tag="gave up"):
+class DrillAborted(msgspec.Struct, frozen=True, tag="gave up"):
     """The drill could not be carried out to its end."""
 
     at: float
     reason: str
 
 
-class Link(msgspec.Struct, frozen=True, tag="link"):
+class ConnectionChanged(msgspec.Struct, frozen=True, tag="link"):
     """A subscriber's connection came up or went down."""
 
     at: float
@@ -86,21 +86,21 @@ class Link(msgspec.Struct, frozen=True, tag="link"):
     up: bool
 
 
-class Sent(msgspec.Struct, frozen=True, tag="sent"):
+class TransactionSent(msgspec.Struct, frozen=True, tag="sent"):
     """A client handed a transaction to the RPC, for the first time."""
 
     at: float
     transaction: str
 
 
-class Acknowledged(msgspec.Struct, frozen=True, tag="acknowledged"):
+class TransactionAcknowledged(msgspec.Struct, frozen=True, tag="acknowledged"):
     """The RPC answered with the transaction's hash."""
 
     at: float
     transaction: str
 
 
-class Preconfirmed(msgspec.Struct, frozen=True, tag="preconfirmed"):
+class TransactionPreconfirmed(msgspec.Struct, frozen=True, tag="preconfirmed"):
     """The RPC answered a receipt for a transaction before its block was sealed."""
 
     at: float
@@ -108,7 +108,7 @@ class Preconfirmed(msgspec.Struct, frozen=True, tag="preconfirmed"):
     number: int
 
 
-class Included(msgspec.Struct, frozen=True, tag="included"):
+class TransactionIncluded(msgspec.Struct, frozen=True, tag="included"):
     """The client found its transaction in a sealed block of the rpc-node."""
 
     at: float
@@ -126,7 +126,7 @@ class PendingRead(msgspec.Struct, frozen=True, tag="pending"):
     transactions: tuple[str, ...]
 
 
-class Invalidated(msgspec.Struct, frozen=True, tag="invalidated"):
+class PreconfirmationInvalidated(msgspec.Struct, frozen=True, tag="invalidated"):
     """An rpc-node told its subscribers that something it had shown of a block is not so any more."""
 
     at: float
@@ -135,7 +135,7 @@ class Invalidated(msgspec.Struct, frozen=True, tag="invalidated"):
     transactions: tuple[str, ...]
 
 
-class Leads(msgspec.Struct, frozen=True, tag="leads"):
+class LeaderObserved(msgspec.Struct, frozen=True, tag="leads"):
     """Who led, as the drill asked it: before a fault (`after` False) and when the stream went on."""
 
     at: float
@@ -145,7 +145,7 @@ class Leads(msgspec.Struct, frozen=True, tag="leads"):
     after: bool
 
 
-class Fault(msgspec.Struct, frozen=True, tag="fault"):
+class FaultInjected(msgspec.Struct, frozen=True, tag="fault"):
     """The drill did something to an actor; `pid` 0 where no one process was hurt."""
 
     at: float
@@ -156,21 +156,21 @@ class Fault(msgspec.Struct, frozen=True, tag="fault"):
     pid: int
 
 
-class Lifted(msgspec.Struct, frozen=True, tag="lifted"):
+class FaultLifted(msgspec.Struct, frozen=True, tag="lifted"):
     """The drill undid what it had done: processes woken, rules removed, room on the disk."""
 
     at: float
     run: int
 
 
-class Observed(msgspec.Struct, frozen=True, tag="observed"):
+class ObservationEnded(msgspec.Struct, frozen=True, tag="observed"):
     """The drill has seen of this fault what it waited for; what comes later is not its effect."""
 
     at: float
     run: int
 
 
-class Restored(msgspec.Struct, frozen=True, tag="restored"):
+class ActorRestored(msgspec.Struct, frozen=True, tag="restored"):
     """The actor is back and level with the chain."""
 
     at: float
@@ -178,7 +178,7 @@ class Restored(msgspec.Struct, frozen=True, tag="restored"):
     pid: int
 
 
-class Upgraded(msgspec.Struct, frozen=True, tag="upgraded"):
+class UpgradeActivated(msgspec.Struct, frozen=True, tag="upgraded"):
     """The chain began the first block of these rules."""
 
     at: float
@@ -201,58 +201,58 @@ class SealedBlock(msgspec.Struct, frozen=True, tag="block"):
     deposits_only: bool = False
 
 
-def sealed_block(source: str, answer: Any) -> SealedBlock:
+def parse_sealed_block(source: str, response: Any) -> SealedBlock:
     """The block of an `eth_getBlockByNumber` without its transactions' contents; raises WireError.
 
     Since Jovian (version 1 of the extra data) the header's blob gas counts every byte that users have in it.
     """
     try:
-        hashes = tuple(str(transaction) for transaction in answer["transactions"])
-        number, block_hash, parent_hash = to_int(answer["number"]), str(answer["hash"]), str(answer["parentHash"])
+        hashes = tuple(str(transaction) for transaction in response["transactions"])
+        number, block_hash, parent_hash = to_int(response["number"]), str(response["hash"]), str(response["parentHash"])
     except (TypeError, KeyError) as error:
         raise WireError(f"not a block: {error!r}") from None
-    jovian = str(answer.get("extraData")).startswith("0x01")
-    quiet = jovian and answer.get("blobGasUsed") == "0x0" and "timestampMs" not in answer
-    return SealedBlock(source, number, block_hash, parent_hash, hashes, quiet)
+    jovian = str(response.get("extraData")).startswith("0x01")
+    deposits_only = jovian and response.get("blobGasUsed") == "0x0" and "timestampMs" not in response
+    return SealedBlock(source, number, block_hash, parent_hash, hashes, deposits_only)
 
 
-Event = (
-    Began
-    | GaveUp
-    | Seen
+HistoryEvent = (
+    DrillStarted
+    | DrillAborted
+    | FlashblockSeen
     | GapAnnounced
-    | Rewound
-    | Link
-    | Sent
-    | Acknowledged
-    | Preconfirmed
-    | Included
+    | RewindAnnounced
+    | ConnectionChanged
+    | TransactionSent
+    | TransactionAcknowledged
+    | TransactionPreconfirmed
+    | TransactionIncluded
     | PendingRead
-    | Invalidated
-    | Leads
-    | Fault
-    | Lifted
-    | Observed
-    | Restored
-    | Upgraded
+    | PreconfirmationInvalidated
+    | LeaderObserved
+    | FaultInjected
+    | FaultLifted
+    | ObservationEnded
+    | ActorRestored
+    | UpgradeActivated
     | SealedBlock
 )
 
 
-def write(path: Path, events: Iterable[Event]) -> None:
+def write(path: Path, events: Iterable[HistoryEvent]) -> None:
     """Write a history to a file, whole."""
     encoder = msgspec.json.Encoder()
     path.write_bytes(b"".join(encoder.encode(event) + b"\n" for event in events))
 
 
-def read(path: Path) -> Iterator[Event]:
+def read(path: Path) -> Iterator[HistoryEvent]:
     """Read a history; raises ValueError that names the line which is not an event."""
     return decode(read_text(path))
 
 
-def decode(text: str) -> Iterator[Event]:
+def decode(text: str) -> Iterator[HistoryEvent]:
     """The events of a history's text; raises ValueError as `read` does. A last line that was cut is left out."""
-    decoder = msgspec.json.Decoder(Event)
+    decoder = msgspec.json.Decoder(HistoryEvent)
     lines = text.split("\n")
     for number, line in enumerate(lines, 1):
         if not line.strip():

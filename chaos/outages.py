@@ -15,40 +15,40 @@ from typing import Any
 from flashblocks.actors.cluster.reaper import marked_processes
 from flashblocks.actors.cluster.run_directory import MARKER_VARIABLE, RunDirectory
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
-from flashblocks.chaos.faults import HANG, TRANSFER_S_MAX, Fault, Signals, Victim, victims
-from flashblocks.chaos.history import Event, Restored
-from flashblocks.chaos.operations import hand_over
+from flashblocks.chaos.faults import HANG, TRANSFER_S_MAX, Fault, SignalFault, Victim, select_victims
+from flashblocks.chaos.history import ActorRestored, HistoryEvent
+from flashblocks.chaos.operator_faults import transfer_leadership
 from flashblocks.chaos.senders import Sender
-from flashblocks.chaos.target import DrillError, Target
+from flashblocks.chaos.target import ClusterClient, DrillError
 
 FAILING_PAUSE_S = 0.1
 FAILING_S = 12.0
 FAILING_GAS = 200_000
-RAY_GONE_S = 75.0
+RAY_OUTAGE_S = 75.0
 """Longer than the 60 s after which Ray's own processes give their GCS up."""
 
 
-class NotReady(Signals):
+class TransferToUnready(SignalFault):
     """Leadership is handed to a group whose op-node hangs: it has to hand on by itself.
 
     Base, 2025-08-05: the chain stood for 33 minutes because the new leader could not sequence and kept the lead.
     """
 
-    def __init__(self, target: Target, leader: dict[str, Any], chosen: dict[str, Any]) -> None:
-        super().__init__(target, HANG, victims([chosen], ["op-node"]))
+    def __init__(self, target: ClusterClient, leader: dict[str, Any], successor: dict[str, Any]) -> None:
+        super().__init__(target, HANG, select_victims([successor], ["op-node"]))
         self.kind = "handed to who is not ready"
-        self._from, self._to = leader, chosen
+        self._from, self._to = leader, successor
 
     async def prepare(self) -> None:
         """Stop the op-node of the one who is to get the lead."""
-        self.strike()
+        self.send_signals()
 
     async def inject(self) -> None:
         """Hand it over; raises DrillError when that is refused."""
-        await hand_over(self._target, self._from, self._to)
+        await transfer_leadership(self._target, self._from, self._to)
 
 
-class Failing(Fault):
+class FailingTransactions(Fault):
     """Transactions that write to storage, create, and then fail in every way there is; they are included and cost gas.
 
     Were anything of them left in a node's state, its state root would not be the others', and its blocks refused.
@@ -56,7 +56,7 @@ class Failing(Fault):
 
     kind = "failing transactions"
 
-    def __init__(self, target: Target, sender: Sender) -> None:
+    def __init__(self, target: ClusterClient, sender: Sender) -> None:
         self.victims: list[Victim] = []
         self.hold_s = FAILING_S
         self._sender = sender
@@ -66,8 +66,8 @@ class Failing(Fault):
 
     async def prepare(self) -> None:
         """Learn the sender's nonce."""
-        answer = await self._client.call("eth_getTransactionCount", self._sender.address, "pending", timeout_s=5.0)
-        self._sender.nonce = int(answer, 16)
+        response = await self._client.call("eth_getTransactionCount", self._sender.address, "pending", timeout_s=5.0)
+        self._sender.nonce = int(response, 16)
 
     async def inject(self) -> None:
         """Begin to send them."""
@@ -84,7 +84,7 @@ class Failing(Fault):
         if self._task is not None:
             self._task.cancel()
 
-    async def recovered(self, run: int) -> list[Event]:
+    async def recovered(self, run: int) -> list[HistoryEvent]:
         """Every one of them is in a block, and failed; raises DrillError when one is not, or did not."""
         if not self._hashes:
             raise DrillError("no failing transaction was accepted")
@@ -92,7 +92,7 @@ class Failing(Fault):
             receipt = await self._receipt(transaction)
             if int(receipt["status"], 16) != 0:
                 raise DrillError(f"{transaction} was to fail and did not")
-        return [Restored(time.time(), run, 0)]
+        return [ActorRestored(time.time(), run, 0)]
 
     async def _receipt(self, transaction: str) -> dict[str, Any]:
         deadline = time.monotonic() + 3 * TRANSFER_S_MAX
@@ -116,12 +116,12 @@ class Failing(Fault):
                 self._hashes.append(await self._client.call("eth_sendRawTransaction", "0x" + raw.hex(), timeout_s=5.0))
                 number += 1
             except RpcRejected:
-                self._sender.give_back(nonce)
+                self._sender.release_nonce(nonce)
             except RpcNoResponse:
-                await self._prepare_again()
+                await self._refresh_nonce()
             await asyncio.sleep(FAILING_PAUSE_S)
 
-    async def _prepare_again(self) -> None:
+    async def _refresh_nonce(self) -> None:
         """It is not known whether the last one was taken: ask for the nonce until somebody answers."""
         while True:
             try:
@@ -152,8 +152,8 @@ FAILING_CODES: Sequence[bytes] = (
 class RayProcessKilled(Fault):
     """One of Ray's own processes is killed: it is not on the data path."""
 
-    def __init__(self, target: Target, process: str) -> None:
-        self.kind, self.hold_s = f"kill {process}", RAY_GONE_S
+    def __init__(self, target: ClusterClient, process: str) -> None:
+        self.kind, self.hold_s = f"kill {process}", RAY_OUTAGE_S
         self.victims: list[Victim] = []
         self._target, self._process = target, process
 
@@ -161,14 +161,14 @@ class RayProcessKilled(Fault):
         """SIGKILL it; raises DrillError when it is not found."""
         state = RunDirectory(self._target.endpoints_path.parent.name).read_state()
         marker = "" if state is None else f"{MARKER_VARIABLE}={state.marker}"
-        found = [pid for pid in marked_processes(marker) if _name(pid) == self._process] if marker else []
+        found = [pid for pid in marked_processes(marker) if _process_name(pid) == self._process] if marker else []
         if not found:
             raise DrillError(f"{self._process} is not found among the cluster's processes")
         for pid in found:
             os.kill(pid, signal.SIGKILL)
 
 
-def _name(pid: int) -> str:
+def _process_name(pid: int) -> str:
     try:
         return Path(f"/proc/{pid}/comm").read_text().strip()
     except OSError:

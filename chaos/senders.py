@@ -18,7 +18,7 @@ class Sender:
     def __init__(self, chain_id: int, address: str, private_key: str) -> None:
         self.address = address
         self.nonce = 0
-        self._free: list[int] = []
+        self._released_nonces: list[int] = []
         self._chain_id = chain_id
         self._private_key = bytes.fromhex(private_key.removeprefix("0x"))
 
@@ -26,7 +26,7 @@ class Sender:
         self, *, to: bytes | None, value: int = 0, data: bytes = b"", gas_limit: int = TRANSFER_GAS
     ) -> tuple[bytes, int]:
         """An EIP-1559 transaction, and the nonce it uses up."""
-        nonce = self._take()
+        nonce = self._next_nonce()
         raw = sign_transaction(
             self._private_key,
             chain_id=self._chain_id,
@@ -40,23 +40,23 @@ class Sender:
         )
         return raw, nonce
 
-    def give_back(self, nonce: int) -> None:
+    def release_nonce(self, nonce: int) -> None:
         """The transaction with this nonce was refused: the next one fills the hole, or all later ones would wait."""
-        heapq.heappush(self._free, nonce)
+        heapq.heappush(self._released_nonces, nonce)
 
-    def _take(self) -> int:
-        if self._free:
-            return heapq.heappop(self._free)
+    def _next_nonce(self) -> int:
+        if self._released_nonces:
+            return heapq.heappop(self._released_nonces)
         self.nonce += 1
         return self.nonce - 1
 
 
-class Senders:
+class SenderPool:
     """All accounts of ``endpoints.json``, taken in turn."""
 
     def __init__(self, chain_id: int, accounts: Sequence[Mapping[str, str]]) -> None:
         self.all = [Sender(chain_id, account["address"], account["private_key"]) for account in accounts]
 
-    def pair(self, number: int) -> tuple[Sender, Sender]:
+    def sender_and_recipient(self, number: int) -> tuple[Sender, Sender]:
         """Who sends the transaction of this number, and to whom."""
         return self.all[number % len(self.all)], self.all[(number + 1) % len(self.all)]

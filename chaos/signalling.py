@@ -10,43 +10,43 @@ from collections.abc import Iterator
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.hosts.signals import RemoteHosts, is_remote_pid
 from flashblocks.actors.hosts.start import MissingRayToken
-from flashblocks.chaos.target import DrillError, Target
+from flashblocks.chaos.target import ClusterClient, DrillError
 
-_far: list[RemoteHosts] = []  # the hosts of the cluster that is drilled, if it has any
+_remote_hosts: list[RemoteHosts] = []  # the hosts of the cluster that is drilled, if it has any
 
 
 def signal_process(pid: int, number: signal.Signals) -> None:
     """Signal a process of ``endpoints.json``; raises `ProcessLookupError` when it is not there."""
     if not is_remote_pid(pid):
         os.kill(pid, number)
-    elif _far:
-        _far[-1].signal(pid, number)
+    elif _remote_hosts:
+        _remote_hosts[-1].signal(pid, number)
     else:
         raise ProcessLookupError(f"{pid} stands for a process of another host, and no host can be reached")
 
 
 @contextlib.contextmanager
-def reaching(directory: RunDirectory) -> Iterator[RunDirectory]:
+def connect_to_hosts(directory: RunDirectory) -> Iterator[RunDirectory]:
     """The same cluster with the processes of its other hosts in reach; raises `DrillError` when they are not."""
     if not directory.is_multi_host():
         yield directory
         return
     try:
-        far = RemoteHosts(directory)
-        far.__enter__()
+        remote = RemoteHosts(directory)
+        remote.__enter__()
     except (ConnectionError, MissingRayToken, ValueError) as error:
         raise DrillError(str(error)) from None
     try:
         reached = RunDirectory(directory.name)
-        reached.endpoints = far.endpoints
-        _far.append(far)
+        reached.endpoints = remote.endpoints
+        _remote_hosts.append(remote)
         yield reached
     finally:
-        _far.remove(far)
-        far.__exit__(None, None, None)
+        _remote_hosts.remove(remote)
+        remote.__exit__(None, None, None)
 
 
-def elsewhere(target: Target) -> str | None:
+def remote_hosts_skip_reason(target: ClusterClient) -> str | None:
     """Why the files and connections of the cluster's processes are out of reach; None when they are not."""
     pids = [int(actor["pid"] or 0) for group in target.groups() for actor in group["actors"].values()]
     if any(is_remote_pid(pid) for pid in pids):

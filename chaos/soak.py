@@ -19,15 +19,25 @@ from typing import Any, Final
 
 import msgspec
 
-from flashblocks.chaos.drill import Drill, Scene
-from flashblocks.chaos.faults import ACTORS, HANG, KILL, TRANSFER, WHOLE_GROUP, Fault, Signals, Transfer, victims
-from flashblocks.chaos.judgement import Result, judge
-from flashblocks.chaos.keeping import Kept, pretty
+from flashblocks.chaos.drill import Drill, FaultContext
+from flashblocks.chaos.drill_cluster import START_S_MAX, drill_cluster
+from flashblocks.chaos.evaluation import DrillResult, evaluate
+from flashblocks.chaos.faults import (
+    ACTORS,
+    HANG,
+    KILL,
+    TRANSFER,
+    WHOLE_GROUP,
+    Fault,
+    LeadershipTransfer,
+    SignalFault,
+    select_victims,
+)
 from flashblocks.chaos.load import drill_load
-from flashblocks.chaos.own_cluster import START_S_MAX, cluster
-from flashblocks.chaos.runner import Options, Runner
-from flashblocks.chaos.soak_resources import Growth, Resources, growth_table
-from flashblocks.chaos.target import Target
+from flashblocks.chaos.result_store import ResultStore, pretty_json
+from flashblocks.chaos.runner import DrillOptions, DrillRunner
+from flashblocks.chaos.soak_resources import ResourceGrowth, ResourceMonitor, growth_table
+from flashblocks.chaos.target import ClusterClient
 
 COUNT_DEFAULT: Final = 100
 TPS_DEFAULT: Final = 10.0
@@ -37,30 +47,30 @@ LEADER_SHARE: Final = 0.6
 KIND_WEIGHTS: Final = {KILL: 5, HANG: 3, TRANSFER: 2}
 GROUP_WEIGHT: Final = 1
 """A whole group against each single actor of it, which weighs as much."""
-FAILED_STATUS = 1
+EXIT_FAILED = 1
 TITLE: Final = "random kills, hangs and transfers for minutes on end, and what every process grew by"
 
 
-class Soaked(msgspec.Struct, frozen=True):
+class SoakResult(msgspec.Struct, frozen=True):
     """What a soak came to."""
 
-    result: Result
+    result: DrillResult
     faults: dict[str, int]
     """Kind and actor → how many."""
     minutes: float
-    growth: list[Growth]
+    growth: list[ResourceGrowth]
 
 
-def random_fault(scene: Scene) -> Fault:
+def random_fault(context: FaultContext) -> Fault:
     """The next fault, as the scene's randomness has it."""
-    random = scene.random
+    random = context.random
     (kind,) = random.choices(list(KIND_WEIGHTS), list(KIND_WEIGHTS.values()))
     if kind == TRANSFER:
-        return Transfer(scene.target, scene.leader)
-    group = scene.leader if random.random() < LEADER_SHARE else scene.some_followers(1)[0]
+        return LeadershipTransfer(context.target, context.leader)
+    group = context.leader if random.random() < LEADER_SHARE else context.random_followers(1)[0]
     actor = random.choice((*ACTORS, *[WHOLE_GROUP] * GROUP_WEIGHT))
     actors = ACTORS if actor == WHOLE_GROUP else (actor,)
-    return Signals(scene.target, kind, victims([group], actors), random.uniform(HANG_S_MIN, HANG_S_MAX))
+    return SignalFault(context.target, kind, select_victims([group], actors), random.uniform(HANG_S_MIN, HANG_S_MAX))
 
 
 SOAK: Final = Drill(
@@ -72,42 +82,48 @@ SOAK: Final = Drill(
 )
 
 
-async def soak(target: Target, options: Options, say: Callable[[str], None]) -> tuple[Soaked, Runner]:
+async def soak(
+    target: ClusterClient, options: DrillOptions, print_progress: Callable[[str], None]
+) -> tuple[SoakResult, DrillRunner]:
     """Soak a running cluster; raises DrillError when a fault could not be carried out to its end."""
-    runner, resources, began = Runner(target, SOAK, options, say), Resources(target), time.monotonic()
+    runner, resources, started_at = (
+        DrillRunner(target, SOAK, options, print_progress),
+        ResourceMonitor(target),
+        time.monotonic(),
+    )
 
     def load(record: Callable[[Any], None]) -> Any:
         return drill_load(target.endpoints(), options.tps, record)
 
-    watching = asyncio.create_task(resources.watch())
+    monitor_task = asyncio.create_task(resources.watch())
     try:
         await target.wait_for_leader(START_S_MAX)
         await runner.run(load)
     finally:
-        watching.cancel()
+        monitor_task.cancel()
         with contextlib.suppress(asyncio.CancelledError):
-            await watching
+            await monitor_task
         await target.close()
-    result = judge(runner.history)
+    result = evaluate(runner.history)
     counted: dict[str, int] = {}
     for run in result.runs:
         name = f"{run.fault} {run.actor if '+' not in run.actor else WHOLE_GROUP}"
         counted[name] = counted.get(name, 0) + 1
-    minutes = round((time.monotonic() - began) / 60, 1)
-    return Soaked(result, dict(sorted(counted.items())), minutes, resources.growth()), runner
+    minutes = round((time.monotonic() - started_at) / 60, 1)
+    return SoakResult(result, dict(sorted(counted.items())), minutes, resources.growth()), runner
 
 
-def table(soaked: Soaked) -> str:
+def format_soak_result(soak_result: SoakResult) -> str:
     """The outcome for people."""
-    result = soaked.result
+    result = soak_result.result
     lines = [
-        f"{result.verdict.upper()}: {result.kills} faults in {soaked.minutes} minutes (seed {result.seed}): "
+        f"{result.verdict.upper()}: {result.kills} faults in {soak_result.minutes} minutes (seed {result.seed}): "
         f"{result.flashblocks} flashblocks, {result.blocks} blocks, {result.transactions} transactions seen",
         f"lost {result.lost}   duplicates {result.duplicates}   gaps {result.gaps}",
-        "faults: " + ", ".join(f"{name} {count}" for name, count in soaked.faults.items()),
+        "faults: " + ", ".join(f"{name} {count}" for name, count in soak_result.faults.items()),
         f"next flashblock after the fault: p50 {result.gap_ms_p50:.0f} ms, p99 {result.gap_ms_p99:.0f} ms",
         *(f"  broken: {text}" for text in result.violations[:20]),
-        growth_table(soaked.growth),
+        growth_table(soak_result.growth),
     ]
     return "\n".join(lines)
 
@@ -121,12 +137,14 @@ def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--json", action="store_true", help="print the outcome as JSON, progress on stderr")
 
 
-def run(options: argparse.Namespace, say: Callable[[str], None]) -> int:
+def run(options: argparse.Namespace, print_progress: Callable[[str], None]) -> int:
     """Soak a cluster: 0 when no promise was broken, 1 when one was; raises DrillError when it cannot be carried out."""
-    wanted = Options(count=options.count, seed=options.seed, tps=options.tps)
-    with cluster(options.name, say) as directory:
-        soaked, runner = asyncio.run(soak(Target(directory.endpoints), wanted, say))
-    if soaked.result.verdict != "pass":
-        say(f"history: {Kept(Path(f'soak-{os.getpid()}').absolute()).keep(SOAK.name, runner.history, soaked.result)}")
-    print(pretty(soaked).decode() if options.json else table(soaked))
-    return 0 if soaked.result.verdict == "pass" else FAILED_STATUS
+    drill_options = DrillOptions(count=options.count, seed=options.seed, tps=options.tps)
+    with drill_cluster(options.name, print_progress) as directory:
+        soak_result, runner = asyncio.run(soak(ClusterClient(directory.endpoints), drill_options, print_progress))
+    if soak_result.result.verdict != "pass":
+        print_progress(
+            f"history: {ResultStore(Path(f'soak-{os.getpid()}').absolute()).save(SOAK.name, runner.history, soak_result.result)}"
+        )
+    print(pretty_json(soak_result).decode() if options.json else format_soak_result(soak_result))
+    return 0 if soak_result.result.verdict == "pass" else EXIT_FAILED

@@ -11,17 +11,17 @@ from typing import Any, Final
 
 import msgspec
 
-from flashblocks.chaos.target import DrillError, Target
+from flashblocks.chaos.target import ClusterClient, DrillError
 
 SAMPLE_PERIOD_S: Final = 5.0
-WARM_S: Final = 30.0
+WARMUP_S: Final = 30.0
 """A process younger than this still fills its caches: growth counts from here."""
 PROC: Final = Path("/proc")
 KIB: Final = 1024
 PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
 
 
-class Sample(msgspec.Struct, frozen=True):
+class ResourceSample(msgspec.Struct, frozen=True):
     """What a process held at one moment: resident bytes, open file descriptors."""
 
     at_s: float
@@ -29,7 +29,7 @@ class Sample(msgspec.Struct, frozen=True):
     descriptors: int
 
 
-class Growth(msgspec.Struct, frozen=True):
+class ResourceGrowth(msgspec.Struct, frozen=True):
     """One process from when it was warm to its last sample."""
 
     name: str
@@ -45,16 +45,16 @@ class Growth(msgspec.Struct, frozen=True):
     @property
     def mib_per_hour(self) -> float:
         """How fast its memory grew; 0 for one that was watched for too short a time to say."""
-        watched_s = self.lived_s - WARM_S
-        return 0.0 if watched_s < WARM_S else (self.resident_mib_last - self.resident_mib_warm) * 3600 / watched_s
+        watched_s = self.lived_s - WARMUP_S
+        return 0.0 if watched_s < WARMUP_S else (self.resident_mib_last - self.resident_mib_warm) * 3600 / watched_s
 
 
-class Resources:
+class ResourceMonitor:
     """Samples every process that endpoints.json names, the ones that are started later as well."""
 
-    def __init__(self, target: Target, proc: Path = PROC) -> None:
+    def __init__(self, target: ClusterClient, proc: Path = PROC) -> None:
         self._target, self._proc = target, proc
-        self._samples: dict[tuple[str, int], list[Sample]] = {}
+        self._samples: dict[tuple[str, int], list[ResourceSample]] = {}
 
     async def watch(self) -> None:
         """Sample until cancelled."""
@@ -68,25 +68,25 @@ class Resources:
             endpoints = self._target.endpoints()
         except DrillError:
             return  # the cluster is ending
-        for name, pid in processes(endpoints):
+        for name, pid in cluster_processes(endpoints):
             try:
                 pages = int((self._proc / str(pid) / "statm").read_text().split()[1])
                 descriptors = len(os.listdir(self._proc / str(pid) / "fd"))
             except (OSError, IndexError, ValueError):
                 continue
-            self._samples.setdefault((name, pid), []).append(Sample(now, pages * PAGE_BYTES, descriptors))
+            self._samples.setdefault((name, pid), []).append(ResourceSample(now, pages * PAGE_BYTES, descriptors))
 
-    def growth(self) -> list[Growth]:
+    def growth(self) -> list[ResourceGrowth]:
         """What each process grew by, the fastest first; those that died before they were warm are left out."""
         grown = [
             _growth(name, pid, samples)
             for (name, pid), samples in self._samples.items()
-            if samples[-1].at_s - samples[0].at_s >= WARM_S
+            if samples[-1].at_s - samples[0].at_s >= WARMUP_S
         ]
         return sorted(grown, key=lambda one: (-one.mib_per_hour, one.name))
 
 
-def processes(endpoints: dict[str, Any]) -> Iterator[tuple[str, int]]:
+def cluster_processes(endpoints: dict[str, Any]) -> Iterator[tuple[str, int]]:
     """(name, pid) of every process of a cluster that runs."""
     for group in endpoints["groups"]:
         for actor, entry in group["actors"].items():
@@ -98,11 +98,11 @@ def processes(endpoints: dict[str, Any]) -> Iterator[tuple[str, int]]:
                 yield str(entry["name"]), int(entry["pid"])
 
 
-def _growth(name: str, pid: int, samples: Sequence[Sample]) -> Growth:
-    warm = next(sample for sample in samples if sample.at_s - samples[0].at_s >= WARM_S)
+def _growth(name: str, pid: int, samples: Sequence[ResourceSample]) -> ResourceGrowth:
+    warm = next(sample for sample in samples if sample.at_s - samples[0].at_s >= WARMUP_S)
     last = samples[-1]
     since = [sample for sample in samples if sample.at_s >= warm.at_s]
-    return Growth(
+    return ResourceGrowth(
         name=name,
         pid=pid,
         lived_s=round(last.at_s - samples[0].at_s, 1),
@@ -119,7 +119,7 @@ def _mib(amount_bytes: int) -> float:
     return round(amount_bytes / KIB / KIB, 1)
 
 
-def growth_table(growth: Sequence[Growth]) -> str:
+def growth_table(growth: Sequence[ResourceGrowth]) -> str:
     """A line per process, the fastest growing first."""
     lines = ["process                        lived      memory MiB (warm → last, most)      files"]
     for one in growth:

@@ -17,7 +17,7 @@ from websockets.exceptions import ConnectionClosed, InvalidHandshake
 from websockets.typing import Subprotocol
 
 from flashblocks.actors.links.websocket.connections import LinkClientConnection
-from flashblocks.chaos.history import Event, GapAnnounced, Link, Rewound, Seen
+from flashblocks.chaos.history import ConnectionChanged, FlashblockSeen, GapAnnounced, HistoryEvent, RewindAnnounced
 from flashblocks.wire.external_stream import ExternalFlashblock, ExternalStreamDecoder
 from flashblocks.wire.flashblock import decode_body
 from flashblocks.wire.frames import (
@@ -35,13 +35,13 @@ from flashblocks.wire.keccak import keccak256
 RETRY_S = 0.1
 CONNECT_S_MAX = 2.0
 
-Record = Callable[[Event], None]
-Message = Frame | ExternalFlashblock | WireError
+EventRecorder = Callable[[HistoryEvent], None]
+StreamMessage = Frame | ExternalFlashblock | WireError
 
 
-async def received(
+async def stream_messages(
     urls: Sequence[str], *, frames: bool = True, on_link: Callable[[bool], None] = lambda up: None
-) -> AsyncGenerator[Message, None]:
+) -> AsyncGenerator[StreamMessage, None]:
     """Every message of a stream from now on, as it comes, for ever; a lost connection is opened again at the next url.
 
     With *frames* a stream of ours gives those; any other gives JSON. What is neither is handed over as the error it is.
@@ -61,30 +61,30 @@ async def received(
                 foreign = None if connection.subprotocol == SUBPROTOCOL else ExternalStreamDecoder()
                 async for message in connection:
                     if message:  # the original proxies send empty messages as pings
-                        yield _read(message, foreign)
+                        yield _decode_message(message, foreign)
         except (OSError, ConnectionClosed, InvalidHandshake, TimeoutError):
             pass
         on_link(False)
         await asyncio.sleep(RETRY_S)
 
 
-def _read(message: str | bytes, foreign: ExternalStreamDecoder | None) -> Message:
+def _decode_message(message: str | bytes, foreign: ExternalStreamDecoder | None) -> StreamMessage:
     try:
         if foreign is not None:
-            return _announced(message) or foreign.read(message)
+            return _parse_announcement(message) or foreign.read(message)
         return decode_frame(message if isinstance(message, bytes) else message.encode())
     except WireError as error:
         return error
 
 
-def _announced(message: str | bytes) -> AnnounceGapFrame | RewindFrame | None:
+def _parse_announcement(message: str | bytes) -> AnnounceGapFrame | RewindFrame | None:
     """What a proxy of ours tells those who asked with `?announce=true`, beside the flashblocks."""
     if not isinstance(message, str) or not message.startswith(('{"gap"', '{"rewind"')):
         return None
-    told = orjson.loads(message)
-    if "gap" in told:
-        return AnnounceGapFrame(**{name.replace("block_", ""): value for name, value in told["gap"].items()})
-    rewind = told["rewind"]
+    announcement = orjson.loads(message)
+    if "gap" in announcement:
+        return AnnounceGapFrame(**{name.replace("block_", ""): value for name, value in announcement["gap"].items()})
+    rewind = announcement["rewind"]
     block_hash = to_bytes(rewind["block_hash"], 32, "block_hash")
     return RewindFrame(rewind["epoch"], rewind["block_number"], block_hash, 0, rewind["reason"])
 
@@ -92,7 +92,7 @@ def _announced(message: str | bytes) -> AnnounceGapFrame | RewindFrame | None:
 class Subscriber:
     """One connection to a stream, kept up until cancelled; every message becomes an event of the history."""
 
-    def __init__(self, name: str, url: str, record: Record, *, frames: bool, edge: bool = True) -> None:
+    def __init__(self, name: str, url: str, record: EventRecorder, *, frames: bool, edge: bool = True) -> None:
         self.name, self.url = name, url
         self._record, self._frames, self._edge = record, frames, edge
 
@@ -100,20 +100,20 @@ class Subscriber:
         """Listen until cancelled. A lost connection is written down and opened again."""
 
         def on_link(up: bool) -> None:
-            self._record(Link(time.time(), self.name, up))
+            self._record(ConnectionChanged(time.time(), self.name, up))
 
-        async for message in received([self.url], frames=self._frames, on_link=on_link):
-            self._note(time.time(), message)
+        async for message in stream_messages([self.url], frames=self._frames, on_link=on_link):
+            self._record_message(time.time(), message)
 
-    def _note(self, at: float, message: Message) -> None:
+    def _record_message(self, at: float, message: StreamMessage) -> None:
         if isinstance(message, WireError):
             raise message
         if isinstance(message, ExternalFlashblock | FlashblockFrame):
-            self._record(seen(at, self.name, message, self._edge))
+            self._record(to_seen_event(at, self.name, message, self._edge))
         elif isinstance(message, AnnounceGapFrame):
             self._record(GapAnnounced(at, self.name, message.number, message.index_from, message.index_to))
         elif isinstance(message, RewindFrame):
-            self._record(Rewound(at, self.name, message.epoch, message.number))
+            self._record(RewindAnnounced(at, self.name, message.epoch, message.number))
 
 
 def transactions_of(message: ExternalFlashblock | FlashblockFrame) -> tuple[bytes, ...]:
@@ -123,10 +123,10 @@ def transactions_of(message: ExternalFlashblock | FlashblockFrame) -> tuple[byte
     )
 
 
-def seen(at: float, source: str, message: ExternalFlashblock | FlashblockFrame, edge: bool) -> Seen:
+def to_seen_event(at: float, source: str, message: ExternalFlashblock | FlashblockFrame, edge: bool) -> FlashblockSeen:
     """Reduce a flashblock to what the checker needs; raises WireError."""
-    told = message if isinstance(message, ExternalFlashblock) else decode_body(message.body).diff
-    return Seen(
+    diff = message if isinstance(message, ExternalFlashblock) else decode_body(message.body).diff
+    return FlashblockSeen(
         at,
         source,
         message.number,
@@ -134,8 +134,8 @@ def seen(at: float, source: str, message: ExternalFlashblock | FlashblockFrame, 
         data(message.payload_id),
         None if message.index else data(message.parent_hash),
         data(message.block_hash) if message.block_hash else "",
-        tuple(data(keccak256(transaction)) for transaction in told.transactions),
+        tuple(data(keccak256(transaction)) for transaction in diff.transactions),
         message.epoch if isinstance(message, FlashblockFrame) else 0,
         edge,
-        "" if told.post_exec_tx is None else data(keccak256(told.post_exec_tx)),
+        "" if diff.post_exec_tx is None else data(keccak256(diff.post_exec_tx)),
     )

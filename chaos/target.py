@@ -14,13 +14,13 @@ import orjson
 from flashblocks.actors.cluster.plan import JWT_FILE
 from flashblocks.actors.component.chain_files import read_jwt_secret
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
-from flashblocks.chaos.history import SealedBlock, sealed_block
+from flashblocks.chaos.history import SealedBlock, parse_sealed_block
 from flashblocks.wire.jsonrpc import METHOD_NOT_FOUND
 from flashblocks.wire.jwt import TokenError
 
 POLL_S = 0.05
 STATUS_S_MAX = 1.0
-BLOCKS_READ_AT_ONCE = 8
+CONCURRENT_BLOCK_READS = 8
 HTTP_OK = 200
 
 Group = dict[str, Any]
@@ -31,7 +31,7 @@ class DrillError(RuntimeError):
     """The drill could not be carried out; says what is missing and what to do about it."""
 
 
-class Target:
+class ClusterClient:
     """Reads the cluster's endpoints anew whenever asked, because pids change with every restart.
 
     What changes something on another host wants a token: the secret lies beside the chain, or beside endpoints.json on
@@ -72,30 +72,30 @@ class Target:
         try:
             if component == "websocket-proxy":  # it has no JSON-RPC
                 code, body = await client.get("/status")
-                answered = orjson.loads(body) if code == HTTP_OK else None
+                response = orjson.loads(body) if code == HTTP_OK else None
             else:
-                answered = await client.call("flashblocks_status", timeout_s=STATUS_S_MAX)
+                response = await client.call("flashblocks_status", timeout_s=STATUS_S_MAX)
         except RpcRejected as error:
-            return await look_from_outside(client, component) if error.code == METHOD_NOT_FOUND else None
+            return await external_binary_status(client, component) if error.code == METHOD_NOT_FOUND else None
         except RpcNoResponse:
             return None
-        return answered if isinstance(answered, dict) else None
+        return response if isinstance(response, dict) else None
 
-    async def leading(self, groups: Sequence[Group]) -> tuple[Group, dict[str, Any]] | None:
+    async def find_leader(self, groups: Sequence[Group]) -> tuple[Group, dict[str, Any]] | None:
         """Ask the conductors of *groups* which one leads: (group, its conductor's status), None while none does."""
         urls = [group["actors"]["conductor"]["rpc"] for group in groups]
         statuses = await asyncio.gather(*(self.status(url, "conductor") for url in urls))
-        return leading(zip(groups, statuses, strict=True))
+        return select_leader(zip(groups, statuses, strict=True))
 
-    async def leader(self) -> tuple[Group, dict[str, Any]] | None:
+    async def active_leader(self) -> tuple[Group, dict[str, Any]] | None:
         """Return the group that leads and sequences, and its conductor's status; None while there is none."""
-        found = await self.leading(self.groups())
+        found = await self.find_leader(self.groups())
         return found if found is not None and found[1].get("active") else None
 
     async def wait_for_leader(self, timeout_s: float) -> tuple[Group, dict[str, Any]]:
         """Wait until a group leads and sequences; raises DrillError after `timeout_s`."""
         deadline = time.monotonic() + timeout_s
-        while (found := await self.leader()) is None:
+        while (found := await self.active_leader()) is None:
             if time.monotonic() > deadline:
                 raise DrillError(f"no group leads and sequences for {timeout_s:.0f} s; look at `flashblocks status`")
             await asyncio.sleep(POLL_S)
@@ -107,7 +107,7 @@ class Target:
         while time.monotonic() < deadline:
             found = next(one for one in self.groups() if one["name"] == group)
             pid = int(found["actors"][actor]["pid"] or 0)
-            if pid not in (0, old_pid) and await self._level(found):
+            if pid not in (0, old_pid) and await self._is_in_sync(found):
                 return pid
             await asyncio.sleep(2 * POLL_S)
         raise DrillError(f"{group}/{actor} (pid {old_pid}) is not back and level after {timeout_s:.0f} s")
@@ -115,12 +115,12 @@ class Target:
     async def wait_for_groups(self, timeout_s: float) -> None:
         """Wait until every group runs and is level; raises DrillError after `timeout_s`."""
         deadline = time.monotonic() + timeout_s
-        while behind := [group["name"] for group in self.groups() if not await self._level(group)]:
+        while behind := [group["name"] for group in self.groups() if not await self._is_in_sync(group)]:
             if time.monotonic() > deadline:
                 raise DrillError(f"{', '.join(behind)}: not level after {timeout_s:.0f} s; see `flashblocks status`")
             await asyncio.sleep(POLL_S)
 
-    async def _level(self, group: Group) -> bool:
+    async def _is_in_sync(self, group: Group) -> bool:
         """Whether every execution client of a group has the blocks the others have, give or take the newest."""
         heads = []
         for one in self.groups():
@@ -139,21 +139,21 @@ class Target:
         except (RpcRejected, RpcNoResponse):
             return None
 
-    async def chain(self, source: str, url: str, first: int, last: int) -> list[SealedBlock]:
+    async def read_blocks(self, source: str, url: str, first: int, last: int) -> list[SealedBlock]:
         """Read blocks first..last from one node; raises DrillError when it does not have one of them."""
         blocks: list[SealedBlock] = []
-        for start in range(first, last + 1, BLOCKS_READ_AT_ONCE):
-            numbers = range(start, min(start + BLOCKS_READ_AT_ONCE, last + 1))
+        for start in range(first, last + 1, CONCURRENT_BLOCK_READS):
+            numbers = range(start, min(start + CONCURRENT_BLOCK_READS, last + 1))
             try:
-                answers = await asyncio.gather(
+                responses = await asyncio.gather(
                     *(self.client(url).call("eth_getBlockByNumber", hex(n), False, timeout_s=10.0) for n in numbers)
                 )
             except (RpcRejected, RpcNoResponse) as error:
                 raise DrillError(f"{source} does not answer blocks {start}…: {error}") from None
-            for number, answer in zip(numbers, answers, strict=True):
-                if answer is None:
+            for number, response in zip(numbers, responses, strict=True):
+                if response is None:
                     raise DrillError(f"{source} at {url} does not have block {number}")
-                blocks.append(sealed_block(source, answer))
+                blocks.append(parse_sealed_block(source, response))
         return blocks
 
     async def close(self) -> None:
@@ -161,7 +161,7 @@ class Target:
         await asyncio.gather(*(client.close() for client in self._clients.values()))
 
 
-async def look_from_outside(client: RpcClient, component: str) -> dict[str, Any] | None:
+async def external_binary_status(client: RpcClient, component: str) -> dict[str, Any] | None:
     """What a program that is not ours shows of itself by the RPC of its kind."""
     try:
         if component == "conductor":
@@ -179,17 +179,19 @@ async def look_from_outside(client: RpcClient, component: str) -> dict[str, Any]
 
 def find_secret(endpoints: dict[str, Any], endpoints_path: Path, named: Path | None = None) -> bytes | None:
     """The secret in the file that was *named*, else in those where it may lie; None when there is none to be read."""
-    beside = endpoints_path.with_name(JWT_FILE)
-    for path in (named,) if named is not None else (Path(endpoints.get("jwt_secret", beside)), beside):
+    sibling = endpoints_path.with_name(JWT_FILE)
+    for path in (named,) if named is not None else (Path(endpoints.get("jwt_secret", sibling)), sibling):
         with contextlib.suppress(OSError, TokenError):
             return read_jwt_secret(str(path))
     return None
 
 
-def leading(said: Iterable[tuple[Group, dict[str, Any] | None]]) -> tuple[Group, dict[str, Any]] | None:
+def select_leader(statuses: Iterable[tuple[Group, dict[str, Any] | None]]) -> tuple[Group, dict[str, Any]] | None:
     """Of groups and what their conductors say, the one that leads, if by an operator's override.
 
     Of two that claim to lead, the one with the higher epoch does: the ledger refuses the other.
     """
-    claims = [(group, status) for group, status in said if status and status.get("role") in ("leader", "overridden")]
+    claims = [
+        (group, status) for group, status in statuses if status and status.get("role") in ("leader", "overridden")
+    ]
     return max(claims, key=lambda claim: claim[1].get("epoch") or 0, default=None)

@@ -34,14 +34,14 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Follow until the time is over; 0 when nothing was found, 1 when something was, 2 when nothing was seen."""
-    from flashblocks.chaos.audit.judging import Audit
+    from flashblocks.chaos.audit.auditor import Audit
 
     if options.duration is not None and options.duration <= 0:
         raise CommandError("--duration must be more than 0")
     audit = Audit(options.stream, time.time())
     with suppress(KeyboardInterrupt):
         asyncio.run(_follow(audit, options))
-    figures = audit.figures(time.time())
+    figures = audit.stats(time.time())
     if options.json:
         say_json({"kind": "figures", **msgspec.to_builtins(figures)}, indented=False)
     elif not sys.stdout.isatty():
@@ -59,17 +59,17 @@ async def _follow(audit: Any, options: argparse.Namespace) -> None:
     """Tell what is new, live where somebody looks; renew the page."""
     from rich.live import Live
 
-    from flashblocks.chaos.audit.following import follow
+    from flashblocks.chaos.audit.collector import collect
     from flashblocks.cli.audit_view import live
 
     looked_at = sys.stdout.isatty() and not options.json
-    following = asyncio.create_task(follow(options.stream, options.rpc, audit))
+    following = asyncio.create_task(collect(options.stream, options.rpc, audit))
     page_at = 0.0
     with Live(auto_refresh=False) if looked_at else nullcontext() as screen:
         while True:
             now = time.time()
             ending = following.done()
-            news = audit.judge(now, ending=ending)
+            news = audit.evaluate(now, final=ending)
             if screen is not None:
                 # narrower than the terminal: the ^C that it echoes at the end must not begin a line
                 screen.update(live(audit, now, screen.console.width - 3), refresh=True)
@@ -80,7 +80,7 @@ async def _follow(audit: Any, options: argparse.Namespace) -> None:
                 page_at = now
             if ending:
                 break
-            await _pause(following, audit.began, options.duration)
+            await _pause(following, audit.started_at, options.duration)
     with suppress(asyncio.CancelledError):
         await following  # what ended it before the time was a bug of ours
 
@@ -98,7 +98,7 @@ async def _pause(following: asyncio.Task[None], began: float, duration_s: float 
 
 
 def _tell(news: list[Any], as_json: bool) -> None:
-    from flashblocks.chaos.audit.judging import Finding
+    from flashblocks.chaos.audit.auditor import Finding
 
     for each in news:
         is_finding = isinstance(each, Finding)
@@ -110,8 +110,8 @@ def _tell(news: list[Any], as_json: bool) -> None:
 
 def _keep(audit: Any, options: argparse.Namespace, now: float) -> None:
     """Write the page, whole or not at all."""
-    from flashblocks.chaos.audit.page import page
+    from flashblocks.chaos.audit.html_report import render_audit_report
 
     beside = options.report.with_name(options.report.name + ".new")
-    beside.write_text(page(audit, options.rpc, now))
+    beside.write_text(render_audit_report(audit, options.rpc, now))
     beside.replace(options.report)

@@ -9,15 +9,15 @@ from rich.panel import Panel
 from rich.table import Table
 from rich.text import Text
 
-from flashblocks.chaos.audit.figures import Figures
-from flashblocks.chaos.audit.judging import Audit
+from flashblocks.chaos.audit.auditor import Audit
+from flashblocks.chaos.audit.stats import AuditStats
 
 SHOWN_FINDINGS = 8
 
 
 def live(audit: Audit, now: float, width: int) -> RenderableType:
     """How it stands, and the last findings."""
-    figures, last = audit.figures(now), audit.last
+    figures, last = audit.stats(now), audit.last
     where = "waiting for a flashblock" if last is None else f"block {last.number}, index {last.index}"
     if last is not None and now - last.at > 1:
         where += f", {now - last.at:.0f} s ago"
@@ -31,7 +31,7 @@ def live(audit: Audit, now: float, width: int) -> RenderableType:
     ]
     for line in lines:
         line.no_wrap = True
-    s = int(now - audit.began)
+    s = int(now - audit.started_at)
     footer = f"{s // 3600:d}:{s // 60 % 60:02d}:{s % 60:02d} · Ctrl-C ends the audit"
     return Panel(
         Group(Text(where), "", table(figures), "", *lines),
@@ -42,7 +42,7 @@ def live(audit: Audit, now: float, width: int) -> RenderableType:
     )
 
 
-def table(figures: Figures) -> Table:
+def table(figures: AuditStats) -> Table:
     """The figures, one a line."""
     interval, sealed = figures.interval, figures.until_sealed
     broken = figures.not_in_block + figures.moved

@@ -53,9 +53,9 @@ def _tell(leader: Mapping[str, Any], as_json: bool, verb: str) -> int:
 
 
 async def _ask(directory: RunDirectory, question: Callable[[Any], Awaitable[dict[str, Any]]]) -> dict[str, Any]:
-    from flashblocks.chaos.target import Target
+    from flashblocks.chaos.target import ClusterClient
 
-    target = Target(directory.endpoints)
+    target = ClusterClient(directory.endpoints)
     try:
         return await question(target)
     finally:
@@ -65,7 +65,7 @@ async def _ask(directory: RunDirectory, question: Callable[[Any], Awaitable[dict
 async def _leader(target: Any, groups: Sequence[Any]) -> dict[str, Any]:
     from flashblocks.cli.snapshot import leader_entry
 
-    leader = leader_entry(await target.leading(groups))
+    leader = leader_entry(await target.find_leader(groups))
     if leader is None:
         raise CommandError("no group leads at the moment")
     return leader
@@ -105,7 +105,7 @@ async def _next_leader(target: Any, groups: Sequence[Any], old: Mapping[str, Any
     from flashblocks.cli.snapshot import leader_entry
 
     while time.monotonic() - started < TRANSFER_S_MAX:
-        new = leader_entry(await target.leading(groups))
+        new = leader_entry(await target.find_leader(groups))
         if new is not None and new["active"] and (new["epoch"], new["group"]) != (old["epoch"], old["group"]):
             return {**new, "took_ms": (time.monotonic() - started) * 1000}
         await asyncio.sleep(POLL_S)

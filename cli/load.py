@@ -26,14 +26,14 @@ def run(options: argparse.Namespace) -> int:
     """Send, wait, report; 0 when all that was accepted is sealed."""
     import msgspec
 
-    from flashblocks.chaos.load import Load, LoadError, LoadOptions
+    from flashblocks.chaos.load import LoadError, LoadGenerator, LoadOptions
 
     tps, duration = _rate(options)
     mix = tuple(part.strip() for part in (options.mix or "transfer").split(",") if part.strip())
     found = endpoints(find(options.name))
     try:
         wanted = LoadOptions(tps=tps, duration_s=duration, mix=mix)
-        report = asyncio.run(_run(Load(found, wanted)))
+        report = asyncio.run(_run(LoadGenerator(found, wanted)))
     except LoadError as error:
         raise CommandError(str(error)) from None
     table = msgspec.to_builtins(report)

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from flashblocks.chaos.target import Target, leading
+from flashblocks.chaos.target import ClusterClient, select_leader
 
 OF_MANY_HOSTS = ("hosts", "keeper", "listens", "remarks", "ray_address")
 # Where each component of a group answers `flashblocks_status` (rollup-boost: its engine port wants a JWT).
@@ -19,7 +19,7 @@ _WORDS = {
 }
 
 
-async def look(target: Target, endpoints: Mapping[str, Any]) -> dict[str, Any]:
+async def look(target: ClusterClient, endpoints: Mapping[str, Any]) -> dict[str, Any]:
     """The endpoints with a ``status`` beside every component (None where it does not answer), and the leader."""
     statuses = await asyncio.gather(*(target.status(url, component) for _, component, _, url in components(endpoints)))
     answered = iter(statuses)
@@ -46,7 +46,7 @@ async def look(target: Target, endpoints: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
-async def look_once(target: Target, endpoints: Mapping[str, Any]) -> dict[str, Any]:
+async def look_once(target: ClusterClient, endpoints: Mapping[str, Any]) -> dict[str, Any]:
     """One look, after which *target* is closed."""
     try:
         return await look(target, endpoints)
@@ -68,7 +68,7 @@ def components(endpoints: Mapping[str, Any]) -> Iterator[tuple[str, str, Mapping
 
 def leader_of(groups: list[dict[str, Any]]) -> dict[str, Any] | None:
     """The leader among *groups* that have their statuses, None while there is none."""
-    return leader_entry(leading((group, group["actors"].get("conductor", {}).get("status")) for group in groups))
+    return leader_entry(select_leader((group, group["actors"].get("conductor", {}).get("status")) for group in groups))
 
 
 def leader_entry(found: tuple[dict[str, Any], dict[str, Any]] | None) -> dict[str, Any] | None:

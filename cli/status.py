@@ -23,11 +23,11 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Print the status; 0 when there is an active leader and everything answers, else 3."""
-    from flashblocks.chaos.target import Target
+    from flashblocks.chaos.target import ClusterClient
     from flashblocks.cli.snapshot import components, look_once, new_rules
 
     directory = find(options.name)
-    snapshot = asyncio.run(look_once(Target(directory.endpoints), endpoints(directory)))
+    snapshot = asyncio.run(look_once(ClusterClient(directory.endpoints), endpoints(directory)))
     silent = [
         f"{instance}/{component}" for instance, component, entry, _ in components(snapshot) if entry["status"] is None
     ]

@@ -8,7 +8,7 @@ from contextlib import aclosing
 
 import msgspec
 
-from flashblocks.chaos.subscribers import received
+from flashblocks.chaos.subscribers import stream_messages
 from flashblocks.wire.engine import DEPOSIT_PREFIX
 from flashblocks.wire.external_stream import ExternalFlashblock
 from flashblocks.wire.flashblock import decode_body
@@ -54,7 +54,7 @@ SeenEvent = SeenFlashblock | SeenGap | SeenRewind
 
 async def follow(urls: Sequence[str]) -> AsyncGenerator[SeenEvent, None]:
     """Every flashblock from now on, from the first proxy that answers, for ever; reconnects and changes proxies."""
-    async with aclosing(received(urls)) as messages:
+    async with aclosing(stream_messages(urls)) as messages:
         async for message in messages:
             if isinstance(message, FlashblockFrame | ExternalFlashblock):
                 try:

@@ -446,11 +446,11 @@ async def _show_until_the_end(
     started: LocalClusterHandle | MultiHostClusterHandle, stream: Any, command_at: float, *, plainly: bool
 ) -> int:
     """The live view on a terminal, a line now and then elsewhere; returns when the cluster has ended by itself."""
-    from flashblocks.chaos.target import Target
+    from flashblocks.chaos.target import ClusterClient
     from flashblocks.cli.snapshot import look
     from flashblocks.cli.view import live, plain
 
-    target = Target(started.directory.endpoints)
+    target = ClusterClient(started.directory.endpoints)
     looked: dict[str, Any] = {}
 
     async def keep_looking() -> None:

@@ -32,7 +32,7 @@ GAS_PER_TRANSACTION = 21_000
 BASE_FEE_WEI = 1_000_000_000
 NO_BLOOM = bytes(256)
 NO_WITHDRAWALS = bytes(32)
-BODIES_REMEMBERED_MAX = 4096
+CACHE_ENTRIES_MAX = 4096
 
 
 class InvalidTransaction(Exception):
@@ -83,25 +83,25 @@ class Block(NamedTuple):
         return () if self.envelope is None else self.envelope.payload.transactions
 
 
-def transfer(sender: int, nonce: int) -> bytes:
+def transfer_transaction(sender: int, nonce: int) -> bytes:
     """A user's transaction, as large as a small transfer."""
     return b"\x02" + sender.to_bytes(2, "big") + nonce.to_bytes(4, "big") + bytes(100)
 
 
-@lru_cache(maxsize=BODIES_REMEMBERED_MAX)
+@lru_cache(maxsize=CACHE_ENTRIES_MAX)
 def sender_and_nonce(raw: bytes) -> tuple[int, int]:
     """Who sent a transaction, and which of his it is."""
     return int.from_bytes(raw[1:3], "big"), int.from_bytes(raw[3:7], "big")
 
 
-@lru_cache(maxsize=BODIES_REMEMBERED_MAX)
+@lru_cache(maxsize=CACHE_ENTRIES_MAX)
 def transaction_hash(raw: bytes) -> bytes:
     """Keccak-256, as on every chain."""
     return keccak256(raw)
 
 
-@lru_cache(maxsize=BODIES_REMEMBERED_MAX)
-def opened(body: bytes) -> Flashblock:
+@lru_cache(maxsize=CACHE_ENTRIES_MAX)
+def decode_cached(body: bytes) -> Flashblock:
     """A body, decoded by the real code (once for all nodes of a run)."""
     return decode_body(body)
 
@@ -122,7 +122,7 @@ def execute(state: State, transactions: Sequence[bytes]) -> State:
     return State(root, nonces)
 
 
-def header_of(number: int, parent_hash: bytes, attributes: PayloadAttributes) -> Header:
+def header_from_attributes(number: int, parent_hash: bytes, attributes: PayloadAttributes) -> Header:
     """The block that these attributes open."""
     return Header(
         number,
@@ -136,7 +136,7 @@ def header_of(number: int, parent_hash: bytes, attributes: PayloadAttributes) ->
     )
 
 
-def header_of_base(base: FlashblockBase) -> Header:
+def header_from_base(base: FlashblockBase) -> Header:
     """The block that an index 0 opens."""
     return Header(
         base.block_number,
@@ -150,8 +150,8 @@ def header_of_base(base: FlashblockBase) -> Header:
     )
 
 
-def flashblock(
-    header: Header, payload_id: bytes, index: int, state: State, so_far: int, transactions: Sequence[bytes]
+def build_flashblock(
+    header: Header, payload_id: bytes, index: int, state: State, transaction_count: int, transactions: Sequence[bytes]
 ) -> Flashblock:
     """The flashblock of these transactions; `state` is that after them, `so_far` counts those of the whole block."""
     base = None
@@ -171,7 +171,7 @@ def flashblock(
         state.root,
         state.root,
         NO_BLOOM,
-        so_far * GAS_PER_TRANSACTION,
+        transaction_count * GAS_PER_TRANSACTION,
         header.block_hash(state),
         tuple(transactions),
         NO_WITHDRAWALS,
@@ -179,11 +179,11 @@ def flashblock(
     return Flashblock(payload_id, index, base, diff, FlashblockMetadata(header.number))
 
 
-def frame_of(made: Flashblock, parent_hash: bytes) -> FlashblockFrame:
+def encode_flashblock(flashblock: Flashblock, parent_hash: bytes) -> FlashblockFrame:
     """The frame around a flashblock, its body encoded by the real code."""
-    return frame_around(made, encode_body(made), parent_hash)
+    return frame_around(flashblock, encode_body(flashblock), parent_hash)
 
 
-def envelope_of(flashblocks: Sequence[Flashblock]) -> Envelope:
+def assemble_envelope(flashblocks: Sequence[Flashblock]) -> Envelope:
     """The payload of these flashblocks."""
     return assemble(flashblocks)

@@ -24,8 +24,21 @@ from flashblocks.builder.core import (
     TickEvent,
 )
 from flashblocks.builder.schedule import FlashblockTiming
-from flashblocks.chaos.simulation.blocks import Block, envelope_of, flashblock, frame_of, header_of, opened
-from flashblocks.chaos.simulation.execution import TRANSACTIONS_PER_FLASHBLOCK_MAX, ChainDisk, Client, Followed, Step
+from flashblocks.chaos.simulation.blocks import (
+    Block,
+    assemble_envelope,
+    build_flashblock,
+    decode_cached,
+    encode_flashblock,
+    header_from_attributes,
+)
+from flashblocks.chaos.simulation.execution import (
+    TRANSACTIONS_PER_FLASHBLOCK_MAX,
+    ChainDisk,
+    ExecutedFlashblock,
+    FollowedBlock,
+    SimulatedExecutionClient,
+)
 from flashblocks.chaos.simulation.kernel import Process
 from flashblocks.chaos.simulation.network import Connection, Network
 from flashblocks.wire.engine import UNKNOWN_PAYLOAD, Envelope, PayloadAttributes
@@ -36,7 +49,7 @@ from flashblocks.wire.jsonrpc import RpcError
 BUILD_S_MIN, BUILD_S_SPREAD = 0.002, 0.010
 
 
-class Builder(Client):
+class SimulatedBuilder(SimulatedExecutionClient):
     """An execution client whose payloads grow in flashblocks."""
 
     resumes = True
@@ -60,10 +73,10 @@ class Builder(Client):
         self._published: list[FlashblockFrame] = []
         self._parent: Block | None = None
         self._attributes: PayloadAttributes | None = None
-        self._ready: tuple[Followed, Step, FlashblockFrame] | None = None
-        self._ground: dict[int, bytes] = {}
-        self._opened: Followed | None = None
-        self._builds = self._wakes = 0
+        self._ready: tuple[FollowedBlock, ExecutedFlashblock, FlashblockFrame] | None = None
+        self._hashes_by_index: dict[int, bytes] = {}
+        self._opening: FollowedBlock | None = None
+        self._build_generation = self._wake_generation = 0
 
     def _now(self) -> float:
         return self.process.clock.now + self._skew[0]
@@ -77,11 +90,11 @@ class Builder(Client):
         if self.job.payload_id != identifier:
             self._parent, self._attributes, self._published = parent, attributes, []
             steps = [] if followed is None else followed.steps
-            self._ground = {step.flashblock.index: step.flashblock.diff.block_hash for step in steps}
+            self._hashes_by_index = {step.flashblock.index: step.flashblock.diff.block_hash for step in steps}
         if not self.resumes:
             last = None
             self.followed.pop(identifier, None)
-        self._tell(
+        self._dispatch(
             PayloadAttributesEvent(
                 identifier, attributes.time_s, attributes.no_tx_pool, last, attributes.is_single_flashblock
             )
@@ -89,26 +102,28 @@ class Builder(Client):
 
     def get_payload(self, identifier: bytes) -> Envelope:
         """engine_getPayload: what was published is the block, and nothing follows."""
-        self._tell(GetPayloadEvent(identifier))
+        self._dispatch(GetPayloadEvent(identifier))
         followed = self.followed.get(identifier)
         if followed is None or not followed.steps:
             raise RpcError(UNKNOWN_PAYLOAD, "Unknown payload")
-        return envelope_of([step.flashblock for step in followed.steps])
+        return assemble_envelope([step.flashblock for step in followed.steps])
 
-    def on_applied(self, made: Flashblock) -> None:
+    def on_applied(self, flashblock: Flashblock) -> None:
         """A flashblock came back from the ledger: if it is new here, go on behind it."""
-        block_hash = made.diff.block_hash
-        if made.payload_id != self.job.payload_id or self._ground.get(made.index) == block_hash:
+        block_hash = flashblock.diff.block_hash
+        if flashblock.payload_id != self.job.payload_id or self._hashes_by_index.get(flashblock.index) == block_hash:
             return
-        self._ground = {index: ground for index, ground in self._ground.items() if index < made.index}
-        self._ground[made.index] = block_hash
-        self._published = [frame for frame in self._published if frame.index < made.index]
-        self._tell(FlashblockCommittedEvent(made.payload_id, made.index, foreign=True))
+        self._hashes_by_index = {
+            index: known_hash for index, known_hash in self._hashes_by_index.items() if index < flashblock.index
+        }
+        self._hashes_by_index[flashblock.index] = block_hash
+        self._published = [frame for frame in self._published if frame.index < flashblock.index]
+        self._dispatch(FlashblockCommittedEvent(flashblock.payload_id, flashblock.index, foreign=True))
 
     def on_head(self) -> None:
         """The head reached the height of the job's block."""
         if self._parent is not None and self.head.number == self._parent.number + 1 and self.job.payload_id:
-            self._tell(GetPayloadEvent(self.job.payload_id))
+            self._dispatch(GetPayloadEvent(self.job.payload_id))
 
     # The stream
 
@@ -128,91 +143,97 @@ class Builder(Client):
 
     # The job's door
 
-    def _tell(self, fact: Event) -> None:
-        for decision in self.job.step(fact, self._now()):
-            match decision:
+    def _dispatch(self, event: Event) -> None:
+        for action in self.job.step(event, self._now()):
+            match action:
                 case BuildBaseFlashblockAction():
-                    self._build_opening(decision)
+                    self._build_opening(action)
                 case BuildFlashblockAction():
-                    self._begin_building(decision)
+                    self._schedule_candidates(action)
                 case PublishAction():
                     self._publish()
                 case ScheduleTickAction(at_s):
-                    self._wakes += 1
-                    self.process.after(max(0.0, at_s - self._now()), self._tick, self._wakes)
+                    self._wake_generation += 1
+                    self.process.after(max(0.0, at_s - self._now()), self._tick, self._wake_generation)
                 case CancelJobAction():
-                    self._builds += 1
+                    self._build_generation += 1
                     self._ready = None
         self.job.check_invariants()
 
     def _tick(self, wake: int) -> None:
-        if wake == self._wakes:
-            self._tell(TickEvent())
+        if wake == self._wake_generation:
+            self._dispatch(TickEvent())
 
     def _build_opening(self, opening: BuildBaseFlashblockAction) -> None:
         assert self._parent is not None and self._attributes is not None
         attributes, parent = self._attributes, self._parent
         state = self.execute(parent.state, attributes.transactions)
-        header = header_of(parent.number + 1, parent.hash, attributes)
-        made = flashblock(header, opening.payload_id, 0, state, len(attributes.transactions), attributes.transactions)
-        followed = Followed(opening.payload_id, header, parent.state)
-        self._opened = followed
-        self._ready = (followed, Step(made, state, committed=False), frame_of(made, parent.hash))
+        header = header_from_attributes(parent.number + 1, parent.hash, attributes)
+        flashblock = build_flashblock(
+            header, opening.payload_id, 0, state, len(attributes.transactions), attributes.transactions
+        )
+        followed = FollowedBlock(opening.payload_id, header, parent.state)
+        self._opening = followed
+        self._ready = (
+            followed,
+            ExecutedFlashblock(flashblock, state, committed=False),
+            encode_flashblock(flashblock, parent.hash),
+        )
         if attributes.no_tx_pool:
             self._adopt(self._ready)
-        self._tell(CandidateBuiltEvent(opening.payload_id, 0))
+        self._dispatch(CandidateBuiltEvent(opening.payload_id, 0))
 
-    def _begin_building(self, build: BuildFlashblockAction) -> None:
+    def _schedule_candidates(self, build: BuildFlashblockAction) -> None:
         """A first candidate soon, the last one shortly before the trigger."""
-        self._builds += 1
+        self._build_generation += 1
         self._ready = None
-        followed = self.followed.get(build.payload_id) if build.index else self._opened
+        followed = self.followed.get(build.payload_id) if build.index else self._opening
         if followed is None or len(followed.steps) != build.index:
-            self._tell(BuildFailedEvent(build.payload_id, build.index))
+            self._dispatch(BuildFailedEvent(build.payload_id, build.index))
             return
-        took_s = BUILD_S_MIN + BUILD_S_SPREAD * self.process.clock.draw()
-        late_s = build.due_s - self._now() - took_s
-        self.process.after(took_s, self._build_one, build, followed, self._builds)
-        if late_s > took_s:
-            self.process.after(late_s, self._build_one, build, followed, self._builds)
+        duration_s = BUILD_S_MIN + BUILD_S_SPREAD * self.process.clock.draw()
+        late_s = build.due_s - self._now() - duration_s
+        self.process.after(duration_s, self._build_candidate, build, followed, self._build_generation)
+        if late_s > duration_s:
+            self.process.after(late_s, self._build_candidate, build, followed, self._build_generation)
 
-    def _build_one(self, build: BuildFlashblockAction, followed: Followed, number: int) -> None:
-        if number != self._builds:
+    def _build_candidate(self, build: BuildFlashblockAction, followed: FollowedBlock, number: int) -> None:
+        if number != self._build_generation:
             return
         chosen = self.pool.best(followed.state, TRANSACTIONS_PER_FLASHBLOCK_MAX)
         if not build.index:  # all of its block
             assert self._attributes is not None
             chosen = [*self._attributes.transactions, *chosen]
         state = self.execute(followed.state, chosen)
-        so_far = followed.transactions + len(chosen)
-        made = flashblock(followed.header, build.payload_id, build.index, state, so_far, chosen)
-        frame = frame_of(made, followed.header.parent_hash)
-        self._ready = (followed, Step(made, state, committed=False), frame)
-        self._tell(CandidateBuiltEvent(build.payload_id, build.index))
+        transaction_count = followed.transactions + len(chosen)
+        flashblock = build_flashblock(followed.header, build.payload_id, build.index, state, transaction_count, chosen)
+        frame = encode_flashblock(flashblock, followed.header.parent_hash)
+        self._ready = (followed, ExecutedFlashblock(flashblock, state, committed=False), frame)
+        self._dispatch(CandidateBuiltEvent(build.payload_id, build.index))
 
     def _publish(self) -> None:
         ready, self._ready = self._ready, None
         assert ready is not None, "only what was built is published"
         if not self._adopt(ready):
             return
-        frame = self._altered(ready[2]) if self.lies else ready[2]
+        frame = self._with_wrong_root(ready[2]) if self.lies else ready[2]
         self._published.append(frame)
         for peer in self._subscribers:
             peer.to_client(frame)
 
     @staticmethod
-    def _altered(frame: FlashblockFrame) -> FlashblockFrame:
-        made = opened(frame.body)
-        diff = msgspec.structs.replace(made.diff, state_root=made.diff.state_root[::-1])
-        return frame_of(msgspec.structs.replace(made, diff=diff), frame.parent_hash)
+    def _with_wrong_root(frame: FlashblockFrame) -> FlashblockFrame:
+        flashblock = decode_cached(frame.body)
+        diff = msgspec.structs.replace(flashblock.diff, state_root=flashblock.diff.state_root[::-1])
+        return encode_flashblock(msgspec.structs.replace(flashblock, diff=diff), frame.parent_hash)
 
-    def _adopt(self, ready: tuple[Followed, Step, FlashblockFrame]) -> bool:
+    def _adopt(self, ready: tuple[FollowedBlock, ExecutedFlashblock, FlashblockFrame]) -> bool:
         followed, step, _ = ready
         known = self.followed.get(followed.payload_id)
         if known is not None and len(known.steps) > step.flashblock.index:
             return False
         target = followed if known is None else known
         assert len(target.steps) == step.flashblock.index, "adopted flashblocks follow one another"
-        self.keep(target, step)
-        self._ground[step.flashblock.index] = step.flashblock.diff.block_hash
+        self.store_flashblock(target, step)
+        self._hashes_by_index[step.flashblock.index] = step.flashblock.diff.block_hash
         return True

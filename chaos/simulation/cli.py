@@ -16,19 +16,19 @@ from typing import Final
 import msgspec
 
 from flashblocks.chaos.history import write
+from flashblocks.chaos.simulation.cluster import SimulatedCluster, SimulationOptions, SimulationRun
 from flashblocks.chaos.simulation.mutants import MUTANTS
 from flashblocks.chaos.simulation.schedule import KINDS
-from flashblocks.chaos.simulation.world import Cluster, Options, Run
 
 TITLE: Final = "the whole system on a virtual clock, through thousands of random schedules of faults"
 SEEDS_DEFAULT: Final = 1000
 PROGRESS_S: Final = 2.0
-SEEDS_AT_ONCE: Final = 8
-FAILED_STATUS = 1
+SEEDS_PER_CHUNK: Final = 8
+EXIT_FAILED = 1
 SHOWN_VIOLATIONS_MAX: Final = 20
 
 
-class Outcome(msgspec.Struct, frozen=True):
+class SeedOutcome(msgspec.Struct, frozen=True):
     """What one seed came to; `crash` is the traceback of our own bug, empty where there was none."""
 
     seed: int
@@ -60,32 +60,32 @@ def run(options: argparse.Namespace, _: object = None) -> int:
     """Run the simulator: 0 when every seed passed, 1 when one failed."""
     kinds = tuple(options.faults)
     if options.seed is not None and options.seeds is None:
-        return _one(options.seed, kinds, options.mutant, options.history)
+        return _replay_seed(options.seed, kinds, options.mutant, options.history)
     first = options.seed or 0
-    summary = run_many(range(first, first + (options.seeds or SEEDS_DEFAULT)), kinds, options.mutant, options.jobs)
+    summary = run_seeds(range(first, first + (options.seeds or SEEDS_DEFAULT)), kinds, options.mutant, options.jobs)
     if options.json:
         print(msgspec.json.format(msgspec.json.encode(summary), indent=2).decode())
     else:
-        print(table(summary))
-    return FAILED_STATUS if summary.failed else 0
+        print(format_summary(summary))
+    return EXIT_FAILED if summary.failed else 0
 
 
-def configure(made: argparse.ArgumentParser) -> None:
+def configure(parser: argparse.ArgumentParser) -> None:
     """The words that the simulator takes."""
-    made.epilog = "One failing seed, replayed exactly: --seed N without --seeds."
-    made.add_argument("--seeds", type=int, default=None, help=f"how many (default {SEEDS_DEFAULT})")
-    made.add_argument(
+    parser.epilog = "One failing seed, replayed exactly: --seed N without --seeds."
+    parser.add_argument("--seeds", type=int, default=None, help=f"how many (default {SEEDS_DEFAULT})")
+    parser.add_argument(
         "--seed", type=int, default=None, help="the first one; without --seeds the only one, shown in full"
     )
     text = f"only these, with commas; there are {', '.join(KINDS)} (default: all)"
-    made.add_argument("--faults", type=_kinds, default=tuple(KINDS), metavar="KIND,…", help=text)
-    made.add_argument("--mutant", choices=sorted(MUTANTS), default="", help="a system that lacks one of its defences")
-    made.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="processes (default: one per processor)")
-    made.add_argument("--history", type=Path, default=None, help="with one seed: write what was seen to this file")
-    made.add_argument("--json", action="store_true", help="print the result as JSON, progress on stderr")
+    parser.add_argument("--faults", type=_parse_fault_kinds, default=tuple(KINDS), metavar="KIND,…", help=text)
+    parser.add_argument("--mutant", choices=sorted(MUTANTS), default="", help="a system that lacks one of its defences")
+    parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="processes (default: one per processor)")
+    parser.add_argument("--history", type=Path, default=None, help="with one seed: write what was seen to this file")
+    parser.add_argument("--json", action="store_true", help="print the result as JSON, progress on stderr")
 
 
-def _kinds(text: str) -> tuple[str, ...]:
+def _parse_fault_kinds(text: str) -> tuple[str, ...]:
     kinds = tuple(text.split(","))
     unknown = [kind for kind in kinds if kind not in KINDS]
     if unknown:
@@ -93,19 +93,21 @@ def _kinds(text: str) -> tuple[str, ...]:
     return kinds
 
 
-def run_many(seeds: Sequence[int], kinds: tuple[str, ...], mutant: str = "", jobs: int = 1) -> Summary:
+def run_seeds(seeds: Sequence[int], kinds: tuple[str, ...], mutant: str = "", jobs: int = 1) -> Summary:
     """Go through many seeds; a line every PROGRESS_S on stderr, and one for each that failed."""
-    began, told = time.monotonic(), time.monotonic()
+    started_at, reported_at = time.monotonic(), time.monotonic()
     rules: Counter[str] = Counter()
-    outcomes: list[Outcome] = []
+    outcomes: list[SeedOutcome] = []
     for outcome in _outcomes(seeds, kinds, mutant, jobs):
         outcomes.append(outcome)
         if not outcome.passed:
             rules.update(outcome.rules)
-            _say(f"seed {outcome.seed}: {', '.join(outcome.rules)}{outcome.crash and ': ' + outcome.crash}")
-        if time.monotonic() - told > PROGRESS_S:
-            told = time.monotonic()
-            _say(f"{len(outcomes)}/{len(seeds)} seeds, {60 * len(outcomes) / (told - began):.0f} a minute")
+            _print_progress(f"seed {outcome.seed}: {', '.join(outcome.rules)}{outcome.crash and ': ' + outcome.crash}")
+        if time.monotonic() - reported_at > PROGRESS_S:
+            reported_at = time.monotonic()
+            _print_progress(
+                f"{len(outcomes)}/{len(seeds)} seeds, {60 * len(outcomes) / (reported_at - started_at):.0f} a minute"
+            )
     cpu_s = sum(outcome.cpu_s for outcome in outcomes)
     return Summary(
         seeds=len(outcomes),
@@ -115,53 +117,53 @@ def run_many(seeds: Sequence[int], kinds: tuple[str, ...], mutant: str = "", job
         leader_changes=sum(max(0, outcome.leaders - 1) for outcome in outcomes),
         simulated_s=round(sum(outcome.simulated_s for outcome in outcomes), 1),
         cpu_s=round(cpu_s, 2),
-        wall_s=round(time.monotonic() - began, 2),
+        wall_s=round(time.monotonic() - started_at, 2),
         seeds_per_cpu_minute=round(60 * len(outcomes) / cpu_s) if cpu_s else 0,
         mutant=mutant,
     )
 
 
-def _outcomes(seeds: Sequence[int], kinds: tuple[str, ...], mutant: str, jobs: int) -> Iterator[Outcome]:
+def _outcomes(seeds: Sequence[int], kinds: tuple[str, ...], mutant: str, jobs: int) -> Iterator[SeedOutcome]:
     work = [(seed, kinds, mutant) for seed in seeds]
-    if jobs <= 1 or len(work) <= SEEDS_AT_ONCE:
-        yield from map(outcome_of, work)
+    if jobs <= 1 or len(work) <= SEEDS_PER_CHUNK:
+        yield from map(run_seed, work)
         return
     with multiprocessing.get_context("spawn").Pool(jobs) as pool:
-        yield from pool.imap_unordered(outcome_of, work, chunksize=SEEDS_AT_ONCE)
+        yield from pool.imap_unordered(run_seed, work, chunksize=SEEDS_PER_CHUNK)
 
 
-def outcome_of(work: tuple[int, tuple[str, ...], str]) -> Outcome:
+def run_seed(work: tuple[int, tuple[str, ...], str]) -> SeedOutcome:
     """One seed; an exception is our own bug and counts as a failure."""
     seed, kinds, mutant = work
-    began = time.process_time()
+    started_at = time.process_time()
     try:
-        run = _cluster(seed, kinds, mutant).run()
+        run = _create_cluster(seed, kinds, mutant).run()
     except Exception:
         crash = traceback.format_exc(limit=-3)
-        return Outcome(seed, False, ("crash",), 0, 0, 0.0, time.process_time() - began, crash)
+        return SeedOutcome(seed, False, ("crash",), 0, 0, 0.0, time.process_time() - started_at, crash)
     rules = tuple(sorted({violation.rule for violation in run.report.violations}))
-    return Outcome(seed, run.passed, rules, run.report.flashblocks, run.leaders, run.simulated_s, run.cpu_s)
+    return SeedOutcome(seed, run.passed, rules, run.report.flashblocks, run.leaders, run.simulated_s, run.cpu_s)
 
 
-def _cluster(seed: int, kinds: tuple[str, ...], mutant: str) -> Cluster:
+def _create_cluster(seed: int, kinds: tuple[str, ...], mutant: str) -> SimulatedCluster:
     if mutant:
-        return Cluster(seed, MUTANTS[mutant].options, MUTANTS[mutant].parts)
-    return Cluster(seed, Options(kinds=kinds))
+        return SimulatedCluster(seed, MUTANTS[mutant].options, MUTANTS[mutant].parts)
+    return SimulatedCluster(seed, SimulationOptions(kinds=kinds))
 
 
-def _one(seed: int, kinds: tuple[str, ...], mutant: str, history: Path | None) -> int:
-    cluster = _cluster(seed, kinds, mutant)
+def _replay_seed(seed: int, kinds: tuple[str, ...], mutant: str, history: Path | None) -> int:
+    cluster = _create_cluster(seed, kinds, mutant)
     try:
         run = cluster.run()
     finally:
         if history is not None:
             write(history, cluster.history)
-            _say(f"history: {history}")
-    print(show(run))
-    return 0 if run.passed else FAILED_STATUS
+            _print_progress(f"history: {history}")
+    print(format_run(run))
+    return 0 if run.passed else EXIT_FAILED
 
 
-def show(run: Run) -> str:
+def format_run(run: SimulationRun) -> str:
     """One run for people: what was done to it and what came of it."""
     shape, report = run.shape, run.report
     lines = [
@@ -174,7 +176,7 @@ def show(run: Run) -> str:
     return "\n".join(lines)
 
 
-def table(summary: Summary) -> str:
+def format_summary(summary: Summary) -> str:
     """Many seeds for people."""
     verdict = "FAIL" if summary.failed else "PASS"
     lines = [
@@ -190,5 +192,5 @@ def table(summary: Summary) -> str:
     return "\n".join(lines)
 
 
-def _say(text: str) -> None:
+def _print_progress(text: str) -> None:
     print(text, file=sys.stderr, flush=True)

@@ -17,8 +17,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
-from flashblocks.chaos.simulation.elections import ELECTION_S_MAX, ELECTION_S_MIN, SETTINGS, Elections
-from flashblocks.chaos.simulation.kernel import Process, settle
+from flashblocks.chaos.simulation.elections import ELECTION_S_MAX, ELECTION_S_MIN, SETTINGS, ElectionsMixin
+from flashblocks.chaos.simulation.kernel import Process, resolve_future
 from flashblocks.chaos.simulation.network import Network
 from flashblocks.chaos.simulation.raft_disk import AppendEntries, RaftDisk
 from flashblocks.raft.elections import PREVOTE_FAVOUR_S, PREVOTE_RETRY_S
@@ -42,11 +42,11 @@ CONNECTION_S: Final[float] = SETTINGS["connection_timeout_s"]
 STAGGER_S: Final[float] = SETTINGS["election_stagger_s"]
 SUBMIT_S_MAX: Final = 0.001
 """From the event loop to the Raft thread; leadership may change in between."""
-TELL_S_MAX: Final = 0.0005
+CALLBACK_DELAY_S_MAX: Final = 0.0005
 """From the Raft thread back to the event loop."""
 PORT: Final = "raft"
 TRANSFER_POLL_S: Final = 0.01
-TRANSFER_ASK_AGAIN_S: Final = 0.1
+TRANSFER_RETRY_S: Final = 0.1
 COMPACTION_ENTRIES: Final = 40
 TRAILING_ENTRIES: Final = 15
 
@@ -54,7 +54,7 @@ GENESIS_HASH: Final = bytes(31) + b"\x01"
 
 
 @dataclass(frozen=True, slots=True)
-class Variant:
+class RaftVariant:
     """What a mutant leaves out; the defaults are the product."""
 
     fallback_s: float = FALLBACK_S
@@ -63,14 +63,14 @@ class Variant:
     ledger: Callable[[int, bytes], StateMachine] = StateMachine
 
 
-class Consensus(Elections):
+class SimulatedRaftNode(ElectionsMixin):
     """One member. What it sends reaches the same object at another one."""
 
     disk_slow, fault, leader_lost_at = False, None, None
     """A disk is never slow here, and traces are nobody's."""
 
     def __init__(
-        self, network: Network, process: Process, name: str, members: list[str], disk: RaftDisk, variant: Variant
+        self, network: Network, process: Process, name: str, members: list[str], disk: RaftDisk, variant: RaftVariant
     ) -> None:
         self.name = self.node_id = name
         self.disk = disk
@@ -85,20 +85,20 @@ class Consensus(Elections):
         self._leader = ""
         self._candidate_votes: set[str] | None = None
         self._pre_votes = PreVotes(len(members), PREVOTE_FAVOUR_S)
-        self._heard_at = -1e9
-        self._answered_at: dict[str, float] = {}
+        self._leader_contact_at = -1e9
+        self._responded_at: dict[str, float] = {}
         self._next: dict[str, int] = {}
         self._match: dict[str, int] = {}
         self._down: dict[str, bool] = {}
         self._waiting: dict[int, tuple[int, Callable[[CommandResult | None], None]]] = {}
         self._outstanding: dict[asyncio.Future[ProposalOutcome], None] = {}
         self._transferring = False
-        self._told_at = 0.0
+        self._last_callback_at = 0.0
         self._deadline = 0.0
-        self._checks = 0
+        self._timer_generation = 0
         self._leader_committed: int | None = None
-        self._hear_events: list[EventCallback] = []
-        self._hear_leadership: list[LeadershipCallback] = []
+        self._event_callbacks: list[EventCallback] = []
+        self._leadership_callbacks: list[LeadershipCallback] = []
         self.on_voted: Callable[[], None] = lambda: None
         if variant.forgets_vote:
             disk.voted_for, disk.term = "", disk.log[-1][0] if disk.log else 0
@@ -136,15 +136,15 @@ class Consensus(Elections):
     def _member(self, other: str, matched: int, last: int) -> Member:
         return Member(other, "", True, self._connected(other), matched, max(0, last - matched))
 
-    def on_event(self, callback: EventCallback) -> None:
+    def on_state_change(self, callback: EventCallback) -> None:
         """Call back for every event applied on this member."""
-        self._hear_events.append(callback)
+        self._event_callbacks.append(callback)
 
     def on_leadership(self, callback: LeadershipCallback) -> None:
         """Call back on every change of leadership."""
-        self._hear_leadership.append(callback)
+        self._leadership_callbacks.append(callback)
 
-    def stand_back(self, reluctant: bool) -> None:
+    def set_low_priority(self, reluctant: bool) -> None:
         """It stands for election when it stands, whatever its group is like."""
 
     def status(self) -> dict[str, Any]:
@@ -166,14 +166,14 @@ class Consensus(Elections):
             self._transferring = False
 
     async def _transfer(self, target: str | None, deadline: float) -> Transferred | Rejected | UnknownOutcome:
-        asked_at = float("-inf")
+        requested_at = float("-inf")
         while (leader := self.leader()) is None or leader == self.name:
             now = self._clock.now
             if now >= deadline:
-                asked = asked_at > 0 or not self.is_leader
-                return UnknownOutcome("timeout") if asked else Rejected(RejectionReason.NOT_CAUGHT_UP, "")
-            if now - asked_at > TRANSFER_ASK_AGAIN_S and self._asks_to_stand(target):
-                asked_at = now
+                requested = requested_at > 0 or not self.is_leader
+                return UnknownOutcome("timeout") if requested else Rejected(RejectionReason.NOT_CAUGHT_UP, "")
+            if now - requested_at > TRANSFER_RETRY_S and self._send_timeout_now(target):
+                requested_at = now
             await asyncio.sleep(TRANSFER_POLL_S)
         return Transferred(leader, self.term)
 
@@ -184,10 +184,10 @@ class Consensus(Elections):
             index, _, ledger = self.disk.snapshot
             restored = self._ledger.restore(ledger)
             self.commit = self.applied = index
-            self._tell(self._on_event, restored, True)
+            self._schedule_callback(self._on_event, restored, True)
         for other in self._others:
             self._network.watch(self._process, self._slots[other].name, partial(self._on_peer, other))
-        self._stand_in(*PREVOTE_RETRY_S)
+        self._reset_election_timer(*PREVOTE_RETRY_S)
 
     def propose(self, command: Command, timeout_s: float) -> asyncio.Future[ProposalOutcome]:
         """Have a command committed: Accepted, Refused or Unknown."""
@@ -199,19 +199,19 @@ class Consensus(Elections):
             future.set_result(Rejected(RejectionReason.TRANSFERRING, "leadership is being handed over"))
             return future
         self._outstanding[future] = None
-        self._process.after(timeout_s, self._settle, future, UnknownOutcome("timeout"))
-        self._process.after(SUBMIT_S_MAX * self._draw(), self._submit, command, partial(self._answered, future))
+        self._process.after(timeout_s, self._resolve, future, UnknownOutcome("timeout"))
+        self._process.after(SUBMIT_S_MAX * self._draw(), self._submit, command, partial(self._on_result, future))
         return future
 
-    def _answered(self, future: asyncio.Future[ProposalOutcome], answer: CommandResult | None) -> None:
+    def _on_result(self, future: asyncio.Future[ProposalOutcome], answer: CommandResult | None) -> None:
         outcome: ProposalOutcome = (
             Rejected(RejectionReason.NOT_LEADER, "leadership ended before") if answer is None else answer
         )
-        self._tell(self._settle, future, outcome)
+        self._schedule_callback(self._resolve, future, outcome)
 
-    def _settle(self, future: asyncio.Future[ProposalOutcome], outcome: ProposalOutcome) -> None:
+    def _resolve(self, future: asyncio.Future[ProposalOutcome], outcome: ProposalOutcome) -> None:
         self._outstanding.pop(future, None)
-        settle(future, outcome)
+        resolve_future(future, outcome)
 
     def _submit(self, command: Command, answer: Callable[[CommandResult | None], None]) -> None:
         if not self.role_leader:
@@ -230,7 +230,7 @@ class Consensus(Elections):
         if self.role_leader:
             self._submit(command, lambda answer: None)
 
-    def _asks_to_stand(self, target: str | None) -> bool:
+    def _send_timeout_now(self, target: str | None) -> bool:
         """Ask the target, or the most level member, to stand for election now, if it is level; whether it was asked."""
         connected = [other for other in self._others if self._connected(other)]
         if target is None and connected:
@@ -254,7 +254,7 @@ class Consensus(Elections):
                 continue
             answer, events = self._ledger.apply(command)
             for event in events:
-                self._tell(self._on_event, event, self.applied <= self._replayed_to)
+                self._schedule_callback(self._on_event, event, self.applied <= self._replayed_to)
             if waiting is not None:
                 waiting[1](answer if waiting[0] == term else None)
         if len(disk.log) > COMPACTION_ENTRIES:
@@ -277,29 +277,29 @@ class Consensus(Elections):
         message = AppendEntries(disk.term, self.name, following - 1, previous_term, entries, self.commit)
         self._post(other, "on_append", message)
 
-    def _lead(self) -> None:
+    def _become_leader(self) -> None:
         disk = self.disk
         self.role_leader, self._leader, self._candidate_votes = True, self.name, None
         self._pre_votes.abandon()
         disk.log.append((disk.term, None))
         now = self._clock.now
-        self._answered_at = dict.fromkeys(self._others, now)
+        self._responded_at = dict.fromkeys(self._others, now)
         self._next = dict.fromkeys(self._others, self.disk.last_index)
         self._match = dict.fromkeys(self._others, 0)
-        self._tell(self._on_role, True, disk.term)
-        self._beat(disk.term)
+        self._schedule_callback(self._on_role, True, disk.term)
+        self._heartbeat(disk.term)
         self._advance_commit()
 
-    def _beat(self, term: int) -> None:
+    def _heartbeat(self, term: int) -> None:
         if not self.role_leader or term != self.disk.term:
             return
         now = self._clock.now
-        heard = 1 + sum(now - at < self._variant.fallback_s for at in self._answered_at.values())
-        if heard < self._majority:
+        responsive = 1 + sum(now - at < self._variant.fallback_s for at in self._responded_at.values())
+        if responsive < self._majority:
             self._step_down(self.disk.term)
             return
         self._send_to_all()
-        self._process.after(APPEND_PERIOD_S, self._beat, term)
+        self._process.after(APPEND_PERIOD_S, self._heartbeat, term)
 
     def _step_down(self, term: int) -> None:
         disk = self.disk
@@ -309,27 +309,27 @@ class Consensus(Elections):
         self._leader = ""
         if self.role_leader:
             self.role_leader = False
-            self._tell(self._on_role, False, disk.term)
+            self._schedule_callback(self._on_role, False, disk.term)
             waiting, self._waiting = self._waiting, {}
             del waiting  # their futures end as unknown when the conductor is told
-            self._stand_in(ELECTION_S_MIN, ELECTION_S_MAX)
+            self._reset_election_timer(ELECTION_S_MIN, ELECTION_S_MAX)
 
     def _on_role(self, leading: bool, term: int) -> None:
         if not leading:
             for future in list(self._outstanding):
-                self._settle(future, UnknownOutcome("leadership_lost"))
-        for callback in self._hear_leadership:
+                self._resolve(future, UnknownOutcome("leadership_lost"))
+        for callback in self._leadership_callbacks:
             callback(leading, term)
 
     def _on_event(self, event: StateChange, replayed: bool) -> None:
-        for callback in self._hear_events:
+        for callback in self._event_callbacks:
             callback(event, replayed)
 
     def on_position(self, other: str, term: int, matched: int, following: int) -> None:
         """A follower says how far its log agrees, or where to go on."""
         if not self.role_leader or term != self.disk.term:
             return
-        self._answered_at[other] = self._clock.now
+        self._responded_at[other] = self._clock.now
         if matched:
             self._match[other] = max(self._match[other], matched)
             self._next[other] = max(self._next[other], matched + 1)
@@ -363,7 +363,7 @@ class Consensus(Elections):
         elif self.disk.term_at(message.previous) == message.previous_term:
             agreed, entries = message.previous, message.entries
         else:
-            self._report(
+            self._report_position(
                 message.leader, 0, min(self.disk.last_index, message.previous - 1) + 1 if message.previous else 1
             )
             return
@@ -371,13 +371,13 @@ class Consensus(Elections):
             self._replayed_to = max(self._replayed_to, min(agreed + len(entries), message.commit))
         safe_below = 0 if self._variant.forgets_vote else self.commit
         agreed = disk.merge(agreed, entries, safe_below)
-        self._report(message.leader, agreed, 0)
+        self._report_position(message.leader, agreed, 0)
         if min(message.commit, agreed) > self.commit:
             self.commit = min(message.commit, agreed)
             self._apply_committed()
-        self._consider_rejoined(message)
+        self._finish_rejoin_if_in_sync(message)
 
-    def _consider_rejoined(self, message: AppendEntries) -> None:
+    def _finish_rejoin_if_in_sync(self, message: AppendEntries) -> None:
         if self.disk.rejoining and self.commit >= message.commit and self.disk.term_at(self.commit) == message.term:
             self.disk.rejoining = False
 
@@ -393,8 +393,8 @@ class Consensus(Elections):
             disk.install(snapshot)
             self.commit = self.applied = index
             self._replayed_to = max(self._replayed_to, index)
-            self._tell(self._on_event, self._ledger.restore(ledger), True)
-        self._report(leader, max(index, self.applied), 0)
+            self._schedule_callback(self._on_event, self._ledger.restore(ledger), True)
+        self._report_position(leader, max(index, self.applied), 0)
 
     def _follow(self, term: int, leader: str, committed: int) -> None:
         if term > self.disk.term or self.role_leader:
@@ -403,11 +403,11 @@ class Consensus(Elections):
             )
             self._step_down(term)
         self._candidate_votes = None
-        self._leader, self._heard_at, self._leader_committed = leader, self._clock.now, committed
+        self._leader, self._leader_contact_at, self._leader_committed = leader, self._clock.now, committed
         self._pre_votes.abandon()
         self._deadline = self._clock.now + ELECTION_S_MIN + (ELECTION_S_MAX - ELECTION_S_MIN) * self._draw()
 
-    def _report(self, leader: str, matched: int, following: int) -> None:
+    def _report_position(self, leader: str, matched: int, following: int) -> None:
         self._post(leader, "on_position", self.name, self.disk.term, matched, following)
 
     def on_higher_term(self, term: int) -> None:
@@ -419,12 +419,12 @@ class Consensus(Elections):
 
     def _on_peer(self, other: str, up: bool) -> None:
         self._down[other] = not up
-        if up or other != self._leader or self.role_leader or self._network.cut_for(*self._hosts(other), 0.0):
+        if up or other != self._leader or self.role_leader or self._network.has_been_cut_for(*self._hosts(other), 0.0):
             return
         names = {name for name in self._others if self._connected(name)}
         soon = self._clock.now + election_rank(self.name, other, names) * STAGGER_S
         if soon < self._deadline:
-            self._stand_in(soon - self._clock.now, soon - self._clock.now)
+            self._reset_election_timer(soon - self._clock.now, soon - self._clock.now)
 
     def _hosts(self, other: str) -> tuple[str, str]:
         return self._process.host, self._slots[other].host
@@ -434,7 +434,9 @@ class Consensus(Elections):
             return False
         process = self._slots[other].process
         hung = process is not None and process.paused and self._clock.now - process.paused_at > CONNECTION_S
-        return not hung and not (self._network.cut and self._network.cut_for(*self._hosts(other), CONNECTION_S))
+        return not hung and not (
+            self._network.cut and self._network.has_been_cut_for(*self._hosts(other), CONNECTION_S)
+        )
 
     def _post(self, other: str, method: str, *arguments: Any) -> None:
         self._network.post(self._process, self._slots[other].name, PORT, method, arguments)
@@ -442,10 +444,10 @@ class Consensus(Elections):
     def _receive(self, method: str, arguments: tuple[Any, ...]) -> None:
         getattr(self, method)(*arguments)
 
-    def _tell(self, function: Callable[..., None], *arguments: Any) -> None:
+    def _schedule_callback(self, function: Callable[..., None], *arguments: Any) -> None:
         """To the event loop, in order."""
-        self._told_at = max(self._told_at, self._clock.now + TELL_S_MAX * self._draw())
-        self._clock.at(self._told_at, self._process, function, *arguments)
+        self._last_callback_at = max(self._last_callback_at, self._clock.now + CALLBACK_DELAY_S_MAX * self._draw())
+        self._clock.at(self._last_callback_at, self._process, function, *arguments)
 
     def check(self) -> None:
         """Assert what must hold."""
@@ -453,16 +455,16 @@ class Consensus(Elections):
         self._ledger.check_invariants()
 
 
-class Journal:
+class SimulatedJournal:
     """Where the conductor has its Raft node from; no disk is ever full here."""
 
-    def __init__(self, raft: Consensus) -> None:
+    def __init__(self, raft: SimulatedRaftNode) -> None:
         self.raft = raft
 
     async def open(self) -> None:
         """Take part."""
         self.raft.start()
 
-    async def keep(self) -> None:
+    async def supervise(self) -> None:
         """There is nothing to do."""
         await asyncio.get_running_loop().create_future()

@@ -9,11 +9,26 @@ from collections.abc import Callable
 from functools import partial
 
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
-from flashblocks.chaos.history import Event, GapAnnounced, Invalidated, PendingRead, Preconfirmed, Rewound, Seen, Sent
-from flashblocks.chaos.simulation.blocks import Block, opened, sender_and_nonce, transaction_hash, transfer
-from flashblocks.chaos.simulation.execution import ChainDisk, Client
+from flashblocks.chaos.history import (
+    FlashblockSeen,
+    GapAnnounced,
+    HistoryEvent,
+    PendingRead,
+    PreconfirmationInvalidated,
+    RewindAnnounced,
+    TransactionPreconfirmed,
+    TransactionSent,
+)
+from flashblocks.chaos.simulation.blocks import (
+    Block,
+    decode_cached,
+    sender_and_nonce,
+    transaction_hash,
+    transfer_transaction,
+)
+from flashblocks.chaos.simulation.execution import ChainDisk, SimulatedExecutionClient
 from flashblocks.chaos.simulation.kernel import Process
-from flashblocks.chaos.simulation.network import Link, Network
+from flashblocks.chaos.simulation.network import Network, ReconnectingLink
 from flashblocks.rpc_node.actions import Action as PendingDecision
 from flashblocks.rpc_node.actions import (
     BackfillAction,
@@ -31,57 +46,66 @@ from flashblocks.rpc_node.pending import PendingStateMachine
 from flashblocks.wire.frames import AnnounceGapFrame, FlashblockFrame, RewindFrame
 from flashblocks.wire.hexadecimal import data
 
-Record = Callable[[Event], None]
+EventRecorder = Callable[[HistoryEvent], None]
 
 REPLAY_LISTEN_S = 1.0
 TICK_S = 0.1
 CONFIRM_S = 0.5
 READ_S = 0.25
-SEND_AGAIN_S = 1.0
+RESEND_S = 1.0
 CALL_S_MAX = 0.5
 BACKFILL_TRIES_MAX = 4
 EDGE = "edge"
 INDEX_MAX = 1_000
 
 
-def seen(at: float, source: str, frame: FlashblockFrame, edge: bool) -> Seen:
+def to_seen_event(at: float, source: str, frame: FlashblockFrame, edge: bool) -> FlashblockSeen:
     """Reduce a frame to what the checker needs."""
-    made = opened(frame.body)
-    return Seen(
+    flashblock = decode_cached(frame.body)
+    return FlashblockSeen(
         at,
         source,
         frame.number,
         frame.index,
         data(frame.payload_id),
-        None if made.base is None else data(frame.parent_hash),
+        None if flashblock.base is None else data(frame.parent_hash),
         data(frame.block_hash),
-        tuple(data(transaction_hash(raw)) for raw in made.diff.transactions),
+        tuple(data(transaction_hash(raw)) for raw in flashblock.diff.transactions),
         frame.epoch,
         edge,
     )
 
 
-class Witness:
+class StreamObserver:
     """A subscriber that writes down what it sees: of every proxy (edge), and of every conductor's own door.
 
     It starts where the stream is. When a proxy was gone it resumes behind what it has seen; a conductor's door is
     another source each time.
     """
 
-    def __init__(self, network: Network, process: Process, doors: list[tuple[str, bool]], record: Record) -> None:
+    def __init__(
+        self, network: Network, process: Process, streams: list[tuple[str, bool]], record: EventRecorder
+    ) -> None:
         self.network, self.process = network, process
-        self._doors, self._record = doors, record
+        self._streams, self._record = streams, record
         self._connections: dict[str, int] = {}
         self._last: dict[str, tuple[int, int]] = {}
         self._rewound: dict[str, int] = {}
 
     def start(self) -> None:
         """Subscribe everywhere."""
-        for slot, edge in self._doors:
-            note, change = partial(self._note, slot, edge), partial(self._on_change, slot)
-            Link(self.network, self.process, slot, note, change, partial(self._next, slot) if edge else lambda: None)
+        for slot, edge in self._streams:
+            note, change = partial(self._record_frame, slot, edge), partial(self._on_change, slot)
+            ReconnectingLink(
+                self.network,
+                self.process,
+                slot,
+                note,
+                change,
+                partial(self._resume_position, slot) if edge else lambda: None,
+            )
 
-    def _next(self, slot: str) -> tuple[int, int] | None:
+    def _resume_position(self, slot: str) -> tuple[int, int] | None:
         last = self._last.get(slot)
         return None if last is None else (last[0], last[1] + 1)
 
@@ -89,27 +113,27 @@ class Witness:
         if up:
             self._connections[slot] = self._connections.get(slot, 0) + 1
 
-    def _note(self, slot: str, edge: bool, frame: FlashblockFrame | AnnounceGapFrame | RewindFrame) -> None:
+    def _record_frame(self, slot: str, edge: bool, frame: FlashblockFrame | AnnounceGapFrame | RewindFrame) -> None:
         name = slot.partition(":")[0]
         source = name if edge else f"{name}#{self._connections[slot]}"
         if isinstance(frame, AnnounceGapFrame):
             gap = GapAnnounced(self.process.clock.now, source, frame.number, frame.index_from, frame.index_to)
             self._record(gap)
         elif isinstance(frame, RewindFrame):
-            self._record(Rewound(self.process.clock.now, source, frame.epoch, frame.number))
-            is_news = frame.epoch > self._rewound.get(slot, 0)
+            self._record(RewindAnnounced(self.process.clock.now, source, frame.epoch, frame.number))
+            is_new = frame.epoch > self._rewound.get(slot, 0)
             self._rewound[slot] = max(frame.epoch, self._rewound.get(slot, 0))
-            if is_news and self._last.get(slot, (0, 0))[0] > frame.number:
+            if is_new and self._last.get(slot, (0, 0))[0] > frame.number:
                 self._last[slot] = (frame.number, INDEX_MAX)
         else:
             self._last[slot] = frame.key
-            self._record(seen(self.process.clock.now, source, frame, edge))
+            self._record(to_seen_event(self.process.clock.now, source, frame, edge))
 
     def check(self) -> None:
         """It keeps nothing that could be wrong."""
 
 
-class RpcNode:
+class SimulatedRpcNode:
     """The rpc-node: the real pending machine on its own stand-in chain."""
 
     def __init__(
@@ -119,14 +143,14 @@ class RpcNode:
         disk: ChainDisk,
         proxies: list[str],
         clients: list[str],
-        record: Record,
+        record: EventRecorder,
     ) -> None:
         self.network, self.process = network, process
-        self.chain = Client(network, process, disk, clients)
+        self.chain = SimulatedExecutionClient(network, process, disk, clients)
         head = self.chain.head
         self.machine = PendingStateMachine(BlockRef(head.number, head.hash))
         self._proxies, self._clients, self._record = proxies, clients, record
-        self._resending: Link | None = None
+        self._resending: ReconnectingLink | None = None
         self._backfilling = False
         self._shown: tuple[bytes, int] | None = None
         """Payload id and index of the newest flashblock on show."""
@@ -134,13 +158,13 @@ class RpcNode:
     def start(self) -> None:
         """Subscribe and look around."""
         for slot in self._proxies:
-            Link(self.network, self.process, slot, self._on_frame, start=self.machine.next_position)
+            ReconnectingLink(self.network, self.process, slot, self._on_frame, start=self.machine.next_position)
         self.process.every(TICK_S, self._tick)
-        self.process.every(CONFIRM_S, self._confirm)
+        self.process.every(CONFIRM_S, self._poll_heads)
         self.process.every(READ_S, self._read)
 
     def _tick(self) -> None:
-        self._decide(self.machine.tick(self.process.clock.now))
+        self._apply_actions(self.machine.tick(self.process.clock.now))
 
     def _read(self) -> None:
         """A client asks for `latest` and `pending`, as `flashblocks.actors.rpc_node.follower` answers it."""
@@ -158,42 +182,44 @@ class RpcNode:
     def _on_frame(self, frame: FlashblockFrame | AnnounceGapFrame | RewindFrame) -> None:
         now = self.process.clock.now
         if isinstance(frame, RewindFrame):
-            self._decide(self.machine.on_rewind(now, frame))
+            self._apply_actions(self.machine.on_rewind(now, frame))
             return
         if isinstance(frame, AnnounceGapFrame):
-            self._decide(self.machine.on_gap_announced(now, frame.number, frame.index_from))
+            self._apply_actions(self.machine.on_gap_announced(now, frame.number, frame.index_from))
         elif (
             not self.machine.has_flashblock(frame.number, frame.index, frame.digest) or frame.epoch > self.machine.epoch
         ):
-            self._decide(self.machine.on_flashblock(now, event_from_frame(frame)))
+            self._apply_actions(self.machine.on_flashblock(now, event_from_frame(frame)))
 
-    def _decide(self, decisions: list[PendingDecision]) -> None:
+    def _apply_actions(self, actions: list[PendingDecision]) -> None:
         now = self.process.clock.now
-        for decision in decisions:
-            match decision:
+        for action in actions:
+            match action:
                 case ExecuteAction(arrival):
                     assert arrival.flashblock is not None
                     status = self.chain.apply(arrival.flashblock, committed=arrival.epoch > 0)[0]
                     outcome = self.machine.on_executed(now, arrival, status.value)  # type: ignore[arg-type]
-                    self._decide(outcome)
+                    self._apply_actions(outcome)
                 case SealAction(block, _, _):
-                    if self.chain.settle(block.hash):
+                    if self.chain.commit_followed_block(block.hash):
                         self.chain.set_head(block.hash)
                 case RewindAction(block):
                     self.chain.set_head(block.hash)
                 case Withdrawn(number=number, lost=lost):
                     self._shown = None
-                    self._record(Invalidated(now, self.process.name, number, tuple(data(one) for one in lost)))
+                    self._record(
+                        PreconfirmationInvalidated(now, self.process.name, number, tuple(data(one) for one in lost))
+                    )
                 case Shown(arrival):
                     self._shown = (arrival.payload_id, arrival.index)
                     for raw in arrival.flashblock.diff.transactions if arrival.flashblock is not None else ():
-                        self._record(Preconfirmed(now, data(transaction_hash(raw)), arrival.number))
+                        self._record(TransactionPreconfirmed(now, data(transaction_hash(raw)), arrival.number))
                 case RequestResendAction(number, index):
                     self._resend(number, index)
                 case BackfillAction():
                     if not self._backfilling:
                         self._backfilling = True
-                        self.process.spawn(self._backfill(decision))
+                        self.process.spawn(self._backfill(action))
                 case _:
                     pass
         self.machine.check()
@@ -202,7 +228,9 @@ class RpcNode:
         if self._resending is not None:
             return
         slot = self._proxies[int(self.process.clock.draw() * len(self._proxies))]
-        self._resending = Link(self.network, self.process, slot, self._on_frame, start=lambda: (number, index))
+        self._resending = ReconnectingLink(
+            self.network, self.process, slot, self._on_frame, start=lambda: (number, index)
+        )
         self.process.after(REPLAY_LISTEN_S, self._end_resend)
 
     def _end_resend(self) -> None:
@@ -242,21 +270,21 @@ class RpcNode:
         while self.chain.state_of(branch[-1].parent_hash) is None:
             branch.append(await self._call(client, "block", branch[-1].parent_hash))
         for each in reversed(branch):
-            if each.envelope is None or self.chain.take(each.envelope) != "VALID":
+            if each.envelope is None or self.chain.import_block(each.envelope) != "VALID":
                 return False
             hashes = tuple(transaction_hash(raw) for raw in each.transactions)
-            fact = CanonicalBlockEvent(each.number, each.hash, each.parent_hash, hashes)
-            decisions = self.machine.on_canonical_block(self.process.clock.now, fact)
+            event = CanonicalBlockEvent(each.number, each.hash, each.parent_hash, hashes)
+            actions = self.machine.on_canonical_block(self.process.clock.now, event)
             if self.machine.head.hash == each.hash:
                 self.chain.set_head(each.hash)
-            self._decide(decisions)
+            self._apply_actions(actions)
         return True
 
     async def _call(self, slot: str, method: str, *arguments: object) -> Block:
         block: Block = await self.network.call(self.process, slot, method, *arguments, timeout_s=CALL_S_MAX)
         return block
 
-    def _confirm(self) -> None:
+    def _poll_heads(self) -> None:
         for _ in range(2):
             client = self._clients[int(self.process.clock.draw() * len(self._clients))]
             self.process.spawn(self._observe(client))
@@ -267,23 +295,29 @@ class RpcNode:
         except (RpcRejected, RpcNoResponse):
             return
         now = self.process.clock.now
-        self._decide(self.machine.on_client_block(now, client, BlockRef(block.number, block.hash)))
+        self._apply_actions(self.machine.on_client_block(now, client, BlockRef(block.number, block.hash)))
 
     def check(self) -> None:
         """The machine's invariants."""
         self.machine.check()
 
 
-def _is_open(raw: bytes, nonces: dict[int, int]) -> bool:
+def _is_unsealed(raw: bytes, nonces: dict[int, int]) -> bool:
     sender, nonce = sender_and_nonce(raw)
     return nonce >= nonces.get(sender, 0)
 
 
-class Senders:
+class SimulatedSenders:
     """Clients with a nonce each; their transactions go to every pool, again until they are in a block."""
 
     def __init__(
-        self, network: Network, process: Process, clients: list[str], period_s: float, senders: int, record: Record
+        self,
+        network: Network,
+        process: Process,
+        clients: list[str],
+        period_s: float,
+        senders: int,
+        record: EventRecorder,
     ) -> None:
         self.network, self.process = network, process
         self._clients, self._period_s, self._record = clients, period_s, record
@@ -293,31 +327,31 @@ class Senders:
     def start(self) -> None:
         """Begin to send."""
         self.process.every(self._period_s, self._send)
-        self.process.every(SEND_AGAIN_S, self._send_again)
+        self.process.every(RESEND_S, self._resend_unsealed)
 
     def _send(self) -> None:
         sender = 1 + int(self.process.clock.draw() * len(self._nonces))
-        raw = transfer(sender, self._nonces[sender])
+        raw = transfer_transaction(sender, self._nonces[sender])
         self._nonces[sender] += 1
-        self._record(Sent(self.process.clock.now, data(transaction_hash(raw))))
+        self._record(TransactionSent(self.process.clock.now, data(transaction_hash(raw))))
         self._waiting.append((self.process.clock.now, raw))
-        self._to_all(raw)
+        self._broadcast(raw)
 
-    def _to_all(self, raw: bytes) -> None:
+    def _broadcast(self, raw: bytes) -> None:
         for client in self._clients:
             self.network.post(self.process, client, "submit", raw)
 
-    def _send_again(self) -> None:
+    def _resend_unsealed(self) -> None:
         nonces: dict[int, int] = {}
         for client in self._clients:
             component = self.network.slots[client].component
             if component is not None:
                 nonces = component.head.state.nonces
                 break
-        self._waiting = [one for one in self._waiting if _is_open(one[1], nonces)]
+        self._waiting = [one for one in self._waiting if _is_unsealed(one[1], nonces)]
         for sent_at, raw in self._waiting:
-            if self.process.clock.now - sent_at > SEND_AGAIN_S:
-                self._to_all(raw)
+            if self.process.clock.now - sent_at > RESEND_S:
+                self._broadcast(raw)
 
     def check(self) -> None:
         """It keeps nothing that could be wrong."""

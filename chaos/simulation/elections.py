@@ -18,7 +18,7 @@ ELECTION_S_MIN: Final[float] = SETTINGS["raft_min_timeout_s"]
 ELECTION_S_MAX: Final[float] = SETTINGS["raft_max_timeout_s"]
 
 
-class Elections:
+class ElectionsMixin:
     """Mixed into the model of one member."""
 
     name: str
@@ -31,15 +31,15 @@ class Elections:
     _leader: str
     _candidate_votes: set[str] | None
     _pre_votes: PreVotes
-    _heard_at: float
+    _leader_contact_at: float
     _deadline: float
-    _checks: int
+    _timer_generation: int
 
     def leader(self) -> str | None:
         """Whom this member follows and is connected to, or itself."""
         raise NotImplementedError
 
-    def _lead(self) -> None:
+    def _become_leader(self) -> None:
         raise NotImplementedError
 
     def _step_down(self, term: int) -> None:
@@ -48,28 +48,28 @@ class Elections:
     def _post(self, other: str, method: str, *arguments: Any) -> None:
         raise NotImplementedError
 
-    def _stand_in(self, seconds_min: float, seconds_max: float) -> None:
+    def _reset_election_timer(self, seconds_min: float, seconds_max: float) -> None:
         self._deadline = (
             self._process.clock.now + seconds_min + (seconds_max - seconds_min) * self._process.clock.draw()
         )
-        self._checks += 1
-        self._process.after(self._deadline - self._process.clock.now, self._check_deadline, self._checks)
+        self._timer_generation += 1
+        self._process.after(self._deadline - self._process.clock.now, self._check_deadline, self._timer_generation)
 
     def _check_deadline(self, check: int) -> None:
-        if check != self._checks or self.role_leader:
+        if check != self._timer_generation or self.role_leader:
             return
-        left = self._deadline - self._process.clock.now
-        if left > 1e-6:
-            self._process.after(left, self._check_deadline, check)
+        remaining_s = self._deadline - self._process.clock.now
+        if remaining_s > 1e-6:
+            self._process.after(remaining_s, self._check_deadline, check)
             return
         if self.disk.rejoining:
-            self._stand_in(ELECTION_S_MAX, ELECTION_S_MAX)
+            self._reset_election_timer(ELECTION_S_MAX, ELECTION_S_MAX)
             return
-        asked = self._pre_votes.begin(self._process.clock.now, self.name)
-        self._stand_in(*prevote_retry_s(self._pre_votes.rounds))
+        round_ = self._pre_votes.begin(self._process.clock.now, self.name)
+        self._reset_election_timer(*prevote_retry_s(self._pre_votes.rounds))
         for other in self._others:
             self._post(
-                other, "on_pre_vote", self.name, self.disk.term, self.disk.last_term, self.disk.last_index, asked
+                other, "on_pre_vote", self.name, self.disk.term, self.disk.last_term, self.disk.last_index, round_
             )
 
     def on_pre_vote(self, candidate: str, term: int, last_term: int, last_index: int, round_: int) -> None:
@@ -78,33 +78,33 @@ class Elections:
             self._post(candidate, "on_higher_term", self.disk.term)
             return
         complete = as_good_as(last_term, last_index, [(b"", self.disk.last_index, self.disk.last_term)])
-        free = not self.disk.rejoining and not self._leader_lives()
+        free = not self.disk.rejoining and not self._is_leader_alive()
         if complete and free and self._pre_votes.favour(candidate, self._process.clock.now):
             self._post(candidate, "on_pre_vote_granted", self.name, round_)
 
-    def _leader_lives(self) -> bool:
-        recently = self._process.clock.now - self._heard_at < ELECTION_S_MIN
+    def _is_leader_alive(self) -> bool:
+        recently = self._process.clock.now - self._leader_contact_at < ELECTION_S_MIN
         return self.role_leader or (recently and self.leader() is not None)
 
     def on_pre_vote_granted(self, voter: str, round_: int) -> None:
         """Somebody would vote for us."""
-        if not self.role_leader and self._pre_votes.grant(voter, round_, self._heard_at):
+        if not self.role_leader and self._pre_votes.grant(voter, round_, self._leader_contact_at):
             self._pre_votes.take()
-            self._stand()
+            self._start_election()
 
     def on_timeout_now(self, term: int) -> None:
         """The leader hands over: stand at once."""
         if term == self.disk.term and not self.role_leader and not self.disk.rejoining:
-            self._stand()
+            self._start_election()
 
-    def _stand(self) -> None:
+    def _start_election(self) -> None:
         disk = self.disk
         disk.term, disk.voted_for = disk.term + 1, self.name
         self._leader = ""
         self._candidate_votes = {self.name}
-        self._stand_in(ELECTION_S_MIN, ELECTION_S_MAX)
+        self._reset_election_timer(ELECTION_S_MIN, ELECTION_S_MAX)
         if len(self._candidate_votes) >= self._majority:
-            self._lead()
+            self._become_leader()
             return
         for other in self._others:
             self._post(other, "on_request_vote", self.name, disk.term, self.disk.last_term, self.disk.last_index)
@@ -119,7 +119,7 @@ class Elections:
         complete = as_good_as(last_term, last_index, [(b"", self.disk.last_index, self.disk.last_term)])
         if complete and disk.voted_for in ("", candidate) and not self.role_leader:
             disk.voted_for = candidate
-            self._stand_in(ELECTION_S_MIN, ELECTION_S_MAX)
+            self._reset_election_timer(ELECTION_S_MIN, ELECTION_S_MAX)
             self._post(candidate, "on_vote", self.name, term)
             self.on_voted()
 
@@ -129,4 +129,4 @@ class Elections:
             return
         self._candidate_votes.add(voter)
         if len(self._candidate_votes) >= self._majority:
-            self._lead()
+            self._become_leader()

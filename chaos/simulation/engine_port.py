@@ -26,9 +26,9 @@ from flashblocks.wire.jsonrpc import METHOD_NOT_FOUND, SERVER_ERROR, RpcError
 Client = Any
 """One of `flashblocks.chaos.simulation.execution`."""
 ENGINE_PORT = "8551"
-ENVELOPES_REMEMBERED_MAX = 256
-FRAMES_REMEMBERED_MAX = 256
-DEPOSIT_INPUT = 7
+ENVELOPE_CACHE_MAX = 256
+FRAME_CACHE_MAX = 256
+DEPOSIT_INPUT_FIELD = 7
 
 _envelopes: dict[tuple[str, str, str], Envelope] = {}
 _frames: dict[bytes, Frame] = {}
@@ -43,10 +43,10 @@ class EnginePort:
 
     def __call__(self, kind: str, method: str, params: Sequence[Any]) -> Any:
         """Answer at once."""
-        called = self._methods.get(method)
-        if called is None:
+        handler = self._methods.get(method)
+        if handler is None:
             raise RpcError(METHOD_NOT_FOUND, f"the method {method} does not exist/is not available")
-        return called(*params)
+        return handler(*params)
 
 
 def _methods_of(client: Client) -> dict[str, Callable[..., Any]]:
@@ -58,13 +58,16 @@ def _methods_of(client: Client) -> dict[str, Callable[..., Any]]:
     methods |= {f"engine_newPayloadV{version}": partial(_new_payload, client) for version in (3, 4)}
     methods |= {f"engine_getPayloadV{version}": partial(_get_payload, client, version) for version in (3, 4, 5)}
     if hasattr(client, "stand_in"):
-        methods |= {FALLBACK_BUILD_PATH: partial(_stand_in, client), PAYLOAD_PATH: partial(_flashblocks, client)}
+        methods |= {
+            FALLBACK_BUILD_PATH: partial(_build_fallback_flashblock, client),
+            PAYLOAD_PATH: partial(_flashblocks, client),
+        }
     return methods
 
 
 def _forkchoice(client: Client, state: Any, attributes: Any = None) -> dict[str, Any]:
-    wanted = None if attributes is None else PayloadAttributes.from_json(attributes)
-    status, payload_id = client.forkchoice(ForkchoiceState.from_json(state).head, wanted)
+    parsed = None if attributes is None else PayloadAttributes.from_json(attributes)
+    status, payload_id = client.forkchoice(ForkchoiceState.from_json(state).head, parsed)
     identifier = None if payload_id is None else data(payload_id)
     return {"payloadStatus": PayloadStatus(status).to_json(), "payloadId": identifier}
 
@@ -75,14 +78,14 @@ def _new_payload(client: Client, payload: Any, _: Any, root: Any, *__: Any) -> d
     if envelope is None:
         envelope = Envelope.from_json({"executionPayload": payload, "parentBeaconBlockRoot": root})
         _envelopes[key] = envelope
-        if len(_envelopes) > ENVELOPES_REMEMBERED_MAX:
+        if len(_envelopes) > ENVELOPE_CACHE_MAX:
             del _envelopes[next(iter(_envelopes))]
     return PayloadStatus(client.new_payload(envelope)).to_json()
 
 
 def _get_payload(client: Client, version: int, payload_id: str) -> dict[str, Any]:
-    made: Envelope = client.get_payload(to_bytes(payload_id))
-    return made.to_get_payload_response(version)
+    envelope: Envelope = client.get_payload(to_bytes(payload_id))
+    return envelope.to_get_payload_response(version)
 
 
 def _block(client: Client, tag: str, _: bool = False) -> dict[str, Any] | None:
@@ -101,7 +104,7 @@ def _block(client: Client, tag: str, _: bool = False) -> dict[str, Any] | None:
 
 
 def _input_of(deposit: bytes) -> bytes:
-    found = decode_list(deposit[1:])[DEPOSIT_INPUT]
+    found = decode_list(deposit[1:])[DEPOSIT_INPUT_FIELD]
     assert isinstance(found, bytes)
     return found
 
@@ -110,19 +113,19 @@ def _apply(client: Client, body: bytes) -> bytes:
     frame = _frames.get(body)
     if frame is None:
         frame = _frames[body] = decode_frame(body)
-        if len(_frames) > FRAMES_REMEMBERED_MAX:
+        if len(_frames) > FRAME_CACHE_MAX:
             del _frames[next(iter(_frames))]
     assert isinstance(frame, FlashblockFrame)
     status, expected_index, error = client.apply_flashblock(frame)
-    answer: bytes = msgpack.packb({"status": status.value, "expected_index": expected_index, "error": error})
-    return answer
+    response: bytes = msgpack.packb({"status": status.value, "expected_index": expected_index, "error": error})
+    return response
 
 
-def _stand_in(client: Any, body: bytes) -> bytes:
+def _build_fallback_flashblock(client: Any, body: bytes) -> bytes:
     frame, _ = client.stand_in(*msgpack.unpackb(body))
     return encode_frame(frame)
 
 
 def _flashblocks(client: Any, payload_id: bytes) -> bytes:
-    answer: bytes = msgpack.packb([encode_frame(frame) for frame, _ in client.payload_as_flashblocks(payload_id)])
-    return answer
+    response: bytes = msgpack.packb([encode_frame(frame) for frame, _ in client.payload_as_flashblocks(payload_id)])
+    return response

@@ -17,13 +17,13 @@ from flashblocks.chaos.simulation.blocks import (
     Header,
     InvalidTransaction,
     State,
-    envelope_of,
+    assemble_envelope,
+    build_flashblock,
+    decode_cached,
+    encode_flashblock,
     execute,
-    flashblock,
-    frame_of,
-    header_of,
-    header_of_base,
-    opened,
+    header_from_attributes,
+    header_from_base,
     sender_and_nonce,
 )
 from flashblocks.chaos.simulation.consensus import GENESIS_HASH
@@ -57,7 +57,7 @@ class ChainDisk:
     canonical: dict[int, bytes] = field(default_factory=dict)
     head: bytes = GENESIS_HASH
 
-    def begin(self, genesis_time: int) -> ChainDisk:
+    def with_genesis(self, genesis_time: int) -> ChainDisk:
         """A chain of nothing but genesis."""
         genesis = Block(0, GENESIS_HASH, ZERO_HASH, genesis_time, GENESIS_STATE, None)
         self.blocks[GENESIS_HASH] = genesis
@@ -66,7 +66,7 @@ class ChainDisk:
 
 
 @dataclass(slots=True)
-class Step:
+class ExecutedFlashblock:
     """A block after one more flashblock."""
 
     flashblock: Flashblock
@@ -75,13 +75,13 @@ class Step:
 
 
 @dataclass(slots=True)
-class Followed:
+class FollowedBlock:
     """A block of which flashblocks 0..last are executed."""
 
     payload_id: bytes
     header: Header
     parent: State
-    steps: list[Step] = field(default_factory=list)
+    steps: list[ExecutedFlashblock] = field(default_factory=list)
 
     @property
     def state(self) -> State:
@@ -94,11 +94,11 @@ class Followed:
         return sum(len(step.flashblock.diff.transactions) for step in self.steps)
 
 
-class Verdict(tuple[ApplyStatus, int, str]):
+class ValidationResult(tuple[ApplyStatus, int, str]):
     """(status, expected index, error), as the Engine port answers an application."""
 
 
-class Pool:
+class TransactionPool:
     """Transactions that wait, the oldest first."""
 
     def __init__(self) -> None:
@@ -129,7 +129,7 @@ class Pool:
             del self._waiting[key]
 
 
-class Client:
+class SimulatedExecutionClient:
     """What the two execution clients share: chain, follower, pool, backfill, and the methods of both ports."""
 
     outdated = False
@@ -137,8 +137,8 @@ class Client:
 
     def __init__(self, network: Network, process: Process, disk: ChainDisk, peers: list[str]) -> None:
         self.network, self.process, self.disk = network, process, disk
-        self.pool = Pool()
-        self.followed: dict[bytes, Followed] = {}
+        self.pool = TransactionPool()
+        self.followed: dict[bytes, FollowedBlock] = {}
         self._peers = peers
         self._target: bytes | None = None
         self._wanted_head: bytes | None = None
@@ -165,7 +165,7 @@ class Client:
         """A forkchoice update with attributes."""
         raise NotImplementedError
 
-    def on_applied(self, made: Flashblock) -> None:
+    def on_applied(self, flashblock: Flashblock) -> None:
         """A flashblock of others was executed."""
 
     def on_head(self) -> None:
@@ -175,8 +175,8 @@ class Client:
 
     def forkchoice(self, head: bytes, attributes: PayloadAttributes | None = None) -> tuple[str, bytes | None]:
         """engine_forkchoiceUpdated: (status, payload id)."""
-        if not self.settle(head):
-            self._want(head, choose=True)
+        if not self.commit_followed_block(head):
+            self._request_backfill(head, make_head=True)
             return "SYNCING", None
         self.set_head(head)
         if self._target == head:
@@ -192,17 +192,17 @@ class Client:
 
     def new_payload(self, envelope: Envelope) -> str:
         """engine_newPayload: the status."""
-        return self.take(envelope)
+        return self.import_block(envelope)
 
-    def apply_flashblock(self, frame: FlashblockFrame) -> Verdict:
+    def apply_flashblock(self, frame: FlashblockFrame) -> ValidationResult:
         """Execute and judge one flashblock."""
-        made = opened(frame.body)
-        verdict = self.apply(made, committed=frame.epoch > 0)
-        if verdict[0] in (ApplyStatus.VALID, ApplyStatus.DUPLICATE):
-            self.on_applied(made)
-        elif verdict[0] is ApplyStatus.UNKNOWN_PARENT and made.base is not None:
-            self._want(made.base.parent_hash, choose=False)
-        return verdict
+        flashblock = decode_cached(frame.body)
+        result = self.apply(flashblock, committed=frame.epoch > 0)
+        if result[0] in (ApplyStatus.VALID, ApplyStatus.DUPLICATE):
+            self.on_applied(flashblock)
+        elif result[0] is ApplyStatus.UNKNOWN_PARENT and flashblock.base is not None:
+            self._request_backfill(flashblock.base.parent_hash, make_head=False)
+        return result
 
     # RPC
 
@@ -226,39 +226,39 @@ class Client:
 
     # The follower: `flashblocks.execution.chain.follow`, verdict by verdict
 
-    def apply(self, made: Flashblock, *, committed: bool) -> Verdict:
+    def apply(self, flashblock: Flashblock, *, committed: bool) -> ValidationResult:
         """See `PayloadFollower.apply`."""
-        followed = self.followed.get(made.payload_id)
+        followed = self.followed.get(flashblock.payload_id)
         last = len(followed.steps) - 1 if followed is not None else -1
-        if made.index > last + 1:
-            return Verdict((ApplyStatus.GAP, last + 1, ""))
-        if followed is not None and made.index <= last:
-            known = followed.steps[made.index]
-            if known.flashblock == made:
+        if flashblock.index > last + 1:
+            return ValidationResult((ApplyStatus.GAP, last + 1, ""))
+        if followed is not None and flashblock.index <= last:
+            known = followed.steps[flashblock.index]
+            if known.flashblock == flashblock:
                 known.committed = known.committed or committed
-                return Verdict((ApplyStatus.DUPLICATE, last + 1, ""))
+                return ValidationResult((ApplyStatus.DUPLICATE, last + 1, ""))
             if known.committed:
-                return Verdict(
-                    (ApplyStatus.INVALID, last + 1, f"index {made.index} differs from the committed flashblock")
+                return ValidationResult(
+                    (ApplyStatus.INVALID, last + 1, f"index {flashblock.index} differs from the committed flashblock")
                 )
-        if made.index == 0:
-            assert made.base is not None
-            parent = self.state_of(made.base.parent_hash)
+        if flashblock.index == 0:
+            assert flashblock.base is not None
+            parent = self.state_of(flashblock.base.parent_hash)
             if parent is None:
-                return Verdict((ApplyStatus.UNKNOWN_PARENT, 0, ""))
-            followed = Followed(made.payload_id, header_of_base(made.base), parent)
+                return ValidationResult((ApplyStatus.UNKNOWN_PARENT, 0, ""))
+            followed = FollowedBlock(flashblock.payload_id, header_from_base(flashblock.base), parent)
         assert followed is not None
-        before = followed.steps[made.index - 1].state if made.index else followed.parent
+        before = followed.steps[flashblock.index - 1].state if flashblock.index else followed.parent
         try:
-            state = self.execute(before, made.diff.transactions)
+            state = self.execute(before, flashblock.diff.transactions)
         except InvalidTransaction as error:
-            return Verdict((ApplyStatus.INVALID, last + 1, str(error)))
-        if (state.root, followed.header.block_hash(state)) != (made.diff.state_root, made.diff.block_hash):
-            return Verdict((ApplyStatus.INVALID, last + 1, "the roots are not as executed"))
-        self.keep(followed, Step(made, state, committed))
-        return Verdict((ApplyStatus.VALID, made.index + 1, ""))
+            return ValidationResult((ApplyStatus.INVALID, last + 1, str(error)))
+        if (state.root, followed.header.block_hash(state)) != (flashblock.diff.state_root, flashblock.diff.block_hash):
+            return ValidationResult((ApplyStatus.INVALID, last + 1, "the roots are not as executed"))
+        self.store_flashblock(followed, ExecutedFlashblock(flashblock, state, committed))
+        return ValidationResult((ApplyStatus.VALID, flashblock.index + 1, ""))
 
-    def keep(self, followed: Followed, step: Step) -> None:
+    def store_flashblock(self, followed: FollowedBlock, step: ExecutedFlashblock) -> None:
         """Put a flashblock at its place; what stood there and after it is gone."""
         del followed.steps[step.flashblock.index :]
         followed.steps.append(step)
@@ -274,14 +274,14 @@ class Client:
         found = self._find(block_hash)
         return None if found is None else found[0].steps[found[1]].state
 
-    def _find(self, block_hash: bytes) -> tuple[Followed, int] | None:
+    def _find(self, block_hash: bytes) -> tuple[FollowedBlock, int] | None:
         for followed in self.followed.values():
             for index in range(len(followed.steps) - 1, -1, -1):
                 if followed.steps[index].flashblock.diff.block_hash == block_hash:
                     return followed, index
         return None
 
-    def settle(self, block_hash: bytes) -> bool:
+    def commit_followed_block(self, block_hash: bytes) -> bool:
         """Make a followed block part of the chain, its ancestors first; whether it is there now."""
         if block_hash in self.disk.blocks:
             return True
@@ -289,21 +289,21 @@ class Client:
         if found is None:
             return False
         followed, index = found
-        if not self.settle(followed.header.parent_hash):
+        if not self.commit_followed_block(followed.header.parent_hash):
             return False
-        envelope = envelope_of([step.flashblock for step in followed.steps[: index + 1]])
+        envelope = assemble_envelope([step.flashblock for step in followed.steps[: index + 1]])
         self._insert(envelope, followed.steps[index].state)
         return True
 
-    def take(self, envelope: Envelope) -> str:
+    def import_block(self, envelope: Envelope) -> str:
         """Import a whole block; VALID, INVALID or SYNCING."""
         payload = envelope.payload
-        self.settle(payload.parent_hash)
-        if self.settle(payload.block_hash):
+        self.commit_followed_block(payload.parent_hash)
+        if self.commit_followed_block(payload.block_hash):
             return "VALID"
         parent = self.disk.blocks.get(payload.parent_hash)
         if parent is None:
-            self._want(payload.parent_hash, choose=False)
+            self._request_backfill(payload.parent_hash, make_head=False)
             return "SYNCING"
         header = Header(
             payload.block_number,
@@ -349,8 +349,8 @@ class Client:
 
     # Backfill: `flashblocks.actors.execution.backfill`, without its batches
 
-    def _want(self, block_hash: bytes, *, choose: bool) -> None:
-        if choose:
+    def _request_backfill(self, block_hash: bytes, *, make_head: bool) -> None:
+        if make_head:
             self._wanted_head = block_hash
         if self._target != block_hash:
             self._target = block_hash
@@ -361,13 +361,13 @@ class Client:
             await self._wake.wait()
             self._wake.clear()
             for _ in range(BACKFILL_RETRIES_MAX):
-                if self._target is None or await self._reach(self._target):
+                if self._target is None or await self._backfill_to(self._target):
                     break
-                await self._retry()
+                await self._wait_before_retry()
             else:
                 self._target = None
 
-    async def _retry(self) -> None:
+    async def _wait_before_retry(self) -> None:
         try:
             async with asyncio.timeout(BACKFILL_RETRY_S):
                 await self._wake.wait()
@@ -375,7 +375,7 @@ class Client:
             pass
         self._wake.clear()
 
-    async def _reach(self, target: bytes) -> bool:
+    async def _backfill_to(self, target: bytes) -> bool:
         peer = self._peers[int(self.process.clock.draw() * len(self._peers))]
         missing: list[Block] = []
         wanted = target
@@ -387,7 +387,7 @@ class Client:
         except (RpcRejected, RpcNoResponse):
             return False
         for block in reversed(missing):
-            if block.envelope is None or self.take(block.envelope) != "VALID":
+            if block.envelope is None or self.import_block(block.envelope) != "VALID":
                 return False
         if self._target == target:
             self._target = None
@@ -401,7 +401,7 @@ class Client:
         assert self.disk.canonical[self.head.number] == self.disk.head
 
 
-class FallbackEl(Client):
+class SimulatedFallbackEl(SimulatedExecutionClient):
     """Plain payloads: `flashblocks.actors.fallback_el.payloads`."""
 
     def __init__(self, network: Network, process: Process, disk: ChainDisk, peers: list[str]) -> None:
@@ -419,15 +419,15 @@ class FallbackEl(Client):
 
     def get_payload(self, identifier: bytes) -> Envelope:
         """engine_getPayload."""
-        return envelope_of(self._finish(identifier))
+        return assemble_envelope(self._finish(identifier))
 
     def payload_as_flashblocks(self, identifier: bytes) -> tuple[tuple[FlashblockFrame, Flashblock], ...]:
         """The same payload as one or two flashblocks."""
-        made = self._finish(identifier)
-        base = made[0].base
+        flashblocks = self._finish(identifier)
+        base = flashblocks[0].base
         assert base is not None
-        frames = [frame_of(one, base.parent_hash) for one in made]
-        return tuple((frame, opened(frame.body)) for frame in frames)
+        frames = [encode_flashblock(one, base.parent_hash) for one in flashblocks]
+        return tuple((frame, decode_cached(frame.body)) for frame in frames)
 
     def stand_in(self, identifier: bytes, index: int) -> tuple[FlashblockFrame, Flashblock]:
         """Make the next flashblock in the builder's place: `flashblocks.actors.fallback_el.stand_in`."""
@@ -439,39 +439,43 @@ class FallbackEl(Client):
             if identifier not in self._builds:
                 raise RpcError(UNKNOWN_PAYLOAD, "Unknown payload")
             parent, attributes = self._builds[identifier]
-            followed = Followed(identifier, header_of(parent.number + 1, parent.hash, attributes), parent.state)
+            followed = FollowedBlock(
+                identifier, header_from_attributes(parent.number + 1, parent.hash, attributes), parent.state
+            )
             chosen = list(attributes.transactions)
             if attributes.is_single_flashblock:
                 chosen += self.pool.best(parent.state, TRANSACTIONS_PER_BLOCK_MAX)
         else:
             chosen = self.pool.best(followed.state, TRANSACTIONS_PER_BLOCK_MAX)
         state = self.execute(followed.state, chosen)
-        so_far = followed.transactions + len(chosen)
-        made = flashblock(followed.header, identifier, index, state, so_far, chosen)
-        frame = frame_of(made, followed.header.parent_hash)
-        self.keep(followed, Step(opened(frame.body), state, committed=False))
-        return frame, opened(frame.body)
+        transaction_count = followed.transactions + len(chosen)
+        flashblock = build_flashblock(followed.header, identifier, index, state, transaction_count, chosen)
+        frame = encode_flashblock(flashblock, followed.header.parent_hash)
+        self.store_flashblock(followed, ExecutedFlashblock(decode_cached(frame.body), state, committed=False))
+        return frame, decode_cached(frame.body)
 
     def _finish(self, identifier: bytes) -> list[Flashblock]:
-        made = self._finished.get(identifier)
-        if made is not None:
-            return made
+        flashblocks = self._finished.get(identifier)
+        if flashblocks is not None:
+            return flashblocks
         build = self._builds.pop(identifier, None)
         if build is None:
             raise RpcError(UNKNOWN_PAYLOAD, "Unknown payload")
         parent, attributes = build
-        header = header_of(parent.number + 1, parent.hash, attributes)
+        header = header_from_attributes(parent.number + 1, parent.hash, attributes)
         state = self.execute(parent.state, attributes.transactions)
         forced = len(attributes.transactions)
-        made = [flashblock(header, identifier, 0, state, forced, attributes.transactions)]
+        flashblocks = [build_flashblock(header, identifier, 0, state, forced, attributes.transactions)]
         chosen = [] if attributes.no_tx_pool else self.pool.best(state, TRANSACTIONS_PER_BLOCK_MAX)
         if chosen and attributes.is_single_flashblock:
-            state, so_far = self.execute(state, chosen), forced + len(chosen)
-            made = [flashblock(header, identifier, 0, state, so_far, (*attributes.transactions, *chosen))]
+            state, transaction_count = self.execute(state, chosen), forced + len(chosen)
+            flashblocks = [
+                build_flashblock(header, identifier, 0, state, transaction_count, (*attributes.transactions, *chosen))
+            ]
         elif chosen:
             state = self.execute(state, chosen)
-            made.append(flashblock(header, identifier, 1, state, forced + len(chosen), chosen))
-        self._finished[identifier] = made
+            flashblocks.append(build_flashblock(header, identifier, 1, state, forced + len(chosen), chosen))
+        self._finished[identifier] = flashblocks
         while len(self._finished) > BUILDS_MAX:
             del self._finished[next(iter(self._finished))]
-        return made
+        return flashblocks

@@ -19,7 +19,7 @@ from typing import Any
 
 EVENTS_MAX = 1_000_000
 """More events than any schedule needs: the sign of a loop without a pause."""
-TASKS_LOOKED_THROUGH = 64
+TASK_PRUNE_THRESHOLD = 64
 
 
 class Killed(BaseException):
@@ -63,7 +63,7 @@ class Handle:
         return self._when
 
 
-class Clock(asyncio.AbstractEventLoop):
+class VirtualClock(asyncio.AbstractEventLoop):
     """Time in seconds from the start of the run, and everything that is still to happen."""
 
     def __init__(self, seed: int) -> None:
@@ -71,7 +71,7 @@ class Clock(asyncio.AbstractEventLoop):
         self.random = Random(seed)
         self.draw = self.random.random
         self.events = 0
-        self.inside: Process | None = None
+        self.current_process: Process | None = None
         """The process in which it happens: what it begins belongs to it as well."""
         self.bug: BaseException | None = None
         """Our own: it ends the run."""
@@ -97,12 +97,12 @@ class Clock(asyncio.AbstractEventLoop):
         try:
             self._run(until)
         finally:
-            self.inside = None
+            self.current_process = None
             _set_running_loop(outside)
 
     def _run(self, until: float) -> None:
         heap = self._heap
-        self._follow_up()
+        self._run_ready()
         while heap and heap[0][0] <= until:
             at, _, process, function, arguments = heappop(heap)
             self.now = at
@@ -111,31 +111,31 @@ class Clock(asyncio.AbstractEventLoop):
                 if not process.alive:
                     continue
                 if process.paused:
-                    process.held.append((function, arguments))
+                    process.deferred.append((function, arguments))
                     continue
                 if process.slow_s:
                     if process.busy_until > at:
                         self.at(process.busy_until, process, function, *arguments)
                         continue
                     process.busy_until = at + process.slow_s * self.draw()
-            self.inside = process
+            self.current_process = process
             try:
                 function(*arguments)
             except Killed:
                 pass
             if self._soon:
-                self._follow_up()
+                self._run_ready()
             if self.events > EVENTS_MAX:
                 raise Livelock(f"{self.events} events up to {self.now:.3f} s; the last one is {function!r}")
         self.now = until
 
-    def _follow_up(self) -> None:
+    def _run_ready(self) -> None:
         """What follows at once from the event that happened."""
         soon = self._soon
         while soon:
             process, function, arguments, context = soon.popleft()
             if process is None or process.alive:
-                self.inside = process
+                self.current_process = process
                 try:
                     if context is None:
                         function(*arguments)
@@ -146,7 +146,7 @@ class Clock(asyncio.AbstractEventLoop):
             if self.bug is not None:
                 raise self.bug
 
-    def end(self) -> None:
+    def shut_down(self) -> None:
         """The run is over: nothing that is still to happen does."""
         self._heap.clear()
         outside = _get_running_loop()
@@ -170,10 +170,10 @@ class Clock(asyncio.AbstractEventLoop):
     ) -> Any:
         """In this very moment, after what is happening. Tasks and futures have a context, and call nothing off."""
         if context is not None:
-            self._soon.append((self.inside, callback, args, context))
+            self._soon.append((self.current_process, callback, args, context))
             return None
         handle = Handle(callback, args, context)
-        self._soon.append((self.inside, handle, (), None))
+        self._soon.append((self.current_process, handle, (), None))
         return handle
 
     def call_later(  # type: ignore[override]
@@ -187,7 +187,7 @@ class Clock(asyncio.AbstractEventLoop):
     ) -> Any:
         """At that time, or now if it has passed."""
         handle = Handle(callback, args, context, when)
-        self.at(max(when, self.now), self.inside, handle)
+        self.at(max(when, self.now), self.current_process, handle)
         return handle
 
     def create_future(self) -> asyncio.Future[Any]:
@@ -196,19 +196,19 @@ class Clock(asyncio.AbstractEventLoop):
 
     def create_task(self, coro: Any, *, name: str | None = None, context: Context | None = None) -> asyncio.Task[Any]:
         """Run a coroutine in the process in which this happens; a dead one runs none."""
-        if self.inside is not None and not self.inside.alive:
+        if self.current_process is not None and not self.current_process.alive:
             coro.close()
             ended: Any = self.create_future()
             ended.cancel()
             return ended  # type: ignore[no-any-return]
         task: asyncio.Task[Any] = asyncio.Task(coro, loop=self, name=name or "", context=context)
-        if self.inside is not None:
-            self.inside.keep(task)
+        if self.current_process is not None:
+            self.current_process.track_task(task)
         return task
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
         """A bug of ours ends the run; what asyncio merely thinks worth a line in a log does not."""
-        alive = self.inside is None or self.inside.alive
+        alive = self.current_process is None or self.current_process.alive
         if alive and "exception" in context and "never retrieved" not in context["message"]:
             self.bug = context["exception"]
 
@@ -216,29 +216,29 @@ class Clock(asyncio.AbstractEventLoop):
 class Process:
     """One incarnation of a component. `host` names the machine it runs on."""
 
-    def __init__(self, clock: Clock, name: str, host: str) -> None:
+    def __init__(self, clock: VirtualClock, name: str, host: str) -> None:
         self.clock, self.name, self.host = clock, name, host
         self.alive = True
         self.paused = False
         self.paused_at = 0.0
         self.slow_s = 0.0
         self.busy_until = 0.0
-        self.held: list[tuple[Callable[..., Any], tuple[Any, ...]]] = []
+        self.deferred: list[tuple[Callable[..., Any], tuple[Any, ...]]] = []
         self.ports: dict[str, Any] = {}
         """What it serves, by port."""
-        self.on_place: Callable[[str], None] | None = None
+        self.on_fault_point: Callable[[str], None] | None = None
         """Hears where in its work it is."""
         self._tasks: list[asyncio.Task[Any]] = []
-        self._tasks_max = TASKS_LOOKED_THROUGH
+        self._tasks_max = TASK_PRUNE_THRESHOLD
         clock.processes.append(self)
 
-    def do(self, function: Callable[..., Any], *arguments: Any) -> Any:
+    def run_inside(self, function: Callable[..., Any], *arguments: Any) -> Any:
         """Call a function here, now, whatever is happening elsewhere."""
-        outside, self.clock.inside = self.clock.inside, self
+        outside, self.clock.current_process = self.clock.current_process, self
         try:
             return function(*arguments)
         finally:
-            self.clock.inside = outside
+            self.clock.current_process = outside
 
     def after(self, delay_s: float, function: Callable[..., Any], *arguments: Any) -> None:
         """Call `function` here in `delay_s` seconds."""
@@ -246,16 +246,16 @@ class Process:
 
     def every(self, period_s: float, function: Callable[[], Any]) -> None:
         """Call `function` here again and again, first after a part of the period."""
-        self.after(period_s * self.clock.draw(), self._again, period_s, function)
+        self.after(period_s * self.clock.draw(), self._repeat, period_s, function)
 
-    def _again(self, period_s: float, function: Callable[[], Any]) -> None:
+    def _repeat(self, period_s: float, function: Callable[[], Any]) -> None:
         function()
-        self.after(period_s, self._again, period_s, function)
+        self.after(period_s, self._repeat, period_s, function)
 
     def spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
         """Run a coroutine here for which nobody waits; what it raises ends the run, as it is our own bug."""
-        task: asyncio.Task[Any] = self.do(self.clock.create_task, work)
-        self.do(task.add_done_callback, self._on_spawned)
+        task: asyncio.Task[Any] = self.run_inside(self.clock.create_task, work)
+        self.run_inside(task.add_done_callback, self._on_spawned)
         return task
 
     def _on_spawned(self, task: asyncio.Task[Any]) -> None:
@@ -263,17 +263,17 @@ class Process:
         if error is not None:
             self.clock.bug = error
 
-    def keep(self, task: asyncio.Task[Any]) -> None:
+    def track_task(self, task: asyncio.Task[Any]) -> None:
         """It ends with this process."""
         self._tasks.append(task)
         if len(self._tasks) > self._tasks_max:
             self._tasks = [task for task in self._tasks if not task.done()]
-            self._tasks_max = 2 * len(self._tasks) + TASKS_LOOKED_THROUGH
+            self._tasks_max = 2 * len(self._tasks) + TASK_PRUNE_THRESHOLD
 
-    def reach(self, place: str) -> None:
+    def reach(self, fault_point: str) -> None:
         """It is at this place of its work; see `flashblocks.actors.component.fault_points`."""
-        if self.on_place is not None:
-            self.on_place(place)
+        if self.on_fault_point is not None:
+            self.on_fault_point(fault_point)
 
     def pause(self) -> None:
         """SIGSTOP."""
@@ -282,20 +282,20 @@ class Process:
     def wake(self) -> None:
         """SIGCONT: what waited happens now, in order, and before anything newer."""
         self.paused = False
-        held, self.held = self.held, []
+        held, self.deferred = self.deferred, []
         for function, arguments in held:
             self.clock.at(self.clock.now, self, function, *arguments)
 
     def kill(self) -> None:
         """SIGKILL."""
         self.alive = self.paused = False
-        self.held.clear()
+        self.deferred.clear()
         self.ports.clear()
         tasks, self._tasks = self._tasks, []
-        self.do(_drop, tasks)
+        self.run_inside(_discard_tasks, tasks)
 
 
-def _drop(tasks: list[asyncio.Task[Any]]) -> None:
+def _discard_tasks(tasks: list[asyncio.Task[Any]]) -> None:
     """Their process is gone: nothing of them runs any more, and what they do while they are taken down is void."""
     for task in tasks:
         work = task.get_coro()
@@ -308,13 +308,13 @@ def _drop(tasks: list[asyncio.Task[Any]]) -> None:
             pass  # it waits for something on its way out, or is the one that was killed from within
 
 
-def settle(future: asyncio.Future[Any], result: Any) -> None:
+def resolve_future(future: asyncio.Future[Any], result: Any) -> None:
     """The result; a second one changes nothing."""
     if not future.done():
         future.set_result(result)
 
 
-def fail(future: asyncio.Future[Any], error: BaseException) -> None:
+def fail_future(future: asyncio.Future[Any], error: BaseException) -> None:
     """Waiting ends with an exception."""
     if not future.done():
         future.set_exception(error)

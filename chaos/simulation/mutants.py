@@ -26,10 +26,10 @@ from flashblocks.chaos.checker import (
     STALE_EPOCH,
 )
 from flashblocks.chaos.simulation import schedule as faults
-from flashblocks.chaos.simulation.builder import Builder
-from flashblocks.chaos.simulation.consensus import Variant
-from flashblocks.chaos.simulation.judge import STALLED
-from flashblocks.chaos.simulation.world import UNSETTLED, Options, Parts
+from flashblocks.chaos.simulation.builder import SimulatedBuilder
+from flashblocks.chaos.simulation.cluster import NO_RECOVERY, ClusterParts, SimulationOptions
+from flashblocks.chaos.simulation.consensus import RaftVariant
+from flashblocks.chaos.simulation.evaluation import STALLED
 from flashblocks.conductor.events import PublishAction
 from flashblocks.conductor.flashblock_router import FlashblockRouter
 from flashblocks.conductor.proposals import COMMIT_S_MAX, NOT_LEADER, seal_with_payload_command
@@ -50,17 +50,17 @@ from flashblocks.wire.payload_id import payload_id
 class Mutant(msgspec.Struct, frozen=True):
     """What is left out; the rules of which one must notice, at `where`; the faults that make it matter."""
 
-    text: str
+    description: str
     rules: tuple[str, ...]
-    parts: Parts
-    options: Options
-    where: str = ""
+    parts: ClusterParts
+    options: SimulationOptions
+    violation_prefix: str = ""
 
 
 # The epoch fence
 
 
-class _UnfencedLedger(StateMachine):
+class _UnfencedStateMachine(StateMachine):
     def _check_fencing(self, command: Append | Seal | SealWhole) -> ApplyResult | None:
         return None
 
@@ -80,13 +80,15 @@ def _unfence(conductor: Conductor) -> None:
     conductor.control.core.router.publisher = _UnfencedPublisher(conductor.settings.name)
 
 
-_Unfenced = Parts(variant=Variant(forwards=True, ledger=_UnfencedLedger), alter={"conductor": _unfence})
+_Unfenced = ClusterParts(
+    variant=RaftVariant(forwards=True, ledger=_UnfencedStateMachine), patches={"conductor": _unfence}
+)
 
 
 # Publish before commit
 
 
-class _HastyStreaming(FlashblockRouter):
+class _PublishBeforeCommitStreaming(FlashblockRouter):
     def on_submitted(self, frame: FlashblockFrame) -> None:
         epoch = self.publisher.epoch
         if epoch is not None:
@@ -94,7 +96,7 @@ class _HastyStreaming(FlashblockRouter):
         super().on_submitted(frame)
 
 
-def _streams_as(streaming: type[FlashblockRouter]) -> Callable[[Conductor], None]:
+def _replace_streaming(streaming: type[FlashblockRouter]) -> Callable[[Conductor], None]:
     def alter(conductor: Conductor) -> None:
         core = conductor.control.core
         core.router = streaming(core.context)
@@ -102,22 +104,22 @@ def _streams_as(streaming: type[FlashblockRouter]) -> Callable[[Conductor], None
     return alter
 
 
-_Hasty = Parts(alter={"conductor": _streams_as(_HastyStreaming)})
+_PublishBeforeCommit = ClusterParts(patches={"conductor": _replace_streaming(_PublishBeforeCommitStreaming)})
 
 
 # Fallback and vote
 
 
-_SlowFallback = Parts(variant=Variant(fallback_s=30.0))
+_SlowFallback = ClusterParts(variant=RaftVariant(fallback_s=30.0))
 
 
-_ForgetsVote = Parts(variant=Variant(forgets_vote=True))
+_ForgetsVote = ClusterParts(variant=RaftVariant(forgets_vote=True))
 
 
 # A follower that emits
 
 
-class _EmittingStreaming(FlashblockRouter):
+class _DeposedLeaderStreaming(FlashblockRouter):
     """It led once, and does not hear that it does not any more."""
 
     _last_epoch = 0
@@ -136,13 +138,13 @@ class _EmittingStreaming(FlashblockRouter):
             super().on_submitted(frame)
 
 
-_Emitting = Parts(alter={"conductor": _streams_as(_EmittingStreaming)})
+_DeposedLeaderPublishes = ClusterParts(patches={"conductor": _replace_streaming(_DeposedLeaderStreaming)})
 
 
 # Resume at index 0
 
 
-class _ForgivingLedger(StateMachine):
+class _OverwritingStateMachine(StateMachine):
     """It lets a later leader begin the open block anew."""
 
     def _extend_block(self, block: OpenBlock, command: Append) -> ApplyResult:
@@ -154,7 +156,7 @@ class _ForgivingLedger(StateMachine):
         return super()._extend_block(block, command)
 
 
-def _forget_what_was_followed(boost: RollupBoost) -> None:
+def _drop_followed_flashblocks(boost: RollupBoost) -> None:
     method = "engine_forkchoiceUpdatedV3"
     forkchoice = boost.engine_server.methods[method]
 
@@ -169,36 +171,36 @@ def _forget_what_was_followed(boost: RollupBoost) -> None:
     boost.engine_server.methods[method] = forgets
 
 
-class _ForgetfulBuilder(Builder):
+class _NonResumingBuilder(SimulatedBuilder):
     resumes = False
 
 
-_BeginsAnew = Parts(
-    variant=Variant(ledger=_ForgivingLedger),
-    builder=_ForgetfulBuilder,
-    alter={"rollup-boost": _forget_what_was_followed},
-    upstreams_only=True,
+_RestartsOpenBlock = ClusterParts(
+    variant=RaftVariant(ledger=_OverwritingStateMachine),
+    builder=_NonResumingBuilder,
+    patches={"rollup-boost": _drop_followed_flashblocks},
+    upstream_op_nodes_only=True,
 )
 
 
 # Seal without the committed prefix
 
 
-class _CarelessLedger(StateMachine):
+class _UncheckedSealStateMachine(StateMachine):
     def _seal_with_payload(self, command: SealWhole) -> ApplyResult:
         if self._state.open_block is not None and self._state.open_block.number == command.number:
             self._state = msgspec.structs.replace(self._state, open_block=None)
         return super()._seal_with_payload(command)
 
 
-def _answer_as_the_client(boost: RollupBoost) -> None:
+def _return_fallback_payload(boost: RollupBoost) -> None:
     """getPayload has the fallback EL's block, whatever is promised."""
     for version in (3, 4, 5):
         method = f"engine_getPayloadV{version}"
         boost.engine_server.methods[method] = partial(boost.clients[EngineTarget.FALLBACK_EL].rpc.call, method)
 
 
-def _seal_carelessly(conductor: Conductor) -> None:
+def _seal_unchecked(conductor: Conductor) -> None:
     """Whatever the payload holds is sealed whole."""
 
     async def commit(obj: Any) -> None:
@@ -214,16 +216,16 @@ def _seal_carelessly(conductor: Conductor) -> None:
     conductor.server.methods["conductor_commitUnsafePayload"] = commit
 
 
-_Careless = Parts(
-    variant=Variant(ledger=_CarelessLedger),
-    alter={"rollup-boost": _answer_as_the_client, "conductor": _seal_carelessly},
+_UncheckedSeal = ClusterParts(
+    variant=RaftVariant(ledger=_UncheckedSealStateMachine),
+    patches={"rollup-boost": _return_fallback_payload, "conductor": _seal_unchecked},
 )
 
 
 # A new leader's op-node has its way
 
 
-class _WilfulBlocks(BlockRegistry):
+class _BlocksIgnoringCommitted(BlockRegistry):
     def committed_child_of(self, parent_hash: bytes) -> BlockState | None:
         return None
 
@@ -231,17 +233,17 @@ class _WilfulBlocks(BlockRegistry):
         """It asks for what it asked for."""
 
 
-def _want_what_it_wants(boost: RollupBoost) -> None:
-    boost.core.context.blocks = _WilfulBlocks()
+def _ignore_committed_block(boost: RollupBoost) -> None:
+    boost.core.context.blocks = _BlocksIgnoringCommitted()
 
 
-_Wilful = Parts(alter={"rollup-boost": _want_what_it_wants}, upstreams_only=True)
+_IgnoresOpenBlock = ClusterParts(patches={"rollup-boost": _ignore_committed_block}, upstream_op_nodes_only=True)
 
 
 # A proxy that takes any epoch
 
 
-class _CredulousOrdering(StreamMerger):
+class _AnyEpochOrdering(StreamMerger):
     def _admit(self, arrival: FlashblockEvent) -> bool:
         if arrival.epoch is not None:
             self.epoch = min(self.epoch, arrival.epoch)
@@ -253,87 +255,89 @@ class _CredulousOrdering(StreamMerger):
         return arrival
 
 
-def _believe_everybody(proxy: WebsocketProxy) -> None:
-    proxy.core.ordering = _CredulousOrdering(OrderSettings())
+def _accept_any_epoch(proxy: WebsocketProxy) -> None:
+    proxy.core.ordering = _AnyEpochOrdering(OrderSettings())
 
 
-_Credulous = Parts(alter={"conductor": _streams_as(_EmittingStreaming), "proxy": _believe_everybody})
+_ProxyAcceptsAnyEpoch = ClusterParts(
+    patches={"conductor": _replace_streaming(_DeposedLeaderStreaming), "proxy": _accept_any_epoch}
+)
 
 
 # Conductors that keep a rewind to themselves
 
 
-class _SilentStreaming(FlashblockRouter):
+class _UnannouncedRewindStreaming(FlashblockRouter):
     def _announce_rewinds(self) -> None:
         """Nobody hears of it."""
 
 
-_Silent = Parts(alter={"conductor": _streams_as(_SilentStreaming)})
+_UnannouncedRewind = ClusterParts(patches={"conductor": _replace_streaming(_UnannouncedRewindStreaming)})
 
 
-_MOVES: Final = Options(kinds=(faults.TRANSFER, faults.CRASH, faults.HANG))
-_CUTS: Final = Options(kinds=(faults.PARTITION, faults.MUTE, faults.HANG))
+_FAILOVER_FAULTS: Final = SimulationOptions(kinds=(faults.TRANSFER, faults.CRASH, faults.HANG))
+_ISOLATION_FAULTS: Final = SimulationOptions(kinds=(faults.PARTITION, faults.MUTE, faults.HANG))
 
 MUTANTS: Final[dict[str, Mutant]] = {
     "no-fence": Mutant(
         "neither the ledger nor the publisher looks at epochs, and a follower's commands are forwarded to the leader",
         (STALE_EPOCH,),
         _Unfenced,
-        _MOVES,
+        _FAILOVER_FAULTS,
     ),
     "publish-first": Mutant(
         "a flashblock is published when it is offered, not when it is committed",
         (EQUIVOCATION, LOST_FLASHBLOCK),
-        _Hasty,
-        _CUTS,
+        _PublishBeforeCommit,
+        _ISOLATION_FAULTS,
     ),
     "slow-fallback": Mutant(
         "an isolated leader believes in itself for 30 s (leaderFallbackTimeout)",
         (STALLED,),
         _SlowFallback,
-        Options(kinds=(faults.DEAF,), lasts_s=8.0),
+        SimulationOptions(kinds=(faults.DEAF,), lasts_s=8.0),
     ),
     "forgets-vote": Mutant(
         "a member forgets term and vote when it restarts (PySyncObj 0.3.14)",
         (EQUIVOCATION, FORK),
         _ForgetsVote,
-        Options(kinds=(faults.BOUNCE_VOTERS,)),
+        SimulationOptions(kinds=(faults.BOUNCE_VOTERS,)),
     ),
     "follower-emits": Mutant(
         "a conductor that led once passes on what its group builds, whoever leads",
         (STALE_EPOCH, EQUIVOCATION),
-        _Emitting,
-        _MOVES,
+        _DeposedLeaderPublishes,
+        _FAILOVER_FAULTS,
     ),
     "begins-anew": Mutant(
         "a new leader begins the open block at index 0 instead of k+1",
         (EQUIVOCATION, LOST_TRANSACTION),
-        _BeginsAnew,
-        _MOVES,
+        _RestartsOpenBlock,
+        _FAILOVER_FAULTS,
     ),
     "own-wish": Mutant(
         "a new leader's op-node has a newer L1 block in mind, and gets another block than the one that is open",
-        (UNSETTLED,),
-        _Wilful,
-        _MOVES,
+        (NO_RECOVERY,),
+        _IgnoresOpenBlock,
+        _FAILOVER_FAULTS,
     ),
     "careless-seal": Mutant(
         "the fallback EL's block is sealed, whatever was committed of that height",
         (LOST_FLASHBLOCK, LOST_TRANSACTION, REORDERED),
-        _Careless,
-        Options(kinds=(faults.UNLINK,)),
+        _UncheckedSeal,
+        SimulationOptions(kinds=(faults.UNLINK,)),
     ),
     "credulous-proxy": Mutant(
         "a proxy passes on what an older epoch sends (beside a leader that emits after it was deposed)",
         (STALE_EPOCH,),
-        _Credulous,
-        _MOVES,
-        where="proxy-",
+        _ProxyAcceptsAnyEpoch,
+        _FAILOVER_FAULTS,
+        violation_prefix="proxy-",
     ),
     "silent-rewind": Mutant(
         "nobody tells the stream what was withdrawn",
         (GAP, DUPLICATE, EQUIVOCATION, LOST_FLASHBLOCK),
-        _Silent,
-        Options(kinds=(faults.REWIND,)),
+        _UnannouncedRewind,
+        SimulationOptions(kinds=(faults.REWIND,)),
     ),
 }

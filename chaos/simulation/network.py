@@ -13,7 +13,7 @@ from types import CoroutineType
 from typing import Any
 
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
-from flashblocks.chaos.simulation.kernel import Clock, Process, fail, settle
+from flashblocks.chaos.simulation.kernel import Process, VirtualClock, fail_future, resolve_future
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 
 LOCAL_S_MIN, LOCAL_S_SPREAD = 0.0002, 0.0006
@@ -25,21 +25,23 @@ LIFELINE_RETRY_S_MIN, LIFELINE_RETRY_S_MAX = 0.02, 0.4
 DEATH_NOTICE_S = 0.001
 
 
-class Weather:
+class PathImpairment:
     """What the path from one host to another does to what travels on it, beyond the ordinary delay."""
 
-    __slots__ = ("delay_s_max", "double_share", "loss_share")
+    __slots__ = ("delay_s_max", "duplicate_share", "loss_share")
 
-    def __init__(self, loss_share: float, double_share: float, delay_s_max: float) -> None:
-        self.loss_share, self.double_share, self.delay_s_max = loss_share, double_share, delay_s_max
+    def __init__(self, loss_share: float, duplicate_share: float, delay_s_max: float) -> None:
+        self.loss_share, self.duplicate_share, self.delay_s_max = loss_share, duplicate_share, delay_s_max
 
 
-class Slot:
+class ComponentSlot:
     """A named place for a component: its disk stays, its process comes and goes."""
 
-    def __init__(self, network: Network, name: str, host: str, make: Callable[[Process, Any], Any], disk: Any) -> None:
+    def __init__(
+        self, network: Network, name: str, host: str, factory: Callable[[Process, Any], Any], disk: Any
+    ) -> None:
         self.name, self.host, self.disk = name, host, disk
-        self._network, self._make = network, make
+        self._network, self._factory = network, factory
         self.process: Process | None = None
         self.component: Any = None
         self.wanted = True
@@ -49,14 +51,14 @@ class Slot:
         if self.process is not None:
             return
         self.process = Process(self._network.clock, self.name, self.host)
-        self.process.do(self._begin, self.process)
+        self.process.run_inside(self._create_component, self.process)
         self._network.on_start(self)
 
-    def _begin(self, process: Process) -> None:
-        self.component = self._make(process, self.disk)
-        beginning = self.component.start()
-        if type(beginning) is CoroutineType:
-            process.spawn(_live(beginning, self.component))
+    def _create_component(self, process: Process) -> None:
+        self.component = self._factory(process, self.disk)
+        startup = self.component.start()
+        if type(startup) is CoroutineType:
+            process.spawn(_run_component(startup, self.component))
 
     def kill(self) -> None:
         """SIGKILL."""
@@ -78,28 +80,28 @@ class Slot:
             self.process.wake()
 
 
-async def _live(beginning: Coroutine[Any, Any, None], component: Any) -> None:
+async def _run_component(startup: Coroutine[Any, Any, None], component: Any) -> None:
     """One of the system's own components, as `flashblocks.actors.component.process` hosts it."""
-    await beginning
+    await startup
     await component.run()
 
 
 class Network:
     """Everything that travels."""
 
-    def __init__(self, clock: Clock) -> None:
+    def __init__(self, clock: VirtualClock) -> None:
         self.clock = clock
-        self.slots: dict[str, Slot] = {}
+        self.slots: dict[str, ComponentSlot] = {}
         self.cut: dict[tuple[str, str], float] = {}
-        self.weather: dict[tuple[str, str], Weather] = {}
+        self.impairments: dict[tuple[str, str], PathImpairment] = {}
         self.connections: dict[Connection, None] = {}
         self._lifelines: dict[str, list[tuple[Process, Callable[[bool], None], list[bool]]]] = {}
         self._serving: dict[Process, dict[_Call, None]] = {}
-        self.lost = self.doubled = self.delivered = 0
+        self.lost = self.duplicated = self.delivered = 0
 
-    def add(self, name: str, host: str, make: Callable[[Process, Any], Any], disk: Any = None) -> Slot:
+    def add(self, name: str, host: str, factory: Callable[[Process, Any], Any], disk: Any = None) -> ComponentSlot:
         """Make a place for a component."""
-        slot = self.slots[name] = Slot(self, name, host, make, disk)
+        slot = self.slots[name] = ComponentSlot(self, name, host, factory, disk)
         return slot
 
     def delay_s(self, source: str, target: str) -> float:
@@ -110,19 +112,19 @@ class Network:
         delay = REMOTE_S_MIN + REMOTE_S_SPREAD * draw()
         if draw() < STRAGGLER_SHARE:
             delay += STRAGGLER_S_MAX * draw()
-        weather = self.weather.get((source, target)) if self.weather else None
-        return delay if weather is None else delay + weather.delay_s_max * draw()
+        impairment = self.impairments.get((source, target)) if self.impairments else None
+        return delay if impairment is None else delay + impairment.delay_s_max * draw()
 
     def is_cut(self, source: str, target: str) -> bool:
         """Whether nothing gets from host to host."""
         return (source, target) in self.cut
 
-    def cut_for(self, one: str, other: str, seconds: float) -> bool:
+    def has_been_cut_for(self, one: str, other: str, seconds: float) -> bool:
         """Whether the path has been cut, in either direction, for that long."""
         if not self.cut:
             return False
-        now, ways = self.clock.now, ((one, other), (other, one))
-        return any(way in self.cut and now - self.cut[way] >= seconds for way in ways)
+        now, paths = self.clock.now, ((one, other), (other, one))
+        return any(path in self.cut and now - self.cut[path] >= seconds for path in paths)
 
     def reachable(self, source: str, target: str) -> bool:
         """Whether both directions are open."""
@@ -131,51 +133,51 @@ class Network:
     def cut_path(self, source: str, target: str) -> None:
         """Nothing gets from host to host any more; the other direction is another matter."""
         self.cut.setdefault((source, target), self.clock.now)
-        self.clock.after(LINK_SILENCE_S + 0.001, None, self._break_silent)
+        self.clock.after(LINK_SILENCE_S + 0.001, None, self._close_silent_connections)
 
-    def mend_path(self, source: str, target: str) -> None:
+    def restore_path(self, source: str, target: str) -> None:
         """The way is open again; what stood still on the links goes on."""
         if self.cut.pop((source, target), None) is not None:
             for connection in list(self.connections):
                 connection.flush()
 
-    def mend_all(self) -> None:
+    def restore_all(self) -> None:
         """Every way is open and fair."""
-        self.weather.clear()
-        for way in list(self.cut):
-            self.mend_path(*way)
+        self.impairments.clear()
+        for path in list(self.cut):
+            self.restore_path(*path)
 
     # Single messages
 
     def post(self, source: Process, slot: str, method: str, *arguments: Any) -> None:
         """Send a message that nobody promises to deliver, or to deliver once."""
         target = self.slots[slot]
-        way = (source.host, target.host)
-        if way in self.cut or not source.alive:
+        path = (source.host, target.host)
+        if path in self.cut or not source.alive:
             self.lost += 1
             return
-        weather = self.weather.get(way) if self.weather else None
-        if weather is not None:
-            if self.clock.draw() < weather.loss_share:
+        impairment = self.impairments.get(path) if self.impairments else None
+        if impairment is not None:
+            if self.clock.draw() < impairment.loss_share:
                 self.lost += 1
                 return
-            if self.clock.draw() < weather.double_share:
-                self.doubled += 1
-                self.clock.after(self.delay_s(*way), None, self._arrive, target, method, arguments)
-        self.clock.after(self.delay_s(*way), None, self._arrive, target, method, arguments)
+            if self.clock.draw() < impairment.duplicate_share:
+                self.duplicated += 1
+                self.clock.after(self.delay_s(*path), None, self._arrive, target, method, arguments)
+        self.clock.after(self.delay_s(*path), None, self._arrive, target, method, arguments)
 
-    def _arrive(self, target: Slot, method: str, arguments: tuple[Any, ...]) -> None:
+    def _arrive(self, target: ComponentSlot, method: str, arguments: tuple[Any, ...]) -> None:
         process = target.process
         if process is None:
             return
-        called = process.ports.get(method) or getattr(target.component, method, None)
-        if called is None:
+        handler = process.ports.get(method) or getattr(target.component, method, None)
+        if handler is None:
             return  # it has only just begun
         self.delivered += 1
         if process.paused or process.slow_s:
-            self.clock.at(self.clock.now, process, called, *arguments)
+            self.clock.at(self.clock.now, process, handler, *arguments)
         else:
-            process.do(called, *arguments)
+            process.run_inside(handler, *arguments)
 
     # Calls
 
@@ -183,22 +185,22 @@ class Network:
         """Call a port or a method of a component: its result, RpcRefused, or RpcUnknown after at most `timeout_s`."""
         target, future = self.slots[slot], self.clock.create_future()
         self.clock.after(timeout_s, caller, _time_out, future)
-        way = (caller.host, target.host)
-        if way in self.cut or not caller.alive or self._loses(way):
+        path = (caller.host, target.host)
+        if path in self.cut or not caller.alive or self._should_drop(path):
             return future
         call = _Call(self, caller, target, method, arguments, future)
-        self.clock.after(self.delay_s(*way), None, call.arrive)
+        self.clock.after(self.delay_s(*path), None, call.arrive)
         return future
 
-    def _loses(self, way: tuple[str, str]) -> bool:
-        weather = self.weather.get(way) if self.weather else None
-        return weather is not None and self.clock.draw() < weather.loss_share
+    def _should_drop(self, path: tuple[str, str]) -> bool:
+        impairment = self.impairments.get(path) if self.impairments else None
+        return impairment is not None and self.clock.draw() < impairment.loss_share
 
-    def reply(self, target: Slot, caller: Process, function: Callable[..., Any], *arguments: Any) -> None:
+    def reply(self, target: ComponentSlot, caller: Process, function: Callable[..., Any], *arguments: Any) -> None:
         """Carry an answer back, unless its way is cut."""
-        way = (target.host, caller.host)
-        if way not in self.cut and not self._loses(way):
-            self.clock.after(self.delay_s(*way), caller, function, *arguments)
+        path = (target.host, caller.host)
+        if path not in self.cut and not self._should_drop(path):
+            self.clock.after(self.delay_s(*path), caller, function, *arguments)
 
     def serving(self, process: Process) -> dict[_Call, None]:
         """The calls that a process is answering."""
@@ -210,25 +212,25 @@ class Network:
         """Tell at once when the component there dies, and soon when it is back."""
         entry = (process, on_change, [False])
         self._lifelines.setdefault(slot, []).append(entry)
-        self._look(slot, entry)
+        self._probe_lifeline(slot, entry)
 
-    def _look(self, slot: str, entry: tuple[Process, Callable[[bool], None], list[bool]]) -> None:
+    def _probe_lifeline(self, slot: str, entry: tuple[Process, Callable[[bool], None], list[bool]]) -> None:
         process, on_change, known = entry
         target = self.slots[slot].process
         if target is not None and not target.paused and not known[0]:
             known[0] = True
             process.after(DEATH_NOTICE_S, on_change, True)
         elif target is not None and not known[0]:
-            process.after(LIFELINE_RETRY_S_MAX, self._look, slot, entry)
+            process.after(LIFELINE_RETRY_S_MAX, self._probe_lifeline, slot, entry)
 
-    def on_start(self, slot: Slot) -> None:
+    def on_start(self, slot: ComponentSlot) -> None:
         """A component is there again."""
         for entry in self._lifelines.get(slot.name, ()):
             if entry[0].alive:
                 spread = LIFELINE_RETRY_S_MIN + LIFELINE_RETRY_S_MAX * self.clock.draw()
-                entry[0].after(spread, self._look, slot.name, entry)
+                entry[0].after(spread, self._probe_lifeline, slot.name, entry)
 
-    def on_death(self, slot: Slot, process: Process) -> None:
+    def on_death(self, slot: ComponentSlot, process: Process) -> None:
         """A process is gone: its kernel closes every connection, which the others notice where the way is open."""
         entries = self._lifelines.get(slot.name, [])
         entries[:] = [entry for entry in entries if entry[0].alive]
@@ -237,21 +239,21 @@ class Network:
                 known[0] = False
                 watcher.after(DEATH_NOTICE_S, on_change, False)
         for call in self._serving.pop(process, {}):
-            self.reply(slot, call.caller, fail, call.future, RpcNoResponse("connection closed"))
+            self.reply(slot, call.caller, fail_future, call.future, RpcNoResponse("connection closed"))
         for connection in list(self.connections):
             if process in (connection.client, connection.server):
-                connection.break_by(process)
+                connection.on_process_death(process)
 
     def on_pause(self, process: Process) -> None:
         """A process hangs: its peers notice by its silence."""
-        self.clock.after(LINK_SILENCE_S + 0.001, None, self._break_silent)
+        self.clock.after(LINK_SILENCE_S + 0.001, None, self._close_silent_connections)
 
-    def _break_silent(self) -> None:
+    def _close_silent_connections(self) -> None:
         now = self.clock.now
         for connection in list(self.connections):
             ends = (connection.client, connection.server)
             hung = any(end.paused and now - end.paused_at >= LINK_SILENCE_S for end in ends)
-            if hung or self.cut_for(ends[0].host, ends[1].host, LINK_SILENCE_S):
+            if hung or self.has_been_cut_for(ends[0].host, ends[1].host, LINK_SILENCE_S):
                 connection.break_now()
 
 
@@ -267,7 +269,7 @@ class _Call:
         self,
         network: Network,
         caller: Process,
-        target: Slot,
+        target: ComponentSlot,
         method: str,
         arguments: tuple[Any, ...],
         future: asyncio.Future[Any],
@@ -278,47 +280,47 @@ class _Call:
     def arrive(self) -> None:
         process = self._target.process
         if process is None:
-            self._answer(fail, RpcNoResponse("connection refused"))
+            self._respond(fail_future, RpcNoResponse("connection refused"))
             return
         if process.paused or process.slow_s:
             self._network.serving(process)[self] = None
             self._network.clock.at(self._network.clock.now, process, self._serve, process)
         else:
-            process.do(self._serve, process)
+            process.run_inside(self._serve, process)
 
     def _serve(self, process: Process) -> None:
-        called = process.ports.get(self._method) or getattr(self._target.component, self._method, None)
-        if called is None:
-            self._end(process, fail, RpcNoResponse("connection refused"))
+        handler = process.ports.get(self._method) or getattr(self._target.component, self._method, None)
+        if handler is None:
+            self._end(process, fail_future, RpcNoResponse("connection refused"))
             return
         try:
-            result = called(*self._arguments)
+            result = handler(*self._arguments)
         except RpcError as error:
-            self._end(process, fail, RpcRejected(error.code, error.message, error.data))
+            self._end(process, fail_future, RpcRejected(error.code, error.message, error.data))
             return
         if type(result) is CoroutineType:
             self._network.serving(process)[self] = None
             self._network.clock.create_task(self._finish(process, result))
         else:
-            self._end(process, settle, result)
+            self._end(process, resolve_future, result)
 
     async def _finish(self, process: Process, work: Coroutine[Any, Any, Any]) -> None:
         try:
             result = await work
         except RpcError as error:
-            self._end(process, fail, RpcRejected(error.code, error.message, error.data))
+            self._end(process, fail_future, RpcRejected(error.code, error.message, error.data))
         except (RpcRejected, RpcNoResponse) as error:
-            self._end(process, fail, RpcRejected(SERVER_ERROR, str(error)))
+            self._end(process, fail_future, RpcRejected(SERVER_ERROR, str(error)))
         except Exception as error:
             process.clock.bug = error
         else:
-            self._end(process, settle, result)
+            self._end(process, resolve_future, result)
 
     def _end(self, process: Process, function: Callable[..., Any], outcome: Any) -> None:
         self._network.serving(process).pop(self, None)
-        self._answer(function, outcome)
+        self._respond(function, outcome)
 
-    def _answer(self, function: Callable[..., Any], outcome: Any) -> None:
+    def _respond(self, function: Callable[..., Any], outcome: Any) -> None:
         if self.caller.alive and not self.future.done():
             self._network.reply(self._target, self.caller, function, self.future, outcome)
 
@@ -329,8 +331,10 @@ class Connection:
     frames = True
     """Whoever is connected here speaks our frames."""
 
-    def __init__(self, network: Network, client: Process, server: Process, door: Any, link: Link) -> None:
-        self.network, self.client, self.server, self._door, self._link = network, client, server, door, link
+    def __init__(
+        self, network: Network, client: Process, server: Process, endpoint: Any, link: ReconnectingLink
+    ) -> None:
+        self.network, self.client, self.server, self._endpoint, self._link = network, client, server, endpoint, link
         self.remote = client.name
         self.broken = False
         self._due = {True: 0.0, False: 0.0}
@@ -356,7 +360,7 @@ class Connection:
         elif to_client:
             self._link.deliver(message)
         else:
-            self._door.on_peer_frame(self, message)
+            self._endpoint.on_peer_frame(self, message)
 
     def to_client(self, message: Any) -> None:
         """The server sends."""
@@ -372,7 +376,7 @@ class Connection:
                 for message in messages:
                     self.send(to_client, message)
 
-    def break_by(self, dead: Process) -> None:
+    def on_process_death(self, dead: Process) -> None:
         """One end is gone."""
         other = self.server if dead is self.client else self.client
         if self.network.is_cut(dead.host, other.host):
@@ -386,11 +390,11 @@ class Connection:
             return
         self.broken = True
         self.network.connections.pop(self, None)
-        self.client.after(DEATH_NOTICE_S, self._link.lost, self)
-        self.server.after(DEATH_NOTICE_S, self._door.on_peer_lost, self)
+        self.client.after(DEATH_NOTICE_S, self._link.on_connection_lost, self)
+        self.server.after(DEATH_NOTICE_S, self._endpoint.on_peer_lost, self)
 
 
-class Link:
+class ReconnectingLink:
     """A client's standing wish to be connected to a component (`slot`, or `slot:port`); it comes back by itself."""
 
     def __init__(
@@ -409,7 +413,7 @@ class Link:
         self._on_frame, self._on_change, self._start = on_frame, on_change, start
         self._retry_s = LINK_RETRY_S_FIRST
         self._closed = False
-        self._try()
+        self._try_connect()
 
     @property
     def connected(self) -> bool:
@@ -431,12 +435,12 @@ class Link:
         if self.connection is not None:
             self.connection.break_now()
 
-    def _try(self) -> None:
+    def _try_connect(self) -> None:
         if self._closed or self.connection is not None:
             return
         server = self.slot.process
-        if self._door_of(server) is None or not self._network.reachable(self._process.host, self.slot.host):
-            self._process.after(self._retry_s * (0.5 + 0.5 * self._network.clock.draw()), self._try)
+        if self._endpoint_of(server) is None or not self._network.reachable(self._process.host, self.slot.host):
+            self._process.after(self._retry_s * (0.5 + 0.5 * self._network.clock.draw()), self._try_connect)
             self._retry_s = min(2 * self._retry_s, LINK_RETRY_S_MAX)
             return
         assert server is not None
@@ -445,23 +449,23 @@ class Link:
     def _open(self, server: Process) -> None:
         if self._closed:
             return
-        door = self._door_of(server)
-        if door is None or not self._network.reachable(self._process.host, self.slot.host):
-            self._try()
+        endpoint = self._endpoint_of(server)
+        if endpoint is None or not self._network.reachable(self._process.host, self.slot.host):
+            self._try_connect()
             return
         self._retry_s = LINK_RETRY_S_FIRST
-        self.connection = Connection(self._network, self._process, server, door, self)
+        self.connection = Connection(self._network, self._process, server, endpoint, self)
         if self._on_change is not None:
             self._on_change(True)
-        server.do(door.on_peer, self.connection, self._start())
+        server.run_inside(endpoint.on_peer, self.connection, self._start())
 
-    def _door_of(self, server: Process | None) -> Any:
+    def _endpoint_of(self, server: Process | None) -> Any:
         """Who takes connections there: what serves the port, or the component itself where it is a model."""
         if server is None or not server.alive or server.paused:
             return None
         return server.ports.get(self._port) if self._port else self.slot.component
 
-    def lost(self, connection: Connection) -> None:
+    def on_connection_lost(self, connection: Connection) -> None:
         """The connection broke."""
         if self.connection is not connection:
             return
@@ -470,4 +474,4 @@ class Link:
             return
         if self._on_change is not None:
             self._on_change(False)
-        self._process.after(self._retry_s * self._network.clock.draw(), self._try)
+        self._process.after(self._retry_s * self._network.clock.draw(), self._try_connect)

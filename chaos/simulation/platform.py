@@ -16,7 +16,7 @@ from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.links.websocket.connections import Query
 from flashblocks.actors.links.websocket.frame_server import LinkCounters
 from flashblocks.chaos.simulation.kernel import Process
-from flashblocks.chaos.simulation.network import Connection, Link, Network
+from flashblocks.chaos.simulation.network import Connection, Network, ReconnectingLink
 from flashblocks.tracing.stages import Stages
 from flashblocks.tracing.tracer import no_tracer
 from flashblocks.wire.engine import Envelope
@@ -28,12 +28,12 @@ PEER_CALL_S_MAX = 0.5
 NO_STAGES = Stages(no_tracer())
 
 
-def platform_of(
+def create_platform(
     network: Network, process: Process, clock_skew: list[float], unknown: frozenset[str] = frozenset()
 ) -> Platform:
     """What a process has around it. `unknown` are methods that nobody it asks has heard of."""
-    made: Any = Platform  # its fields are classes of the same shape
-    return made(  # type: ignore[no-any-return]
+    platform_class: Any = Platform  # its fields are classes of the same shape
+    return platform_class(  # type: ignore[no-any-return]
         rpc_client=partial(RpcClient, network, process, unknown),
         rpc_server=partial(RpcServer, process),
         frame_client=partial(FrameClient, network, process),
@@ -71,31 +71,31 @@ class RpcClient:
         """The result; raises RpcRefused or RpcUnknown."""
         if method in self._unknown:
             raise RpcRejected(METHOD_NOT_FOUND, f"the method {method} does not exist/is not available")
-        return await self._ask(timeout_s, "call", method, params)
+        return await self._request(timeout_s, "call", method, params)
 
     async def post_json(
         self, request: Any, timeout_s: float | None = None, headers: dict[str, str] | None = None
     ) -> Any:
         """A batch."""
-        return await self._ask(timeout_s, "batch", request)
+        return await self._request(timeout_s, "batch", request)
 
     async def post_binary(
         self, path: str, body: bytes, timeout_s: float | None = None, headers: dict[str, str] | None = None
     ) -> Any:
         """POST to a path."""
-        return await self._ask(timeout_s, "call", path, (body,))
+        return await self._request(timeout_s, "call", path, (body,))
 
     async def get(self, path: str, timeout_s: float | None = None) -> tuple[int, bytes]:
         """GET a probe."""
-        status, text = await self._ask(timeout_s, "probe", path)
+        status, text = await self._request(timeout_s, "probe", path)
         return status, text.encode()
 
     async def close(self) -> None:
         """There is nothing to close."""
 
-    def _ask(self, timeout_s: float | None, *asked: Any) -> Awaitable[Any]:
+    def _request(self, timeout_s: float | None, *arguments: Any) -> Awaitable[Any]:
         limit_s = self._timeout_s if timeout_s is None else timeout_s
-        return self._network.call(self._process, self._slot, self._port, *asked, timeout_s=limit_s)
+        return self._network.call(self._process, self._slot, self._port, *arguments, timeout_s=limit_s)
 
 
 class RpcServer:
@@ -121,12 +121,12 @@ class RpcServer:
         """Serve."""
         self._process.ports[self._port] = self._serve
 
-    def _serve(self, kind: str, asked: Any, params: tuple[Any, ...] = ()) -> Any:
+    def _serve(self, kind: str, request: Any, params: tuple[Any, ...] = ()) -> Any:
         match kind:
             case "call":
-                return self._call(asked, params)
+                return self._call(request, params)
             case "batch":
-                return self._batch(asked)
+                return self._batch(request)
             case _:
                 return self._probes().health
 
@@ -142,14 +142,14 @@ class RpcServer:
         raise RpcError(METHOD_NOT_FOUND, f"the method {method} does not exist/is not available")
 
     async def _batch(self, requests: list[dict[str, Any]]) -> list[dict[str, Any]]:
-        answers = []
+        responses = []
         for request in requests:
             try:
-                answer: dict[str, Any] = {"result": await self._call(request["method"], request["params"])}
+                response: dict[str, Any] = {"result": await self._call(request["method"], request["params"])}
             except RpcError as error:
-                answer = {"error": {"code": error.code, "message": error.message}}
-            answers.append({"id": request["id"], **answer})
-        return answers
+                response = {"error": {"code": error.code, "message": error.message}}
+            responses.append({"id": request["id"], **response})
+        return responses
 
 
 class FrameClient:
@@ -169,8 +169,8 @@ class FrameClient:
         **ignored: Any,
     ) -> None:
         self.url, self.counters = url, LinkCounters()
-        self._make = partial(Link, network, process, url, on_frame, on_change, start)
-        self._link: Link | None = None
+        self._create_link = partial(ReconnectingLink, network, process, url, on_frame, on_change, start)
+        self._link: ReconnectingLink | None = None
 
     @property
     def connected(self) -> bool:
@@ -179,7 +179,7 @@ class FrameClient:
 
     async def start(self) -> None:
         """Begin to connect."""
-        self._link = self._make()
+        self._link = self._create_link()
 
     async def run(self) -> None:
         """Wait for ever."""
@@ -252,13 +252,13 @@ class Lifeline:
     def __init__(self, network: Network, process: Process, url: str, on_change: Callable[[bool], None]) -> None:
         self.up = False
         self._on_change = on_change
-        self._watch = partial(network.watch, process, url.rpartition(":")[0], self._tell)
+        self._watch = partial(network.watch, process, url.rpartition(":")[0], self._notify)
 
     def start(self) -> None:
         """Begin to watch."""
         self._watch()
 
-    def _tell(self, up: bool) -> None:
+    def _notify(self, up: bool) -> None:
         self.up = up
         self._on_change(up)
 

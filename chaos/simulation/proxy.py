@@ -60,14 +60,14 @@ class Subscribers:
 
     def on_peer(self, peer: Connection, start: tuple[int, int] | None) -> None:
         """Somebody connected."""
-        self._process.spawn(self._welcome(peer, Query("/ws", start, {})))
+        self._process.spawn(self._replay_and_subscribe(peer, Query("/ws", start, {})))
 
-    async def _welcome(self, peer: Connection, query: Query) -> None:
+    async def _replay_and_subscribe(self, peer: Connection, query: Query) -> None:
         await self._patience(query)
         if peer.broken:
             return
-        owed, told = self._greeting(query)
-        for frame in (*told, *(each.frame() for each in owed)):
+        backlog, announcements = self._greeting(query)
+        for frame in (*announcements, *(each.frame() for each in backlog)):
             peer.to_client(frame)
         self._peers.append(peer)
 

@@ -108,19 +108,19 @@ class FaultPlan(msgspec.Struct, frozen=True):
         return f"{self.at:6.3f} s  {self.kind} {where} for {self.lasts_s:.2f} s"
 
 
-def draw_schedule(
+def random_schedule(
     random: Random, groups: Sequence[str], kinds: Sequence[str], begin_s: float, end_s: float, count: int
 ) -> list[FaultPlan]:
     """`count` faults between two moments, in order."""
     weights = [WEIGHTS[kind] for kind in kinds]
     moments = sorted(begin_s + (end_s - begin_s) * random.random() for _ in range(count))
     return [
-        _one(random, groups, kind, at)
+        _random_fault(random, groups, kind, at)
         for at, kind in zip(moments, random.choices(kinds, weights, k=count), strict=True)
     ]
 
 
-def _one(random: Random, groups: Sequence[str], kind: str, at: float) -> FaultPlan:
+def _random_fault(random: Random, groups: Sequence[str], kind: str, at: float) -> FaultPlan:
     group = LEADER if random.random() < 0.65 else random.choice(groups)
     component = ""
     if kind in (CRASH, HANG, SLOW, UNLINK):

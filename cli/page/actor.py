@@ -17,7 +17,7 @@ from flashblocks.actors.links.jsonrpc.limits import ServerLimits
 from flashblocks.actors.links.jsonrpc.operator_methods import require_token
 from flashblocks.actors.links.jsonrpc.server import Method, RpcServer
 from flashblocks.actors.links.jsonrpc.session import RpcSession
-from flashblocks.chaos.target import DrillError, Target
+from flashblocks.chaos.target import ClusterClient, DrillError
 from flashblocks.cli.output import CommandError
 from flashblocks.cli.page.drilling import Drilling
 from flashblocks.cli.page.files import ROUTES, home
@@ -56,7 +56,7 @@ class Page:
 
     def __init__(self, settings: Settings, log: Any) -> None:
         self.settings, self._log = settings, log
-        self._target = Target(Path(settings.endpoints_path))
+        self._target = ClusterClient(Path(settings.endpoints_path))
         self._chronicle = EventLog()
         self._encode = msgspec.json.Encoder().encode
         self._followers: set[RpcSession] = set()

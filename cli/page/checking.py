@@ -7,8 +7,8 @@ import time
 from collections.abc import Callable
 
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
-from flashblocks.chaos.rpc_witness import RpcWitness
-from flashblocks.chaos.target import DrillError, Target
+from flashblocks.chaos.rpc_observer import RpcObserver
+from flashblocks.chaos.target import ClusterClient, DrillError
 from flashblocks.cli.page.promises import Promises
 from flashblocks.page.events import GuaranteeEvent
 
@@ -20,14 +20,14 @@ BEHIND_S_MAX = 20.0
 class Checking:
     """Lets the promises be judged every few seconds."""
 
-    def __init__(self, target: Target, promises: Promises, tell: Callable[[GuaranteeEvent], None]) -> None:
+    def __init__(self, target: ClusterClient, promises: Promises, tell: Callable[[GuaranteeEvent], None]) -> None:
         self._target, self._promises, self._tell = target, promises, tell
 
     async def run(self, majority: Callable[[], bool], errors: Callable[[], int]) -> None:
         """Read and judge until cancelled."""
         endpoints = self._target.endpoints()
         witnesses = [
-            RpcWitness(node["name"], node["http"], node["ws"], self._promises.note) for node in endpoints["rpc_nodes"]
+            RpcObserver(node["name"], node["http"], node["ws"], self._promises.note) for node in endpoints["rpc_nodes"]
         ]
         nodes = {group["name"]: group["actors"]["fallback-el"]["rpc"] for group in endpoints["groups"]}
         nodes |= {node["name"]: node["http"] for node in endpoints["rpc_nodes"]}
@@ -48,7 +48,7 @@ class Checking:
         seen = max(self._promises.first, self._promises.seen_since(BEHIND_S_MAX))
         first = max(seen, self._promises.read_up_to.get(name, 0) + 1)
         try:
-            for block in await self._target.chain(name, url, first, last):
+            for block in await self._target.read_blocks(name, url, first, last):
                 self._promises.note(block)
         except (DrillError, RpcRejected, RpcNoResponse):
             return

@@ -16,9 +16,9 @@ from typing import Any
 import orjson
 
 from flashblocks.actors.component.tasks import Tasks
-from flashblocks.chaos.keeping import HISTORY_SUFFIX
+from flashblocks.chaos.result_store import HISTORY_SUFFIX
 from flashblocks.chaos.summary import catalogue_json
-from flashblocks.chaos.target import DrillError, Target
+from flashblocks.chaos.target import ClusterClient, DrillError
 from flashblocks.page.events import DrillEvent
 
 KEPT_MAX = 20
@@ -31,7 +31,7 @@ END_S_MAX = 2.0
 class Drilling:
     """One drill at a time on the running cluster; the last `KEPT_MAX` histories are kept in *directory*."""
 
-    def __init__(self, target: Target, directory: Path, tell: Callable[[DrillEvent], None]) -> None:
+    def __init__(self, target: ClusterClient, directory: Path, tell: Callable[[DrillEvent], None]) -> None:
         self._target, self._directory, self._tell = target, directory, tell
         self._processes: dict[str, asyncio.subprocess.Process] = {}
         self._tasks = Tasks()
@@ -41,7 +41,7 @@ class Drilling:
         """The drills that can be run on this cluster, as `flashblocks drill list --json` tells them."""
         from flashblocks.chaos.catalogue import DRILLS
 
-        fit = [drill for drill in DRILLS if not drill.ends_the_cluster and drill.missing(self._target) is None]
+        fit = [drill for drill in DRILLS if not drill.destroys_cluster and drill.skip_reason(self._target) is None]
         return catalogue_json(fit)
 
     def kept(self) -> list[str]:

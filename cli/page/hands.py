@@ -11,9 +11,19 @@ from typing import Any
 
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.chaos import network
-from flashblocks.chaos.faults import HANG, HANG_S, KILL, TRANSFER, Fault, Signals, Transfer, Victim, send_signal
-from flashblocks.chaos.operations import hand_over
-from flashblocks.chaos.target import DrillError, Target
+from flashblocks.chaos.faults import (
+    HANG,
+    HANG_S,
+    KILL,
+    TRANSFER,
+    Fault,
+    LeadershipTransfer,
+    SignalFault,
+    Victim,
+    send_signal,
+)
+from flashblocks.chaos.operator_faults import transfer_leadership
+from flashblocks.chaos.target import ClusterClient, DrillError
 from flashblocks.cli.snapshot import components
 from flashblocks.page.events import FaultEvent
 
@@ -52,19 +62,19 @@ class HandTo(Fault):
 
     kind = TRANSFER
 
-    def __init__(self, target: Target, leader: dict[str, Any], chosen: dict[str, Any]) -> None:
+    def __init__(self, target: ClusterClient, leader: dict[str, Any], chosen: dict[str, Any]) -> None:
         self.victims = []
         self._target, self._leader, self._chosen = target, leader, chosen
 
     async def inject(self) -> None:
         """conductor_transferLeaderToServer; raises DrillError."""
-        await hand_over(self._target, self._leader, self._chosen)
+        await transfer_leadership(self._target, self._leader, self._chosen)
 
 
 class Hands:
     """Does what is pressed, and undoes it in time, also when the page's process ends before."""
 
-    def __init__(self, target: Target, tell: Callable[[FaultEvent], None]) -> None:
+    def __init__(self, target: ClusterClient, tell: Callable[[FaultEvent], None]) -> None:
         self._target, self._tell = target, tell
         self._tasks = Tasks()
         self._numbers = itertools.count(1)
@@ -72,7 +82,7 @@ class Hands:
 
     def offered(self) -> list[dict[str, Any]]:
         """Every button: its word, what it does, and why it cannot be pressed here, if so."""
-        missing = {CUT: network.missing(self._target)}
+        missing = {CUT: network.partition_skip_reason(self._target)}
         return [
             {"kind": kind, "text": text, "of_groups": kind in OF_GROUPS, "missing": missing.get(kind)}
             for kind, text in TOLD.items()
@@ -127,16 +137,20 @@ class Hands:
         ]
         if not victims or not all(victim.pid for victim in victims):
             raise DrillError(f"{who}: nothing of that name runs")
-        return Restart(victims) if kind == RESTART else Signals(self._target, kind, victims)
+        return Restart(victims) if kind == RESTART else SignalFault(self._target, kind, victims)
 
     async def _fault_of_group(self, kind: str, name: str) -> Fault:
         chosen = next((group for group in self._target.groups() if group["name"] == name), None)
         if chosen is None:
             raise DrillError(f"{name}: no such group")
         if kind == CUT:
-            missing = network.missing(self._target)
+            missing = network.partition_skip_reason(self._target)
             if missing is not None:
                 raise DrillError(missing)
-            return network.Cut(self._target, [chosen], [one for one in self._target.groups() if one["name"] != name])
+            return network.NetworkPartition(
+                self._target, [chosen], [one for one in self._target.groups() if one["name"] != name]
+            )
         leader, _ = await self._target.wait_for_leader(LEADER_S_MAX)
-        return Transfer(self._target, leader) if leader["name"] == name else HandTo(self._target, leader, chosen)
+        return (
+            LeadershipTransfer(self._target, leader) if leader["name"] == name else HandTo(self._target, leader, chosen)
+        )

@@ -6,8 +6,8 @@ from collections import deque
 from collections.abc import Iterator
 from typing import Final
 
-from flashblocks.chaos.checker import PROMISES, UNANSWERED, check
-from flashblocks.chaos.history import Event, PendingRead, SealedBlock, Seen
+from flashblocks.chaos.checker import NOTHING_SEEN, RULES_BY_GUARANTEE, check
+from flashblocks.chaos.history import FlashblockSeen, HistoryEvent, PendingRead, SealedBlock
 from flashblocks.page.events import GuaranteeEvent
 
 WINDOW_S: Final = 30.0
@@ -21,7 +21,7 @@ class Promises:
     """What is promised and whether it was kept since somebody looks; a broken promise stays broken."""
 
     def __init__(self) -> None:
-        self._events: deque[Event] = deque(maxlen=EVENTS_MAX)
+        self._events: deque[HistoryEvent] = deque(maxlen=EVENTS_MAX)
         self._told: dict[int, bool] = {}
         self._last_at = 0.0
         self.begin_anew()
@@ -32,18 +32,18 @@ class Promises:
         self.first = self.newest = 0  # blocks seen
         self.read_up_to: dict[str, int] = {}  # sealed ones, by node
 
-    def note(self, event: Event) -> None:
+    def note(self, event: HistoryEvent) -> None:
         """One more thing that was seen."""
         self._events.append(event)
         if isinstance(event, SealedBlock):
             self.read_up_to[event.source] = event.number
-        if isinstance(event, Seen):
+        if isinstance(event, FlashblockSeen):
             self.first = self.first or event.number
             self.newest, self._last_at = max(self.newest, event.number), event.at
 
     def seen_since(self, seconds: float) -> int:
         """The first block of which something was seen in the last so many seconds."""
-        seen = (event for event in self._events if isinstance(event, Seen))
+        seen = (event for event in self._events if isinstance(event, FlashblockSeen))
         return next((event.number for event in seen if event.at >= self._last_at - seconds), self.newest)
 
     def judge(self, at: float, *, majority: bool, internal_errors: int) -> Iterator[GuaranteeEvent]:
@@ -56,14 +56,14 @@ class Promises:
         self._forget()
         broken: dict[int, str] = {}
         for violation in check(self._events).violations:
-            if violation.rule != UNANSWERED:
-                number = next(number for number, rules in PROMISES.items() if violation.rule in rules)
+            if violation.rule != NOTHING_SEEN:
+                number = next(number for number, rules in RULES_BY_GUARANTEE.items() if violation.rule in rules)
                 broken.setdefault(number, f"{violation.rule}: {violation.text}")
         if majority and at - self._last_at > SILENCE_S_MAX:
             broken[BLOCKS_GO_ON] = f"no flashblock for {at - self._last_at:.0f} s while a majority lives"
         if internal_errors:
             broken[BAD_INPUT] = f"the rpc-node answered {internal_errors} calls with an internal error"
-        for number in (*PROMISES, BLOCKS_GO_ON, BAD_INPUT):
+        for number in (*RULES_BY_GUARANTEE, BLOCKS_GO_ON, BAD_INPUT):
             if self._told.get(number) is None or (number in broken and self._told[number]):
                 self._told[number] = number not in broken
                 yield GuaranteeEvent(at, number, self._told[number], broken.get(number, ""))
@@ -76,8 +76,8 @@ class Promises:
             oldest -= 1
         oldest = max(oldest, self.seen_since(WINDOW_S))
 
-        def number(event: Event) -> int:
-            if isinstance(event, Seen | SealedBlock):
+        def number(event: HistoryEvent) -> int:
+            if isinstance(event, FlashblockSeen | SealedBlock):
                 return event.number
             return event.latest if isinstance(event, PendingRead) else self.newest
 

@@ -8,20 +8,20 @@ from typing import Any
 
 from flashblocks.chaos import history as histories
 from flashblocks.chaos.catalogue import CATALOGUE
+from flashblocks.chaos.evaluation import DrillResult, evaluate, first_sightings, guarantees_held
 from flashblocks.chaos.faults import ACTORS, HANG, KILL
 from flashblocks.chaos.history import (
-    Fault,
+    ActorRestored,
+    FaultInjected,
+    FaultLifted,
+    FlashblockSeen,
     GapAnnounced,
-    Included,
-    Lifted,
-    Preconfirmed,
-    Restored,
     SealedBlock,
-    Seen,
-    Sent,
+    TransactionIncluded,
+    TransactionPreconfirmed,
+    TransactionSent,
 )
-from flashblocks.chaos.judgement import Result, fresh_flashblocks, judge, kept
-from flashblocks.chaos.picture import Picture
+from flashblocks.chaos.timeline_svg import TimelineChart
 from flashblocks.page.events import (
     ComponentStateEvent,
     Event,
@@ -36,10 +36,10 @@ from flashblocks.page.events import (
 LATENCY_EVERY_S = 2.0
 
 
-def replay(history: Sequence[histories.Event]) -> dict[str, Any]:
+def replay(history: Sequence[histories.HistoryEvent]) -> dict[str, Any]:
     """What the page needs to play a history: title, verdict, the cluster's shape, and events in the order of time."""
-    result = judge(history)
-    picture = Picture(history)
+    result = evaluate(history)
+    picture = TimelineChart(history)
     nodes = {
         event.source.partition("/")[0] for event in history if isinstance(event, SealedBlock) and "/" in event.source
     }
@@ -56,16 +56,18 @@ def replay(history: Sequence[histories.Event]) -> dict[str, Any]:
 
 
 def _events(
-    history: Sequence[histories.Event], picture: Picture, result: Result, groups: Sequence[str]
+    history: Sequence[histories.HistoryEvent], picture: TimelineChart, result: DrillResult, groups: Sequence[str]
 ) -> Iterator[Event]:
-    counts = {(event.number, event.index): len(event.transactions) for event in history if isinstance(event, Seen)}
-    epochs = {epoch: group for group, epoch, _, _ in picture.reigns}
+    counts = {
+        (event.number, event.index): len(event.transactions) for event in history if isinstance(event, FlashblockSeen)
+    }
+    epochs = {epoch: group for group, epoch, _, _ in picture.leader_spans}
     newest = 0
-    for fresh in fresh_flashblocks(history):
+    for fresh in first_sightings(history):
         newest = fresh.epoch or newest
         users = counts[fresh.number, fresh.index] if fresh.index else 0
         yield FlashblockEvent(fresh.at, newest, fresh.number, fresh.index, users, 0)
-    begin, end = picture.whole.begin, picture.whole.end
+    begin, end = picture.full_window.begin, picture.full_window.end
     yield from (LeaderEvent(begin, group, epoch) for epoch, group in epochs.items())
     yield from (ComponentStateEvent(begin, f"{group}/{actor}", "well", "") for group in groups for actor in ACTORS)
     yield from _faults(history)
@@ -75,21 +77,21 @@ def _events(
         if isinstance(event, GapAnnounced)
     )
     yield from _latencies(history)
-    for number, fine in kept(result).items():
+    for number, fine in guarantees_held(result).items():
         yield GuaranteeEvent(begin, number, True, "")
         if not fine:
             yield GuaranteeEvent(end, number, False, "; ".join(result.violations[:3]))
 
 
-def _faults(history: Sequence[histories.Event]) -> Iterator[Event]:
+def _faults(history: Sequence[histories.HistoryEvent]) -> Iterator[Event]:
     """Each run's fault as a deed, and its victims hurt until they were back."""
-    runs: dict[int, list[Fault]] = defaultdict(list)
+    runs: dict[int, list[FaultInjected]] = defaultdict(list)
     for event in history:
-        if isinstance(event, Fault):
+        if isinstance(event, FaultInjected):
             runs[event.run].append(event)
     for number, faults in runs.items():
         hurt = tuple(f"{fault.group}/{fault.actor}" for fault in faults if fault.group)
-        ends = [event.at for event in history if isinstance(event, Restored | Lifted) and event.run == number]
+        ends = [event.at for event in history if isinstance(event, ActorRestored | FaultLifted) and event.run == number]
         yield FaultEvent(faults[0].at, number, f"{faults[0].kind} {' '.join(hurt)}".strip(), hurt)
         state = {KILL: "down", HANG: "hung"}.get(faults[0].kind, "unwell")
         for name in hurt:
@@ -98,11 +100,11 @@ def _faults(history: Sequence[histories.Event]) -> Iterator[Event]:
                 yield ComponentStateEvent(max(ends), name, "well", "")
 
 
-def _latencies(history: Sequence[histories.Event]) -> Iterator[LatencyEvent]:
-    sent = {event.transaction: event.at for event in history if isinstance(event, Sent)}
+def _latencies(history: Sequence[histories.HistoryEvent]) -> Iterator[LatencyEvent]:
+    sent = {event.transaction: event.at for event in history if isinstance(event, TransactionSent)}
     seen: dict[int, list[float]] = defaultdict(list)
     for event in history:
-        if isinstance(event, Preconfirmed | Included) and event.transaction in sent:
+        if isinstance(event, TransactionPreconfirmed | TransactionIncluded) and event.transaction in sent:
             seen[int(event.at / LATENCY_EVERY_S)].append(event.at - sent.pop(event.transaction))
     for place, took in seen.items():
         yield LatencyEvent((place + 1) * LATENCY_EVERY_S, len(took), round(1000 * sum(took) / len(took), 1))

@@ -14,8 +14,8 @@ from typing import Any
 
 from flashblocks.actors.hosts.signals import is_remote_pid
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse
-from flashblocks.chaos.subscribers import received, seen
-from flashblocks.chaos.target import Target
+from flashblocks.chaos.subscribers import stream_messages, to_seen_event
+from flashblocks.chaos.target import ClusterClient
 from flashblocks.cli.page.checking import Checking
 from flashblocks.cli.page.promises import Promises
 from flashblocks.cli.snapshot import GOOD, components, grade, health, role
@@ -48,7 +48,7 @@ WELL, UNWELL, HUNG, DOWN, STARTING = "well", "unwell", "hung", "down", "starting
 class Watcher:
     """Tells every event while it is on; the chronicle is what was told."""
 
-    def __init__(self, target: Target, chronicle: EventLog, tell: Callable[[Event], None]) -> None:
+    def __init__(self, target: ClusterClient, chronicle: EventLog, tell: Callable[[Event], None]) -> None:
         self._target, self._chronicle, self._tell = target, chronicle, tell
         self._promises = Promises()
         self._internal_errors = self._connections = 0
@@ -88,7 +88,7 @@ class Watcher:
         def on_link(up: bool) -> None:
             self._connections += up  # each begins where the stream is: for the checker it is another subscriber
 
-        async for frame in received(streams, on_link=on_link):
+        async for frame in stream_messages(streams, on_link=on_link):
             at = time.time()
             if isinstance(frame, AnnounceGapFrame):
                 self._tell(GapEvent(at, frame.number, frame.index_from, frame.index_to))
@@ -103,7 +103,7 @@ class Watcher:
         users = sum(raw[:1] != DEPOSIT_PREFIX for raw in diff.transactions)  # the others are the protocol's own
         gas_limit, place = base.gas_limit if base is not None else 0, (frame.epoch, frame.number, frame.index)
         self._tell(FlashblockEvent(at, *place, users, diff.gas_used, gas_limit, body.whole))
-        self._promises.note(seen(at, f"subscriber {self._connections}", frame, True))
+        self._promises.note(to_seen_event(at, f"subscriber {self._connections}", frame, True))
         if frame.epoch > self._epoch:
             self._epoch = frame.epoch
             self._tasks.create_task(self._who_leads(at, frame.epoch))

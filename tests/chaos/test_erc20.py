@@ -34,15 +34,15 @@ def test_deploying_returns_the_runtime_code() -> None:
     assert result.output == erc20.runtime_code()
 
 
-def test_reading() -> None:
+def test_view_functions() -> None:
     assert number(run(erc20.selector("decimals()"))) == 18
     assert number(run(erc20.selector("totalSupply()"))) == erc20.SUPPLY
-    assert number(run(erc20.balance_data(BOB), balances={BOB: 7})) == 7
-    assert number(run(erc20.balance_data(ALICE), balances={BOB: 7})) == 0
+    assert number(run(erc20.balance_of_calldata(BOB), balances={BOB: 7})) == 7
+    assert number(run(erc20.balance_of_calldata(ALICE), balances={BOB: 7})) == 0
 
 
-def test_a_transfer_answers_true_and_tells_its_event() -> None:
-    result = run(erc20.transfer_data(BOB, 5), balances={ALICE: 5, BOB: 1})
+def test_transfer_returns_true_and_emits_event() -> None:
+    result = run(erc20.transfer_calldata(BOB, 5), balances={ALICE: 5, BOB: 1})
     assert number(result) == 1
     (log,) = result.logs
     assert log.address == TOKEN
@@ -55,6 +55,6 @@ def test_a_transfer_answers_true_and_tells_its_event() -> None:
     assert result.gas_used < erc20.TRANSFER_GAS
 
 
-@pytest.mark.parametrize("data", [erc20.transfer_data(BOB, 6), b"", b"\1\2\3\4", erc20.selector("mint()")])
-def test_what_cannot_be_done_reverts(data: bytes) -> None:
+@pytest.mark.parametrize("data", [erc20.transfer_calldata(BOB, 6), b"", b"\1\2\3\4", erc20.selector("mint()")])
+def test_invalid_call_reverts(data: bytes) -> None:
     assert run(data, balances={ALICE: 5}).error is not None

@@ -10,7 +10,7 @@ from flashblocks.chaos.history import GapAnnounced
 EVENTS = [GapAnnounced(at=float(number), source="a", number=number, index_from=1, index_to=2) for number in range(3)]
 
 
-def test_a_last_line_that_was_cut_is_left_out(tmp_path: Path) -> None:
+def test_truncated_last_line_is_skipped(tmp_path: Path) -> None:
     path = tmp_path / "kept.jsonl"
     history.write(path, EVENTS)
     whole = path.read_bytes()
@@ -21,6 +21,6 @@ def test_a_last_line_that_was_cut_is_left_out(tmp_path: Path) -> None:
     assert list(history.read(path)) == EVENTS
 
 
-def test_another_broken_line_is_named() -> None:
+def test_malformed_line_is_reported_with_its_number() -> None:
     with pytest.raises(ValueError, match=r"^line 2: "):
         list(history.decode("\n{}\n\n"))

@@ -10,7 +10,7 @@ import structlog
 
 from flashblocks.actors.links.jsonrpc.server import RpcServer
 from flashblocks.chaos import load
-from flashblocks.chaos.load import Load, LoadError, LoadOptions, quantiles
+from flashblocks.chaos.load import LoadError, LoadGenerator, LoadOptions, quantiles
 from flashblocks.wire.hexadecimal import data, to_bytes, to_int
 from flashblocks.wire.jsonrpc import RpcError
 from flashblocks.wire.keccak import keccak256
@@ -45,26 +45,26 @@ def test_quantiles_are_the_nearest_rank(values: list[float], expected: dict[str,
         (ENDPOINTS, LoadOptions(tps=1, mix=()), "--mix"),
     ],
 )
-def test_load_that_cannot_be_made_is_refused(endpoints: dict[str, Any], options: LoadOptions, text: str) -> None:
+def test_rejects_invalid_load_options(endpoints: dict[str, Any], options: LoadOptions, text: str) -> None:
     with pytest.raises(LoadError, match=text):
-        Load(endpoints, options)
+        LoadGenerator(endpoints, options)
 
 
-class Node:
+class FakeNode:
     """Answers nothing to the first `silent` transactions it is sent, refuses `refused` more, and seals the others."""
 
-    def __init__(self, silent: int = 0, refused: int = 0) -> None:
-        self.silent, self.refused = silent, refused
-        self.over = asyncio.Event()
+    def __init__(self, silent: int = 0, rejected: int = 0) -> None:
+        self.silent, self.rejected = silent, rejected
+        self.released = asyncio.Event()
         self.hashes: list[str] = []
         self.sealed: list[list[str]] = []
 
     async def transaction(self, raw: Any) -> str:
         if self.silent:
             self.silent -= 1
-            await self.over.wait()
-        if self.refused:
-            self.refused -= 1
+            await self.released.wait()
+        if self.rejected:
+            self.rejected -= 1
             raise RpcError(-32000, "no room")
         name = data(keccak256(to_bytes(raw)))
         if name in self.hashes:
@@ -86,7 +86,7 @@ class Node:
 
 
 @contextlib.asynccontextmanager
-async def serving(node: Node) -> AsyncIterator[dict[str, Any]]:
+async def serving(node: FakeNode) -> AsyncIterator[dict[str, Any]]:
     async def nothing(*_: Any) -> str:
         return "0x0"
 
@@ -102,45 +102,45 @@ async def serving(node: Node) -> AsyncIterator[dict[str, Any]]:
     try:
         yield {**ENDPOINTS, "accounts": [account], "rpc": {"http": server.url}}
     finally:
-        node.over.set()
+        node.released.set()
         await server.close()
 
 
 @pytest.fixture
-def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
+def short_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(load, "SEND_S_MAX", 0.5)
     monkeypatch.setattr(load, "RETRY_S", 0.01)
     monkeypatch.setattr(load, "SEALED_POLL_S", 0.01)
 
 
-@pytest.mark.usefixtures("impatient")
-async def test_what_got_no_answer_is_sent_again_until_it_has_one(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.usefixtures("short_timeouts")
+async def test_unanswered_transaction_is_resent_until_answered(monkeypatch: pytest.MonkeyPatch) -> None:
     """One nonce that stays out would keep all later transactions of its account from ever being sealed."""
     monkeypatch.setattr(load, "SEND_S_MAX", 2.0)  # whoever answers is in time, even on a busy machine
-    node = Node(silent=40)
+    node = FakeNode(silent=40)
     async with serving(node) as endpoints:
-        report = await Load(endpoints, LoadOptions(tps=50, duration_s=0.4)).run()
+        report = await LoadGenerator(endpoints, LoadOptions(tps=50, duration_s=0.4)).run()
     assert (report.due, report.sent, report.sealed, report.unknown, report.refused) == (20, 20, 20, 0, 0)
     assert sum(report.errors.values()) == 40
 
 
-@pytest.mark.usefixtures("impatient")
-async def test_what_never_gets_an_answer_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.usefixtures("short_timeouts")
+async def test_never_answered_transaction_is_reported_as_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(load, "SETTLE_S_MAX", 0.5)
-    async with serving(Node(silent=10**6)) as endpoints:
-        report = await Load(endpoints, LoadOptions(tps=50, duration_s=0.1)).run()
+    async with serving(FakeNode(silent=10**6)) as endpoints:
+        report = await LoadGenerator(endpoints, LoadOptions(tps=50, duration_s=0.1)).run()
     assert (report.due, report.sent, report.sealed, report.unknown) == (5, 0, 0, 5)
 
 
-@pytest.mark.usefixtures("impatient")
-async def test_a_refused_nonce_is_used_again() -> None:
-    node = Node(refused=3)
+@pytest.mark.usefixtures("short_timeouts")
+async def test_rejected_nonce_is_reused() -> None:
+    node = FakeNode(rejected=3)
     async with serving(node) as endpoints:
-        report = await Load(endpoints, LoadOptions(tps=50, duration_s=0.2)).run()
+        report = await LoadGenerator(endpoints, LoadOptions(tps=50, duration_s=0.2)).run()
     assert (report.due, report.sent, report.sealed, report.unknown, report.refused) == (10, 7, 7, 0, 3)
 
 
-class Slow(Node):
+class SlowNode(FakeNode):
     """Answers one call after the other, each after a while."""
 
     async def transaction(self, raw: Any) -> str:
@@ -148,12 +148,12 @@ class Slow(Node):
         return await super().transaction(raw)
 
 
-@pytest.mark.usefixtures("impatient")
-async def test_who_waits_for_a_connection_has_not_been_sent_and_is_not_given_up(
+@pytest.mark.usefixtures("short_timeouts")
+async def test_waiting_for_connection_does_not_count_towards_timeout(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(load, "SEND_S_MAX", 1.5)
     monkeypatch.setattr(load, "CONNECTIONS_MAX", 1)
-    async with serving(Slow()) as endpoints:
-        report = await Load(endpoints, LoadOptions(tps=1000, duration_s=0.015)).run()
+    async with serving(SlowNode()) as endpoints:
+        report = await LoadGenerator(endpoints, LoadOptions(tps=1000, duration_s=0.015)).run()
     assert (report.due, report.sent, report.errors) == (15, 15, {})

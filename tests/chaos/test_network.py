@@ -16,11 +16,11 @@ from flashblocks.chaos.network import (
     INTO,
     OUT_OF,
     Socket,
-    crossing,
-    elements,
-    packets,
+    connections_between,
+    flows_to_drop,
+    nft_add_elements,
+    nft_ruleset,
     parse_sockets,
-    ruleset,
 )
 
 LISTEN = 0x0A
@@ -32,7 +32,7 @@ TABLE = """\
 """
 
 
-def test_the_kernels_table_is_read():
+def test_parses_proc_net_tcp():
     assert parse_sockets(TABLE) == [
         Socket(5050, 0, LISTEN, 101),
         Socket(5050, 54321, ESTABLISHED, 102),
@@ -43,22 +43,22 @@ def test_the_kernels_table_is_read():
 def test_only_connections_between_the_sides_cross():
     left = [Socket(5050, 54321, ESTABLISHED, 1), Socket(5050, 40000, ESTABLISHED, 2), Socket(5050, 0, LISTEN, 3)]
     right = [Socket(54321, 5050, ESTABLISHED, 4), Socket(9, 40000, ESTABLISHED, 5)]
-    assert crossing(left, right) == {(5050, 54321)}
+    assert connections_between(left, right) == {(5050, 54321)}
 
 
-def test_deaf_mute_and_cut_off_are_told_apart():
+def test_direction_selects_dropped_flows():
     pairs = [(5050, 54321)]
-    assert packets(pairs, OUT_OF) == {(5050, 54321)}
-    assert packets(pairs, INTO) == {(54321, 5050)}
-    assert packets(pairs, BOTH) == {(5050, 54321), (54321, 5050)}
+    assert flows_to_drop(pairs, OUT_OF) == {(5050, 54321)}
+    assert flows_to_drop(pairs, INTO) == {(54321, 5050)}
+    assert flows_to_drop(pairs, BOTH) == {(5050, 54321), (54321, 5050)}
 
 
-def test_the_rules_name_every_packet_and_no_empty_set():
-    text = ruleset("t", [5050, 5150], [(1, 2), (3, 4)])
+def test_ruleset_lists_every_flow_and_omits_empty_sets():
+    text = nft_ruleset("t", [5050, 5150], [(1, 2), (3, 4)])
     assert "tcp dport { 5050, 5150 }" in text
     assert "add element inet t cut { 1 . 2, 3 . 4 }" in text
-    assert "dport {" not in ruleset("t", [], [])
-    assert elements("t", []) == ""
+    assert "dport {" not in nft_ruleset("t", [], [])
+    assert nft_add_elements("t", []) == ""
 
 
 async def connection():
@@ -69,12 +69,12 @@ async def connection():
     return server, near, await accepted
 
 
-@pytest.mark.skipif(network.missing(None) is not None, reason="needs root and nft")
-async def test_a_cut_connection_is_silent_and_goes_on_when_healed():
+@pytest.mark.skipif(network.partition_skip_reason(None) is not None, reason="needs root and nft")
+async def test_cut_connection_is_silent_and_resumes_when_healed():
     server, near, far = await connection()
     ports = near[1].get_extra_info("sockname")[1], far[1].get_extra_info("sockname")[1]
     table = f"{network.TABLE}_{os.getpid()}"
-    network.nft(ruleset(table, [], packets([ports], OUT_OF)))
+    network.run_nft(nft_ruleset(table, [], flows_to_drop([ports], OUT_OF)))
     try:
         far[1].write(b"to the mute")
         assert await near[0].read(20) == b"to the mute"
@@ -82,7 +82,7 @@ async def test_a_cut_connection_is_silent_and_goes_on_when_healed():
         with pytest.raises(asyncio.TimeoutError):
             await asyncio.wait_for(far[0].read(20), 0.3)
     finally:
-        network.nft(f"delete table inet {table}\n")
+        network.run_nft(f"delete table inet {table}\n")
     assert await asyncio.wait_for(far[0].read(20), 30) == b"lost?"
     for one in (near[1], far[1]):
         one.close()
@@ -94,13 +94,13 @@ async def test_a_cut_connection_is_silent_and_goes_on_when_healed():
 def test_the_sockets_of_a_process_are_found():
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port = listener.getsockname()[1]
-        mine = network.inodes([os.getpid()])
+        own_inodes = network.socket_inodes([os.getpid()])
         with open("/proc/net/tcp") as table:
             (found,) = [one for one in parse_sockets(table.read()) if one.local_port == port and one.state == LISTEN]
-        assert found.inode in mine
+        assert found.inode in own_inodes
     ended = subprocess.Popen([sys.executable, "-c", ""])
     ended.wait()
-    assert network.inodes([ended.pid]) == set()
+    assert network.socket_inodes([ended.pid]) == set()
 
 
 def test_the_raft_ports_are_those_of_the_groups():

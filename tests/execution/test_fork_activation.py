@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from flashblocks.chaos.upgrade_day import TELLTALE, TELLTALE_GAS
+from flashblocks.chaos.upgrade_day import UPGRADE_PROBE_CODE, UPGRADE_PROBE_GAS
 from flashblocks.execution.block import fees
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.block.import_block import execute_block
@@ -187,7 +187,7 @@ def test_rejects_attributes_and_headers_of_wrong_fork(holocene_chain: Any) -> No
 def test_drill_probe_transaction_distinguishes_forks(new_chain: Any) -> None:
     def gas_used(**times: int) -> int:
         chain = new_chain(jovian_time=0, **times)
-        raw = chain.send(1, None, nonce=0, gas_limit=TELLTALE_GAS, data=TELLTALE)
+        raw = chain.send(1, None, nonce=0, gas_limit=UPGRADE_PROBE_GAS, data=UPGRADE_PROBE_CODE)
         return int(chain.open().append(raw).gas_used)
 
     assert len({gas_used(), gas_used(karst_time=0), gas_used(karst_time=0, lagoon_time=0)}) == 3

@@ -15,7 +15,7 @@ from typing import Any
 
 import yaml
 
-from flashblocks.chaos.target import Target
+from flashblocks.chaos.target import ClusterClient
 from tests.hosts.machine import HOME, Machine, MachineError
 from tests.hosts.machines import Machines
 from tests.hosts.network import REPOSITORY
@@ -65,9 +65,9 @@ class Deployment:
         """The endpoints.json that the keeper on the edge host writes anew whenever something changes."""
         return self.machines[self.edge].file(f"{RUN_DIRECTORY}/endpoints.json")
 
-    def target(self) -> Target:
+    def target(self) -> ClusterClient:
         """The system for drills that run outside of its hosts."""
-        return Target(self.endpoints_path, self.machines[self.edge].file(f"{DATA_DIRECTORY}/jwt.hex"))
+        return ClusterClient(self.endpoints_path, self.machines[self.edge].file(f"{DATA_DIRECTORY}/jwt.hex"))
 
     @property
     def endpoints(self) -> dict[str, Any]:

@@ -6,14 +6,14 @@ import os
 from collections.abc import Callable
 from pathlib import Path
 
-from flashblocks.chaos.drill import Drill, Scene
-from flashblocks.chaos.expectation import Expect
+from flashblocks.chaos.drill import Drill, FaultContext
+from flashblocks.chaos.evaluation import DrillResult, evaluate
+from flashblocks.chaos.expectation import StreamExpectation
 from flashblocks.chaos.faults import Fault
-from flashblocks.chaos.history import Event
-from flashblocks.chaos.judgement import Result, judge
-from flashblocks.chaos.keeping import Kept
+from flashblocks.chaos.history import HistoryEvent
 from flashblocks.chaos.load import drill_load
-from flashblocks.chaos.runner import Options, Runner
+from flashblocks.chaos.result_store import ResultStore
+from flashblocks.chaos.runner import DrillOptions, DrillRunner
 from tests.hosts.deployment import FIGURES, Deployment
 from tests.hosts.machines import KEEP
 
@@ -23,25 +23,25 @@ LEADER_S_MAX = 120.0
 async def drilled(
     deployment: Deployment,
     name: str,
-    fault: Callable[[Scene], Fault],
+    fault: Callable[[FaultContext], Fault],
     *,
-    expect: Expect = Expect.GOES_ON,
+    expect: StreamExpectation = StreamExpectation.CONTINUES,
     count: int = 1,
     tps: float = 10.0,
     seed: int = 1,
-) -> Result:
+) -> DrillResult:
     """Inflict a fault `count` times under load and judge the history; it is kept where FLASHBLOCKS_HOSTS_KEEP says."""
     drill = Drill(name=name, title=name, row="many machines", fault=fault, expect=expect)
     target = deployment.target()
-    options = Options(count=count, seed=seed, tps=tps)
-    runner = Runner(target, drill, options, lambda line: print(line, flush=True))
+    options = DrillOptions(count=count, seed=seed, tps=tps)
+    runner = DrillRunner(target, drill, options, lambda line: print(line, flush=True))
     try:
         await target.wait_for_leader(LEADER_S_MAX)
         await runner.run(lambda record: drill_load(target.endpoints(), tps, record))
     finally:
         await target.close()
         _keep(name, runner.history)
-    result = judge(runner.history)
+    result = evaluate(runner.history)
     for run in result.runs:
         FIGURES.append(
             f"{name}: {result.verdict}, next flashblock {run.gap_ms:.0f} ms, longest silence {run.silence_ms:.0f} ms, "
@@ -50,7 +50,7 @@ async def drilled(
     return result
 
 
-def _keep(name: str, history: list[Event]) -> None:
+def _keep(name: str, history: list[HistoryEvent]) -> None:
     folder = os.environ.get(KEEP)
     if folder:
-        Kept(Path(folder)).keep(name.replace(" ", "-"), history, judge(history))
+        ResultStore(Path(folder)).save(name.replace(" ", "-"), history, evaluate(history))

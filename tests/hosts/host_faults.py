@@ -7,9 +7,9 @@ import time
 from collections.abc import Collection
 from typing import Any
 
-from flashblocks.chaos.drill import Scene
-from flashblocks.chaos.faults import ACTORS, Fault, Victim, all_back, victims
-from flashblocks.chaos.history import Event, Restored
+from flashblocks.chaos.drill import FaultContext
+from flashblocks.chaos.faults import ACTORS, Fault, Victim, select_victims, wait_until_restored
+from flashblocks.chaos.history import ActorRestored, HistoryEvent
 from flashblocks.chaos.target import DrillError
 from tests.hosts.deployment import HEAD, Deployment
 from tests.hosts.machine import Machine
@@ -24,8 +24,10 @@ class HostKilled(Fault):
 
     kind = "host killed"
 
-    def __init__(self, deployment: Deployment, scene: Scene, group: dict[str, Any], hold_s: float = HOLD_S) -> None:
-        self.victims, self.hold_s = victims([group], ACTORS), hold_s
+    def __init__(
+        self, deployment: Deployment, scene: FaultContext, group: dict[str, Any], hold_s: float = HOLD_S
+    ) -> None:
+        self.victims, self.hold_s = select_victims([group], ACTORS), hold_s
         self._deployment, self._target, self._group = deployment, scene.target, group["name"]
         self._machine = deployment.host_of(self._group)
 
@@ -37,12 +39,12 @@ class HostKilled(Fault):
         """Boot it and start Ray there, as its service would."""
         await boot_and_join(self._deployment, self._machine)
 
-    async def recovered(self, run: int) -> list[Event]:
+    async def recovered(self, run: int) -> list[HistoryEvent]:
         """Wait until every actor of the group runs there again and its chain is level."""
-        found: list[Event] = []
+        found: list[HistoryEvent] = []
         for victim in self.victims:  # the pids of another boot may be the same numbers
             pid = await self._target.wait_for_actor(self._group, victim.actor, 0, BACK_S_MAX)
-            found.append(Restored(time.time(), run, pid))
+            found.append(ActorRestored(time.time(), run, pid))
         return found
 
     def abandon(self) -> None:
@@ -54,17 +56,19 @@ class KilledThere(Fault):
 
     kind = "killed"
 
-    def __init__(self, deployment: Deployment, scene: Scene, group: dict[str, Any], actors: Collection[str]) -> None:
-        self.victims = victims([group], list(actors))
+    def __init__(
+        self, deployment: Deployment, scene: FaultContext, group: dict[str, Any], actors: Collection[str]
+    ) -> None:
+        self.victims = select_victims([group], list(actors))
         self._target, self._machine = scene.target, deployment.host_of(group["name"])
 
     async def inject(self) -> None:
         """Kill: a pid of endpoints.json is a number of the host's own."""
         self._machine.run("kill", "-KILL", *(str(victim.pid) for victim in self.victims))
 
-    async def recovered(self, run: int) -> list[Event]:
+    async def recovered(self, run: int) -> list[HistoryEvent]:
         """Wait until all are back and level."""
-        return await all_back(self._target, {victim: victim.pid for victim in self.victims}, run)
+        return await wait_until_restored(self._target, {victim: victim.pid for victim in self.victims}, run)
 
 
 class Partitioned(Fault):
@@ -73,7 +77,7 @@ class Partitioned(Fault):
     def __init__(
         self,
         deployment: Deployment,
-        scene: Scene,
+        scene: FaultContext,
         group: dict[str, Any],
         *,
         deaf: bool = True,
@@ -81,7 +85,7 @@ class Partitioned(Fault):
         hold_s: float = HOLD_S,
     ) -> None:
         self.kind = "cut off" if deaf and mute else "deaf" if deaf else "mute"
-        self.victims, self.hold_s = victims([group], ["conductor"]), hold_s
+        self.victims, self.hold_s = select_victims([group], ["conductor"]), hold_s
         self._network, self._target, self._group = deployment.machines.network, scene.target, group["name"]
         self._host = deployment.host_of(self._group).name
         self._others = [name for name in deployment.machines.network.hosts if name != self._host]
@@ -94,10 +98,10 @@ class Partitioned(Fault):
         if self._deaf:
             self._network.cut(self._others, [self._host], both=False)
 
-    async def recovered(self, run: int) -> list[Event]:
+    async def recovered(self, run: int) -> list[HistoryEvent]:
         """Wait until the group is level again."""
         pid = await self._target.wait_for_actor(self._group, "conductor", 0, BACK_S_MAX)
-        return [Restored(time.time(), run, pid)]
+        return [ActorRestored(time.time(), run, pid)]
 
     def abandon(self) -> None:
         """Heal."""
@@ -162,10 +166,10 @@ class HeadCutOff(Fault):
         """Cut."""
         self._network.cut([HEAD])
 
-    async def recovered(self, run: int) -> list[Event]:
+    async def recovered(self, run: int) -> list[HistoryEvent]:
         """Watch what the head does now that it has missed everybody: it may have taken them for dead."""
         await asyncio.sleep(self.hold_s)
-        return [Restored(time.time(), run, 0)]
+        return [ActorRestored(time.time(), run, 0)]
 
     def abandon(self) -> None:
         """Heal."""

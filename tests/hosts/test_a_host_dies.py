@@ -2,7 +2,7 @@
 
 import pytest
 
-from flashblocks.chaos.drill import Scene
+from flashblocks.chaos.drill import FaultContext
 from tests.clients.first_transaction import first_transactions
 from tests.hosts.deployment import EDGE, HEAD, SEQUENCERS, Deployment
 from tests.hosts.drilling import drilled
@@ -30,7 +30,7 @@ def test_transactions_are_preconfirmed_and_sealed(deployment: Deployment) -> Non
 
 
 async def test_nothing_seen_is_lost_when_the_leaders_host_dies_and_it_comes_back_level(deployment: Deployment) -> None:
-    def fault(scene: Scene) -> HostKilled:
+    def fault(scene: FaultContext) -> HostKilled:
         return HostKilled(deployment, scene, scene.leader)
 
     result = await drilled(deployment, "leader's host killed", fault)

@@ -2,8 +2,8 @@
 
 import pytest
 
-from flashblocks.chaos.drill import Scene
-from flashblocks.chaos.expectation import Expect
+from flashblocks.chaos.drill import FaultContext
+from flashblocks.chaos.expectation import StreamExpectation
 from tests.hosts.deployment import Deployment
 from tests.hosts.drilling import drilled
 from tests.hosts.host_faults import HeadCutOff, HeadKilled
@@ -24,21 +24,21 @@ def processes(deployment: Deployment) -> dict[str, int]:
 
 
 async def test_nobody_notices_that_the_head_is_cut_off(deployment: Deployment) -> None:
-    def fault(scene: Scene) -> HeadCutOff:
+    def fault(scene: FaultContext) -> HeadCutOff:
         return HeadCutOff(deployment, CUT_OFF_S)
 
     before = processes(deployment)
-    result = await drilled(deployment, "head cut off", fault, expect=Expect.UNNOTICED)
+    result = await drilled(deployment, "head cut off", fault, expect=StreamExpectation.UNAFFECTED)
     assert result.verdict == "pass", result.violations
     assert processes(deployment) == before
 
 
 async def test_nobody_notices_that_the_head_is_dead(deployment: Deployment) -> None:
-    def fault(scene: Scene) -> HeadKilled:
+    def fault(scene: FaultContext) -> HeadKilled:
         return HeadKilled(deployment, DEAD_S)
 
     before = processes(deployment)
-    result = await drilled(deployment, "head killed", fault, expect=Expect.UNNOTICED)
+    result = await drilled(deployment, "head killed", fault, expect=StreamExpectation.UNAFFECTED)
     assert result.verdict == "pass", result.violations
     deployment.await_nodes()
     assert processes(deployment) == before, "the head came back to the same actors"

@@ -2,8 +2,8 @@
 
 import pytest
 
-from flashblocks.chaos.drill import Scene
-from flashblocks.chaos.expectation import Expect
+from flashblocks.chaos.drill import FaultContext
+from flashblocks.chaos.expectation import StreamExpectation
 from tests.hosts.deployment import Deployment
 from tests.hosts.drilling import drilled
 from tests.hosts.host_faults import KilledThere, Partitioned, Slowed
@@ -27,7 +27,7 @@ LOSSY_S = 15.0
 async def test_the_leaders_host_is_cut_off(
     deployment: Deployment, name: str, deaf: bool, mute: bool, hold_s: float
 ) -> None:
-    def fault(scene: Scene) -> Partitioned:
+    def fault(scene: FaultContext) -> Partitioned:
         return Partitioned(deployment, scene, scene.leader, deaf=deaf, mute=mute, hold_s=hold_s)
 
     result = await drilled(deployment, f"leader's host {name} for {hold_s:.0f} s", fault)
@@ -39,17 +39,17 @@ async def test_the_leaders_host_is_cut_off(
 async def test_half_the_hosts_are_far_away_and_lose_one_frame_in_a_hundred(
     deployment: Deployment, leader_is_far: bool
 ) -> None:
-    def fault(scene: Scene) -> Slowed:
+    def fault(scene: FaultContext) -> Slowed:
         groups = [scene.leader, scene.followers[0]] if leader_is_far else scene.followers[:2]
         far = [deployment.host_of(group["name"]).name for group in groups]
         return Slowed(deployment, far, delay_s=0.05, loss=0.01, hold_s=LOSSY_S)
 
-    result = await drilled(deployment, f"far away, leader {leader_is_far}", fault, expect=Expect.GOES_ON)
+    result = await drilled(deployment, f"far away, leader {leader_is_far}", fault, expect=StreamExpectation.CONTINUES)
     assert result.verdict == "pass", result.violations
 
 
 async def test_the_leader_is_killed_while_all_hosts_are_far_apart(deployment: Deployment) -> None:
-    def fault(scene: Scene) -> KilledThere:
+    def fault(scene: FaultContext) -> KilledThere:
         return KilledThere(deployment, scene, scene.leader, ["conductor"])
 
     network = deployment.machines.network

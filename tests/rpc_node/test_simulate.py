@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from flashblocks.chaos.erc20 import SUPPLY, balance_data, deployment_code, runtime_code, transfer_data
+from flashblocks.chaos.erc20 import SUPPLY, balance_of_calldata, deployment_code, runtime_code, transfer_calldata
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.evm.assembler import assemble
@@ -31,8 +31,8 @@ def call(sender: bytes, to: bytes | None, value: int = 0, calldata: bytes = b"")
 
 def test_calls_and_blocks_see_earlier_effects() -> None:
     first, second = run(
-        {"calls": [call(ALICE, None, calldata=deployment_code()), call(ALICE, TOKEN, 0, transfer_data(BOB, 5))]},
-        {"calls": [call(BOB, TOKEN, 0, balance_data(BOB)), call(ALICE, TOKEN, 0, balance_data(ALICE))]},
+        {"calls": [call(ALICE, None, calldata=deployment_code()), call(ALICE, TOKEN, 0, transfer_calldata(BOB, 5))]},
+        {"calls": [call(BOB, TOKEN, 0, balance_of_calldata(BOB)), call(ALICE, TOKEN, 0, balance_of_calldata(ALICE))]},
     )
     assert [each["status"] for each in first["calls"]] == ["0x1", "0x1"]
     (log,) = first["calls"][1]["logs"]

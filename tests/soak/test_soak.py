@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from flashblocks.chaos.own_cluster import cluster
-from flashblocks.chaos.runner import Options
-from flashblocks.chaos.soak import COUNT_DEFAULT, soak, table
-from flashblocks.chaos.target import Target
+from flashblocks.chaos.drill_cluster import drill_cluster
+from flashblocks.chaos.runner import DrillOptions
+from flashblocks.chaos.soak import COUNT_DEFAULT, format_soak_result, soak
+from flashblocks.chaos.target import ClusterClient
 
 FAULTS = int(os.environ.get("FLASHBLOCKS_SOAK_FAULTS", COUNT_DEFAULT))
 SEED = int(os.environ.get("FLASHBLOCKS_SOAK_SEED", "1"))
@@ -26,9 +26,11 @@ def test_random_faults_break_no_promise_and_nothing_grows_without_end(monkeypatc
     root = Path(f"/tmp/fb-soak-{os.getpid()}")  # short: Ray's socket paths end at 107 bytes
     monkeypatch.setenv("FLASHBLOCKS_RUN_ROOT", str(root))
     root.mkdir(mode=0o700)
-    with cluster(None, print) as directory:
-        soaked, _ = asyncio.run(soak(Target(directory.endpoints), Options(count=FAULTS, seed=SEED, tps=10.0), print))
-    print(table(soaked))
+    with drill_cluster(None, print) as directory:
+        soaked, _ = asyncio.run(
+            soak(ClusterClient(directory.endpoints), DrillOptions(count=FAULTS, seed=SEED, tps=10.0), print)
+        )
+    print(format_soak_result(soaked))
     assert soaked.result.violations == []
     assert soaked.result.kills == FAULTS
     watched = [one for one in soaked.growth if one.lived_s >= GROWTH_WATCHED_S_MIN]

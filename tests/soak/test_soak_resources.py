@@ -5,8 +5,8 @@ from pathlib import Path
 
 import orjson
 
-from flashblocks.chaos.soak_resources import PAGE_BYTES, WARM_S, Resources, growth_table, processes
-from flashblocks.chaos.target import Target
+from flashblocks.chaos.soak_resources import PAGE_BYTES, WARMUP_S, ResourceMonitor, cluster_processes, growth_table
+from flashblocks.chaos.target import ClusterClient
 
 MIB_PAGES = 1024 * 1024 // PAGE_BYTES
 
@@ -20,7 +20,7 @@ def endpoints(tmp_path, pid, proxy_pid=0):
     }
     path = tmp_path / "endpoints.json"
     path.write_bytes(orjson.dumps(content))
-    return Target(path)
+    return ClusterClient(path)
 
 
 def process(proc: Path, pid: int, mib: int, descriptors: int) -> None:
@@ -32,12 +32,17 @@ def process(proc: Path, pid: int, mib: int, descriptors: int) -> None:
 
 def test_every_process_that_runs_is_named(tmp_path):
     target = endpoints(tmp_path, 11, 12)
-    assert list(processes(target.endpoints())) == [("sequencer-0/conductor", 11), ("proxy-0", 12)]
+    assert list(cluster_processes(target.endpoints())) == [("sequencer-0/conductor", 11), ("proxy-0", 12)]
 
 
 def test_growth_counts_from_when_a_process_is_warm(tmp_path):
-    resources = Resources(endpoints(tmp_path, 11), tmp_path)
-    for at_s, mib, descriptors in ((0.0, 50, 5), (WARM_S, 100, 10), (WARM_S + 1800, 130, 12), (WARM_S + 3600, 120, 11)):
+    resources = ResourceMonitor(endpoints(tmp_path, 11), tmp_path)
+    for at_s, mib, descriptors in (
+        (0.0, 50, 5),
+        (WARMUP_S, 100, 10),
+        (WARMUP_S + 1800, 130, 12),
+        (WARMUP_S + 3600, 120, 11),
+    ):
         process(tmp_path, 11, mib, descriptors)
         resources.sample(at_s)
     (grown,) = resources.growth()
@@ -48,19 +53,19 @@ def test_growth_counts_from_when_a_process_is_warm(tmp_path):
 
 
 def test_one_that_died_young_or_is_gone_says_nothing(tmp_path):
-    resources = Resources(endpoints(tmp_path, 11), tmp_path)
+    resources = ResourceMonitor(endpoints(tmp_path, 11), tmp_path)
     process(tmp_path, 11, 50, 5)
     resources.sample(0.0)
-    resources.sample(WARM_S / 2)
+    resources.sample(WARMUP_S / 2)
     assert resources.growth() == []
-    gone = Resources(endpoints(tmp_path, 77), tmp_path)
+    gone = ResourceMonitor(endpoints(tmp_path, 77), tmp_path)
     gone.sample(0.0)
     assert gone.growth() == []
 
 
 def test_a_real_process_is_read(tmp_path):
-    resources = Resources(endpoints(tmp_path, os.getpid()))
+    resources = ResourceMonitor(endpoints(tmp_path, os.getpid()))
     resources.sample(0.0)
-    resources.sample(WARM_S)
+    resources.sample(WARMUP_S)
     (grown,) = resources.growth()
     assert grown.resident_mib_last > 5 and grown.descriptors_last > 2

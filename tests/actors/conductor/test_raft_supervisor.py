@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 import structlog
 
-from flashblocks.chaos.disk import fill
+from flashblocks.chaos.full_disk import fill_file_system
 from flashblocks.raft.node import Transferred
 from flashblocks.replicated_state.commands import ENTRY_SIZE_BYTES_MAX, Append
 from tests.actors.group_under_test import Cluster, Group, Listener, cluster
@@ -57,7 +57,7 @@ async def test_leader_with_full_disk_steps_down_and_rejoins_when_space_is_freed(
                 assert isinstance(moved, Transferred)
             await until(lambda: victim.leads and victim.sequences, "the victim leads")
             ballast = tmp_path / "sequencer-0" / "ballast"
-            fill(ballast)
+            fill_file_system(ballast)
             conductor = victim.conductor.component
             while not conductor.raft.disk_full:  # refused or not, each is in the log, until a new segment is needed
                 await conductor.raft.propose(LARGE_APPEND, RAFT_S_MAX)
@@ -79,7 +79,7 @@ async def test_conductor_starting_on_full_disk_serves_rpc_and_logs_remedy(tmp_pa
     deployment = Cluster(tmp_path, 1)
     with small_disk(tmp_path / "sequencer-0"):
         ballast = tmp_path / "sequencer-0" / "ballast"
-        fill(ballast)
+        fill_file_system(ballast)
         group = deployment.groups[0]
         with structlog.testing.capture_logs() as logged:
             group.log = structlog.get_logger()

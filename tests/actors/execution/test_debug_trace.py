@@ -41,7 +41,7 @@ class TraceHarness:
         self.deploy = signed(0, data=erc20.deployment_code(), gas_limit=erc20.DEPLOY_GAS)
         self.extend([self.deploy])
         self.token = self.chain.head.receipts[-1].contract_address or b""
-        moves = [erc20.transfer_data(BOB.address, amount) for amount in (5, 7)]
+        moves = [erc20.transfer_calldata(BOB.address, amount) for amount in (5, 7)]
         gas = erc20.TRANSFER_GAS
         self.sent = [signed(1 + at, to=self.token, data=move, gas_limit=gas) for at, move in enumerate(moves)]
         self.sent.append(signed(3, to=BOB.address, value=9))
@@ -104,7 +104,7 @@ async def test_traces_contract_creation(harness: TraceHarness) -> None:
 
 
 async def test_trace_call_at_transaction_index(harness: TraceHarness) -> None:
-    message = {"to": data(harness.token), "data": data(erc20.balance_data(BOB.address))}
+    message = {"to": data(harness.token), "data": data(erc20.balance_of_calldata(BOB.address))}
     for index, balance in ((1, 0), (2, 5), (None, 12)):
         trace = await harness.call("debug_traceCall", message, "latest", {**CALLS, "txIndex": index})
         assert int(trace["output"], 16) == balance

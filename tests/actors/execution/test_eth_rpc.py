@@ -42,7 +42,7 @@ async def chain_with_token(tmp_path: Path) -> AsyncIterator[tuple[FallbackEl, Dr
         await driver.build_block()
         token = (await driver.rpc.call("eth_getTransactionReceipt", deployed))["contractAddress"]
         for nonce, amount in ((1, 5), (2, 7)):
-            call = erc20.transfer_data(BOB.address, amount)
+            call = erc20.transfer_calldata(BOB.address, amount)
             await driver.send(signed(nonce, to=to_bytes(token), data=call, gas_limit=erc20.TRANSFER_GAS))
         await driver.build_block()
         await driver.build_block()
@@ -67,7 +67,9 @@ def read_with_web3(url: str, token: str) -> None:
     assert w3.eth.get_code(Web3.to_checksum_address(token)) == erc20.runtime_code()
     alice = Web3.to_checksum_address(ALICE.address)
     assert w3.eth.get_transaction_count(alice) == 3 and w3.eth.get_balance(alice) < 10**22
-    answer = w3.eth.call({"to": Web3.to_checksum_address(token), "data": "0x" + erc20.balance_data(BOB.address).hex()})  # type: ignore[typeddict-item]
+    answer = w3.eth.call(
+        {"to": Web3.to_checksum_address(token), "data": "0x" + erc20.balance_of_calldata(BOB.address).hex()}
+    )  # type: ignore[typeddict-item]
     assert int.from_bytes(answer, "big") == 12
     logs = w3.eth.get_logs({"fromBlock": 0, "toBlock": "latest", "address": Web3.to_checksum_address(token)})
     assert [int(log["data"].hex(), 16) for log in logs] == [5, 7] and [log["logIndex"] for log in logs] == [0, 1]
@@ -194,19 +196,19 @@ async def test_pending_nonce_counts_the_pool(tmp_path: Path) -> None:
 async def test_calls_with_overrides_and_reverts(tmp_path: Path) -> None:
     async with chain_with_token(tmp_path) as (_, driver, token):
         call = driver.rpc.call
-        balance_call = {"to": token, "data": data(erc20.balance_data(BOB.address))}
+        balance_call = {"to": token, "data": data(erc20.balance_of_calldata(BOB.address))}
         assert int(await call("eth_call", balance_call, "latest"), 16) == 12
         assert int(await call("eth_call", balance_call, "0x1"), 16) == 0
         first = (await call("eth_getBlockByNumber", "0x1", False))["hash"]
         assert int(await call("eth_call", balance_call, {"blockHash": first}), 16) == 0
         answer = assemble("42 push0 mstore 32 push0 return")
         assert int(await call("eth_call", balance_call, "latest", {token: {"code": data(answer)}}), 16) == 42
-        broke = {"from": data(BOB.address), "to": token, "data": data(erc20.transfer_data(ALICE.address, 13))}
+        broke = {"from": data(BOB.address), "to": token, "data": data(erc20.transfer_calldata(ALICE.address, 13))}
         for method in ("eth_call", "eth_estimateGas"):
             with pytest.raises(RpcRejected, match="execution reverted") as rejected:
                 await call(method, broke)
             assert rejected.value.code == 3 and rejected.value.data == "0x"
-        fine = {**broke, "data": data(erc20.transfer_data(ALICE.address, 1))}
+        fine = {**broke, "data": data(erc20.transfer_calldata(ALICE.address, 1))}
         assert 21_000 < int(await call("eth_estimateGas", fine), 16) < 90_000
         assert await call("eth_getStorageAt", token, "0x0", "latest") == data(bytes(32))
         with pytest.raises(RpcRejected, match="header not found"):
@@ -216,7 +218,7 @@ async def test_calls_with_overrides_and_reverts(tmp_path: Path) -> None:
 async def test_proofs_and_access_lists(tmp_path: Path) -> None:
     async with chain_with_token(tmp_path) as (component, driver, token):
         call = driver.rpc.call
-        transfer = {"from": data(ALICE.address), "to": token, "data": data(erc20.transfer_data(BOB.address, 1))}
+        transfer = {"from": data(ALICE.address), "to": token, "data": data(erc20.transfer_calldata(BOB.address, 1))}
         result = await call("eth_createAccessList", transfer, "latest")
         (entry,) = result["accessList"]
         assert entry["address"] == token.lower() and len(entry["storageKeys"]) == 2
@@ -230,7 +232,7 @@ async def test_proofs_and_access_lists(tmp_path: Path) -> None:
         root = (await call("eth_getBlockByNumber", "latest", False))["stateRoot"]
         assert data(keccak256(to_bytes(proof["accountProof"][0]))) == root
         await asyncio.to_thread(web3_proof, component.client.rpc_server.url, token, proof["storageHash"])
-        failing = {"to": token, "data": data(erc20.transfer_data(BOB.address, 1))}  # from nobody, who owns nothing
+        failing = {"to": token, "data": data(erc20.transfer_calldata(BOB.address, 1))}  # from nobody, who owns nothing
         assert (await call("eth_createAccessList", failing, "latest"))["error"] == "execution reverted"
         with pytest.raises(RpcRejected, match="too many storage keys"):
             await call("eth_getProof", token, ["0x1"] * 1_025, "latest")

@@ -67,7 +67,11 @@ class SampleChain:
         self.sequencer.publish_flashblock(self.signed(data=erc20.deployment_code(), gas_limit=erc20.DEPLOY_GAS))
         await until(lambda: self.sequencer.el.client.live.chain.head.number == 0, "genesis")
         token = bytes.fromhex("5fbdb2315678afecb367f032d93f642f64180aa3")
-        move = {"to": token, "data": erc20.transfer_data(TEST_ACCOUNTS[1].address, 5), "gas_limit": erc20.TRANSFER_GAS}
+        move = {
+            "to": token,
+            "data": erc20.transfer_calldata(TEST_ACCOUNTS[1].address, 5),
+            "gas_limit": erc20.TRANSFER_GAS,
+        }
         self.sequencer.publish_flashblock(self.signed(**move))
         await self.sequencer.seal()
         self.sequencer.start_block()
@@ -97,7 +101,7 @@ async def sample_chain(tmp_path: Path) -> AsyncIterator[SampleChain]:
 def sample_requests(token: str, hashes: list[str]) -> Iterator[tuple[str, list[Any]]]:
     """Of each method what there is to ask, at a sealed block and at the open one."""
     call, unsigned = (
-        {"to": token, "data": data(erc20.balance_data(TEST_ACCOUNTS[0].address))},
+        {"to": token, "data": data(erc20.balance_of_calldata(TEST_ACCOUNTS[0].address))},
         {"from": ALICE, "to": BOB},
     )
     for name in [

@@ -10,7 +10,7 @@ import pytest
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import call_batch
 from flashblocks.actors.rpc_node.actor import RpcNode
-from flashblocks.chaos.erc20 import DEPLOY_GAS, deployment_code, transfer_data
+from flashblocks.chaos.erc20 import DEPLOY_GAS, deployment_code, transfer_calldata
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.wire.frames import RewindFrame
@@ -53,7 +53,7 @@ def signed(nonce: int, to: str | None, code: bytes) -> bytes:
 
 DEPLOY_TX, TRANSFER_TX = (
     signed(0, None, deployment_code()),
-    signed(1, TOKEN, transfer_data(TEST_ACCOUNTS[9].address, 10)),
+    signed(1, TOKEN, transfer_calldata(TEST_ACCOUNTS[9].address, 10)),
 )
 
 

@@ -1,6 +1,6 @@
 """A token whose transfers leave logs."""
 
-from flashblocks.chaos.erc20 import DEPLOY_GAS, deployment_code, transfer_data
+from flashblocks.chaos.erc20 import DEPLOY_GAS, deployment_code, transfer_calldata
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.wire.hexadecimal import data
@@ -30,7 +30,7 @@ def token_transfer(nonce: int, amount: int) -> bytes:
         chain_id=901,
         nonce=nonce,
         to=TOKEN,
-        data=transfer_data(TEST_ACCOUNTS[9].address, amount),
+        data=transfer_calldata(TEST_ACCOUNTS[9].address, amount),
         gas_limit=90_000,
         max_fee_per_gas=10**10,
         max_priority_fee_per_gas=10**6,

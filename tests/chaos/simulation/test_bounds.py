@@ -9,13 +9,13 @@ from itertools import pairwise
 
 import pytest
 
-from flashblocks.chaos.history import Seen
+from flashblocks.chaos.history import FlashblockSeen
 from flashblocks.chaos.simulation import schedule as faults
+from flashblocks.chaos.simulation.cluster import ClusterShape, SimulatedCluster, SimulationOptions
 from flashblocks.chaos.simulation.schedule import LEADER, FaultPlan
-from flashblocks.chaos.simulation.world import Cluster, Options, Shape
 
 NEVER_S = 10**6  # of a fork's first block there are no flashblocks, whoever leads
-SHAPE = Shape(5, 2, 200, -110, 3.0, 1)
+SHAPE = ClusterShape(5, 2, 200, -110, 3.0, 1)
 SEEDS = range(4)
 CADENCE_S = 0.2
 
@@ -43,7 +43,7 @@ def silence_s(run, since, until):
     """The longest pause between new flashblocks that overlaps the two moments."""
     fresh, newest = [], (-1, -1)
     for event in run.history:
-        if isinstance(event, Seen) and event.edge and (event.number, event.index) > newest:
+        if isinstance(event, FlashblockSeen) and event.edge and (event.number, event.index) > newest:
             newest = (event.number, event.index)
             fresh.append(event.at)
     pauses = [(one, other) for one, other in pairwise(fresh) if other > since and one < until]
@@ -52,11 +52,11 @@ def silence_s(run, since, until):
 
 @pytest.mark.long
 @pytest.mark.parametrize(("kind", "component", "lasts_s"), BOUNDS, ids=str)
-def test_the_stream_goes_on_within_its_bound(kind, component, lasts_s):
+def test_stream_resumes_within_bound(kind, component, lasts_s):
     bound_s = BOUNDS[kind, component, lasts_s]
     for seed in SEEDS:
         chance = random.Random(seed)
         plan = FaultPlan(round(2.2 + 2 * chance.random(), 3), kind, LEADER, component, lasts_s, chance.random())
-        run = Cluster(seed, Options(shape=SHAPE, schedule=(plan,), fork_s=NEVER_S)).run()
+        run = SimulatedCluster(seed, SimulationOptions(shape=SHAPE, schedule=(plan,), fork_s=NEVER_S)).run()
         assert run.report.violations == ()
         assert silence_s(run, plan.at, plan.at + lasts_s) <= bound_s + CADENCE_S

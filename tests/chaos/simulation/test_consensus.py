@@ -4,9 +4,9 @@ import hashlib
 
 import pytest
 
-from flashblocks.chaos.simulation.consensus import GENESIS_HASH, Consensus, Variant
-from flashblocks.chaos.simulation.kernel import Clock
-from flashblocks.chaos.simulation.network import Network, Weather
+from flashblocks.chaos.simulation.consensus import GENESIS_HASH, RaftVariant, SimulatedRaftNode
+from flashblocks.chaos.simulation.kernel import VirtualClock
+from flashblocks.chaos.simulation.network import Network, PathImpairment
 from flashblocks.chaos.simulation.raft_disk import RaftDisk
 from flashblocks.raft.node import Transferred
 from flashblocks.replicated_state.commands import (
@@ -23,9 +23,9 @@ NAMES = [f"n{number}" for number in range(5)]
 
 
 class Member:
-    def __init__(self, world, process, name, disk):
-        self.world, self.process = world, process
-        self.raft = Consensus(world.network, process, name, NAMES, disk, world.variant)
+    def __init__(self, harness, process, name, disk):
+        self.world, self.process = harness, process
+        self.raft = SimulatedRaftNode(harness.network, process, name, NAMES, disk, harness.variant)
         self.raft.on_leadership(self._on_leadership)
 
     def start(self):
@@ -36,11 +36,11 @@ class Member:
             assert self.world.leaders.setdefault(term, self.raft.name) == self.raft.name, "two leaders of one term"
 
 
-class World:
+class RaftHarness:
     def __init__(self, seed=1, variant=None):
-        self.clock = Clock(seed)
+        self.clock = VirtualClock(seed)
         self.network = Network(self.clock)
-        self.variant = variant or Variant()
+        self.variant = variant or RaftVariant()
         self.leaders = {}
         self.acknowledged = {}
         for name in NAMES:
@@ -73,7 +73,7 @@ class World:
         raft._process.spawn(work())
         return outcomes
 
-    def grow(self, raft):
+    def propose_next(self, raft):
         """Propose what comes next, as a conductor would."""
         view = raft.ledger
         if (view.epoch, view.owner) != (raft.term, raft.name):
@@ -101,63 +101,63 @@ class World:
                 assert logs.setdefault(index, entry) == entry, f"two entries are committed at {index}"
 
 
-def test_one_leader_is_elected_and_commits_reach_everybody():
-    world = World()
-    world.run(1.0)
-    leader = world.leader()
-    assert leader is not None and sum(raft.is_leader for raft in world.rafts()) == 1
-    assert all(raft.leader() == leader.name for raft in world.rafts())
-    outcome = world.propose(leader, Claim(leader.term, leader.name))
-    world.run(0.2)
+def test_elects_one_leader_and_replicates_commits():
+    harness = RaftHarness()
+    harness.run(1.0)
+    leader = harness.leader()
+    assert leader is not None and sum(raft.is_leader for raft in harness.rafts()) == 1
+    assert all(raft.leader() == leader.name for raft in harness.rafts())
+    outcome = harness.propose(leader, Claim(leader.term, leader.name))
+    harness.run(0.2)
     assert outcome == [Accepted()]
-    assert {raft.ledger.owner for raft in world.rafts()} == {leader.name}
+    assert {raft.ledger.owner for raft in harness.rafts()} == {leader.name}
 
 
-def test_a_follower_refuses_at_once_and_forwards_nothing():
-    world = World()
-    world.run(1.0)
-    follower = next(raft for raft in world.rafts() if not raft.is_leader)
-    outcome = world.propose(follower, Claim(99, follower.name))
-    world.run(0.5)
+def test_follower_rejects_proposal_without_forwarding():
+    harness = RaftHarness()
+    harness.run(1.0)
+    follower = next(raft for raft in harness.rafts() if not raft.is_leader)
+    outcome = harness.propose(follower, Claim(99, follower.name))
+    harness.run(0.5)
     assert isinstance(outcome[0], Rejected) and outcome[0].reason is RejectionReason.NOT_LEADER
-    assert all(raft.ledger.epoch == 0 for raft in world.rafts())
+    assert all(raft.ledger.epoch == 0 for raft in harness.rafts())
 
 
-def test_a_dead_leader_is_replaced_within_a_moment():
-    world = World()
-    world.run(1.0)
-    old = world.leader()
-    world.slot(old.name).kill()
-    world.run(0.15)
-    assert world.leader() is not None and world.leader().name != old.name
+def test_dead_leader_is_replaced_quickly():
+    harness = RaftHarness()
+    harness.run(1.0)
+    old = harness.leader()
+    harness.slot(old.name).kill()
+    harness.run(0.15)
+    assert harness.leader() is not None and harness.leader().name != old.name
 
 
-def test_an_isolated_leader_steps_down_and_what_it_could_not_commit_is_unknown_and_gone():
-    world = World()
-    world.run(1.0)
-    old = world.leader()
+def test_isolated_leader_steps_down_and_loses_uncommitted_entries():
+    harness = RaftHarness()
+    harness.run(1.0)
+    old = harness.leader()
     for other in NAMES:
         if other != old.name:
-            world.network.cut_path(old.name, other)
-            world.network.cut_path(other, old.name)
-    outcome = world.propose(old, Claim(old.term, old.name))
-    world.run(0.5)
+            harness.network.cut_path(old.name, other)
+            harness.network.cut_path(other, old.name)
+    outcome = harness.propose(old, Claim(old.term, old.name))
+    harness.run(0.5)
     assert not old.is_leader and outcome == [UnknownOutcome("leadership_lost")]
-    world.run(1.0)
-    new = world.leader()
-    claimed = world.propose(new, Claim(new.term, new.name))
-    world.run(0.2)
+    harness.run(1.0)
+    new = harness.leader()
+    claimed = harness.propose(new, Claim(new.term, new.name))
+    harness.run(0.2)
     assert claimed == [Accepted()]
-    world.network.mend_all()
-    world.run(1.0)
-    assert {raft.ledger.owner for raft in world.rafts()} == {new.name}
-    world.check()
+    harness.network.restore_all()
+    harness.run(1.0)
+    assert {raft.ledger.owner for raft in harness.rafts()} == {new.name}
+    harness.check()
 
 
-def test_leadership_is_handed_to_the_member_asked_for():
-    world = World()
-    world.run(1.0)
-    leader = world.leader()
+def test_transfers_leadership_to_requested_member():
+    harness = RaftHarness()
+    harness.run(1.0)
+    leader = harness.leader()
     target = next(name for name in NAMES if name != leader.name)
     outcomes = []
 
@@ -165,47 +165,47 @@ def test_leadership_is_handed_to_the_member_asked_for():
         outcomes.append(await leader.transfer_leadership(target, 1.0))
 
     leader._process.spawn(work())
-    world.run(1.0)
+    harness.run(1.0)
     assert isinstance(outcomes[0], Transferred) and outcomes[0].leader == target
-    assert world.leader().name == target
+    assert harness.leader().name == target
 
 
-def test_a_member_far_behind_gets_a_snapshot_and_one_without_its_journal_does_not_vote_until_it_is_level():
-    world = World()
-    world.run(1.0)
-    leader = world.leader()
+def test_lagging_member_gets_snapshot_and_wiped_member_rejoins():
+    harness = RaftHarness()
+    harness.run(1.0)
+    leader = harness.leader()
     lagging, forgetful = [name for name in NAMES if name != leader.name][:2]
-    world.slot(lagging).kill()
-    world.slot(forgetful).kill()
-    world.slot(forgetful).disk.lose()
+    harness.slot(lagging).kill()
+    harness.slot(forgetful).kill()
+    harness.slot(forgetful).disk.lose()
     for _ in range(120):
-        world.grow(leader)
-        world.run(0.05)
+        harness.propose_next(leader)
+        harness.run(0.05)
     assert leader.disk.first > 1, "the log was compacted"
-    world.slot(lagging).start()
-    world.slot(forgetful).start()
-    assert world.slot(forgetful).disk.rejoining
-    world.run(1.0)
-    assert not world.slot(forgetful).disk.rejoining
-    assert {raft.ledger.head for raft in world.rafts()} == {leader.ledger.head}
-    world.check()
+    harness.slot(lagging).start()
+    harness.slot(forgetful).start()
+    assert harness.slot(forgetful).disk.rejoining
+    harness.run(1.0)
+    assert not harness.slot(forgetful).disk.rejoining
+    assert {raft.ledger.head for raft in harness.rafts()} == {leader.ledger.head}
+    harness.check()
 
 
 @pytest.mark.parametrize("seed", range(25))
-def test_whatever_happens_nothing_acknowledged_is_lost(seed):
-    world = World(seed)
-    random = world.clock.random
-    world.run(1.0)
+def test_random_faults_lose_no_acknowledged_entry(seed):
+    harness = RaftHarness(seed)
+    random = harness.clock.random
+    harness.run(1.0)
     for _ in range(5):  # something to lose, whatever comes
-        world.grow(world.leader())
-        world.run(0.05)
+        harness.propose_next(harness.leader())
+        harness.run(0.05)
     for _ in range(60):
-        for raft in world.rafts():
+        for raft in harness.rafts():
             if raft.is_leader and not raft._process.paused:
-                world.grow(raft)
+                harness.propose_next(raft)
         chance = random.random()
-        slot = world.slot(random.choice(NAMES))
-        down = sum(other.process is None for other in world.network.slots.values())
+        slot = harness.slot(random.choice(NAMES))
+        down = sum(other.process is None for other in harness.network.slots.values())
         if chance < 0.05 and slot.process is not None and down < 2:
             slot.kill()
         elif chance < 0.12:
@@ -216,23 +216,23 @@ def test_whatever_happens_nothing_acknowledged_is_lost(seed):
             slot.wake()
         elif chance < 0.32:
             one, other = random.sample(NAMES, 2)
-            world.network.cut_path(one, other)
+            harness.network.cut_path(one, other)
         elif chance < 0.38:
-            world.network.mend_all()
+            harness.network.restore_all()
         elif chance < 0.42:
-            weather = Weather(0.3, 0.2, 0.1)
-            world.network.weather = {(one, other): weather for one in NAMES for other in NAMES if one != other}
-        world.run(0.1 * random.random())
-        world.check()
-    world.network.mend_all()
+            weather = PathImpairment(0.3, 0.2, 0.1)
+            harness.network.impairments = {(one, other): weather for one in NAMES for other in NAMES if one != other}
+        harness.run(0.1 * random.random())
+        harness.check()
+    harness.network.restore_all()
     for name in NAMES:
-        world.slot(name).wake()
-        world.slot(name).start()
-    world.run(3.0)
-    leader = world.leader()
-    assert leader is not None and world.acknowledged, "the schedule must leave room for work"
-    assert {(raft.ledger.head, raft.applied) for raft in world.rafts()} == {(leader.ledger.head, leader.applied)}
+        harness.slot(name).wake()
+        harness.slot(name).start()
+    harness.run(3.0)
+    leader = harness.leader()
+    assert leader is not None and harness.acknowledged, "the schedule must leave room for work"
+    assert {(raft.ledger.head, raft.applied) for raft in harness.rafts()} == {(leader.ledger.head, leader.applied)}
     blocks = [*leader.ledger.sealed_blocks, *([leader.ledger.open_block] if leader.ledger.open_block else [])]
     kept = {(block.number, entry.index): entry.digest for block in blocks for entry in block.entries}
-    assert world.acknowledged.items() <= kept.items()
+    assert harness.acknowledged.items() <= kept.items()
     assert leader.ledger.sealed_blocks == () or leader.ledger.sealed_blocks[0].parent_hash == GENESIS_HASH

@@ -3,12 +3,12 @@ import asyncio
 import pytest
 
 from flashblocks.chaos.simulation import kernel
-from flashblocks.chaos.simulation.kernel import Clock, Killed, Livelock, Process
+from flashblocks.chaos.simulation.kernel import Killed, Livelock, Process, VirtualClock
 
 
 @pytest.fixture
 def clock():
-    return Clock(1)
+    return VirtualClock(1)
 
 
 @pytest.fixture
@@ -16,7 +16,7 @@ def process(clock):
     return Process(clock, "one", "host")
 
 
-def test_events_come_in_the_order_of_their_time_and_then_of_their_making(clock, process):
+def test_events_run_in_time_order_then_scheduling_order(clock, process):
     seen = []
     for name, at in (("late", 2.0), ("first", 1.0), ("second", 1.0)):
         clock.at(at, process, lambda name=name: seen.append((clock.now, name)))
@@ -27,7 +27,7 @@ def test_events_come_in_the_order_of_their_time_and_then_of_their_making(clock, 
     assert seen[-1] == (2.0, "late")
 
 
-def test_a_dead_process_does_nothing_and_a_hung_one_catches_up_in_order(clock, process):
+def test_dead_process_drops_events_and_paused_process_defers_them(clock, process):
     seen = []
     other = Process(clock, "two", "host")
     for second in (1, 2, 3):
@@ -52,7 +52,7 @@ def test_a_slow_process_falls_behind_and_keeps_its_order(clock, process):
     assert seen[-1][1] > 0.4
 
 
-def test_a_coroutine_waits_in_virtual_time(clock, process):
+def test_coroutine_sleeps_in_virtual_time(clock, process):
     async def work():
         await asyncio.sleep(1.5)
         return clock.now
@@ -64,7 +64,7 @@ def test_a_coroutine_waits_in_virtual_time(clock, process):
     assert task.result() == 1.5
 
 
-def test_what_a_coroutine_raises_ends_the_run(clock, process):
+def test_coroutine_exception_ends_the_run(clock, process):
     async def work():
         await asyncio.sleep(1.0)
         raise ValueError("our bug")
@@ -74,7 +74,7 @@ def test_what_a_coroutine_raises_ends_the_run(clock, process):
         clock.run(2.0)
 
 
-def test_a_cancelled_or_killed_coroutine_cleans_up_and_goes_no_further(clock, process):
+def test_cancelled_or_killed_coroutine_runs_cleanup_and_stops(clock, process):
     seen = []
 
     async def work(name):
@@ -95,7 +95,7 @@ def test_a_cancelled_or_killed_coroutine_cleans_up_and_goes_no_further(clock, pr
     assert seen == ["cancelled", "killed"]
 
 
-def test_a_process_may_die_of_what_it_does(clock, process):
+def test_process_can_kill_itself(clock, process):
     seen = []
 
     async def work():
@@ -110,24 +110,24 @@ def test_a_process_may_die_of_what_it_does(clock, process):
     assert seen == ["before"]
 
 
-def test_asyncio_s_own_locks_and_time_outs_keep_virtual_time(clock, process):
+def test_asyncio_locks_and_timeouts_use_virtual_time(clock, process):
     lock, seen = asyncio.Lock(), []
 
-    async def work(name, patience_s):
+    async def work(name, timeout_s):
         try:
-            async with asyncio.timeout(patience_s), lock:
+            async with asyncio.timeout(timeout_s), lock:
                 await asyncio.sleep(1.0)
                 seen.append((name, clock.now))
         except TimeoutError:
             seen.append((f"{name} gave up", clock.now))
 
-    for name, patience_s in (("a", 5.0), ("b", 0.5), ("c", 5.0)):
-        process.spawn(work(name, patience_s))
+    for name, timeout_s in (("a", 5.0), ("b", 0.5), ("c", 5.0)):
+        process.spawn(work(name, timeout_s))
     clock.run(5.0)
     assert seen == [("b gave up", 0.5), ("a", 1.0), ("c", 2.0)]
 
 
-def test_what_a_task_begins_ends_with_its_process(clock, process):
+def test_child_tasks_and_timers_die_with_their_process(clock, process):
     seen, other = [], Process(clock, "two", "host")
 
     async def late(name):
@@ -146,7 +146,7 @@ def test_what_a_task_begins_ends_with_its_process(clock, process):
     assert sorted(seen) == ["two", "two's timer"]
 
 
-def test_a_loop_without_a_pause_is_noticed(clock, process, monkeypatch):
+def test_detects_livelock(clock, process, monkeypatch):
     monkeypatch.setattr(kernel, "EVENTS_MAX", 1000)
 
     def again():

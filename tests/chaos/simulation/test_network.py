@@ -3,8 +3,8 @@ import asyncio
 import pytest
 
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
-from flashblocks.chaos.simulation.kernel import Clock, Process
-from flashblocks.chaos.simulation.network import LINK_SILENCE_S, Link, Network, Weather
+from flashblocks.chaos.simulation.kernel import Process, VirtualClock
+from flashblocks.chaos.simulation.network import LINK_SILENCE_S, Network, PathImpairment, ReconnectingLink
 from flashblocks.wire.jsonrpc import RpcError
 
 
@@ -42,9 +42,9 @@ class Echo:
         self.lost_peers += 1
 
 
-class World:
+class NetworkHarness:
     def __init__(self):
-        self.clock = Clock(3)
+        self.clock = VirtualClock(3)
         self.network = Network(self.clock)
         self.slot = self.network.add("echo", "far", Echo, {})
         self.slot.start()
@@ -67,21 +67,23 @@ class World:
 
     def link(self):
         self.frames, self.changes = [], []
-        return Link(self.network, self.caller, "echo", self.frames.append, self.changes.append, start=lambda: "here")
+        return ReconnectingLink(
+            self.network, self.caller, "echo", self.frames.append, self.changes.append, start=lambda: "here"
+        )
 
 
 @pytest.fixture
-def world():
-    return World()
+def harness():
+    return NetworkHarness()
 
 
-def test_a_call_is_answered_refused_or_unknown(world):
-    world.call("double", 4)
-    world.call("double", -1)
-    world.call("slowly", 7)
-    world.call("slowly", 8, timeout_s=0.5)
-    world.clock.run(3.0)
-    outcomes = sorted(world.outcomes, key=str)
+def test_call_returns_result_rejection_or_timeout(harness):
+    harness.call("double", 4)
+    harness.call("double", -1)
+    harness.call("slowly", 7)
+    harness.call("slowly", 8, timeout_s=0.5)
+    harness.clock.run(3.0)
+    outcomes = sorted(harness.outcomes, key=str)
     assert outcomes == [
         (0.0, ("RpcRejected", "negative (-32000)")),
         (0.0, 8),
@@ -90,113 +92,113 @@ def test_a_call_is_answered_refused_or_unknown(world):
     ]
 
 
-def test_nobody_there_is_known_at_once_a_death_in_the_middle_as_well_a_cut_only_by_its_silence(world):
-    world.call("slowly", 1)
-    world.clock.run(0.5)
-    world.slot.kill()
-    world.clock.run(0.6)
-    world.call("double", 1)
-    world.clock.run(0.7)
-    world.slot.start()
-    world.network.cut_path("near", "far")
-    world.call("double", 2, timeout_s=2.0)
-    world.clock.run(4.0)
-    assert [answer for _, answer in world.outcomes] == [
+def test_dead_server_fails_calls_immediately_and_partition_by_timeout(harness):
+    harness.call("slowly", 1)
+    harness.clock.run(0.5)
+    harness.slot.kill()
+    harness.clock.run(0.6)
+    harness.call("double", 1)
+    harness.clock.run(0.7)
+    harness.slot.start()
+    harness.network.cut_path("near", "far")
+    harness.call("double", 2, timeout_s=2.0)
+    harness.clock.run(4.0)
+    assert [answer for _, answer in harness.outcomes] == [
         ("RpcNoResponse", "connection closed"),
         ("RpcNoResponse", "connection refused"),
         ("RpcNoResponse", "timeout"),
     ]
-    assert [at for at, _ in world.outcomes] == [0.5, 0.6, 2.7]
-    assert world.slot.disk == {"starts": 2}, "what is on the disk outlives the process"
+    assert [at for at, _ in harness.outcomes] == [0.5, 0.6, 2.7]
+    assert harness.slot.disk == {"starts": 2}, "what is on the disk outlives the process"
 
 
-def test_an_answer_that_cannot_come_back_is_unknown_though_it_was_done(world):
-    world.network.cut_path("far", "near")
-    world.call("double", 2, timeout_s=1.0)
-    world.clock.run(2.0)
-    assert world.outcomes == [(1.0, ("RpcNoResponse", "timeout"))]
+def test_lost_response_times_out_although_call_executed(harness):
+    harness.network.cut_path("far", "near")
+    harness.call("double", 2, timeout_s=1.0)
+    harness.clock.run(2.0)
+    assert harness.outcomes == [(1.0, ("RpcNoResponse", "timeout"))]
 
 
-def test_single_messages_get_lost_doubled_and_out_of_order(world):
-    world.network.weather[("near", "far")] = Weather(0.3, 0.3, 0.2)
+def test_impaired_path_loses_duplicates_and_reorders_messages(harness):
+    harness.network.impairments[("near", "far")] = PathImpairment(0.3, 0.3, 0.2)
     for number in range(200):
-        world.network.post(world.caller, "echo", "note", number)
-    world.clock.run(2.0)
-    received = world.echo.received
+        harness.network.post(harness.caller, "echo", "note", number)
+    harness.clock.run(2.0)
+    received = harness.echo.received
     assert len(set(received)) < 200
     assert len(received) > len(set(received))
     assert received != sorted(received)
-    assert world.network.lost > 20 and world.network.doubled > 20
+    assert harness.network.lost > 20 and harness.network.duplicated > 20
 
 
-def test_a_link_keeps_its_order_and_stands_still_while_the_path_is_cut(world):
-    link = world.link()
-    world.clock.run(1.0)
-    assert world.changes == [True] and world.frames == [("hello", "here")]
+def test_link_keeps_order_and_stalls_during_partition(harness):
+    link = harness.link()
+    harness.clock.run(1.0)
+    assert harness.changes == [True] and harness.frames == [("hello", "here")]
     for number in range(5):
         link.send(number)
-    world.network.cut_path("near", "far")
+    harness.network.cut_path("near", "far")
     for number in range(5, 10):
         link.send(number)
-    world.clock.run(2.0)
-    assert world.echo.received == []
-    world.network.mend_path("near", "far")
-    world.clock.run(3.0)
-    assert world.echo.received == list(range(10))
-    assert world.frames[1:] == [("echo", number) for number in range(10)]
-    assert world.changes == [True]
+    harness.clock.run(2.0)
+    assert harness.echo.received == []
+    harness.network.restore_path("near", "far")
+    harness.clock.run(3.0)
+    assert harness.echo.received == list(range(10))
+    assert harness.frames[1:] == [("echo", number) for number in range(10)]
+    assert harness.changes == [True]
 
 
-def test_a_link_breaks_after_a_long_silence_and_comes_back(world):
-    world.link()
-    world.clock.run(1.0)
-    world.network.cut_path("far", "near")
-    world.clock.run(1.0 + LINK_SILENCE_S + 0.1)
-    assert world.changes == [True, False] and world.echo.lost_peers == 1
-    world.network.mend_all()
-    world.clock.run(7.0)
-    assert world.changes == [True, False, True]
+def test_link_breaks_after_long_silence_and_reconnects(harness):
+    harness.link()
+    harness.clock.run(1.0)
+    harness.network.cut_path("far", "near")
+    harness.clock.run(1.0 + LINK_SILENCE_S + 0.1)
+    assert harness.changes == [True, False] and harness.echo.lost_peers == 1
+    harness.network.restore_all()
+    harness.clock.run(7.0)
+    assert harness.changes == [True, False, True]
 
 
-def test_a_link_breaks_at_once_when_the_process_dies_and_late_when_it_hangs(world):
-    world.link()
-    world.clock.run(1.0)
-    world.slot.kill()
-    world.clock.run(1.1)
-    assert world.changes == [True, False]
-    world.slot.start()
-    world.clock.run(3.0)
-    world.slot.pause()
-    world.clock.run(4.0)
-    assert world.changes == [True, False, True]
-    world.clock.run(3.0 + LINK_SILENCE_S + 0.1)
-    assert world.changes == [True, False, True, False]
-    world.slot.wake()
-    world.clock.run(10.0)
-    assert world.changes[-1] is True
+def test_link_breaks_immediately_on_death_and_later_on_hang(harness):
+    harness.link()
+    harness.clock.run(1.0)
+    harness.slot.kill()
+    harness.clock.run(1.1)
+    assert harness.changes == [True, False]
+    harness.slot.start()
+    harness.clock.run(3.0)
+    harness.slot.pause()
+    harness.clock.run(4.0)
+    assert harness.changes == [True, False, True]
+    harness.clock.run(3.0 + LINK_SILENCE_S + 0.1)
+    assert harness.changes == [True, False, True, False]
+    harness.slot.wake()
+    harness.clock.run(10.0)
+    assert harness.changes[-1] is True
 
 
-def test_a_lifeline_tells_of_death_and_return_but_not_of_a_hang(world):
+def test_lifeline_reports_death_and_restart_but_not_hang(harness):
     news = []
-    world.network.watch(world.caller, "echo", lambda up: news.append((round(world.clock.now, 1), up)))
-    world.clock.run(1.0)
-    world.slot.pause()
-    world.clock.run(2.0)
-    world.slot.wake()
-    world.slot.kill()
-    world.clock.run(3.0)
-    world.slot.start()
-    world.clock.run(4.0)
+    harness.network.watch(harness.caller, "echo", lambda up: news.append((round(harness.clock.now, 1), up)))
+    harness.clock.run(1.0)
+    harness.slot.pause()
+    harness.clock.run(2.0)
+    harness.slot.wake()
+    harness.slot.kill()
+    harness.clock.run(3.0)
+    harness.slot.start()
+    harness.clock.run(4.0)
     assert [up for _, up in news] == [True, False, True]
     assert news[1][0] == 2.0
 
 
-def test_what_a_hung_process_missed_it_finds_when_it_wakes(world):
-    world.slot.pause()
-    world.network.post(world.caller, "echo", "note", "letter")
-    world.call("double", 3)
-    world.clock.run(1.0)
-    assert world.echo.received == [] and world.outcomes == []
-    world.slot.wake()
-    world.clock.run(2.0)
-    assert world.echo.received == ["letter"] and world.outcomes == [(1.0, 6)]
+def test_paused_process_handles_queued_messages_on_wake(harness):
+    harness.slot.pause()
+    harness.network.post(harness.caller, "echo", "note", "letter")
+    harness.call("double", 3)
+    harness.clock.run(1.0)
+    assert harness.echo.received == [] and harness.outcomes == []
+    harness.slot.wake()
+    harness.clock.run(2.0)
+    assert harness.echo.received == ["letter"] and harness.outcomes == [(1.0, 6)]

@@ -10,15 +10,15 @@ import pytest
 
 from flashblocks import story
 from flashblocks.chaos.simulation import schedule as faults
+from flashblocks.chaos.simulation.cluster import ClusterShape, SimulatedCluster, SimulationOptions
 from flashblocks.chaos.simulation.components import core_of
 from flashblocks.chaos.simulation.schedule import LEADER, FaultPlan
-from flashblocks.chaos.simulation.world import Cluster, Options, Shape
 from flashblocks.conductor import transcript
 
-PAGES = Path(__file__).parent / "transcripts"
-SHAPE = Shape(3, 1, 250, -70, 1.0, 1)
+TRANSCRIPTS = Path(__file__).parent / "transcripts"
+SHAPE = ClusterShape(3, 1, 250, -70, 1.0, 1)
 FAULT_AT_S, WATCHED_S, NO_FORK = 2.35, 3.0, 10**6
-SCENES = {
+SCENARIOS = {
     "leader-dies": (faults.CRASH, "group"),
     "leader-is-cut-off": (faults.PARTITION, ""),
     "op-node-dies": (faults.CRASH, "op-node"),
@@ -27,28 +27,32 @@ SCENES = {
 }
 
 
-def stories(kind, component):
+def record_stories(kind, component):
     """What the files say that every core of three groups and two proxies left, by its component's name."""
     plan = FaultPlan(FAULT_AT_S, kind, LEADER, component, 10.0, 0.0)
-    cluster = Cluster(1, Options(shape=SHAPE, schedule=(plan,), fork_s=NO_FORK, stories=True))
+    cluster = SimulatedCluster(1, SimulationOptions(shape=SHAPE, schedule=(plan,), fork_s=NO_FORK, stories=True))
     cluster.clock.run(FAULT_AT_S + WATCHED_S)
     names = [
         f"{group}/{component}" for group in cluster.groups for component in ("conductor", "op-node", "rollup-boost")
     ]
-    living = {name: cluster.network.slots[name].component for name in (*names, "proxy-0", "proxy-1")}
-    files = {name: list(core_of(one).story.encode_lines()) for name, one in living.items() if one is not None}
-    cluster.clock.end()
+    running = {name: cluster.network.slots[name].component for name in (*names, "proxy-0", "proxy-1")}
+    files = {name: list(core_of(one).story.encode_lines()) for name, one in running.items() if one is not None}
+    cluster.clock.shut_down()
     return {name: story.read_story(lines) for name, lines in files.items()}
 
 
-@pytest.mark.parametrize("scene", SCENES)
-def test_a_failover_reads_as_it_did_and_every_core_that_is_told_it_decides_the_same(scene):
-    found = stories(*SCENES[scene])
-    told = {name.split("/")[0]: moments for name, (_, moments, _) in found.items() if name.endswith("/conductor")}
-    claim = transcript.last_claim_time(told)
+@pytest.mark.parametrize("scene", SCENARIOS)
+def test_failover_matches_transcript_and_replay_gives_same_actions(scene):
+    found = record_stories(*SCENARIOS[scene])
+    conductor_stories = {
+        name.split("/")[0]: moments for name, (_, moments, _) in found.items() if name.endswith("/conductor")
+    }
+    claim = transcript.last_claim_time(conductor_stories)
     assert claim is not None and claim > FAULT_AT_S, "leadership or the chain must have changed"
-    page = transcript.format_transcript(transcript.transcript_lines(told, FAULT_AT_S, claim + 0.3), FAULT_AT_S)
-    path = PAGES / f"{scene}.txt"
+    page = transcript.format_transcript(
+        transcript.transcript_lines(conductor_stories, FAULT_AT_S, claim + 0.3), FAULT_AT_S
+    )
+    path = TRANSCRIPTS / f"{scene}.txt"
     if os.environ.get("REGENERATE"):
         path.write_text(page)
     assert page == path.read_text()

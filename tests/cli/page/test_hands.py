@@ -11,7 +11,7 @@ import orjson
 import pytest
 
 from flashblocks.chaos import faults, network
-from flashblocks.chaos.target import DrillError, Target
+from flashblocks.chaos.target import ClusterClient, DrillError
 from flashblocks.cli.page.hands import Hands
 from flashblocks.cli.page.watching import DOWN, HUNG, WELL, process_state
 from flashblocks.page.events import FaultEvent
@@ -46,7 +46,7 @@ async def test_one_component_a_whole_group_and_what_stands_beside(
 ) -> None:
     builder, op_node, proxy = processes.values()
     told: list[FaultEvent] = []
-    hands = Hands(Target(tmp_path / "endpoints.json"), told.append)
+    hands = Hands(ClusterClient(tmp_path / "endpoints.json"), told.append)
     await hands.press("restart", "proxy-0/websocket-proxy")
     wait_for(lambda: process_state(proxy.pid) == DOWN)
     await hands.press("hang", "sequencer-0/builder")
@@ -67,7 +67,7 @@ async def test_one_component_a_whole_group_and_what_stands_beside(
 async def test_what_hangs_is_woken_when_the_page_ends(
     processes: dict[str, subprocess.Popen[bytes]], tmp_path: Path
 ) -> None:
-    hands = Hands(Target(tmp_path / "endpoints.json"), lambda deed: None)
+    hands = Hands(ClusterClient(tmp_path / "endpoints.json"), lambda deed: None)
     await hands.press("hang", "sequencer-0")
     pids = [processes[f"sequencer-0/{actor}"].pid for actor in ("builder", "op-node")]
     wait_for(lambda: all(process_state(pid) == HUNG for pid in pids))
@@ -93,8 +93,8 @@ async def test_what_cannot_be_done_is_said(
     who: str,
     text: str,
 ) -> None:
-    monkeypatch.setattr(network, "missing", lambda target: "it needs the program nft")
-    hands = Hands(Target(tmp_path / "endpoints.json"), lambda deed: None)
+    monkeypatch.setattr(network, "partition_skip_reason", lambda target: "it needs the program nft")
+    hands = Hands(ClusterClient(tmp_path / "endpoints.json"), lambda deed: None)
     with pytest.raises(DrillError, match=text):
         await hands.press(kind, who)
     assert all(process_state(process.pid) == WELL for process in processes.values())

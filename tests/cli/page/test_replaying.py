@@ -25,7 +25,7 @@ def test_a_failover_is_told_in_the_order_of_time() -> None:
 
 def test_a_broken_promise_shows_at_the_end() -> None:
     history = failover()
-    last = next(event for event in reversed(history) if type(event).__name__ == "Seen" and event.edge)
+    last = next(event for event in reversed(history) if type(event).__name__ == "FlashblockSeen" and event.edge)
     events = replay([*history, last])["events"]
     (broken,) = (event for event in events if isinstance(event, GuaranteeEvent) and not event.kept)
     assert broken.number == 5

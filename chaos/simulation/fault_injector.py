@@ -11,11 +11,11 @@ import msgspec
 
 from flashblocks.actors.component.fault_points import FAULT_POINTS
 from flashblocks.actors.conductor.actor import Conductor
-from flashblocks.chaos.history import Event, Fault, Restored
+from flashblocks.chaos.history import ActorRestored, FaultInjected, HistoryEvent
 from flashblocks.chaos.simulation import schedule as faults
 from flashblocks.chaos.simulation.edge import EDGE
 from flashblocks.chaos.simulation.kernel import Killed
-from flashblocks.chaos.simulation.network import Network, Slot, Weather
+from flashblocks.chaos.simulation.network import ComponentSlot, Network, PathImpairment
 from flashblocks.chaos.simulation.schedule import FaultPlan
 from flashblocks.conductor.catch_up import envelope_of
 from flashblocks.conductor.health import UnhealthyReason
@@ -29,17 +29,17 @@ BOUNCED_VOTERS_SHARE: Final = 0.5
 BOUNCE_S_MAX: Final = 0.004
 REWOUND_BLOCKS_MAX: Final = 4
 POISON_RETRY_S: Final = 0.01
-OUTVOTED_POLL_S: Final = 0.05
-POISON: Final = b"\xee" * 32
+FORK_MISMATCH_POLL_S: Final = 0.05
+POISON_BLOCK_HASH: Final = b"\xee" * 32
 
 Undo = Callable[[], None]
 
 
-class Injuries:
+class FaultInjector:
     """Everything that can be done to a cluster; `skews` are the wall clocks of the groups."""
 
     def __init__(
-        self, network: Network, groups: list[str], skews: dict[str, list[float]], history: list[Event]
+        self, network: Network, groups: list[str], skews: dict[str, list[float]], history: list[HistoryEvent]
     ) -> None:
         self._network, self._groups, self._skews, self._history = network, groups, skews, history
         self._wall_clock_s = skews[groups[0]][0]
@@ -50,22 +50,22 @@ class Injuries:
             faults.HANG: self._hang,
             faults.SLOW: self._slow,
             faults.PARTITION: self._partition,
-            faults.DEAF: self._deaf,
-            faults.MUTE: self._mute,
+            faults.DEAF: self._drop_inbound,
+            faults.MUTE: self._drop_outbound,
             faults.BRIDGE: self._bridge,
-            faults.WEATHER: self._weather,
-            faults.UNLINK: self._unlink,
+            faults.WEATHER: self._degrade_network,
+            faults.UNLINK: self._break_connections,
             faults.TRANSFER: self._transfer,
             faults.REWIND: self._rewind,
-            faults.POISON: self._poison,
+            faults.POISON: self._seal_invalid_block,
             faults.LOSE_JOURNAL: self._lose_journal,
-            faults.MAJORITY: self._majority,
-            faults.EVERYBODY: self._everybody,
-            faults.CLOCK: self._clock,
-            faults.NO_BUILDERS: self._no_builders,
-            faults.LIE: self._lie,
-            faults.OUTDATED: self._outdated,
-            faults.STAGE: self._stage,
+            faults.MAJORITY: self._kill_majority,
+            faults.EVERYBODY: self._kill_all,
+            faults.CLOCK: self._jump_clock,
+            faults.NO_BUILDERS: self._kill_builders,
+            faults.LIE: self._publish_wrong_roots,
+            faults.OUTDATED: self._miss_upgrade,
+            faults.STAGE: self._crash_at_stage,
             faults.BOUNCE_VOTERS: self._bounce_voters,
         }
 
@@ -85,22 +85,24 @@ class Injuries:
             return [f"{group}/{component}" for component in faults.COMPONENTS]
         return [f"{group}/{plan.component}"]
 
-    def inflict(self, number: int, plan: FaultPlan) -> None:
+    def inject(self, number: int, plan: FaultPlan) -> None:
         """Do it now, and undo it when its time is over; the history says both."""
         group = self._leader() if plan.group == faults.LEADER else plan.group
-        self._history.append(Fault(self._network.clock.now, number, plan.kind, plan.component or plan.kind, group, 0))
+        self._history.append(
+            FaultInjected(self._network.clock.now, number, plan.kind, plan.component or plan.kind, group, 0)
+        )
         undo = self._kinds[plan.kind](plan, group)
 
         def restore() -> None:
             undo()
-            self._history.append(Restored(self._network.clock.now, number, 0))
+            self._history.append(ActorRestored(self._network.clock.now, number, 0))
 
         self._network.clock.after(plan.lasts_s, None, restore)
 
     def _crash(self, plan: FaultPlan, group: str) -> Undo:
         return self._kill([self._network.slots[name] for name in self._slots_of(plan, group)])
 
-    def _kill(self, slots: Sequence[Slot]) -> Undo:
+    def _kill(self, slots: Sequence[ComponentSlot]) -> Undo:
         for slot in slots:
             slot.kill()
 
@@ -123,30 +125,30 @@ class Injuries:
 
     def _slow(self, plan: FaultPlan, group: str) -> Undo:
         processes = [self._network.slots[name].process for name in self._slots_of(plan, group)]
-        living = [process for process in processes if process is not None]
-        for process in living:
+        running = [process for process in processes if process is not None]
+        for process in running:
             process.slow_s = 0.001 + 0.02 * plan.draw
 
         def undo() -> None:
-            for process in living:
+            for process in running:
                 process.slow_s = 0.0
 
         return undo
 
-    def _unlink(self, plan: FaultPlan, group: str) -> Undo:
+    def _break_connections(self, plan: FaultPlan, group: str) -> Undo:
         processes = {self._network.slots[name].process for name in self._slots_of(plan, group)}
         for connection in list(self._network.connections):
             if connection.client in processes or connection.server in processes:
                 connection.break_now()
         return lambda: None
 
-    def _cut(self, ways: list[tuple[str, str]]) -> Undo:
-        for way in ways:
-            self._network.cut_path(*way)
+    def _cut(self, paths: list[tuple[str, str]]) -> Undo:
+        for path in paths:
+            self._network.cut_path(*path)
 
         def undo() -> None:
-            for way in ways:
-                self._network.mend_path(*way)
+            for path in paths:
+                self._network.restore_path(*path)
 
         return undo
 
@@ -158,26 +160,26 @@ class Injuries:
         outside = [other for other in self._groups if other not in inside]
         if int(plan.draw * 1009) % 3 == 0:
             outside.append(EDGE)
-        return self._cut([way for one in inside for two in outside for way in ((one, two), (two, one))])
+        return self._cut([path for one in inside for two in outside for path in ((one, two), (two, one))])
 
-    def _deaf(self, plan: FaultPlan, group: str) -> Undo:
+    def _drop_inbound(self, plan: FaultPlan, group: str) -> Undo:
         return self._cut([(other, group) for other in self._groups if other != group])
 
-    def _mute(self, plan: FaultPlan, group: str) -> Undo:
+    def _drop_outbound(self, plan: FaultPlan, group: str) -> Undo:
         return self._cut([(group, other) for other in self._groups if other != group])
 
-    def _halves(self, plan: FaultPlan) -> list[tuple[str, str]]:
+    def _paths_between_halves(self, plan: FaultPlan) -> list[tuple[str, str]]:
         bridge = int(plan.draw * len(self._groups))
         rest = self._groups[bridge + 1 :] + self._groups[:bridge]
         left, right = rest[: len(rest) // 2], rest[len(rest) // 2 :]
-        return [way for one in left for two in right for way in ((one, two), (two, one))]
+        return [path for one in left for two in right for path in ((one, two), (two, one))]
 
     def _bridge(self, plan: FaultPlan, group: str) -> Undo:
-        return self._cut(self._halves(plan))
+        return self._cut(self._paths_between_halves(plan))
 
     def _bounce_voters(self, plan: FaultPlan, group: str) -> Undo:
         """The member between two halves is asked by both: whether it remembers its vote matters now."""
-        undo = self._cut(self._halves(plan))
+        undo = self._cut(self._paths_between_halves(plan))
         self._bounce(self._network.slots[f"{self._leader()}/conductor"])  # without it, one half has no majority
         self._bouncing += 1
 
@@ -195,14 +197,14 @@ class Injuries:
             slot = self._network.slots[f"{member}/conductor"]
             self._network.clock.after(BOUNCE_S_MAX * self._network.clock.draw(), None, self._bounce, slot)
 
-    def _bounce(self, slot: Slot) -> None:
+    def _bounce(self, slot: ComponentSlot) -> None:
         slot.kill()
         self._network.clock.after(BOUNCE_S_MAX, None, slot.start)
 
-    def _no_builders(self, plan: FaultPlan, group: str) -> Undo:
+    def _kill_builders(self, plan: FaultPlan, group: str) -> Undo:
         return self._kill([self._network.slots[f"{each}/builder"] for each in self._groups])
 
-    def _lie(self, plan: FaultPlan, group: str) -> Undo:
+    def _publish_wrong_roots(self, plan: FaultPlan, group: str) -> Undo:
         builder = self._network.slots[f"{group}/builder"].component
         if builder is not None:
             builder.lies = True
@@ -213,17 +215,17 @@ class Injuries:
 
         return undo
 
-    def _outdated(self, plan: FaultPlan, group: str) -> Undo:
+    def _miss_upgrade(self, plan: FaultPlan, group: str) -> Undo:
         """The others read of new rules, which begin when everybody has heard that this group did not."""
         slots = [self._network.slots[f"{group}/{one}"] for one in ("op-node", "builder", "fallback-el")]
-        living = [slot.component for slot in slots]
-        if living[0] is not None:
-            living[0].server.methods["optimism_rollupConfig"] = _old_rules
+        running = [slot.component for slot in slots]
+        if running[0] is not None:
+            running[0].server.methods["optimism_rollupConfig"] = _outdated_rollup_config
         ended = False
 
         def begin() -> None:
             conductor = self._network.slots[f"{group}/conductor"].component
-            if ended or [slot.component for slot in slots] != living or None in living:
+            if ended or [slot.component for slot in slots] != running or None in running:
                 return  # who starts again reads of them
             core = None if conductor is None else conductor.control.core
             if (
@@ -231,9 +233,9 @@ class Injuries:
                 or core.epoch is not None
                 or core.control.health.unhealthy_reason is not UnhealthyReason.OTHER_FORKS
             ):
-                self._network.clock.after(OUTVOTED_POLL_S, None, begin)
+                self._network.clock.after(FORK_MISMATCH_POLL_S, None, begin)
                 return
-            for client in living[1:]:
+            for client in running[1:]:
                 client.outdated = True
 
         def undo() -> None:
@@ -246,37 +248,37 @@ class Injuries:
         begin()
         return undo
 
-    def _stage(self, plan: FaultPlan, group: str) -> Undo:
+    def _crash_at_stage(self, plan: FaultPlan, group: str) -> Undo:
         """The next time the group comes to this stage it dies there."""
         stage = faults.STAGES[int(plan.draw * len(faults.STAGES))]
         slot = self._network.slots[f"{group}/{FAULT_POINTS[stage]}"]
-        living = slot.process
+        running = slot.process
 
         def reached(place: str) -> None:
-            if place == stage and slot.process is living:
+            if place == stage and slot.process is running:
                 slot.kill()
                 raise Killed
 
-        if living is not None:
-            living.on_place = reached
+        if running is not None:
+            running.on_fault_point = reached
 
         def undo() -> None:
-            if living is not None:
-                living.on_place = None
+            if running is not None:
+                running.on_fault_point = None
             slot.start()
 
         return undo
 
-    def _weather(self, plan: FaultPlan, group: str) -> Undo:
+    def _degrade_network(self, plan: FaultPlan, group: str) -> Undo:
         hosts = [*self._groups, EDGE]
-        weather = Weather(0.3 * plan.draw, 0.2 * plan.draw, 0.1 * plan.draw)
-        self._network.weather = {(one, two): weather for one in hosts for two in hosts if one != two}
-        return self._network.weather.clear
+        weather = PathImpairment(0.3 * plan.draw, 0.2 * plan.draw, 0.1 * plan.draw)
+        self._network.impairments = {(one, two): weather for one in hosts for two in hosts if one != two}
+        return self._network.impairments.clear
 
     def _transfer(self, plan: FaultPlan, group: str) -> Undo:
         slot = self._network.slots[f"{group}/conductor"]
         if slot.process is not None and not slot.process.paused:
-            slot.process.spawn(_as_operator(slot.component.rpc.transfer_leader()))
+            slot.process.spawn(_ignore_rejection(slot.component.rpc.transfer_leader()))
         return lambda: None
 
     def _rewind(self, plan: FaultPlan, group: str) -> Undo:
@@ -285,41 +287,43 @@ class Injuries:
             slot.process.spawn(_rewind(slot.component, int(plan.draw * REWOUND_BLOCKS_MAX)))
         return lambda: None
 
-    def _poison(self, plan: FaultPlan, group: str) -> Undo:
+    def _seal_invalid_block(self, plan: FaultPlan, group: str) -> Undo:
         """Whoever leads seals it as soon as no block is open; whoever leads later takes it back."""
         self._poisoning = True
-        self._until_done(_seals_poison, lambda: not self._poisoning)
+        self._retry_on_conductors(_try_seal_poison, lambda: not self._poisoning)
 
         def undo() -> None:
             self._poisoning = False
-            self._until_done(_takes_poison_back, lambda: False)
+            self._retry_on_conductors(_try_rewind_poison, lambda: False)
 
         return undo
 
-    def _until_done(self, act: Callable[[Conductor], bool], given_up: Callable[[], bool]) -> None:
+    def _retry_on_conductors(self, act: Callable[[Conductor], bool], cancelled: Callable[[], bool]) -> None:
         """Have it tried at every conductor until one has done it."""
-        doors = [self._network.slots[f"{group}/conductor"] for group in self._groups]
-        living = [slot for slot in doors if slot.process is not None and not slot.process.paused]
-        if not given_up() and not any([slot.process.do(act, slot.component) for slot in living if slot.process]):
-            self._network.clock.after(POISON_RETRY_S, None, self._until_done, act, given_up)
+        slots = [self._network.slots[f"{group}/conductor"] for group in self._groups]
+        running = [slot for slot in slots if slot.process is not None and not slot.process.paused]
+        if not cancelled() and not any(
+            [slot.process.run_inside(act, slot.component) for slot in running if slot.process]
+        ):
+            self._network.clock.after(POISON_RETRY_S, None, self._retry_on_conductors, act, cancelled)
 
     def _lose_journal(self, plan: FaultPlan, group: str) -> Undo:
         slot = self._network.slots[f"{group}/conductor"]
         undo = self._kill([slot])
-        amnesiacs = sum(self._network.slots[f"{each}/conductor"].disk.rejoining for each in self._groups)
-        if amnesiacs < len(self._groups) - len(self._groups) // 2 - 1:
+        rejoining = sum(self._network.slots[f"{each}/conductor"].disk.rejoining for each in self._groups)
+        if rejoining < len(self._groups) - len(self._groups) // 2 - 1:
             slot.disk.lose()
         return undo
 
-    def _majority(self, plan: FaultPlan, group: str) -> Undo:
+    def _kill_majority(self, plan: FaultPlan, group: str) -> Undo:
         start = self._groups.index(group)
         chosen = (self._groups[start:] + self._groups[:start])[: len(self._groups) // 2 + 1]
         return self._kill([self._network.slots[f"{each}/{one}"] for each in chosen for one in faults.COMPONENTS])
 
-    def _everybody(self, plan: FaultPlan, group: str) -> Undo:
+    def _kill_all(self, plan: FaultPlan, group: str) -> Undo:
         return self._kill([self._network.slots[f"{each}/{one}"] for each in self._groups for one in faults.COMPONENTS])
 
-    def _clock(self, plan: FaultPlan, group: str) -> Undo:
+    def _jump_clock(self, plan: FaultPlan, group: str) -> Undo:
         skew, jump = self._skews[group], 4.0 * plan.draw - 2.0
         skew[0] += jump
 
@@ -330,7 +334,7 @@ class Injuries:
 
     def heal(self) -> None:
         """Nothing is cut, hung, slow or dead any more, and every clock is right."""
-        self._network.mend_all()
+        self._network.restore_all()
         for skew in self._skews.values():
             skew[0] = self._wall_clock_s
         for slot in self._network.slots.values():
@@ -340,11 +344,11 @@ class Injuries:
             slot.start()
 
 
-async def _old_rules() -> dict[str, Any]:
+async def _outdated_rollup_config() -> dict[str, Any]:
     return {"regolith_time": 0}
 
 
-async def _as_operator(command: Coroutine[Any, Any, Any]) -> None:
+async def _ignore_rejection(command: Coroutine[Any, Any, Any]) -> None:
     """A refusal is the operator's to read."""
     with suppress(RpcError):
         await command
@@ -352,30 +356,32 @@ async def _as_operator(command: Coroutine[Any, Any, Any]) -> None:
 
 async def _rewind(conductor: Conductor, blocks: int) -> None:
     """conductor_rewind by so many blocks; by none, the open one ends."""
-    ledger = conductor.raft.ledger
-    target = ledger.sealed_block(ledger.head_number - blocks)
-    number, block_hash = ledger.head if target is None else (target.number, target.block_hash)
-    await _as_operator(conductor.rewinds.rewind(number, data(block_hash), "an operator says so"))
+    state = conductor.raft.ledger
+    target = state.sealed_block(state.head_number - blocks)
+    number, block_hash = state.head if target is None else (target.number, target.block_hash)
+    await _ignore_rejection(conductor.rewinds.rewind(number, data(block_hash), "an operator says so"))
 
 
-def _seals_poison(conductor: Conductor) -> bool:
+def _try_seal_poison(conductor: Conductor) -> bool:
     """A block with a hash that is none is committed; whether one is."""
-    ledger, epoch = conductor.raft.ledger, conductor.control.core.epoch
-    if ledger.head_hash == POISON:
+    state, epoch = conductor.raft.ledger, conductor.control.core.epoch
+    if state.head_hash == POISON_BLOCK_HASH:
         return True
-    if epoch is not None and ledger.open_block is None and ledger.sealed_blocks:
-        number, parent = ledger.head_number + 1, ledger.head_hash
-        envelope = envelope_of(ledger.sealed_blocks[-1])
-        payload = msgspec.structs.replace(envelope.payload, block_number=number, parent_hash=parent, block_hash=POISON)
+    if epoch is not None and state.open_block is None and state.sealed_blocks:
+        number, parent = state.head_number + 1, state.head_hash
+        envelope = envelope_of(state.sealed_blocks[-1])
+        payload = msgspec.structs.replace(
+            envelope.payload, block_number=number, parent_hash=parent, block_hash=POISON_BLOCK_HASH
+        )
         whole = envelope_to_bytes(msgspec.structs.replace(envelope, payload=payload))
-        sealed = SealWithPayload(epoch, conductor.settings.name, number, parent, POISON, whole)
+        sealed = SealWithPayload(epoch, conductor.settings.name, number, parent, POISON_BLOCK_HASH, whole)
         asyncio.get_running_loop().create_task(conductor.state_selector.propose(sealed, COMMIT_S_MAX))
     return False
 
 
-def _takes_poison_back(conductor: Conductor) -> bool:
+def _try_rewind_poison(conductor: Conductor) -> bool:
     """conductor_rewind to the block before it; whether the ledger has none."""
-    if conductor.raft.ledger.head_hash == POISON:
+    if conductor.raft.ledger.head_hash == POISON_BLOCK_HASH:
         asyncio.get_running_loop().create_task(_rewind(conductor, 1))
         return False
     return conductor.control.core.epoch is not None

@@ -10,24 +10,26 @@ import signal
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from flashblocks.chaos.faults import Fault, Victim, all_back, send_signal
-from flashblocks.chaos.history import Event
+from flashblocks.chaos.faults import Fault, Victim, send_signal, wait_until_restored
+from flashblocks.chaos.history import HistoryEvent
 from flashblocks.chaos.signalling import signal_process
-from flashblocks.chaos.target import DrillError, Target
+from flashblocks.chaos.target import ClusterClient, DrillError
 
 TORN_BYTES = 37
 """More than a record's header, less than any record: what is torn is the last one, in its middle."""
 ALTERED_MASK = 0x5A
 
-Hurt = Callable[[Path], None]
+DamageFunction = Callable[[Path], None]
 
 
-class Damage(Fault):
+class FileDamage(Fault):
     """Some actors of a group, killed, with their files hurt before they come back."""
 
-    def __init__(self, target: Target, kind: str, hurt: Sequence[Victim], how: Hurt) -> None:
-        self.kind, self.victims = kind, list(hurt)
-        self._target, self._how = target, how
+    def __init__(
+        self, target: ClusterClient, kind: str, affected: Sequence[Victim], damage_files: DamageFunction
+    ) -> None:
+        self.kind, self.victims = kind, list(affected)
+        self._target, self._damage_files = target, damage_files
         self._stopped: list[int] = []
 
     async def inject(self) -> None:
@@ -37,14 +39,14 @@ class Damage(Fault):
             send_signal(victim.pid, signal.SIGSTOP)
             self._stopped.append(victim.pid)
         for victim in self.victims:
-            self._how(data_dir / victim.group / victim.actor)
+            self._damage_files(data_dir / victim.group / victim.actor)
         for victim in self.victims:
             send_signal(victim.pid, signal.SIGKILL)
         self._stopped.clear()
 
-    async def recovered(self, run: int) -> list[Event]:
+    async def recovered(self, run: int) -> list[HistoryEvent]:
         """Wait until they are back and level."""
-        return await all_back(self._target, {victim: victim.pid for victim in self.victims}, run)
+        return await wait_until_restored(self._target, {victim: victim.pid for victim in self.victims}, run)
 
     def abandon(self) -> None:
         """Wake whoever is stopped."""
@@ -53,9 +55,9 @@ class Damage(Fault):
         self._stopped.clear()
 
 
-def tear(directory: Path) -> None:
+def tear_last_record(directory: Path) -> None:
     """The last record that was written was not written whole."""
-    log = newest_log(directory)
+    log = newest_segment(directory)
     content = log.read_bytes()
     used = len(content.rstrip(b"\0"))
     with open(log, "r+b") as file:
@@ -66,9 +68,9 @@ def tear(directory: Path) -> None:
             file.write(bytes(TORN_BYTES))
 
 
-def alter(directory: Path) -> None:
+def corrupt_middle_byte(directory: Path) -> None:
     """One byte in the middle of what was written is another one."""
-    log = newest_log(directory)
+    log = newest_segment(directory)
     used = len(log.read_bytes().rstrip(b"\0"))
     with open(log, "r+b") as file:
         file.seek(used // 2)
@@ -77,7 +79,7 @@ def alter(directory: Path) -> None:
         file.write(bytes([byte ^ ALTERED_MASK]))
 
 
-def wipe(directory: Path) -> None:
+def wipe_directory(directory: Path) -> None:
     """A new, empty machine."""
     for entry in directory.iterdir():
         if entry.is_dir():
@@ -86,7 +88,7 @@ def wipe(directory: Path) -> None:
             entry.unlink()
 
 
-def newest_log(directory: Path) -> Path:
+def newest_segment(directory: Path) -> Path:
     """The segment of a journal or chain store that was written last; raises DrillError when there is none.
 
     Both number their files; of those in use, the one with the largest number is what a crash would have hurt.

@@ -10,9 +10,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from flashblocks.chaos.faults import ACTORS, HANG_S, Fault, all_back, victims
-from flashblocks.chaos.history import Event
-from flashblocks.chaos.target import DrillError, Target
+from flashblocks.chaos.faults import ACTORS, HANG_S, Fault, select_victims, wait_until_restored
+from flashblocks.chaos.history import HistoryEvent
+from flashblocks.chaos.target import ClusterClient, DrillError
 
 DISK_SIZE_MIB = 768
 BALLAST_FILE = "ballast"
@@ -25,8 +25,8 @@ class FullDisk(Fault):
 
     kind = "full disk"
 
-    def __init__(self, target: Target, group: dict[str, Any]) -> None:
-        self.victims, self.hold_s = victims([group], ACTORS), 2 * HANG_S
+    def __init__(self, target: ClusterClient, group: dict[str, Any]) -> None:
+        self.victims, self.hold_s = select_victims([group], ACTORS), 2 * HANG_S
         self._target = target
         self._ballast = Path(target.endpoints()["data_dir"]) / group["name"] / BALLAST_FILE
 
@@ -37,7 +37,7 @@ class FullDisk(Fault):
     def _fill(self) -> None:
         if not os.path.ismount(self._ballast.parent):
             raise DrillError(f"{self._ballast.parent} is not a file system of its own")
-        fill(self._ballast)
+        fill_file_system(self._ballast)
 
     async def lift(self) -> None:
         """Make room again, beside the loop: the kernel needs a moment for it, and subscribers are heard meanwhile."""
@@ -47,12 +47,12 @@ class FullDisk(Fault):
         """Make room again."""
         self._ballast.unlink(missing_ok=True)
 
-    async def recovered(self, run: int) -> list[Event]:
+    async def recovered(self, run: int) -> list[HistoryEvent]:
         """Wait until all five are there – whether they lived through it or were started again – and level."""
-        return await all_back(self._target, dict.fromkeys(self.victims, 0), run)
+        return await wait_until_restored(self._target, dict.fromkeys(self.victims, 0), run)
 
 
-def fill(path: Path) -> None:
+def fill_file_system(path: Path) -> None:
     """Write until the file system is full, in ever smaller pieces."""
     size = BALLAST_BLOCK_BYTES
     with open(path, "wb", buffering=0) as file:
@@ -66,7 +66,7 @@ def fill(path: Path) -> None:
 
 
 @contextlib.contextmanager
-def disks_of_their_own(data_dir: Path, groups: int) -> Iterator[None]:
+def mount_group_disks(data_dir: Path, groups: int) -> Iterator[None]:
     """A small file system in memory under each group's data directory; nothing where we may not mount."""
     mounted: list[Path] = []
     try:
@@ -90,7 +90,7 @@ def disks_of_their_own(data_dir: Path, groups: int) -> Iterator[None]:
             subprocess.run(["umount", "-l", directory], capture_output=True, timeout=MOUNT_S_MAX, check=False)
 
 
-def missing(target: Target) -> str | None:
+def full_disk_skip_reason(target: ClusterClient) -> str | None:
     """Why no disk can be filled on this cluster; None when it can."""
     endpoints = target.endpoints()
     if os.path.ismount(Path(endpoints["data_dir"]) / endpoints["groups"][0]["name"]):

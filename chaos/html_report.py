@@ -8,14 +8,14 @@ from html import escape
 from importlib.resources import files
 
 from flashblocks.chaos.catalogue import CATALOGUE
-from flashblocks.chaos.history import Began, Event
-from flashblocks.chaos.judgement import Result, Run, kept
-from flashblocks.chaos.picture import Picture, facts_row, gap_bars
-from flashblocks.chaos.summary import bound
+from flashblocks.chaos.evaluation import DrillResult, FaultRun, guarantees_held
+from flashblocks.chaos.history import DrillStarted, HistoryEvent
+from flashblocks.chaos.summary import format_bound
+from flashblocks.chaos.timeline_svg import TimelineChart, gap_bars, stats_row
 
 CLOSE_UPS_MAX = 12
 VIOLATIONS_MAX = 50
-PROMISES = {
+GUARANTEE_LABELS = {
     1: "no equivocation",
     2: "no preconfirmation lost",
     3: "one block per height",
@@ -34,18 +34,18 @@ LEGEND = (
     ("var(--upgraded)", "new rules"),
 )
 
-Outcome = tuple[str, Sequence[Event], Result]
+DrillOutcome = tuple[str, Sequence[HistoryEvent], DrillResult]
 
 
-def page(outcomes: Sequence[Outcome]) -> str:
+def render_report(outcomes: Sequence[DrillOutcome]) -> str:
     """The whole page for some drills' outcomes."""
     style = files("flashblocks.chaos").joinpath("report.css").read_text()
     failed = sum(result.verdict == "fail" for _, _, result in outcomes)
     title = "Drills: all promises kept" if not failed else f"Drills: {failed} of {len(outcomes)} failed"
-    began = min(
-        (event.at for _, history, _ in outcomes for event in history[:1] if isinstance(event, Began)), default=0
+    started_at = min(
+        (event.at for _, history, _ in outcomes for event in history[:1] if isinstance(event, DrillStarted)), default=0
     )
-    when = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(began)) if began else "at an unknown time"
+    when = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(started_at)) if started_at else "at an unknown time"
     parts = [
         '<!doctype html><html lang="en"><head><meta charset="utf-8">',
         '<meta name="viewport" content="width=device-width, initial-scale=1">',
@@ -53,14 +53,14 @@ def page(outcomes: Sequence[Outcome]) -> str:
         f"<h1>{escape(title)}</h1>",
         f'<p class="sub">{len(outcomes)} drills, begun {when}. Judged from the histories alone: '
         "what subscribers of every proxy and conductor, and clients of the rpc-nodes saw.</p>",
-        _overview(outcomes),
-        *(_drill(*outcome) for outcome in outcomes),
+        _overview_table(outcomes),
+        *(_drill_section(*outcome) for outcome in outcomes),
         "</body></html>",
     ]
     return "\n".join(parts)
 
 
-def _overview(outcomes: Sequence[Outcome]) -> str:
+def _overview_table(outcomes: Sequence[DrillOutcome]) -> str:
     rows = []
     for name, _, result in outcomes:
         drill = CATALOGUE.get(result.drill)
@@ -68,7 +68,7 @@ def _overview(outcomes: Sequence[Outcome]) -> str:
             f'<tr><td><a href="#{escape(name)}">{escape(name)}</a></td><td>{_badge(result.verdict)}</td>'
             f'<td class="number">{result.kills}</td><td class="number">{result.gap_ms_p50:.0f}</td>'
             f'<td class="number">{result.gap_ms_p99:.0f}</td><td class="number">{result.gap_ms_max:.0f}</td>'
-            f"<td>{escape(bound(drill.bound if drill else None))}{_mark(result.within_bound)}</td>"
+            f"<td>{escape(format_bound(drill.bound if drill else None))}{_bound_mark(result.within_bound)}</td>"
             f'<td class="number">{result.lost}</td><td class="number">{result.duplicates}</td>'
             f'<td class="number">{result.gaps}</td><td class="number">{result.flashblocks}</td>'
             f'<td class="number">{result.acknowledged}</td><td class="number">{result.included}</td></tr>'
@@ -80,28 +80,28 @@ def _overview(outcomes: Sequence[Outcome]) -> str:
     return f'<div class="table"><table><tr><th>drill</th><th>verdict</th>{header}</tr>{"".join(rows)}</table></div>'
 
 
-def _drill(name: str, history: Sequence[Event], result: Result) -> str:
+def _drill_section(name: str, history: Sequence[HistoryEvent], result: DrillResult) -> str:
     drill = CATALOGUE.get(result.drill)
-    picture = Picture(history)
+    chart = TimelineChart(history)
     runs = sorted(result.runs, key=lambda run: -run.gap_ms)[:CLOSE_UPS_MAX]
     limits = (drill.bound.p50_ms, drill.bound.p99_ms) if drill is not None and drill.bound is not None else None
     parts = [f'<section id="{escape(name)}"><div class="head"><h2>{escape(name)}</h2>{_badge(result.verdict)}</div>']
     if drill is not None:
         parts.append(f'<p class="sub">{escape(drill.title)}. The stream should be: {drill.expect}.</p>')
-    parts += [_facts(result), _promises(result), _broken(result)]
-    if result.runs or picture.fresh:
-        parts += ["<h3>The whole drill</h3>", f'<div class="picture">{picture.overview()}</div>', _legend()]
+    parts += [_stats_row(result), _guarantee_badges(result), _violation_list(result)]
+    if result.runs or chart.sightings:
+        parts += ["<h3>The whole drill</h3>", f'<div class="picture">{chart.overview()}</div>', _legend()]
     if len(result.runs) > 1:
         parts.append("<h3>Time to the next flashblock, milliseconds</h3>")
         parts.append(f'<div class="picture">{gap_bars(result.runs, limits)}</div>')
     if result.runs:
-        parts.append(_close_ups(picture, runs))
-        parts.append(_runs(result.runs))
+        parts.append(_close_ups(chart, runs))
+        parts.append(_runs_table(result.runs))
     return "".join(parts) + "</section>"
 
 
-def _facts(result: Result) -> str:
-    facts = (
+def _stats_row(result: DrillResult) -> str:
+    entries = (
         (f"{result.kills}", "faults"),
         (f"{result.gap_ms_p50:.0f} ms", "next flashblock, p50"),
         (f"{result.gap_ms_max:.0f} ms", "worst"),
@@ -112,18 +112,18 @@ def _facts(result: Result) -> str:
         (f"{result.included}", "found sealed"),
         (f"{result.seed}", "seed"),
     )
-    return facts_row(facts)
+    return stats_row(entries)
 
 
-def _promises(result: Result) -> str:
+def _guarantee_badges(result: DrillResult) -> str:
     chips = [
-        f'<span class="badge {"pass" if fine else "fail"}">{"✓" if fine else "✗"} {number} {PROMISES[number]}</span>'
-        for number, fine in kept(result).items()
+        f'<span class="badge {"pass" if held else "fail"}">{"✓" if held else "✗"} {number} {GUARANTEE_LABELS[number]}</span>'
+        for number, held in guarantees_held(result).items()
     ]
     return f'<div class="promises">{"".join(chips)}</div>'
 
 
-def _broken(result: Result) -> str:
+def _violation_list(result: DrillResult) -> str:
     if not result.violations:
         return ""
     items = "".join(f"<li>{escape(text)}</li>" for text in result.violations[:VIOLATIONS_MAX])
@@ -136,17 +136,17 @@ def _legend() -> str:
     return f'<p class="legend">{items} – the small ticks in a group\'s lane are what its own conductor said</p>'
 
 
-def _close_ups(picture: Picture, runs: Sequence[Run]) -> str:
+def _close_ups(chart: TimelineChart, runs: Sequence[FaultRun]) -> str:
     parts = []
-    for place, run in enumerate(runs):
+    for position, run in enumerate(runs):
         title = f"fault {run.run}: {run.fault} {run.group}/{run.actor}, next flashblock after {run.gap_ms:.0f} ms"
-        opened = " open" if place == 0 else ""
-        drawn = picture.close_up(run)
+        opened = " open" if position == 0 else ""
+        drawn = chart.close_up(run)
         parts.append(f'<details{opened}><summary>{escape(title)}</summary><div class="picture">{drawn}</div></details>')
     return f"<h3>Close up, the slowest first</h3>{''.join(parts)}"
 
 
-def _runs(runs: Sequence[Run]) -> str:
+def _runs_table(runs: Sequence[FaultRun]) -> str:
     rows = "".join(
         f'<tr><td class="number">{run.run}</td><td>{escape(run.fault)}</td><td>{escape(run.group)}</td>'
         f"<td>{escape(run.actor)}</td><td>{escape(run.leader)} → {escape(run.new_leader)}</td>"
@@ -166,5 +166,5 @@ def _badge(verdict: str) -> str:
     return f'<span class="badge {escape(verdict)}">{escape(verdict)}</span>'
 
 
-def _mark(within: bool | None) -> str:
+def _bound_mark(within: bool | None) -> str:
     return "" if within is None else (" ✓" if within else " ✗")

@@ -13,14 +13,20 @@ import orjson
 import pytest
 
 from flashblocks.actors.component.fault_points import BEFORE_PUBLISH, FAULT_POINTS_VARIABLE
-from flashblocks.chaos import commit_stages, disk
-from flashblocks.chaos.commit_stages import DiesAt, fault_point_directory
-from flashblocks.chaos.damage import TORN_BYTES, alter, newest_log, tear, wipe
-from flashblocks.chaos.dials import clock_jump, slow_disk
-from flashblocks.chaos.disk import FullDisk
+from flashblocks.chaos import fault_point_faults, full_disk
+from flashblocks.chaos.bad_request_flood import bad_request_factories
+from flashblocks.chaos.fault_point_faults import CrashAtFaultPoint, fault_point_directory
 from flashblocks.chaos.faults import Victim
-from flashblocks.chaos.flood import bad_requests
+from flashblocks.chaos.file_damage import (
+    TORN_BYTES,
+    corrupt_middle_byte,
+    newest_segment,
+    tear_last_record,
+    wipe_directory,
+)
+from flashblocks.chaos.full_disk import FullDisk
 from flashblocks.chaos.outages import FAILING_CODES, FAILING_GAS
+from flashblocks.chaos.parameter_faults import clock_jump, slow_disk
 from flashblocks.chaos.target import DrillError
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
@@ -36,10 +42,10 @@ def journal(directory: Path) -> Journal:
 
 
 def written_journal(directory: Path) -> None:
-    made = journal(directory)
+    opened = journal(directory)
     for index in range(2, 8):
-        made.add(bytes([index]) * 100, index, 1)
-    made._destroy()
+        opened.add(bytes([index]) * 100, index, 1)
+    opened._destroy()
 
 
 def test_a_torn_journal_lacks_its_last_record(tmp_path):
@@ -47,62 +53,62 @@ def test_a_torn_journal_lacks_its_last_record(tmp_path):
     before = journal(tmp_path)
     last = before.last_index
     before._destroy()
-    tear(tmp_path)
+    tear_last_record(tmp_path)
     after = journal(tmp_path)
     assert 0 < after.last_index < last
     after._destroy()
 
 
-def test_an_altered_journal_is_refused(tmp_path):
+def test_corrupted_journal_is_rejected(tmp_path):
     written_journal(tmp_path)
-    alter(tmp_path)
+    corrupt_middle_byte(tmp_path)
     with pytest.raises(JournalDamaged):
         journal(tmp_path)
 
 
-def test_a_torn_chain_store_is_shorter_and_keeps_what_was_whole(tmp_path):
+def test_torn_chain_store_is_truncated_and_reopens(tmp_path):
     store = ChainStore(tmp_path / "chain")
     store.close()
-    log = newest_log(tmp_path)
+    log = newest_segment(tmp_path)
     log.write_bytes(log.read_bytes() + b"x" * 1000)
     size = log.stat().st_size
-    tear(tmp_path)
+    tear_last_record(tmp_path)
     assert log.stat().st_size == size - TORN_BYTES
     ChainStore(tmp_path / "chain").close()
 
 
-def test_a_wiped_machine_has_nothing_but_its_directory(tmp_path):
+def test_wipe_leaves_empty_directory(tmp_path):
     (tmp_path / "raft").mkdir()
     (tmp_path / "raft" / "vote").write_text("x")
     (tmp_path / "file").write_text("x")
-    wipe(tmp_path)
+    wipe_directory(tmp_path)
     assert list(tmp_path.iterdir()) == []
     with pytest.raises(DrillError, match="nothing to be hurt"):
-        tear(tmp_path)
+        tear_last_record(tmp_path)
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root: it mounts")
-async def test_a_full_disk_has_no_room_and_has_room_again(target, tmp_path):
+async def test_full_disk_fails_writes_until_lifted(target, tmp_path):
     data = tmp_path / "data"
-    with disk.disks_of_their_own(data, 1):
+    with full_disk.mount_group_disks(data, 1):
         group = target.groups()[0]
-        if (missing := disk.missing(target)) is not None:
+        if (missing := full_disk.full_disk_skip_reason(target)) is not None:
             pytest.skip(missing)
         fault = FullDisk(target, group)
         with pytest.MonkeyPatch.context() as patched:
-            patched.setattr(disk, "BALLAST_BLOCK_BYTES", 8 << 20)
+            patched.setattr(full_disk, "BALLAST_BLOCK_BYTES", 8 << 20)
             await fault.inject()
         with pytest.raises(OSError) as full:
             (data / group["name"] / "more").write_bytes(b"x" * 8192)
         assert full.value.errno == errno.ENOSPC
         await fault.lift()
         (data / group["name"] / "more").write_bytes(b"x" * 8192)
-    assert disk.missing(target) is not None
+    assert full_disk.full_disk_skip_reason(target) is not None
 
 
 async def test_an_ordinary_directory_is_never_filled(target, tmp_path):
     (tmp_path / "data" / "sequencer-0").mkdir(parents=True)
-    assert "no disks of their own" in disk.missing(target)
+    assert "no disks of their own" in full_disk.full_disk_skip_reason(target)
     with pytest.raises(DrillError, match="not a file system of its own"):
         await FullDisk(target, target.groups()[0]).inject()
 
@@ -125,16 +131,16 @@ def process_with_fault_points(directory: Path):
         process.stdout.close()
 
 
-async def test_a_process_dies_where_it_was_armed(target, tmp_path):
+async def test_process_crashes_at_armed_fault_point(target, tmp_path):
     with process_with_fault_points(tmp_path) as process:
         assert fault_point_directory(process.pid) == tmp_path
-        fault = DiesAt(target, Victim("sequencer-0", "conductor", process.pid), BEFORE_PUBLISH)
+        fault = CrashAtFaultPoint(target, Victim("sequencer-0", "conductor", process.pid), BEFORE_PUBLISH)
         await asyncio.wait_for(fault.prepare(), 30)
         assert process.wait(20) == -9
         fault.abandon()
 
 
-async def test_a_clock_is_moved_and_put_right(target, tmp_path):
+async def test_clock_jumps_and_is_restored(target, tmp_path):
     with process_with_fault_points(tmp_path) as process:
         fault = clock_jump(target, [], -1000.0)
         fault.victims = [Victim("sequencer-0", "conductor", process.pid)]
@@ -147,29 +153,29 @@ async def test_a_clock_is_moved_and_put_right(target, tmp_path):
             pass
 
 
-def test_dials_are_named_in_the_history(target):
+def test_parameter_fault_kind_includes_value(target):
     groups = target.groups()[:1]
     assert clock_jump(target, groups, -2.0).kind == "clock -2 s"
     assert slow_disk(target, groups, 0.05).kind == "slow disk +50 ms"
 
 
-async def test_without_fault_points_it_is_said(target):
+async def test_reports_missing_fault_points(target):
     assert fault_point_directory(2**22 + 1) is None
-    assert FAULT_POINTS_VARIABLE in commit_stages.missing(target)
+    assert FAULT_POINTS_VARIABLE in fault_point_faults.fault_points_skip_reason(target)
     with pytest.raises(DrillError, match="no fault points"):
-        await DiesAt(target, Victim("sequencer-0", "conductor", 2**22 + 1), BEFORE_PUBLISH).prepare()
+        await CrashAtFaultPoint(target, Victim("sequencer-0", "conductor", 2**22 + 1), BEFORE_PUBLISH).prepare()
 
 
-def test_who_is_not_ours_has_no_fault_points(target, monkeypatch):
+def test_external_binary_has_no_fault_points(target, monkeypatch):
     with subprocess.Popen(["sleep", "60"]) as program:
         monkeypatch.setattr(target, "groups", lambda: [{"actors": {"op-node": {"pid": program.pid}}}])
-        assert "a program of somebody else" in commit_stages.missing(target, "op-node")
+        assert "a program of somebody else" in fault_point_faults.fault_points_skip_reason(target, "op-node")
         program.kill()
 
 
 def test_bad_requests_are_bytes_and_differ():
-    makers = bad_requests(901, random.Random(1))
-    bodies = [make() for make in makers]
+    factories = bad_request_factories(901, random.Random(1))
+    bodies = [make() for make in factories]
     assert all(isinstance(body, bytes) and body for body in bodies)
     assert len(set(bodies)) == len(bodies)
     sent = [orjson.loads(body) for body in bodies[:6]]
@@ -177,7 +183,7 @@ def test_bad_requests_are_bytes_and_differ():
 
 
 @pytest.mark.parametrize("code", FAILING_CODES, ids=lambda code: code.hex())
-def test_what_is_to_fail_fails_after_it_has_written(code):
+def test_failing_codes_fail_and_are_distinct(code):
     spec, block, state = load_genesis(default_genesis())
     result = call(spec, block.header, state, sender=TEST_ACCOUNTS[0].address, data=code, gas=FAILING_GAS)
     assert result.error is not None

@@ -14,18 +14,21 @@ from flashblocks.actors.cluster.run_directory import RunDirectory, running_clust
 from flashblocks.actors.cluster.start import start
 from flashblocks.actors.component.fault_points import FAULT_POINTS_VARIABLE
 from flashblocks.actors.component.host_health import with_host_problems
-from flashblocks.chaos.disk import disks_of_their_own
-from flashblocks.chaos.signalling import reaching
+from flashblocks.chaos.full_disk import mount_group_disks
+from flashblocks.chaos.signalling import connect_to_hosts
 from flashblocks.chaos.target import DrillError
 
-OWN_NAME = "drill"
+TEMPORARY_CLUSTER_NAME = "drill"
 START_S_MAX = 150.0
-LATER_S = 365 * 86_400
+FAR_FUTURE_S = 365 * 86_400
 
 
 @contextlib.contextmanager
-def cluster(
-    name: str | None, say: Callable[[str], None], block_time_s: float = ClusterOptions().block_time_s, fork: str = ""
+def drill_cluster(
+    name: str | None,
+    print_progress: Callable[[str], None],
+    block_time_s: float = ClusterOptions().block_time_s,
+    fork: str = "",
 ) -> Iterator[RunDirectory]:
     """The cluster to drill; one of our own, with that block time, is ended afterwards.
 
@@ -38,41 +41,45 @@ def cluster(
         raise DrillError(f"several clusters are running; say which with --name: {', '.join(running)}")
     if name is not None and name not in running:
         raise DrillError(f"no cluster named {name!r} is running; start one: flashblocks up --name {name}")
-    with reaching(running[name or next(iter(running))]) if running else _own(say, block_time_s, fork) as directory:
+    with (
+        connect_to_hosts(running[name or next(iter(running))])
+        if running
+        else _temporary_cluster(print_progress, block_time_s, fork) as directory
+    ):
         yield directory
 
 
 @contextlib.contextmanager
-def _own(say: Callable[[str], None], block_time_s: float, fork: str) -> Iterator[RunDirectory]:
+def _temporary_cluster(print_progress: Callable[[str], None], block_time_s: float, fork: str) -> Iterator[RunDirectory]:
     """A cluster with fault points, and – where we may mount – a disk for each group."""
-    say("starting a cluster for the drill …")
+    print_progress("starting a cluster for the drill …")
     # Blocks every 200 ms have a tenth of the gas limit: a chain that will have them begins with a higher one.
-    upgrades = {fork: int(time.time()) + LATER_S} if fork == "denim" else {}
-    options = ClusterOptions(name=OWN_NAME, page=False, block_time_s=block_time_s, upgrades=upgrades)
+    upgrades = {fork: int(time.time()) + FAR_FUTURE_S} if fork == "denim" else {}
+    options = ClusterOptions(name=TEMPORARY_CLUSTER_NAME, page=False, block_time_s=block_time_s, upgrades=upgrades)
     with contextlib.ExitStack() as stack:
-        place = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="flashblocks-drill-")))
-        points, data = place / "points", place / "data"
+        root = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="flashblocks-drill-")))
+        points, data = root / "points", root / "data"
         points.mkdir()
-        stack.enter_context(disks_of_their_own(data, options.groups))
-        stack.enter_context(_environment(FAULT_POINTS_VARIABLE, str(points)))
+        stack.enter_context(mount_group_disks(data, options.groups))
+        stack.enter_context(_set_environment_variable(FAULT_POINTS_VARIABLE, str(points)))
         started = start(options, data, time.time())
         try:
             deadline = time.monotonic() + START_S_MAX
             while not started.directory.endpoints.exists():
-                why = [event["error"] for event in started.progress.read_new() if event["event"] == "failed"]
-                if why or started.has_exited() or time.monotonic() > deadline:
+                errors = [event["error"] for event in started.progress.read_new() if event["event"] == "failed"]
+                if errors or started.has_exited() or time.monotonic() > deadline:
                     raise DrillError(
-                        f"the cluster did not start: {' '.join(why) or with_host_problems('no answer', data)}"
+                        f"the cluster did not start: {' '.join(errors) or with_host_problems('no answer', data)}"
                     )
                 time.sleep(0.1)
             yield started.directory
         finally:
-            say("ending the drill's cluster …")
+            print_progress("ending the drill's cluster …")
             started.stop()
 
 
 @contextlib.contextmanager
-def _environment(name: str, value: str) -> Iterator[None]:
+def _set_environment_variable(name: str, value: str) -> Iterator[None]:
     """Set a variable of our own environment, which the cluster inherits, for as long as it lives."""
     before = os.environ.get(name)
     os.environ[name] = value

@@ -5,25 +5,25 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from flashblocks.chaos import commit_stages
-from flashblocks.chaos.drill import Drill, Scene
-from flashblocks.chaos.expectation import BOUND_MEMBER, BOUND_SLOW, Expect
-from flashblocks.chaos.faults import HANG_S, KILL, Fault, Signals, Together, Transfer, victims
-from flashblocks.chaos.flood import Flood
-from flashblocks.chaos.operations import HandedToPaused, Paused, SwitchedOff, TakenBack
-from flashblocks.chaos.outages import Failing, NotReady, RayProcessKilled
+from flashblocks.chaos import fault_point_faults
+from flashblocks.chaos.bad_request_flood import BadRequestFlood
+from flashblocks.chaos.client_floods import FLOODS, ClientFlood
+from flashblocks.chaos.drill import Drill, FaultContext
+from flashblocks.chaos.expectation import BOUND_MEMBER, BOUND_SLOW, StreamExpectation
+from flashblocks.chaos.faults import HANG_S, KILL, CombinedFault, Fault, LeadershipTransfer, SignalFault, select_victims
+from flashblocks.chaos.operator_faults import DisableBuilder, OperatorRewind, PauseConductors, TransferToPaused
+from flashblocks.chaos.outages import FailingTransactions, RayProcessKilled, TransferToUnready
 from flashblocks.chaos.senders import Sender
-from flashblocks.chaos.signalling import elsewhere
-from flashblocks.chaos.strangers import FLOODS, Strangers
-from flashblocks.chaos.upgrade_day import UpgradeDay, none_left
+from flashblocks.chaos.signalling import remote_hosts_skip_reason
+from flashblocks.chaos.upgrade_day import UpgradeDay, upgrade_skip_reason
 
 
-def upgrade_day(rules: str = "") -> Drill:
+def upgrade_day_drill(rules: str = "") -> Drill:
     """The day on which the chain's rules change: to these, or to those that it can change to next."""
 
-    def fault(scene: Scene) -> Fault:
-        forgotten, *others = scene.some_followers(len(scene.followers))
-        return UpgradeDay(scene.target, [*others, scene.leader], forgotten, rules)
+    def fault(context: FaultContext) -> Fault:
+        outdated, *others = context.random_followers(len(context.followers))
+        return UpgradeDay(context.target, [*others, context.leader], outdated, rules)
 
     return Drill(
         name="upgrade-day",
@@ -32,62 +32,69 @@ def upgrade_day(rules: str = "") -> Drill:
         fault=fault,
         groups_min=5,
         slow=True,
-        needs=(elsewhere, partial(none_left, wanted=rules)),
+        preconditions=(remote_hosts_skip_reason, partial(upgrade_skip_reason, wanted=rules)),
     )
 
 
-def bad_days() -> list[Drill]:
+def incident_drills() -> list[Drill]:
     """All of them."""
 
-    def flood(scene: Scene) -> Fault:
-        return Together([Flood(scene.target, scene.random), _leader_killed(scene)])
+    def flood(context: FaultContext) -> Fault:
+        return CombinedFault([BadRequestFlood(context.target, context.random), _kill_leader_conductor(context)])
 
-    def failing(scene: Scene) -> Fault:
-        endpoints = scene.target.endpoints()
+    def failing(context: FaultContext) -> Fault:
+        endpoints = context.target.endpoints()
         account = endpoints["accounts"][-1]
         sender = Sender(endpoints["chain_id"], account["address"], account["private_key"])
-        return Together([Failing(scene.target, sender), Transfer(scene.target, scene.leader)])
+        return CombinedFault(
+            [FailingTransactions(context.target, sender), LeadershipTransfer(context.target, context.leader)]
+        )
 
-    def kill_among_paused(scene: Scene) -> Fault:
-        return Together([Paused(scene.target, scene.some_followers(2)), _leader_killed(scene)])
+    def kill_among_paused(context: FaultContext) -> Fault:
+        return CombinedFault(
+            [PauseConductors(context.target, context.random_followers(2)), _kill_leader_conductor(context)]
+        )
 
-    def strangers(kind: str) -> Callable[[Scene], Fault]:
-        def fault(scene: Scene) -> Fault:
-            return Together(
-                [Strangers(scene.target, scene.some_followers(1)[0], kind, scene.random), _leader_killed(scene)]
+    def client_flood(kind: str) -> Callable[[FaultContext], Fault]:
+        def fault(context: FaultContext) -> Fault:
+            return CombinedFault(
+                [
+                    ClientFlood(context.target, context.random_followers(1)[0], kind, context.random),
+                    _kill_leader_conductor(context),
+                ]
             )
 
         return fault
 
-    hostile = [
+    client_floods = [
         Drill(
             name=f"flood-{kind}",
             title=f"{kind.replace('-', ' ')} flood users' ports and a follower's while the leader's conductor dies",
             row="a hostile day",
-            fault=strangers(kind),
-            expect=Expect.SERVES,
+            fault=client_flood(kind),
+            expect=StreamExpectation.SERVES,
             bound=BOUND_MEMBER,
-            needs=(elsewhere,),
+            preconditions=(remote_hosts_skip_reason,),
         )
         for kind in FLOODS
     ]
     return [
-        *hostile,
+        *client_floods,
         Drill(
             name="handed-to-paused",
             title="leadership is handed to a group whose conductor is paused; it must hand on by itself",
             row="outage: leadership handed to a conductor that could not act on it",
-            fault=lambda scene: HandedToPaused(scene.target, scene.leader, scene.some_followers(1)[0]),
+            fault=lambda context: TransferToPaused(context.target, context.leader, context.random_followers(1)[0]),
             bound=BOUND_SLOW,
         ),
         Drill(
             name="rewind",
             title="an operator takes back two sealed blocks and the open one; everybody is told, and it comes again",
             row="a block that nobody can execute",
-            fault=lambda scene: TakenBack(scene.target, scene.leader, 2),
+            fault=lambda context: OperatorRewind(context.target, context.leader, 2),
             bound=BOUND_MEMBER,
         ),
-        upgrade_day(),
+        upgrade_day_drill(),
         Drill(
             name="kill-among-paused",
             title="SIGKILL the leader's conductor while two followers' are paused: one that may act must follow it",
@@ -100,22 +107,22 @@ def bad_days() -> list[Drill]:
             name="builder-switched-off",
             title=f"debug_setExecutionMode takes the leader's builder out for {HANG_S:.0f} s",
             row="rollup-boost: a builder's blocks are bad but valid (manual action)",
-            fault=lambda scene: SwitchedOff(scene.target, scene.leader),
+            fault=lambda context: DisableBuilder(context.target, context.leader),
             bound=BOUND_SLOW,
         ),
         Drill(
             name="handed-to-unready",
             title="leadership is handed to a group whose op-node hangs; it must hand on by itself",
             row="outage: leadership handed to a node that is not ready",
-            fault=lambda scene: NotReady(scene.target, scene.leader, scene.some_followers(1)[0]),
+            fault=lambda context: TransferToUnready(context.target, context.leader, context.random_followers(1)[0]),
             bound=BOUND_SLOW,
         ),
         Drill(
             name="builder-diverges",
             title=f"the state of the leader's builder is not the others' for {HANG_S:.0f} s: a wei too much",
             row="builder divergence",
-            fault=lambda scene: commit_stages.Diverges(scene.target, scene.leader),
-            needs=(commit_stages.missing,),
+            fault=lambda context: fault_point_faults.BuilderDivergence(context.target, context.leader),
+            preconditions=(fault_point_faults.fault_points_skip_reason,),
         ),
         Drill(
             name="failing-transactions",
@@ -133,14 +140,14 @@ def bad_days() -> list[Drill]:
             name="kill-gcs",
             title="SIGKILL Ray's GCS and go on for 75 s: the data path must not notice",
             row="Ray head and GCS killed",
-            fault=lambda scene: RayProcessKilled(scene.target, "gcs_server"),
-            expect=Expect.UNNOTICED,
-            ends_the_cluster=True,
+            fault=lambda context: RayProcessKilled(context.target, "gcs_server"),
+            expect=StreamExpectation.UNAFFECTED,
+            destroys_cluster=True,
             slow=True,
-            needs=(elsewhere,),
+            preconditions=(remote_hosts_skip_reason,),
         ),
     ]
 
 
-def _leader_killed(scene: Scene) -> Fault:
-    return Signals(scene.target, KILL, victims([scene.leader], ["conductor"]))
+def _kill_leader_conductor(context: FaultContext) -> Fault:
+    return SignalFault(context.target, KILL, select_victims([context.leader], ["conductor"]))

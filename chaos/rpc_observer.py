@@ -14,18 +14,18 @@ from websockets.exceptions import ConnectionClosed, InvalidHandshake
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import call_batch
 from flashblocks.actors.links.websocket.connections import LinkClientConnection
-from flashblocks.chaos.history import Invalidated, Link, PendingRead
-from flashblocks.chaos.subscribers import RETRY_S, Record
+from flashblocks.chaos.history import ConnectionChanged, PendingRead, PreconfirmationInvalidated
+from flashblocks.chaos.subscribers import RETRY_S, EventRecorder
 
 READ_PERIOD_S = 0.25
 READ_S_MAX = 2.0
 MESSAGE_SIZE_BYTES_MAX = 16 * 1024 * 1024
 
 
-class RpcWitness:
+class RpcObserver:
     """Reads `latest` and `pending` in one request, in this order, and listens to `flashblockInvalidations`."""
 
-    def __init__(self, name: str, http: str, ws: str, record: Record) -> None:
+    def __init__(self, name: str, http: str, ws: str, record: EventRecorder) -> None:
         self.name = name
         self._client = RpcClient(http, timeout_s=READ_S_MAX)
         self._ws = ws
@@ -70,17 +70,17 @@ class RpcWitness:
                 ) as websocket:
                     request = {"jsonrpc": "2.0", "id": 1, "method": "eth_subscribe"}
                     await websocket.send(orjson.dumps({**request, "params": ["flashblockInvalidations"]}).decode())
-                    self._record(Link(time.time(), self.name, True))
+                    self._record(ConnectionChanged(time.time(), self.name, True))
                     async for message in websocket:
-                        self._note(orjson.loads(message))
+                        self._record_invalidation(orjson.loads(message))
             except (OSError, ConnectionClosed, InvalidHandshake, TimeoutError):
                 pass
-            self._record(Link(time.time(), self.name, False))
+            self._record(ConnectionChanged(time.time(), self.name, False))
             await asyncio.sleep(RETRY_S)
 
-    def _note(self, message: dict[str, Any]) -> None:
+    def _record_invalidation(self, message: dict[str, Any]) -> None:
         if message.get("method") != "eth_subscription":
             return
-        gone = message["params"]["result"]
-        number, transactions = int(gone["blockNumber"], 16), tuple(gone["transactions"])
-        self._record(Invalidated(time.time(), self.name, number, transactions))
+        invalidation = message["params"]["result"]
+        number, transactions = int(invalidation["blockNumber"], 16), tuple(invalidation["transactions"])
+        self._record(PreconfirmationInvalidated(time.time(), self.name, number, transactions))

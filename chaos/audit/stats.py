@@ -6,10 +6,10 @@ import math
 
 import msgspec
 
-STEP = 1.02  # values are kept to 2 %
-LEAST_MS = 0.1
+BUCKET_RATIO = 1.02  # values are kept to 2 %
+BUCKET_MS_MIN = 0.1
 BINS_MAX = 240
-BIN_FIRST_S = 1.0
+INITIAL_BIN_S = 1.0
 
 
 class Quantiles(msgspec.Struct, frozen=True):
@@ -22,48 +22,50 @@ class Quantiles(msgspec.Struct, frozen=True):
     deviation: float = 0.0
 
 
-class Spread:
+class LatencyHistogram:
     """Collects times; quantiles are right to 2 %, the largest and the deviation exactly."""
 
     def __init__(self) -> None:
         self._buckets: dict[int, int] = {}
-        self._count, self._mean, self._squares, self._most = 0, 0.0, 0.0, 0.0
+        self._count, self._mean, self._squares, self._max = 0, 0.0, 0.0, 0.0
 
     def add(self, ms: float) -> None:
         """Count one time; one below zero – the clocks' fault or the network's – is as good as none."""
         ms = max(ms, 0.0)
-        bucket = math.ceil(math.log(max(ms, LEAST_MS) / LEAST_MS, STEP))
+        bucket = math.ceil(math.log(max(ms, BUCKET_MS_MIN) / BUCKET_MS_MIN, BUCKET_RATIO))
         self._buckets[bucket] = self._buckets.get(bucket, 0) + 1
         self._count += 1
-        change = ms - self._mean
-        self._mean += change / self._count
-        self._squares += change * (ms - self._mean)
-        self._most = max(self._most, ms)
+        delta = ms - self._mean
+        self._mean += delta / self._count
+        self._squares += delta * (ms - self._mean)
+        self._max = max(self._max, ms)
 
     def quantiles(self) -> Quantiles:
         """What was counted so far."""
         if not self._count:
             return Quantiles()
         deviation = math.sqrt(self._squares / self._count)
-        return Quantiles(self._count, self._at(0.5), self._at(0.99), round(self._most, 1), round(deviation, 1))
+        return Quantiles(
+            self._count, self._quantile(0.5), self._quantile(0.99), round(self._max, 1), round(deviation, 1)
+        )
 
-    def _at(self, share: float) -> float:
-        left = math.ceil(self._count * share)
+    def _quantile(self, fraction: float) -> float:
+        remaining = math.ceil(self._count * fraction)
         for bucket, count in sorted(self._buckets.items()):
-            left -= count
-            if left <= 0:
-                return round(min(LEAST_MS * math.pow(STEP, bucket - 0.5), self._most), 1)
+            remaining -= count
+            if remaining <= 0:
+                return round(min(BUCKET_MS_MIN * math.pow(BUCKET_RATIO, bucket - 0.5), self._max), 1)
         raise AssertionError("the buckets hold all that was counted")
 
 
-class Bin(msgspec.Struct):
+class TimelineBin(msgspec.Struct):
     """A stretch of time: the flashblocks in it, the longest wait for one, and what was found."""
 
     flashblocks: int = 0
     longest_ms: float = 0.0
     findings: int = 0
 
-    def take(self, other: Bin) -> None:
+    def merge(self, other: TimelineBin) -> None:
         """Add another stretch."""
         self.flashblocks += other.flashblocks
         self.longest_ms = max(self.longest_ms, other.longest_ms)
@@ -73,26 +75,26 @@ class Bin(msgspec.Struct):
 class Timeline:
     """The whole time in at most `BINS_MAX` stretches; when they are full, each two become one."""
 
-    def __init__(self, began: float) -> None:
-        self.began, self.width_s = began, BIN_FIRST_S
-        self.bins: list[Bin] = [Bin()]
+    def __init__(self, started_at: float) -> None:
+        self.started_at, self.width_s = started_at, INITIAL_BIN_S
+        self.bins: list[TimelineBin] = [TimelineBin()]
 
     def add(self, at: float, *, flashblocks: int = 0, longest_ms: float = 0.0, findings: int = 0) -> None:
         """Note something of a moment."""
-        while (place := int(max(0.0, at - self.began) / self.width_s)) >= BINS_MAX:
-            self._halve()
-        while len(self.bins) <= place:
-            self.bins.append(Bin())
-        self.bins[place].take(Bin(flashblocks, longest_ms, findings))
+        while (position := int(max(0.0, at - self.started_at) / self.width_s)) >= BINS_MAX:
+            self._merge_pairs()
+        while len(self.bins) <= position:
+            self.bins.append(TimelineBin())
+        self.bins[position].merge(TimelineBin(flashblocks, longest_ms, findings))
 
-    def _halve(self) -> None:
-        halves = [Bin() for _ in range(-(-len(self.bins) // 2))]
-        for place, each in enumerate(self.bins):
-            halves[place // 2].take(each)
-        self.bins, self.width_s = halves, 2 * self.width_s
+    def _merge_pairs(self) -> None:
+        merged = [TimelineBin() for _ in range(-(-len(self.bins) // 2))]
+        for position, each in enumerate(self.bins):
+            merged[position // 2].merge(each)
+        self.bins, self.width_s = merged, 2 * self.width_s
 
 
-class Figures(msgspec.Struct, frozen=True, kw_only=True):
+class AuditStats(msgspec.Struct, frozen=True, kw_only=True):
     """What an audit has come to. Counts are of what was judged; deposits (index 0) are no promise to anybody.
 
     `found` counts the findings by rule; `not_in_block` those transactions that were preconfirmed and are not in the

@@ -9,18 +9,18 @@ from typing import Any
 
 from flashblocks.actors.cluster.supervisor import wait_for_exit
 from flashblocks.actors.component.fault_points import DIVERGES, FAULT_POINTS, FAULT_POINTS_VARIABLE, arm
-from flashblocks.chaos.faults import HANG_S, Fault, Victim, all_back, victims
-from flashblocks.chaos.history import Event
-from flashblocks.chaos.target import DrillError, Target
+from flashblocks.chaos.faults import HANG_S, Fault, Victim, select_victims, wait_until_restored
+from flashblocks.chaos.history import HistoryEvent
+from flashblocks.chaos.target import ClusterClient, DrillError
 
-FIRES_S_MAX = 20.0
+TRIGGER_S_MAX = 20.0
 
 
-class DiesAt(Fault):
+class CrashAtFaultPoint(Fault):
     """A process dies when it next passes a place; the fault's moment is that death."""
 
-    def __init__(self, target: Target, victim: Victim, place: str) -> None:
-        self.kind, self.victims = place, [victim]
+    def __init__(self, target: ClusterClient, victim: Victim, fault_point: str) -> None:
+        self.kind, self.victims = fault_point, [victim]
         self._target = target
         self._armed: Path | None = None
 
@@ -32,14 +32,14 @@ class DiesAt(Fault):
             raise DrillError(f"{victim.group}/{victim.actor} has no fault points")
         self._armed = arm(directory, victim.pid, self.kind)
         try:
-            async with asyncio.timeout(FIRES_S_MAX):
+            async with asyncio.timeout(TRIGGER_S_MAX):
                 await wait_for_exit(victim.pid)
         except TimeoutError:
             raise DrillError(f"{victim.group}/{victim.actor} did not come to {self.kind}") from None
 
-    async def recovered(self, run: int) -> list[Event]:
+    async def recovered(self, run: int) -> list[HistoryEvent]:
         """Wait until it is back and level."""
-        return await all_back(self._target, {victim: victim.pid for victim in self.victims}, run)
+        return await wait_until_restored(self._target, {victim: victim.pid for victim in self.victims}, run)
 
     def abandon(self) -> None:
         """Disarm the place."""
@@ -47,13 +47,13 @@ class DiesAt(Fault):
             self._armed.unlink(missing_ok=True)
 
 
-class Diverges(Fault):
+class BuilderDivergence(Fault):
     """A builder's state is not the others' for `hold_s`: what it builds must not reach anybody."""
 
     kind = "diverges"
 
-    def __init__(self, target: Target, group: dict[str, Any]) -> None:
-        self.victims, self.hold_s = victims([group], ["builder"]), HANG_S
+    def __init__(self, target: ClusterClient, group: dict[str, Any]) -> None:
+        self.victims, self.hold_s = select_victims([group], ["builder"]), HANG_S
         self._target = target
         self._armed: Path | None = None
 
@@ -64,9 +64,9 @@ class Diverges(Fault):
             raise DrillError(f"{self.victims[0].group}/builder has no fault points")
         self._armed = arm(directory, self.victims[0].pid, DIVERGES)
 
-    async def recovered(self, run: int) -> list[Event]:
+    async def recovered(self, run: int) -> list[HistoryEvent]:
         """Wait until the group is level."""
-        return await all_back(self._target, dict.fromkeys(self.victims, 0), run)
+        return await wait_until_restored(self._target, dict.fromkeys(self.victims, 0), run)
 
     def abandon(self) -> None:
         """Build on the right state again."""
@@ -74,10 +74,10 @@ class Diverges(Fault):
             self._armed.unlink(missing_ok=True)
 
 
-def dies_at(target: Target, group: dict[str, Any], place: str) -> DiesAt:
+def crash_at(target: ClusterClient, group: dict[str, Any], fault_point: str) -> CrashAtFaultPoint:
     """The death of the actor that passes this place, in a group of endpoints.json."""
-    (victim,) = victims([group], [FAULT_POINTS[place]])
-    return DiesAt(target, victim, place)
+    (victim,) = select_victims([group], [FAULT_POINTS[fault_point]])
+    return CrashAtFaultPoint(target, victim, fault_point)
 
 
 def fault_point_directory(pid: int) -> Path | None:
@@ -90,21 +90,21 @@ def fault_point_directory(pid: int) -> Path | None:
     return next((Path(os.fsdecode(one.removeprefix(prefix))) for one in environment if one.startswith(prefix)), None)
 
 
-def missing(target: Target, actor: str = "conductor") -> str | None:
+def fault_points_skip_reason(target: ClusterClient, actor: str = "conductor") -> str | None:
     """Why nothing can be armed in these actors of the cluster; None when it can."""
-    if somebody_elses(target, actor):
+    if uses_external_binary(target, actor):
         return f"a program of somebody else is the {actor} of a group: it has no fault points"
     if fault_point_directory(int(target.groups()[0]["actors"][actor]["pid"] or 0)) is None:
         return f"its processes have no fault points; the drill's own cluster has, or start one with {FAULT_POINTS_VARIABLE}=DIRECTORY"
     return None
 
 
-def somebody_elses(target: Target, actor: str) -> bool:
+def uses_external_binary(target: ClusterClient, actor: str) -> bool:
     """Whether a group has another program than ours in that seat."""
-    return any(_is_foreign(int(group["actors"][actor]["pid"] or 0)) for group in target.groups())
+    return any(_is_external_binary(int(group["actors"][actor]["pid"] or 0)) for group in target.groups())
 
 
-def _is_foreign(pid: int) -> bool:
+def _is_external_binary(pid: int) -> bool:
     try:
         return "python" not in os.readlink(f"/proc/{pid}/exe")
     except OSError:

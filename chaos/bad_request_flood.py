@@ -13,8 +13,8 @@ import aiohttp
 import orjson
 
 from flashblocks.chaos.faults import Fault, Victim
-from flashblocks.chaos.history import Event
-from flashblocks.chaos.target import DrillError, Target
+from flashblocks.chaos.history import HistoryEvent
+from flashblocks.chaos.target import ClusterClient, DrillError
 from flashblocks.execution.primitives.signing import sign_transaction
 
 SENDERS = 12
@@ -26,20 +26,20 @@ GAS = 21_000
 FEE_WEI = 10**10
 
 
-class Flood(Fault):
+class BadRequestFlood(Fault):
     """Bad transactions and bad calls to every rpc-node, ingress and conductor, as fast as a dozen clients can."""
 
     kind = "flood"
 
-    def __init__(self, target: Target, draw: random.Random) -> None:
+    def __init__(self, target: ClusterClient, rng: random.Random) -> None:
         self.hold_s = FLOOD_S
         endpoints = target.endpoints()
         groups = [group["actors"] for group in endpoints["groups"]]
         self._urls: list[str] = [node["http"] for node in (*endpoints["rpc_nodes"], *endpoints["ingress"])]
         self._urls += [group["conductor"]["rpc"] for group in groups] + [group["op-node"]["rpc"] for group in groups]
         self.victims: list[Victim] = []
-        self._bodies = bad_requests(endpoints["chain_id"], draw)
-        self._draw = draw
+        self._bodies = bad_request_factories(endpoints["chain_id"], rng)
+        self._rng = rng
         self._tasks: list[asyncio.Task[None]] = []
         self.sent = self.answered = 0
 
@@ -54,7 +54,7 @@ class Flood(Fault):
         self.abandon()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
-    async def recovered(self, run: int) -> list[Event]:
+    async def recovered(self, run: int) -> list[HistoryEvent]:
         """Nothing was hurt; raises DrillError when nobody answered, for then nothing was flooded."""
         if not self.answered:
             raise DrillError(f"none of {self.sent} bad requests was answered")
@@ -67,7 +67,7 @@ class Flood(Fault):
 
     async def _send(self, session: aiohttp.ClientSession, number: int) -> None:
         for step in itertools.count(number):
-            url, body = self._urls[step % len(self._urls)], self._draw.choice(self._bodies)()
+            url, body = self._urls[step % len(self._urls)], self._rng.choice(self._bodies)()
             self.sent += 1
             with contextlib.suppress(aiohttp.ClientError, OSError, TimeoutError):
                 async with session.post(url, data=body, headers={"Content-Type": "application/json"}) as response:
@@ -81,15 +81,15 @@ async def _close_after(session: aiohttp.ClientSession, tasks: list[asyncio.Task[
     await session.close()
 
 
-def bad_requests(chain_id: int, draw: random.Random) -> list[Callable[[], bytes]]:
+def bad_request_factories(chain_id: int, rng: random.Random) -> list[Callable[[], bytes]]:
     """Makers of request bodies, each of which has to be answered with an error and change nothing."""
 
     def signed(chain: int, nonce: int, value: int, gas: int = GAS) -> str:
         raw = sign_transaction(
-            draw.randbytes(32),
+            rng.randbytes(32),
             chain_id=chain,
             nonce=nonce,
-            to=draw.randbytes(20),
+            to=rng.randbytes(20),
             value=value,
             data=b"",
             gas_limit=gas,
@@ -99,32 +99,32 @@ def bad_requests(chain_id: int, draw: random.Random) -> list[Callable[[], bytes]
         return "0x" + raw.hex()
 
     def send(make: Callable[[], Any]) -> Callable[[], bytes]:
-        return lambda: call("eth_sendRawTransaction", [make()])
+        return lambda: encode_request("eth_sendRawTransaction", [make()])
 
     return [
         send(lambda: signed(chain_id, 0, 1)),  # from an account without money
         send(lambda: signed(chain_id, 10**6, 0)),  # far in the future
         send(lambda: signed(chain_id + 1, 0, 0)),  # of another chain
         send(lambda: signed(chain_id, 0, 0, gas=20_999)),  # below its intrinsic gas
-        send(lambda: "0x7e" + draw.randbytes(80).hex()),  # a deposit from outside
-        send(lambda: "0x" + draw.randbytes(200).hex()),  # noise
+        send(lambda: "0x7e" + rng.randbytes(80).hex()),  # a deposit from outside
+        send(lambda: "0x" + rng.randbytes(200).hex()),  # noise
         send(lambda: "0x02"),
         send(lambda: {"not": "hex"}),
-        lambda: call("eth_getBlockByNumber", ["0x" + "f" * 70, True]),
-        lambda: call("eth_call", [{"to": 1}, "never"]),
-        lambda: call("eth_getLogs", [{"fromBlock": "0x0", "toBlock": "0x" + "f" * 15}]),
-        lambda: call("conductor_commitUnsafePayload", [{"executionPayload": {}}]),
-        lambda: call("conductor_transferLeaderToServer", ["nobody", "nowhere"]),
-        lambda: call("admin_postUnsafePayload", [{"executionPayload": None}]),
-        lambda: call("admin_startSequencer", ["0x" + "00" * 32]),
-        lambda: call("no_such_method", [[[]]]),
+        lambda: encode_request("eth_getBlockByNumber", ["0x" + "f" * 70, True]),
+        lambda: encode_request("eth_call", [{"to": 1}, "never"]),
+        lambda: encode_request("eth_getLogs", [{"fromBlock": "0x0", "toBlock": "0x" + "f" * 15}]),
+        lambda: encode_request("conductor_commitUnsafePayload", [{"executionPayload": {}}]),
+        lambda: encode_request("conductor_transferLeaderToServer", ["nobody", "nowhere"]),
+        lambda: encode_request("admin_postUnsafePayload", [{"executionPayload": None}]),
+        lambda: encode_request("admin_startSequencer", ["0x" + "00" * 32]),
+        lambda: encode_request("no_such_method", [[[]]]),
         lambda: b"[" * 2000,
         lambda: b'{"jsonrpc":"2.0","id":1',
-        lambda: draw.randbytes(300),
+        lambda: rng.randbytes(300),
         lambda: orjson.dumps([{"jsonrpc": "2.0", "id": n, "method": "eth_chainId"} for n in range(50)]),
     ]
 
 
-def call(method: str, params: list[Any]) -> bytes:
+def encode_request(method: str, params: list[Any]) -> bytes:
     """One JSON-RPC request."""
     return orjson.dumps({"jsonrpc": "2.0", "id": 1, "method": method, "params": params})

@@ -7,20 +7,20 @@ from xml.etree import ElementTree
 
 import pytest
 
-from flashblocks.chaos.cli import FAILED_STATUS, UNUSABLE_STATUS, app
-from flashblocks.chaos.expectation import Expect
-from flashblocks.chaos.history import GapAnnounced, Upgraded, write
-from flashblocks.chaos.judgement import judge
-from flashblocks.chaos.keeping import HISTORY_SUFFIX, REPORT_FILE, Kept, read_back
-from flashblocks.chaos.picture import Picture, Window, gap_bars
-from flashblocks.chaos.report import page
+from flashblocks.chaos.cli import EXIT_CANNOT_RUN, EXIT_FAILED, app
+from flashblocks.chaos.evaluation import evaluate
+from flashblocks.chaos.expectation import StreamExpectation
+from flashblocks.chaos.history import GapAnnounced, UpgradeActivated, write
+from flashblocks.chaos.html_report import render_report
+from flashblocks.chaos.result_store import HISTORY_SUFFIX, REPORT_FILE, ResultStore, load_results
 from flashblocks.chaos.target import DrillError
-from tests.chaos.histories import began, failover, seen
+from flashblocks.chaos.timeline_svg import TimelineChart, TimeWindow, gap_bars
+from tests.chaos.histories import drill_started, failover, seen
 
-VOID = {"meta", "br", "hr", "img", "link"}
+VOID_TAGS = {"meta", "br", "hr", "img", "link"}
 
 
-class Nesting(HTMLParser):
+class NestingChecker(HTMLParser):
     """Fails on a tag that is closed in the wrong place."""
 
     def __init__(self):
@@ -28,7 +28,7 @@ class Nesting(HTMLParser):
         self.open = []
 
     def handle_starttag(self, tag, attributes):
-        if tag not in VOID:
+        if tag not in VOID_TAGS:
             self.open.append(tag)
 
     def handle_startendtag(self, tag, attributes):
@@ -39,12 +39,12 @@ class Nesting(HTMLParser):
 
 
 def outcome(history):
-    return "kill-conductor", history, judge(history)
+    return "kill-conductor", history, evaluate(history)
 
 
-def test_the_page_is_well_formed_and_needs_nothing_else():
-    text = page([outcome(failover())])
-    nesting = Nesting()
+def test_report_is_well_formed_and_self_contained():
+    text = render_report([outcome(failover())])
+    nesting = NestingChecker()
     nesting.feed(text)
     assert nesting.open == []
     assert not re.search(r"(src|href)=\"(?!#)", text)
@@ -52,18 +52,22 @@ def test_the_page_is_well_formed_and_needs_nothing_else():
     assert "prefers-color-scheme: dark" in text
 
 
-def test_the_page_says_what_was_broken():
+def test_report_lists_violations():
     good, bad = failover(), [*failover(), seen(109.0, 2, 1, "proxy-0 text", 0)]
-    assert "all promises kept" in page([outcome(good)])
-    text = page([outcome(good), outcome(bad)])
+    assert "all promises kept" in render_report([outcome(good)])
+    text = render_report([outcome(good), outcome(bad)])
     assert "1 of 2 failed" in text
     assert "duplicate: proxy-0 text saw 2/1 twice" in text
     assert "✗ 5" in text
 
 
-def test_the_picture_shows_leaders_faults_subscribers_and_holes():
-    history = [*failover(silence_s=0.6), GapAnnounced(104.0, "proxy-0 text", 2, 3, 4), Upgraded(104.5, "lagoon", 3)]
-    picture = Picture(history)
+def test_timeline_shows_leaders_faults_subscribers_and_gaps():
+    history = [
+        *failover(silence_s=0.6),
+        GapAnnounced(104.0, "proxy-0 text", 2, 3, 4),
+        UpgradeActivated(104.5, "lagoon", 3),
+    ]
+    picture = TimelineChart(history)
     root = ElementTree.fromstring(picture.overview())
     texts = [element.text for element in root.iter() if element.text]
     for wanted in ("sequencer-0", "sequencer-1", "proxy-0 frames", "proxy-0 text", "transactions"):
@@ -76,52 +80,52 @@ def test_the_picture_shows_leaders_faults_subscribers_and_holes():
     assert "gap announced: 2/3–4" in titles
     assert "not connected" in titles
     assert "lagoon begins with block 3" in titles
-    assert ElementTree.fromstring(picture.close_up(judge(history).runs[0])) is not None
+    assert ElementTree.fromstring(picture.close_up(evaluate(history).runs[0])) is not None
 
 
-def test_a_moment_outside_the_window_stays_at_its_edge():
-    window = Window(10.0, 20.0)
+def test_time_outside_window_is_clamped():
+    window = TimeWindow(10.0, 20.0)
     assert window.x(0.0) == window.x(10.0) < window.x(15.0) < window.x(20.0) == window.x(99.0)
 
 
 def test_bars_over_the_bound_are_marked():
-    runs = judge(failover()).runs
+    runs = evaluate(failover()).runs
     assert 'class="bar over"' in gap_bars(runs, (100.0, 200.0))
     assert 'class="bar over"' not in gap_bars(runs, (300.0, 800.0))
     assert gap_bars([], None) == ""
 
 
 @pytest.mark.parametrize("silence_s", [0.35, 3.0])
-def test_a_kept_history_is_judged_again_and_the_page_written(tmp_path, capsys, silence_s):
-    header = began(drill="kill-follower-group", expect=Expect.UNNOTICED)
+def test_report_command_reevaluates_saved_history(tmp_path, capsys, silence_s):
+    header = drill_started(drill="kill-follower-group", expect=StreamExpectation.UNAFFECTED)
     history = failover(header, silence_s)
-    Kept(tmp_path / "kept").keep("kill-follower-group", history, judge(history))
+    ResultStore(tmp_path / "kept").save("kill-follower-group", history, evaluate(history))
     status = app(["report", str(tmp_path / "kept"), "--json"])
     (printed,) = json.loads(capsys.readouterr().out)
-    assert status == (0 if silence_s < 1 else FAILED_STATUS)
+    assert status == (0 if silence_s < 1 else EXIT_FAILED)
     assert (printed["drill"], printed["verdict"]) == ("kill-follower-group", "fail" if status else "pass")
     assert "kill-follower-group" in (tmp_path / "kept" / REPORT_FILE).read_text()
 
 
-def test_one_history_file_is_enough(tmp_path, capsys):
+def test_report_command_accepts_single_history_file(tmp_path, capsys):
     write(tmp_path / "mine.jsonl", failover())
     assert app(["report", str(tmp_path / "mine.jsonl"), "--output", str(tmp_path / "page.html")]) == 0
     assert "kill-conductor  pass" in capsys.readouterr().out
     assert (tmp_path / "page.html").exists()
 
 
-def test_what_cannot_be_read_is_said(tmp_path, capsys):
-    assert app(["report", str(tmp_path)]) == UNUSABLE_STATUS
+def test_reports_missing_or_unreadable_history(tmp_path, capsys):
+    assert app(["report", str(tmp_path)]) == EXIT_CANNOT_RUN
     assert "no history" in capsys.readouterr().err
     (tmp_path / f"x{HISTORY_SUFFIX}").write_text('{"type":"nonsense"}\n')
     with pytest.raises(DrillError, match="nonsense"):
-        read_back(tmp_path)
+        load_results(tmp_path)
 
 
-def test_logs_are_kept_beside_the_history(tmp_path):
+def test_logs_are_saved_next_to_history(tmp_path):
     (tmp_path / "logs").mkdir()
     (tmp_path / "logs" / "conductor-0.jsonl").write_text("{}\n")
-    kept = Kept(tmp_path / "kept")
-    kept.keep("x", failover(), judge(failover()))
-    assert (kept.keep_logs(tmp_path / "logs") / "conductor-0.jsonl").read_text() == "{}\n"
-    assert kept.keep_logs(tmp_path / "gone") is None
+    store = ResultStore(tmp_path / "kept")
+    store.save("x", failover(), evaluate(failover()))
+    assert (store.save_logs(tmp_path / "logs") / "conductor-0.jsonl").read_text() == "{}\n"
+    assert store.save_logs(tmp_path / "gone") is None

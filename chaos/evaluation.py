@@ -9,38 +9,46 @@ from itertools import pairwise
 
 import msgspec
 
-from flashblocks.chaos.checker import DUPLICATE, GAP, LOST_FLASHBLOCK, LOST_TRANSACTION, PROMISES, Report, check
-from flashblocks.chaos.expectation import MAY_PAUSE, Bound, Expect
+from flashblocks.chaos.checker import (
+    DUPLICATE,
+    GAP,
+    LOST_FLASHBLOCK,
+    LOST_TRANSACTION,
+    RULES_BY_GUARANTEE,
+    CheckReport,
+    check,
+)
+from flashblocks.chaos.expectation import MAY_PAUSE, RecoveryBound, StreamExpectation
 from flashblocks.chaos.history import (
-    Acknowledged,
-    Began,
-    Event,
-    Fault,
-    GaveUp,
-    Included,
-    Leads,
-    Lifted,
-    Observed,
-    Preconfirmed,
-    Restored,
+    ActorRestored,
+    DrillAborted,
+    DrillStarted,
+    FaultInjected,
+    FaultLifted,
+    FlashblockSeen,
+    HistoryEvent,
+    LeaderObserved,
+    ObservationEnded,
     SealedBlock,
-    Seen,
-    Sent,
+    TransactionAcknowledged,
+    TransactionIncluded,
+    TransactionPreconfirmed,
+    TransactionSent,
 )
 
-NOTICED_SILENCE_S = 2.0
+UNAFFECTED_SILENCE_S_MAX = 2.0
 """Where nobody should notice, the public stream may be silent this long: a slow machine is not a fault."""
 INTERRUPTION_S = 0.45
 """Two flashblocks further apart than this are a hole in the stream: more than two of its periods of 200 ms."""
-SERVED_GAP_MS = 1000.0
+SERVING_INTERVAL_P99_MS_MAX = 1000.0
 """Where users have to be served, ninety-nine of a hundred flashblocks come this soon after the one before."""
-FORGOTTEN_S = 10.0
+INCLUSION_DEADLINE_S = 10.0
 """An accepted transaction that is in no block this long after belongs to those that ingress should have sent again."""
 HALT_GRACE_S = 2.0
 """What was under way when the majority went may still arrive this long after."""
 
 
-class Run(msgspec.Struct, frozen=True, kw_only=True):
+class FaultRun(msgspec.Struct, frozen=True, kw_only=True):
     """One fault: who led before and after, and how long until the stream went on (milliseconds).
 
     `gap_ms` counts from the fault to the next flashblock nobody had seen. Where the stream has to stop, it counts from
@@ -61,7 +69,7 @@ class Run(msgspec.Struct, frozen=True, kw_only=True):
     restored_ms: float
 
 
-class Result(msgspec.Struct, frozen=True, kw_only=True):
+class DrillResult(msgspec.Struct, frozen=True, kw_only=True):
     """What `flashblocks drill … --json` prints; `kills` counts the faults, of whatever kind."""
 
     drill: str
@@ -83,11 +91,11 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
     flashblocks: int
     blocks: int
     seed: int
-    runs: list[Run]
+    runs: list[FaultRun]
     violations: list[str]
 
 
-class Fresh(msgspec.Struct, frozen=True):
+class FirstSighting(msgspec.Struct, frozen=True):
     """One flashblock of the public stream, when it was first seen; `epoch` 0 where nobody told."""
 
     at: float
@@ -96,21 +104,21 @@ class Fresh(msgspec.Struct, frozen=True):
     epoch: int
 
 
-def judge(history: Sequence[Event]) -> Result:
+def evaluate(history: Sequence[HistoryEvent]) -> DrillResult:
     """Judge one drill's history. One that does not tell its drill is judged by the promises alone."""
-    began = next((event for event in history if isinstance(event, Began)), None)
-    expect = began.expect if began is not None else Expect.GOES_ON
+    started = next((event for event in history if isinstance(event, DrillStarted)), None)
+    expect = started.expect if started is not None else StreamExpectation.CONTINUES
     report = check(history)
-    runs = list(runs_of(history, expect))
+    runs = list(fault_runs(history, expect))
     violations = [f"{violation.rule}: {violation.text}" for violation in report.violations]
-    violations += unexpected(history, runs, expect)
-    violations += forgotten(history)
-    violations += [f"given up: {event.reason}" for event in history if isinstance(event, GaveUp)]
-    if began is not None:
-        violations += _untested(history, began, runs)
+    violations += check_expectation(history, runs, expect)
+    violations += check_accepted_included(history)
+    violations += [f"given up: {event.reason}" for event in history if isinstance(event, DrillAborted)]
+    if started is not None:
+        violations += _check_drill_completed(history, started, runs)
     gaps = sorted(run.gap_ms for run in runs)
-    return Result(
-        drill=began.drill if began is not None else "",
+    return DrillResult(
+        drill=started.drill if started is not None else "",
         verdict="fail" if violations else "pass",
         kills=len(runs),
         lost=report.count(LOST_FLASHBLOCK, LOST_TRANSACTION),
@@ -119,64 +127,68 @@ def judge(history: Sequence[Event]) -> Result:
         gap_ms_p50=percentile(gaps, 50),
         gap_ms_p99=percentile(gaps, 99),
         gap_ms_max=percentile(gaps, 100),
-        within_bound=within(began.bound, gaps) if began is not None and runs else None,
-        broken_promises=list(report.broken()),
-        seed=began.seed if began is not None else 0,
+        within_bound=is_within_bound(started.bound, gaps) if started is not None and runs else None,
+        broken_promises=list(report.violated_guarantees()),
+        seed=started.seed if started is not None else 0,
         runs=runs,
         violations=violations,
         **_counts(history, report),
     )
 
 
-def runs_of(history: Sequence[Event], expect: Expect = Expect.GOES_ON) -> Iterator[Run]:
+def fault_runs(
+    history: Sequence[HistoryEvent], expect: StreamExpectation = StreamExpectation.CONTINUES
+) -> Iterator[FaultRun]:
     """The faults of a history that were observed to their end, in order."""
-    fresh = fresh_flashblocks(history)
-    numbers = sorted({event.run for event in history if isinstance(event, Fault)})
+    sightings = first_sightings(history)
+    numbers = sorted({event.run for event in history if isinstance(event, FaultInjected)})
     for number in numbers:
-        faults = [event for event in history if isinstance(event, Fault) and event.run == number]
-        ends = [event.at for event in history if isinstance(event, Observed) and event.run == number]
+        faults = [event for event in history if isinstance(event, FaultInjected) and event.run == number]
+        ends = [event.at for event in history if isinstance(event, ObservationEnded) and event.run == number]
         if not ends:
             continue
-        lifted = min((event.at for event in history if isinstance(event, Lifted) and event.run == number), default=0.0)
-        restored = [event.at for event in history if isinstance(event, Restored) and event.run == number]
-        leads = {event.after: event for event in history if isinstance(event, Leads) and event.run == number}
-        before, after = leads.get(False), leads.get(True)
-        began = faults[0].at
-        since = max(began, lifted) if expect is Expect.HALTS else began
-        yield Run(
+        lifted = min(
+            (event.at for event in history if isinstance(event, FaultLifted) and event.run == number), default=0.0
+        )
+        restored = [event.at for event in history if isinstance(event, ActorRestored) and event.run == number]
+        leaders = {event.after: event for event in history if isinstance(event, LeaderObserved) and event.run == number}
+        before, after = leaders.get(False), leaders.get(True)
+        injected_at = faults[0].at
+        since = max(injected_at, lifted) if expect is StreamExpectation.HALTS else injected_at
+        yield FaultRun(
             run=number,
             fault=faults[0].kind,
-            actor=_one_of([fault.actor for fault in faults]),
-            group=_one_of([fault.group for fault in faults]),
+            actor=_join_distinct([fault.actor for fault in faults]),
+            group=_join_distinct([fault.group for fault in faults]),
             pid=faults[0].pid,
             leader=before.group if before is not None else "",
             new_leader=after.group if after is not None else "",
             epoch=after.epoch if after is not None else 0,
-            gap_ms=_next_ms(fresh, since, ends[0], expect),
-            silence_ms=silence_ms(fresh, began, max([ends[0], *restored])),
-            restored_ms=round((max([ends[0], *restored]) - began) * 1000, 1),
+            gap_ms=_resume_ms(sightings, since, ends[0], expect),
+            silence_ms=longest_silence_ms(sightings, injected_at, max([ends[0], *restored])),
+            restored_ms=round((max([ends[0], *restored]) - injected_at) * 1000, 1),
         )
 
 
-def fresh_flashblocks(history: Sequence[Event]) -> list[Fresh]:
+def first_sightings(history: Sequence[HistoryEvent]) -> list[FirstSighting]:
     """The public stream: each flashblock when the first subscriber of a proxy saw it, and nothing that came late."""
     epochs: dict[tuple[int, int], int] = {}
     for event in history:  # the plain stream carries no epoch, the frames of the same flashblock do
-        if isinstance(event, Seen) and event.edge and event.epoch:
+        if isinstance(event, FlashblockSeen) and event.edge and event.epoch:
             epochs.setdefault((event.number, event.index), event.epoch)
-    fresh: list[Fresh] = []
+    sightings: list[FirstSighting] = []
     newest = (-1, -1)
     for event in history:
-        if isinstance(event, Seen) and event.edge and (event.number, event.index) > newest:
+        if isinstance(event, FlashblockSeen) and event.edge and (event.number, event.index) > newest:
             newest = (event.number, event.index)
-            fresh.append(Fresh(event.at, event.number, event.index, epochs.get(newest, 0)))
-    return fresh
+            sightings.append(FirstSighting(event.at, event.number, event.index, epochs.get(newest, 0)))
+    return sightings
 
 
-def silence_ms(fresh: Sequence[Fresh], since: float, until: float) -> float:
+def longest_silence_ms(sightings: Sequence[FirstSighting], since: float, until: float) -> float:
     """The longest time without a new flashblock of which some lies between the two moments, milliseconds."""
     longest, last = 0.0, since
-    for event in fresh:
+    for event in sightings:
         if event.at > since and last < until:
             longest = max(longest, event.at - last)
         if event.at <= until or last < until:
@@ -184,14 +196,14 @@ def silence_ms(fresh: Sequence[Fresh], since: float, until: float) -> float:
     return round(max(longest, until - last) * 1000, 1)
 
 
-def _next_ms(fresh: Sequence[Fresh], since: float, until: float, expect: Expect) -> float:
+def _resume_ms(sightings: Sequence[FirstSighting], since: float, until: float, expect: StreamExpectation) -> float:
     """Milliseconds until the stream went on: what the dead leader still had on the wire says nothing of that.
 
     It went on with a successor's first flashblock, or with the first one after an interruption; else with the next.
     Where the leader bore the fault for a while, the time counts from its last flashblock: there the stream stopped.
     """
-    before = max((event.epoch for event in fresh if event.at <= since), default=0)
-    after = [event for event in fresh if since < event.at <= until]
+    before = max((event.epoch for event in sightings if event.at <= since), default=0)
+    after = [event for event in sightings if since < event.at <= until]
     if expect in MAY_PAUSE:
         last = since
         for event in after:
@@ -202,94 +214,106 @@ def _next_ms(fresh: Sequence[Fresh], since: float, until: float, expect: Expect)
     return round(((after[0].at if after else until) - since) * 1000, 1)
 
 
-def unexpected(history: Sequence[Event], runs: Sequence[Run], expect: Expect) -> list[str]:
+def check_expectation(
+    history: Sequence[HistoryEvent], runs: Sequence[FaultRun], expect: StreamExpectation
+) -> list[str]:
     """What the drill says of the stream and was not so: it noticed the fault, or did not stop."""
-    if expect is Expect.UNNOTICED:
+    if expect is StreamExpectation.UNAFFECTED:
         return [
             f"noticed: fault {run.run}: no flashblock for {run.silence_ms:.0f} ms"
             for run in runs
-            if run.silence_ms > NOTICED_SILENCE_S * 1000
+            if run.silence_ms > UNAFFECTED_SILENCE_S_MAX * 1000
         ]
-    if expect is Expect.SERVES:
-        return _not_served(history)
-    if expect is not Expect.HALTS:
+    if expect is StreamExpectation.SERVES:
+        return _check_users_served(history)
+    if expect is not StreamExpectation.HALTS:
         return []
     texts = []
-    fresh = fresh_flashblocks(history)
+    sightings = first_sightings(history)
     for run in runs:
-        began = min(event.at for event in history if isinstance(event, Fault) and event.run == run.run)
-        lifted = min((event.at for event in history if isinstance(event, Lifted) and event.run == run.run), default=0.0)
-        late = [event for event in fresh if began + HALT_GRACE_S < event.at < lifted]
+        injected_at = min(event.at for event in history if isinstance(event, FaultInjected) and event.run == run.run)
+        lifted = min(
+            (event.at for event in history if isinstance(event, FaultLifted) and event.run == run.run), default=0.0
+        )
+        late = [event for event in sightings if injected_at + HALT_GRACE_S < event.at < lifted]
         if late:
             text = f"did not halt: fault {run.run}: {len(late)} flashblocks without a majority"
             texts.append(f"{text}, the first is {late[0].number}/{late[0].index}")
     return texts
 
 
-def _not_served(history: Sequence[Event]) -> list[str]:
+def _check_users_served(history: Sequence[HistoryEvent]) -> list[str]:
     """What users noticed while others did their worst."""
-    texts, fresh = [], fresh_flashblocks(history)
-    gaps_ms = sorted((after.at - before.at) * 1000 for before, after in pairwise(fresh))
-    if percentile(gaps_ms, 99) > SERVED_GAP_MS:
+    texts, sightings = [], first_sightings(history)
+    gaps_ms = sorted((after.at - before.at) * 1000 for before, after in pairwise(sightings))
+    if percentile(gaps_ms, 99) > SERVING_INTERVAL_P99_MS_MAX:
         texts.append(f"not served: p99 between two flashblocks {percentile(gaps_ms, 99):.0f} ms")
-    shown = {each for event in history if isinstance(event, Seen) and event.edge for each in event.transactions}
-    end = fresh[-1].at - FORGOTTEN_S if fresh else 0.0
-    sent = {event.transaction for event in history if isinstance(event, Sent) and event.at < end}
+    shown = {
+        each for event in history if isinstance(event, FlashblockSeen) and event.edge for each in event.transactions
+    }
+    end = sightings[-1].at - INCLUSION_DEADLINE_S if sightings else 0.0
+    sent = {event.transaction for event in history if isinstance(event, TransactionSent) and event.at < end}
     if missing := sent - shown:
         texts.append(f"not served: {len(missing)} of {len(sent)} transactions were not preconfirmed")
     return texts
 
 
-def forgotten(history: Sequence[Event]) -> list[str]:
+def check_accepted_included(history: Sequence[HistoryEvent]) -> list[str]:
     """Accepted transactions that never came into a block: no promise of the stream, but one of the RPC."""
     sealed = {transaction for event in history if isinstance(event, SealedBlock) for transaction in event.transactions}
     if not sealed:
         return []
-    end = max((event.at for event in history if isinstance(event, Seen) and event.edge), default=0.0)
+    end = max((event.at for event in history if isinstance(event, FlashblockSeen) and event.edge), default=0.0)
     lost = [
         event.transaction
         for event in history
-        if isinstance(event, Acknowledged) and event.at < end - FORGOTTEN_S and event.transaction not in sealed
+        if isinstance(event, TransactionAcknowledged)
+        and event.at < end - INCLUSION_DEADLINE_S
+        and event.transaction not in sealed
     ]
     return [f"forgotten: {len(lost)} accepted transactions are in no block, the first is {lost[0]}"] if lost else []
 
 
-def _untested(history: Sequence[Event], began: Began, runs: Sequence[Run]) -> list[str]:
+def _check_drill_completed(
+    history: Sequence[HistoryEvent], started: DrillStarted, runs: Sequence[FaultRun]
+) -> list[str]:
     texts = []
-    if len(runs) < began.count:
-        texts.append(f"unfinished: {len(runs)} of {began.count} faults were carried out")
+    if len(runs) < started.count:
+        texts.append(f"unfinished: {len(runs)} of {started.count} faults were carried out")
     elif not any(isinstance(event, SealedBlock) for event in history):
         texts.append("unfinished: the sealed chain was not read, so nobody knows what was lost")
-    if began.tps and not any(isinstance(event, Acknowledged) for event in history):
+    if started.tps and not any(isinstance(event, TransactionAcknowledged) for event in history):
         texts.append("no transaction was sent: nothing was tested")
     return texts
 
 
-def within(bound: Bound | None, gaps: Sequence[float]) -> bool | None:
+def is_within_bound(bound: RecoveryBound | None, gaps: Sequence[float]) -> bool | None:
     """Whether sorted gaps keep a bound; None when there is none to keep."""
     if bound is None:
         return None
     return percentile(gaps, 50) <= bound.p50_ms and percentile(gaps, 99) <= bound.p99_ms
 
 
-def _counts(history: Sequence[Event], report: Report) -> dict[str, int]:
-    def distinct(kind: type[Sent | Acknowledged | Preconfirmed | Included]) -> int:
+def _counts(history: Sequence[HistoryEvent], report: CheckReport) -> dict[str, int]:
+    def distinct(
+        kind: type[TransactionSent | TransactionAcknowledged | TransactionPreconfirmed | TransactionIncluded],
+    ) -> int:
         return len({event.transaction for event in history if isinstance(event, kind)})
 
     return {
         "transactions": report.transactions,
-        "sent": distinct(Sent),
-        "acknowledged": distinct(Acknowledged),
-        "preconfirmed": distinct(Preconfirmed),
-        "included": distinct(Included),
+        "sent": distinct(TransactionSent),
+        "acknowledged": distinct(TransactionAcknowledged),
+        "preconfirmed": distinct(TransactionPreconfirmed),
+        "included": distinct(TransactionIncluded),
         "flashblocks": report.flashblocks,
         "blocks": report.blocks,
     }
 
 
-def kept(result: Result) -> dict[int, bool]:
+def guarantees_held(result: DrillResult) -> dict[int, bool]:
     """Promise → whether this drill saw it kept."""
-    return {number: number not in result.broken_promises for number in PROMISES}
+    return {number: number not in result.broken_promises for number in RULES_BY_GUARANTEE}
 
 
 def percentile(values: Sequence[float], percent: float) -> float:
@@ -300,7 +324,7 @@ def percentile(values: Sequence[float], percent: float) -> float:
     return values[int(rank) - 1]
 
 
-def _one_of(names: Sequence[str]) -> str:
+def _join_distinct(names: Sequence[str]) -> str:
     """The one name, or how many there are: what was done to several is shown in the history."""
     distinct = list(dict.fromkeys(names))
     return distinct[0] if len(distinct) == 1 else "+".join(distinct)

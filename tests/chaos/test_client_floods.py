@@ -8,15 +8,15 @@ import structlog
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.server import RpcServer
 from flashblocks.actors.links.websocket.frame_server import FrameServer
-from flashblocks.chaos.strangers import ADDRESS, FLOODS, HOLD_S, Doors, Stranger
+from flashblocks.chaos.client_floods import FLOOD_SOURCE_ADDRESS, FLOODS, HOLD_S, FloodClient, FloodTargets
 
 
 @pytest.mark.parametrize("kind", FLOODS)
-async def test_a_stranger_is_answered_and_counts_as_somebody_else(kind, monkeypatch):
-    asked = []
+async def test_flood_client_gets_response_and_uses_its_own_address(kind, monkeypatch):
+    callers = []
 
     async def answer(*_):
-        asked.append(CALLER.get().address)
+        callers.append(CALLER.get().address)
         return "0x"
 
     methods = dict.fromkeys(("eth_getBlockByNumber", "eth_call", "eth_sendRawTransaction"), answer)
@@ -24,12 +24,12 @@ async def test_a_stranger_is_answered_and_counts_as_somebody_else(kind, monkeypa
     stream = FrameServer("127.0.0.1", 0)
     await rpc.start()
     await stream.start()
-    monkeypatch.setattr("flashblocks.chaos.strangers.HOLD_S", HOLD_S / 20)
-    doors = Doors([f"127.0.0.1:{stream.port}"], [f"127.0.0.1:{rpc.port}"], [f"127.0.0.1:{rpc.port}"])
+    monkeypatch.setattr("flashblocks.chaos.client_floods.HOLD_S", HOLD_S / 20)
+    targets = FloodTargets([f"127.0.0.1:{stream.port}"], [f"127.0.0.1:{rpc.port}"], [f"127.0.0.1:{rpc.port}"])
     account = {"private_key": "0x" + "11" * 32}
-    stranger = Stranger(doors, {"chain_id": 901, "accounts": [account]}, random.Random(1))
-    assert await FLOODS[kind](stranger)
-    assert set(asked) <= {ADDRESS}
-    assert bool(asked) == (kind in ("batches", "heavy-calls", "waiting-transactions"))
+    client = FloodClient(targets, {"chain_id": 901, "accounts": [account]}, random.Random(1))
+    assert await FLOODS[kind](client)
+    assert set(callers) <= {FLOOD_SOURCE_ADDRESS}
+    assert bool(callers) == (kind in ("batches", "heavy-calls", "waiting-transactions"))
     await rpc.close()
     await stream.close()

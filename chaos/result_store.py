@@ -10,8 +10,8 @@ from pathlib import Path
 import msgspec
 
 from flashblocks.chaos import history as histories
-from flashblocks.chaos.history import Event
-from flashblocks.chaos.judgement import Result, judge
+from flashblocks.chaos.evaluation import DrillResult, evaluate
+from flashblocks.chaos.history import HistoryEvent
 from flashblocks.chaos.target import DrillError
 
 HISTORY_SUFFIX = ".history.jsonl"
@@ -21,30 +21,30 @@ SUMMARY_FILE = "report.json"
 LOG_DIRECTORY = "logs"
 
 
-class Kept:
+class ResultStore:
     """One directory of outcomes; made when the first one is kept."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
 
-    def keep(self, name: str, history: Sequence[Event], result: Result) -> Path:
+    def save(self, name: str, history: Sequence[HistoryEvent], result: DrillResult) -> Path:
         """Keep one drill's outcome; returns the path of its history."""
         self.directory.mkdir(parents=True, exist_ok=True)
         path = self.directory / f"{name}{HISTORY_SUFFIX}"
         histories.write(path, history)
-        path.with_name(f"{name}{RESULT_SUFFIX}").write_bytes(pretty(result))
+        path.with_name(f"{name}{RESULT_SUFFIX}").write_bytes(pretty_json(result))
         return path
 
-    def keep_logs(self, log_directory: Path) -> Path | None:
+    def save_logs(self, log_directory: Path) -> Path | None:
         """Copy the cluster's logs; None when there are none to be had any more."""
-        kept = self.directory / LOG_DIRECTORY
+        destination = self.directory / LOG_DIRECTORY
         with contextlib.suppress(OSError, shutil.Error):
-            shutil.copytree(log_directory, kept, dirs_exist_ok=True)
-            return kept
+            shutil.copytree(log_directory, destination, dirs_exist_ok=True)
+            return destination
         return None
 
 
-def read_back(path: Path) -> list[tuple[str, list[Event], Result]]:
+def load_results(path: Path) -> list[tuple[str, list[HistoryEvent], DrillResult]]:
     """The histories of a directory, or the one history a path names, judged anew: (name, history, result).
 
     Raises DrillError when there is none, or one cannot be read.
@@ -59,10 +59,10 @@ def read_back(path: Path) -> list[tuple[str, list[Event], Result]]:
         except (OSError, ValueError) as error:
             raise DrillError(f"{file}: {error}") from None
         name = file.name.removesuffix(HISTORY_SUFFIX)
-        found.append((name, history, judge(history)))
+        found.append((name, history, evaluate(history)))
     return found
 
 
-def pretty(value: object) -> bytes:
+def pretty_json(value: object) -> bytes:
     """Indented JSON with a line end."""
     return msgspec.json.format(msgspec.json.encode(value), indent=2) + b"\n"

@@ -1,0 +1,117 @@
+"""An audit as one HTML page that needs nothing else, in the form of the drills' report."""
+
+from __future__ import annotations
+
+import time
+from html import escape
+from importlib.resources import files
+
+from flashblocks.chaos.audit.auditor import CAME_LATER, UNREADABLE, Audit
+from flashblocks.chaos.audit.stats import AuditStats, Timeline
+from flashblocks.chaos.checker import DUPLICATE, EQUIVOCATION, FORK, GAP, LOST_FLASHBLOCK, LOST_TRANSACTION, REORDERED
+from flashblocks.chaos.timeline_svg import LABEL_PX, RIGHT_PX, WIDTH_PX, TimelineChart, stats_row
+
+RULE_DESCRIPTIONS = {
+    GAP: "an index that did not come, or came out of its turn",
+    DUPLICATE: "an index that came again",
+    EQUIVOCATION: "two contents for one place",
+    LOST_TRANSACTION: "preconfirmed, and not in its block",
+    LOST_FLASHBLOCK: "a flashblock of which something is not in its block",
+    CAME_LATER: "preconfirmed in one block, sealed in a later one",
+    REORDERED: "sealed in another order than shown",
+    FORK: "a sealed block that another one replaced",
+    UNREADABLE: "a message that is no flashblock",
+}
+BARS_HEIGHT_PX, BARS_BASE_PX = 130, 106
+
+
+def render_audit_report(audit: Audit, rpc: str, now: float) -> str:
+    """The whole page."""
+    stats = audit.stats(now)
+    found = sum(stats.found.values())
+    title = f"{audit.source}: {'nothing wrong was found' if not found else f'{found} findings'}"
+    style = files("flashblocks.chaos").joinpath("report.css").read_text()
+    parts = [
+        '<!doctype html><html lang="en"><head><meta charset="utf-8">',
+        '<meta name="viewport" content="width=device-width, initial-scale=1">',
+        f"<title>{escape(title)}</title><style>{style}</style></head><body>",
+        f"<h1>{escape(title)}</h1>",
+        f'<p class="sub">{_format_time(audit.started_at)} to {_format_time(now)}, sealed blocks from {escape(rpc)}. '
+        f"The stream tells {'its' if stats.tells_hashes else 'no'} block hashes.</p>",
+        f"<section>{_stats_section(stats)}</section>",
+        _rules_table(stats),
+        f"<section><h3>Longest wait for a flashblock, milliseconds; red where something was found</h3>"
+        f'<div class="picture">{_interval_chart(audit.timeline)}</div></section>',
+        _findings_section(audit),
+        "</body></html>",
+    ]
+    return "\n".join(parts)
+
+
+def _stats_section(stats: AuditStats) -> str:
+    interval, sealed = stats.interval, stats.until_sealed
+    entries = (
+        (f"{stats.transactions}", "preconfirmed transactions"),
+        (f"{stats.not_in_block}", "not in their block"),
+        (f"{stats.came_later}", "of these in a later one"),
+        (f"{stats.moved}", "in another order"),
+        (f"{stats.broken_percent:.4f} %", "did not hold"),
+        (f"{stats.flashblocks}", "flashblocks"),
+        (f"{stats.blocks}", "blocks"),
+        (f"{interval.p50:.0f} ± {interval.deviation:.0f} ms", "between flashblocks"),
+        (f"{interval.p99:.0f} / {interval.most:.0f} ms", "p99 / longest"),
+        (f"{sealed.p50:.0f} / {sealed.p99:.0f} ms", "flashblock → sealed block, p50 / p99"),
+        (f"{stats.connections}", "connections"),
+    )
+    return stats_row(entries)
+
+
+def _rules_table(stats: AuditStats) -> str:
+    rows = "".join(
+        f'<tr><td><span class="badge {"fail" if rule in stats.found else "pass"}">{escape(rule)}</span></td>'
+        f'<td class="number">{stats.found.get(rule, 0)}</td><td class="wide">{escape(text)}</td></tr>'
+        for rule, text in RULE_DESCRIPTIONS.items()
+    )
+    return (
+        f'<div class="table"><table><tr><th>finding</th><th class="number">times</th><th></th></tr>{rows}</table></div>'
+    )
+
+
+def _interval_chart(timeline: Timeline) -> str:
+    """One bar for each stretch of time."""
+    longest_ms = max(each.longest_ms for each in timeline.bins) or 1.0
+    width = (WIDTH_PX - LABEL_PX - RIGHT_PX) / len(timeline.bins)
+    parts = [f'<svg viewBox="0 0 {WIDTH_PX} {BARS_HEIGHT_PX}" role="img" aria-label="longest wait over time">']
+    for position, each in enumerate(timeline.bins):
+        bar_height = max(1.0, each.longest_ms / longest_ms * (BARS_BASE_PX - 14))
+        x, over = LABEL_PX + position * width, " over" if each.findings else ""
+        text = f"{_format_time(timeline.started_at + position * timeline.width_s)}: {each.flashblocks} flashblocks, "
+        text += f"longest wait {each.longest_ms:.0f} ms, {each.findings} findings"
+        parts.append(
+            f'<rect class="bar{over}" x="{x:.1f}" y="{BARS_BASE_PX - bar_height:.1f}" width="{max(1.0, width * 0.85):.1f}" '
+            f'height="{bar_height:.1f}"><title>{text}</title></rect>'
+        )
+    parts.append(f'<text class="name" x="{LABEL_PX - 8}" y="18">{longest_ms:.0f} ms</text>')
+    parts.append(f'<text x="{LABEL_PX}" y="{BARS_BASE_PX + 15}">{_format_time(timeline.started_at)}</text>')
+    parts.append(f'<text class="name" x="{WIDTH_PX - RIGHT_PX}" y="{BARS_BASE_PX + 15}">')
+    return "".join(parts) + f"{_format_time(timeline.started_at + len(timeline.bins) * timeline.width_s)}</text></svg>"
+
+
+def _findings_section(audit: Audit) -> str:
+    if not audit.findings:
+        return ""
+    pictures = [
+        f"<details open><summary>{escape(rule)}: the stream around the last one</summary>"
+        f'<div class="picture">{TimelineChart(events).subscribers(rule)}</div></details>'
+        for rule, events in audit.context_by_rule.items()
+        if events
+    ]
+    items = "".join(
+        f"<li>{_format_time(each.at)} <b>{escape(each.rule)}</b>: {escape(each.text)}</li>"
+        for each in reversed(audit.findings)
+    )
+    return f'<section>{"".join(pictures)}<h3>The last findings</h3><ul class="broken">{items}</ul></section>'
+
+
+def _format_time(at: float) -> str:
+    return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(at))

@@ -1,0 +1,67 @@
+"""What operators do by hand, done to real conductors, and undone however the drill ends."""
+
+import asyncio
+import os
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from flashblocks.chaos.operator_faults import PauseConductors, TransferToPaused
+from flashblocks.chaos.target import ClusterClient, DrillError
+from tests.actors.group_under_test import Cluster, Group, cluster
+from tests.waiting import until
+
+
+@asynccontextmanager
+async def closing(target: ClusterClient) -> AsyncIterator[None]:
+    """Its connections are closed in the end."""
+    try:
+        yield
+    finally:
+        await target.close()
+
+
+def endpoints_entry(running: Cluster, group: Group) -> dict[str, Any]:
+    """The group as endpoints.json has it."""
+    url = f"http://127.0.0.1:{running.rpc_ports[group.index]}"
+    return {"name": group.name, "actors": {"conductor": {"rpc": url, "pid": os.getpid()}}}
+
+
+async def test_abandon_resumes_paused_conductor(tmp_path: Path, target: ClusterClient) -> None:
+    async with closing(target), cluster(tmp_path) as running:
+        (group,) = running.groups
+        fault = PauseConductors(target, [endpoints_entry(running, group)])
+        await fault.prepare()
+        assert group.conductor.component.control.core.control.paused
+        await asyncio.to_thread(fault.abandon)  # it does not give way to the conductor's loop, which is ours here
+        assert not group.conductor.component.control.core.control.paused
+        await asyncio.to_thread(fault.abandon)
+
+
+async def test_paused_conductor_passes_on_transferred_leadership(tmp_path: Path, target: ClusterClient) -> None:
+    async with closing(target), cluster(tmp_path, 3) as running:
+        leader = await until(lambda: running.leader, "a leader")
+        successor = next(group for group in running.groups if group is not leader)
+        epoch = leader.conductor.component.raft.ledger.epoch
+        fault = TransferToPaused(target, endpoints_entry(running, leader), endpoints_entry(running, successor))
+        await fault.prepare()
+        await fault.inject()
+        await until(
+            lambda: running.leader not in (None, successor) and running.leader.conductor, "somebody who may act leads"
+        )
+        assert running.leader.conductor.component.raft.ledger.epoch >= epoch + 2, "the paused one had it in between"
+        await asyncio.to_thread(fault.abandon)
+
+
+async def test_rejected_operator_call_raises(tmp_path: Path, target: ClusterClient) -> None:
+    async with closing(target), cluster(tmp_path, 3) as running:
+        leader = await until(lambda: running.leader, "a leader")
+        follower = next(group for group in running.groups if group is not leader)
+        fault = TransferToPaused(target, endpoints_entry(running, follower), endpoints_entry(running, leader))
+        with pytest.raises(
+            DrillError, match=f"{follower.name}/conductor refuses conductor_transferLeaderToServer: node"
+        ):
+            await fault.inject()

@@ -1,0 +1,102 @@
+"""The witness at an rpc-node, against a small server that answers as one does."""
+
+import asyncio
+
+import orjson
+import pytest
+from aiohttp import web
+
+from flashblocks.chaos.history import ConnectionChanged, PendingRead, PreconfirmationInvalidated
+from flashblocks.chaos.rpc_observer import RpcObserver
+
+WAIT_S_MAX = 20.0
+
+
+@pytest.fixture
+async def node():
+    """(http address, websocket address, what the node answers for `pending`)."""
+    responses = {"pending": {"number": "0x8", "transactions": ["0xaa"]}}
+
+    async def on_request(request):
+        if request.headers.get("Upgrade", "").lower() == "websocket":
+            return await subscribe(request)
+        results = {"eth_blockNumber": "0x7", "eth_getBlockByNumber": responses["pending"]}
+        calls = orjson.loads(await request.read())
+        if responses["pending"] == "refuse":
+            error = {"code": -32000, "message": "not ready"}
+            return web.json_response([{"jsonrpc": "2.0", "id": one["id"], "error": error} for one in calls])
+        return web.json_response(
+            [{"jsonrpc": "2.0", "id": one["id"], "result": results[one["method"]]} for one in calls]
+        )
+
+    async def subscribe(request):
+        websocket = web.WebSocketResponse()
+        await websocket.prepare(request)
+        subscription = orjson.loads((await websocket.receive()).data)
+        assert subscription["params"] == ["flashblockInvalidations"]
+        await websocket.send_str('{"jsonrpc":"2.0","id":1,"result":"0x1"}')
+        invalidation = {"blockNumber": "0x9", "transactions": ["0xbb"]}
+        note = {
+            "jsonrpc": "2.0",
+            "method": "eth_subscription",
+            "params": {"subscription": "0x1", "result": invalidation},
+        }
+        await websocket.send_str(orjson.dumps(note).decode())
+        await websocket.receive()
+        return websocket
+
+    application = web.Application()
+    application.router.add_route("*", "/", on_request)
+    runner = web.AppRunner(application)
+    await runner.setup()
+    site = web.TCPSite(runner, "127.0.0.1", 0)
+    await site.start()
+    host, port = runner.addresses[0]
+    yield f"http://{host}:{port}", f"ws://{host}:{port}/", responses
+    await runner.cleanup()
+
+
+async def observe_until(node, predicate):
+    """Let a witness run until its events satisfy `wanted`; returns them."""
+    events = []
+    task = asyncio.create_task(RpcObserver("rpc-0", node[0], node[1], events.append).run())
+    try:
+        async with asyncio.timeout(WAIT_S_MAX):
+            while not predicate(events):  # noqa: ASYNC110 – events is filled by a task
+                await asyncio.sleep(0.01)
+    finally:
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
+    return events
+
+
+def events_of_type(kind, events):
+    return [event for event in events if isinstance(event, kind)]
+
+
+async def test_records_pending_with_latest(node):
+    events = await observe_until(node, lambda events: len(events_of_type(PendingRead, events)) >= 2)
+    read = events_of_type(PendingRead, events)[0]
+    assert (read.source, read.latest, read.number, read.transactions) == ("rpc-0", 7, 8, ("0xaa",))
+
+
+async def test_records_null_pending(node):
+    node[2]["pending"] = None
+    events = await observe_until(node, lambda events: events_of_type(PendingRead, events))
+    assert events_of_type(PendingRead, events)[0].number is None
+
+
+async def test_skips_rejected_reads_and_records_invalidations(node):
+    node[2]["pending"] = "refuse"
+    events = await observe_until(node, lambda events: events_of_type(PreconfirmationInvalidated, events))
+    assert events_of_type(PendingRead, events) == []
+    invalidation = events_of_type(PreconfirmationInvalidated, events)[0]
+    assert (invalidation.source, invalidation.number, invalidation.transactions) == ("rpc-0", 9, ("0xbb",))
+    assert events_of_type(ConnectionChanged, events)[0].up
+
+
+async def test_retries_unreachable_node(node):
+    events = await observe_until(
+        ("http://127.0.0.1:1", "ws://127.0.0.1:1/"), lambda events: len(events_of_type(ConnectionChanged, events)) >= 2
+    )
+    assert not any(link.up for link in events_of_type(ConnectionChanged, events))
