@@ -12,11 +12,11 @@ from typing import Any
 
 import msgspec
 
-from flashblocks.cli.output import CommandError, say, say_json
+from flashblocks.cli.output import CommandError, print_json, print_line
 
-FOUND_STATUS, NOTHING_SEEN_STATUS = 1, 2
+VIOLATION_STATUS, NOTHING_SEEN_STATUS = 1, 2
 STEP_S = 0.25
-PAGE_EVERY_S = 30.0
+REPORT_INTERVAL_S = 30.0
 
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
@@ -40,44 +40,44 @@ def run(options: argparse.Namespace) -> int:
         raise CommandError("--duration must be more than 0")
     audit = Audit(options.stream, time.time())
     with suppress(KeyboardInterrupt):
-        asyncio.run(_follow(audit, options))
+        asyncio.run(_run_audit(audit, options))
     figures = audit.stats(time.time())
     if options.json:
-        say_json({"kind": "figures", **msgspec.to_builtins(figures)}, indented=False)
+        print_json({"kind": "figures", **msgspec.to_builtins(figures)}, indented=False)
     elif not sys.stdout.isatty():
         from rich.console import Console
 
-        from flashblocks.cli.audit_view import table
+        from flashblocks.cli.audit_view import statistics_table
 
-        Console().print(table(figures))
+        Console().print(statistics_table(figures))
     if not figures.flashblocks:
         raise CommandError("no flashblock was seen in a sealed block: nothing was judged", NOTHING_SEEN_STATUS)
-    return FOUND_STATUS if figures.found else 0
+    return VIOLATION_STATUS if figures.found else 0
 
 
-async def _follow(audit: Any, options: argparse.Namespace) -> None:
+async def _run_audit(audit: Any, options: argparse.Namespace) -> None:
     """Tell what is new, live where somebody looks; renew the page."""
     from rich.live import Live
 
     from flashblocks.chaos.audit.collector import collect
-    from flashblocks.cli.audit_view import live
+    from flashblocks.cli.audit_view import live_panel
 
-    looked_at = sys.stdout.isatty() and not options.json
+    interactive = sys.stdout.isatty() and not options.json
     following = asyncio.create_task(collect(options.stream, options.rpc, audit))
-    page_at = 0.0
-    with Live(auto_refresh=False) if looked_at else nullcontext() as screen:
+    report_at = 0.0
+    with Live(auto_refresh=False) if interactive else nullcontext() as screen:
         while True:
             now = time.time()
             ending = following.done()
-            news = audit.evaluate(now, final=ending)
+            results = audit.evaluate(now, final=ending)
             if screen is not None:
                 # narrower than the terminal: the ^C that it echoes at the end must not begin a line
-                screen.update(live(audit, now, screen.console.width - 3), refresh=True)
+                screen.update(live_panel(audit, now, screen.console.width - 3), refresh=True)
             else:
-                _tell(news, options.json)
-            if options.report is not None and (ending or now - page_at >= PAGE_EVERY_S):
-                _keep(audit, options, now)
-                page_at = now
+                _print_results(results, options.json)
+            if options.report is not None and (ending or now - report_at >= REPORT_INTERVAL_S):
+                _write_report(audit, options, now)
+                report_at = now
             if ending:
                 break
             await _pause(following, audit.started_at, options.duration)
@@ -85,33 +85,33 @@ async def _follow(audit: Any, options: argparse.Namespace) -> None:
         await following  # what ended it before the time was a bug of ours
 
 
-async def _pause(following: asyncio.Task[None], began: float, duration_s: float | None) -> None:
+async def _pause(following: asyncio.Task[None], started_at: float, duration_s: float | None) -> None:
     """Wait a moment; when the time is over, or Ctrl-C was pressed, end what is being followed."""
     try:
         await asyncio.wait([following], timeout=STEP_S)
     except asyncio.CancelledError:
         following.cancel()
-    if duration_s is not None and time.time() - began >= duration_s:
+    if duration_s is not None and time.time() - started_at >= duration_s:
         following.cancel()
     if following.cancelling():
         await asyncio.wait([following])
 
 
-def _tell(news: list[Any], as_json: bool) -> None:
+def _print_results(results: list[Any], as_json: bool) -> None:
     from flashblocks.chaos.audit.auditor import Finding
 
-    for each in news:
+    for each in results:
         is_finding = isinstance(each, Finding)
         if as_json:
-            say_json({"kind": "finding" if is_finding else "block", **msgspec.to_builtins(each)}, indented=False)
+            print_json({"kind": "finding" if is_finding else "block", **msgspec.to_builtins(each)}, indented=False)
         elif is_finding:
-            say(f"{time.strftime('%H:%M:%S', time.localtime(each.at))}  {each.rule}: {each.text}")
+            print_line(f"{time.strftime('%H:%M:%S', time.localtime(each.at))}  {each.rule}: {each.text}")
 
 
-def _keep(audit: Any, options: argparse.Namespace, now: float) -> None:
+def _write_report(audit: Any, options: argparse.Namespace, now: float) -> None:
     """Write the page, whole or not at all."""
     from flashblocks.chaos.audit.html_report import render_audit_report
 
-    beside = options.report.with_name(options.report.name + ".new")
-    beside.write_text(render_audit_report(audit, options.rpc, now))
-    beside.replace(options.report)
+    temporary = options.report.with_name(options.report.name + ".new")
+    temporary.write_text(render_audit_report(audit, options.rpc, now))
+    temporary.replace(options.report)

@@ -12,10 +12,10 @@ from rich.text import Text
 from flashblocks.chaos.audit.auditor import Audit
 from flashblocks.chaos.audit.stats import AuditStats
 
-SHOWN_FINDINGS = 8
+VIOLATIONS_SHOWN_MAX = 8
 
 
-def live(audit: Audit, now: float, width: int) -> RenderableType:
+def live_panel(audit: Audit, now: float, width: int) -> RenderableType:
     """How it stands, and the last findings."""
     figures, last = audit.stats(now), audit.last
     where = "waiting for a flashblock" if last is None else f"block {last.number}, index {last.index}"
@@ -27,14 +27,14 @@ def live(audit: Audit, now: float, width: int) -> RenderableType:
             "red",
             overflow="ellipsis",
         )
-        for each in list(audit.findings)[-SHOWN_FINDINGS:]
+        for each in list(audit.findings)[-VIOLATIONS_SHOWN_MAX:]
     ]
     for line in lines:
         line.no_wrap = True
     s = int(now - audit.started_at)
     footer = f"{s // 3600:d}:{s // 60 % 60:02d}:{s % 60:02d} · Ctrl-C ends the audit"
     return Panel(
-        Group(Text(where), "", table(figures), "", *lines),
+        Group(Text(where), "", statistics_table(figures), "", *lines),
         title=audit.source,
         subtitle=footer,
         border_style="blue",
@@ -42,7 +42,7 @@ def live(audit: Audit, now: float, width: int) -> RenderableType:
     )
 
 
-def table(figures: AuditStats) -> Table:
+def statistics_table(figures: AuditStats) -> Table:
     """The figures, one a line."""
     interval, sealed = figures.interval, figures.until_sealed
     broken = figures.not_in_block + figures.moved
@@ -60,10 +60,10 @@ def table(figures: AuditStats) -> Table:
         ("findings", ", ".join(f"{count} × {rule}" for rule, count in figures.found.items()) or "none"),
         ("connections", f"{figures.connections}"),
     ]
-    made = Table.grid(padding=(0, 3))
+    grid = Table.grid(padding=(0, 3))
     for name, value in rows:
-        made.add_row(name, Text(value, "red" if name == "findings" and figures.found else ""))
+        grid.add_row(name, Text(value, "red" if name == "findings" and figures.found else ""))
     if figures.unanswered or figures.unjudged:
         text = f"{figures.unanswered} calls unanswered, {figures.unjudged} flashblocks not judged: {figures.rpc_error}"
-        made.add_row("RPC", text)
-    return made
+        grid.add_row("RPC", text)
+    return grid

@@ -8,8 +8,8 @@ from flashblocks.actors.cluster.run_directory import RunDirectory, all_runs
 from flashblocks.actors.cluster.start import stop
 from flashblocks.actors.hosts.ray_watchdog import watched_addresses
 from flashblocks.actors.hosts.start import MissingRayToken, TeardownResult, tear_down
-from flashblocks.cli.output import CommandError, note, say
-from flashblocks.cli.running import DEFAULT_NAME
+from flashblocks.cli.discovery import DEFAULT_NAME
+from flashblocks.cli.output import CommandError, print_line, print_notice
 
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
@@ -25,7 +25,7 @@ def run(options: argparse.Namespace) -> int:
     """End the cluster; 0 also when nothing was running, because then it is down."""
     if options.address is not None:
         directory = RunDirectory(options.name or DEFAULT_NAME)
-        return _leave(directory, options.address)
+        return _tear_down(directory, options.address)
     runs = list(all_runs())
     if options.name is not None:
         runs = [RunDirectory(options.name)]
@@ -35,42 +35,44 @@ def run(options: argparse.Namespace) -> int:
             names = ", ".join(run.name for run in runs)
             raise CommandError(f"several clusters are running; use --all, or --name with one of: {names}")
     if not runs:
-        say("nothing is running")
+        print_line("nothing is running")
         if watched_addresses():
-            say("a system on many hosts whose files this host has lost: flashblocks down --address auto [--name NAME]")
+            print_line(
+                "a system on many hosts whose files this host has lost: flashblocks down --address auto [--name NAME]"
+            )
     for directory in runs:
         if directory.is_multi_host():
-            _leave(directory)
+            _tear_down(directory)
             continue
         existed = directory.path.exists()
         was_running = stop(directory)
-        say(_words(directory.name, was_running, existed))
+        print_line(_format_result(directory.name, was_running, existed))
     return 0
 
 
-def _leave(directory: RunDirectory, address: str = "") -> int:
-    note(f"{directory.name}: ending its actors on all hosts …")
+def _tear_down(directory: RunDirectory, address: str = "") -> int:
+    print_notice(f"{directory.name}: ending its actors on all hosts …")
     try:
-        left = tear_down(directory, address)
+        result = tear_down(directory, address)
     except MissingRayToken as error:
         raise CommandError(str(error)) from None
-    for line in left_words(directory, left):
-        say(line)
+    for line in format_teardown(directory, result):
+        print_line(line)
     return 0
 
 
-def left_words(directory: RunDirectory, left: TeardownResult) -> list[str]:
+def format_teardown(directory: RunDirectory, result: TeardownResult) -> list[str]:
     """What was ended on many hosts, and what could not be."""
     name = directory.name
-    if left.error:
-        return [f"{name}: Ray does not answer ({left.error}); only this host's files were removed"]
-    lines = [f"{name}: {left.actors} actors ended, files removed on {len(left.cleaned)} hosts; Ray goes on"]
-    if left.silent:
-        lines.append(f"{name}: no answer from {', '.join(left.silent)}: remove {directory.path} there by hand")
+    if result.error:
+        return [f"{name}: Ray does not answer ({result.error}); only this host's files were removed"]
+    lines = [f"{name}: {result.actors} actors ended, files removed on {len(result.cleaned)} hosts; Ray goes on"]
+    if result.silent:
+        lines.append(f"{name}: no answer from {', '.join(result.silent)}: remove {directory.path} there by hand")
     return lines
 
 
-def _words(name: str, was_running: bool, existed: bool) -> str:
+def _format_result(name: str, was_running: bool, existed: bool) -> str:
     if was_running:
         return f"{name}: ended; no process, port or temporary file is left"
     return f"{name}: was not running; cleaned up what a crash had left" if existed else f"{name}: was not running"

@@ -7,7 +7,7 @@ import time
 
 from flashblocks.actors.cluster.data_directory import build_rollup_config
 from flashblocks.actors.cluster.plan import ClusterOptions
-from flashblocks.cli.output import CommandError, say_json
+from flashblocks.cli.output import CommandError, print_json
 
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
@@ -44,5 +44,5 @@ def run(options: argparse.Namespace) -> int:
         ChainSpec.from_genesis(genesis)
     except ValueError as error:
         raise CommandError(str(error)) from None
-    say_json(build_rollup_config(genesis, ClusterOptions().slow_block_time_s) if options.rollup else genesis)
+    print_json(build_rollup_config(genesis, ClusterOptions().slow_block_time_s) if options.rollup else genesis)
     return 0

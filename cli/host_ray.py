@@ -28,7 +28,7 @@ from flashblocks.actors.hosts.ray_options import (
     redact_command,
 )
 from flashblocks.actors.hosts.ray_watchdog import WatchdogConfig, WatchdogFiles, launch, run_in_foreground
-from flashblocks.cli.output import CommandError, note, say, say_json
+from flashblocks.cli.output import CommandError, print_json, print_line, print_notice
 
 STARTED_S_MAX = 150.0  # three tries of the guard on a busy machine: Ray itself gives up after 30 s
 STOPPED_S_MAX = 30.0
@@ -36,21 +36,21 @@ POLL_S = 0.2
 LOG_TAIL_BYTES = 3000
 REDIS_PASSWORD_VARIABLE = "RAY_REDIS_PASSWORD"
 OVERRIDE_VARIABLE = "RAY_OVERRIDE_RESOURCES"
-ANYWHERE = "192.0.2.1"
+PROBE_ADDRESS = "192.0.2.1"
 PROBE_PORT = 9  # discard: nothing is sent, the kernel only says which of our addresses it would use
 
 
 def app(arguments: Sequence[str]) -> int:
     """Run ``flashblocks ray …``."""
-    options = parser().parse_args(list(arguments))
+    options = build_parser().parse_args(list(arguments))
     return int(options.run(options))
 
 
-def parser() -> argparse.ArgumentParser:
+def build_parser() -> argparse.ArgumentParser:
     """The words ``flashblocks ray`` takes."""
-    made = argparse.ArgumentParser(prog="flashblocks ray", description="Ray on this host of many")
-    verbs = made.add_subparsers(dest="verb", required=True, metavar="VERB")
-    _start_words(verbs.add_parser("start", help="start Ray here and keep it running; does nothing where it runs"))
+    parser = argparse.ArgumentParser(prog="flashblocks ray", description="Ray on this host of many")
+    verbs = parser.add_subparsers(dest="verb", required=True, metavar="VERB")
+    _add_start_options(verbs.add_parser("start", help="start Ray here and keep it running; does nothing where it runs"))
     stop = verbs.add_parser("stop", help="end this host's Ray, and nobody else's")
     stop.add_argument("--node-address", default=None, help="which, where this machine stands for several hosts")
     stop.set_defaults(run=_stop)
@@ -58,14 +58,14 @@ def parser() -> argparse.ArgumentParser:
     restart.add_argument("--node-address", default=None, help="which, where this machine stands for several hosts")
     restart.set_defaults(run=_restart)
     token = verbs.add_parser("token", help="make the token of a new cluster, unless there is one")
-    token.set_defaults(run=_token)
+    token.set_defaults(run=_create_token)
     listing = verbs.add_parser("ports", help="what Ray listens on, for the firewall")
     listing.add_argument("--json", action="store_true", help="machine-readable")
-    listing.set_defaults(run=_ports)
-    return made
+    listing.set_defaults(run=_print_ports)
+    return parser
 
 
-def _start_words(start: argparse.ArgumentParser) -> None:
+def _add_start_options(start: argparse.ArgumentParser) -> None:
     start.add_argument("--head", action="store_true", help="this host is Ray's head; nothing else runs on it")
     start.add_argument("--head-address", default="", metavar="HOST[:PORT]", help="the head to join")
     start.add_argument(
@@ -93,39 +93,39 @@ def _start_words(start: argparse.ArgumentParser) -> None:
 def _start(options: argparse.Namespace) -> int:
     wanted = _ray_options(options)
     try:
-        order = WatchdogConfig(
+        config = WatchdogConfig(
             command=ray_start_command(wanted, _ray_program()),
-            environment=ray_start_environment(wanted) | _told_by_launcher(),  # kept with the order, for a restart
+            environment=ray_start_environment(wanted) | _launcher_environment(),  # kept with the order, for a restart
             again=not wanted.head or bool(wanted.gcs_storage),
         )
     except RayOptionsError as error:
         raise CommandError(str(error), status=2) from None
     if options.dry_run:
-        for name, value in order.environment.items():
-            say(f"{name}={shlex.quote(value)}")
-        say(redact_command(order.command))
+        for name, value in config.environment.items():
+            print_line(f"{name}={shlex.quote(value)}")
+        print_line(redact_command(config.command))
         return 0
     if not token_path().is_file():
         raise CommandError(f"there is no token at {token_path()}; make one on one host: flashblocks ray token")
     files = WatchdogFiles(wanted.address)
     if options.restart:
-        _end_guard(files)
+        _stop_watchdog(files)
     if options.foreground:
-        return run_in_foreground(files, order)
+        return run_in_foreground(files, config)
     if files.read_status() is not None:
         return _wait_until_running(files, wanted.address)
-    return _start_guard(files, order, wanted.address)
+    return _start_watchdog(files, config, wanted.address)
 
 
-def _told_by_launcher() -> dict[str, str]:
+def _launcher_environment() -> dict[str, str]:
     """What a cloud's worker is for, as Ray's launcher says it."""
     return {OVERRIDE_VARIABLE: os.environ[OVERRIDE_VARIABLE]} if os.environ.get(OVERRIDE_VARIABLE) else {}
 
 
-def _start_guard(files: WatchdogFiles, order: WatchdogConfig, address: str) -> int:
+def _start_watchdog(files: WatchdogFiles, config: WatchdogConfig, address: str) -> int:
     files.create_root()
-    guard = launch(files, order)
-    while files.read_status() is None and guard.poll() is None:
+    watchdog = launch(files, config)
+    while files.read_status() is None and watchdog.poll() is None:
         time.sleep(POLL_S)
     return _wait_until_running(files, address)
 
@@ -135,7 +135,7 @@ def _wait_until_running(files: WatchdogFiles, address: str) -> int:
     while time.monotonic() < deadline and (found := files.read_status()) is not None:
         pid, is_running = found
         if is_running:
-            say(f"Ray runs on {address} and is kept running (guard: pid {pid}, log: {files.log})")
+            print_line(f"Ray runs on {address} and is kept running (guard: pid {pid}, log: {files.log})")
             return 0
         time.sleep(POLL_S)
     tail = files.log.read_bytes()[-LOG_TAIL_BYTES:].decode(errors="replace") if files.log.exists() else ""
@@ -146,8 +146,8 @@ def _wait_until_running(files: WatchdogFiles, address: str) -> int:
 def _ray_options(options: argparse.Namespace) -> RayOptions:
     import json
 
-    facing = gcs_address(options.head_address).rpartition(":")[0] if options.head_address else ""
-    address = options.node_address or own_address(facing)
+    destination = gcs_address(options.head_address).rpartition(":")[0] if options.head_address else ""
+    address = options.node_address or own_address(destination)
     if options.resources is not None:
         try:
             resources = {str(name): float(value) for name, value in json.loads(options.resources).items()}
@@ -170,14 +170,14 @@ def _ray_options(options: argparse.Namespace) -> RayOptions:
     )
 
 
-def own_address(facing: str = "") -> str:
+def own_address(destination: str = "") -> str:
     """This host's address on the way to *facing*, or to anywhere; raises `CommandError` when there is no way."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         try:
-            probe.connect((facing or ANYWHERE, PROBE_PORT))
+            probe.connect((destination or PROBE_ADDRESS, PROBE_PORT))
         except OSError as error:
-            if facing:
-                raise CommandError(f"no route to {facing} ({error}); say --node-address") from None
+            if destination:
+                raise CommandError(f"no route to {destination} ({error}); say --node-address") from None
             return _only_address()
         address: str = probe.getsockname()[0]
     return address
@@ -216,24 +216,24 @@ def _stop(options: argparse.Namespace) -> int:
     address = options.node_address or own_address()
     files = WatchdogFiles(address)
     if files.read_status() is None:
-        say(f"no Ray is kept running on {address}")
+        print_line(f"no Ray is kept running on {address}")
         return 0
-    _end_guard(files)
-    say(f"Ray on {address} was ended")
+    _stop_watchdog(files)
+    print_line(f"Ray on {address} was ended")
     return 0
 
 
 def _restart(options: argparse.Namespace) -> int:
     address = options.node_address or own_address()
     files = WatchdogFiles(address)
-    order = files.read_config() if files.read_status() is not None else None
-    if order is None:
+    config = files.read_config() if files.read_status() is not None else None
+    if config is None:
         raise CommandError(f"no Ray is kept running on {address}; start it with: flashblocks ray start")
-    _end_guard(files)
-    return _start_guard(files, order, address)
+    _stop_watchdog(files)
+    return _start_watchdog(files, config, address)
 
 
-def _end_guard(files: WatchdogFiles) -> None:
+def _stop_watchdog(files: WatchdogFiles) -> None:
     deadline = time.monotonic() + STOPPED_S_MAX
     while (found := files.read_status()) is not None and time.monotonic() < deadline:
         if found[0]:
@@ -244,7 +244,7 @@ def _end_guard(files: WatchdogFiles) -> None:
         time.sleep(POLL_S)
 
 
-def _token(options: argparse.Namespace) -> int:
+def _create_token(options: argparse.Namespace) -> int:
     from flashblocks.actors.cluster.data_directory import write_secret
 
     path = token_path()
@@ -252,17 +252,17 @@ def _token(options: argparse.Namespace) -> int:
     existed = path.exists()
     write_secret(path)
     if path.stat().st_mode & 0o077:
-        note(f"others can read {path}; it is made private")
+        print_notice(f"others can read {path}; it is made private")
         path.chmod(0o600)
-    say(f"{path}: {'kept' if existed else 'made'}; ray up delivers it to every host (file_mounts)")
+    print_line(f"{path}: {'kept' if existed else 'made'}; ray up delivers it to every host (file_mounts)")
     return 0
 
 
-def _ports(options: argparse.Namespace) -> int:
+def _print_ports(options: argparse.Namespace) -> int:
     found = ray_ports()
     if options.json:
-        say_json([each._asdict() for each in found])
+        print_json([each._asdict() for each in found])
     else:
         for each in found:
-            say(f"{each.port:<12} {each.where:<11} {each.what}")
+            print_line(f"{each.port:<12} {each.where:<11} {each.what}")
     return 0

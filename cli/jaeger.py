@@ -16,7 +16,7 @@ from flashblocks.tracing import names
 from flashblocks.tracing.context import run_name
 from flashblocks.tracing.reading import Span, newest, spans_of_jaeger, spans_of_otlp
 
-ANSWER_S_MAX = 5.0
+RESPONSE_S_MAX = 5.0
 TRACES_MAX = 50
 LOOK_BACK_S = 2 * 24 * 3600
 
@@ -30,21 +30,21 @@ class Jaeger:
 
     def __init__(self, url: str) -> None:
         self._url = url.rstrip("/")
-        self.place = f"at {url}"
+        self.location = f"at {url}"
 
     def by_id(self, trace_id: str) -> Sequence[Span]:
         """All spans of a trace."""
-        return self._first(
-            lambda: self._ask(f"/api/v3/traces/{trace_id}", _spans_of_v3),
-            lambda: self._ask(f"/api/traces/{trace_id}", spans_of_jaeger),
+        return self._first_supported(
+            lambda: self._get_spans(f"/api/v3/traces/{trace_id}", _spans_of_v3),
+            lambda: self._get_spans(f"/api/traces/{trace_id}", spans_of_jaeger),
         )
 
-    def roots(self, operation: str, tag: str, value: str) -> Sequence[Span]:
+    def find_root_candidates(self, operation: str, tag: str, value: str) -> Sequence[Span]:
         """Spans of the traces in which one of this operation has this tag; of this run, where it is known."""
         run, tags = run_name().hex(), {tag: value} if tag else {}
         return self._search("conductor", operation, tags | ({names.RUN: run} if run else {}))
 
-    def sent(self, tx_hash: str) -> Span | None:
+    def find_send_span(self, tx_hash: str) -> Span | None:
         """The root of a transaction's trace, by what it says: of whatever run."""
         tags = {names.TX_HASH: tx_hash}
         return newest(
@@ -54,15 +54,15 @@ class Jaeger:
     def _search(self, service: str, operation: str, tags: Mapping[str, str]) -> Sequence[Span]:
         """Spans of the newest traces in which one span of this service and operation has these tags."""
         # The old search first: the new one is there for longer than it has known tags.
-        return self._first(
-            lambda: self._ask(_old_search(service, operation, tags), spans_of_jaeger),
-            lambda: self._ask(_search(service, operation, tags), _spans_of_v3),
+        return self._first_supported(
+            lambda: self._get_spans(_legacy_search_path(service, operation, tags), spans_of_jaeger),
+            lambda: self._get_spans(_v3_search_path(service, operation, tags), _spans_of_v3),
         )
 
-    def _first(self, *ways: Callable[[], Sequence[Span]]) -> Sequence[Span]:
-        for way in ways:
+    def _first_supported(self, *queries: Callable[[], Sequence[Span]]) -> Sequence[Span]:
+        for query in queries:
             try:
-                return way()
+                return query()
             except _NoSuchPath:
                 continue
         raise CommandError(
@@ -70,31 +70,31 @@ class Jaeger:
             " 4317 and 4318 take spans"
         )
 
-    def _ask(self, path: str, read: Callable[[Any], Iterator[Span]]) -> Sequence[Span]:
+    def _get_spans(self, path: str, read: Callable[[Any], Iterator[Span]]) -> Sequence[Span]:
         try:
-            with urllib.request.urlopen(self._url + path, timeout=ANSWER_S_MAX) as response:
-                said = response.read()
-            if not said.lstrip().startswith(b"{"):
+            with urllib.request.urlopen(self._url + path, timeout=RESPONSE_S_MAX) as response:
+                body = response.read()
+            if not body.lstrip().startswith(b"{"):
                 raise _NoSuchPath
-            return list(read(json.loads(said)))
+            return list(read(json.loads(body)))
         except urllib.error.HTTPError as error:
             with error:
-                said = error.read()
-            if error.code == 404 and said.lstrip().startswith(b"{"):
+                body = error.read()
+            if error.code == 404 and body.lstrip().startswith(b"{"):
                 return []  # the words of the query service: there is no such trace
             if error.code in (404, 405):
                 raise _NoSuchPath from None
-            raise CommandError(f"Jaeger at {self._url}: {error}: {said[:200].decode(errors='replace')}") from None
+            raise CommandError(f"Jaeger at {self._url}: {error}: {body[:200].decode(errors='replace')}") from None
         except (OSError, ValueError, KeyError, TypeError) as error:
             raise CommandError(f"Jaeger at {self._url} does not answer: {error}") from None
 
 
-def _old_search(service: str, operation: str, tags: Mapping[str, str]) -> str:
+def _legacy_search_path(service: str, operation: str, tags: Mapping[str, str]) -> str:
     query = {"service": service, "operation": operation, "limit": TRACES_MAX, "lookback": "2d"}
     return "/api/traces?" + urllib.parse.urlencode({**query, "tags": json.dumps(tags)} if tags else query)
 
 
-def _search(service: str, operation: str, tags: Mapping[str, str]) -> str:
+def _v3_search_path(service: str, operation: str, tags: Mapping[str, str]) -> str:
     now = time.time()
     since, until = (datetime.fromtimestamp(at, UTC).isoformat() for at in (now - LOOK_BACK_S, now))
     query = {
@@ -109,5 +109,5 @@ def _search(service: str, operation: str, tags: Mapping[str, str]) -> str:
     )
 
 
-def _spans_of_v3(answer: Mapping[str, Any]) -> Iterator[Span]:
-    yield from spans_of_otlp(answer["result"])
+def _spans_of_v3(response: Mapping[str, Any]) -> Iterator[Span]:
+    yield from spans_of_otlp(response["result"])

@@ -10,11 +10,11 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any
 
 from flashblocks.actors.cluster.run_directory import RunDirectory
-from flashblocks.cli.output import CommandError, say, say_json
-from flashblocks.cli.running import add_name, endpoints, find
+from flashblocks.cli.discovery import add_name_option, find_cluster, load_endpoints
+from flashblocks.cli.output import CommandError, print_json, print_line
 
 TRANSFER_S_MAX = 15.0
-ANSWER_S_MAX = 10.0
+RESPONSE_S_MAX = 10.0
 POLL_S = 0.05
 
 
@@ -26,43 +26,49 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
     transfer.add_argument("--to", metavar="NAME", help="the group that shall lead (default: the ledger's choice)")
     kill = verbs.add_parser("kill", help="SIGKILL the leading conductor now, and say who leads then")
     for each in (show, transfer, kill):
-        add_name(each)
+        add_name_option(each)
         each.add_argument("--json", action="store_true", help="machine-readable")
 
 
 def run(options: argparse.Namespace) -> int:
     """Show, transfer or kill."""
-    directory = find(options.name)
-    groups = endpoints(directory)["groups"]
+    directory = find_cluster(options.name)
+    groups = load_endpoints(directory)["groups"]
     if options.verb == "show":
-        return _tell(asyncio.run(_ask(directory, lambda target: _leader(target, groups))), options.json, "leads")
+        return _print_leader(
+            asyncio.run(_with_target(directory, lambda target: _current_leader(target, groups))), options.json, "leads"
+        )
     if options.verb == "kill":
-        return _tell(asyncio.run(_ask(directory, lambda target: _kill(target, groups))), options.json, "leads now")
-    leader = asyncio.run(_ask(directory, lambda target: _transfer(target, groups, options.to)))
-    return _tell(leader, options.json, "leads now")
+        return _print_leader(
+            asyncio.run(_with_target(directory, lambda target: _kill(target, groups))), options.json, "leads now"
+        )
+    leader = asyncio.run(_with_target(directory, lambda target: _transfer(target, groups, options.to)))
+    return _print_leader(leader, options.json, "leads now")
 
 
-def _tell(leader: Mapping[str, Any], as_json: bool, verb: str) -> int:
+def _print_leader(leader: Mapping[str, Any], as_json: bool, verb: str) -> int:
     if as_json:
-        say_json(leader)
+        print_json(leader)
     else:
         took = f", {leader['took_ms']:.0f} ms after the request" if "took_ms" in leader else ""
         active = "" if leader["active"] else " (its op-node does not sequence yet)"
-        say(f"{leader['group']} {verb}, epoch {leader['epoch']}{active}{took}")
+        print_line(f"{leader['group']} {verb}, epoch {leader['epoch']}{active}{took}")
     return 0
 
 
-async def _ask(directory: RunDirectory, question: Callable[[Any], Awaitable[dict[str, Any]]]) -> dict[str, Any]:
+async def _with_target(
+    directory: RunDirectory, operation: Callable[[Any], Awaitable[dict[str, Any]]]
+) -> dict[str, Any]:
     from flashblocks.chaos.target import ClusterClient
 
     target = ClusterClient(directory.endpoints)
     try:
-        return await question(target)
+        return await operation(target)
     finally:
         await target.close()
 
 
-async def _leader(target: Any, groups: Sequence[Any]) -> dict[str, Any]:
+async def _current_leader(target: Any, groups: Sequence[Any]) -> dict[str, Any]:
     from flashblocks.cli.snapshot import leader_entry
 
     leader = leader_entry(await target.find_leader(groups))
@@ -74,18 +80,18 @@ async def _leader(target: Any, groups: Sequence[Any]) -> dict[str, Any]:
 async def _transfer(target: Any, groups: Sequence[Any], wanted: str | None) -> dict[str, Any]:
     from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 
-    doors = {group["name"]: group["actors"]["conductor"]["rpc"] for group in groups}
-    if wanted is not None and wanted not in doors:
-        raise CommandError(f"--to {wanted}: no such group; groups: {', '.join(doors)}")
-    old = await _leader(target, groups)
+    conductor_urls = {group["name"]: group["actors"]["conductor"]["rpc"] for group in groups}
+    if wanted is not None and wanted not in conductor_urls:
+        raise CommandError(f"--to {wanted}: no such group; groups: {', '.join(conductor_urls)}")
+    old = await _current_leader(target, groups)
     if old["group"] == wanted:
         return {**old, "took_ms": 0.0}
     started = time.monotonic()
     try:
-        await _ask_for_transfer(target.client(doors[old["group"]]), wanted)
+        await _request_transfer(target.client(conductor_urls[old["group"]]), wanted)
     except (RpcRejected, RpcNoResponse) as error:
         raise CommandError(f"{old['group']} did not hand over: {error}") from None
-    return await _next_leader(target, groups, old, started)
+    return await _wait_for_new_leader(target, groups, old, started)
 
 
 async def _kill(target: Any, groups: Sequence[Any]) -> dict[str, Any]:
@@ -94,14 +100,16 @@ async def _kill(target: Any, groups: Sequence[Any]) -> dict[str, Any]:
 
     try:
         group, _ = await target.wait_for_leader(TRANSFER_S_MAX)
-        old, started = await _leader(target, groups), time.monotonic()
+        old, started = await _current_leader(target, groups), time.monotonic()
         send_signal(group["actors"]["conductor"]["pid"], signal.SIGKILL)
     except DrillError as error:
         raise CommandError(str(error)) from None
-    return await _next_leader(target, groups, old, started)
+    return await _wait_for_new_leader(target, groups, old, started)
 
 
-async def _next_leader(target: Any, groups: Sequence[Any], old: Mapping[str, Any], started: float) -> dict[str, Any]:
+async def _wait_for_new_leader(
+    target: Any, groups: Sequence[Any], old: Mapping[str, Any], started: float
+) -> dict[str, Any]:
     from flashblocks.cli.snapshot import leader_entry
 
     while time.monotonic() - started < TRANSFER_S_MAX:
@@ -112,12 +120,12 @@ async def _next_leader(target: Any, groups: Sequence[Any], old: Mapping[str, Any
     raise CommandError(f"no new active leader within {TRANSFER_S_MAX:.0f} s; look at: flashblocks status")
 
 
-async def _ask_for_transfer(conductor: Any, wanted: str | None) -> None:
+async def _request_transfer(conductor: Any, wanted: str | None) -> None:
     if wanted is None:
-        await conductor.call("conductor_transferLeader", timeout_s=ANSWER_S_MAX)
+        await conductor.call("conductor_transferLeader", timeout_s=RESPONSE_S_MAX)
         return
-    membership = await conductor.call("conductor_clusterMembership", timeout_s=ANSWER_S_MAX)
+    membership = await conductor.call("conductor_clusterMembership", timeout_s=RESPONSE_S_MAX)
     address = next((each["addr"] for each in membership["servers"] if each["id"] == wanted), None)
     if address is None:
         raise CommandError(f"{wanted} is no member of the Raft cluster")
-    await conductor.call("conductor_transferLeaderToServer", wanted, address, timeout_s=ANSWER_S_MAX)
+    await conductor.call("conductor_transferLeaderToServer", wanted, address, timeout_s=RESPONSE_S_MAX)

@@ -6,15 +6,15 @@ import argparse
 import asyncio
 from typing import Any
 
-from flashblocks.cli.output import CommandError, say, say_json
-from flashblocks.cli.running import add_name, endpoints, find
+from flashblocks.cli.discovery import add_name_option, find_cluster, load_endpoints
+from flashblocks.cli.output import CommandError, print_json, print_line
 
 LOST_STATUS = 1
 
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
     """Add the options."""
-    add_name(parser)
+    add_name_option(parser)
     parser.add_argument("--tps", type=float, help="transactions per second")
     parser.add_argument("--duration", type=float, help="seconds")
     parser.add_argument("--burst", type=int, help="so many within one second, instead of --tps and --duration")
@@ -28,9 +28,9 @@ def run(options: argparse.Namespace) -> int:
 
     from flashblocks.chaos.load import LoadError, LoadGenerator, LoadOptions
 
-    tps, duration = _rate(options)
+    tps, duration = _rate_and_duration(options)
     mix = tuple(part.strip() for part in (options.mix or "transfer").split(",") if part.strip())
-    found = endpoints(find(options.name))
+    found = load_endpoints(find_cluster(options.name))
     try:
         wanted = LoadOptions(tps=tps, duration_s=duration, mix=mix)
         report = asyncio.run(_run(LoadGenerator(found, wanted)))
@@ -38,13 +38,13 @@ def run(options: argparse.Namespace) -> int:
         raise CommandError(str(error)) from None
     table = msgspec.to_builtins(report)
     if options.json:
-        say_json(table)
+        print_json(table)
     else:
-        _tell(table)
+        _print_report(table)
     return 0 if report.sealed >= report.sent else LOST_STATUS
 
 
-def _rate(options: argparse.Namespace) -> tuple[float, float]:
+def _rate_and_duration(options: argparse.Namespace) -> tuple[float, float]:
     """Transactions per second, and for how many seconds."""
     if options.burst is not None:
         if options.tps is not None or options.duration is not None:
@@ -63,21 +63,21 @@ async def _run(load: Any) -> Any:
     return await load.run()
 
 
-def _tell(report: dict[str, Any]) -> None:
-    say(
+def _print_report(report: dict[str, Any]) -> None:
+    print_line(
         f"sent {report['sent']} of {report['due']} due ({report['tps_wanted']:g}/s wanted), "
         f"preconfirmed {report['preconfirmed']}, sealed {report['sealed']} ({report['tps_sealed']:g}/s)"
     )
-    for key, words in (
+    for key, label in (
         ("accepted_ms", "due → accepted"),
         ("preconfirmed_ms", "due → seen on the stream"),
         ("sealed_ms", "due → sealed"),
     ):
         values = report[key]
         if values:
-            say(f"  {words:<26}" + "  ".join(f"{name} {value:8.1f} ms" for name, value in values.items()))
+            print_line(f"  {label:<26}" + "  ".join(f"{name} {value:8.1f} ms" for name, value in values.items()))
     for key in ("refused", "unknown", "not_sent_in_time"):
         if report[key]:
-            say(f"  {key.replace('_', ' ')}: {report[key]}")
+            print_line(f"  {key.replace('_', ' ')}: {report[key]}")
     for text, count in report["errors"].items():
-        say(f"  {count} × {text}")
+        print_line(f"  {count} × {text}")

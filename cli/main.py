@@ -14,12 +14,12 @@ import sys
 from collections.abc import Sequence
 
 from flashblocks.actors.component.help import HelpFormatter
-from flashblocks.cli.output import CommandError, leave_reader
+from flashblocks.cli.output import CommandError, discard_stdout
 
 INTERRUPTED_STATUS = 130
-FILES_DEEP_MAX = 8
+OPTION_FILE_DEPTH_MAX = 8
 # What is quoted, which is kept, or a comment.
-_BESIDE_WORDS = re.compile(r"""('[^']*'|"(?:\\.|[^"\\])*"|\\.)|(?<!\S)#[^\n]*""", re.DOTALL)
+_QUOTED_OR_COMMENT = re.compile(r"""('[^']*'|"(?:\\.|[^"\\])*"|\\.)|(?<!\S)#[^\n]*""", re.DOTALL)
 
 COMMANDS = {
     "up": ("flashblocks.cli.up", "start a cluster on this machine and show it live"),
@@ -62,14 +62,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
         print(f"flashblocks: unknown command {command!r}\n\n{overview()}", file=sys.stderr)
         return 2
     try:
-        return _run(command, _written_out(rest))
+        return _run(command, _expand_option_files(rest))
     except CommandError as error:
         print(f"flashblocks {command}: {error}", file=sys.stderr)
         return error.status
     except KeyboardInterrupt:
         return INTERRUPTED_STATUS
     except BrokenPipeError:  # the reader of our output (head, say) has seen enough
-        leave_reader()
+        discard_stdout()
         return 0
 
 
@@ -90,7 +90,7 @@ def overview() -> str:
     )
 
 
-def _written_out(words: Sequence[str], depth: int = FILES_DEEP_MAX) -> list[str]:
+def _expand_option_files(words: Sequence[str], depth: int = OPTION_FILE_DEPTH_MAX) -> list[str]:
     """The words, with those of a file in the place of `@FILE`: written as in a shell, on as many lines as one likes."""
     found: list[str] = []
     for word in words:
@@ -100,8 +100,8 @@ def _written_out(words: Sequence[str], depth: int = FILES_DEEP_MAX) -> list[str]
         from flashblocks.wire.files import read_text
 
         try:
-            text = _BESIDE_WORDS.sub(lambda match: match[1] or "", read_text(word[1:]).replace("\\\n", ""))
-            found += _written_out(shlex.split(text), depth - 1)
+            text = _QUOTED_OR_COMMENT.sub(lambda match: match[1] or "", read_text(word[1:]).replace("\\\n", ""))
+            found += _expand_option_files(shlex.split(text), depth - 1)
         except OSError as error:
             raise CommandError(f"{word}: {error.strerror}", 2) from None
         except ValueError as error:

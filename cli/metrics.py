@@ -9,20 +9,20 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 from urllib.parse import urlsplit
 
-from flashblocks.cli.output import CommandError, note, say, say_json
-from flashblocks.cli.running import add_name, endpoints, find
+from flashblocks.cli.discovery import add_name_option, find_cluster, load_endpoints
+from flashblocks.cli.output import CommandError, print_json, print_line, print_notice
 
 SCRAPE_S_MAX = 2.0
 TEXT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 OPENMETRICS = "application/openmetrics-text"
 OPENMETRICS_TYPE = f"{OPENMETRICS}; version=1.0.0; charset=utf-8"
-DOORS = ("metrics", "rpc", "engine", "http", "ws")
+METRICS_ADDRESS_KEYS = ("metrics", "rpc", "engine", "http", "ws")
 """Where a component answers /metrics: its first address of these kinds."""
 
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
     """Add the options."""
-    add_name(parser)
+    add_name_option(parser)
     parser.add_argument("--targets", action="store_true", help="print the targets as Prometheus' HTTP discovery wants")
     parser.add_argument(
         "--serve", metavar="HOST:PORT", help="serve /metrics (all of them) and /targets there until Ctrl-C"
@@ -31,34 +31,37 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Print or serve."""
-    found = endpoints(find(options.name))
+    found = load_endpoints(find_cluster(options.name))
     if options.serve:
-        return _serve(options.serve, lambda: endpoints(find(options.name)))
+        return _serve(options.serve, lambda: load_endpoints(find_cluster(options.name)))
     if options.targets:
-        say_json(targets(found))
+        print_json(discovery_targets(found))
     else:
-        say(asyncio.run(collect(found)).rstrip())
+        print_line(asyncio.run(collect(found)).rstrip())
     return 0
 
 
-def doors(found: Mapping[str, Any]) -> Iterator[tuple[str, dict[str, str]]]:
+def scrape_addresses(found: Mapping[str, Any]) -> Iterator[tuple[str, dict[str, str]]]:
     """(host:port, labels) of every component in ``endpoints.json``."""
     for group in found["groups"]:
         for component, entry in group["actors"].items():
-            yield _door(entry), {"component": component, "name": group["name"]}
+            yield _scrape_address(entry), {"component": component, "name": group["name"]}
     for component, kind in (("websocket-proxy", "proxies"), ("rpc-node", "rpc_nodes"), ("ingress", "ingress")):
         for entry in found[kind]:
-            yield _door(entry), {"component": component, "name": entry["name"]}
+            yield _scrape_address(entry), {"component": component, "name": entry["name"]}
 
 
-def _door(entry: Mapping[str, Any]) -> str:
-    url: str = next(entry[kind] for kind in DOORS if kind in entry)
+def _scrape_address(entry: Mapping[str, Any]) -> str:
+    url: str = next(entry[kind] for kind in METRICS_ADDRESS_KEYS if kind in entry)
     return urlsplit(url).netloc
 
 
-def targets(found: Mapping[str, Any]) -> list[dict[str, Any]]:
+def discovery_targets(found: Mapping[str, Any]) -> list[dict[str, Any]]:
     """The answer of Prometheus' HTTP service discovery (`http_sd_config`)."""
-    return [{"targets": [door], "labels": {**labels, "cluster": found["name"]}} for door, labels in doors(found)]
+    return [
+        {"targets": [address], "labels": {**labels, "cluster": found["name"]}}
+        for address, labels in scrape_addresses(found)
+    ]
 
 
 async def collect(found: Mapping[str, Any], *, openmetrics: bool = False) -> str:
@@ -70,20 +73,20 @@ async def collect(found: Mapping[str, Any], *, openmetrics: bool = False) -> str
 
     from flashblocks.tracing.exposition import merge
 
-    async def scrape(session: aiohttp.ClientSession, door: str) -> str | None:
+    async def scrape(session: aiohttp.ClientSession, address: str) -> str | None:
         try:
             accept = {"Accept": OPENMETRICS_TYPE} if openmetrics else {}
-            async with session.get(f"http://{door}/metrics", headers=accept) as response:
+            async with session.get(f"http://{address}/metrics", headers=accept) as response:
                 text: str = await response.text()
                 return text if response.status == 200 else None
         except (TimeoutError, aiohttp.ClientError, OSError):
             return None
 
-    all_doors = list(doors(found))
+    addresses = list(scrape_addresses(found))
     async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=SCRAPE_S_MAX)) as session:
-        texts = await asyncio.gather(*(scrape(session, door) for door, _ in all_doors))
+        texts = await asyncio.gather(*(scrape(session, address) for address, _ in addresses))
     parts = []
-    for (_, labels), text in zip(all_doors, texts, strict=True):
+    for (_, labels), text in zip(addresses, texts, strict=True):
         parts.append((labels, f"flashblocks_scrape_up {int(text is not None)}\n{text or ''}"))
     return merge(parts, openmetrics=openmetrics)
 
@@ -99,7 +102,7 @@ def _serve(address: str, find_endpoints: Callable[[], Mapping[str, Any]]) -> int
                 text = asyncio.run(collect(find_endpoints(), openmetrics=openmetrics))
                 self._answer(200, OPENMETRICS_TYPE if openmetrics else TEXT_TYPE, text.encode())
             elif self.path == "/targets":
-                self._answer(200, "application/json", orjson.dumps(targets(find_endpoints())))
+                self._answer(200, "application/json", orjson.dumps(discovery_targets(find_endpoints())))
             else:
                 self._answer(404, "text/plain", b"/metrics or /targets\n")
 
@@ -118,7 +121,7 @@ def _serve(address: str, find_endpoints: Callable[[], Mapping[str, Any]]) -> int
         server = ThreadingHTTPServer((host or "127.0.0.1", int(port)), Handler)
     except (OSError, ValueError) as error:
         raise CommandError(f"--serve {address}: {error}") from None
-    note(f"http://{server.server_address[0]!s}:{server.server_address[1]}/metrics and /targets; Ctrl-C ends it")
+    print_notice(f"http://{server.server_address[0]!s}:{server.server_address[1]}/metrics and /targets; Ctrl-C ends it")
     with server:
         server.serve_forever()
     return 0

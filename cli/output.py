@@ -15,32 +15,32 @@ class CommandError(Exception):
         self.status = status
 
 
-def say(text: str = "") -> None:
+def print_line(text: str = "") -> None:
     """One line for people, at once even into a pipe. Raises BrokenPipeError when the reader (head, say) has left."""
     print(text, flush=True)
 
 
-def say_on(text: str = "") -> None:
+def print_or_discard(text: str = "") -> None:
     """The same for a command that has work to finish, whoever listens."""
     try:
-        say(text)
+        print_line(text)
     except BrokenPipeError:
-        leave_reader()
+        discard_stdout()
 
 
-def leave_reader() -> None:
+def discard_stdout() -> None:
     """Nobody reads our output any more: it goes nowhere from now on."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
-def note(text: str) -> None:
+def print_notice(text: str) -> None:
     """One line about what is going on, beside the output proper."""
     print(text, file=sys.stderr, flush=True)
 
 
-def say_json(value: Any, *, indented: bool = True) -> None:
+def print_json(value: Any, *, indented: bool = True) -> None:
     """A JSON value on stdout; one line unless *indented*."""
     import orjson
 
     option = orjson.OPT_NON_STR_KEYS | (orjson.OPT_INDENT_2 if indented else 0)
-    say(orjson.dumps(value, option=option).decode())
+    print_line(orjson.dumps(value, option=option).decode())

@@ -20,7 +20,7 @@ from typing import Any, NamedTuple, TextIO
 import pytest
 
 UP_DEFAULT = "--groups 3 --rewindable --no-page"
-END_S_MAX = 40.0
+STOP_S_MAX = 40.0
 CALL_S_MAX = 60.0
 LEADER_S_MAX = 60.0
 
@@ -48,10 +48,10 @@ class Chain:
         body = json.dumps({"jsonrpc": "2.0", "id": 1, "method": method, "params": params}).encode()
         request = urllib.request.Request(self.url, body, {"content-type": "application/json"})
         with urllib.request.urlopen(request, timeout=CALL_S_MAX) as response:
-            answer = json.load(response)
-        if "error" in answer:
-            raise RuntimeError(f"{method}: {answer['error']['message']}")
-        return answer["result"]
+            reply = json.load(response)
+        if "error" in reply:
+            raise RuntimeError(f"{method}: {reply['error']['message']}")
+        return reply["result"]
 
     def kill_leader(self) -> dict[str, Any]:
         """SIGKILL the leader now; returns who leads after it: `{group, epoch, took_ms, …}`."""
@@ -77,14 +77,14 @@ def flashblocks(request: pytest.FixtureRequest) -> Iterator[Chain]:
     name = f"test-{os.getpid()}"
     command = [*_COMMAND, "up", "--name", name, "--json", *shlex.split(request.config.getini("flashblocks_up"))]
     with (
-        tempfile.TemporaryFile("w+") as remarks,
-        subprocess.Popen(command, stdout=subprocess.PIPE, stderr=remarks, text=True) as up,
+        tempfile.TemporaryFile("w+") as stderr,
+        subprocess.Popen(command, stdout=subprocess.PIPE, stderr=stderr, text=True) as up,
     ):
         try:
-            yield Chain(name, _first_value(up, remarks))
+            yield Chain(name, _read_endpoints(up, stderr))
         finally:
             up.terminate()
-            up.wait(END_S_MAX)
+            up.wait(STOP_S_MAX)
 
 
 @pytest.fixture
@@ -95,7 +95,7 @@ def flashblocks_clean(flashblocks: Chain) -> Iterator[Chain]:
     flashblocks.call("evm_revert", snapshot)
 
 
-def _first_value(up: subprocess.Popen[str], remarks: TextIO) -> dict[str, Any]:
+def _read_endpoints(up: subprocess.Popen[str], stderr: TextIO) -> dict[str, Any]:
     """`endpoints.json`, printed when the chain runs."""
     assert up.stdout is not None
     text = ""
@@ -104,6 +104,6 @@ def _first_value(up: subprocess.Popen[str], remarks: TextIO) -> dict[str, Any]:
         if line.startswith("}"):
             endpoints: dict[str, Any] = json.loads(text)
             return endpoints
-    up.wait(END_S_MAX)
-    remarks.seek(0)
-    raise RuntimeError(f"the chain did not start: {remarks.read()}")
+    up.wait(STOP_S_MAX)
+    stderr.seek(0)
+    raise RuntimeError(f"the chain did not start: {stderr.read()}")

@@ -9,13 +9,13 @@ import sys
 import orjson
 
 from flashblocks.actors.hosts.start import MissingRayToken, checked_driver_environment
-from flashblocks.cli.output import CommandError, say
-from flashblocks.cli.running import DEFAULT_NAME, add_name, find
+from flashblocks.cli.discovery import DEFAULT_NAME, add_name_option, find_cluster
+from flashblocks.cli.output import CommandError, print_line
 
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
     """Add the options."""
-    add_name(parser)
+    add_name_option(parser)
     parser.add_argument(
         "--address",
         metavar="RAY",
@@ -30,15 +30,15 @@ def run(options: argparse.Namespace) -> int:
     """Replace it and show how far it is; ends when everything has its new settings."""
     name, address = options.name or DEFAULT_NAME, options.address
     if address is None:
-        name, address = _here(options.name)
+        name, address = _local_cluster(options.name)
     try:
         environment = checked_driver_environment()
     except MissingRayToken as error:
         raise CommandError(str(error)) from None
-    words = [sys.executable, "-P", "-m", "flashblocks.actors.hosts.replace"]
-    words += [name, address, options.old, options.new]
+    command = [sys.executable, "-P", "-m", "flashblocks.actors.hosts.replace"]
+    command += [name, address, options.old, options.new]
     failed = ""
-    with subprocess.Popen(words, env=environment, stdout=subprocess.PIPE) as process:
+    with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE) as process:
         assert process.stdout is not None
         for line in process.stdout:
             if not line.startswith(b"{"):  # Ray has something to say about its nodes
@@ -46,24 +46,24 @@ def run(options: argparse.Namespace) -> int:
             event = orjson.loads(line)
             if event["event"] == "failed":
                 failed = event["error"]
-            elif text := words_for(event):
-                say(text)
+            elif text := format_event(event):
+                print_line(text)
     if failed or process.returncode:
         raise CommandError(failed or f"the replacement was given up (status {process.returncode})")
-    say(f"{name}: {options.new} has taken the place of {options.old}; put it into cluster.yaml as well")
+    print_line(f"{name}: {options.new} has taken the place of {options.old}; put it into cluster.yaml as well")
     return 0
 
 
-def _here(name: str | None) -> tuple[str, str]:
+def _local_cluster(name: str | None) -> tuple[str, str]:
     """Name and Ray address of the cluster whose files this host has."""
-    directory = find(name)
+    directory = find_cluster(name)
     state = directory.read_state()
     if state is None or not state.ray_address:
         raise CommandError(f"the cluster {directory.name!r} lives on this machine alone; it has no hosts to replace")
     return directory.name, state.ray_address
 
 
-def words_for(event: dict[str, object]) -> str:
+def format_event(event: dict[str, object]) -> str:
     """One line for an event, none for those that say little here."""
     match event["event"]:
         case "ordered":

@@ -7,7 +7,7 @@ import time
 from pathlib import Path
 from typing import Any
 
-from flashblocks.cli.output import CommandError, note, say, say_json
+from flashblocks.cli.output import CommandError, print_json, print_line, print_notice
 
 MISMATCH_STATUS = 1
 
@@ -33,21 +33,21 @@ def run(options: argparse.Namespace) -> int:
     from flashblocks.execution.replay import ReplayResult
 
     if options.engine is not None:
-        note("--engine has no effect: there is one engine")
+        print_notice("--engine has no effect: there is one engine")
     if options.sub_blocks < 1:
         raise CommandError("--sub-blocks must be at least 1", 2)
     if options.trace_cache is not None:
-        note("--trace-cache has no effect any more: nothing is compiled from contracts")
+        print_notice("--trace-cache has no effect any more: nothing is compiled from contracts")
     load_engine()
     results: list[ReplayResult] = []
     with ManualCollector() as collector:  # as in the components: no collector runs within a block
         for file in options.files:
             results.append(_replay(file, options))
             if not options.json:
-                _tell(results[-1])
+                _print_result(results[-1])
             collector.collect()
     if options.json:
-        say_json({"files": [_row(result) for result in results]})
+        print_json({"files": [_json_row(result) for result in results]})
     return 0 if all(result.hash_match for result in results) else MISMATCH_STATUS
 
 
@@ -61,7 +61,7 @@ def _replay(file: str, options: argparse.Namespace) -> Any:
         return ReplayResult.failed(file, f"{type(error).__name__}: {error}")
 
 
-def _row(result: Any) -> dict[str, Any]:
+def _json_row(result: Any) -> dict[str, Any]:
     row = {
         "file": result.file,
         "hash_match": result.hash_match,
@@ -74,10 +74,12 @@ def _row(result: Any) -> dict[str, Any]:
     return row if result.error is None else {**row, "error": result.error}
 
 
-def _tell(result: Any) -> None:
-    verdict = "ok      " if result.hash_match else "MISMATCH" if result.error is None else "FAILED  "
-    say(f"{verdict}  {result.gas:>11,} gas  {result.cpu_ms:8.1f} ms  {result.mgas_per_s:6.1f} Mgas/s  {result.file}")
+def _print_result(result: Any) -> None:
+    outcome = "ok      " if result.hash_match else "MISMATCH" if result.error is None else "FAILED  "
+    print_line(
+        f"{outcome}  {result.gas:>11,} gas  {result.cpu_ms:8.1f} ms  {result.mgas_per_s:6.1f} Mgas/s  {result.file}"
+    )
     if result.error is not None:
-        say(f"          {result.error}")
+        print_line(f"          {result.error}")
     elif not result.hash_match:
-        say(f"          got 0x{result.block_hash.hex()}, expected 0x{result.expected_hash.hex()}")
+        print_line(f"          got 0x{result.block_hash.hex()}, expected 0x{result.expected_hash.hex()}")

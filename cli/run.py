@@ -14,7 +14,7 @@ from typing import Any
 
 from flashblocks.actors.component.aliases import flag_aliases, ignored_flags
 from flashblocks.actors.component.registry import COMPONENTS
-from flashblocks.cli.output import CommandError, note
+from flashblocks.cli.output import CommandError, print_notice
 
 NO_SETTINGS = ("component", "command")
 
@@ -93,14 +93,14 @@ def run(options: argparse.Namespace) -> int:
     component = options.component
     aliases = flag_aliases(component)
     try:
-        values = from_environment(component, settings_type(component), os.environ, note)
+        values = from_environment(component, settings_type(component), os.environ, print_notice)
     except SettingsError as error:
         raise CommandError(str(error), status=2) from None
     given = {key: value for key, value in vars(options).items() if value is not None and key not in NO_SETTINGS}
     for key in [key for key in given if key.startswith("ignored ")]:
         del given[key]
         flag = key.removeprefix("ignored ")
-        note(f"--{flag} has no effect: {ignored_flags(component)[flag]}")
+        print_notice(f"--{flag} has no effect: {ignored_flags(component)[flag]}")
     for key, value in given.items():
         if key.startswith("upstream "):
             flag = key.removeprefix("upstream ")

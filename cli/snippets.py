@@ -8,20 +8,20 @@ from typing import Any
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 
 MNEMONIC = 11 * "test " + "junk"
-KNOWN_TO_EVERYBODY = frozenset("0x" + account.address.hex() for account in TEST_ACCOUNTS)
+WELL_KNOWN_ADDRESSES = frozenset("0x" + account.address.hex() for account in TEST_ACCOUNTS)
 
 
 def introduction(endpoints: Mapping[str, Any]) -> str:
     """Addresses, chain id, the funded accounts with their keys, and what to tell which tool."""
     if not endpoints["accounts"]:
-        return addresses(endpoints) + "\n\nThe genesis funds none of the development accounts."
-    parts = [addresses(endpoints), accounts(endpoints)]
+        return addresses_section(endpoints) + "\n\nThe genesis funds none of the development accounts."
+    parts = [addresses_section(endpoints), accounts_section(endpoints)]
     if endpoints["rpc"] is not None:
-        parts += [tools(endpoints), web3_py(endpoints), viem(endpoints)]
+        parts += [tools_section(endpoints), web3_py_snippet(endpoints), viem_snippet(endpoints)]
     return "\n\n".join(parts)
 
 
-def addresses(endpoints: Mapping[str, Any]) -> str:
+def addresses_section(endpoints: Mapping[str, Any]) -> str:
     """Where everything is."""
     rpc = endpoints["rpc"]
     lines = [
@@ -36,16 +36,16 @@ def addresses(endpoints: Mapping[str, Any]) -> str:
     return "\n".join(["Addresses", *lines])
 
 
-def accounts(endpoints: Mapping[str, Any]) -> str:
+def accounts_section(endpoints: Mapping[str, Any]) -> str:
     """The funded accounts; their keys are public and for development only."""
     lines = [f"  {account['address']}  {account['private_key']}" for account in endpoints["accounts"]]
-    if endpoints["accounts"][0]["address"].lower() not in KNOWN_TO_EVERYBODY:
+    if endpoints["accounts"][0]["address"].lower() not in WELL_KNOWN_ADDRESSES:
         return "\n".join(["Accounts (10,000 ETH each, here alone; these keys were made for this chain)", *lines])
     title = "Accounts (10,000 ETH each; these keys are known to everybody: development only)"
     return "\n".join([title, *lines, f"  mnemonic: {MNEMONIC}"])
 
 
-def tools(endpoints: Mapping[str, Any]) -> str:
+def tools_section(endpoints: Mapping[str, Any]) -> str:
     """What each tool has to be told."""
     url, first, second = endpoints["rpc"]["http"], endpoints["accounts"][0], endpoints["accounts"][1]
     return f"""Tools
@@ -55,7 +55,7 @@ def tools(endpoints: Mapping[str, Any]) -> str:
   MetaMask  RPC URL {url}, chain id {endpoints["chain_id"]}, symbol ETH; import a key from above"""
 
 
-def web3_py(endpoints: Mapping[str, Any]) -> str:
+def web3_py_snippet(endpoints: Mapping[str, Any]) -> str:
     """A transfer whose receipt arrives with the next flashblock."""
     url, first, second = endpoints["rpc"]["http"], endpoints["accounts"][0], endpoints["accounts"][1]
     return f"""web3.py – a transfer, preconfirmed with the next flashblock
@@ -69,7 +69,7 @@ def web3_py(endpoints: Mapping[str, Any]) -> str:
   print(w3.eth.wait_for_transaction_receipt(tx_hash, poll_latency=0.02))"""
 
 
-def viem(endpoints: Mapping[str, Any]) -> str:
+def viem_snippet(endpoints: Mapping[str, Any]) -> str:
     """The same in TypeScript."""
     url, first, second = endpoints["rpc"]["http"], endpoints["accounts"][0], endpoints["accounts"][1]
     return f"""viem – the same

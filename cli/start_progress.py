@@ -14,7 +14,7 @@ from flashblocks.cli.output import CommandError
 PROGRESS_POLL_S = 0.05
 
 
-AT_ONCE_S_MAX = 0.5
+REPLAY_WINDOW_S = 0.5
 """What an earlier run left comes within this time."""
 
 
@@ -59,8 +59,8 @@ class StartProgress:
             self._up.add(event["component"])
             self._show(f"{after}  [{len(self._up):>2}/{self._total}] {event['component']}")
         elif kind == "component-ended":
-            why = event.get("why") or "see its log"
-            self._show(f"{after}  {event['component']} ended ({why}); Ray starts it again")
+            reason = event.get("why") or "see its log"
+            self._show(f"{after}  {event['component']} ended ({reason}); Ray starts it again")
         elif kind == "ray-lost":
             self._show(f"{after}  Ray's {event['process']} ended: {event['remark']}")
 
@@ -69,26 +69,26 @@ class StartProgress:
         return f"{len(self._up)} of {self._total} components serve"
 
 
-async def events(started: LocalClusterHandle | MultiHostClusterHandle) -> AsyncIterator[Mapping[str, Any]]:
+async def progress_events(cluster: LocalClusterHandle | MultiHostClusterHandle) -> AsyncIterator[Mapping[str, Any]]:
     """The supervisor's events as they are written; raises `CommandError` when it ends."""
     while True:
-        ended = started.has_exited()
-        for event in started.progress.read_new():
+        ended = cluster.has_exited()
+        for event in cluster.progress.read_new():
             yield event
         if ended:
             raise CommandError(with_host_problems("the cluster ended while starting"))
         await asyncio.sleep(PROGRESS_POLL_S)
 
 
-class FirstFlashblock:
+class FirstFlashblockDetector:
     """Finds the first flashblock of this start; a chain that goes on shows at once where it had stopped."""
 
-    def __init__(self, goes_on: bool) -> None:
-        self._goes_on = goes_on
-        self._first_of: dict[int, float] = {}
+    def __init__(self, resumed: bool) -> None:
+        self._resumed = resumed
+        self._first_by_epoch: dict[int, float] = {}
 
-    def seen(self, epoch: int, at: float) -> float | None:
+    def on_flashblock(self, epoch: int, at: float) -> float | None:
         """One was seen; the time of the first, as soon as it is known. A new run has a new epoch."""
-        first = self._first_of.setdefault(epoch, at)
-        is_new = not self._goes_on or len(self._first_of) > 1 or at - first > AT_ONCE_S_MAX
+        first = self._first_by_epoch.setdefault(epoch, at)
+        is_new = not self._resumed or len(self._first_by_epoch) > 1 or at - first > REPLAY_WINDOW_S
         return first if is_new else None

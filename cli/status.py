@@ -8,31 +8,33 @@ import sys
 import time
 
 from flashblocks.actors.component.host_health import with_host_problems
-from flashblocks.cli.output import note, say_json
-from flashblocks.cli.running import add_name, endpoints, find
+from flashblocks.cli.discovery import add_name_option, find_cluster, load_endpoints
+from flashblocks.cli.output import print_json, print_notice
 
-NOT_ALL_ANSWER_STATUS = 3
+UNHEALTHY_STATUS = 3
 PIPED_WIDTH = 140  # nobody's terminal is asked when the output goes into a pipe
 
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
     """Add the options."""
-    add_name(parser)
+    add_name_option(parser)
     parser.add_argument("--json", action="store_true", help="machine-readable, complete")
 
 
 def run(options: argparse.Namespace) -> int:
     """Print the status; 0 when there is an active leader and everything answers, else 3."""
     from flashblocks.chaos.target import ClusterClient
-    from flashblocks.cli.snapshot import components, look_once, new_rules
+    from flashblocks.cli.snapshot import describe_upgrades, iter_components, take_snapshot_and_close
 
-    directory = find(options.name)
-    snapshot = asyncio.run(look_once(ClusterClient(directory.endpoints), endpoints(directory)))
+    directory = find_cluster(options.name)
+    snapshot = asyncio.run(take_snapshot_and_close(ClusterClient(directory.endpoints), load_endpoints(directory)))
     silent = [
-        f"{instance}/{component}" for instance, component, entry, _ in components(snapshot) if entry["status"] is None
+        f"{instance}/{component}"
+        for instance, component, entry, _ in iter_components(snapshot)
+        if entry["status"] is None
     ]
     if options.json:
-        say_json(snapshot)
+        print_json(snapshot)
     else:
         from rich.console import Console
 
@@ -42,12 +44,14 @@ def run(options: argparse.Namespace) -> int:
         console.print(groups_table(snapshot))
         console.print()
         console.print(others_table(snapshot))
-        if rules := new_rules(snapshot, time.time()):
+        if rules := describe_upgrades(snapshot, time.time()):
             console.print(f"\n{rules}")
     for host in snapshot.get("hosts", ()):
         if not host["alive"]:
-            note(f"host {host['address']} does not answer: {', '.join(host['instances']) or 'nothing runs there'}")
+            print_notice(
+                f"host {host['address']} does not answer: {', '.join(host['instances']) or 'nothing runs there'}"
+            )
     if silent:
-        note(with_host_problems(f"no answer from: {', '.join(silent)}", snapshot["data_dir"]))
+        print_notice(with_host_problems(f"no answer from: {', '.join(silent)}", snapshot["data_dir"]))
     healthy = not silent and snapshot["leader"] is not None and snapshot["leader"]["active"]
-    return 0 if healthy else NOT_ALL_ANSWER_STATUS
+    return 0 if healthy else UNHEALTHY_STATUS

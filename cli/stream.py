@@ -52,13 +52,13 @@ class SeenRewind(msgspec.Struct, frozen=True):
 SeenEvent = SeenFlashblock | SeenGap | SeenRewind
 
 
-async def follow(urls: Sequence[str]) -> AsyncGenerator[SeenEvent, None]:
+async def follow_stream(urls: Sequence[str]) -> AsyncGenerator[SeenEvent, None]:
     """Every flashblock from now on, from the first proxy that answers, for ever; reconnects and changes proxies."""
     async with aclosing(stream_messages(urls)) as messages:
         async for message in messages:
             if isinstance(message, FlashblockFrame | ExternalFlashblock):
                 try:
-                    yield read(message, time.time())
+                    yield summarize_flashblock(message, time.time())
                 except WireError:  # not to be had, to whoever reads it
                     yield SeenGap(time.time(), message.number, message.index, message.index)
             elif isinstance(message, AnnounceGapFrame):
@@ -67,7 +67,7 @@ async def follow(urls: Sequence[str]) -> AsyncGenerator[SeenEvent, None]:
                 yield SeenRewind(time.time(), message.number, message.reason)
 
 
-def read(message: FlashblockFrame | ExternalFlashblock, at: float) -> SeenFlashblock:
+def summarize_flashblock(message: FlashblockFrame | ExternalFlashblock, at: float) -> SeenFlashblock:
     """What a flashblock that arrived *at* says."""
     whole = False
     if isinstance(message, ExternalFlashblock):

@@ -9,8 +9,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from flashblocks.cli.output import CommandError, say_json
-from flashblocks.cli.running import add_name, find
+from flashblocks.cli.discovery import add_name_option, find_cluster
+from flashblocks.cli.output import CommandError, print_json
 
 if TYPE_CHECKING:
     from flashblocks.cli.jaeger import Jaeger
@@ -19,18 +19,18 @@ LAST_FAILOVER = "last-failover"
 BAR_CELLS_MIN, BAR_CELLS_MAX = 8, 72
 NAME_CELLS = 30
 SERVICE_CELLS_MIN = 10
-TIMES = ("at ms", "took ms")
-NOT_YET = (
+TIME_HEADINGS = ("at ms", "took ms")
+INCOMPLETE_HINT = (
     "a trace is complete one or two seconds after it happened, and of blocks every 200 ms that hold nothing of users "
     "one in ten has one"
 )
-NO_FAILOVER = "no group has taken over from another so far; to see it happen: flashblocks leader kill"
+NO_FAILOVER_HINT = "no group has taken over from another so far; to see it happen: flashblocks leader kill"
 
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
     """Add the options."""
     parser.add_argument("what", metavar=f"TXHASH|BLOCK|{LAST_FAILOVER}", help="transaction hash, block number or hash")
-    add_name(parser)
+    add_name_option(parser)
     parser.add_argument("--data-dir", type=Path, help="read the trace files below this directory instead")
     parser.add_argument("--jaeger", metavar="URL", help="ask Jaeger instead of the files, http://127.0.0.1:16686 say")
     parser.add_argument("--save", metavar="FILE", type=Path, help="also write it as OTLP JSON, for Jaeger's UI to open")
@@ -39,46 +39,46 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Find the trace and show it; 1 when it is not there."""
-    source = _jaeger(options) if options.jaeger else _Files(_directory(options))
+    source = _jaeger_source(options) if options.jaeger else _TraceFiles(_data_directory(options))
     spans = find_trace(source, options.what)
     if not spans:
-        why = NO_FAILOVER if options.what == LAST_FAILOVER else NOT_YET
-        raise CommandError(f"no trace of {options.what} {source.place}; {why}")
+        hint = NO_FAILOVER_HINT if options.what == LAST_FAILOVER else INCOMPLETE_HINT
+        raise CommandError(f"no trace of {options.what} {source.location}; {hint}")
     if options.save is not None:
         _save(options.save, spans)
     link = f"{options.jaeger.rstrip('/')}/trace/{spans[0].trace_id}" if options.jaeger else None
     if options.json:
-        say_json(as_json(spans, link))
+        print_json(as_json(spans, link))
     else:
-        _draw(spans, link)
+        _print_trace(spans, link)
     return 0
 
 
-def _jaeger(options: argparse.Namespace) -> Jaeger:
+def _jaeger_source(options: argparse.Namespace) -> Jaeger:
     """Where the traces of the cluster that is meant are; of any cluster, if there is none by now."""
     from flashblocks.cli.jaeger import Jaeger
     from flashblocks.tracing.context import begin_run
 
     begin_run(b"")
     try:
-        _meant(_directory(options))
+        _select_run(_data_directory(options))
     except CommandError:
         if options.name is not None or options.data_dir is not None:
             raise
     return Jaeger(options.jaeger)
 
 
-def _meant(directory: Path) -> None:
+def _select_run(directory: Path) -> None:
     from flashblocks.actors.component.chain_files import read_cluster_run_id
     from flashblocks.tracing.context import begin_run
 
     begin_run(read_cluster_run_id(directory))
 
 
-def _directory(options: argparse.Namespace) -> Path:
+def _data_directory(options: argparse.Namespace) -> Path:
     if options.data_dir is not None:
         return Path(options.data_dir)
-    state = find(options.name).read_state()
+    state = find_cluster(options.name).read_state()
     if state is None:
         raise CommandError("the cluster is still starting; try again in a moment")
     return Path(state.data_dir)
@@ -93,16 +93,16 @@ def _save(path: Path, spans: Sequence[Any]) -> None:
         raise CommandError(f"--save {path}: {error}") from None
 
 
-class _Files:
+class _TraceFiles:
     """The OTLP-JSON files of a cluster."""
 
     def __init__(self, directory: Path) -> None:
         from flashblocks.tracing.reading import TRACE_FILES
 
-        _meant(directory)
+        _select_run(directory)
         self._directory = directory
         collector = "; one that sends them to a collector has none there: --jaeger URL asks Jaeger"
-        self.place = f"in the files below {directory}" + ("" if any(directory.glob(TRACE_FILES)) else collector)
+        self.location = f"in the files below {directory}" + ("" if any(directory.glob(TRACE_FILES)) else collector)
 
     def by_id(self, trace_id: str) -> Sequence[Any]:
         """All spans of a trace."""
@@ -110,17 +110,17 @@ class _Files:
 
         return read_files(self._directory, trace_id)
 
-    def sent(self, tx_hash: str) -> Any:
+    def find_send_span(self, tx_hash: str) -> Any:
         """Nothing: a transaction's trace is found by its id."""
 
-    def roots(self, operation: str, tag: str, value: str) -> Sequence[Any]:
+    def find_root_candidates(self, operation: str, tag: str, value: str) -> Sequence[Any]:
         """Spans that may be the root looked for."""
         from flashblocks.tracing.reading import read_files
 
         return read_files(self._directory, value)
 
 
-def find_trace(source: _Files | Jaeger, what: str) -> list[Any]:
+def find_trace(source: _TraceFiles | Jaeger, subject: str) -> list[Any]:
     """The spans of the trace that is meant, root first; empty when there is none.
 
     Raises `CommandError` for a word that names nothing.
@@ -128,36 +128,36 @@ def find_trace(source: _Files | Jaeger, what: str) -> list[Any]:
     from flashblocks.tracing import names, reading
     from flashblocks.tracing.context import transaction_root
 
-    if what == LAST_FAILOVER:
+    if subject == LAST_FAILOVER:
         candidates = [
             span
-            for span in source.roots(names.FAILOVER, "", names.FAILOVER)
+            for span in source.find_root_candidates(names.FAILOVER, "", names.FAILOVER)
             if span.attributes.get(names.CAUSE) != "start"
         ]
         found = reading.newest(candidates, names.FAILOVER)
-    elif re.fullmatch(r"0x[0-9a-fA-F]{64}", what):
-        trace_id = f"{transaction_root(bytes.fromhex(what[2:])).trace_id:032x}"
+    elif re.fullmatch(r"0x[0-9a-fA-F]{64}", subject):
+        trace_id = f"{transaction_root(bytes.fromhex(subject[2:])).trace_id:032x}"
         spans = reading.trace(source.by_id(trace_id), trace_id)
         if spans:
             return spans
-        found = source.sent(what.lower()) or _block(source, names.BLOCK_HASH, what.lower())
-    elif re.fullmatch(r"\d+|0x[0-9a-fA-F]{1,16}", what):
-        found = _block(source, names.BLOCK_NUMBER, str(int(what, 0)))
+        found = source.find_send_span(subject.lower()) or _find_block_span(source, names.BLOCK_HASH, subject.lower())
+    elif re.fullmatch(r"\d+|0x[0-9a-fA-F]{1,16}", subject):
+        found = _find_block_span(source, names.BLOCK_NUMBER, str(int(subject, 0)))
     else:
-        raise CommandError(f"{what!r} is no transaction hash, no block and not {LAST_FAILOVER}", status=2)
+        raise CommandError(f"{subject!r} is no transaction hash, no block and not {LAST_FAILOVER}", status=2)
     return [] if found is None else reading.trace(source.by_id(found.trace_id), found.trace_id)
 
 
-def _block(source: _Files | Jaeger, attribute: str, value: str) -> Any:
+def _find_block_span(source: _TraceFiles | Jaeger, attribute: str, value: str) -> Any:
     from flashblocks.tracing import names, reading
 
-    found = source.roots(names.BLOCK, attribute, value)
+    found = source.find_root_candidates(names.BLOCK, attribute, value)
     return reading.newest([span for span in found if str(span.attributes.get(attribute)) == value], names.BLOCK)
 
 
-def read_trace(directory: Path, what: str) -> dict[str, Any] | None:
+def read_trace(directory: Path, subject: str) -> dict[str, Any] | None:
     """What ``--json`` prints of a cluster's trace files, None where there is no such trace; raises `CommandError`."""
-    spans = find_trace(_Files(directory), what)
+    spans = find_trace(_TraceFiles(directory), subject)
     return as_json(spans, None) if spans else None
 
 
@@ -210,25 +210,25 @@ def _ms(seconds: float) -> float:
 # The picture
 
 
-def _draw(spans: Sequence[Any], link: str | None) -> None:
+def _print_trace(spans: Sequence[Any], link: str | None) -> None:
     from rich.console import Console
 
     console = Console(highlight=False)
-    for each in picture(spans, link, console.width):
+    for each in render_trace(spans, link, console.width):
         console.print(each)
 
 
-def picture(spans: Sequence[Any], link: str | None, width: int) -> list[Any]:
+def render_trace(spans: Sequence[Any], link: str | None, width: int) -> list[Any]:
     """What is printed, for a terminal of this many columns."""
     from flashblocks.tracing import reading
 
-    parts: list[Any] = [_title(spans), waterfall(spans, width), where_time_went(spans)]
+    parts: list[Any] = [_title(spans), waterfall(spans, width), stage_table(spans)]
     phases = reading.phases(spans)
     if phases:
         parts.append("  ".join(f"[dim]{name}[/] {_ms(seconds):.1f} ms" for name, seconds in phases.items()))
     lost = reading.orphans(spans)
     if reading.root(spans) is None:
-        parts.append(f"the root span is not there (yet): {NOT_YET}")
+        parts.append(f"the root span is not there (yet): {INCOMPLETE_HINT}")
     elif lost:
         parts.append(f"{len(lost)} spans have a parent that is not there")
     if link is not None:
@@ -239,13 +239,13 @@ def picture(spans: Sequence[Any], link: str | None, width: int) -> list[Any]:
 def _title(spans: Sequence[Any]) -> str:
     from flashblocks.tracing import names
 
-    whole = spans[0]
+    root = spans[0]
     about = (names.TX_HASH, names.BLOCK_NUMBER, names.FLASHBLOCK_INDEX, names.EPOCH)
     failed_over = (names.CAUSE, names.LOST_LEADER, names.NEW_LEADER)
-    told = [
-        f"{key} {whole.attributes[key]}" for key in (*about, *failed_over, names.OUTCOME) if key in whole.attributes
+    attributes = [
+        f"{key} {root.attributes[key]}" for key in (*about, *failed_over, names.OUTCOME) if key in root.attributes
     ]
-    return f"[bold]{whole.name}[/]  {_ms(whole.seconds):.1f} ms  {'  '.join(told)}\ntrace {whole.trace_id}"
+    return f"[bold]{root.name}[/]  {_ms(root.seconds):.1f} ms  {'  '.join(attributes)}\ntrace {root.trace_id}"
 
 
 def waterfall(spans: Sequence[Any], width: int) -> Any:
@@ -257,27 +257,27 @@ def waterfall(spans: Sequence[Any], width: int) -> Any:
 
     zero, last = min(span.start for span in spans), max(span.end for span in spans)
     depths = reading.depths(spans)
-    names_told = [_name(span, depths[span.span_id]) for span in spans]
+    labels = [_span_label(span, depths[span.span_id]) for span in spans]
     services = [f"{span.service} {span.instance}".strip() for span in spans]
     times = [(f"{_ms(span.start - zero):.1f}", f"{_ms(span.seconds):.1f}") for span in spans]
     # What is narrow takes from the words and the bars, and never from a number.
-    numbers = [max(map(len, column)) for column in zip(TIMES, *times, strict=True)]
-    free = width - sum(numbers) - len(TIMES) - 3 - BAR_CELLS_MIN
+    numbers = [max(map(len, column)) for column in zip(TIME_HEADINGS, *times, strict=True)]
+    free = width - sum(numbers) - len(TIME_HEADINGS) - 3 - BAR_CELLS_MIN
     service_cells = min(max(map(len, services)), max(SERVICE_CELLS_MIN, 2 * free // 5))
-    name_cells = min(max(map(len, names_told)), max(SERVICE_CELLS_MIN, free - service_cells))
+    name_cells = min(max(map(len, labels)), max(SERVICE_CELLS_MIN, free - service_cells))
     cells = min(BAR_CELLS_MAX, max(BAR_CELLS_MIN, free + BAR_CELLS_MIN - service_cells - name_cells))
     table = Table(box=None, padding=(0, 1, 0, 0), header_style="dim")
     for heading, wide in (("span", name_cells), ("service", service_cells), ("", cells)):
         table.add_column(heading, width=wide, no_wrap=True)
-    for heading, wide in zip(TIMES, numbers, strict=True):
+    for heading, wide in zip(TIME_HEADINGS, numbers, strict=True):
         table.add_column(heading, justify="right", width=wide, no_wrap=True)
-    for span, name, service, (at, took) in zip(spans, names_told, services, times, strict=True):
+    for span, name, service, (at, took) in zip(spans, labels, services, times, strict=True):
         bar = _bar(span, zero, last, cells, "red" if span.error else "green" if span.parent_id else "blue")
         table.add_row(name, Text(service, style="cyan"), bar, at, took)
     return table
 
 
-def _name(span: Any, depth: int) -> Any:
+def _span_label(span: Any, depth: int) -> Any:
     """What it is called, with the flashblock it is about and what went wrong."""
     from rich.text import Text
 
@@ -303,20 +303,20 @@ def _bar(span: Any, zero: float, last: float, cells: int, style: str) -> Any:
     return Text(" " * begin) + Text(("▏" if thin else "█") * length, style=style)
 
 
-def where_time_went(spans: Sequence[Any]) -> Any:
+def stage_table(spans: Sequence[Any]) -> Any:
     """The stages of a trace, each with what it took in total, at most, and of the whole."""
     from rich.table import Table
 
     from flashblocks.tracing import reading
 
-    whole = reading.root(spans)
+    root = reading.root(spans)
     table = Table(title="where the time went", title_justify="left", box=None, padding=(0, 1, 0, 0))
     table.add_column("stage", header_style="dim")
     for heading in ("total ms", "times", "longest ms", "of the whole"):
         table.add_column(heading, justify="right", header_style="dim", no_wrap=True)
 
     def percent(seconds: float) -> str:
-        return f"{100 * seconds / whole.seconds:.0f} %" if whole is not None and whole.seconds > 0 else ""
+        return f"{100 * seconds / root.seconds:.0f} %" if root is not None and root.seconds > 0 else ""
 
     for share in reading.shares(spans):
         took, longest = f"{_ms(share.seconds):.1f}", f"{_ms(share.seconds_max):.1f}"

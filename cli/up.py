@@ -29,21 +29,21 @@ from flashblocks.actors.component.log_levels import LOG_LEVELS, parse_log_level
 from flashblocks.actors.hosts import start as joined_starter
 from flashblocks.actors.hosts.spec import SPEC_FILE, ClusterSpec
 from flashblocks.actors.hosts.start import MissingRayToken, MultiHostClusterHandle
-from flashblocks.cli import forking
-from flashblocks.cli.output import CommandError, note, say, say_json, say_on
-from flashblocks.cli.running import read_endpoints
-from flashblocks.cli.start_progress import FirstFlashblock, StartProgress, events
+from flashblocks.cli import fork_options
+from flashblocks.cli.discovery import read_endpoints
+from flashblocks.cli.output import CommandError, print_json, print_line, print_notice, print_or_discard
+from flashblocks.cli.start_progress import FirstFlashblockDetector, StartProgress, progress_events
 from flashblocks.execution.block.genesis_files import UPGRADES
 from flashblocks.wire.forwarded_for import AddressAllowlist, is_loopback
 
 READY_S_MAX = 200.0
 FIRST_FLASHBLOCK_S_MAX = 60.0
-LOOK_EVERY_S = 1.0
-DRAW_EVERY_S = 0.2
-PLAIN_EVERY_S = 5.0
+SNAPSHOT_INTERVAL_S = 1.0
+DRAW_INTERVAL_S = 0.2
+STATUS_LINE_INTERVAL_S = 5.0
 LOG_TAIL_BYTES = 2000
-RAY_ALWAYS_SAYS = "SIGTERM handler is not set"
-SEATS = {
+RAY_NOISE_PREFIX = "SIGTERM handler is not set"
+EXTERNAL_BINARY_HELP = {
     "op-node": "your own op-node in the place of ours, or its address; 0,2=PROGRAM: in these groups",
     "fallback-el": "your own op-geth or op-reth, likewise",
     "conductor": "your own op-conductor, in all groups",
@@ -51,9 +51,9 @@ SEATS = {
     "builder": "your own op-rbuilder",
     "batcher": "your op-batcher, which posts the chain to L1; with your own op-nodes",
 }
-REFUSALS = (OptionsError, AlreadyRunning, DirectoryInUse, NoFreePorts, MissingRayToken, ChainMismatch, OSError)
+START_ERRORS = (OptionsError, AlreadyRunning, DirectoryInUse, NoFreePorts, MissingRayToken, ChainMismatch, OSError)
 """Why nothing was started."""
-ENDING = (signal.SIGTERM, signal.SIGHUP)
+STOP_SIGNALS = (signal.SIGTERM, signal.SIGHUP)
 OTLP_VARIABLE = "OTEL_EXPORTER_OTLP_ENDPOINT"
 
 
@@ -101,29 +101,29 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
     )
     parser.add_argument(
         "--upgrade",
-        type=_upgrade,
+        type=_parse_upgrade,
         action="append",
         default=[],
         metavar="FORK@+60s",
         help=f"change the chain's rules so long from now: {' or '.join(UPGRADES)}; can be repeated",
     )
-    forking.configure(parser)
-    for seat, shown in SEATS.items():
-        parser.add_argument(f"--{seat}", metavar="PROGRAM", action="append", help=shown)
+    fork_options.configure(parser)
+    for component, text in EXTERNAL_BINARY_HELP.items():
+        parser.add_argument(f"--{component}", metavar="PROGRAM", action="append", help=text)
     parser.add_argument("--l1", metavar="URL", default="", help="L1 of your own op-nodes (default: a simulated one)")
     parser.add_argument(
         "--host", default=defaults.host, help="address for users: RPC, stream, ingress; everything else is on loopback"
     )
     parser.add_argument(
         "--trusted-proxy-addresses",
-        type=_addresses,
+        type=_parse_addresses,
         default=defaults.trusted_proxy_addresses,
         metavar="A,B",
         help="load balancers whose X-Forwarded-For says who a user is: addresses or networks",
     )
     parser.add_argument(
         "--operator-addresses",
-        type=_addresses,
+        type=_parse_addresses,
         default=defaults.operator_addresses,
         metavar="A,B",
         help="who may command from other hosts without a token: addresses or networks",
@@ -133,7 +133,7 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
     )
     parser.add_argument(
         "--log-level",
-        type=_level,
+        type=_parse_log_level,
         choices=LOG_LEVELS,
         default=defaults.log_level,
         help="how much the actors log",
@@ -170,7 +170,7 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
     parser.add_argument("--json", action="store_true", help="print endpoints.json when the chain runs, nothing else")
 
 
-def _upgrade(text: str) -> tuple[str, int]:
+def _parse_upgrade(text: str) -> tuple[str, int]:
     """`karst@+1m30s`: the fork and its time, in seconds since 1970."""
     fork, _, after = text.partition("@+")
     if fork not in UPGRADES:
@@ -181,14 +181,14 @@ def _upgrade(text: str) -> tuple[str, int]:
         raise argparse.ArgumentTypeError(str(error)) from None
 
 
-def _level(text: str) -> str:
+def _parse_log_level(text: str) -> str:
     try:
         return parse_log_level(text)
     except ValueError as error:
         raise argparse.ArgumentTypeError(str(error)) from None
 
 
-def _addresses(text: str) -> tuple[str, ...]:
+def _parse_addresses(text: str) -> tuple[str, ...]:
     named = tuple(part.strip() for part in text.split(",") if part.strip())
     AddressAllowlist(named)  # raises ValueError
     return named
@@ -198,10 +198,10 @@ def run(options: argparse.Namespace) -> int:
     """Start, show, and – unless detached – end the cluster."""
     command_at = _process_started_at()
     if options.raft_fsync:
-        note(f"--raft-fsync has no effect: {RAFT_ALWAYS_SYNCS}")
-    fork = forking.fork_of(options)
+        print_notice(f"--raft-fsync has no effect: {RAFT_ALWAYS_SYNCS}")
+    fork = fork_options.prepare_fork(options)
     try:
-        own = read_custom_genesis(options.genesis, options.alloc)
+        custom = read_custom_genesis(options.genesis, options.alloc)
     except OptionsError as error:
         raise CommandError(str(error)) from None
     wanted = ClusterOptions(
@@ -216,9 +216,13 @@ def run(options: argparse.Namespace) -> int:
         host=options.host,
         trusted_proxy_addresses=options.trusted_proxy_addresses,
         operator_addresses=options.operator_addresses,
-        chain_id=_chain_id(options, own) if fork is None else fork.chain_id,
+        chain_id=_chain_id(options, custom) if fork is None else fork.chain_id,
         upgrades=dict(options.upgrade),
-        seats={seat: wish for seat in SEATS if (wish := getattr(options, seat.replace("-", "_")))},
+        seats={
+            component: choices
+            for component in EXTERNAL_BINARY_HELP
+            if (choices := getattr(options, component.replace("-", "_")))
+        },
         l1=options.l1,
         log_level=options.log_level,
         rewindable=options.rewindable,
@@ -226,33 +230,33 @@ def run(options: argparse.Namespace) -> int:
     )
     if options.otlp is not None:
         os.environ[OTLP_VARIABLE] = options.otlp  # every actor's process inherits it
-    goes_on = options.data_dir is not None and (options.data_dir / CHAIN_FILE).exists()
+    resumed = options.data_dir is not None and (options.data_dir / CHAIN_FILE).exists()
     try:
-        started = _start(wanted, options, command_at, own, fork)
-    except REFUSALS as error:
+        cluster = _start(wanted, options, command_at, custom, fork)
+    except START_ERRORS as error:
         raise CommandError(str(error)) from None
-    for number in ENDING:
+    for number in STOP_SIGNALS:
         signal.signal(number, _interrupt)
     try:
-        return asyncio.run(ended_by_signals(_live(started, options, command_at, goes_on)))
+        return asyncio.run(cancel_on_signal(_run_cluster(cluster, options, command_at, resumed)))
     except (KeyboardInterrupt, asyncio.CancelledError):
-        note("ending the cluster …")
+        print_notice("ending the cluster …")
         return 0
     finally:
-        if not started.detached:
-            started.stop()
+        if not cluster.detached:
+            cluster.stop()
 
 
 def _start(
     wanted: ClusterOptions,
     options: argparse.Namespace,
     command_at: float,
-    own: CustomGenesis | None,
-    fork: forking.Fork | None,
+    custom: CustomGenesis | None,
+    fork: fork_options.ForkSetup | None,
 ) -> LocalClusterHandle | MultiHostClusterHandle:
     if options.address is None:
-        return start(wanted, options.data_dir, command_at, own, None if fork is None else fork.bring)
-    if own is not None:
+        return start(wanted, options.data_dir, command_at, custom, None if fork is None else fork.install)
+    if custom is not None:
         raise OptionsError("--genesis and --alloc: with --address, put it as genesis.json into --data-dir on one host")
     return joined_starter.start(
         wanted,
@@ -262,31 +266,31 @@ def _start(
         port_offset=options.port_offset,
         wait_s=options.wait,
         otlp_url=options.otlp or "",
-        install_chain=None if fork is None else fork.bring,
+        install_chain=None if fork is None else fork.install,
     )
 
 
-def _chain_id(options: argparse.Namespace, own: CustomGenesis | None) -> int:
+def _chain_id(options: argparse.Namespace, custom: CustomGenesis | None) -> int:
     """The one that was asked for, else that of the chain there is, else ours."""
     if options.chain_id is not None:
         return int(options.chain_id)
-    brought = parse_chain_id(own.genesis) if own is not None and own.genesis is not None else 0
-    there = read_chain_id(str(options.data_dir / GENESIS_FILE)) if options.data_dir is not None else 0
-    return brought or there or ClusterOptions().chain_id
+    from_genesis = parse_chain_id(custom.genesis) if custom is not None and custom.genesis is not None else 0
+    from_data_dir = read_chain_id(str(options.data_dir / GENESIS_FILE)) if options.data_dir is not None else 0
+    return from_genesis or from_data_dir or ClusterOptions().chain_id
 
 
 def _interrupt(*_: Any) -> None:
     raise KeyboardInterrupt
 
 
-async def ended_by_signals(work: Coroutine[Any, Any, int]) -> int:
+async def cancel_on_signal(work: Coroutine[Any, Any, int]) -> int:
     """Do this work until a signal cancels it.
 
     A handler that raises does not do: where the signal meets a destructor, Python drops the exception.
     """
     task = asyncio.current_task()
     assert task is not None
-    for number in ENDING:
+    for number in STOP_SIGNALS:
         asyncio.get_running_loop().add_signal_handler(number, task.cancel)
     return await work
 
@@ -300,54 +304,58 @@ def _process_started_at() -> float:
     return time.time() - (uptime_s - ticks / os.sysconf("SC_CLK_TCK"))
 
 
-async def _live(
-    started: LocalClusterHandle | MultiHostClusterHandle, options: argparse.Namespace, command_at: float, goes_on: bool
+async def _run_cluster(
+    cluster: LocalClusterHandle | MultiHostClusterHandle, options: argparse.Namespace, command_at: float, resumed: bool
 ) -> int:
-    from flashblocks.cli.stream import follow
+    from flashblocks.cli.stream import follow_stream
     from flashblocks.cli.view import StreamView
 
     stream = StreamView()
-    tell = say_on if options.detach else say
-    show = note if options.json else tell
-    first_at = await _until_first_flashblock(started, stream, show, options.wait, goes_on)
-    endpoints = read_endpoints(started.directory)
+    write_line = print_or_discard if options.detach else print_line
+    show = print_notice if options.json else write_line
+    first_at = await _wait_for_first_flashblock(cluster, stream, show, options.wait, resumed)
+    endpoints = read_endpoints(cluster.directory)
     if endpoints is None:
         raise CommandError("the cluster serves but wrote no endpoints.json; see its supervisor.log")
     if options.json:
-        say_json(endpoints)
+        print_json(endpoints)
     else:
         from flashblocks.cli.snippets import introduction
 
-        tell("\n" + introduction(endpoints) + "\n")
-        for line in (*forking.fork_words(endpoints), *hosts_words(endpoints), *opened_words(options.host, endpoints)):
-            tell(line)
+        write_line("\n" + introduction(endpoints) + "\n")
+        for line in (
+            *fork_options.format_fork_summary(endpoints),
+            *format_hosts(endpoints),
+            *format_exposed_ports(options.host, endpoints),
+        ):
+            write_line(line)
     show(f"first flashblock {first_at - command_at:.1f} s after the command")
     if options.detach:
-        started.detach()
+        cluster.detach()
         show(f"detached; end it with: flashblocks down --name {options.name}")
         return 0
-    following = asyncio.create_task(_follow(follow(endpoints["stream"]), stream))
+    following = asyncio.create_task(_feed_stream_view(follow_stream(endpoints["stream"]), stream))
     try:
-        return await _show_until_the_end(started, stream, command_at, plainly=options.json)
+        return await _show_until_exit(cluster, stream, command_at, plain_output=options.json)
     finally:
         following.cancel()
 
 
-async def _until_first_flashblock(
-    started: LocalClusterHandle | MultiHostClusterHandle, stream: Any, show: Any, wait_s: int, goes_on: bool
+async def _wait_for_first_flashblock(
+    cluster: LocalClusterHandle | MultiHostClusterHandle, stream: Any, show: Any, wait_s: int, resumed: bool
 ) -> float:
     """Show the progress until every component serves and a flashblock was seen; returns when that was."""
-    from flashblocks.cli.stream import SeenFlashblock, follow
+    from flashblocks.cli.stream import SeenFlashblock, follow_stream
 
-    directory = started.directory
+    directory = cluster.directory
     first: asyncio.Task[float] | None = None
 
     async def first_flashblock(urls: list[str]) -> float:
-        first = FirstFlashblock(goes_on)
-        async with aclosing(follow(urls)) as seen:
+        first = FirstFlashblockDetector(resumed)
+        async with aclosing(follow_stream(urls)) as seen:
             async for event in seen:
                 stream.add(event)
-                if isinstance(event, SeenFlashblock) and (at := first.seen(event.epoch, event.at)) is not None:
+                if isinstance(event, SeenFlashblock) and (at := first.on_flashblock(event.epoch, event.at)) is not None:
                     return at
         raise AssertionError("the stream never ends")
 
@@ -355,13 +363,13 @@ async def _until_first_flashblock(
     is_ready = False
     try:
         async with asyncio.timeout(READY_S_MAX + wait_s):
-            async for event in events(started):
+            async for event in progress_events(cluster):
                 progress.add(event)
                 if event["event"] == "actors-created":
                     first = asyncio.create_task(first_flashblock(_stream_urls(directory)))
                 if event["event"] == "failed":
-                    if told := _log_tail(directory):
-                        note(told)
+                    if tail := _log_tail(directory):
+                        print_notice(tail)
                     raise CommandError(f"the start failed: {event['error']}")
                 if event["event"] == "ready":
                     break
@@ -370,9 +378,9 @@ async def _until_first_flashblock(
         async with asyncio.timeout(FIRST_FLASHBLOCK_S_MAX):
             return await first
     except TimeoutError:
-        if is_ready and isinstance(started, MultiHostClusterHandle):
-            started.detach()  # whole as its own hosts see it: what this one cannot reach is no reason to end it
-            raise CommandError(unreached_words(directory.name, _stream_urls(directory))) from None
+        if is_ready and isinstance(cluster, MultiHostClusterHandle):
+            cluster.detach()  # whole as its own hosts see it: what this one cannot reach is no reason to end it
+            raise CommandError(format_unreachable_stream(directory.name, _stream_urls(directory))) from None
         text = f"no flashblock in time; {progress.summary()}; logs: {_log_dir(directory)}"
         raise CommandError(with_host_problems(text, _log_dir(directory))) from None
     finally:
@@ -399,10 +407,10 @@ def _log_tail(directory: RunDirectory) -> str:
         lines = directory.supervisor_log.read_text(errors="replace")[-LOG_TAIL_BYTES:].splitlines()
     except OSError:
         return ""
-    return "\n".join(line for line in lines if line.strip() and not line.startswith(RAY_ALWAYS_SAYS))
+    return "\n".join(line for line in lines if line.strip() and not line.startswith(RAY_NOISE_PREFIX))
 
 
-def unreached_words(name: str, urls: list[str]) -> str:
+def format_unreachable_stream(name: str, urls: list[str]) -> str:
     """What to say where every component of a system on many hosts serves, and no flashblock has come to this one."""
     return (
         f"every component serves, but within {FIRST_FLASHBLOCK_S_MAX:.0f} s no flashblock came to this host from "
@@ -411,7 +419,7 @@ def unreached_words(name: str, urls: list[str]) -> str:
     )
 
 
-def hosts_words(endpoints: Mapping[str, Any]) -> list[str]:
+def format_hosts(endpoints: Mapping[str, Any]) -> list[str]:
     """On many hosts: what runs where, and what of it other hosts can reach."""
     lines = []
     for host in endpoints.get("hosts", ()):
@@ -421,14 +429,14 @@ def hosts_words(endpoints: Mapping[str, Any]) -> list[str]:
     return lines
 
 
-def opened_words(host: str, endpoints: Mapping[str, Any]) -> list[str]:
+def format_exposed_ports(host: str, endpoints: Mapping[str, Any]) -> list[str]:
     """On one machine with a ``--host`` of its own: what others can reach there, and what that means."""
     if is_loopback(host) or endpoints.get("hosts"):
         return []
-    doors = {"RPC": endpoints["rpc_nodes"], "stream": endpoints["proxies"], "ingress": endpoints["ingress"]}
+    services = {"RPC": endpoints["rpc_nodes"], "stream": endpoints["proxies"], "ingress": endpoints["ingress"]}
     opened = (
         f"{what} {' '.join(each['http'].rpartition(':')[2] for each in found)}"
-        for what, found in doors.items()
+        for what, found in services.items()
         if found
     )
     return [
@@ -437,58 +445,60 @@ def opened_words(host: str, endpoints: Mapping[str, Any]) -> list[str]:
     ]
 
 
-async def _follow(events: AsyncIterator[Any], stream: Any) -> None:
+async def _feed_stream_view(events: AsyncIterator[Any], stream: Any) -> None:
     async for event in events:
         stream.add(event)
 
 
-async def _show_until_the_end(
-    started: LocalClusterHandle | MultiHostClusterHandle, stream: Any, command_at: float, *, plainly: bool
+async def _show_until_exit(
+    cluster: LocalClusterHandle | MultiHostClusterHandle, stream: Any, command_at: float, *, plain_output: bool
 ) -> int:
     """The live view on a terminal, a line now and then elsewhere; returns when the cluster has ended by itself."""
     from flashblocks.chaos.target import ClusterClient
-    from flashblocks.cli.snapshot import look
-    from flashblocks.cli.view import live, plain
+    from flashblocks.cli.snapshot import take_snapshot
+    from flashblocks.cli.view import live_panel, status_line
 
-    target = ClusterClient(started.directory.endpoints)
-    looked: dict[str, Any] = {}
+    target = ClusterClient(cluster.directory.endpoints)
+    latest: dict[str, Any] = {}
 
-    async def keep_looking() -> None:
+    async def poll_snapshots() -> None:
         while True:
-            endpoints = read_endpoints(started.directory)
+            endpoints = read_endpoints(cluster.directory)
             if endpoints is not None:
-                looked["snapshot"] = await look(target, endpoints)
-            await asyncio.sleep(LOOK_EVERY_S)
+                latest["snapshot"] = await take_snapshot(target, endpoints)
+            await asyncio.sleep(SNAPSHOT_INTERVAL_S)
 
     async def read_failures() -> None:
-        async for event in events(started):
+        async for event in progress_events(cluster):
             if event["event"] == "failed":
                 failures.append(event["error"])
 
     failures: list[str] = []
-    looking, reading = asyncio.create_task(keep_looking()), asyncio.create_task(read_failures())
+    polling, reading = asyncio.create_task(poll_snapshots()), asyncio.create_task(read_failures())
     try:
-        if plainly or not sys.stdout.isatty():
-            next_line_at = time.monotonic() + PLAIN_EVERY_S
-            while not started.has_exited():
-                await asyncio.sleep(DRAW_EVERY_S)
+        if plain_output or not sys.stdout.isatty():
+            next_line_at = time.monotonic() + STATUS_LINE_INTERVAL_S
+            while not cluster.has_exited():
+                await asyncio.sleep(DRAW_INTERVAL_S)
                 if time.monotonic() >= next_line_at:
-                    next_line_at += PLAIN_EVERY_S
-                    (note if plainly else say)(plain(looked.get("snapshot"), stream, time.time()))
+                    next_line_at += STATUS_LINE_INTERVAL_S
+                    (print_notice if plain_output else print_line)(
+                        status_line(latest.get("snapshot"), stream, time.time())
+                    )
         else:
             from rich.live import Live
 
             with Live(auto_refresh=False, screen=False) as screen:
-                while not started.has_exited():
-                    view = live(looked.get("snapshot"), stream, command_at, time.time(), screen.console.width)
+                while not cluster.has_exited():
+                    view = live_panel(latest.get("snapshot"), stream, command_at, time.time(), screen.console.width)
                     screen.update(view, refresh=True)
-                    await asyncio.sleep(DRAW_EVERY_S)
+                    await asyncio.sleep(DRAW_INTERVAL_S)
     finally:
-        for task in (looking, reading):
+        for task in (polling, reading):
             task.cancel()
-        await asyncio.gather(looking, reading, return_exceptions=True)
+        await asyncio.gather(polling, reading, return_exceptions=True)
         await target.close()
     if failures:
         raise CommandError(f"the cluster failed: {failures[0]}")
-    note("the cluster was ended from elsewhere")
+    print_notice("the cluster was ended from elsewhere")
     return 0

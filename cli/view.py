@@ -11,15 +11,15 @@ from rich.panel import Panel
 from rich.table import Table
 from rich.text import Text
 
-from flashblocks.cli.snapshot import BAD, GOOD, MIDDLING, grade, health, new_rules, role
+from flashblocks.cli.snapshot import BAD, DEGRADED, GOOD, describe_upgrades, health, health_grade, role
 from flashblocks.cli.stream import SeenEvent, SeenFlashblock, SeenGap
 
 RATE_WINDOW_S = 10.0
 STALE_AFTER_S = 2.5
 SEEN_MAX = 4096
-NARROW_BELOW = 120
+NARROW_BELOW_COLUMNS = 120
 
-_STYLES = {GOOD: "green", MIDDLING: "yellow", BAD: "red"}
+_STYLES = {GOOD: "green", DEGRADED: "yellow", BAD: "red"}
 
 
 class StreamView:
@@ -48,20 +48,20 @@ class StreamView:
         return sum(users for at, users in self._recent if now - at <= RATE_WINDOW_S) / RATE_WINDOW_S
 
 
-def live(
+def live_panel(
     snapshot: Mapping[str, Any] | None, stream: StreamView, started_at: float, now: float, width: int = 160
 ) -> RenderableType:
     """The whole live view, for a terminal of this many columns.
 
     What must not be missed stands at the top: a terminal that is too low cuts the rest off.
     """
-    narrow = width < NARROW_BELOW
+    narrow = width < NARROW_BELOW_COLUMNS
     parts: list[RenderableType] = [_headline(snapshot, stream, now, narrow=narrow)]
-    if snapshot is not None and (rules := new_rules(snapshot, now)):
+    if snapshot is not None and (rules := describe_upgrades(snapshot, now)):
         parts.append(Text(rules, style="bold", justify="center"))
     if snapshot is not None:
-        parts += ["", groups_table(snapshot, steady=True, narrow=narrow)]
-        parts += ["", others_table(snapshot, steady=True, narrow=narrow)]
+        parts += ["", groups_table(snapshot, fixed_widths=True, narrow=narrow)]
+        parts += ["", others_table(snapshot, fixed_widths=True, narrow=narrow)]
     up_s = int(now - started_at)
     page = (snapshot or {}).get("page")
     title = " · ".join(filter(None, ("flashblocks", page, "Ctrl-C ends the cluster")))
@@ -80,7 +80,7 @@ def _headline(snapshot: Mapping[str, Any] | None, stream: StreamView, now: float
         ("index", "whole" if last and last.whole else str(last.index) if last else "–"),
         (
             "last flashblock",
-            f"{age_s * 1000:.0f} ms ago" if age_s is not None and age_s < STALE_AFTER_S else _silence(age_s),
+            f"{age_s * 1000:.0f} ms ago" if age_s is not None and age_s < STALE_AFTER_S else _format_silence(age_s),
         ),
         ("flashblocks", f"{stream.flashblocks:,}"),
         ("transactions", f"{stream.transactions:,} ({stream.rate_tps(now):.0f}/s)"),
@@ -95,11 +95,11 @@ def _headline(snapshot: Mapping[str, Any] | None, stream: StreamView, now: float
     return table
 
 
-def _silence(age_s: float | None) -> str:
+def _format_silence(age_s: float | None) -> str:
     return "none yet" if age_s is None else f"silent for {age_s:.0f} s"
 
 
-def plain(snapshot: Mapping[str, Any] | None, stream: StreamView, now: float) -> str:
+def status_line(snapshot: Mapping[str, Any] | None, stream: StreamView, now: float) -> str:
     """The live view in one line, for output that is no terminal."""
     leader = snapshot["leader"] if snapshot else None
     last = stream.last
@@ -113,7 +113,7 @@ def plain(snapshot: Mapping[str, Any] | None, stream: StreamView, now: float) ->
     )
 
 
-def groups_table(snapshot: Mapping[str, Any], *, steady: bool = False, narrow: bool = False) -> Table:
+def groups_table(snapshot: Mapping[str, Any], *, fixed_widths: bool = False, narrow: bool = False) -> Table:
     """A row per sequencer group, a column per component: role, health and height.
 
     *steady* gives columns fixed shares of the width: a live table that jumps about cannot be read. *narrow* leaves out
@@ -124,7 +124,7 @@ def groups_table(snapshot: Mapping[str, Any], *, steady: bool = False, narrow: b
     longest = max((len(group["name"]) for group in snapshot["groups"]), default=0)
     for column in ("group", "conductor", "op-node", "rollup-boost", "builder", "fallback-el"):
         fixed = longest + 2 if narrow and column == "group" else None
-        ratio = 1 if steady and fixed is None else None
+        ratio = 1 if fixed_widths and fixed is None else None
         table.add_column(column, width=fixed, ratio=ratio, no_wrap=narrow or column == "group")
     for group in snapshot["groups"]:
         leading = group["name"] == leader
@@ -134,11 +134,11 @@ def groups_table(snapshot: Mapping[str, Any], *, steady: bool = False, narrow: b
     return table
 
 
-def others_table(snapshot: Mapping[str, Any], *, steady: bool = False, narrow: bool = False) -> Table:
+def others_table(snapshot: Mapping[str, Any], *, fixed_widths: bool = False, narrow: bool = False) -> Table:
     """Proxies, rpc-nodes and ingresses in one row each; *steady* and *narrow* as for groups."""
     table = Table(expand=True, box=None, padding=(0, 1), header_style="dim")
     for column in ("component", "state", "address"):
-        table.add_column(column, ratio=1 if steady else None, no_wrap=narrow)
+        table.add_column(column, ratio=1 if fixed_widths else None, no_wrap=narrow)
     for key, kind in (("proxies", "websocket-proxy"), ("rpc_nodes", "rpc-node"), ("ingress", "ingress")):
         for entry in snapshot[key]:
             name = f"  {entry['name']}" if narrow else f"  {entry['name']} ({kind})"
@@ -159,10 +159,10 @@ def _cell(entry: Mapping[str, Any] | None, *, short: bool = False) -> Text:
     restarted = f" ↻{entry['restarts']}" if entry.get("restarts") else ""
     if status is None:
         return Text("no answer" + restarted, style="bold red")
-    well = grade(status) == GOOD
+    is_healthy = health_grade(status) == GOOD
     words = [] if short else [role(status)]
-    words += [_height(status)] if short and well and _height(status) else [health(status), _height(status)]
-    return Text(" ".join(word for word in words if word) + restarted, style=_STYLES[grade(status)])
+    words += [_height(status)] if short and is_healthy and _height(status) else [health(status), _height(status)]
+    return Text(" ".join(word for word in words if word) + restarted, style=_STYLES[health_grade(status)])
 
 
 def _height(status: Mapping[str, Any]) -> str:

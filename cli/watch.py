@@ -9,16 +9,16 @@ from contextlib import aclosing
 
 import msgspec
 
-from flashblocks.cli.output import say, say_json
-from flashblocks.cli.running import add_name, endpoints, find
-from flashblocks.cli.stream import SeenEvent, SeenFlashblock, SeenGap, SeenRewind, follow
+from flashblocks.cli.discovery import add_name_option, find_cluster, load_endpoints
+from flashblocks.cli.output import print_json, print_line
+from flashblocks.cli.stream import SeenEvent, SeenFlashblock, SeenGap, SeenRewind, follow_stream
 
 KINDS = {SeenFlashblock: "flashblock", SeenGap: "gap", SeenRewind: "rewind"}
 
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
     """Add the options."""
-    add_name(parser)
+    add_name_option(parser)
     parser.add_argument("--url", action="append", help="a stream to watch instead of the running cluster's")
     parser.add_argument("--count", type=int, default=0, help="end after this many flashblocks (0: never)")
     parser.add_argument("--json", action="store_true", help="one JSON object per line")
@@ -26,7 +26,7 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Print flashblocks until interrupted or *count* is reached."""
-    urls = options.url or endpoints(find(options.name))["stream"]
+    urls = options.url or load_endpoints(find_cluster(options.name))["stream"]
     asyncio.run(_watch(urls, options.count, options.json))
     return 0
 
@@ -34,13 +34,13 @@ def run(options: argparse.Namespace) -> int:
 async def _watch(urls: list[str], count: int, as_json: bool) -> None:
     seen = 0
     last_at: float | None = None
-    async with aclosing(follow(urls)) as events:
+    async with aclosing(follow_stream(urls)) as events:
         async for event in events:
             if as_json:
                 kind = KINDS[type(event)]
-                say_json({"kind": kind, **_table(event)}, indented=False)
+                print_json({"kind": kind, **_as_dict(event)}, indented=False)
             else:
-                say(line(event, last_at))
+                print_line(format_event(event, last_at))
             if isinstance(event, SeenFlashblock):
                 last_at = event.at
                 seen += 1
@@ -48,11 +48,11 @@ async def _watch(urls: list[str], count: int, as_json: bool) -> None:
                     return
 
 
-def _table(event: SeenEvent) -> dict[str, object]:
+def _as_dict(event: SeenEvent) -> dict[str, object]:
     return dict(msgspec.structs.asdict(event))
 
 
-def line(event: SeenEvent, last_at: float | None) -> str:
+def format_event(event: SeenEvent, last_at: float | None) -> str:
     """One line of text; *last_at* is when the flashblock before arrived."""
     clock = time.strftime("%H:%M:%S", time.localtime(event.at)) + f".{int(event.at * 1000) % 1000:03d}"
     if isinstance(event, SeenGap):

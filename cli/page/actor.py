@@ -19,20 +19,20 @@ from flashblocks.actors.links.jsonrpc.server import Method, RpcServer
 from flashblocks.actors.links.jsonrpc.session import RpcSession
 from flashblocks.chaos.target import ClusterClient, DrillError
 from flashblocks.cli.output import CommandError
-from flashblocks.cli.page.drilling import Drilling
-from flashblocks.cli.page.files import ROUTES, home
-from flashblocks.cli.page.hands import Hands
-from flashblocks.cli.page.watching import Watcher
+from flashblocks.cli.page.drill_runner import DrillRunner
+from flashblocks.cli.page.fault_injector import FaultInjector
+from flashblocks.cli.page.monitor import ClusterMonitor
+from flashblocks.cli.page.static_files import ROUTES, serve_index
 from flashblocks.cli.trace import read_trace
 from flashblocks.page.event_log import EventLog
 from flashblocks.page.events import Event
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, METHOD_NOT_FOUND, SERVER_ERROR, RpcError
 
-STAYS_S = 10.0
+MONITOR_LINGER_S = 10.0
 """Watching goes on so long after the last page was closed: it may only be loaded anew."""
 
-NODE_S_MAX = 10.0
-READING = ("eth_get", "eth_blockNumber", "eth_call", "debug_traceTransaction")
+NODE_CALL_S_MAX = 10.0
+READ_ONLY_PREFIXES = ("eth_get", "eth_blockNumber", "eth_call", "debug_traceTransaction")
 LOOPBACK = ("127.0.0.1", "::1", "localhost")
 
 
@@ -57,31 +57,37 @@ class Page:
     def __init__(self, settings: Settings, log: Any) -> None:
         self.settings, self._log = settings, log
         self._target = ClusterClient(Path(settings.endpoints_path))
-        self._chronicle = EventLog()
+        self._event_log = EventLog()
         self._encode = msgspec.json.Encoder().encode
-        self._followers: set[RpcSession] = set()
+        self._subscribers: set[RpcSession] = set()
         self._tasks = Tasks()
-        self._watching: asyncio.Task[None] | None = None
-        self._leaving: asyncio.TimerHandle | None = None
-        self._hands = Hands(self._target, self._tell)
-        self._drilling = Drilling(self._target, Path(settings.data_dir or tempfile.gettempdir()) / "drills", self._tell)
+        self._monitor_task: asyncio.Task[None] | None = None
+        self._linger_timer: asyncio.TimerHandle | None = None
+        self._faults = FaultInjector(self._target, self._publish)
+        self._drills = DrillRunner(
+            self._target, Path(settings.data_dir or tempfile.gettempdir()) / "drills", self._publish
+        )
         secret = read_jwt_secret(settings.jwt_secret_path)
-        buttons: dict[str, Method] = {"page_press": self._press, "page_drill": self._drill, "page_load": self._load}
+        buttons: dict[str, Method] = {
+            "page_press": self._inject_fault,
+            "page_drill": self._start_drill,
+            "page_load": self._start_load,
+        }
         self.server = RpcServer(
             settings.host,
             settings.port,
             {
                 "flashblocks_status": self._status,
                 "page_replay": self._replay,
-                "page_kept": self._kept,
+                "page_kept": self._saved_histories,
                 "page_trace": self._trace,
                 **(buttons if settings.host in LOOPBACK else require_token(secret, buttons)),
             },
-            session_methods={"page_follow": self._follow},
+            session_methods={"page_follow": self._subscribe},
             name="page",
             log=log,
-            fallback=self._ask_node,
-            home=home,
+            fallback=self._forward_to_node,
+            home=serve_index,
             routes=ROUTES,
             limits=settings,
         )
@@ -96,41 +102,41 @@ class Page:
 
     async def close(self) -> None:
         """Let go of everything."""
-        if self._leaving is not None:
-            self._leaving.cancel()
+        if self._linger_timer is not None:
+            self._linger_timer.cancel()
         await self._tasks.close()
-        await self._hands.close()
-        await self._drilling.close()
+        await self._faults.close()
+        await self._drills.close()
         await self.server.close()
         await self._target.close()
 
     @property
-    def watching(self) -> bool:
+    def is_monitoring(self) -> bool:
         """Whether anything is done beside serving."""
-        return self._watching is not None
+        return self._monitor_task is not None
 
     def status(self) -> dict[str, Any]:
         """Who looks."""
-        return {"component": "page", "name": self.settings.name, "pid": os.getpid(), "open": len(self._followers)}
+        return {"component": "page", "name": self.settings.name, "pid": os.getpid(), "open": len(self._subscribers)}
 
     async def _status(self) -> dict[str, Any]:
         return self.status()
 
-    async def _follow(self, session: RpcSession) -> dict[str, Any]:
+    async def _subscribe(self, session: RpcSession) -> dict[str, Any]:
         """The cluster's shape and its last minutes; from now on every event comes as a notification."""
         endpoints = self._endpoints()
-        if self._leaving is not None:
-            self._leaving.cancel()
-        self._followers.add(session)
-        session.on_close.append(lambda: self._left(session))
-        if self._watching is None:
-            self._watching = self._tasks.spawn(self._watch())
+        if self._linger_timer is not None:
+            self._linger_timer.cancel()
+        self._subscribers.add(session)
+        session.on_close.append(lambda: self._on_unsubscribed(session))
+        if self._monitor_task is None:
+            self._monitor_task = self._tasks.spawn(self._monitor())
         return {
-            "cluster": shape(endpoints),
-            "buttons": self._hands.offered(),
-            "drills": await asyncio.to_thread(self._drilling.offered),
+            "cluster": cluster_summary(endpoints),
+            "buttons": self._faults.available_faults(),
+            "drills": await asyncio.to_thread(self._drills.available_drills),
             "token": self.settings.host not in LOOPBACK,
-            "events": msgspec.to_builtins(self._chronicle.all()),
+            "events": msgspec.to_builtins(self._event_log.all()),
         }
 
     def _endpoints(self) -> dict[str, Any]:
@@ -139,45 +145,45 @@ class Page:
         except DrillError:
             raise RpcError(SERVER_ERROR, "the cluster is still starting, or has ended") from None
 
-    async def _watch(self) -> None:
+    async def _monitor(self) -> None:
         """Watch until nobody looks, or the cluster has ended."""
         try:
-            await Watcher(self._target, self._chronicle, self._tell).run()
+            await ClusterMonitor(self._target, self._event_log, self._publish).run()
         except* DrillError as errors:
             self._log.info("the cluster has ended", error=str(errors.exceptions[0]))
-            self._watching = None
+            self._monitor_task = None
 
-    async def _press(self, kind: str, who: str) -> bool:
+    async def _inject_fault(self, kind: str, who: str) -> bool:
         """Do something to a component, a group or the leader."""
         try:
-            await self._hands.press(str(kind), str(who))
+            await self._faults.inject(str(kind), str(who))
         except DrillError as error:
             raise RpcError(SERVER_ERROR, str(error)) from None
         self._log.info("pressed", kind=kind, who=who)
         return True
 
-    async def _drill(self, name: str) -> bool:
+    async def _start_drill(self, name: str) -> bool:
         """Begin a drill of the catalogue; its steps are events."""
         try:
-            self._drilling.start(str(name))
+            self._drills.start(str(name))
         except DrillError as error:
             raise RpcError(SERVER_ERROR, str(error)) from None
         return True
 
-    async def _load(self) -> bool:
+    async def _start_load(self) -> bool:
         """Send some transactions."""
         try:
-            await self._drilling.load()
+            await self._drills.start_load()
         except DrillError as error:
             raise RpcError(SERVER_ERROR, str(error)) from None
         return True
 
-    async def _kept(self, name: str = "") -> Any:
+    async def _saved_histories(self, name: str = "") -> Any:
         """The names of the histories that drills from here have kept, or one of them as what the page plays."""
         if not name:
-            return self._drilling.kept()
+            return self._drills.saved_histories()
         try:
-            return await asyncio.to_thread(_play, self._drilling.read(str(name)))
+            return await asyncio.to_thread(_replay_history, self._drills.read_history(str(name)))
         except DrillError as error:
             raise RpcError(SERVER_ERROR, str(error)) from None
 
@@ -186,7 +192,7 @@ class Page:
         if not isinstance(history, str):
             raise RpcError(INVALID_PARAMS, "the text of a history is needed")
         try:
-            return await asyncio.to_thread(_play, history.encode())
+            return await asyncio.to_thread(_replay_history, history.encode())
         except msgspec.MsgspecError as error:
             raise RpcError(INVALID_PARAMS, f"this is no drill's history: {error}") from None
 
@@ -197,43 +203,43 @@ class Page:
         except CommandError as error:
             raise RpcError(INVALID_PARAMS, str(error)) from None
 
-    async def _ask_node(self, method: str, params: list[Any]) -> Any:
+    async def _forward_to_node(self, method: str, params: list[Any]) -> Any:
         """Whatever the page has to know of the chain: reading calls, passed on to the first rpc-node."""
         node = self._endpoints()["rpc"]
-        if not method.startswith(READING) or node is None:
+        if not method.startswith(READ_ONLY_PREFIXES) or node is None:
             raise RpcError(METHOD_NOT_FOUND, f"the page does not pass {method[:100]} on")
         try:
-            return await self._target.client(node["http"]).call(method, *params, timeout_s=NODE_S_MAX)
+            return await self._target.client(node["http"]).call(method, *params, timeout_s=NODE_CALL_S_MAX)
         except RpcRejected as error:
             raise RpcError(error.code, error.message, error.data) from None
         except RpcNoResponse as error:
             raise RpcError(SERVER_ERROR, str(error)) from None
 
-    def _left(self, session: RpcSession) -> None:
-        self._followers.discard(session)
-        if not self._followers:
-            self._leaving = asyncio.get_running_loop().call_later(STAYS_S, self._rest)
+    def _on_unsubscribed(self, session: RpcSession) -> None:
+        self._subscribers.discard(session)
+        if not self._subscribers:
+            self._linger_timer = asyncio.get_running_loop().call_later(MONITOR_LINGER_S, self._stop_monitoring)
 
-    def _rest(self) -> None:
-        if self._watching is not None and not self._followers:
-            self._watching.cancel()
-            self._watching = None
+    def _stop_monitoring(self) -> None:
+        if self._monitor_task is not None and not self._subscribers:
+            self._monitor_task.cancel()
+            self._monitor_task = None
 
-    def _tell(self, event: Event) -> None:
-        self._chronicle.add(event)
+    def _publish(self, event: Event) -> None:
+        self._event_log.add(event)
         text = b'{"jsonrpc":"2.0","method":"page_event","params":' + self._encode(event) + b"}"
-        for session in self._followers:
+        for session in self._subscribers:
             session.send(text)
 
 
-def _play(lines: bytes) -> Any:
+def _replay_history(lines: bytes) -> Any:
     from flashblocks.chaos.history import decode
-    from flashblocks.cli.page.replaying import replay  # with the whole catalogue of drills: only where it is needed
+    from flashblocks.cli.page.replay import replay  # with the whole catalogue of drills: only where it is needed
 
     return msgspec.to_builtins(replay(list(decode(lines.decode()))))
 
 
-def shape(endpoints: dict[str, Any]) -> dict[str, Any]:
+def cluster_summary(endpoints: dict[str, Any]) -> dict[str, Any]:
     """What the page has to know of a cluster; no keys, no paths."""
     kinds = {"proxies": "websocket-proxy", "rpc_nodes": "rpc-node", "ingress": "ingress"}
     return {

@@ -23,7 +23,7 @@ MISSING, TWICE = (3, 1), (3, 2)
 
 
 @pytest.mark.parametrize("dialect", ["flashblocks", "subblocks"])
-async def test_broken_promises_are_found_told_and_kept_on_a_page(tmp_path: Path, dialect: Dialect) -> None:
+async def test_violations_are_printed_and_written_to_report(tmp_path: Path, dialect: Dialect) -> None:
     sequencer = SingleSequencer(tmp_path)
     await sequencer.start()
     proxy = WebsocketProxy(Settings(port=0, upstream_ws=[sequencer.stream_url], stream_dialect=dialect), LOG)
@@ -44,9 +44,9 @@ async def test_broken_promises_are_found_told_and_kept_on_a_page(tmp_path: Path,
     report = tmp_path / "audit.html"
     async with serve(relay, "127.0.0.1", 0) as line:
         url = f"ws://127.0.0.1:{line.sockets[0].getsockname()[1]}/ws"
-        words = ["audit", "--stream", url, "--rpc", sequencer.rpc_url, "--json", "--report", str(report)]
+        arguments = ["audit", "--stream", url, "--rpc", sequencer.rpc_url, "--json", "--report", str(report)]
         auditing = await asyncio.create_subprocess_exec(
-            sys.executable, "-m", "flashblocks.cli.main", *words, stdout=PIPE, stderr=PIPE
+            sys.executable, "-m", "flashblocks.cli.main", *arguments, stdout=PIPE, stderr=PIPE
         )
         assert auditing.stdout is not None
         await until(lambda: proxy.status()["subscribers"], "the audit listens")
@@ -68,10 +68,10 @@ async def test_broken_promises_are_found_told_and_kept_on_a_page(tmp_path: Path,
             while not told or told[-1]["kind"] != "block" or told[-1]["number"] != 3:
                 told.append(orjson.loads(await auditing.stdout.readline()))
         auditing.send_signal(signal.SIGINT)
-        rest, complaints = await auditing.communicate()
+        rest, stderr = await auditing.communicate()
         await proxy.close()  # which ends the relay
     await sequencer.close()
-    assert (auditing.returncode, complaints) == (1, b"")
+    assert (auditing.returncode, stderr) == (1, b"")
     rules = {each["rule"] for each in told if each["kind"] == "finding"}
     assert rules == {LOST_TRANSACTION, LOST_FLASHBLOCK, GAP, DUPLICATE, UNREADABLE}
     figures = orjson.loads(rest.splitlines()[-1])
@@ -80,10 +80,10 @@ async def test_broken_promises_are_found_told_and_kept_on_a_page(tmp_path: Path,
     assert "lost transaction" in report.read_text()
 
 
-async def test_where_nothing_is_heard_nothing_was_judged() -> None:
-    words = ["audit", "--stream", "ws://127.0.0.1:1/ws", "--rpc", "http://127.0.0.1:1", "--duration", "0.3"]
+async def test_exits_with_2_when_no_flashblock_is_received() -> None:
+    arguments = ["audit", "--stream", "ws://127.0.0.1:1/ws", "--rpc", "http://127.0.0.1:1", "--duration", "0.3"]
     auditing = await asyncio.create_subprocess_exec(
-        sys.executable, "-m", "flashblocks.cli.main", *words, stdout=PIPE, stderr=PIPE
+        sys.executable, "-m", "flashblocks.cli.main", *arguments, stdout=PIPE, stderr=PIPE
     )
-    shown, complaints = await auditing.communicate()
-    assert (auditing.returncode, b"nothing was judged" in complaints) == (2, True), (shown, complaints)
+    stdout, stderr = await auditing.communicate()
+    assert (auditing.returncode, b"nothing was judged" in stderr) == (2, True), (stdout, stderr)

@@ -23,7 +23,7 @@ def load(name: str) -> dict[str, Any]:
 
 @pytest.mark.cluster  # imports Ray's launcher; starts nothing
 @pytest.mark.parametrize("name", FILES)
-def test_ray_accepts_it(name: str) -> None:
+def test_ray_accepts_config(name: str) -> None:
     from ray.autoscaler._private.util import prepare_config, validate_config
 
     config = prepare_config(load(name))
@@ -34,7 +34,7 @@ def test_ray_accepts_it(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", FILES)
-def test_the_launcher_finds_the_start_commands_it_looks_for(name: str) -> None:
+def test_start_commands_match_launcher_expectations(name: str) -> None:
     config = load(name)
     (head,) = config["head_start_ray_commands"]
     assert "ray start" in head
@@ -43,14 +43,14 @@ def test_the_launcher_finds_the_start_commands_it_looks_for(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", FILES)
-def test_its_commands_are_ours_and_accepted(name: str) -> None:
-    from flashblocks.cli.host_ray import parser
+def test_start_commands_parse(name: str) -> None:
+    from flashblocks.cli.host_ray import build_parser
 
     for key in ("head_start_ray_commands", "worker_start_ray_commands"):
         for command in load(name)[key]:
             words = command.replace("$RAY_HEAD_IP", "192.0.2.10").split()
             assert words[:2] == ["flashblocks", "ray"]
-            parser().parse_args(words[2:])
+            build_parser().parse_args(words[2:])
 
 
 @pytest.mark.parametrize("name", FILES)
@@ -75,14 +75,14 @@ def test_the_edge_hosts_are_among_the_workers() -> None:
     assert set(found.group(1).split(",")) < set(config["provider"]["worker_ips"])
 
 
-def test_on_a_cloud_the_node_types_say_what_a_host_is_for() -> None:
+def test_cloud_node_types_declare_host_roles() -> None:
     types = load("docs/cluster-aws.yaml")["available_node_types"]
-    sequencers = [made for name, made in types.items() if name.startswith("sequencer")]
-    assert [made["resources"] for made in sequencers] == [{"sequencer": 1}] * 3
-    assert sum(made["min_workers"] for made in sequencers) == 5
-    places = [made["node_config"]["SubnetIds"] for made in sequencers]  # Ray fills the first subnet of a type
+    sequencers = [node_type for name, node_type in types.items() if name.startswith("sequencer")]
+    assert [node_type["resources"] for node_type in sequencers] == [{"sequencer": 1}] * 3
+    assert sum(node_type["min_workers"] for node_type in sequencers) == 5
+    places = [node_type["node_config"]["SubnetIds"] for node_type in sequencers]  # Ray fills the first subnet of a type
     assert len({subnet for [subnet] in places}) == 3
-    assert max(made["min_workers"] for made in sequencers) < 3, "no zone takes the majority with it"
+    assert max(node_type["min_workers"] for node_type in sequencers) < 3, "no zone takes the majority with it"
     assert types["edge"]["resources"] == {"edge": 1}
     assert types["head"]["resources"] == {}
 
@@ -94,25 +94,27 @@ def kuberay_groups() -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("name", ["head", "sequencer", "edge"])
-def test_on_kubernetes_ray_is_started_as_flashblocks_ray_start_does_it(name: str) -> None:
+def test_kuberay_settings_match_flashblocks_ray_start(name: str) -> None:
     from flashblocks.actors.hosts.ray_options import RayOptions, ray_start_command, ray_start_environment
 
     group = kuberay_groups()[name]
     head = name == "head"
     options = RayOptions(address="192.0.2.7", head=head, head_address="" if head else "192.0.2.1")
-    ours = dict(word.removeprefix("--").split("=", 1) for word in ray_start_command(options, "ray")[2:] if "=" in word)
-    for made_by_the_operator in ("address", "node-ip-address"):
-        ours.pop(made_by_the_operator, None)
-    theirs = dict(group["rayStartParams"])
-    resources = json.loads(json.loads(theirs.pop("resources", '"{}"')))
-    assert theirs == {key: value for key, value in ours.items() if key != "resources"}
+    expected = dict(
+        word.removeprefix("--").split("=", 1) for word in ray_start_command(options, "ray")[2:] if "=" in word
+    )
+    for set_by_operator in ("address", "node-ip-address"):
+        expected.pop(set_by_operator, None)
+    configured = dict(group["rayStartParams"])
+    resources = json.loads(json.loads(configured.pop("resources", '"{}"')))
+    assert configured == {key: value for key, value in expected.items() if key != "resources"}
     assert resources == ({} if head else {name: 1})
     (container,) = group["template"]["spec"]["containers"]
     found = {each["name"]: each["value"] for each in container["env"]}
     assert found == {key: value for key, value in ray_start_environment(options).items() if key != "RAY_AUTH_MODE"}
 
 
-def test_on_kubernetes_every_host_has_its_nodes_address_and_keeps_its_data() -> None:
+def test_kuberay_pods_use_host_network_and_persist_data() -> None:
     config = load("docs/kuberay.yaml")
     assert config["spec"]["rayVersion"] == version("ray")
     assert config["spec"]["authOptions"] == {"mode": "token"}

@@ -20,10 +20,10 @@ from flashblocks.wire.jsonrpc import RpcError
 SECRET = b"\x5a" * 32
 HASH, ACCOUNT = "0x" + "ab" * 32, "0x" + "cd" * 20
 
-Answer = Callable[..., Any]
+Handler = Callable[..., Any]
 
 
-class Doors:
+class AdminServers:
     """Servers of operators' methods on a loop of their own, as the command has one of its own."""
 
     def __init__(self) -> None:
@@ -32,15 +32,15 @@ class Doors:
         self._thread.start()
         self.servers: list[RpcServer] = []
 
-    def open(self, name: str, answer: Answer) -> dict[str, str]:
+    def start(self, name: str, handler: Handler) -> dict[str, str]:
         async def drop_transaction(tx_hash: str) -> Any:
-            return answer(tx_hash)
+            return handler(tx_hash)
 
         async def drop_sender(account: str) -> Any:
-            return answer(account)
+            return handler(account)
 
         async def clear() -> Any:
-            return answer()
+            return handler()
 
         methods = {
             "admin_dropTransaction": drop_transaction,
@@ -61,10 +61,10 @@ class Doors:
 
 
 @pytest.fixture
-def doors() -> Iterator[Doors]:
-    made = Doors()
-    yield made
-    made.close()
+def servers() -> Iterator[AdminServers]:
+    started = AdminServers()
+    yield started
+    started.close()
 
 
 @pytest.fixture
@@ -72,42 +72,42 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
     """What the command takes for the running cluster."""
     (tmp_path / "jwt.hex").write_text(SECRET.hex())
     found: dict[str, Any] = {"jwt_secret": str(tmp_path / "jwt.hex"), "rpc_nodes": [], "ingress": []}
-    monkeypatch.setattr(drop, "find", lambda name: RunDirectory(name or "dropping"))
-    monkeypatch.setattr(drop, "endpoints", lambda run: found)
+    monkeypatch.setattr(drop, "find_cluster", lambda name: RunDirectory(name or "dropping"))
+    monkeypatch.setattr(drop, "load_endpoints", lambda run: found)
     return found
 
 
-def test_every_rpc_node_is_asked_and_a_transaction_counts_once(
-    doors: Doors, cluster: dict[str, Any], capsys: pytest.CaptureFixture[str]
+def test_calls_every_rpc_node_and_counts_each_transaction_once(
+    servers: AdminServers, cluster: dict[str, Any], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    asked: list[str] = []
+    requests: list[str] = []
     cluster["rpc_nodes"] = [
-        doors.open("rpc-0", lambda what="all": asked.append(what) or {HASH: True, ACCOUNT: [HASH]}.get(what, 3)),
-        doors.open("rpc-1", lambda what="all": asked.append(what) or {HASH: False, ACCOUNT: []}.get(what, 0)),
+        servers.start("rpc-0", lambda what="all": requests.append(what) or {HASH: True, ACCOUNT: [HASH]}.get(what, 3)),
+        servers.start("rpc-1", lambda what="all": requests.append(what) or {HASH: False, ACCOUNT: []}.get(what, 0)),
     ]
     assert main(["drop", HASH]) == 0
     assert main(["drop", ACCOUNT]) == 0
     assert main(["drop", "all", "--json"]) == 0
-    assert asked == [HASH, HASH, ACCOUNT, ACCOUNT, "all", "all"]
+    assert requests == [HASH, HASH, ACCOUNT, ACCOUNT, "all", "all"]
     first, second, *rest = capsys.readouterr().out.splitlines()
     assert (first, second, json.loads("".join(rest))) == ("dropped 1", "dropped 1", {"dropped": 3})
 
 
-def test_without_an_rpc_node_the_ingresses_are_asked(
-    doors: Doors, cluster: dict[str, Any], capsys: pytest.CaptureFixture[str]
+def test_calls_ingresses_without_rpc_node(
+    servers: AdminServers, cluster: dict[str, Any], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    cluster["ingress"] = [doors.open("ingress-0", lambda *_: False)]
+    cluster["ingress"] = [servers.start("ingress-0", lambda *_: False)]
     assert main(["drop", HASH]) == 1
     assert "nothing of that waits" in capsys.readouterr().out
 
 
-def test_who_does_not_drop_is_named(
-    doors: Doors, cluster: dict[str, Any], capsys: pytest.CaptureFixture[str], tmp_path: Path
+def test_error_names_node_that_failed(
+    servers: AdminServers, cluster: dict[str, Any], capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
-    def refuse(*_: Any) -> Any:
+    def reject(*_: Any) -> Any:
         raise RpcError(-32000, "dropped here and in 1 of 2 pools; not in http://there")
 
-    cluster["rpc_nodes"] = [doors.open("rpc-0", refuse), doors.open("rpc-1", lambda *_: True)]
+    cluster["rpc_nodes"] = [servers.start("rpc-0", reject), servers.start("rpc-1", lambda *_: True)]
     assert main(["drop", HASH]) == 1
     assert "rpc-0: dropped here and in 1 of 2 pools; not in http://there" in capsys.readouterr().err
     other = tmp_path / "other.hex"
@@ -117,14 +117,14 @@ def test_who_does_not_drop_is_named(
 
 
 @pytest.mark.parametrize("what", ["everything", "0x12", "ab" * 33, "0x" + "ab" * 33])
-def test_what_is_neither_hash_nor_account_is_refused(
+def test_rejects_argument_that_is_not_hash_or_address(
     what: str, cluster: dict[str, Any], capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["drop", what]) == 1
     assert "expected a transaction's hash, an account or: all" in capsys.readouterr().err
 
 
-def test_without_the_secret_it_says_what_to_do(
+def test_missing_secret_error_suggests_option(
     cluster: dict[str, Any], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "jwt.hex").unlink()

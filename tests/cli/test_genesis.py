@@ -14,7 +14,7 @@ JOVIAN, KARST = ("--jovian-time", "1_800_000_060"), ("--karst-time", "1_800_000_
     ("options", "jovian", "karst"),
     [((), 0, 0), (JOVIAN, 1_800_000_060, 1_800_000_060), ((*JOVIAN, *KARST), 1_800_000_060, 1_800_000_090)],
 )
-def test_genesis(
+def test_prints_genesis_with_upgrade_times(
     options: tuple[str, ...], jovian: int | None, karst: int | None, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["genesis", "--chain-id", "905", "--timestamp", "1800000000", *options]) == 0
@@ -23,7 +23,7 @@ def test_genesis(
     assert (spec.jovian_time, spec.karst_time) == (jovian, karst)
 
 
-def test_whole_blocks_and_what_does_not_go_with_them(capsys: pytest.CaptureFixture[str]) -> None:
+def test_denim_is_accepted_but_not_with_lagoon(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["genesis", "--denim-time", "1900000000"]) == 0
     assert load_genesis(json.loads(capsys.readouterr().out))[0].denim_time == 1_900_000_000
     assert main(["genesis", "--denim-time", "1900000000", "--lagoon-time", "1900000000"]) == 1

@@ -24,21 +24,30 @@ Local:
 """
 
 
-def test_the_addresses_of_a_host_are_those_of_its_routing_table() -> None:
+def test_reads_local_addresses_from_routing_table() -> None:
     assert local_addresses(FIB_TRIE) == ["10.77.3.11"]
     assert local_addresses("") == []
 
 
 def test_a_dry_run_prints_environment_and_command(capsys: pytest.CaptureFixture[str]) -> None:
-    words = ["start", "--head-address", "10.0.0.1", "--node-address", "10.0.0.21", "--edge", "10.0.0.21", "--dry-run"]
-    assert app(words) == 0
+    arguments = [
+        "start",
+        "--head-address",
+        "10.0.0.1",
+        "--node-address",
+        "10.0.0.21",
+        "--edge",
+        "10.0.0.21",
+        "--dry-run",
+    ]
+    assert app(arguments) == 0
     printed = capsys.readouterr().out
     assert "RAY_AUTH_MODE=token" in printed
     assert "--address=10.0.0.1:6379 --node-ip-address=10.0.0.21" in printed
     assert """'--resources={"edge": 1.0}'""" in printed
 
 
-def test_on_a_cloud_the_launcher_says_what_the_host_is_for(
+def test_launcher_resources_override_host_role(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("RAY_OVERRIDE_RESOURCES", '{"edge": 1}')
@@ -48,7 +57,7 @@ def test_on_a_cloud_the_launcher_says_what_the_host_is_for(
     assert """RAY_OVERRIDE_RESOURCES='{"edge": 1}'""" in printed, "it is kept for a restart from another shell"
 
 
-def test_a_token_is_made_once_and_is_private(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_token_is_created_once_and_private(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = tmp_path / ".ray" / "auth_token"
     monkeypatch.setenv("RAY_AUTH_TOKEN_PATH", str(path))
     assert app(["token"]) == 0
@@ -61,7 +70,7 @@ def test_a_token_is_made_once_and_is_private(tmp_path: Path, monkeypatch: pytest
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
 
 
-def test_without_a_token_nothing_is_started(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_start_fails_without_token(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.delenv("RAY_AUTH_TOKEN_PATH", raising=False)
     with pytest.raises(CommandError, match="flashblocks ray token"):
@@ -69,7 +78,7 @@ def test_without_a_token_nothing_is_started(tmp_path: Path, monkeypatch: pytest.
     assert not (tmp_path / ".flashblocks").exists()
 
 
-def test_wrong_words_are_explained() -> None:
+def test_explains_invalid_options() -> None:
     with pytest.raises(CommandError, match="either --head or --head-address"):
         app(["start", "--node-address", "10.0.0.11", "--dry-run"])
     with pytest.raises(CommandError, match="expected JSON"):

@@ -13,7 +13,7 @@ from typing import NamedTuple
 import pytest
 
 ROOT = Path(__file__).parents[2]
-OURS = ("actors", "chaos", "cli", "raft", "tracing")
+SUBPACKAGES = ("actors", "chaos", "cli", "raft", "tracing")
 RUN_S_MAX = 150.0
 SUITE = """
 import importlib
@@ -76,8 +76,8 @@ def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return next(built.glob("*.whl"))
 
 
-def somebodys(path: Path) -> Path:
-    for name in OURS:
+def create_user_project(path: Path) -> Path:
+    for name in SUBPACKAGES:
         (path / name).mkdir()
         (path / name / "__init__.py").write_text('WHOSE = "the project\'s"\n')
     (path / "test_app.py").write_text(SUITE)
@@ -86,7 +86,7 @@ def somebodys(path: Path) -> Path:
 
 @pytest.fixture(scope="module")
 def project(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Project:
-    path = somebodys(tmp_path_factory.mktemp("project"))
+    path = create_user_project(tmp_path_factory.mktemp("project"))
     environment = tmp_path_factory.mktemp("environment")
     run([sys.executable, "-m", "venv", "--without-pip", str(environment)], environment)
     (packages,) = environment.glob("lib/python*/site-packages")
@@ -98,7 +98,7 @@ def project(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Project:
 
 
 @pytest.fixture(scope="module")
-def oldest(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Project:
+def oldest_project(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Project:
     """The lowest versions that pyproject.toml allows, from the package index."""
     environment = tmp_path_factory.mktemp("oldest")
     uv = str(Path(sys.executable).with_name("uv"))
@@ -107,29 +107,29 @@ def oldest(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Project:
     # One package has no wheel; of the others, versions that must be compiled are nobody's choice.
     lowest = ["--resolution", "lowest-direct", "--only-binary", ":all:", "--no-binary", "pysyncobj"]
     run([*install, *lowest, str(wheel), "pytest>=8.4"], environment)
-    return Project(somebodys(tmp_path_factory.mktemp("project")), environment / "bin")
+    return Project(create_user_project(tmp_path_factory.mktemp("project")), environment / "bin")
 
 
-def test_the_wheel_has_one_name(wheel: Path) -> None:
+def test_wheel_has_single_top_level_package(wheel: Path) -> None:
     names = {name.split("/")[0] for name in zipfile.ZipFile(wheel).namelist()}
     assert {name for name in names if not name.endswith(".dist-info")} == {"flashblocks"}
     files = set(zipfile.ZipFile(wheel).namelist())
-    for folder in OURS:
+    for folder in SUBPACKAGES:
         sources = {f"flashblocks/{path.relative_to(ROOT)}" for path in (ROOT / folder).rglob("*.py")}
         assert sources and sources <= files
 
 
-def test_the_command_runs_beside_them(project: Project) -> None:
+def test_command_runs_despite_same_named_user_packages(project: Project) -> None:
     assert "start a cluster" in project.run("flashblocks", "--help", PYTHONPATH=str(project.path))
 
 
-def test_a_suite_finds_its_own_folders(project: Project) -> None:
-    said = project.run("python", "-P", "-m", "pytest", "-q", "-k", "has_its_own")  # as the command `pytest` does it
-    assert "5 passed" in said
+def test_user_suite_imports_its_own_packages(project: Project) -> None:
+    output = project.run("python", "-P", "-m", "pytest", "-q", "-k", "has_its_own")  # as the command `pytest` does it
+    assert "5 passed" in output
 
 
 @pytest.mark.cluster
 @pytest.mark.timeout(400)
-def test_plugin_client_and_cluster_run_with_the_oldest_packages_that_are_allowed(oldest: Project) -> None:
+def test_plugin_client_and_cluster_run_with_oldest_dependencies(oldest_project: Project) -> None:
     ini = "--override-ini=flashblocks_up=--groups 1 --no-page"
-    assert "6 passed" in oldest.run("python", "-m", "pytest", "-q", ini, PYTHONPATH=str(oldest.path))
+    assert "6 passed" in oldest_project.run("python", "-m", "pytest", "-q", ini, PYTHONPATH=str(oldest_project.path))

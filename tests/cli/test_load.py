@@ -19,7 +19,7 @@ from flashblocks.cli.main import main
         (["--burst", "10"], "no cluster named 'default'"),
     ],
 )
-def test_a_load_that_makes_no_sense_is_refused(
+def test_rejects_invalid_load_options(
     words: list[str], text: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv(ROOT_VARIABLE, str(tmp_path / "none"))

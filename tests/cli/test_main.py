@@ -13,7 +13,7 @@ from flashblocks.cli.main import COMMANDS, main
 
 
 @pytest.fixture(autouse=True)
-def nothing_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def empty_run_root(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(ROOT_VARIABLE, str(tmp_path / "none"))
     monkeypatch.setenv("HOME", str(tmp_path))
 
@@ -21,29 +21,29 @@ def nothing_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize("words", [[], ["--help"], ["-h"], ["help"]])
 def test_help_names_every_command(words: list[str], capsys: pytest.CaptureFixture[str]) -> None:
     assert main(words) == 0
-    shown = capsys.readouterr().out
-    assert all(f"  {name} " in shown for name in COMMANDS)
+    output = capsys.readouterr().out
+    assert all(f"  {name} " in output for name in COMMANDS)
 
 
-def test_help_loads_no_library_that_is_slow_to_import() -> None:
+def test_help_imports_no_slow_library() -> None:
     script = (
         "import sys, flashblocks.cli.main; flashblocks.cli.main.main(['--help'])\n"
         "slow = {'aiohttp', 'asyncio', 'ray', 'rich', 'web3', 'eth', 'websockets', 'structlog', 'msgspec'}\n"
         "print('loaded:', sorted(slow & set(sys.modules)))"
     )
-    shown = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True).stdout
-    assert shown.endswith("loaded: []\n")
+    output = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True).stdout
+    assert output.endswith("loaded: []\n")
 
 
 @pytest.mark.parametrize("command", sorted(COMMANDS))
-def test_every_command_explains_itself(command: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_every_command_has_help(command: str, capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as end:
         main([command, "--help"])
     assert end.value.code == 0
     assert f"usage: flashblocks {command}" in capsys.readouterr().out
 
 
-def test_an_unknown_command_is_named(capsys: pytest.CaptureFixture[str]) -> None:
+def test_reports_unknown_command(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["upp"]) == 2
     assert "unknown command 'upp'" in capsys.readouterr().err
 
@@ -51,20 +51,18 @@ def test_an_unknown_command_is_named(capsys: pytest.CaptureFixture[str]) -> None
 @pytest.mark.parametrize(
     "words", [["status"], ["watch"], ["leader", "show"], ["load", "--tps", "1", "--duration", "1"]]
 )
-def test_without_a_cluster_a_command_says_how_to_start_one(
-    words: list[str], capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_commands_suggest_up_when_no_cluster_runs(words: list[str], capsys: pytest.CaptureFixture[str]) -> None:
     assert main(words) == 1
     assert "no cluster named 'default' is running; start one with: flashblocks up" in capsys.readouterr().err
 
 
-def test_down_without_a_cluster_is_fine(capsys: pytest.CaptureFixture[str]) -> None:
+def test_down_succeeds_without_cluster(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["down"]) == 0
     assert main(["down", "--name", "other"]) == 0
     assert capsys.readouterr().out == "nothing is running\nother: was not running\n"
 
 
-def test_down_where_only_ray_is_left_says_how_to_end_a_system_whose_files_are_lost(
+def test_down_suggests_address_option_when_only_ray_is_left(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     files = WatchdogFiles("192.0.2.7")
@@ -86,17 +84,19 @@ def test_down_where_only_ray_is_left_says_how_to_end_a_system_whose_files_are_lo
         (["up", "--flashblock-time", "3000"], "--flashblock-time 3000"),
     ],
 )
-def test_up_refuses_options_out_of_range_before_it_starts_anything(
+def test_up_rejects_out_of_range_options_before_starting(
     words: list[str], text: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(words) == 1
     assert text in capsys.readouterr().err
 
 
-def test_a_fleet_may_stand_in_a_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    fleet = tmp_path / "fleet"
-    fleet.write_text("--groups 3 --batcher ./op-batcher\n\n--op-node '0,1=./op-node'  # the third group keeps ours\n")
-    assert main(["up", f"@{fleet}"]) == 1
+def test_reads_options_from_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    option_file = tmp_path / "fleet"
+    option_file.write_text(
+        "--groups 3 --batcher ./op-batcher\n\n--op-node '0,1=./op-node'  # the third group keeps ours\n"
+    )
+    assert main(["up", f"@{option_file}"]) == 1
     assert "--batcher: also say --op-node, for every group" in capsys.readouterr().err
 
 
@@ -110,16 +110,14 @@ def test_a_fleet_may_stand_in_a_file(tmp_path: Path, capsys: pytest.CaptureFixtu
         "--op-node '0=./op-node --l1={l1_url}\n    --l2={engine_url}'\n--groups 11",
     ],
 )
-def test_options_in_a_file_are_read_as_a_shell_reads_them(
-    written: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_option_file_uses_shell_syntax(written: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "fleet").write_bytes(written.encode())
     assert main(["up", f"@{tmp_path / 'fleet'}"]) == 1
     assert capsys.readouterr().err.startswith("flashblocks up: --groups 11: must be")
 
 
 @pytest.mark.parametrize(("written", "text"), [(None, "No such file"), ("--name 'x", "No closing quotation")])
-def test_a_file_of_options_that_cannot_be_read_is_named(
+def test_reports_unreadable_option_file(
     written: str | None, text: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     if written is not None:

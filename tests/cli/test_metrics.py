@@ -9,30 +9,30 @@ from prometheus_client import CollectorRegistry, Counter
 from prometheus_client.openmetrics.parser import text_string_to_metric_families
 
 from flashblocks.actors.links.jsonrpc.server import RpcServer
-from flashblocks.cli.metrics import collect, doors, targets
+from flashblocks.cli.metrics import collect, discovery_targets, scrape_addresses
 from flashblocks.tracing.exposition import names_in
 
-GONE = "127.0.0.1:9"
+DEAD_ADDRESS = "127.0.0.1:9"
 
 
 def endpoints(port: int) -> dict[str, Any]:
     return {
         "name": "c",
         "groups": [{"name": "sequencer-0", "actors": {"conductor": {"rpc": f"http://127.0.0.1:{port}", "pid": 1}}}],
-        "proxies": [{"name": "proxy-0", "ws": f"ws://{GONE}/ws"}],
+        "proxies": [{"name": "proxy-0", "ws": f"ws://{DEAD_ADDRESS}/ws"}],
         "rpc_nodes": [],
         "ingress": [{"name": "ingress-0", "http": f"http://127.0.0.1:{port}"}],
     }
 
 
 def test_every_component_is_a_target_with_its_name() -> None:
-    found = targets(endpoints(7))
-    assert [target["targets"] for target in found] == [["127.0.0.1:7"], [GONE], ["127.0.0.1:7"]]
+    found = discovery_targets(endpoints(7))
+    assert [target["targets"] for target in found] == [["127.0.0.1:7"], [DEAD_ADDRESS], ["127.0.0.1:7"]]
     assert found[0]["labels"] == {"component": "conductor", "name": "sequencer-0", "cluster": "c"}
     assert json.dumps(found)
 
 
-async def test_all_that_answer_are_in_one_text_and_the_others_are_counted() -> None:
+async def test_merges_metrics_and_flags_unreachable_components() -> None:
     registry = CollectorRegistry()
     Counter("things", "Things", registry=registry).inc(3)
     server = RpcServer("127.0.0.1", 0, {}, name="t", log=structlog.get_logger(), registry=registry)
@@ -49,7 +49,7 @@ async def test_all_that_answer_are_in_one_text_and_the_others_are_counted() -> N
     assert {family.name for family in families} == {"things", "flashblocks_scrape_up"}
 
 
-def test_a_cluster_without_anybody_left_is_still_told() -> None:
+def test_reports_scrape_status_when_all_components_are_down() -> None:
     text = asyncio.run(collect(endpoints(9)))
-    assert text.count("flashblocks_scrape_up{") == len(list(doors(endpoints(9)))) == 3
+    assert text.count("flashblocks_scrape_up{") == len(list(scrape_addresses(endpoints(9)))) == 3
     assert "} 1" not in text

@@ -16,12 +16,12 @@ def run_without_reader(code: str) -> subprocess.CompletedProcess[str]:
         os.close(writer)
 
 
-def test_a_command_with_work_to_finish_goes_on_without_its_reader() -> None:
-    code = "from flashblocks.cli.output import note, say_on; say_on('a'); say_on('b'); note('done')"
+def test_print_or_discard_continues_after_pipe_closes() -> None:
+    code = "from flashblocks.cli.output import print_notice, print_or_discard; print_or_discard('a'); print_or_discard('b'); print_notice('done')"
     done = run_without_reader(code)
     assert (done.returncode, done.stderr) == (0, "done\n")
 
 
-def test_others_end_quietly() -> None:
+def test_command_exits_quietly_after_pipe_closes() -> None:
     done = run_without_reader("import sys; from flashblocks.cli.main import main; sys.exit(main(['genesis']))")
     assert (done.returncode, done.stderr) == (0, "")

@@ -25,19 +25,17 @@ def replay(capsys: pytest.CaptureFixture[str], *arguments: str) -> list[dict[str
     return rows
 
 
-def test_its_json(block: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_json_output(block: str, capsys: pytest.CaptureFixture[str]) -> None:
     (row,) = replay(capsys, block, "--sub-blocks", "3")
     assert {"file", "hash_match", "gas", "cpu_ms", "mgas_per_s"} <= set(row)
     assert (row["file"], row["hash_match"], row["gas"]) == (block, True, 953_624)
 
 
-def test_the_option_of_a_cache_that_is_gone_is_still_taken(
-    block: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_accepts_obsolete_trace_cache_option(block: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (row,) = replay(capsys, block, "--trace-cache", str(tmp_path))
     assert row["hash_match"]
 
 
-def test_what_cannot_be_read_is_said(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_reports_unreadable_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["replay", str(tmp_path / "nothing.json")]) == 1
     assert "FileNotFoundError" in capsys.readouterr().out

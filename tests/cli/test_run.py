@@ -24,9 +24,7 @@ def started(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, dict[str, Any]]]
     return calls
 
 
-def test_a_flag_weighs_more_than_the_environment_and_that_more_than_nothing(
-    started: list[tuple[str, dict[str, Any]]], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_flags_override_environment(started: list[tuple[str, dict[str, Any]]], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("UPSTREAM_WS", "ws://from-environment/ws")
     monkeypatch.setenv("LISTEN_ADDR", "0.0.0.0:1")
     assert main(["run", "websocket-proxy", "--port", "2"]) == 0
@@ -40,12 +38,12 @@ def test_a_flag_weighs_more_than_the_environment_and_that_more_than_nothing(
     }
 
 
-def test_the_originals_flags_are_understood(started: list[tuple[str, dict[str, Any]]]) -> None:
+def test_accepts_upstream_flags(started: list[tuple[str, dict[str, Any]]]) -> None:
     assert main(["run", "conductor", "--raft.server.id", "sequencer-1", "--consensus.port=50051"]) == 0
     assert started[0][1] == {"name": "sequencer-1", "raft_port": "50051"}
 
 
-def test_a_script_written_for_the_original_rollup_boost_runs(
+def test_accepts_upstream_rollup_boost_command_line(
     started: list[tuple[str, dict[str, Any]]], capsys: pytest.CaptureFixture[str]
 ) -> None:
     arguments = """--l2-jwt-token 0x11 --builder-jwt-path /b --l2-url http://l2:8551 --builder-url http://b:8551
@@ -72,12 +70,12 @@ def test_a_script_written_for_the_original_rollup_boost_runs(
     assert "--flashblocks has no effect" in capsys.readouterr().err
 
 
-def test_a_switch_is_set_by_naming_it(started: list[tuple[str, dict[str, Any]]]) -> None:
+def test_boolean_flag_needs_no_value(started: list[tuple[str, dict[str, Any]]]) -> None:
     assert main(["run", "builder", "--builder.enable-revert-protection", "--rpc-port", "1"]) == 0
     assert started[0][1] == {"name": "builder", "enable_revert_protection": "true", "rpc_port": "1"}
 
 
-def test_a_script_written_for_the_original_builder_runs(
+def test_accepts_upstream_builder_command_line(
     started: list[tuple[str, dict[str, Any]]], capsys: pytest.CaptureFixture[str]
 ) -> None:
     arguments = """--flashblocks.port 1111 --backruns.enabled --backruns.max_landed_backruns_per_block 7
@@ -89,7 +87,7 @@ def test_a_script_written_for_the_original_builder_runs(
     assert "--gas-limiter.enabled has no effect" in warned
 
 
-def test_an_unknown_flag_ends_with_usage(capsys: pytest.CaptureFixture[str]) -> None:
+def test_unknown_flag_exits_with_usage(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as end:
         main(["run", "websocket-proxy", "--prot", "3"])
     assert end.value.code == 2
@@ -109,7 +107,7 @@ def test_every_component_has_flags(component: str) -> None:
     assert "--log-level" in parser.format_help()
 
 
-def test_the_originals_documented_start_commands_are_understood(started: list[tuple[str, dict[str, Any]]]) -> None:
+def test_accepts_documented_upstream_start_commands(started: list[tuple[str, dict[str, Any]]]) -> None:
     rbuilder = "builder node --chain /g.json --http --authrpc.port 9551 --authrpc.jwtsecret /jwt.hex --datadir /d"
     op_node = """op-node --l1=http://a --l2=http://el:8551 --l2.jwt-secret=/jwt.hex --rollup.config=/r
         --sequencer.enabled --sequencer.l1-confs=5 --p2p.listen.tcp=9003 --conductor.rpc-timeout=1m30s"""
@@ -130,17 +128,17 @@ def test_the_originals_documented_start_commands_are_understood(started: list[tu
         "rollup-boost --execution-mode sometimes",
     ],
 )
-def test_wrong_settings_are_answered_with_a_sentence(wrong: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_invalid_settings_fail_without_traceback(wrong: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["run", *wrong.split()]) == 2
-    said = capsys.readouterr().err
-    assert said.startswith("flashblocks run: ") and "Traceback" not in said
+    output = capsys.readouterr().err
+    assert output.startswith("flashblocks run: ") and "Traceback" not in output
 
 
 @pytest.mark.parametrize("component", sorted(COMPONENTS))
-def test_every_components_help_says_what_its_settings_mean(component: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_component_help_describes_settings(component: str, capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit):
         main(["run", component, "--help"])
-    said = " ".join(capsys.readouterr().out.split())
-    assert f"usage: flashblocks run {component} " in said
+    output = " ".join(capsys.readouterr().out.split())
+    assert f"usage: flashblocks run {component} " in output
     if component == "websocket-proxy":
-        assert "--per-ip-connection-limit VALUE 0: no limit per IP (default: 10)" in said
+        assert "--per-ip-connection-limit VALUE 0: no limit per IP (default: 10)" in output

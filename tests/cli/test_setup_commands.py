@@ -19,7 +19,7 @@ ROOT = Path(__file__).parents[2]
 RUN_S_MAX = 150.0
 
 
-def not_as_locked() -> list[str]:
+def packages_differing_from_lock() -> list[str]:
     """The packages of the lock file that this environment has not, or has in another version."""
     lacking = []
     for line in re.findall(r"^([a-z].*?) *\\$", (ROOT / "requirements.lock").read_text(), re.M):
@@ -57,8 +57,8 @@ def modules(root: Path, package: str) -> set[Path]:
 
 @pytest.mark.long
 @pytest.mark.timeout(300)
-@pytest.mark.skipif(bool(not_as_locked()), reason="the environment is not the one of requirements.lock")
-def test_the_setup_commands_install_the_package_and_can_be_run_again(tmp_path: Path) -> None:
+@pytest.mark.skipif(bool(packages_differing_from_lock()), reason="the environment is not the one of requirements.lock")
+def test_setup_commands_install_package_and_are_idempotent(tmp_path: Path) -> None:
     config = yaml.safe_load((ROOT / "cluster.yaml").read_text())
     for target, source in config["file_mounts"].items():
         if target.startswith("~/flashblocks/"):
@@ -82,11 +82,11 @@ def test_the_setup_commands_install_the_package_and_can_be_run_again(tmp_path: P
         run(tmp_path, command)
     assert stat.S_IMODE((tmp_path / ".flashblocks").stat().st_mode) == 0o700
     assert (tmp_path / ".bashrc").read_text().count("flashblocks/venv") == 1
-    said = run(
+    output = run(
         tmp_path, '. ~/.bashrc; flashblocks ray ports; python -c "import flashblocks.actors as a; print(a.__file__)"'
     )
-    assert "GCS" in said
-    assert said.splitlines()[-1].startswith(str(packages)), "the delivered package, not this repository"
+    assert "GCS" in output
+    assert output.splitlines()[-1].startswith(str(packages)), "the delivered package, not this repository"
     assert modules(tmp_path / "flashblocks", "flashblocks") <= modules(packages, "flashblocks")
     for folder in ("raft", "tracing", "actors", "chaos", "cli"):
         assert modules(tmp_path / "flashblocks", folder) <= modules(packages / "flashblocks", folder)

@@ -19,8 +19,8 @@ def endpoints() -> dict[str, Any]:
     return describe_endpoints(options, plan, pids=pids, restarts={}, data_dir=Path("/d"), chain={})
 
 
-def test_the_web3_script_is_python_and_says_where_to(endpoints: dict[str, Any]) -> None:
-    script = "\n".join(line.removeprefix("  ") for line in snippets.web3_py(endpoints).splitlines()[1:])
+def test_web3_snippet_compiles_and_uses_cluster_url(endpoints: dict[str, Any]) -> None:
+    script = "\n".join(line.removeprefix("  ") for line in snippets.web3_py_snippet(endpoints).splitlines()[1:])
     compile(script, "snippet", "exec")
     assert "http://127.0.0.1:9545" in script
     assert '"chainId": 901' in script
@@ -40,7 +40,7 @@ def test_the_introduction_names_everything_a_user_needs(endpoints: dict[str, Any
         assert wanted in text
 
 
-def test_without_an_rpc_node_there_is_nothing_to_paste(endpoints: dict[str, Any]) -> None:
+def test_no_snippets_without_rpc_node(endpoints: dict[str, Any]) -> None:
     text = snippets.introduction({**endpoints, "rpc": None})
     assert "web3" not in text
     assert "none (--rpc-nodes 0)" in text

@@ -13,20 +13,20 @@ import pytest
 from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE, RunDirectory, claim_name
 from flashblocks.actors.cluster.start import LocalClusterHandle
 from flashblocks.cli.output import CommandError
-from flashblocks.cli.start_progress import FirstFlashblock, StartProgress, events
+from flashblocks.cli.start_progress import FirstFlashblockDetector, StartProgress, progress_events
 
 
 @pytest.fixture
 def directory(monkeypatch: pytest.MonkeyPatch) -> Iterator[RunDirectory]:
     monkeypatch.setenv(ROOT_VARIABLE, f"/tmp/fbp{os.getpid()}")
-    taken = claim_name("one")
-    taken.release()
-    yield taken.directory
-    taken.directory.remove()
+    claim = claim_name("one")
+    claim.release()
+    yield claim.directory
+    claim.directory.remove()
     assert not Path(f"/tmp/fbp{os.getpid()}").exists()
 
 
-def started_with(directory: RunDirectory, program: list[str]) -> LocalClusterHandle:
+def handle_for(directory: RunDirectory, program: list[str]) -> LocalClusterHandle:
     """A start whose supervisor is some small program."""
     read_end, write_end = os.pipe()
     os.close(read_end)
@@ -38,11 +38,11 @@ def write(directory: RunDirectory, content: bytes) -> None:
         file.write(content)
 
 
-async def test_events_are_read_as_they_are_written_and_half_a_line_waits(directory: RunDirectory) -> None:
-    started = started_with(directory, ["sleep", "600"])
+async def test_reads_events_incrementally_and_buffers_partial_line(directory: RunDirectory) -> None:
+    started = handle_for(directory, ["sleep", "600"])
     try:
         write(directory, orjson.dumps({"event": "starting"}) + b"\n" + b'{"event"')
-        read = events(started)
+        read = progress_events(started)
         assert (await anext(read))["event"] == "starting"
         write(directory, b': "ready"}\n')
         assert (await anext(read))["event"] == "ready"
@@ -52,17 +52,17 @@ async def test_events_are_read_as_they_are_written_and_half_a_line_waits(directo
         started.wait(5)
 
 
-async def test_the_last_events_of_a_cluster_that_ended_are_read_before_that_is_said(directory: RunDirectory) -> None:
-    started = started_with(directory, ["true"])
+async def test_yields_last_events_before_reporting_exit(directory: RunDirectory) -> None:
+    started = handle_for(directory, ["true"])
     started.wait(5)
     write(directory, orjson.dumps({"event": "failed"}) + b"\n")
-    read = events(started)
+    read = progress_events(started)
     assert (await anext(read))["event"] == "failed"
     with pytest.raises(CommandError, match="ended while starting"):
         await anext(read)
 
 
-def test_lines_for_people() -> None:
+def test_formats_progress_events() -> None:
     lines: list[str] = []
     progress = StartProgress(lines.append)
     shown: list[dict[str, Any]] = [
@@ -91,9 +91,13 @@ def test_lines_for_people() -> None:
     assert progress.summary() == "1 of 2 components serve"
 
 
-def test_what_an_earlier_run_left_is_not_the_first_flashblock():
-    first = FirstFlashblock(goes_on=True)
-    assert [first.seen(4, 10.0), first.seen(4, 10.01), first.seen(5, 12.5)] == [None, None, 12.5]
-    nothing_left = FirstFlashblock(goes_on=True)
-    assert [nothing_left.seen(5, 12.5 + 0.2 * number) for number in range(4)] == [None, None, None, 12.5]
-    assert FirstFlashblock(goes_on=False).seen(1, 3.0) == 3.0
+def test_replayed_flashblocks_of_previous_run_are_ignored():
+    first = FirstFlashblockDetector(resumed=True)
+    assert [first.on_flashblock(4, 10.0), first.on_flashblock(4, 10.01), first.on_flashblock(5, 12.5)] == [
+        None,
+        None,
+        12.5,
+    ]
+    nothing_left = FirstFlashblockDetector(resumed=True)
+    assert [nothing_left.on_flashblock(5, 12.5 + 0.2 * number) for number in range(4)] == [None, None, None, 12.5]
+    assert FirstFlashblockDetector(resumed=False).on_flashblock(1, 3.0) == 3.0

@@ -10,8 +10,8 @@ import pytest
 from websockets.asyncio.server import ServerConnection, serve
 
 from flashblocks.actors.links.websocket.frame_server import FrameServer
-from flashblocks.cli.stream import SeenFlashblock, SeenGap, follow
-from flashblocks.cli.watch import line
+from flashblocks.cli.stream import SeenFlashblock, SeenGap, follow_stream
+from flashblocks.cli.watch import format_event
 from flashblocks.wire.dialects import as_subblock
 from flashblocks.wire.flashblock import (
     Flashblock,
@@ -44,7 +44,7 @@ async def server() -> AsyncIterator[FrameServer]:
 
 
 async def test_flashblocks_and_gaps_are_read(server: FrameServer) -> None:
-    events = follow([f"ws://127.0.0.1:{server.port}/ws"])
+    events = follow_stream([f"ws://127.0.0.1:{server.port}/ws"])
     first, gap, second = [await anext(events) for _ in range(3)]
     await events.aclose()
     assert isinstance(first, SeenFlashblock)
@@ -57,41 +57,41 @@ async def test_flashblocks_and_gaps_are_read(server: FrameServer) -> None:
     assert second.index == 3
 
 
-async def test_a_stream_that_is_not_ours_is_read_as_the_json_it_is() -> None:
+async def test_reads_third_party_json_stream() -> None:
     text = as_subblock(encode_json(decode_body(frame(9, 0).body)))
     broken = text.replace(b'["0x02"', b'["0xzz"')
 
-    async def speak(connection: ServerConnection) -> None:
+    async def send_messages(connection: ServerConnection) -> None:
         for message in (b"", b"noise", text.decode(), brotli.compress(text), broken):
             await connection.send(message)
         await connection.wait_closed()
 
-    async with serve(speak, "127.0.0.1", 0) as server:
-        events = follow([f"ws://127.0.0.1:{server.sockets[0].getsockname()[1]}"])
+    async with serve(send_messages, "127.0.0.1", 0) as server:
+        events = follow_stream([f"ws://127.0.0.1:{server.sockets[0].getsockname()[1]}"])
         first, second, unreadable = [await anext(events) for _ in range(3)]
         await events.aclose()
     assert isinstance(first, SeenFlashblock) and isinstance(second, SeenFlashblock)
     assert (first.number, first.epoch, first.transactions, first.gas_used, first.block_hash) == (9, 0, 2, 42_000, "")
-    assert "hash untold" in line(first, None)
+    assert "hash untold" in format_event(first, None)
     assert isinstance(unreadable, SeenGap)
 
 
-async def test_a_proxy_that_does_not_answer_is_left_for_the_next(server: FrameServer) -> None:
+async def test_falls_back_to_next_proxy(server: FrameServer) -> None:
     dead = await asyncio.start_server(lambda reader, writer: writer.close(), "127.0.0.1", 0)
     port = dead.sockets[0].getsockname()[1]
     dead.close()
     await dead.wait_closed()
-    events = follow([f"ws://127.0.0.1:{port}/ws", f"ws://127.0.0.1:{server.port}/ws"])
+    events = follow_stream([f"ws://127.0.0.1:{port}/ws", f"ws://127.0.0.1:{server.port}/ws"])
     event = await anext(events)
     await events.aclose()
     assert isinstance(event, SeenFlashblock)
 
 
-async def test_watch_ends_after_its_count_and_leaves_nothing_open(server: FrameServer) -> None:
-    words = ["watch", "--url", f"ws://127.0.0.1:{server.port}/ws", "--count", "2"]
+async def test_watch_exits_cleanly_after_count(server: FrameServer) -> None:
+    arguments = ["watch", "--url", f"ws://127.0.0.1:{server.port}/ws", "--count", "2"]
     watching = await asyncio.create_subprocess_exec(
-        sys.executable, "-m", "flashblocks.cli.main", *words, stdout=PIPE, stderr=PIPE
+        sys.executable, "-m", "flashblocks.cli.main", *arguments, stdout=PIPE, stderr=PIPE
     )
-    shown, complaints = await watching.communicate()
-    assert (watching.returncode, complaints) == (0, b"")
-    assert [b"GAP" in line for line in shown.splitlines()] == [False, True, False]
+    stdout, stderr = await watching.communicate()
+    assert (watching.returncode, stderr) == (0, b"")
+    assert [b"GAP" in line for line in stdout.splitlines()] == [False, True, False]

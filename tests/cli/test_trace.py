@@ -14,7 +14,7 @@ from rich.console import Console
 
 from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE
 from flashblocks.cli.main import main
-from flashblocks.cli.trace import as_json, picture
+from flashblocks.cli.trace import as_json, render_trace
 from flashblocks.tracing import names
 from flashblocks.tracing.conducting import BlockTrace, FailoverTrace
 from flashblocks.tracing.context import block_root, failover_root, transaction_root
@@ -73,14 +73,16 @@ def test_a_saved_trace_is_otlp_json_of_the_same_spans(data_dir, tmp_path, capsys
     assert main(["trace", "last-failover", "--data-dir", str(data_dir), "--json", "--save", str(saved)]) == 0
     shown = json.loads(capsys.readouterr().out)["spans"]
     again = list(spans_of_otlp(json.loads(saved.read_text())))
-    told = [(one["span_id"], one["parent_id"] or "", one["name"], one["service"], one["attributes"]) for one in shown]
-    assert [(one.span_id, one.parent_id, one.stage, one.service, one.attributes) for one in again] == told
+    expected = [
+        (one["span_id"], one["parent_id"] or "", one["name"], one["service"], one["attributes"]) for one in shown
+    ]
+    assert [(one.span_id, one.parent_id, one.stage, one.service, one.attributes) for one in again] == expected
     assert [round(1000 * one.seconds, 3) for one in again] == [one["duration_ms"] for one in shown]
     assert main(["trace", "last-failover", "--data-dir", str(data_dir), "--save", str(tmp_path)]) == 1
     assert "--save" in capsys.readouterr().err
 
 
-def test_the_picture_shows_the_stages_in_their_order(data_dir, capsys):
+def test_waterfall_shows_stages_in_order(data_dir, capsys):
     assert main(["trace", "last-failover", "--data-dir", str(data_dir)]) == 0
     shown = capsys.readouterr().out
     steps = [names.FAILOVER, names.DETECT, names.ELECT, names.CLAIM, names.CATCH_UP, names.RESUME]
@@ -90,12 +92,12 @@ def test_the_picture_shows_the_stages_in_their_order(data_dir, capsys):
     assert "leader lost" in shown
 
 
-def test_a_trace_without_its_root_says_so(data_dir):
+def test_reports_missing_root_span(data_dir):
     trace_id = f"{failover_root(901, 4).trace_id:032x}"
     spans = [span for span in trace(read_files(data_dir), trace_id) if span.parent_id]
     assert not as_json(spans, None)["complete"]
     console = Console(file=io.StringIO(), width=140)
-    for part in picture(spans, "http://j/trace/1", console.width):
+    for part in render_trace(spans, "http://j/trace/1", console.width):
         console.print(part)
     text = console.file.getvalue()  # type: ignore[attr-defined]
     assert "the root span is not there" in text
@@ -106,25 +108,25 @@ def test_a_trace_without_its_root_says_so(data_dir):
     ("what", "status", "text"),
     [("23", 1, "no trace of 23"), ("0x" + "00" * 32, 1, "no trace"), ("yesterday", 2, "is no transaction hash")],
 )
-def test_what_is_not_there_is_said_in_one_line(data_dir, capsys, what, status, text):
+def test_missing_trace_is_a_one_line_error(data_dir, capsys, what, status, text):
     assert main(["trace", what, "--data-dir", str(data_dir)]) == status
     error = capsys.readouterr().err
     assert text in error
     assert error.count("\n") == 1
 
 
-def test_a_jaeger_that_does_not_answer_is_said(capsys):
+def test_reports_unreachable_jaeger(capsys):
     assert main(["trace", "22", "--jaeger", "http://127.0.0.1:9"]) == 1
     assert "does not answer" in capsys.readouterr().err
 
 
-def test_a_broken_line_hides_nothing_else(data_dir):
+def test_skips_corrupt_lines_in_trace_file(data_dir):
     (path,) = (data_dir / "rpc-0").rglob("*.jsonl")
     path.write_bytes(b'{"resourceSpans":[{' + b"\n" + path.read_bytes() + b'{"resourceSp')
     assert len(read_files(data_dir / "rpc-0")) == 2
 
 
-class _Jaeger(BaseHTTPRequestHandler):
+class _FakeJaeger(BaseHTTPRequestHandler):
     """Answers the two questions of Jaeger's query API, in the form of before 2.12, of after 2.20, or neither."""
 
     spans: ClassVar[list[dict[str, Any]]] = []
@@ -158,17 +160,17 @@ class _Jaeger(BaseHTTPRequestHandler):
 
 
 @pytest.mark.parametrize("version", ["old", "new"])
-def test_jaeger_is_asked_instead_of_the_files(capsys, monkeypatch, tmp_path, version):
+def test_queries_jaeger_instead_of_files(capsys, monkeypatch, tmp_path, version):
     monkeypatch.setenv(ROOT_VARIABLE, str(tmp_path))  # no cluster runs, so that of any is meant
-    _Jaeger.version = version
+    _FakeJaeger.version = version
     root = failover_root(901, 4)
     span = {"traceID": f"{root.trace_id:x}".zfill(32), "processID": "p", "references": []}
     parent = {"refType": "CHILD_OF", "traceID": span["traceID"], "spanID": f"{root.span_id:016x}"}
     cause = [{"key": names.CAUSE, "value": "leader lost"}, {"key": names.BLOCK_NUMBER, "value": 22}]
     whole = {"spanID": f"{root.span_id:016x}", "operationName": names.FAILOVER, "startTime": 10**6, "duration": 200}
     claim = {"spanID": "2", "operationName": names.CLAIM, "startTime": 10**6 + 20, "duration": 50}
-    _Jaeger.spans = [{**span, **whole, "tags": cause}, {**span, **claim, "tags": [], "references": [parent]}]
-    server = ThreadingHTTPServer(("127.0.0.1", 0), _Jaeger)
+    _FakeJaeger.spans = [{**span, **whole, "tags": cause}, {**span, **claim, "tags": [], "references": [parent]}]
+    server = ThreadingHTTPServer(("127.0.0.1", 0), _FakeJaeger)
     thread = threading.Thread(target=server.serve_forever)
     thread.start()
     url = f"http://127.0.0.1:{server.server_address[1]}"
@@ -180,7 +182,7 @@ def test_jaeger_is_asked_instead_of_the_files(capsys, monkeypatch, tmp_path, ver
         assert main(["trace", "0x" + "00" * 32, "--jaeger", url]) == 1
         assert main(["trace", "23", "--jaeger", url]) == 1
         assert "no trace of 23" in capsys.readouterr().err
-        _Jaeger.version = "none"
+        _FakeJaeger.version = "none"
         assert main(["trace", "23", "--jaeger", url]) == 1
         assert "port 16686" in capsys.readouterr().err
     finally:
@@ -189,23 +191,23 @@ def test_jaeger_is_asked_instead_of_the_files(capsys, monkeypatch, tmp_path, ver
         thread.join()
 
 
-def test_where_there_are_no_files_one_is_told_to_ask_the_collector(tmp_path, capsys):
+def test_suggests_jaeger_when_there_are_no_files(tmp_path, capsys):
     assert main(["trace", "23", "--data-dir", str(tmp_path)]) == 1
     assert "--jaeger URL" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("width", [80, 60, 200])
-def test_a_narrow_terminal_takes_nothing_from_a_number(data_dir, width):
+def test_narrow_terminal_does_not_truncate_numbers(data_dir, width):
     spans = trace(read_files(data_dir), read_files(data_dir)[0].trace_id)
     far = [msgspec.structs.replace(spans[0], start=spans[0].start + 12_345.6789)]
     console = Console(width=width, record=True, file=io.StringIO())
-    for part in picture([*spans, *far], None, width):
+    for part in render_trace([*spans, *far], None, width):
         console.print(part)
     shown = console.export_text()
     assert "12345678.9" in shown
     assert all(len(line) <= width for line in shown.splitlines())
 
 
-def test_before_any_failover_the_way_to_one_is_said(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_suggests_leader_kill_before_first_failover(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["trace", "last-failover", "--data-dir", str(tmp_path)]) == 1
     assert "flashblocks leader kill" in capsys.readouterr().err

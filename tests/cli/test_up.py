@@ -5,10 +5,10 @@ import signal
 
 import pytest
 
-from flashblocks.cli.up import ENDING, ended_by_signals
+from flashblocks.cli.up import STOP_SIGNALS, cancel_on_signal
 
 
-class Signals:
+class SignalOnDelete:
     """Sends a signal while Python frees it: an exception that a handler raises there is dropped."""
 
     def __init__(self, number: signal.Signals) -> None:
@@ -18,12 +18,12 @@ class Signals:
         signal.raise_signal(self.number)
 
 
-@pytest.mark.parametrize("number", ENDING)
-def test_a_signal_in_a_destructor_ends_it_too(number: signal.Signals) -> None:
+@pytest.mark.parametrize("number", STOP_SIGNALS)
+def test_signal_during_destructor_cancels_task(number: signal.Signals) -> None:
     async def live() -> int:
-        Signals(number)
+        SignalOnDelete(number)
         await asyncio.sleep(30)
         return 0
 
     with pytest.raises(asyncio.CancelledError):
-        asyncio.run(ended_by_signals(live()))
+        asyncio.run(cancel_on_signal(live()))

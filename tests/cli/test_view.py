@@ -8,11 +8,11 @@ from rich.console import Console
 
 from flashblocks.cli.snapshot import leader_of
 from flashblocks.cli.stream import SeenFlashblock, SeenGap
-from flashblocks.cli.view import StreamView, groups_table, live, others_table, plain
-from flashblocks.cli.watch import line
+from flashblocks.cli.view import StreamView, groups_table, live_panel, others_table, status_line
+from flashblocks.cli.watch import format_event
 
 
-def seen(number: int, index: int, *, at: float, transactions: int = 0, epoch: int = 3) -> SeenFlashblock:
+def seen_flashblock(number: int, index: int, *, at: float, transactions: int = 0, epoch: int = 3) -> SeenFlashblock:
     return SeenFlashblock(
         at=at,
         epoch=epoch,
@@ -55,7 +55,7 @@ def rendered(*renderables: Any) -> str:
     return console.export_text()
 
 
-def test_the_leader_is_the_claim_with_the_highest_epoch() -> None:
+def test_leader_is_the_one_with_highest_epoch() -> None:
     def group(name: str, epoch: int, role: str = "leader") -> dict[str, Any]:
         status = {"role": role, "epoch": epoch, "active": True}
         return {"name": name, "actors": {"conductor": entry(status)}}
@@ -84,57 +84,59 @@ def test_tables_show_leader_health_height_restarts_and_silence() -> None:
 
 def test_the_live_view_counts_user_transactions_and_gaps() -> None:
     stream = StreamView()
-    stream.add(seen(9, 0, at=100.0, transactions=1))  # the deposits are not the users'
-    stream.add(seen(9, 1, at=100.2, transactions=20))
+    stream.add(seen_flashblock(9, 0, at=100.0, transactions=1))  # the deposits are not the users'
+    stream.add(seen_flashblock(9, 1, at=100.2, transactions=20))
     stream.add(SeenGap(at=100.3, number=9, index_from=2, index_to=3))
     assert stream.rate_tps(100.3) == 2.0
     assert stream.rate_tps(200.0) == 0.0
-    shown = rendered(live(snapshot(), stream, started_at=0.0, now=100.3))
+    shown = rendered(live_panel(snapshot(), stream, started_at=0.0, now=100.3))
     for text in ("sequencer-1", "20 (2/s)", "100 ms ago", "up 0:01:40", "karst began 100 s ago, lagoon begins in 42 s"):
         assert text in shown
-    assert plain(snapshot(), stream, 100.3) == (
+    assert status_line(snapshot(), stream, 100.3) == (
         "leader sequencer-1  block 9 index 1 epoch 3  flashblocks 2  transactions 20 (2/s)  gaps 1  "
         "silent components 1  restarts 2"
     )
 
 
-def test_before_anything_is_known_the_view_says_so() -> None:
-    shown = rendered(live(None, StreamView(), started_at=0.0, now=1.0))
+def test_view_shows_placeholders_before_first_flashblock() -> None:
+    shown = rendered(live_panel(None, StreamView(), started_at=0.0, now=1.0))
     assert "none yet" in shown
-    assert "no flashblock yet" in plain(None, StreamView(), 1.0)
+    assert "no flashblock yet" in status_line(None, StreamView(), 1.0)
 
 
-def test_silence_is_loud() -> None:
+def test_view_shows_stalled_stream() -> None:
     stream = StreamView()
-    stream.add(seen(9, 1, at=100.0))
-    assert "silent for 30 s" in rendered(live(None, stream, started_at=0.0, now=130.0))
+    stream.add(seen_flashblock(9, 1, at=100.0))
+    assert "silent for 30 s" in rendered(live_panel(None, stream, started_at=0.0, now=130.0))
 
 
 @pytest.mark.parametrize(
     ("event", "last_at", "text"),
     [
-        (seen(12, 3, at=5.25, transactions=2), 5.0, "block      12  index  3  epoch   3     2 tx"),
-        (seen(12, 3, at=5.25), 5.0, "+250 ms"),
+        (seen_flashblock(12, 3, at=5.25, transactions=2), 5.0, "block      12  index  3  epoch   3     2 tx"),
+        (seen_flashblock(12, 3, at=5.25), 5.0, "+250 ms"),
         (SeenGap(5.0, 12, 4, 6), None, "GAP: 4…6 cannot be provided"),
     ],
 )
-def test_a_line_per_flashblock(event: SeenFlashblock | SeenGap, last_at: float | None, text: str) -> None:
-    assert text in line(event, last_at)
+def test_formats_one_line_per_event(event: SeenFlashblock | SeenGap, last_at: float | None, text: str) -> None:
+    assert text in format_event(event, last_at)
 
 
-def test_a_small_terminal_shows_who_leads_the_page_and_how_to_end_it() -> None:
-    stream, told = StreamView(), snapshot()
-    stream.add(seen(1_234_567, 9, at=99.9, transactions=5))
-    well = {"number": 1_234_567, "index": 9, "health": "ok"}
+def test_small_terminal_shows_leader_page_url_and_exit_hint() -> None:
+    stream, cluster = StreamView(), snapshot()
+    stream.add(seen_flashblock(1_234_567, 9, at=99.9, transactions=5))
+    healthy = {"number": 1_234_567, "index": 9, "health": "ok"}
     components = ("conductor", "op-node", "rollup-boost", "builder", "fallback-el")
-    told["groups"] = [
-        {"name": f"sequencer-{place}", "actors": {name: entry(well, restarts=2) for name in components}}
+    cluster["groups"] = [
+        {"name": f"sequencer-{place}", "actors": {name: entry(healthy, restarts=2) for name in components}}
         for place in range(5)
     ]
-    told |= {"leader": {"group": "sequencer-4", "epoch": 12, "active": True}, "page": "http://127.0.0.1:8090"}
-    told["proxies"] = [{**entry(well), "name": f"proxy-{place}", "ws": "ws://127.0.0.1:8550/ws"} for place in range(2)]
+    cluster |= {"leader": {"group": "sequencer-4", "epoch": 12, "active": True}, "page": "http://127.0.0.1:8090"}
+    cluster["proxies"] = [
+        {**entry(healthy), "name": f"proxy-{place}", "ws": "ws://127.0.0.1:8550/ws"} for place in range(2)
+    ]
     console = Console(width=80, record=True, file=io.StringIO())
-    console.print(live(told, stream, 0, 100, width=80))
+    console.print(live_panel(cluster, stream, 0, 100, width=80))
     lines = console.export_text().splitlines()
     assert len(lines) <= 24
     assert "http://127.0.0.1:8090 · Ctrl-C ends the cluster" in lines[0]

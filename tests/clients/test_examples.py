@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from flashblocks.cli.snippets import tools
+from flashblocks.cli.snippets import tools_section
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 INSTALL_S_MAX = 240
@@ -95,7 +95,7 @@ def finish(running: subprocess.Popen[str], chain: Any = None) -> str:
 
 def test_foundry(tmp_path: Path, flashblocks: Any) -> None:
     project = Project("foundry", tmp_path, "@foundry-rs/forge", "@foundry-rs/cast", f"solc@{SOLC[0]}")
-    said_by_up = re.search(r"Foundry +(.*)\n +(.*)", tools(flashblocks.endpoints))
+    said_by_up = re.search(r"Foundry +(.*)\n +(.*)", tools_section(flashblocks.endpoints))
     assert said_by_up is not None
     assert "1 (success)" in finish(project.start("bash", "-c", "\n".join(said_by_up.groups())))
     rpc = ("--rpc-url", flashblocks.url, "--private-key", flashblocks.accounts[0].private_key)

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from flashblocks.chaos.cli import parser as drill_parser
-from flashblocks.cli.host_ray import parser as ray_parser
+from flashblocks.cli.host_ray import build_parser as ray_parser
 from flashblocks.cli.main import COMMANDS
 
 ROOT = Path(__file__).parents[2]

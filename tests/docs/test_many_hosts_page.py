@@ -7,7 +7,7 @@ import pytest
 
 from flashblocks.actors.hosts.endpoints import exposed_listeners
 from flashblocks.actors.hosts.ray_options import ray_ports
-from flashblocks.cli.host_ray import parser
+from flashblocks.cli.host_ray import build_parser
 from tests.actors.hosts.test_spec import cluster_spec
 
 PAGE = (Path(__file__).parents[2] / "docs" / "many-hosts.md").read_text()
@@ -38,7 +38,7 @@ def test_rays_ports_are_in_the_table() -> None:
 
 def test_the_units_start_what_there_is() -> None:
     lines = re.findall(r"^ExecStart=\S+/flashblocks ray (.*)$", PAGE, re.M)
-    worker, head = (parser().parse_args(line.split()) for line in lines)
+    worker, head = (build_parser().parse_args(line.split()) for line in lines)
     assert worker.foreground
     assert worker.head_address
     assert head.foreground

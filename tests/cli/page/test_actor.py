@@ -39,10 +39,10 @@ FOLLOW = {"jsonrpc": "2.0", "id": 1, "method": "page_follow", "params": []}
 async def page(tmp_path: Path) -> AsyncIterator[Page]:
     path = tmp_path / "endpoints.json"
     path.write_bytes(orjson.dumps(ENDPOINTS))
-    made = Page(Settings(name="page-0", port=0, endpoints_path=str(path)), structlog.get_logger())
-    await made.start()
-    yield made
-    await made.close()
+    instance = Page(Settings(name="page-0", port=0, endpoints_path=str(path)), structlog.get_logger())
+    await instance.start()
+    yield instance
+    await instance.close()
 
 
 async def get(page: Page, path: str, **headers: str) -> tuple[int, str, Any]:
@@ -51,14 +51,14 @@ async def get(page: Page, path: str, **headers: str) -> tuple[int, str, Any]:
 
 
 @pytest.mark.parametrize("path", ["/", "/replay", "/tx/0x01", "/block/7", "/address/0x02"])
-async def test_every_view_has_an_address(page: Page, path: str) -> None:
+async def test_every_view_path_serves_the_index_page(page: Page, path: str) -> None:
     status, text, headers = await get(page, path)
     assert (status, headers["Content-Type"]) == (200, "text/html; charset=utf-8")
     assert '<script type="module" src="/page.js">' in text
     assert "frame-ancestors 'none'" in headers["Content-Security-Policy"]
 
 
-async def test_its_files_come_from_the_package_and_name_no_other_server(page: Page) -> None:
+async def test_static_files_are_served_and_reference_no_external_server(page: Page) -> None:
     root = Path(actor.__file__).parent / "static"
     for path in root.rglob("*.*"):
         if path.suffix in (".js", ".css", ".svg"):
@@ -70,7 +70,7 @@ async def test_its_files_come_from_the_package_and_name_no_other_server(page: Pa
         assert (await get(page, path))[0] == 404
 
 
-async def test_who_follows_learns_the_cluster_and_no_secret(page: Page) -> None:
+async def test_subscription_returns_cluster_summary_without_secrets(page: Page) -> None:
     async with aiohttp.ClientSession() as session, session.ws_connect(page.server.url + "/ws") as websocket:
         await websocket.send_json(FOLLOW)
         messages = [await websocket.receive_json(), await websocket.receive_json()]
@@ -79,16 +79,16 @@ async def test_who_follows_learns_the_cluster_and_no_secret(page: Page) -> None:
     assert "secret" not in str(answer)
 
 
-async def test_it_watches_only_while_somebody_looks(page: Page, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(actor, "STAYS_S", 0.0)
+async def test_monitors_only_while_a_browser_is_connected(page: Page, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(actor, "MONITOR_LINGER_S", 0.0)
     assert len(asyncio.all_tasks()) == 1
     async with aiohttp.ClientSession() as session:
         async with session.ws_connect(page.server.url + "/ws") as websocket:
             await websocket.send_json(FOLLOW)
             await websocket.receive()
             assert page.status()["open"] == 1
-            assert page.watching
-        while page.watching:  # noqa: ASYNC110 – a timer ends it
+            assert page.is_monitoring
+        while page.is_monitoring:  # noqa: ASYNC110 – a timer ends it
             await asyncio.sleep(0.01)
     assert page.status()["open"] == 0
 
@@ -104,7 +104,7 @@ async def test_it_watches_only_while_somebody_looks(page: Page, monkeypatch: pyt
         ({}, 200),
     ],
 )
-async def test_only_its_own_pages_may_call_it(page: Page, headers: dict[str, str], status: int) -> None:
+async def test_accepts_only_same_origin_requests(page: Page, headers: dict[str, str], status: int) -> None:
     call = {**FOLLOW, "method": "flashblocks_status"}
     async with aiohttp.ClientSession() as session:
         async with session.post(page.server.url, json=call, headers=headers) as response:
@@ -116,7 +116,7 @@ async def test_only_its_own_pages_may_call_it(page: Page, headers: dict[str, str
             await session.ws_connect(page.server.url + "/ws", headers=headers)
 
 
-async def test_beyond_loopback_buttons_want_the_cluster_s_token(tmp_path: Path) -> None:
+async def test_controls_require_a_token_off_loopback(tmp_path: Path) -> None:
     secret = secrets.token_bytes(32)
     (tmp_path / "jwt.hex").write_text(secret.hex())
     (tmp_path / "endpoints.json").write_bytes(orjson.dumps(ENDPOINTS))
@@ -124,21 +124,21 @@ async def test_beyond_loopback_buttons_want_the_cluster_s_token(tmp_path: Path) 
     page = Page(Settings(name="page-0", host="0.0.0.0", port=0, **paths), structlog.get_logger())
     await page.start()
     url = f"http://127.0.0.1:{page.server.port}"
-    strangers, operators = RpcClient(url), RpcClient(url, jwt_secret=secret)
+    anonymous, operators = RpcClient(url), RpcClient(url, jwt_secret=secret)
     try:
         with pytest.raises(RpcRejected, match="for operators"):
-            await strangers.call("page_load")
+            await anonymous.call("page_load")
         for method, arguments in (("page_press", ("kill", "sequencer-9")), ("page_drill", ("kill",))):
             with pytest.raises(RpcRejected, match="for operators"):
-                await strangers.call(method, *arguments)
+                await anonymous.call(method, *arguments)
             with pytest.raises(RpcRejected, match=r"nothing of that name|no drill named"):
                 await operators.call(method, *arguments)
     finally:
-        await asyncio.gather(strangers.close(), operators.close())
+        await asyncio.gather(anonymous.close(), operators.close())
         await page.close()
 
 
-async def test_only_reading_calls_are_passed_on_to_the_node(tmp_path: Path) -> None:
+async def test_forwards_only_read_only_calls_to_the_node(tmp_path: Path) -> None:
     async def answer(*params: Any) -> Any:
         return list(params)
 
@@ -164,7 +164,7 @@ async def test_only_reading_calls_are_passed_on_to_the_node(tmp_path: Path) -> N
         await node.close()
 
 
-async def test_before_and_after_the_cluster_it_says_so_and_lives_on(page: Page) -> None:
+async def test_survives_missing_endpoints_file(page: Page) -> None:
     path, away = page.settings.endpoints_path, page.settings.endpoints_path + ".away"
     os.rename(path, away)
     async with aiohttp.ClientSession() as session, session.ws_connect(page.server.url + "/ws") as websocket:
@@ -175,7 +175,7 @@ async def test_before_and_after_the_cluster_it_says_so_and_lives_on(page: Page) 
         while "result" not in await websocket.receive_json():
             pass
         os.rename(path, away)
-        while page.watching:  # noqa: ASYNC110 – it notices by itself
+        while page.is_monitoring:  # noqa: ASYNC110 – it notices by itself
             await asyncio.sleep(0.01)
         await websocket.send_json({**FOLLOW, "method": "flashblocks_status"})
         while "result" not in await websocket.receive_json():

@@ -21,37 +21,37 @@ from flashblocks.chaos.summary import catalogue_json
 from flashblocks.chaos.target import ClusterClient, DrillError
 from flashblocks.page.events import DrillEvent
 
-KEPT_MAX = 20
-LOAD = ("--tps", "10", "--duration", "30", "--mix", "transfer,erc20")
-RUNS, GIVEN_UP = "runs", "given up"
+SAVED_HISTORIES_MAX = 20
+LOAD_ARGUMENTS = ("--tps", "10", "--duration", "30", "--mix", "transfer,erc20")
+RUNNING, ABORTED = "runs", "given up"
 LINE_BYTES_MAX = 1 << 20
-END_S_MAX = 2.0
+STOP_S_MAX = 2.0
 
 
-class Drilling:
+class DrillRunner:
     """One drill at a time on the running cluster; the last `KEPT_MAX` histories are kept in *directory*."""
 
-    def __init__(self, target: ClusterClient, directory: Path, tell: Callable[[DrillEvent], None]) -> None:
-        self._target, self._directory, self._tell = target, directory, tell
+    def __init__(self, target: ClusterClient, directory: Path, publish: Callable[[DrillEvent], None]) -> None:
+        self._target, self._directory, self._publish = target, directory, publish
         self._processes: dict[str, asyncio.subprocess.Process] = {}
         self._tasks = Tasks()
         self._running = False
 
-    def offered(self) -> list[dict[str, Any]]:
+    def available_drills(self) -> list[dict[str, Any]]:
         """The drills that can be run on this cluster, as `flashblocks drill list --json` tells them."""
         from flashblocks.chaos.catalogue import DRILLS
 
-        fit = [drill for drill in DRILLS if not drill.destroys_cluster and drill.skip_reason(self._target) is None]
-        return catalogue_json(fit)
+        runnable = [drill for drill in DRILLS if not drill.destroys_cluster and drill.skip_reason(self._target) is None]
+        return catalogue_json(runnable)
 
-    def kept(self) -> list[str]:
+    def saved_histories(self) -> list[str]:
         """The names of the kept histories, the newest first."""
         found = self._directory.glob(f"*/*{HISTORY_SUFFIX}")
         return [path.parent.name for path in sorted(found, key=lambda path: path.stat().st_mtime, reverse=True)]
 
-    def read(self, name: str) -> bytes:
+    def read_history(self, name: str) -> bytes:
         """The lines of one of them; raises DrillError."""
-        if name not in self.kept():
+        if name not in self.saved_histories():
             raise DrillError(f"no history named {name} is kept here")
         (path,) = (self._directory / name).glob(f"*{HISTORY_SUFFIX}")
         return path.read_bytes()
@@ -60,17 +60,17 @@ class Drilling:
         """Begin one and tell of every step; raises DrillError when it cannot begin."""
         if self._running:
             raise DrillError("a drill runs already; one at a time")
-        if name not in [drill["name"] for drill in self.offered()]:
+        if name not in [drill["name"] for drill in self.available_drills()]:
             raise DrillError(f"no drill named {name} can be run on this cluster")
         self._running = True
         self._tasks.spawn(self._run(name))
 
-    async def load(self) -> None:
+    async def start_load(self) -> None:
         """Send some transactions, so that there is something to see; raises DrillError while others are being sent."""
         before = self._processes.get("load")
         if before is not None and before.returncode is None:
             raise DrillError("transactions are being sent already")
-        await self._begin("load", "load", *LOAD, output=asyncio.subprocess.DEVNULL)
+        await self._spawn("load", "load", *LOAD_ARGUMENTS, output=asyncio.subprocess.DEVNULL)
 
     async def close(self) -> None:
         """End what runs; it undoes what it had done."""
@@ -78,13 +78,21 @@ class Drilling:
             if process.returncode is None:
                 process.send_signal(signal.SIGTERM)
                 with contextlib.suppress(TimeoutError):
-                    await asyncio.wait_for(process.wait(), END_S_MAX)
+                    await asyncio.wait_for(process.wait(), STOP_S_MAX)
         await self._tasks.close()
 
-    async def _begin(self, slot: str, *words: str, output: int) -> asyncio.subprocess.Process:
+    async def _spawn(self, slot: str, *arguments: str, output: int) -> asyncio.subprocess.Process:
         """Run a command on this cluster, as anybody could in a terminal."""
         self._processes[slot] = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-P", "-m", "flashblocks.cli.main", *words, "--name", self._target.endpoints()["name"]),
+            *(
+                sys.executable,
+                "-P",
+                "-m",
+                "flashblocks.cli.main",
+                *arguments,
+                "--name",
+                self._target.endpoints()["name"],
+            ),
             stdin=asyncio.subprocess.DEVNULL,
             stdout=output,
             stderr=output,
@@ -96,29 +104,29 @@ class Drilling:
     async def _run(self, name: str) -> None:
         kept = f"{name}-{time.strftime('%H%M%S')}"
         directory = self._directory / kept
-        self._tell(DrillEvent(time.time(), name, RUNS, "waits until the stream is steady", ""))
-        words = ("drill", "run", name, "--json", "--report", str(directory))
-        process = await self._begin("drill", *words, output=asyncio.subprocess.PIPE)
+        self._publish(DrillEvent(time.time(), name, RUNNING, "waits until the stream is steady", ""))
+        arguments = ("drill", "run", name, "--json", "--report", str(directory))
+        process = await self._spawn("drill", *arguments, output=asyncio.subprocess.PIPE)
         assert process.stdout is not None
         assert process.stderr is not None
         result = asyncio.create_task(process.stdout.read())
         text = ""
         async for line in process.stderr:
             text = line.decode(errors="replace").strip()
-            self._tell(DrillEvent(time.time(), name, RUNS, text, ""))
+            self._publish(DrillEvent(time.time(), name, RUNNING, text, ""))
         await process.wait()
         self._running = False
         shutil.rmtree(directory / "logs", ignore_errors=True)  # they are the cluster's own, which lives
-        self._tell(_outcome(name, await result, text, kept if kept in self.kept() else ""))
-        for old in self.kept()[KEPT_MAX:]:
+        self._publish(_final_event(name, await result, text, kept if kept in self.saved_histories() else ""))
+        for old in self.saved_histories()[SAVED_HISTORIES_MAX:]:
             shutil.rmtree(self._directory / old, ignore_errors=True)
 
 
-def _outcome(name: str, said: bytes, last_line: str, kept: str) -> DrillEvent:
+def _final_event(name: str, stdout: bytes, last_line: str, kept: str) -> DrillEvent:
     try:
-        (result,) = orjson.loads(said)
+        (result,) = orjson.loads(stdout)
     except ValueError:
-        return DrillEvent(time.time(), name, GIVEN_UP, last_line, kept)
+        return DrillEvent(time.time(), name, ABORTED, last_line, kept)
     text = f"next flashblock after {result['gap_ms_max']:.0f} ms, lost {result['lost']}, gaps {result['gaps']}"
     broken = "; ".join(result["violations"][:3])
     return DrillEvent(time.time(), name, result["verdict"], broken or text, kept)

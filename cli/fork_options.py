@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
 from flashblocks.actors.cluster.plan import SINGLE_FLASHBLOCK_BLOCK_TIME_S
-from flashblocks.cli.output import CommandError, note
+from flashblocks.cli.output import CommandError, print_notice
 from flashblocks.execution.accounts import FundedAccount
 from flashblocks.wire.forwarded_for import is_loopback
 
@@ -22,7 +22,7 @@ TAGS = ("latest", "safe", "finalized")
 HASH_DIGITS, NUMBER_DIGITS_MAX = 64, 16
 
 
-class Fork(NamedTuple):
+class ForkSetup(NamedTuple):
     """What `up` starts with: a chain that was forked just now, or new endpoints for one that is there already."""
 
     chain_id: int
@@ -31,7 +31,7 @@ class Fork(NamedTuple):
     urls: tuple[str, ...] = ()
     calls_per_s: float = 0.0
 
-    def bring(self, data_dir: Path) -> None:
+    def install(self, data_dir: Path) -> None:
         """Put it into the cluster's data directory. Raises OSError, ChainMismatch."""
         from flashblocks.actors.cluster.forked_chain import install_fork, set_fork_endpoints
 
@@ -47,19 +47,21 @@ def configure(parser: argparse.ArgumentParser) -> None:
     group.add_argument(
         "--fork",
         metavar="URL",
-        type=_url,
+        type=_parse_url,
         action="append",
         default=[],
         help="go on from a live chain's newest block, with its contracts and accounts; repeated: others to ask",
     )
-    group.add_argument("--fork-block", metavar="NUMBER|HASH", type=_block, default=None, help="from this block instead")
+    group.add_argument(
+        "--fork-block", metavar="NUMBER|HASH", type=_parse_block, default=None, help="from this block instead"
+    )
     group.add_argument(
         "--fork-offline", action="store_true", help="ask nobody: all that is needed was read on an earlier start"
     )
     group.add_argument(
         "--fork-rate",
         metavar="CALLS",
-        type=_rate,
+        type=_parse_rate,
         default=0.0,
         help="calls per second at most (default: as it answers)",
     )
@@ -68,13 +70,13 @@ def configure(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def fork_of(options: argparse.Namespace) -> Fork | None:
+def prepare_fork(options: argparse.Namespace) -> ForkSetup | None:
     """Fork as the options say; None where they say nothing of it. Raises CommandError."""
     if not options.fork and not options.fork_offline:
         if options.fork_block:
             raise CommandError("--fork-block: of which chain? Say --fork URL too")
         return None
-    _refuse_together(options)
+    _check_conflicting_options(options)
     from flashblocks.actors.cluster.forked_chain import generate_accounts, read_existing_genesis
     from flashblocks.actors.fork.bootstrap import ForkOptions, prepare_fork
     from flashblocks.actors.fork.endpoints import ForkFetchError, display_names
@@ -82,11 +84,11 @@ def fork_of(options: argparse.Namespace) -> Fork | None:
     from flashblocks.fork.pinned_block import CannotFork
 
     urls = () if options.fork_offline else tuple(options.fork)
-    known = read_existing_genesis(options.data_dir)
-    if known is not None:
+    existing = read_existing_genesis(options.data_dir)
+    if existing is not None:
         if options.address is not None:
             raise CommandError(f"--fork: the chain in {options.data_dir} goes on as it is; start it without --fork")
-        return Fork(int(known["config"]["chainId"]), urls=urls, calls_per_s=options.fork_rate)
+        return ForkSetup(int(existing["config"]["chainId"]), urls=urls, calls_per_s=options.fork_rate)
     wanted = ForkOptions(
         urls=urls,
         block=options.fork_block or "",
@@ -97,21 +99,21 @@ def fork_of(options: argparse.Namespace) -> Fork | None:
         directory=(options.fork_cache or default_directory()).absolute(),
     )
     if options.address is not None and any(is_loopback(urlsplit(url).hostname or "") for url in urls):
-        note("--fork: every host asks the endpoint itself; a loopback address is another one on each of them")
+        print_notice("--fork: every host asks the endpoint itself; a loopback address is another one on each of them")
     block = f"block {options.fork_block}" if options.fork_block else "the newest block"
-    note(f"reading {block} of {', '.join(display_names(urls)) or str(wanted.directory)} …")
-    fresh = generate_accounts()
+    print_notice(f"reading {block} of {', '.join(display_names(urls)) or str(wanted.directory)} …")
+    generated = generate_accounts()
     try:
-        forked = asyncio.run(prepare_fork(wanted, int(time.time()), [account.address for account in fresh]))
+        forked = asyncio.run(prepare_fork(wanted, int(time.time()), [account.address for account in generated]))
     except (ForkFetchError, CannotFork) as error:
         raise CommandError(f"--fork: {error}") from None
     except OSError as error:
         raise CommandError(f"--fork: {wanted.directory}: {error.strerror}") from None
-    own = fresh if len(forked.usable_accounts) < len(fresh) else ()  # strangers have put code on anvil's
-    return Fork(int(forked.genesis["config"]["chainId"]), forked, own)
+    accounts = generated if len(forked.usable_accounts) < len(generated) else ()  # strangers have put code on anvil's
+    return ForkSetup(int(forked.genesis["config"]["chainId"]), forked, accounts)
 
 
-def fork_words(endpoints: Mapping[str, Any]) -> list[str]:
+def format_fork_summary(endpoints: Mapping[str, Any]) -> list[str]:
     """What was forked, and what to know about it; nothing for other chains."""
     forked = endpoints.get("forked")
     if forked is None:
@@ -129,7 +131,7 @@ def fork_words(endpoints: Mapping[str, Any]) -> list[str]:
     return lines
 
 
-def _refuse_together(options: argparse.Namespace) -> None:
+def _check_conflicting_options(options: argparse.Namespace) -> None:
     for name in ("genesis", "alloc"):
         if getattr(options, name) is not None:
             raise CommandError(f"--fork and --{name} do not go together")
@@ -137,13 +139,13 @@ def _refuse_together(options: argparse.Namespace) -> None:
         raise CommandError(
             "--fork: the live chain lacks the contract that Denim needs; begin with it: --block-time 0.2"
         )
-    for seat in ("op_node", "fallback_el", "builder"):
-        if getattr(options, seat):
-            flag = seat.replace("_", "-")
+    for component in ("op_node", "fallback_el", "builder"):
+        if getattr(options, component):
+            flag = component.replace("_", "-")
             raise CommandError(f"--{flag}: such a client needs the whole state of a chain, a fork has parts of it")
 
 
-def _url(text: str) -> str:
+def _parse_url(text: str) -> str:
     """As people write it: with the quotes of an .env file, or without a scheme.
 
     What is refused is not repeated: it may hold a key.
@@ -151,17 +153,17 @@ def _url(text: str) -> str:
     text = text.strip().strip("\"'").strip()
     if not text:
         raise argparse.ArgumentTypeError("it is empty: is the variable set that it comes from?")
-    scheme, host = _parts(text if "://" in text else f"//{text}")
+    scheme, host = _scheme_and_host(text if "://" in text else f"//{text}")
     if scheme in ("ws", "wss"):
         raise argparse.ArgumentTypeError(
             f"{scheme}:// is its WebSocket: take the http{scheme[2:]}:// address beside it"
         )
     if not host or scheme not in ("", "http", "https"):
         raise argparse.ArgumentTypeError("expected http://… or https://…")
-    return text if scheme else f"{'http' if _is_near(host) else 'https'}://{text}"
+    return text if scheme else f"{'http' if _is_ip_or_localhost(host) else 'https'}://{text}"
 
 
-def _parts(url: str) -> tuple[str, str]:
+def _scheme_and_host(url: str) -> tuple[str, str]:
     """Scheme and host, the host empty where there is none."""
     try:
         parts = urlsplit(url)
@@ -170,7 +172,7 @@ def _parts(url: str) -> tuple[str, str]:
         return "", ""
 
 
-def _is_near(host: str) -> bool:
+def _is_ip_or_localhost(host: str) -> bool:
     """Whether it is named as nobody names a provider: by its address, or as this machine."""
     try:
         ip_address(host)
@@ -179,7 +181,7 @@ def _is_near(host: str) -> bool:
     return True
 
 
-def _block(text: str) -> str:
+def _parse_block(text: str) -> str:
     text = text.strip().strip("\"'").replace("_", "").replace(",", "")
     digits = text.removeprefix("0x")
     if text in TAGS:
@@ -194,7 +196,7 @@ def _block(text: str) -> str:
     raise argparse.ArgumentTypeError(f"expected a number, the 32 bytes of a hash, or {', '.join(TAGS)}; got {text!r}")
 
 
-def _rate(text: str) -> float:
+def _parse_rate(text: str) -> float:
     try:
         rate = float(text)
     except ValueError:

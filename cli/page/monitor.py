@@ -16,9 +16,9 @@ from flashblocks.actors.hosts.signals import is_remote_pid
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse
 from flashblocks.chaos.subscribers import stream_messages, to_seen_event
 from flashblocks.chaos.target import ClusterClient
-from flashblocks.cli.page.checking import Checking
-from flashblocks.cli.page.promises import Promises
-from flashblocks.cli.snapshot import GOOD, components, grade, health, role
+from flashblocks.cli.page.guarantee_poller import GuaranteePoller
+from flashblocks.cli.page.guarantees import GuaranteeTracker
+from flashblocks.cli.snapshot import GOOD, health, health_grade, iter_components, role
 from flashblocks.page.event_log import EventLog
 from flashblocks.page.events import (
     ComponentStateEvent,
@@ -34,27 +34,29 @@ from flashblocks.wire.engine import DEPOSIT_PREFIX
 from flashblocks.wire.flashblock import decode_body
 from flashblocks.wire.frames import AnnounceGapFrame, FlashblockFrame, RewindFrame
 
-PROCESSES_EVERY_S = 0.5
-STATUS_EVERY_S = 5.0
-LATENCY_EVERY_S = 2.0
+PROCESS_POLL_INTERVAL_S = 0.5
+STATUS_POLL_INTERVAL_S = 5.0
+LATENCY_POLL_INTERVAL_S = 2.0
 RETRY_S = 0.1
 SENT_TO_PRECONFIRMED = re.compile(
     rb'^flashblocks_stage_seconds_(sum|count)\{stage="send to preconfirmed"\} ([0-9.e+-]+)', re.MULTILINE
 )
 INTERNAL_ERRORS = re.compile(rb'^flashblocks_rpc_errors_total\{code="-32603"\} ([0-9.e+]+)', re.MULTILINE)
-WELL, UNWELL, HUNG, DOWN, STARTING = "well", "unwell", "hung", "down", "starting"
+HEALTHY, UNHEALTHY, HUNG, DOWN, STARTING = "well", "unwell", "hung", "down", "starting"
 
 
-class Watcher:
+class ClusterMonitor:
     """Tells every event while it is on; the chronicle is what was told."""
 
-    def __init__(self, target: ClusterClient, chronicle: EventLog, tell: Callable[[Event], None]) -> None:
-        self._target, self._chronicle, self._tell = target, chronicle, tell
-        self._promises = Promises()
+    def __init__(self, target: ClusterClient, event_log: EventLog, publish: Callable[[Event], None]) -> None:
+        self._target, self._event_log, self._publish = target, event_log, publish
+        self._guarantees = GuaranteeTracker()
         self._internal_errors = self._connections = 0
         self._tasks = asyncio.TaskGroup()
         self._epoch = 0
-        self._said: dict[str, tuple[int, dict[str, Any] | None]] = {}  # by component: whose words (pid), and which
+        self._last_status: dict[
+            str, tuple[int, dict[str, Any] | None]
+        ] = {}  # by component: whose words (pid), and which
         self._pids: dict[str, int] = {}
         self._errors: dict[str, int] = {}
         self._latency: dict[str, tuple[float, float]] = {}
@@ -62,27 +64,32 @@ class Watcher:
     async def run(self) -> None:
         """Watch until cancelled."""
         self._pids.clear()
-        self._tell(MonitoringEvent(time.time(), True))
-        checking = Checking(self._target, self._promises, self._tell)
+        self._publish(MonitoringEvent(time.time(), True))
+        poller = GuaranteePoller(self._target, self._guarantees, self._publish)
         try:
             async with asyncio.TaskGroup() as self._tasks:
-                for loop in (self._stream(), self._processes(), self._statuses(), self._latencies()):
+                for loop in (
+                    self._follow_stream(),
+                    self._poll_processes(),
+                    self._poll_statuses(),
+                    self._poll_latencies(),
+                ):
                     self._tasks.create_task(loop)
                 errors = lambda: self._internal_errors  # noqa: E731
-                self._tasks.create_task(checking.run(self._majority, errors))
+                self._tasks.create_task(poller.run(self._has_quorum, errors))
         finally:
-            self._tell(MonitoringEvent(time.time(), False))
+            self._publish(MonitoringEvent(time.time(), False))
 
-    def _majority(self) -> bool:
+    def _has_quorum(self) -> bool:
         """Whether most conductors are neither dead nor stopped."""
         names = [f"{group['name']}/conductor" for group in self._target.groups()]
-        said = [self._chronicle.latest("component", name) for name in names]
+        states = [self._event_log.latest("component", name) for name in names]
         return (
-            sum(isinstance(each, ComponentStateEvent) and each.state not in (DOWN, HUNG) for each in said)
+            sum(isinstance(each, ComponentStateEvent) and each.state not in (DOWN, HUNG) for each in states)
             > len(names) // 2
         )
 
-    async def _stream(self) -> None:
+    async def _follow_stream(self) -> None:
         streams = self._target.endpoints()["stream"]
 
         def on_link(up: bool) -> None:
@@ -91,73 +98,75 @@ class Watcher:
         async for frame in stream_messages(streams, on_link=on_link):
             at = time.time()
             if isinstance(frame, AnnounceGapFrame):
-                self._tell(GapEvent(at, frame.number, frame.index_from, frame.index_to))
+                self._publish(GapEvent(at, frame.number, frame.index_from, frame.index_to))
             elif isinstance(frame, RewindFrame) and 0 < self._epoch < frame.epoch:  # older ones are only repeated
-                self._tell(RewindEvent(at, frame.number, frame.reason))
-                self._promises.begin_anew()
+                self._publish(RewindEvent(at, frame.number, frame.reason))
+                self._guarantees.reset()
             elif isinstance(frame, FlashblockFrame):
-                self._flashblock(at, frame)
+                self._on_flashblock(at, frame)
 
-    def _flashblock(self, at: float, frame: FlashblockFrame) -> None:
+    def _on_flashblock(self, at: float, frame: FlashblockFrame) -> None:
         base, diff = (body := decode_body(frame.body)).base, body.diff
         users = sum(raw[:1] != DEPOSIT_PREFIX for raw in diff.transactions)  # the others are the protocol's own
         gas_limit, place = base.gas_limit if base is not None else 0, (frame.epoch, frame.number, frame.index)
-        self._tell(FlashblockEvent(at, *place, users, diff.gas_used, gas_limit, body.whole))
-        self._promises.note(to_seen_event(at, f"subscriber {self._connections}", frame, True))
+        self._publish(FlashblockEvent(at, *place, users, diff.gas_used, gas_limit, body.whole))
+        self._guarantees.record(to_seen_event(at, f"subscriber {self._connections}", frame, True))
         if frame.epoch > self._epoch:
             self._epoch = frame.epoch
-            self._tasks.create_task(self._who_leads(at, frame.epoch))
+            self._tasks.create_task(self._find_leader(at, frame.epoch))
 
-    async def _who_leads(self, at: float, epoch: int) -> None:
+    async def _find_leader(self, at: float, epoch: int) -> None:
         """Ask the conductors who claimed this epoch, until one knows."""
         while self._epoch == epoch:
             for group in self._target.groups():
                 status = await self._target.status(group["actors"]["conductor"]["rpc"])
                 if status is not None and status["epoch"] == epoch:
-                    self._tell(LeaderEvent(at, status["owner"], epoch))
+                    self._publish(LeaderEvent(at, status["owner"], epoch))
                     return
             await asyncio.sleep(RETRY_S)
 
-    async def _processes(self) -> None:
+    async def _poll_processes(self) -> None:
         """Notice who is dead or stopped within half a second, without asking anybody."""
         while True:
             endpoints = self._target.endpoints()
-            for instance, component, entry, _ in components(endpoints):
-                self._look_at(f"{instance}/{component}", int(entry["pid"] or 0))
-            await asyncio.sleep(PROCESSES_EVERY_S)
+            for instance, component, entry, _ in iter_components(endpoints):
+                self._update_state(f"{instance}/{component}", int(entry["pid"] or 0))
+            await asyncio.sleep(PROCESS_POLL_INTERVAL_S)
 
-    async def _statuses(self) -> None:
+    async def _poll_statuses(self) -> None:
         """Ask every component how it is, one after the other, so that the machine does not notice."""
-        asked = list(components(self._target.endpoints()))
-        await asyncio.gather(*(self._ask(*each) for each in asked))  # but who opens the page does not want to wait
+        members = list(iter_components(self._target.endpoints()))
+        await asyncio.gather(
+            *(self._query_status(*each) for each in members)
+        )  # but who opens the page does not want to wait
         while True:
-            asked = list(components(self._target.endpoints()))
-            pause_s = STATUS_EVERY_S / (len(asked) + 1)
+            members = list(iter_components(self._target.endpoints()))
+            pause_s = STATUS_POLL_INTERVAL_S / (len(members) + 1)
             await asyncio.sleep(pause_s)
-            for each in asked:
-                await self._ask(*each)
+            for each in members:
+                await self._query_status(*each)
                 await asyncio.sleep(pause_s)
 
-    async def _ask(self, instance: str, component: str, entry: Mapping[str, Any], url: str) -> None:
+    async def _query_status(self, instance: str, component: str, entry: Mapping[str, Any], url: str) -> None:
         pid = int(entry["pid"] or 0)
-        if process_state(pid) == WELL:
-            said = await self._target.status(url, component)
-            self._said[f"{instance}/{component}"] = (pid, said)
-            self._look_at(f"{instance}/{component}", pid)
+        if process_state(pid) == HEALTHY:
+            status = await self._target.status(url, component)
+            self._last_status[f"{instance}/{component}"] = (pid, status)
+            self._update_state(f"{instance}/{component}", pid)
 
-    def _look_at(self, name: str, pid: int) -> None:
-        state, words = judged(process_state(pid), pid, *self._said.get(name, (0, None)))
-        before = self._chronicle.latest("component", name)
+    def _update_state(self, name: str, pid: int) -> None:
+        state, words = classify_component(process_state(pid), pid, *self._last_status.get(name, (0, None)))
+        before = self._event_log.latest("component", name)
         if self._pids.setdefault(name, pid) != pid:
             self._pids[name] = pid
             if (
                 isinstance(before, ComponentStateEvent) and before.state != DOWN
             ):  # dead and started again between two looks
-                self._tell(ComponentStateEvent(time.time(), name, DOWN, "no such process"))
+                self._publish(ComponentStateEvent(time.time(), name, DOWN, "no such process"))
         if not isinstance(before, ComponentStateEvent) or (before.state, before.words) != (state, words):
-            self._tell(ComponentStateEvent(time.time(), name, state, words))
+            self._publish(ComponentStateEvent(time.time(), name, state, words))
 
-    async def _latencies(self) -> None:
+    async def _poll_latencies(self) -> None:
         """How long it took from send to preconfirmation, as the rpc-nodes count it."""
         while True:
             for node in self._target.endpoints()["rpc_nodes"]:
@@ -175,29 +184,29 @@ class Watcher:
                 self._latency[node["name"]] = now
                 if now[1] > count:
                     fresh = int(now[1] - count)
-                    self._tell(LatencyEvent(time.time(), fresh, round((now[0] - seconds) / fresh * 1000, 1)))
-            await asyncio.sleep(LATENCY_EVERY_S)
+                    self._publish(LatencyEvent(time.time(), fresh, round((now[0] - seconds) / fresh * 1000, 1)))
+            await asyncio.sleep(LATENCY_POLL_INTERVAL_S)
 
 
 def process_state(pid: int) -> str:
     """`DOWN`, `HUNG` (stopped by a signal) or `WELL`, as the kernel says; far processes and unknown ones are well."""
     if pid <= 0 or is_remote_pid(pid):
-        return WELL
+        return HEALTHY
     try:
         with open(f"/proc/{pid}/stat", "rb", buffering=0) as file:
             state = file.read().rpartition(b") ")[2][:1]
     except OSError:
         return DOWN
-    return {b"T": HUNG, b"Z": DOWN}.get(state, WELL)
+    return {b"T": HUNG, b"Z": DOWN}.get(state, HEALTHY)
 
 
-def judged(process: str, pid: int, said_by: int, status: Mapping[str, Any] | None) -> tuple[str, str]:
+def classify_component(process: str, pid: int, status_pid: int, status: Mapping[str, Any] | None) -> tuple[str, str]:
     """State and words of a component: a dead or stopped process says nothing, a new one has not spoken yet."""
-    if process != WELL:
+    if process != HEALTHY:
         return process, "no such process" if process == DOWN else "stopped"
-    if said_by != pid:
+    if status_pid != pid:
         return STARTING, "starting"
     if status is None:
-        return UNWELL, "does not answer"
+        return UNHEALTHY, "does not answer"
     words = " ".join(word for word in (role(status), health(status)) if word)
-    return WELL if grade(status) == GOOD else UNWELL, words or "serves"
+    return HEALTHY if health_grade(status) == GOOD else UNHEALTHY, words or "serves"

@@ -12,8 +12,8 @@ import pytest
 
 from flashblocks.chaos import faults, network
 from flashblocks.chaos.target import ClusterClient, DrillError
-from flashblocks.cli.page.hands import Hands
-from flashblocks.cli.page.watching import DOWN, HUNG, WELL, process_state
+from flashblocks.cli.page.fault_injector import FaultInjector
+from flashblocks.cli.page.monitor import DOWN, HEALTHY, HUNG, process_state
 from flashblocks.page.events import FaultEvent
 
 
@@ -21,58 +21,56 @@ from flashblocks.page.events import FaultEvent
 def processes(tmp_path: Path) -> Iterator[dict[str, subprocess.Popen[bytes]]]:
     """Two components of one group and a proxy, as `endpoints.json` would name them."""
     names = ("sequencer-0/builder", "sequencer-0/op-node", "proxy-0/websocket-proxy")
-    made = {name: subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE) for name in names}
+    children = {name: subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE) for name in names}
     entries: dict[str, dict[str, Any]] = {
         name: {"pid": process.pid, "rpc": "http://127.0.0.1:1", "http": "http://127.0.0.1:1"}
-        for name, process in made.items()
+        for name, process in children.items()
     }
     groups = [{"name": "sequencer-0", "actors": {name.partition("/")[2]: entries[name] for name in names[:2]}}]
     proxies = [{"name": "proxy-0", **entries[names[2]]}]
     found = {"groups": groups, "proxies": proxies, "rpc_nodes": [], "ingress": []}
     (tmp_path / "endpoints.json").write_bytes(orjson.dumps(found))
-    yield made
-    for process in made.values():
+    yield children
+    for process in children.values():
         process.kill()
         process.communicate()
 
 
-def wait_for(holds: Callable[[], bool]) -> None:
-    while not holds():
+def wait_for(condition: Callable[[], bool]) -> None:
+    while not condition():
         time.sleep(0.01)
 
 
-async def test_one_component_a_whole_group_and_what_stands_beside(
+async def test_faults_hit_a_proxy_a_component_or_a_whole_group(
     processes: dict[str, subprocess.Popen[bytes]], tmp_path: Path
 ) -> None:
     builder, op_node, proxy = processes.values()
-    told: list[FaultEvent] = []
-    hands = Hands(ClusterClient(tmp_path / "endpoints.json"), told.append)
-    await hands.press("restart", "proxy-0/websocket-proxy")
+    events: list[FaultEvent] = []
+    injector = FaultInjector(ClusterClient(tmp_path / "endpoints.json"), events.append)
+    await injector.inject("restart", "proxy-0/websocket-proxy")
     wait_for(lambda: process_state(proxy.pid) == DOWN)
-    await hands.press("hang", "sequencer-0/builder")
+    await injector.inject("hang", "sequencer-0/builder")
     wait_for(lambda: process_state(builder.pid) == HUNG)
-    assert process_state(op_node.pid) == WELL
-    await hands.press("kill", "sequencer-0")
+    assert process_state(op_node.pid) == HEALTHY
+    await injector.inject("kill", "sequencer-0")
     wait_for(lambda: process_state(builder.pid) == process_state(op_node.pid) == DOWN)
-    await hands.close()
-    assert [deed.text for deed in told] == [
+    await injector.close()
+    assert [event.text for event in events] == [
         "restart proxy-0/websocket-proxy",
         "hang sequencer-0/builder",
         "kill sequencer-0",
     ]
-    assert told[1].until - told[1].at == faults.HANG_S
-    assert told[2].hurt == ("sequencer-0/builder", "sequencer-0/op-node")
+    assert events[1].until - events[1].at == faults.HANG_S
+    assert events[2].hurt == ("sequencer-0/builder", "sequencer-0/op-node")
 
 
-async def test_what_hangs_is_woken_when_the_page_ends(
-    processes: dict[str, subprocess.Popen[bytes]], tmp_path: Path
-) -> None:
-    hands = Hands(ClusterClient(tmp_path / "endpoints.json"), lambda deed: None)
-    await hands.press("hang", "sequencer-0")
+async def test_close_resumes_stopped_processes(processes: dict[str, subprocess.Popen[bytes]], tmp_path: Path) -> None:
+    injector = FaultInjector(ClusterClient(tmp_path / "endpoints.json"), lambda event: None)
+    await injector.inject("hang", "sequencer-0")
     pids = [processes[f"sequencer-0/{actor}"].pid for actor in ("builder", "op-node")]
     wait_for(lambda: all(process_state(pid) == HUNG for pid in pids))
-    await hands.close()
-    wait_for(lambda: all(process_state(pid) == WELL for pid in pids))
+    await injector.close()
+    wait_for(lambda: all(process_state(pid) == HEALTHY for pid in pids))
 
 
 @pytest.mark.parametrize(
@@ -85,7 +83,7 @@ async def test_what_hangs_is_woken_when_the_page_ends(
         ("partition", "sequencer-0", "nft"),
     ],
 )
-async def test_what_cannot_be_done_is_said(
+async def test_impossible_fault_raises_with_a_reason(
     processes: dict[str, subprocess.Popen[bytes]],
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
@@ -94,7 +92,7 @@ async def test_what_cannot_be_done_is_said(
     text: str,
 ) -> None:
     monkeypatch.setattr(network, "partition_skip_reason", lambda target: "it needs the program nft")
-    hands = Hands(ClusterClient(tmp_path / "endpoints.json"), lambda deed: None)
+    injector = FaultInjector(ClusterClient(tmp_path / "endpoints.json"), lambda event: None)
     with pytest.raises(DrillError, match=text):
-        await hands.press(kind, who)
-    assert all(process_state(process.pid) == WELL for process in processes.values())
+        await injector.inject(kind, who)
+    assert all(process_state(process.pid) == HEALTHY for process in processes.values())

@@ -1,20 +1,20 @@
 """A kept history as the page plays it."""
 
-from flashblocks.cli.page.replaying import replay
+from flashblocks.cli.page.replay import replay
 from flashblocks.page.events import ComponentStateEvent, FaultEvent, FlashblockEvent, GuaranteeEvent, LeaderEvent
 from tests.chaos.histories import failover
 
 
-def test_a_failover_is_told_in_the_order_of_time() -> None:
+def test_failover_replays_in_time_order() -> None:
     played = replay(failover())
     events = played["events"]
     assert [event.at for event in events] == sorted(event.at for event in events)
     assert (played["title"], played["verdict"]) == ("kill-conductor", "pass")
     groups = [event.group for event in events if isinstance(event, LeaderEvent)]
     assert groups == list(played["groups"])[:2]
-    (deed,) = (event for event in events if isinstance(event, FaultEvent))
-    (victim,) = deed.hurt
-    assert deed.text == f"kill {victim}"
+    (fault,) = (event for event in events if isinstance(event, FaultEvent))
+    (victim,) = fault.hurt
+    assert fault.text == f"kill {victim}"
     states = [event.state for event in events if isinstance(event, ComponentStateEvent) and event.name == victim]
     assert states == ["well", "down", "well"]
     epochs = [event.epoch for event in events if isinstance(event, FlashblockEvent)]
@@ -23,7 +23,7 @@ def test_a_failover_is_told_in_the_order_of_time() -> None:
     assert all(event.kept for event in events if isinstance(event, GuaranteeEvent))
 
 
-def test_a_broken_promise_shows_at_the_end() -> None:
+def test_violated_guarantee_is_reported_at_the_end() -> None:
     history = failover()
     last = next(event for event in reversed(history) if type(event).__name__ == "FlashblockSeen" and event.edge)
     events = replay([*history, last])["events"]

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from flashblocks.cli import up
-from flashblocks.cli.forking import fork_of, fork_words
+from flashblocks.cli.fork_options import format_fork_summary, prepare_fork
 from flashblocks.cli.output import CommandError
 
 BLOCK = "0x" + "ab" * 32
@@ -19,8 +19,8 @@ def options(*arguments: str) -> argparse.Namespace:
     return parser.parse_args(arguments)
 
 
-def test_without_it_nothing_is_forked():
-    assert fork_of(options()) is None
+def test_no_fork_without_option():
+    assert prepare_fork(options()) is None
 
 
 @pytest.mark.parametrize(
@@ -33,9 +33,9 @@ def test_without_it_nothing_is_forked():
         (["--fork-offline", "--fork-block", BLOCK], "fork it once with"),
     ],
 )
-def test_what_does_not_go_together(arguments: list[str], said: str, tmp_path: Path):
+def test_rejects_conflicting_options(arguments: list[str], said: str, tmp_path: Path):
     with pytest.raises(CommandError, match=said):
-        fork_of(options(*arguments, "--fork-cache", str(tmp_path)))
+        prepare_fork(options(*arguments, "--fork-cache", str(tmp_path)))
 
 
 @pytest.mark.parametrize(
@@ -49,12 +49,12 @@ def test_what_does_not_go_together(arguments: list[str], said: str, tmp_path: Pa
         (BLOCK.upper().replace("X", "x"), BLOCK),
     ],
 )
-def test_a_block_as_people_write_it(said: str, meant: str):
+def test_accepts_common_block_formats(said: str, meant: str):
     assert options("--fork", "http://127.0.0.1:1", "--fork-block", said).fork_block == meant
 
 
 @pytest.mark.parametrize("block", ["newest", "-1", "12.5", BLOCK[:-2]])
-def test_a_block_is_a_number_a_hash_or_a_tag(block: str, capsys: Any):
+def test_rejects_invalid_block(block: str, capsys: Any):
     with pytest.raises(SystemExit):
         options("--fork", "http://127.0.0.1:1", "--fork-block", block)
     assert "32 bytes of a hash" in capsys.readouterr().err
@@ -70,7 +70,7 @@ def test_a_block_is_a_number_a_hash_or_a_tag(block: str, capsys: Any):
         ("rpc.example/v2/key", "https://rpc.example/v2/key"),
     ],
 )
-def test_a_url_as_people_write_it(said: str, meant: str):
+def test_accepts_common_url_formats(said: str, meant: str):
     assert options("--fork", said).fork == [meant]
 
 
@@ -86,7 +86,7 @@ def test_a_url_as_people_write_it(said: str, meant: str):
         ("ftp://rpc.example/v2/key", "expected http://"),
     ],
 )
-def test_a_url_that_cannot_be_is_refused_without_its_key(url: str, said: str, capsys: Any):
+def test_rejects_invalid_url_without_printing_its_key(url: str, said: str, capsys: Any):
     with pytest.raises(SystemExit):
         options("--fork", url)
     printed = capsys.readouterr().err
@@ -94,8 +94,8 @@ def test_a_url_that_cannot_be_is_refused_without_its_key(url: str, said: str, ca
     assert "v2/key" not in printed
 
 
-def test_the_warning_about_signatures_is_given_where_the_id_is_the_live_chains():
+def test_warns_about_replay_when_chain_id_matches_live_chain():
     forked = {"number": 7, "hash": BLOCK, "chainId": 10, "directory": "/tmp/x"}
-    assert any("valid there" in line for line in fork_words({"chain_id": 10, "forked": forked}))
-    assert not any("valid there" in line for line in fork_words({"chain_id": 7357, "forked": forked}))
-    assert fork_words({"chain_id": 901}) == []
+    assert any("valid there" in line for line in format_fork_summary({"chain_id": 10, "forked": forked}))
+    assert not any("valid there" in line for line in format_fork_summary({"chain_id": 7357, "forked": forked}))
+    assert format_fork_summary({"chain_id": 901}) == []

@@ -6,8 +6,8 @@ from importlib.resources import files
 
 from aiohttp import web
 
-TYPES = {"html": "text/html", "css": "text/css", "js": "text/javascript", "svg": "image/svg+xml"}
-VIEWS = ("/tx/{_}", "/block/{_}", "/address/{_}", "/replay", "/replay/{_}")
+CONTENT_TYPES = {"html": "text/html", "css": "text/css", "js": "text/javascript", "svg": "image/svg+xml"}
+VIEW_PATHS = ("/tx/{_}", "/block/{_}", "/address/{_}", "/replay", "/replay/{_}")
 """Addresses of single views, spelled as explorers do: the page itself finds out what they name."""
 
 HEADERS = {
@@ -21,25 +21,25 @@ HEADERS = {
 _ROOT = files("flashblocks.cli.page").joinpath("static")
 
 
-async def home(request: web.Request) -> web.Response:
+async def serve_index(request: web.Request) -> web.Response:
     """The one HTML page, whatever view is asked for."""
-    return _answer("index.html")
+    return _file_response("index.html")
 
 
-async def file(request: web.Request) -> web.Response:
+async def serve_file(request: web.Request) -> web.Response:
     """One of its files."""
-    return _answer(request.match_info["name"])
+    return _file_response(request.match_info["name"])
 
 
-def _answer(name: str) -> web.Response:
+def _file_response(name: str) -> web.Response:
     path = _ROOT.joinpath(name)
     if ".." in name or not path.is_file():
         return web.Response(status=404, text="no such file\n")
-    kind = TYPES[name.rpartition(".")[2]]
+    kind = CONTENT_TYPES[name.rpartition(".")[2]]
     return web.Response(body=path.read_bytes(), content_type=kind, charset="utf-8", headers=HEADERS)
 
 
 ROUTES = [
-    ("GET", r"/{name:[a-z0-9_/-]+\.(?:js|css|svg)}", file),
-    *(("GET", path, home) for path in VIEWS),
+    ("GET", r"/{name:[a-z0-9_/-]+\.(?:js|css|svg)}", serve_file),
+    *(("GET", path, serve_index) for path in VIEW_PATHS),
 ]

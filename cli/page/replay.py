@@ -33,7 +33,7 @@ from flashblocks.page.events import (
     LeaderEvent,
 )
 
-LATENCY_EVERY_S = 2.0
+LATENCY_INTERVAL_S = 2.0
 
 
 def replay(history: Sequence[histories.HistoryEvent]) -> dict[str, Any]:
@@ -70,20 +70,20 @@ def _events(
     begin, end = picture.full_window.begin, picture.full_window.end
     yield from (LeaderEvent(begin, group, epoch) for epoch, group in epochs.items())
     yield from (ComponentStateEvent(begin, f"{group}/{actor}", "well", "") for group in groups for actor in ACTORS)
-    yield from _faults(history)
+    yield from _fault_events(history)
     yield from (
         GapEvent(event.at, event.number, event.index_from, event.index_to)
         for event in history
         if isinstance(event, GapAnnounced)
     )
-    yield from _latencies(history)
+    yield from _latency_events(history)
     for number, fine in guarantees_held(result).items():
         yield GuaranteeEvent(begin, number, True, "")
         if not fine:
             yield GuaranteeEvent(end, number, False, "; ".join(result.violations[:3]))
 
 
-def _faults(history: Sequence[histories.HistoryEvent]) -> Iterator[Event]:
+def _fault_events(history: Sequence[histories.HistoryEvent]) -> Iterator[Event]:
     """Each run's fault as a deed, and its victims hurt until they were back."""
     runs: dict[int, list[FaultInjected]] = defaultdict(list)
     for event in history:
@@ -100,11 +100,11 @@ def _faults(history: Sequence[histories.HistoryEvent]) -> Iterator[Event]:
                 yield ComponentStateEvent(max(ends), name, "well", "")
 
 
-def _latencies(history: Sequence[histories.HistoryEvent]) -> Iterator[LatencyEvent]:
+def _latency_events(history: Sequence[histories.HistoryEvent]) -> Iterator[LatencyEvent]:
     sent = {event.transaction: event.at for event in history if isinstance(event, TransactionSent)}
     seen: dict[int, list[float]] = defaultdict(list)
     for event in history:
         if isinstance(event, TransactionPreconfirmed | TransactionIncluded) and event.transaction in sent:
-            seen[int(event.at / LATENCY_EVERY_S)].append(event.at - sent.pop(event.transaction))
+            seen[int(event.at / LATENCY_INTERVAL_S)].append(event.at - sent.pop(event.transaction))
     for place, took in seen.items():
-        yield LatencyEvent((place + 1) * LATENCY_EVERY_S, len(took), round(1000 * sum(took) / len(took), 1))
+        yield LatencyEvent((place + 1) * LATENCY_INTERVAL_S, len(took), round(1000 * sum(took) / len(took), 1))

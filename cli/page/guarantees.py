@@ -14,25 +14,25 @@ WINDOW_S: Final = 30.0
 EVENTS_MAX: Final = 20_000
 SILENCE_S_MAX: Final = 10.0
 """No flashblock for so long while a majority lives: the builder's death, or anybody's, has cost blocks."""
-BLOCKS_GO_ON, BAD_INPUT = 7, 8
+LIVENESS_GUARANTEE, BAD_INPUT_GUARANTEE = 7, 8
 
 
-class Promises:
+class GuaranteeTracker:
     """What is promised and whether it was kept since somebody looks; a broken promise stays broken."""
 
     def __init__(self) -> None:
         self._events: deque[HistoryEvent] = deque(maxlen=EVENTS_MAX)
-        self._told: dict[int, bool] = {}
+        self._reported: dict[int, bool] = {}
         self._last_at = 0.0
-        self.begin_anew()
+        self.reset()
 
-    def begin_anew(self) -> None:
+    def reset(self) -> None:
         """Forget what was seen: the chain was taken back, and its numbers come again."""
         self._events.clear()
         self.first = self.newest = 0  # blocks seen
         self.read_up_to: dict[str, int] = {}  # sealed ones, by node
 
-    def note(self, event: HistoryEvent) -> None:
+    def record(self, event: HistoryEvent) -> None:
         """One more thing that was seen."""
         self._events.append(event)
         if isinstance(event, SealedBlock):
@@ -41,40 +41,40 @@ class Promises:
             self.first = self.first or event.number
             self.newest, self._last_at = max(self.newest, event.number), event.at
 
-    def seen_since(self, seconds: float) -> int:
+    def first_block_within(self, seconds: float) -> int:
         """The first block of which something was seen in the last so many seconds."""
         seen = (event for event in self._events if isinstance(event, FlashblockSeen))
         return next((event.number for event in seen if event.at >= self._last_at - seconds), self.newest)
 
-    def judge(self, at: float, *, majority: bool, internal_errors: int) -> Iterator[GuaranteeEvent]:
+    def evaluate(self, at: float, *, majority: bool, internal_errors: int) -> Iterator[GuaranteeEvent]:
         """What is to be told at this moment: each promise once at first, and again when it is broken.
 
         *majority*: whether one of the conductors lives; *internal_errors*: calls that a node could not answer properly.
         """
         if not self._last_at:
             return
-        self._forget()
+        self._prune()
         broken: dict[int, str] = {}
         for violation in check(self._events).violations:
             if violation.rule != NOTHING_SEEN:
                 number = next(number for number, rules in RULES_BY_GUARANTEE.items() if violation.rule in rules)
                 broken.setdefault(number, f"{violation.rule}: {violation.text}")
         if majority and at - self._last_at > SILENCE_S_MAX:
-            broken[BLOCKS_GO_ON] = f"no flashblock for {at - self._last_at:.0f} s while a majority lives"
+            broken[LIVENESS_GUARANTEE] = f"no flashblock for {at - self._last_at:.0f} s while a majority lives"
         if internal_errors:
-            broken[BAD_INPUT] = f"the rpc-node answered {internal_errors} calls with an internal error"
-        for number in (*RULES_BY_GUARANTEE, BLOCKS_GO_ON, BAD_INPUT):
-            if self._told.get(number) is None or (number in broken and self._told[number]):
-                self._told[number] = number not in broken
-                yield GuaranteeEvent(at, number, self._told[number], broken.get(number, ""))
+            broken[BAD_INPUT_GUARANTEE] = f"the rpc-node answered {internal_errors} calls with an internal error"
+        for number in (*RULES_BY_GUARANTEE, LIVENESS_GUARANTEE, BAD_INPUT_GUARANTEE):
+            if self._reported.get(number) is None or (number in broken and self._reported[number]):
+                self._reported[number] = number not in broken
+                yield GuaranteeEvent(at, number, self._reported[number], broken.get(number, ""))
 
-    def _forget(self) -> None:
+    def _prune(self) -> None:
         """Keep the last blocks, whole: what was seen of a block, what it became, and what was answered of it."""
         sealed = {event.number for event in self._events if isinstance(event, SealedBlock)}
         oldest = max(sealed, default=0)
         while oldest - 1 in sealed:  # before a block that nobody could be asked for nothing can be judged
             oldest -= 1
-        oldest = max(oldest, self.seen_since(WINDOW_S))
+        oldest = max(oldest, self.first_block_within(WINDOW_S))
 
         def number(event: HistoryEvent) -> int:
             if isinstance(event, FlashblockSeen | SealedBlock):

@@ -24,22 +24,22 @@ from flashblocks.chaos.faults import (
 )
 from flashblocks.chaos.operator_faults import transfer_leadership
 from flashblocks.chaos.target import ClusterClient, DrillError
-from flashblocks.cli.snapshot import components
+from flashblocks.cli.snapshot import iter_components
 from flashblocks.page.events import FaultEvent
 
-RESTART, CUT = "restart", "partition"
-DEEDS_AT_ONCE_MAX = 16
-LEADER_S_MAX = 10.0
+RESTART, PARTITION = "restart", "partition"
+ACTIVE_FAULTS_MAX = 16
+LEADER_WAIT_S_MAX = 10.0
 LEADER = "leader"
 
-TOLD = {
+FAULT_DESCRIPTIONS = {
     KILL: "SIGKILL; Ray starts it again and it must catch up",
     HANG: f"SIGSTOP, SIGCONT {HANG_S:.0f} s later; the woken one must publish nothing",
     RESTART: "SIGTERM, as an operator ends it; Ray starts it again",
-    CUT: f"the group hears nobody and is heard by nobody for {HANG_S:.0f} s",
+    PARTITION: f"the group hears nobody and is heard by nobody for {HANG_S:.0f} s",
     TRANSFER: "hand the lead over as an operator does (conductor_transferLeader)",
 }
-OF_GROUPS = (CUT, TRANSFER)
+GROUP_FAULTS = (PARTITION, TRANSFER)
 """What is done to a whole group; the rest to one component or to all of a group."""
 
 
@@ -57,7 +57,7 @@ class Restart(Fault):
             send_signal(victim.pid, signal.SIGTERM)
 
 
-class HandTo(Fault):
+class TransferToGroup(Fault):
     """The lead is handed to a group of one's choice."""
 
     kind = TRANSFER
@@ -71,86 +71,88 @@ class HandTo(Fault):
         await transfer_leadership(self._target, self._leader, self._chosen)
 
 
-class Hands:
+class FaultInjector:
     """Does what is pressed, and undoes it in time, also when the page's process ends before."""
 
-    def __init__(self, target: ClusterClient, tell: Callable[[FaultEvent], None]) -> None:
-        self._target, self._tell = target, tell
+    def __init__(self, target: ClusterClient, publish: Callable[[FaultEvent], None]) -> None:
+        self._target, self._publish = target, publish
         self._tasks = Tasks()
         self._numbers = itertools.count(1)
-        self._under_way: set[Fault] = set()
+        self._active: set[Fault] = set()
 
-    def offered(self) -> list[dict[str, Any]]:
+    def available_faults(self) -> list[dict[str, Any]]:
         """Every button: its word, what it does, and why it cannot be pressed here, if so."""
-        missing = {CUT: network.partition_skip_reason(self._target)}
+        missing = {PARTITION: network.partition_skip_reason(self._target)}
         return [
-            {"kind": kind, "text": text, "of_groups": kind in OF_GROUPS, "missing": missing.get(kind)}
-            for kind, text in TOLD.items()
+            {"kind": kind, "text": text, "of_groups": kind in GROUP_FAULTS, "missing": missing.get(kind)}
+            for kind, text in FAULT_DESCRIPTIONS.items()
         ]
 
-    async def press(self, kind: str, who: str) -> None:
+    async def inject(self, kind: str, selector: str) -> None:
         """Do it to ``sequencer-1/conductor``, to the group ``sequencer-1``, or to the ``leader`` of this moment.
 
         Returns when it is done; raises DrillError when it cannot be.
         """
-        if len(self._under_way) >= DEEDS_AT_ONCE_MAX:
+        if len(self._active) >= ACTIVE_FAULTS_MAX:
             raise DrillError("enough is broken; wait until something of it is well again")
-        fault = await self._fault(kind, who)
-        self._under_way.add(fault)
+        fault = await self._create_fault(kind, selector)
+        self._active.add(fault)
         try:
             await fault.prepare()
             at = time.time()
             await fault.inject()
         except BaseException:
-            self._under_way.discard(fault)
+            self._active.discard(fault)
             fault.abandon()
             raise
         hurt = tuple(f"{victim.group}/{victim.actor}" for victim in fault.victims)
-        self._tell(
-            FaultEvent(at, next(self._numbers), f"{kind} {who}", hurt, at + fault.hold_s if fault.hold_s else 0.0)
+        self._publish(
+            FaultEvent(at, next(self._numbers), f"{kind} {selector}", hurt, at + fault.hold_s if fault.hold_s else 0.0)
         )
-        self._tasks.spawn(self._lift(fault))
+        self._tasks.spawn(self._lift_after_hold(fault))
 
     async def close(self) -> None:
         """Undo whatever is still to be undone."""
         await self._tasks.close()
-        for fault in self._under_way:
+        for fault in self._active:
             fault.abandon()
 
-    async def _lift(self, fault: Fault) -> None:
+    async def _lift_after_hold(self, fault: Fault) -> None:
         await asyncio.sleep(fault.hold_s)
         await fault.lift()
-        self._under_way.discard(fault)
+        self._active.discard(fault)
 
-    async def _fault(self, kind: str, who: str) -> Fault:
-        if kind not in TOLD:
-            raise DrillError(f"{kind}: choose from {', '.join(TOLD)}")
-        name, _, component = who.partition("/")
+    async def _create_fault(self, kind: str, selector: str) -> Fault:
+        if kind not in FAULT_DESCRIPTIONS:
+            raise DrillError(f"{kind}: choose from {', '.join(FAULT_DESCRIPTIONS)}")
+        name, _, component = selector.partition("/")
         if name == LEADER:
-            name = (await self._target.wait_for_leader(LEADER_S_MAX))[0]["name"]
-        if kind in OF_GROUPS:
-            return await self._fault_of_group(kind, name)
+            name = (await self._target.wait_for_leader(LEADER_WAIT_S_MAX))[0]["name"]
+        if kind in GROUP_FAULTS:
+            return await self._create_group_fault(kind, name)
         victims = [
             Victim(instance, each, int(entry["pid"] or 0))
-            for instance, each, entry, _ in components(self._target.endpoints())
+            for instance, each, entry, _ in iter_components(self._target.endpoints())
             if instance == name and component in ("", each)
         ]
         if not victims or not all(victim.pid for victim in victims):
-            raise DrillError(f"{who}: nothing of that name runs")
+            raise DrillError(f"{selector}: nothing of that name runs")
         return Restart(victims) if kind == RESTART else SignalFault(self._target, kind, victims)
 
-    async def _fault_of_group(self, kind: str, name: str) -> Fault:
+    async def _create_group_fault(self, kind: str, name: str) -> Fault:
         chosen = next((group for group in self._target.groups() if group["name"] == name), None)
         if chosen is None:
             raise DrillError(f"{name}: no such group")
-        if kind == CUT:
+        if kind == PARTITION:
             missing = network.partition_skip_reason(self._target)
             if missing is not None:
                 raise DrillError(missing)
             return network.NetworkPartition(
                 self._target, [chosen], [one for one in self._target.groups() if one["name"] != name]
             )
-        leader, _ = await self._target.wait_for_leader(LEADER_S_MAX)
+        leader, _ = await self._target.wait_for_leader(LEADER_WAIT_S_MAX)
         return (
-            LeadershipTransfer(self._target, leader) if leader["name"] == name else HandTo(self._target, leader, chosen)
+            LeadershipTransfer(self._target, leader)
+            if leader["name"] == name
+            else TransferToGroup(self._target, leader, chosen)
         )

@@ -8,7 +8,7 @@ import time
 
 import pytest
 
-from flashblocks.cli.page.watching import DOWN, HUNG, STARTING, UNWELL, WELL, judged, process_state
+from flashblocks.cli.page.monitor import DOWN, HEALTHY, HUNG, STARTING, UNHEALTHY, classify_component, process_state
 
 GOOD = {"role": "leader", "health": "healthy"}
 
@@ -16,24 +16,24 @@ GOOD = {"role": "leader", "health": "healthy"}
 @pytest.mark.parametrize(
     ("process", "said_by", "status", "expected"),
     [
-        (WELL, 7, GOOD, (WELL, "leader healthy")),
-        (WELL, 7, {"health": "no_builder"}, (UNWELL, "no_builder")),
-        (WELL, 7, {"component": "builder"}, (WELL, "serves")),
-        (WELL, 7, None, (UNWELL, "does not answer")),
-        (WELL, 6, GOOD, (STARTING, "starting")),  # the words are its predecessor's
+        (HEALTHY, 7, GOOD, (HEALTHY, "leader healthy")),
+        (HEALTHY, 7, {"health": "no_builder"}, (UNHEALTHY, "no_builder")),
+        (HEALTHY, 7, {"component": "builder"}, (HEALTHY, "serves")),
+        (HEALTHY, 7, None, (UNHEALTHY, "does not answer")),
+        (HEALTHY, 6, GOOD, (STARTING, "starting")),  # the words are its predecessor's
         (HUNG, 7, GOOD, (HUNG, "stopped")),
         (DOWN, 7, GOOD, (DOWN, "no such process")),
     ],
 )
-def test_what_a_component_is_judged_by(
+def test_classifies_component_by_process_state_then_status(
     process: str, said_by: int, status: dict[str, str] | None, expected: tuple[str, str]
 ) -> None:
-    assert judged(process, 7, said_by, status) == expected
+    assert classify_component(process, 7, said_by, status) == expected
 
 
-def test_a_stopped_and_a_dead_process_are_seen_without_asking_them() -> None:
+def test_detects_stopped_and_dead_processes_via_proc() -> None:
     with subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE) as process:
-        assert process_state(process.pid) == WELL
+        assert process_state(process.pid) == HEALTHY
         process.send_signal(signal.SIGSTOP)
         os.waitpid(process.pid, os.WUNTRACED)
         assert process_state(process.pid) == HUNG

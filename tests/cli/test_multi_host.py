@@ -29,86 +29,86 @@ from flashblocks.actors.hosts.start import (
     TeardownResult,
     checked_driver_environment,
 )
-from flashblocks.cli.down import left_words
+from flashblocks.cli.discovery import find_cluster
+from flashblocks.cli.down import format_teardown
 from flashblocks.cli.output import CommandError
-from flashblocks.cli.replace_host import words_for
-from flashblocks.cli.running import find
-from flashblocks.cli.snapshot import components
-from flashblocks.cli.up import hosts_words
+from flashblocks.cli.replace_host import format_event
+from flashblocks.cli.snapshot import iter_components
+from flashblocks.cli.up import format_hosts
 from flashblocks.cli.view import StreamView
 from tests.actors.hosts.test_spec import cluster_spec
 
-ONE = cluster_spec()
-FOUND = describe_hosts(ONE, ONE.plan(), pids={}, restarts={}, chain={}, alive=set())
+SPEC = cluster_spec()
+ENDPOINTS = describe_hosts(SPEC, SPEC.plan(), pids={}, restarts={}, chain={}, alive=set())
 
 
 @pytest.fixture
 def directory(monkeypatch: pytest.MonkeyPatch) -> Iterator[RunDirectory]:
     root = Path(f"/tmp/fbm{os.getpid()}")  # short: Ray's socket paths end at 107 bytes
     monkeypatch.setenv(ROOT_VARIABLE, str(root))
-    made = RunDirectory("x")
-    made.path.mkdir(mode=0o700, parents=True)
+    run = RunDirectory("x")
+    run.path.mkdir(mode=0o700, parents=True)
     root.chmod(0o700)
-    made.state.write_bytes(msgspec.json.encode(ONE.run_state()))
-    yield made
-    made.remove()
+    run.state.write_bytes(msgspec.json.encode(SPEC.run_state()))
+    yield run
+    run.remove()
     assert not root.exists()
 
 
-def test_status_looks_at_rollup_boost_where_other_hosts_may() -> None:
-    urls = {(instance, component): url for instance, component, _, url in components(FOUND)}
+def test_status_uses_rollup_boost_metrics_port() -> None:
+    urls = {(instance, component): url for instance, component, _, url in iter_components(ENDPOINTS)}
     assert urls["sequencer-2", "rollup-boost"] == "http://10.0.0.12:7300"
     assert urls["sequencer-2", "builder"] == "http://10.0.0.12:8543"
 
 
-def test_up_says_what_runs_where_and_what_can_be_reached() -> None:
-    lines = hosts_words(FOUND)
+def test_up_lists_instances_and_exposed_ports_per_host() -> None:
+    lines = format_hosts(ENDPOINTS)
     assert lines[0].split("; ") == [
         "10.0.0.10        sequencer-0",
         "beyond loopback: 5050 7300 8543 8544 8546 8547 9545",
     ]
     assert lines[5].startswith("10.0.0.21        proxy-0, proxy-1, ingress-0, rpc-0;")
-    assert hosts_words({"groups": []}) == []
+    assert format_hosts({"groups": []}) == []
 
 
 def test_down_names_the_hosts_it_could_not_clean(directory: RunDirectory) -> None:
-    done, silent = left_words(directory, TeardownResult(actors=36, cleaned=["a", "b"], silent=["10.0.0.13"]))
+    done, silent = format_teardown(directory, TeardownResult(actors=36, cleaned=["a", "b"], silent=["10.0.0.13"]))
     assert "36 actors ended, files removed on 2 hosts; Ray goes on" in done
     assert f"no answer from 10.0.0.13: remove {directory.path} there by hand" in silent
-    (only,) = left_words(directory, TeardownResult(error="no route"))
+    (only,) = format_teardown(directory, TeardownResult(error="no route"))
     assert "only this host's files were removed" in only
 
 
-async def test_a_system_that_serves_is_not_ended_because_this_host_cannot_reach_its_stream(
+async def test_serving_cluster_keeps_running_when_stream_is_unreachable(
     directory: RunDirectory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     here = [Host(address="127.0.0.9", sequencer=True, edge=True)]  # where nobody listens
     placement = place_components(here, groups=5, proxies=1, rpc_nodes=1, ingresses=1)
-    one = cluster_spec(placement=placement, options=ClusterOptions(name="x", proxies=1))
-    (directory.path / SPEC_FILE).write_bytes(msgspec.json.encode(one))
-    happened = [{"event": event, "after_s": 0.1} for event in ("actors-created", "going-on-without", "ready")]
-    happened[1]["hosts"] = ["127.0.0.10"]
-    directory.progress.write_bytes(b"".join(orjson.dumps(event) + b"\n" for event in happened))
+    spec = cluster_spec(placement=placement, options=ClusterOptions(name="x", proxies=1))
+    (directory.path / SPEC_FILE).write_bytes(msgspec.json.encode(spec))
+    events = [{"event": event, "after_s": 0.1} for event in ("actors-created", "going-on-without", "ready")]
+    events[1]["hosts"] = ["127.0.0.10"]
+    directory.progress.write_bytes(b"".join(orjson.dumps(event) + b"\n" for event in events))
     monkeypatch.setattr(flashblocks.cli.up, "FIRST_FLASHBLOCK_S_MAX", 0.1)
     process = subprocess.Popen(["true"])  # noqa: ASYNC220
     process.wait()
     started, shown = MultiHostClusterHandle(directory, process), list[str]()
     with pytest.raises(CommandError, match=r"ws://127\.0\.0\.9:8550/ws: does a firewall"):
-        await flashblocks.cli.up._until_first_flashblock(started, StreamView(), shown.append, 0, False)
+        await flashblocks.cli.up._wait_for_first_flashblock(started, StreamView(), shown.append, 0, False)
     assert started.detached
     assert shown == ["   0.1 s  no answer from 127.0.0.10: going on without"]
 
 
-def test_it_runs_until_it_is_ended_by_command(directory: RunDirectory) -> None:
+def test_multi_host_cluster_counts_as_running_until_down(directory: RunDirectory) -> None:
     assert directory.is_multi_host()
-    assert find("x").name == "x"
+    assert find_cluster("x").name == "x"
     assert clean_after_crash(directory) == 0
     assert directory.state.exists()
     with pytest.raises(AlreadyRunning):
         claim_name("x")
 
 
-def test_a_missing_token_is_said_at_once(tmp_path: Path) -> None:
+def test_missing_token_fails_immediately(tmp_path: Path) -> None:
     with pytest.raises(MissingRayToken, match="flashblocks ray token"):
         checked_driver_environment({"RAY_AUTH_TOKEN_PATH": str(tmp_path / "none")})
     (tmp_path / "token").write_text("ab")
@@ -117,12 +117,12 @@ def test_a_missing_token_is_said_at_once(tmp_path: Path) -> None:
     assert checked_driver_environment({"RAY_AUTH_MODE": "disabled"})["RAY_AUTH_MODE"] == "disabled"
 
 
-async def test_the_keeper_is_wherever_one_of_the_edge_hosts_answers() -> None:
-    async def answer(request: web.Request) -> web.Response:
+async def test_fetch_first_returns_response_of_any_edge_host() -> None:
+    async def handle(request: web.Request) -> web.Response:
         return web.Response(body=orjson.dumps({"name": "x"}))
 
     app = web.Application()
-    app.router.add_get("/endpoints.json", answer)
+    app.router.add_get("/endpoints.json", handle)
     runner = web.AppRunner(app)
     await runner.setup()
     site = web.TCPSite(runner, "127.0.0.1", 0)
@@ -137,7 +137,7 @@ async def test_the_keeper_is_wherever_one_of_the_edge_hosts_answers() -> None:
         await runner.cleanup()
 
 
-def test_a_replacement_tells_what_an_operator_waits_for() -> None:
-    assert words_for({"event": "ordered", "version": 2, "hosts": 5}) == "order 2 is with 5 hosts"
-    assert words_for({"event": "renewed", "host": "10.0.0.11"}) == "10.0.0.11: serves"
-    assert words_for({"event": "component-up", "component": "x"}) == ""
+def test_formats_replace_host_events() -> None:
+    assert format_event({"event": "ordered", "version": 2, "hosts": 5}) == "order 2 is with 5 hosts"
+    assert format_event({"event": "renewed", "host": "10.0.0.11"}) == "10.0.0.11: serves"
+    assert format_event({"event": "component-up", "component": "x"}) == ""

@@ -7,46 +7,46 @@ from pathlib import Path
 import pytest
 
 from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE, NameClaim, claim_name
+from flashblocks.cli.discovery import find_cluster, load_endpoints
 from flashblocks.cli.output import CommandError
-from flashblocks.cli.running import endpoints, find
 
 
 @pytest.fixture
 def claims(monkeypatch: pytest.MonkeyPatch) -> Iterator[dict[str, NameClaim]]:
     monkeypatch.setenv(ROOT_VARIABLE, f"/tmp/fbn{os.getpid()}")
-    taken = {name: claim_name(name) for name in ("default", "one", "two")}
-    yield taken
-    for each in taken.values():
+    by_name = {name: claim_name(name) for name in ("default", "one", "two")}
+    yield by_name
+    for each in by_name.values():
         each.directory.remove()
     assert not Path(f"/tmp/fbn{os.getpid()}").exists()
 
 
-def end(each: NameClaim) -> None:
+def release(each: NameClaim) -> None:
     each.release()
 
 
-def test_the_default_one_is_meant_unless_a_name_is_given(claims: dict[str, NameClaim]) -> None:
-    assert find(None).name == "default"
-    assert find("two").name == "two"
+def test_selects_default_cluster_unless_named(claims: dict[str, NameClaim]) -> None:
+    assert find_cluster(None).name == "default"
+    assert find_cluster("two").name == "two"
     for each in claims.values():
-        end(each)
+        release(each)
 
 
-def test_the_only_one_is_meant_without_a_name(claims: dict[str, NameClaim]) -> None:
-    end(claims["default"])
+def test_selects_only_running_cluster_without_name(claims: dict[str, NameClaim]) -> None:
+    release(claims["default"])
     with pytest.raises(CommandError, match="several clusters are running; say which with --name: one, two"):
-        find(None)
-    end(claims["one"])
-    assert find(None).name == "two"
+        find_cluster(None)
+    release(claims["one"])
+    assert find_cluster(None).name == "two"
     with pytest.raises(CommandError, match="no cluster named 'one' is running; running: two"):
-        find("one")
-    end(claims["two"])
+        find_cluster("one")
+    release(claims["two"])
 
 
-def test_endpoints_of_a_cluster_that_is_starting(claims: dict[str, NameClaim]) -> None:
+def test_endpoints_are_unavailable_while_starting(claims: dict[str, NameClaim]) -> None:
     with pytest.raises(CommandError, match="still starting"):
-        endpoints(find("one"))
+        load_endpoints(find_cluster("one"))
     claims["one"].directory.endpoints.write_text('{"name": "one"}')
-    assert endpoints(find("one")) == {"name": "one"}
+    assert load_endpoints(find_cluster("one")) == {"name": "one"}
     for each in claims.values():
-        end(each)
+        release(each)

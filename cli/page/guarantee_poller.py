@@ -1,0 +1,57 @@
+"""Reads what the checker of promises needs beside the stream: sealed blocks of every group, and `pending`."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+
+from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.chaos.rpc_observer import RpcObserver
+from flashblocks.chaos.target import ClusterClient, DrillError
+from flashblocks.cli.page.guarantees import GuaranteeTracker
+from flashblocks.page.events import GuaranteeEvent
+
+CHECK_INTERVAL_S = 4.0
+LAG_S_MAX = 20.0
+"""A node that is further behind is not asked for all it missed."""
+
+
+class GuaranteePoller:
+    """Lets the promises be judged every few seconds."""
+
+    def __init__(
+        self, target: ClusterClient, guarantees: GuaranteeTracker, publish: Callable[[GuaranteeEvent], None]
+    ) -> None:
+        self._target, self._guarantees, self._publish = target, guarantees, publish
+
+    async def run(self, majority: Callable[[], bool], errors: Callable[[], int]) -> None:
+        """Read and judge until cancelled."""
+        endpoints = self._target.endpoints()
+        observers = [
+            RpcObserver(node["name"], node["http"], node["ws"], self._guarantees.record)
+            for node in endpoints["rpc_nodes"]
+        ]
+        nodes = {group["name"]: group["actors"]["fallback-el"]["rpc"] for group in endpoints["groups"]}
+        nodes |= {node["name"]: node["http"] for node in endpoints["rpc_nodes"]}
+        try:
+            while True:
+                await asyncio.sleep(CHECK_INTERVAL_S)
+                if self._guarantees.newest:
+                    await asyncio.gather(*(self._fetch_blocks(name, url) for name, url in nodes.items()))
+                    await asyncio.gather(*(observer.read() for observer in observers), return_exceptions=True)
+                for event in self._guarantees.evaluate(time.time(), majority=majority(), internal_errors=errors()):
+                    self._publish(event)
+        finally:
+            await asyncio.gather(*(observer.close() for observer in observers))
+
+    async def _fetch_blocks(self, name: str, url: str) -> None:
+        """What a node has sealed since it was asked; one that is dead or behind is asked again later."""
+        last = self._guarantees.newest - 1
+        seen = max(self._guarantees.first, self._guarantees.first_block_within(LAG_S_MAX))
+        first = max(seen, self._guarantees.read_up_to.get(name, 0) + 1)
+        try:
+            for block in await self._target.read_blocks(name, url, first, last):
+                self._guarantees.record(block)
+        except (DrillError, RpcRejected, RpcNoResponse):
+            return
