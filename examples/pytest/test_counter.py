@@ -18,13 +18,13 @@ def send(w3: Web3, account: Any, nonce: int) -> Any:
 
 
 @pytest.mark.parametrize("turn", [1, 2])
-def test_every_test_finds_the_chain_as_it_was(flashblocks_clean: Any, turn: int) -> None:
+def test_each_test_starts_from_a_clean_chain(flashblocks_clean: Any, turn: int) -> None:
     w3 = Web3(Web3.HTTPProvider(flashblocks_clean.url))
     assert w3.eth.get_balance(WETH) == 0
     assert send(w3, flashblocks_clean.accounts[0], 0)["status"] == 1
 
 
-def test_a_receipt_outlives_the_leader(flashblocks: Any) -> None:
+def test_receipt_survives_leader_failover(flashblocks: Any) -> None:
     w3 = Web3(Web3.HTTPProvider(flashblocks.url))
     account = flashblocks.accounts[1]
     first = send(w3, account, 0)
