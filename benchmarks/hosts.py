@@ -156,7 +156,7 @@ async def measure_raft_only(machines: Machines, delay_ms: float, options: argpar
         gaps = []
         for _ in range(options.kills):
             killed_at = await cluster.kill(leader)
-            successor, record = await cluster.acked_after(killed_at, SETTLE_S_MAX, but=leader)
+            successor, record = await cluster.acked_after(killed_at, SETTLE_S_MAX, excluding=leader)
             gaps.append((record["at"] - killed_at) * 1000)
             await cluster.start(leader)
             leader = successor

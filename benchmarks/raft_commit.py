@@ -100,7 +100,7 @@ def quantile(values: list[float], share: float) -> float:
 
 
 def count_elections(cluster: LocalCluster) -> int:
-    return sum(record.get("leading") is True for member in cluster.members.values() for record in member.facts)
+    return sum(record.get("leading") is True for member in cluster.members.values() for record in member.reports)
 
 
 async def measure_slice(cluster: LocalCluster, body_bytes: int, interval_s: float) -> list[float]:
@@ -150,7 +150,7 @@ async def measure_kills(cluster: LocalCluster, kills: int) -> list[float]:
         await cluster.acked_after(cluster.acked[-1][1]["at"], COMMIT_TIMEOUT_S)
         leader = cluster.acked[-1][0]
         killed_at = await cluster.kill(leader)
-        _, record = await cluster.acked_after(killed_at, COMMIT_TIMEOUT_S, but=leader)
+        _, record = await cluster.acked_after(killed_at, COMMIT_TIMEOUT_S, excluding=leader)
         gaps.append((record["at"] - killed_at) * 1000)
         await cluster.start(leader)
         await asyncio.sleep(ELECTION_SETTLE_S)

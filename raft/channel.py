@@ -45,36 +45,36 @@ class Channel:
         self._context = context
         self._nonce = nonce
         self._initiator = initiator
-        self._sealer: AESGCM | None = None
-        self._opener: AESGCM | None = None
-        self._sealed_frames = 0
-        self._opened_frames = 0
+        self._encryptor: AESGCM | None = None
+        self._decryptor: AESGCM | None = None
+        self._sent_frames = 0
+        self._received_frames = 0
         self._buffer = bytearray(BUFFER_BYTES)
         self._filled = 0
 
     @property
-    def keyed(self) -> bool:
+    def has_keys(self) -> bool:
         """Whether the peer's hello has arrived, so that frames can be sealed."""
-        return self._sealer is not None
+        return self._encryptor is not None
 
     @property
-    def proven(self) -> bool:
+    def authenticated(self) -> bool:
         """Whether the peer has sealed at least one frame correctly, that is: knows the secret."""
-        return self._opened_frames > 0
+        return self._received_frames > 0
 
     def hello(self) -> bytes:
         """The first bytes to send, once."""
         return MAGIC + self._nonce
 
-    def seal(self, message: bytes) -> tuple[bytes, bytes]:
+    def encrypt(self, message: bytes) -> tuple[bytes, bytes]:
         """(length prefix, sealed message), to be sent in this order."""
-        assert self._sealer is not None, "seal before the peer's hello"
+        assert self._encryptor is not None, "seal before the peer's hello"
         length = (len(message) + TAG_BYTES).to_bytes(LENGTH_BYTES, "big")
-        sealed = self._sealer.encrypt(self._sealed_frames.to_bytes(12, "big"), message, length)
-        self._sealed_frames += 1
+        sealed = self._encryptor.encrypt(self._sent_frames.to_bytes(12, "big"), message, length)
+        self._sent_frames += 1
         return length, sealed
 
-    def space(self) -> memoryview:
+    def receive_buffer(self) -> memoryview:
         """Where to receive the next bytes; never empty. Report what was written there with `advance`."""
         return memoryview(self._buffer)[self._filled :]
 
@@ -83,7 +83,7 @@ class Channel:
         messages = []
         rest = memoryview(data)
         while rest:
-            space = self.space()
+            space = self.receive_buffer()
             part = rest[: len(space)]
             space[: len(part)] = part
             messages += self.advance(len(part))
@@ -94,16 +94,16 @@ class Channel:
         """`count` more bytes were received; the messages that became complete, in order. Raises ChannelError."""
         self._filled += count
         position = 0
-        if self._sealer is None:
-            position = self._take_hello()
+        if self._encryptor is None:
+            position = self._read_hello()
         messages = []
         while (end := self._frame_end(position)) is not None and end <= self._filled:
-            messages.append(self._open(position, end))
+            messages.append(self._decrypt_frame(position, end))
             position = end
-        self._make_room(position, end)
+        self._compact_buffer(position, end)
         return messages
 
-    def _make_room(self, position: int, end: int | None) -> None:
+    def _compact_buffer(self, position: int, end: int | None) -> None:
         """Keep what is left from `position` on at the front of a buffer that holds the frame up to `end`."""
         left = self._filled - position
         needed = max(BUFFER_BYTES, 0 if end is None else end - position)
@@ -116,7 +116,7 @@ class Channel:
             self._buffer[:left] = self._buffer[position : self._filled]
         self._filled = left
 
-    def _take_hello(self) -> int:
+    def _read_hello(self) -> int:
         """Check as much of the peer's hello as is there, make the keys once it is whole; how many bytes it took."""
         start = bytes(self._buffer[: min(self._filled, len(MAGIC))])
         if start != MAGIC[: len(start)]:
@@ -128,30 +128,32 @@ class Channel:
             raise ChannelError("the peer reflects our own hello")
         nonces = (self._nonce, peer_nonce) if self._initiator else (peer_nonce, self._nonce)
         keys = HKDF(SHA256(), 2 * KEY_BYTES, salt=b"".join(nonces), info=self._context).derive(self._secret)
-        mine, theirs = (keys[:KEY_BYTES], keys[KEY_BYTES:]) if self._initiator else (keys[KEY_BYTES:], keys[:KEY_BYTES])
-        self._sealer = AESGCM(mine)
-        self._opener = AESGCM(theirs)
+        send_key, receive_key = (
+            (keys[:KEY_BYTES], keys[KEY_BYTES:]) if self._initiator else (keys[KEY_BYTES:], keys[:KEY_BYTES])
+        )
+        self._encryptor = AESGCM(send_key)
+        self._decryptor = AESGCM(receive_key)
         return HELLO_BYTES
 
     def _frame_end(self, position: int) -> int | None:
         """Where the frame at `position` ends, or None while its length (or a key) is missing."""
         start = position + LENGTH_BYTES
-        if self._opener is None or self._filled < start:
+        if self._decryptor is None or self._filled < start:
             return None
         length = int.from_bytes(self._buffer[position:start], "big")
-        limit = FRAME_BYTES_MAX if self.proven else FIRST_FRAME_BYTES_MAX
+        limit = FRAME_BYTES_MAX if self.authenticated else FIRST_FRAME_BYTES_MAX
         if not TAG_BYTES <= length <= limit:
             raise ChannelError(f"frame of {length} bytes, allowed are {TAG_BYTES} to {limit}")
         return start + length
 
-    def _open(self, position: int, end: int) -> bytes:
-        assert self._opener is not None
+    def _decrypt_frame(self, position: int, end: int) -> bytes:
+        assert self._decryptor is not None
         start = position + LENGTH_BYTES
-        nonce = self._opened_frames.to_bytes(12, "big")
+        nonce = self._received_frames.to_bytes(12, "big")
         view = memoryview(self._buffer)
         try:
-            message = self._opener.decrypt(nonce, view[start:end], bytes(view[position:start]))
+            message = self._decryptor.decrypt(nonce, view[start:end], bytes(view[position:start]))
         except InvalidTag as error:
             raise ChannelError("a frame is not sealed with the cluster's secret") from error
-        self._opened_frames += 1
+        self._received_frames += 1
         return message

@@ -12,7 +12,7 @@ from typing import Any, Final, Protocol
 
 from flashblocks.raft.journal import Journal
 from flashblocks.raft.membership import Membership
-from flashblocks.raft.replication import Message, PreVotes, as_good_as, election_rank
+from flashblocks.raft.replication import Message, PreVotes, election_rank, is_log_up_to_date
 from flashblocks.raft.settings import RaftSettings
 from flashblocks.raft.transport import Peer, Transport
 from flashblocks.replicated_state.commands import StateChange
@@ -23,47 +23,49 @@ LEADER: Final = 2
 
 PREVOTE_RETRY_S: Final = (0.04, 0.08)
 """A pre-vote that failed is repeated after a random time of this range; it disturbs nobody."""
-PREVOTE_HASTY_ROUNDS: Final = 3
+PREVOTE_FAST_ROUNDS: Final = 3
 PREVOTE_DOUBLINGS_MAX: Final = 3
 """After so many rounds in vain the next ones wait longer, twice as long each time: the answers to a round come a round
 trip later, and between far hosts that is longer than the first rounds wait. The last wait is up to 0.64 s."""
-RELUCTANCE_S: Final = 0.25
+LOW_PRIORITY_DELAY_S: Final = 0.25
 """How much longer a member that had better not lead waits before it stands; about what the others' election takes."""
-PREVOTE_FAVOUR_S: Final = 0.05
+PREVOTE_HOLD_S: Final = 0.05
 """How long a pre-vote binds: about as long as the election that it allows takes on a busy machine."""
 
 
 def prevote_retry_s(rounds: int) -> tuple[float, float]:
     """Within which time the next round of pre-votes begins, seconds, after so many without a leader."""
-    longer = 2 ** min(max(0, rounds - PREVOTE_HASTY_ROUNDS), PREVOTE_DOUBLINGS_MAX)
+    longer = 2 ** min(max(0, rounds - PREVOTE_FAST_ROUNDS), PREVOTE_DOUBLINGS_MAX)
     return PREVOTE_RETRY_S[0] * longer, PREVOTE_RETRY_S[1] * longer
 
 
-class Listener(Protocol):
+class ConsensusListener(Protocol):
     """Whom the consensus tells what happened; called on the Raft thread."""
 
-    def on_event_applied(self, event: StateChange, replayed: bool) -> None:
+    def on_change_applied(self, change: StateChange, replayed: bool) -> None:
         """The ledger applied something."""
 
     def on_role_changed(self, leading: bool, term: int) -> None:
         """This node became leader or ceased to be it."""
 
 
-class Elections:
+class ElectionMixin:
     """Mixed into the consensus: what begins, allows and forbids an election. Runs on the Raft thread."""
 
     _settings: RaftSettings
     _journal: Journal
-    _listener: Listener
+    _listener: ConsensusListener
     _pre_votes: PreVotes
     _deadline: float
-    _heard_leader_at: float
+    _leader_contact_at: float
     transport: Transport
     membership: Membership
     rejoining: bool
-    reluctant = False
+    low_priority = False
     """Whether others had better lead: this one stands later, but it stands, as its log may be the only whole one."""
-    _gave_way: float | None = None  # when a leader was last heard of before this member let the others go first
+    _deferred_for_contact_at: float | None = (
+        None  # when a leader was last heard of before this member let the others go first
+    )
     leader_lost_at: float | None
     _SyncObj__raftElectionDeadline: float
     _SyncObj__raftState: int
@@ -83,7 +85,7 @@ class Elections:
         """The leader this node follows and has a link to, or itself, or None."""
         raise NotImplementedError
 
-    def _ask_for_memories(self, now: float) -> None:
+    def _request_log_statuses(self, now: float) -> None:
         """See `rejoining`: what a member without memory does instead of standing for election."""
         raise NotImplementedError
 
@@ -103,7 +105,7 @@ class Elections:
         soon = self.clock() + rank * self._settings.election_stagger_s
         self._SyncObj__raftElectionDeadline = min(self._deadline, soon)
 
-    def _consider_election(self, now: float) -> bool:
+    def _may_start_election(self, now: float) -> bool:
         """Whether the library may stand for election in this tick: its deadline has passed and pre-votes were won.
 
         If the deadline has passed without them, they are asked for.
@@ -111,25 +113,25 @@ class Elections:
         if self._SyncObj__raftState == LEADER or self._SyncObj__raftElectionDeadline >= now:
             return False
         if self.rejoining:
-            self._ask_for_memories(now)
+            self._request_log_statuses(now)
             return False
         if self._settings.node_id not in self.membership.addresses:
             self._SyncObj__raftElectionDeadline = now + self._settings.raft_max_timeout_s
             return False
-        if self._SyncObj__transferInProgress or self._pre_votes.take() or not self._SyncObj__otherNodes:
+        if self._SyncObj__transferInProgress or self._pre_votes.consume_win() or not self._SyncObj__otherNodes:
             return True
-        if self.reluctant and self._gave_way != self._heard_leader_at:
-            self._gave_way = self._heard_leader_at
-            self._SyncObj__raftElectionDeadline = now + RELUCTANCE_S
+        if self.low_priority and self._deferred_for_contact_at != self._leader_contact_at:
+            self._deferred_for_contact_at = self._leader_contact_at
+            self._SyncObj__raftElectionDeadline = now + LOW_PRIORITY_DELAY_S
             return False
         if (len(self._SyncObj__connectedNodes) + 1) * 2 > len(self.membership.addresses):
-            self._ask_for_pre_votes(now)
+            self._request_pre_votes(now)
         else:  # nobody could win: the first to be linked to a majority shall not have grown tired of asking
             self._SyncObj__raftElectionDeadline = now + random.uniform(*PREVOTE_RETRY_S)
         return False
 
-    def _ask_for_pre_votes(self, now: float) -> None:
-        asked = self._pre_votes.begin(now, self._settings.node_id)
+    def _request_pre_votes(self, now: float) -> None:
+        round_number = self._pre_votes.start_round(now, self._settings.node_id)
         self._SyncObj__raftElectionDeadline = now + random.uniform(*prevote_retry_s(self._pre_votes.rounds))
         _, last_index, last_term = self._journal[-1]
         for node in self._SyncObj__otherNodes:
@@ -140,7 +142,7 @@ class Elections:
                     "term": self._SyncObj__raftCurrentTerm,
                     "last_log_index": last_index,
                     "last_log_term": last_term,
-                    "round": asked,
+                    "round": round_number,
                 },
             )
 
@@ -149,20 +151,20 @@ class Elections:
         if message["term"] < term:
             self.transport.send(node, {"type": "higher_term", "term": term})
             return
-        complete = as_good_as(message["last_log_term"], message["last_log_index"], self._journal)
-        free = not self.rejoining and not self._leader_lives()
-        if complete and free and self._pre_votes.favour(node.id, self.clock()):
+        complete = is_log_up_to_date(message["last_log_term"], message["last_log_index"], self._journal)
+        free = not self.rejoining and not self._has_live_leader()
+        if complete and free and self._pre_votes.try_grant(node.id, self.clock()):
             self.transport.send(node, {"type": "pre_vote_granted", "round": message["round"]})
 
-    def _leader_lives(self) -> bool:
+    def _has_live_leader(self) -> bool:
         if self._SyncObj__raftState == LEADER:
             return True
-        recently = self.clock() - self._heard_leader_at < self._settings.raft_min_timeout_s
+        recently = self.clock() - self._leader_contact_at < self._settings.raft_min_timeout_s
         return recently and self.leader_name() is not None
 
     def _on_pre_vote_granted(self, node: Peer, message: Message) -> None:
         leading = self._SyncObj__raftState == LEADER
-        if not leading and self._pre_votes.grant(node.id, message["round"], self._heard_leader_at):
+        if not leading and self._pre_votes.record_grant(node.id, message["round"], self._leader_contact_at):
             self._SyncObj__raftElectionDeadline = 0.0
 
     def _step_down(self, term: int) -> None:

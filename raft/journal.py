@@ -26,9 +26,9 @@ import msgspec
 from flashblocks.raft.records import (
     RECORD_OVERHEAD_BYTES,
     SEGMENT_HEADER_BYTES,
-    DamagedBytes,
-    Kind,
+    CorruptSegment,
     Record,
+    RecordKind,
     encode_record,
     read_segment,
     segment_header,
@@ -100,10 +100,10 @@ class Journal:
         self._file = self._vote_file = -1
         self._unsynced: set[int] = set()
         """Descriptors of the files whose last writes a power cut may still take."""
-        self._spent_s = 0.0
+        self._write_time_s = 0.0
         self._slow_writes = 0
-        self._added: Callable[[bytes, int], None] = lambda command, index: None
-        self._cut: Callable[[int], None] = lambda index: None
+        self._on_added: Callable[[bytes, int], None] = lambda command, index: None
+        self._on_truncated: Callable[[int], None] = lambda index: None
         self.keep_suffix = False
         """While True, `deleteEntriesFrom` does nothing (see `replication.repair_append`)."""
         self.fresh = False
@@ -132,7 +132,7 @@ class Journal:
         return last[0][1] if last else 0
 
     @property
-    def knows_vote(self) -> bool:
+    def has_stored_vote(self) -> bool:
         """Whether a term was ever stored here; otherwise it is not known in which terms this node voted."""
         return self._vote is not None
 
@@ -141,35 +141,35 @@ class Journal:
         """Whether the disk holds up what waits for it (any thread)."""
         return self._slow_writes >= SLOW_WRITES
 
-    def watch(self, added: Callable[[bytes, int], None], cut: Callable[[int], None]) -> None:
+    def set_callbacks(self, on_added: Callable[[bytes, int], None], on_truncated: Callable[[int], None]) -> None:
         """Call `added` with command and index of every further entry, `cut` with the index from which some vanish."""
-        self._added, self._cut = added, cut
+        self._on_added, self._on_truncated = on_added, on_truncated
 
     def sync(self) -> None:
         """Force entries and vote to the disk, if there are new ones; before this member's word on them counts."""
         if not self._unsynced:
             return
-        began = time.monotonic()
+        started_at = time.monotonic()
         for descriptor in self._unsynced:
             os.fdatasync(descriptor)
         self._unsynced.clear()
-        took_s, self._spent_s = self._spent_s + time.monotonic() - began, 0.0
+        took_s, self._write_time_s = self._write_time_s + time.monotonic() - started_at, 0.0
         self._slow_writes = self._slow_writes + 1 if took_s > SLOW_WRITE_S else 0
 
     # The rest is the interface PySyncObj calls; positions count from the log's first entry, indices are Raft's.
 
     def add(self, command: bytes, idx: int, term: int) -> None:
         """Append one entry; raises JournalFull and changes nothing if there is no room."""
-        self._write(Kind.ENTRY, idx, term, command)
+        self._write(RecordKind.ENTRY, idx, term, command)
         segment = self._segments[-1]
         segment.last_index = max(segment.last_index, idx)
         self._entries.append((command, idx, term))
         self._bytes += len(command)
-        self._added(command, idx)
+        self._on_added(command, idx)
 
     def clear(self) -> None:
         """Remove all entries."""
-        self._write(Kind.CUT, 0, 0)
+        self._write(RecordKind.TRUNCATE, 0, 0)
         self._entries = []
         self._bytes = 0
 
@@ -178,18 +178,18 @@ class Journal:
         if self.keep_suffix or entryFrom >= len(self._entries):
             return
         index = self._entries[entryFrom][1]
-        self._write(Kind.CUT, index, 0)
+        self._write(RecordKind.TRUNCATE, index, 0)
         self._bytes -= sum(len(command) for command, _, _ in self._entries[entryFrom:])
         del self._entries[entryFrom:]
-        self._cut(index)
+        self._on_truncated(index)
 
     def deleteEntriesTo(self, entryTo: int) -> None:
         """Remove the entries before a position, and the segments that only held such."""
         if entryTo <= 0:
             return
         first = self._entries[entryTo][1]
-        self._write(Kind.BASE, first, 0)
-        self._write(Kind.COMMIT, self._commit_index, 0)
+        self._write(RecordKind.COMPACT, first, 0)
+        self._write(RecordKind.COMMIT, self._commit_index, 0)
         self._bytes -= sum(len(command) for command, _, _ in self._entries[:entryTo])
         self._entries = self._entries[entryTo:]
         while len(self._segments) > 1 and self._segments[0].last_index < first:
@@ -227,7 +227,7 @@ class Journal:
             else:
                 os.pwrite(self._vote_file, encoded, 0)
         except OSError as error:
-            raise _full_or_same(error, self._directory) from error
+            raise _to_storage_error(error, self._directory) from error
         self._unsynced.add(self._vote_file)
 
     def getCurrentTerm(self) -> int:
@@ -241,7 +241,7 @@ class Journal:
     def onOneSecondTimer(self) -> None:
         """Write the commit index, so that a restart need not wait for the leader to apply what it has."""
         if self._commit_saved != self._commit_index:
-            self._write(Kind.COMMIT, self._commit_index, 0)
+            self._write(RecordKind.COMMIT, self._commit_index, 0)
             self._commit_saved = self._commit_index
 
     def _destroy(self) -> None:
@@ -250,21 +250,21 @@ class Journal:
             os.close(descriptor)
         self._file = self._vote_file = self._lock = -1
 
-    def _write(self, kind: Kind, index: int, term: int, payload: bytes = b"") -> None:
+    def _write(self, kind: RecordKind, index: int, term: int, payload: bytes = b"") -> None:
         needed = RECORD_OVERHEAD_BYTES + len(payload)
         segment = self._segments[-1]
         if segment.end + needed > segment.size:
             segment = self._add_segment(needed)
         record = encode_record(kind, index, term, payload)
-        began = time.monotonic()
+        started_at = time.monotonic()
         try:
             written = os.pwritev(self._file, record, segment.end)
         except OSError as error:
-            raise _full_or_same(error, self._directory) from error
+            raise _to_storage_error(error, self._directory) from error
         if written != needed:
             raise JournalFull(f"{segment.path} took {written} of {needed} bytes")
         segment.end += needed
-        self._spent_s += time.monotonic() - began
+        self._write_time_s += time.monotonic() - started_at
         self._unsynced.add(self._file)
 
     def _add_segment(self, needed: int) -> _Segment:
@@ -284,7 +284,7 @@ class Journal:
             sync_directory(self._directory)
         except OSError as error:
             temporary.unlink(missing_ok=True)
-            raise _full_or_same(error, self._directory) from error
+            raise _to_storage_error(error, self._directory) from error
         self._segments.append(_Segment(path, sequence, size, SEGMENT_HEADER_BYTES, 0))
         self._open_last()
         return self._segments[-1]
@@ -331,30 +331,30 @@ class Journal:
             for record in read_segment(data, sequence, last):
                 self._replay(record)
                 segment.end = record.end
-                if record.kind is Kind.ENTRY:
+                if record.kind is RecordKind.ENTRY:
                     segment.last_index = max(segment.last_index, record.index)
-        except DamagedBytes as error:
+        except CorruptSegment as error:
             raise JournalDamaged(f"{path}: {error}") from error
         if last and data.count(0, segment.end) != len(data) - segment.end:
-            _wipe(path, segment.end, len(data))
+            _zero_range(path, segment.end, len(data))
         self._segments.append(segment)
 
     def _replay(self, record: Record) -> None:
         entries = self._entries
-        if record.kind is Kind.ENTRY:
+        if record.kind is RecordKind.ENTRY:
             if entries and record.index != entries[-1][1] + 1:
-                raise DamagedBytes(f"entry {record.index} follows {entries[-1][1]}")
+                raise CorruptSegment(f"entry {record.index} follows {entries[-1][1]}")
             entries.append((record.payload, record.index, record.term))
-        elif record.kind is Kind.COMMIT:
+        elif record.kind is RecordKind.COMMIT:
             self._commit_index = record.index
-        elif record.kind is Kind.CUT:
+        elif record.kind is RecordKind.TRUNCATE:
             while entries and entries[-1][1] >= record.index:
                 entries.pop()
         else:
             self._entries = [entry for entry in entries if entry[1] >= record.index]
 
 
-def move_aside(directory: Path) -> Path:
+def quarantine_journal(directory: Path) -> Path:
     """Put a damaged journal and snapshot out of the way, and mark the node as rejoining; returns where they went.
 
     The vote stays unless it is what is damaged. A rejoining node neither votes nor stands for election until it has
@@ -424,7 +424,7 @@ def _read_vote(path: Path) -> _Vote | None:
         raise JournalDamaged(f"{path}: {error}") from error
 
 
-def _wipe(path: Path, start: int, end: int) -> None:
+def _zero_range(path: Path, start: int, end: int) -> None:
     """Overwrite a torn record with zeros, so that what is appended next is read up to its own end."""
     with path.open("r+b") as file:
         file.seek(start)
@@ -433,7 +433,7 @@ def _wipe(path: Path, start: int, end: int) -> None:
         os.fsync(file.fileno())
 
 
-def _full_or_same(error: OSError, directory: Path) -> Exception:
+def _to_storage_error(error: OSError, directory: Path) -> Exception:
     if error.errno in _DISK_FULL:
         return JournalFull(f"{directory}: {error.strerror}")
     return StorageError(f"{directory}: {error.strerror}")

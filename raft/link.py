@@ -17,7 +17,7 @@ ERROR: Final = 4
 
 READ_BYTES_MAX: Final = 4 * 1024 * 1024
 """Most bytes taken from one link before another one gets its turn."""
-JOIN_BYTES_MAX: Final = 256 * 1024
+COALESCE_BYTES_MAX: Final = 256 * 1024
 """Smaller frames are sent with their length in one call."""
 KEEPALIVE: Final = b""
 """The empty message: it only says that the sender lives."""
@@ -48,7 +48,7 @@ class Link:
         sock: socket.socket,
         channel: Channel,
         on_message: Callable[[Link, bytes], None],
-        on_end: Callable[[Link, bool], None],
+        on_closed: Callable[[Link, bool], None],
         *,
         now: float,
         connecting: bool,
@@ -59,7 +59,7 @@ class Link:
         self._descriptor = sock.fileno()
         self._channel = channel
         self._on_message = on_message
-        self._on_end = on_end
+        self._on_closed = on_closed
         self._connecting = connecting
         self._backlog_bytes_max = backlog_bytes_max
         self._backlog: deque[memoryview] = deque()
@@ -87,16 +87,16 @@ class Link:
         if self._socket is None:
             return
         self.sent_at = now
-        if not self._channel.keyed:
+        if not self._channel.has_keys:
             self._waiting_for_keys.append(message)
             return
-        length, sealed = self._channel.seal(message)
-        if len(sealed) < JOIN_BYTES_MAX:
+        length, sealed = self._channel.encrypt(message)
+        if len(sealed) < COALESCE_BYTES_MAX:
             self._write(length + sealed)
         else:
             self._write(length, sealed)
 
-    def end(self, failure: str, peer_closed: bool = False) -> None:
+    def close(self, failure: str, peer_closed: bool = False) -> None:
         """Close the socket and report it; nothing happens the second time."""
         if self._socket is None:
             return
@@ -106,14 +106,14 @@ class Link:
         self._backlog.clear()
         self.backlog_bytes = 0
         self.failure = failure
-        self._on_end(self, peer_closed)
+        self._on_closed(self, peer_closed)
 
     def _write(self, *buffers: bytes) -> None:
         for buffer in buffers:
             self._backlog.append(memoryview(buffer))
             self.backlog_bytes += len(buffer)
         if self.backlog_bytes > self._backlog_bytes_max:
-            self.end(f"{self.backlog_bytes} bytes unsent, at most {self._backlog_bytes_max} allowed")
+            self.close(f"{self.backlog_bytes} bytes unsent, at most {self._backlog_bytes_max} allowed")
             return
         if not self._connecting:
             self._flush()
@@ -125,7 +125,7 @@ class Link:
                 sent = self._socket.send(self._backlog[0])
             except OSError as error:
                 if error.errno not in _WOULD_BLOCK:
-                    self.end(f"cannot send: {error.strerror}", peer_closed=True)
+                    self.close(f"cannot send: {error.strerror}", peer_closed=True)
                 break
             self.backlog_bytes -= sent
             if sent == len(self._backlog[0]):
@@ -150,26 +150,26 @@ class Link:
         assert self._socket is not None
         code = self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
         if code:
-            self.end(f"cannot connect: {errno.errorcode.get(code, code)}")
+            self.close(f"cannot connect: {errno.errorcode.get(code, code)}")
             return False
         self._connecting = False
         self._write(self._channel.hello())
         return self._socket is not None
 
     def _receive(self) -> None:
-        taken = 0
-        while self._socket is not None and taken < READ_BYTES_MAX:
-            space = self._channel.space()
+        received_bytes = 0
+        while self._socket is not None and received_bytes < READ_BYTES_MAX:
+            space = self._channel.receive_buffer()
             try:
                 count = self._socket.recv_into(space)
             except OSError as error:
                 if error.errno not in _WOULD_BLOCK:
-                    self.end(f"cannot receive: {error.strerror}", peer_closed=True)
+                    self.close(f"cannot receive: {error.strerror}", peer_closed=True)
                 return
             if count == 0:
-                self.end("closed by the peer", peer_closed=True)
+                self.close("closed by the peer", peer_closed=True)
                 return
-            taken += count
+            received_bytes += count
             self._deliver(count)
             if count < len(space):
                 return
@@ -178,9 +178,9 @@ class Link:
         try:
             messages = self._channel.advance(count)
         except ChannelError as error:
-            self.end(str(error))
+            self.close(str(error))
             return
-        if self._waiting_for_keys and self._channel.keyed:
+        if self._waiting_for_keys and self._channel.has_keys:
             waiting, self._waiting_for_keys = self._waiting_for_keys, []
             for message in waiting:
                 self.send(message, self.sent_at)

@@ -20,14 +20,14 @@ import msgspec
 
 from flashblocks.raft.elections import LEADER
 from flashblocks.raft.journal import Journal, StorageError, is_disk_full
-from flashblocks.raft.membership import ChangeRefused, MemberChange
+from flashblocks.raft.membership import MemberChange, MemberChangeRejected
 from flashblocks.raft.settings import RaftSettings
 from flashblocks.raft.syncobj import (
+    COMMAND_ENTRY_PREFIX,
     DISCARDED,
     MISSING_LEADER,
     NOT_LEADER,
     QUEUE_FULL,
-    REGULAR,
     ROLES,
     SUCCESS,
     Consensus,
@@ -49,13 +49,13 @@ from flashblocks.replicated_state.state_machine import StateMachine
 
 TRANSFER_RETRY_S: Final = 0.002
 """How often a transfer looks whether its target is level, and whether leadership has moved."""
-TRANSFER_ASK_AGAIN_S: Final = 0.1
+TRANSFER_RESEND_S: Final = 0.1
 UNKNOWN_REASONS: Final = {DISCARDED: "discarded"}
 
 _log = logging.getLogger(__name__)
 
 
-class Transferred(msgspec.Struct, frozen=True):
+class LeadershipTransferred(msgspec.Struct, frozen=True):
     """Leadership is elsewhere now: `leader` leads in `term`."""
 
     leader: str
@@ -73,7 +73,7 @@ class Member(msgspec.Struct, frozen=True):
     lag_entries: int | None
 
 
-EventCallback = Callable[[StateChange, bool], None]
+StateChangeCallback = Callable[[StateChange, bool], None]
 """(event, replayed): `replayed` is True for what the majority had committed before it reached this process:
 journal replay at start, catching up after an absence, a snapshot. False for what is committed live."""
 
@@ -89,7 +89,7 @@ class RaftNode:
 
     def __init__(self, settings: RaftSettings) -> None:
         self._settings = settings
-        self._event_callbacks: list[EventCallback] = []
+        self._change_callbacks: list[StateChangeCallback] = []
         self._leadership_callbacks: list[LeadershipCallback] = []
         self._fault_callbacks: list[FaultCallback] = []
         self._genesis = StateMachine(settings.genesis_number, settings.genesis_hash).state
@@ -101,7 +101,7 @@ class RaftNode:
         self._requests: deque[Callable[[Consensus], None]] = deque()
         self._outstanding: set[asyncio.Future[ProposalOutcome]] = set()
         self._transferring = False
-        self._reluctant = False
+        self._low_priority = False
         self._fault: str | None = None
         self._disk_full = False
 
@@ -119,7 +119,7 @@ class RaftNode:
         self._journal = await asyncio.to_thread(self._open_journal)
         try:
             self._consensus = Consensus(self._settings, self._journal, self)
-            self._consensus.reluctant = self._reluctant
+            self._consensus.low_priority = self._low_priority
             try:
                 self._consensus.transport.listen()
             except BaseException:
@@ -144,13 +144,13 @@ class RaftNode:
             return
         self._stop.set()  # seen within a tick; waking the thread now could write into a pipe that it just closed
         await asyncio.to_thread(thread.join)
-        self._settle_outstanding(UnknownOutcome("closed"))
+        self._resolve_outstanding(UnknownOutcome("closed"))
 
-    def stand_back(self, reluctant: bool) -> None:
+    def set_low_priority(self, low_priority: bool) -> None:
         """Say whether other members had better lead: this one then stands for election later than they do."""
-        self._reluctant = reluctant
+        self._low_priority = low_priority
         if self._consensus is not None:
-            self._consensus.reluctant = reluctant
+            self._consensus.low_priority = low_priority
 
     async def propose(self, command: Command, timeout_s: float) -> ProposalOutcome:
         """Have the command committed and applied; its answer, decided by the ledger on a majority.
@@ -167,7 +167,7 @@ class RaftNode:
             return Rejected(RejectionReason.TOO_LARGE, f"{len(encoded)} bytes, at most {ENTRY_SIZE_BYTES_MAX}")
         future: asyncio.Future[ProposalOutcome] = self._loop.create_future()
         self._outstanding.add(future)
-        consensus.submit(encoded, partial(self._on_answer, future))
+        consensus.submit(encoded, partial(self._on_result, future))
         try:
             async with asyncio.timeout(timeout_s):
                 return await future
@@ -177,23 +177,23 @@ class RaftNode:
             self._outstanding.discard(future)
 
     @property
-    def ledger(self) -> ReplicatedState:
+    def replicated_state(self) -> ReplicatedState:
         """The ledger as applied on this node so far, frozen. Callbacks may lag behind it, never run ahead of it."""
-        return self._consensus.ledger.state if self._consensus is not None else self._genesis
+        return self._consensus.state_machine.state if self._consensus is not None else self._genesis
 
-    async def whole_log(self) -> tuple[ReplicatedState, list[Command]]:
+    async def state_and_unapplied_commands(self) -> tuple[ReplicatedState, list[Command]]:
         """The ledger, and what this node's log has after it: a majority may have committed that too, or may never."""
         loop, consensus = self._loop, self._consensus
         if loop is None or consensus is None or not self._running:
-            return self.ledger, []
-        told: asyncio.Future[tuple[ReplicatedState, list[Command]]] = loop.create_future()
+            return self.replicated_state, []
+        future: asyncio.Future[tuple[ReplicatedState, list[Command]]] = loop.create_future()
 
-        def tell(consensus: Consensus) -> None:
-            self._post(_settle, told, (consensus.ledger.state, self._unapplied(consensus)))
+        def read_log(consensus: Consensus) -> None:
+            self._call_on_loop(_resolve, future, (consensus.state_machine.state, self._unapplied_commands(consensus)))
 
-        self._requests.append(tell)
+        self._requests.append(read_log)
         consensus.wake()
-        return await told
+        return await future
 
     @property
     def node_id(self) -> str:
@@ -212,7 +212,7 @@ class RaftNode:
     @property
     def term(self) -> int:
         """The current Raft term; a fresh leader may claim an epoch equal to it (terms only grow)."""
-        return int(self._consensus.figures()["term"]) if self._consensus is not None else 0
+        return int(self._consensus.stats()["term"]) if self._consensus is not None else 0
 
     @property
     def leader_lost_at(self) -> float | None:
@@ -243,9 +243,9 @@ class RaftNode:
     def _running(self) -> bool:
         return self._thread is not None and self._fault is None
 
-    def on_event(self, callback: EventCallback) -> None:
+    def on_state_change(self, callback: StateChangeCallback) -> None:
         """Call back for every event applied on this node, in order, on the event loop. Register before `start`."""
-        self._event_callbacks.append(callback)
+        self._change_callbacks.append(callback)
 
     def on_leadership(self, callback: LeadershipCallback) -> None:
         """Call back on every change of leadership of this node, on the event loop, in order with the events."""
@@ -257,7 +257,7 @@ class RaftNode:
 
     async def transfer_leadership(
         self, target: str | None, timeout_s: float
-    ) -> Transferred | Rejected | UnknownOutcome:
+    ) -> LeadershipTransferred | Rejected | UnknownOutcome:
         """Hand leadership to `target` (None: the most caught-up connected member) and wait until it is elsewhere.
 
         New proposals are refused (transferring) meanwhile, so that the target can catch up; outstanding
@@ -276,43 +276,45 @@ class RaftNode:
         finally:
             self._transferring = False
 
-    async def _transfer(self, target: str | None, timeout_s: float) -> Transferred | Rejected | UnknownOutcome:
-        asked_at: float | None = None
+    async def _transfer(
+        self, target: str | None, timeout_s: float
+    ) -> LeadershipTransferred | Rejected | UnknownOutcome:
+        requested_at: float | None = None
         try:
             async with asyncio.timeout(timeout_s):
                 if self._outstanding:
                     await asyncio.wait(self._outstanding)
                 while (leader := self.leader()) is None or leader == self.node_id:
                     now = time.monotonic()
-                    if self.is_leader and (asked_at is None or now - asked_at > TRANSFER_ASK_AGAIN_S):
+                    if self.is_leader and (requested_at is None or now - requested_at > TRANSFER_RESEND_S):
                         chosen = target if target is not None else self._best_successor()
-                        if chosen is not None and await self._ask_to_take_over(chosen):
-                            asked_at = now
+                        if chosen is not None and await self._request_takeover(chosen):
+                            requested_at = now
                     await asyncio.sleep(TRANSFER_RETRY_S)
         except TimeoutError:
-            if asked_at is not None or not self.is_leader:
+            if requested_at is not None or not self.is_leader:
                 return UnknownOutcome("timeout")
             return Rejected(
                 RejectionReason.NOT_CAUGHT_UP,
                 f"{target or 'no other member'} is not connected or not level with this leader",
             )
-        return Transferred(leader, self.term)
+        return LeadershipTransferred(leader, self.term)
 
     def _best_successor(self) -> str | None:
         candidates = [member for member in self.members() if member.connected and member.id != self.node_id]
         return max(candidates, key=lambda member: (member.match_index or 0, member.id)).id if candidates else None
 
-    async def _ask_to_take_over(self, target: str) -> bool:
+    async def _request_takeover(self, target: str) -> bool:
         """Send the request if the target's log is level now; whether it was sent."""
         assert self._loop is not None and self._consensus is not None
-        loop, asked = self._loop, self._loop.create_future()
+        loop, sent = self._loop, self._loop.create_future()
 
-        def answer(_: CommandResult | None, reason: int) -> None:
-            loop.call_soon_threadsafe(_settle, asked, reason == SUCCESS)
+        def on_result(_: CommandResult | None, reason: int) -> None:
+            loop.call_soon_threadsafe(_resolve, sent, reason == SUCCESS)
 
-        self._requests.append(lambda consensus: consensus.hand_over(target, answer))
+        self._requests.append(lambda consensus: consensus.transfer_leadership(target, on_result))
         self._consensus.wake()
-        return bool(await asked)
+        return bool(await sent)
 
     def members(self) -> list[Member]:
         """All members, by name."""
@@ -334,22 +336,22 @@ class RaftNode:
         """
         if not self.is_leader or self._loop is None or self._consensus is None:
             return Rejected(RejectionReason.NOT_LEADER, f"leader is {self.leader()}")
-        agreed: asyncio.Future[Rejected | UnknownOutcome | None] = self._loop.create_future()
+        committed: asyncio.Future[Rejected | UnknownOutcome | None] = self._loop.create_future()
 
-        def answered(_: CommandResult | None, reason: int) -> None:
-            self._post(_settle, agreed, None if reason == SUCCESS else _outcome(None, reason))
+        def on_result(_: CommandResult | None, reason: int) -> None:
+            self._call_on_loop(_resolve, committed, None if reason == SUCCESS else _to_outcome(None, reason))
 
         def propose(consensus: Consensus) -> None:
             try:
-                consensus.propose_change(change, answered)
-            except ChangeRefused as error:
-                self._post(_settle, agreed, Rejected(RejectionReason.MEMBERSHIP, str(error)))
+                consensus.propose_change(change, on_result)
+            except MemberChangeRejected as error:
+                self._call_on_loop(_resolve, committed, Rejected(RejectionReason.MEMBERSHIP, str(error)))
 
         self._requests.append(propose)
         self._consensus.wake()
         try:
             async with asyncio.timeout(timeout_s):
-                return await agreed
+                return await committed
         except TimeoutError:
             return UnknownOutcome("timeout")
 
@@ -357,7 +359,7 @@ class RaftNode:
         consensus = self._consensus
         if consensus is None or not self._running:
             return Member(name, address, True, False, None, None)
-        last = int(consensus.figures()["last_index"])
+        last = int(consensus.stats()["last_index"])
         if name == self.node_id:
             match: int | None = last if self.is_leader else None
             connected = True
@@ -368,23 +370,23 @@ class RaftNode:
 
     def status(self) -> dict[str, Any]:
         """JSON-able: node, role, leader, term, commit_index, last_applied, log entries and bytes, connected, fault …"""
-        consensus, view = self._consensus, self.ledger
+        consensus, state = self._consensus, self.replicated_state
         status: dict[str, Any] = {
             "node": self.node_id,
             "role": ROLES[consensus.role()] if consensus is not None and self._running else "stopped",
             "leader": self.leader(),
             "caught_up": self.caught_up,
             "fault": self._fault,
-            "epoch": view.epoch,
-            "owner": view.owner,
-            "head_number": view.head_number,
-            "open_number": view.open_block.number if view.open_block is not None else None,
-            "open_last_index": view.open_block.last_index if view.open_block is not None else None,
+            "epoch": state.epoch,
+            "owner": state.owner,
+            "head_number": state.head_number,
+            "open_number": state.open_block.number if state.open_block is not None else None,
+            "open_last_index": state.open_block.last_index if state.open_block is not None else None,
             "proposals_outstanding": len(self._outstanding),
         }
         if consensus is not None and self._running:
             status["connected"] = sorted(consensus.transport.connected())
-            status |= consensus.figures()
+            status |= consensus.stats()
         return status
 
     # The Raft thread.
@@ -408,20 +410,20 @@ class RaftNode:
                 self._fault = fault
             consensus.shut_down()
             if fault is not None:
-                self._post(self._on_fault, fault)
+                self._call_on_loop(self._on_fault, fault)
 
-    def on_event_applied(self, event: StateChange, replayed: bool) -> None:
+    def on_change_applied(self, change: StateChange, replayed: bool) -> None:
         """Raft thread: the ledger applied something."""
-        self._post(self._tell_event, event, replayed)
+        self._call_on_loop(self._notify_state_change, change, replayed)
 
     def on_role_changed(self, leading: bool, term: int) -> None:
         """Raft thread: leadership of this node changed."""
-        self._post(self._tell_role, leading, term)
+        self._call_on_loop(self._notify_leadership, leading, term)
 
-    def _on_answer(self, future: asyncio.Future[ProposalOutcome], answer: CommandResult | None, reason: int) -> None:
-        self._post(_settle, future, _outcome(answer, reason))
+    def _on_result(self, future: asyncio.Future[ProposalOutcome], result: CommandResult | None, reason: int) -> None:
+        self._call_on_loop(_resolve, future, _to_outcome(result, reason))
 
-    def _post(self, function: Callable[..., None], *arguments: Any) -> None:
+    def _call_on_loop(self, function: Callable[..., None], *arguments: Any) -> None:
         assert self._loop is not None
         try:
             self._loop.call_soon_threadsafe(function, *arguments)
@@ -429,45 +431,45 @@ class RaftNode:
             # The loop is closed: nobody is left to be told.
             self._stop.set()
 
-    def _unapplied(self, consensus: Consensus) -> list[Command]:
-        applied, log = int(consensus.figures()["last_applied"]), self._journal
+    def _unapplied_commands(self, consensus: Consensus) -> list[Command]:
+        applied, log = int(consensus.stats()["last_applied"]), self._journal
         assert log is not None
         entries = [log[position] for position in range(len(log)) if log[position][1] > applied]
-        return [decode_command(entry[0][1:]) for entry in entries if entry[0][:1] == REGULAR]
+        return [decode_command(entry[0][1:]) for entry in entries if entry[0][:1] == COMMAND_ENTRY_PREFIX]
 
     # Back on the event loop.
 
-    def _tell_event(self, event: StateChange, replayed: bool) -> None:
-        for callback in self._event_callbacks:
-            callback(event, replayed)
+    def _notify_state_change(self, change: StateChange, replayed: bool) -> None:
+        for callback in self._change_callbacks:
+            callback(change, replayed)
 
-    def _tell_role(self, leading: bool, term: int) -> None:
+    def _notify_leadership(self, leading: bool, term: int) -> None:
         if not leading:
-            self._settle_outstanding(UnknownOutcome("leadership_lost"))
+            self._resolve_outstanding(UnknownOutcome("leadership_lost"))
         for callback in self._leadership_callbacks:
             callback(leading, term)
 
     def _on_fault(self, fault: str) -> None:
-        self._settle_outstanding(UnknownOutcome("closed"))
-        for tell_leadership in self._leadership_callbacks:
-            tell_leadership(False, self.term)
-        for tell_fault in self._fault_callbacks:
-            tell_fault(fault)
+        self._resolve_outstanding(UnknownOutcome("closed"))
+        for leadership_callback in self._leadership_callbacks:
+            leadership_callback(False, self.term)
+        for fault_callback in self._fault_callbacks:
+            fault_callback(fault)
 
-    def _settle_outstanding(self, outcome: ProposalOutcome) -> None:
+    def _resolve_outstanding(self, outcome: ProposalOutcome) -> None:
         for future in list(self._outstanding):
-            _settle(future, outcome)
+            _resolve(future, outcome)
 
 
-def _settle(future: asyncio.Future[Any], outcome: Any) -> None:
+def _resolve(future: asyncio.Future[Any], outcome: Any) -> None:
     if not future.done():
         future.set_result(outcome)
 
 
-def _outcome(answer: CommandResult | None, reason: int) -> ProposalOutcome:
+def _to_outcome(result: CommandResult | None, reason: int) -> ProposalOutcome:
     """The library's callback as one of the three outcomes."""
-    if reason == SUCCESS and answer is not None:
-        return answer
+    if reason == SUCCESS and result is not None:
+        return result
     if reason == QUEUE_FULL:
         return Rejected(RejectionReason.QUEUE_FULL, "too many proposals wait")
     if reason in (NOT_LEADER, MISSING_LEADER):

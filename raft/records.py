@@ -32,18 +32,18 @@ SEGMENT_HEADER_BYTES: Final = _SEGMENT.size
 RECORD_OVERHEAD_BYTES: Final = _HEADER.size + _TRAILER.size
 
 
-class DamagedBytes(ValueError):
+class CorruptSegment(ValueError):
     """A segment holds bytes that were never written so."""
 
 
-class Kind(IntEnum):
+class RecordKind(IntEnum):
     """What a record means for the log read so far."""
 
     ENTRY = 1
     """Append the entry (index, term, payload)."""
-    CUT = 2
+    TRUNCATE = 2
     """Remove all entries from `index` on."""
-    BASE = 3
+    COMPACT = 3
     """Remove all entries before `index`."""
     COMMIT = 4
     """Entries up to `index` were known to be committed."""
@@ -52,7 +52,7 @@ class Kind(IntEnum):
 class Record(msgspec.Struct, frozen=True):
     """One decoded record; `end` is the offset after it."""
 
-    kind: Kind
+    kind: RecordKind
     index: int
     term: int
     payload: bytes
@@ -65,7 +65,7 @@ def segment_header(sequence: int, size: int) -> bytes:
     return head + zlib.crc32(head).to_bytes(4, "big")
 
 
-def encode_record(kind: Kind, index: int, term: int, payload: bytes = b"") -> tuple[bytes, bytes, bytes]:
+def encode_record(kind: RecordKind, index: int, term: int, payload: bytes = b"") -> tuple[bytes, bytes, bytes]:
     """(header, payload, trailer), to be written one after the other."""
     head = _HEADER.pack(kind, len(payload), index, term, 0)[:-4]
     head_checksum = zlib.crc32(head)
@@ -76,7 +76,7 @@ def encode_record(kind: Kind, index: int, term: int, payload: bytes = b"") -> tu
 def read_segment(data: bytes, sequence: int, last: bool) -> Iterator[Record]:
     """All records of a segment; only the `last` segment may end in a torn record. Raises DamagedBytes."""
     if data[:SEGMENT_HEADER_BYTES] != segment_header(sequence, len(data)):
-        raise DamagedBytes("segment header is damaged, or the file is not as long as it was made")
+        raise CorruptSegment("segment header is damaged, or the file is not as long as it was made")
     offset = SEGMENT_HEADER_BYTES
     while True:
         record = _read_record(data, offset)
@@ -84,8 +84,8 @@ def read_segment(data: bytes, sequence: int, last: bool) -> Iterator[Record]:
             break
         yield record
         offset = record.end
-    if not _zeros(data, offset) and not (last and (_is_torn(data, offset) or _misses_a_sector(data, offset))):
-        raise DamagedBytes(f"record at offset {offset} is damaged")
+    if not _all_zeros(data, offset) and not (last and (_is_torn(data, offset) or _has_unwritten_sector(data, offset))):
+        raise CorruptSegment(f"record at offset {offset} is damaged")
 
 
 def _read_record(data: bytes, offset: int) -> Record | None:
@@ -103,9 +103,9 @@ def _read_record(data: bytes, offset: int) -> Record | None:
     if mark != _END_MARK or zlib.crc32(payload, head_checksum) != checksum:
         return None
     try:
-        return Record(Kind(kind), index, term, payload, end)
+        return Record(RecordKind(kind), index, term, payload, end)
     except ValueError as error:
-        raise DamagedBytes(f"record at offset {offset} is of unknown kind {kind}") from error
+        raise CorruptSegment(f"record at offset {offset} is of unknown kind {kind}") from error
 
 
 def _is_torn(data: bytes, offset: int) -> bool:
@@ -116,32 +116,32 @@ def _is_torn(data: bytes, offset: int) -> bool:
     kind, length, _, _, head_checksum = _HEADER.unpack_from(data, offset)
     expected = zlib.crc32(data[offset : body - 4])
     if expected != head_checksum:
-        return _cut_short(data[body - 4 : body], expected.to_bytes(4, "big")) and _zeros(data, body)
+        return _is_zero_padded_prefix(data[body - 4 : body], expected.to_bytes(4, "big")) and _all_zeros(data, body)
     end = body + length + _TRAILER.size
-    return kind != 0 and _cut_short(data[end - len(_END_MARK) : end], _END_MARK) and _zeros(data, end)
+    return kind != 0 and _is_zero_padded_prefix(data[end - len(_END_MARK) : end], _END_MARK) and _all_zeros(data, end)
 
 
-def _misses_a_sector(data: bytes, offset: int) -> bool:
+def _has_unwritten_sector(data: bytes, offset: int) -> bool:
     """Whether of the record at `offset` a whole sector, or all that lies in its first one, is zeros."""
     body = offset + _HEADER.size
     if body > len(data):
         return False
     _, length, _, _, head_checksum = _HEADER.unpack_from(data, offset)
     second = offset + SECTOR_BYTES - offset % SECTOR_BYTES
-    if _zeros(data, offset, second):
+    if _all_zeros(data, offset, second):
         # Little of it may lie there: then a single altered byte, its kind, would look the same.
-        return all(zlib.crc32(bytes([kind]) + data[offset + 1 : body - 4]) != head_checksum for kind in Kind)
+        return all(zlib.crc32(bytes([kind]) + data[offset + 1 : body - 4]) != head_checksum for kind in RecordKind)
     whole_header = zlib.crc32(data[offset : body - 4]) == head_checksum
     end = body + length + _TRAILER.size if whole_header else body
     sectors = range(second, min(end, len(data)), SECTOR_BYTES)
-    return any(_zeros(data, sector, sector + SECTOR_BYTES) for sector in sectors)
+    return any(_all_zeros(data, sector, sector + SECTOR_BYTES) for sector in sectors)
 
 
-def _cut_short(found: bytes, whole: bytes) -> bool:
+def _is_zero_padded_prefix(found: bytes, whole: bytes) -> bool:
     """Whether `found` is a proper beginning of `whole`, then zeros."""
     return any(found == whole[:length] + bytes(len(whole) - length) for length in range(len(whole)))
 
 
-def _zeros(data: bytes, start: int, end: int | None = None) -> bool:
+def _all_zeros(data: bytes, start: int, end: int | None = None) -> bool:
     part = data[start:end]
     return part.count(0) == len(part)

@@ -32,7 +32,7 @@ TERM_STEP_MAX: Final = 2**32
 """How far a member may be ahead of another: elections in a row would take decades. Nobody uses the terms up."""
 
 
-class Repair(msgspec.Struct, frozen=True):
+class RepairedAppend(msgspec.Struct, frozen=True):
     """What to do with an append message: hand `message` on; `keep_suffix`: do not cut the log after it."""
 
     message: Message
@@ -54,7 +54,7 @@ _FIELDS: Final[dict[str, dict[str, type]]] = {
 """Every message members exchange; `apply_command` (forwarding to the leader) is not among them on purpose."""
 
 
-def well_formed(message: Message, own_term: int = 0) -> bool:
+def is_well_formed(message: Message, own_term: int = 0) -> bool:
     """Whether a decoded message is one of ours, with fields of the right types, from a term that can be believed."""
     kind = message.get("type")
     fields = _FIELDS.get(kind) if isinstance(kind, str) else None
@@ -62,10 +62,10 @@ def well_formed(message: Message, own_term: int = 0) -> bool:
         return False
     if message.get("term", 0) - own_term > TERM_STEP_MAX:
         return False
-    return kind != "append_entries" or _well_formed_append(message)
+    return kind != "append_entries" or _is_well_formed_append(message)
 
 
-def _well_formed_append(message: Message) -> bool:
+def _is_well_formed_append(message: Message) -> bool:
     if "transmission" in message:
         return False
     if "prevLogIdx" in message:
@@ -91,7 +91,7 @@ def term_at(log: Log, index: int) -> int | None:
     return log[position][2]
 
 
-def repair_append(message: Message, log: Log) -> Repair:
+def repair_append(message: Message, log: Log) -> RepairedAppend:
     """Skip the entries the log already holds; cut only at a real conflict (Raft, section 5.3, receiver rule 3).
 
     What a majority has acknowledged must not vanish even for a moment: an old message, a retransmission of a part
@@ -100,10 +100,10 @@ def repair_append(message: Message, log: Log) -> Repair:
     """
     if "prevLogIdx" not in message:
         # A piece of a snapshot proves nothing about our log, yet the library would commit it as far as it goes.
-        return Repair({**message, "commit_index": 0}, keep_suffix=False)
+        return RepairedAppend({**message, "commit_index": 0}, keep_suffix=False)
     previous, previous_term = message["prevLogIdx"], message["prevLogTerm"]
     if previous is None or "transmission" in message or term_at(log, previous) != previous_term:
-        return Repair(message, keep_suffix=False)
+        return RepairedAppend(message, keep_suffix=False)
     entries: Sequence[LogEntry] = message.get("entries") or ()
     known = 0
     while known < len(entries) and term_at(log, entries[known][1]) == entries[known][2]:
@@ -112,15 +112,15 @@ def repair_append(message: Message, log: Log) -> Repair:
         _, previous, previous_term = entries[known - 1]
         message = {**message, "prevLogIdx": previous, "prevLogTerm": previous_term, "entries": list(entries[known:])}
     if known < len(entries) or log[-1][1] == previous:
-        return Repair(message, keep_suffix=False)
+        return RepairedAppend(message, keep_suffix=False)
     if log[-1][2] == message["term"]:
         # The rest was written by the same leader, who never cuts its own log: it agrees up to our last entry.
         message = {**message, "prevLogIdx": log[-1][1], "prevLogTerm": log[-1][2]}
-        return Repair(message, keep_suffix=False)
-    return Repair({**message, "commit_index": min(message["commit_index"], previous)}, keep_suffix=True)
+        return RepairedAppend(message, keep_suffix=False)
+    return RepairedAppend({**message, "commit_index": min(message["commit_index"], previous)}, keep_suffix=True)
 
 
-def as_good_as(last_term: int, last_index: int, log: Log) -> bool:
+def is_log_up_to_date(last_term: int, last_index: int, log: Log) -> bool:
     """Whether a candidate's log is at least as complete as ours (Raft, section 5.4.1)."""
     return (last_term, last_index) >= (log[-1][2], log[-1][1])
 
@@ -138,50 +138,50 @@ class PreVotes:
     moment, so that of several that ask at once only one can win, and none deposes the other in its first breath.
     """
 
-    def __init__(self, members: int, favour_s: float) -> None:
+    def __init__(self, members: int, hold_s: float) -> None:
         self.members = members
-        self._favour_s = favour_s
-        self._favourite = ""
-        self._favoured_at = -1e9
-        self._own = ""
+        self._hold_s = hold_s
+        self._granted_to = ""
+        self._granted_at = -1e9
+        self._node_id = ""
         self._round = 0
-        self._began_at = -1e9
+        self._started_at = -1e9
         self._granted: set[str] = set()
         self._won = False
         self.rounds = 0
         """How many rounds were begun since a leader was last there."""
 
-    def begin(self, now: float, own: str) -> int:
+    def start_round(self, now: float, node_id: str) -> int:
         """Start a round with one's own vote; its number, to be quoted by the answers."""
-        self._own = own
+        self._node_id = node_id
         self.rounds += 1
         self._round += 1
-        self._began_at = now
-        self._granted = {own}
+        self._started_at = now
+        self._granted = {node_id}
         self._won = False
         return self._round
 
-    def grant(self, node: str, round_: int, heard_leader_at: float) -> bool:
+    def record_grant(self, node: str, round_: int, leader_contact_at: float) -> bool:
         """Count an answer; True exactly when it completes a majority."""
-        if round_ != self._round or self._won or heard_leader_at > self._began_at:
+        if round_ != self._round or self._won or leader_contact_at > self._started_at:
             return False
         self._granted.add(node)
         self._won = len(self._granted) * 2 > self.members
         return self._won
 
-    def favour(self, candidate: str, now: float) -> bool:
+    def try_grant(self, candidate: str, now: float) -> bool:
         """Whether to give another node one's pre-vote; False while somebody else has it.
 
         Of two that ask each other, the one whose name sorts first goes ahead and the other one withdraws.
         """
-        if now - self._began_at < self._favour_s and self._granted:
-            if self._won or candidate > self._own:
+        if now - self._started_at < self._hold_s and self._granted:
+            if self._won or candidate > self._node_id:
                 return False
             self._granted = set()
             self._round += 1
-        if candidate != self._favourite and now - self._favoured_at < self._favour_s:
+        if candidate != self._granted_to and now - self._granted_at < self._hold_s:
             return False
-        self._favourite, self._favoured_at = candidate, now
+        self._granted_to, self._granted_at = candidate, now
         return True
 
     def abandon(self) -> None:
@@ -189,7 +189,7 @@ class PreVotes:
         self._won = False
         self.rounds = 0
 
-    def take(self) -> bool:
+    def consume_win(self) -> bool:
         """Whether a round was won and not yet used; it is used now."""
         won, self._won = self._won, False
         return won

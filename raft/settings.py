@@ -14,7 +14,7 @@ MEMBERS_MAX: Final = 9
 
 # Between far hosts no answer is in time for a neighbour's patience.  Each of these time-outs, measured for neighbours,
 # grows by as many round trips as the exchange it waits for takes, and by one more for a packet lost and sent again.
-ROUND_TRIPS: Final = {
+ROUND_TRIPS_PER_TIMEOUT: Final = {
     "raft_min_timeout_s": 2.0,  # a heartbeat that was lost, and sent again after a round trip and more
     "raft_max_timeout_s": 3.0,  # apart from the minimum by one, so that two candidates seldom meet
     "leader_fallback_timeout_s": 2.0,  # an entry there, its acknowledgement back, once again
@@ -94,7 +94,7 @@ class RaftSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     trailing_bytes_max: int = 32 * 1024 * 1024
 
     @property
-    def room_bytes(self) -> int:
+    def required_free_bytes(self) -> int:
         """What has to be free on the disk for a journal to begin, or to go on after the disk was full."""
         return self.segment_bytes + self.free_space_bytes_min
 
@@ -115,9 +115,9 @@ class RaftSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
         if len(set(self.peers.values())) != len(self.peers):
             raise RaftSettingsError("two members have the same address")
         for node, address in self.peers.items():
-            split_address(address, of=node)
+            split_address(address, label=node)
         if self.listen is not None:
-            split_address(self.listen, of="listen")
+            split_address(self.listen, label="listen")
         if len(self.password) < PASSWORD_BYTES_MIN:
             raise RaftSettingsError(f"password has {len(self.password)} bytes, at least {PASSWORD_BYTES_MIN} needed")
         if len(self.genesis_hash) != 32 or self.genesis_number < 0:
@@ -160,11 +160,11 @@ class RaftSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
             raise RaftSettingsError("compaction_bytes must be more than trailing_bytes_max")
 
 
-def split_address(address: str, of: str) -> tuple[str, int]:
+def split_address(address: str, label: str) -> tuple[str, int]:
     """ "host:port" → (host, port); raises RaftSettingsError naming `of` for anything else."""
     host, colon, port = address.rpartition(":")
     if not colon or not host or not port.isdigit() or not 0 < int(port) < 65536:
-        raise RaftSettingsError(f"address of {of} is {address!r}, expected host:port")
+        raise RaftSettingsError(f"address of {label} is {address!r}, expected host:port")
     return host.strip("[]"), int(port)
 
 
@@ -194,12 +194,14 @@ def library_options(settings: RaftSettings) -> dict[str, Any]:
     }
 
 
-def for_distance(settings: RaftSettings, round_trip_ms: int) -> RaftSettings:
+def scale_for_round_trip(settings: RaftSettings, round_trip_ms: int) -> RaftSettings:
     """The same settings for hosts so far from each other."""
-    return msgspec.structs.replace(settings, **timeouts_s(round_trip_ms))
+    return msgspec.structs.replace(settings, **timeouts_for_round_trip(round_trip_ms))
 
 
-def timeouts_s(round_trip_ms: int) -> dict[str, float]:
+def timeouts_for_round_trip(round_trip_ms: int) -> dict[str, float]:
     """The settings of `RaftSettings` that depend on the distance, for the longest round trip between two hosts."""
     defaults = {field.name: field.default for field in msgspec.structs.fields(RaftSettings)}
-    return {name: round(defaults[name] + trips * round_trip_ms / 1000, 3) for name, trips in ROUND_TRIPS.items()}
+    return {
+        name: round(defaults[name] + trips * round_trip_ms / 1000, 3) for name, trips in ROUND_TRIPS_PER_TIMEOUT.items()
+    }

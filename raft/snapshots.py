@@ -18,7 +18,7 @@ from typing import Any, BinaryIO, Final
 import msgspec
 
 from flashblocks.raft.journal import Journal, JournalDamaged, LogEntry, sync_directory
-from flashblocks.raft.membership import Overlay
+from flashblocks.raft.membership import MembershipOverlay
 from flashblocks.replicated_state.state import ReplicatedState, snapshot_parts
 
 MAGIC: Final = b"FBRSNAP\x01"
@@ -45,17 +45,17 @@ class SnapshotHeader(msgspec.Struct, frozen=True, array_like=True):
 
     previous: LogEntry
     last: LogEntry
-    members: Overlay = Overlay()
+    members: MembershipOverlay = MembershipOverlay()
 
 
 class Snapshot(msgspec.Struct, frozen=True):
     """A snapshot read back: header, and the ledger's bytes for `Ledger.restore`."""
 
     header: SnapshotHeader
-    ledger: bytes
+    state_bytes: bytes
 
 
-class _Sending:
+class _OutgoingTransfer:
     def __init__(self, file: BinaryIO) -> None:
         self.file = file
         self.first = True
@@ -67,23 +67,23 @@ class SnapshotStore:
     def __init__(
         self,
         path: Path,
-        view: Callable[[], ReplicatedState],
-        keep_from: Callable[[], int],
-        overlay: Callable[[int], Overlay],
+        get_state: Callable[[], ReplicatedState],
+        first_index_to_keep: Callable[[], int],
+        overlay: Callable[[int], MembershipOverlay],
         backlog_bytes: Callable[[str], int],
         clock: Callable[[], float],
     ) -> None:
         self._path = path
-        self._view = view
-        self._keep_from = keep_from
+        self._get_state = get_state
+        self._first_index_to_keep = first_index_to_keep
         self._overlay = overlay
         self._backlog_bytes = backlog_bytes
         self._clock = clock
         self._writer: threading.Thread | None = None
-        self._outcome = IDLE
+        self._write_status = IDLE
         self._failed_at = 0.0
-        self._covered = 0
-        self._sending: dict[str, _Sending] = {}
+        self._compact_up_to = 0
+        self._sending: dict[str, _OutgoingTransfer] = {}
         self._receiving: BinaryIO | None = None
         self.failure: str | None = None
         """Why the last snapshot could not be written, or None."""
@@ -112,32 +112,32 @@ class SnapshotStore:
         _, last, previous, _ = data
         members = self._overlay(last[1])
         header = SnapshotHeader((previous[0], previous[1], previous[2]), (last[0], last[1], last[2]), members)
-        self._covered = self._keep_from()
-        self._outcome = WRITING
-        self._writer = threading.Thread(target=self._write, args=(header, self._view()), name="raft-snapshot")
+        self._compact_up_to = self._first_index_to_keep()
+        self._write_status = WRITING
+        self._writer = threading.Thread(target=self._write, args=(header, self._get_state()), name="raft-snapshot")
         self._writer.start()
 
     def checkSerializing(self) -> tuple[int, int | None]:
         """(state, index up to which the log may be dropped)."""
-        if self._outcome == IDLE:
+        if self._write_status == IDLE:
             return IDLE, None
-        writing = self._outcome == WRITING
-        waiting = self._outcome == FAILED and self._clock() - self._failed_at < RETRY_S
+        writing = self._write_status == WRITING
+        waiting = self._write_status == FAILED and self._clock() - self._failed_at < RETRY_S
         if writing or waiting:
-            return WRITING, self._covered
-        outcome, self._outcome = self._outcome, IDLE
+            return WRITING, self._compact_up_to
+        outcome, self._write_status = self._write_status, IDLE
         if self._writer is not None:
             self._writer.join()
             self._writer = None
         self._stop_sending_all()
-        return outcome, self._covered
+        return outcome, self._compact_up_to
 
-    def _write(self, header: SnapshotHeader, view: ReplicatedState) -> None:
+    def _write(self, header: SnapshotHeader, state: ReplicatedState) -> None:
         temporary = self._path.with_suffix(".new")
         try:
             with temporary.open("wb") as file:
                 digest = hashlib.sha256()
-                for part in _parts(header, view):
+                for part in _parts(header, state):
                     digest.update(part)
                     file.write(part)
                 file.write(digest.digest())
@@ -150,19 +150,19 @@ class SnapshotStore:
             self.failure = f"snapshot cannot be written: {error.strerror}"
             _log.warning("%s: %s", self._path, self.failure)
             self._failed_at = self._clock()
-            self._outcome = FAILED
+            self._write_status = FAILED
         else:
             self.failure = None
-            self._outcome = WRITTEN
+            self._write_status = WRITTEN
 
     def getTransmissionData(self, node: Any) -> tuple[bytes, bool, bool] | None:
         """Next (chunk, is first, is last) for a member, or None while its link is busy or a snapshot is written."""
-        if self._outcome == WRITING or self._backlog_bytes(node.id) > LINK_BACKLOG_BYTES_MAX:
+        if self._write_status == WRITING or self._backlog_bytes(node.id) > LINK_BACKLOG_BYTES_MAX:
             return None
         sending = self._sending.get(node.id)
         if sending is None:
             try:
-                sending = self._sending[node.id] = _Sending(self._path.open("rb"))
+                sending = self._sending[node.id] = _OutgoingTransfer(self._path.open("rb"))
             except OSError as error:
                 _log.warning("snapshot cannot be sent: %s", error)
                 return None
@@ -212,7 +212,7 @@ class SnapshotStore:
         self._sending.clear()
 
 
-def keep_from(log: Journal, applied_index: int, entries_max: int, bytes_max: int) -> int:
+def first_index_to_keep(log: Journal, applied_index: int, entries_max: int, bytes_max: int) -> int:
     """First index to keep when everything up to `applied_index` is in a snapshot: a bounded tail stays in the log."""
     position = applied_index - log[0][1]
     kept_bytes = 0
@@ -225,10 +225,10 @@ def keep_from(log: Journal, applied_index: int, entries_max: int, bytes_max: int
     return log[0][1] + position
 
 
-def _parts(header: SnapshotHeader, view: ReplicatedState) -> Any:
+def _parts(header: SnapshotHeader, state: ReplicatedState) -> Any:
     encoded = msgspec.msgpack.encode(header)
     yield MAGIC + len(encoded).to_bytes(_LENGTH_BYTES, "big") + encoded
-    yield from snapshot_parts(view)
+    yield from snapshot_parts(state)
 
 
 def _decode(data: bytes, path: Path) -> Snapshot:

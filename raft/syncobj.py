@@ -39,27 +39,27 @@ from flashblocks.raft.elections import (
     CANDIDATE,
     FOLLOWER,
     LEADER,
-    PREVOTE_FAVOUR_S,
+    PREVOTE_HOLD_S,
     PREVOTE_RETRY_S,
-    Elections,
-    Listener,
+    ConsensusListener,
+    ElectionMixin,
 )
 from flashblocks.raft.journal import SNAPSHOT_FILE, Journal
 from flashblocks.raft.link import Poller
 from flashblocks.raft.membership import (
-    GUESTS_MAY,
-    MEMBERSHIP,
-    ChangeRefused,
+    MEMBERSHIP_ENTRY_PREFIX,
+    NON_MEMBER_MESSAGE_TYPES,
     MemberChange,
+    MemberChangeRejected,
     Membership,
     encode_change,
 )
-from flashblocks.raft.rejoining import HEARD_WITH_A_TERM, Rejoining
-from flashblocks.raft.replication import Message, PreVotes, repair_append, well_formed
-from flashblocks.raft.restoring import Restoring
+from flashblocks.raft.rejoin import MESSAGES_REQUIRING_STORED_TERM, RejoinMixin
+from flashblocks.raft.replication import Message, PreVotes, is_well_formed, repair_append
+from flashblocks.raft.restore import RestoreMixin
 from flashblocks.raft.settings import RaftSettings, library_options
 from flashblocks.raft.snapshots import SnapshotStore
-from flashblocks.raft.transport import Peer, Transport, Watched
+from flashblocks.raft.transport import InterceptedTransport, Peer, Transport
 from flashblocks.raft.waker import Waker
 from flashblocks.replicated_state.state_machine import CommandResult, StateMachine, decode_command
 
@@ -71,7 +71,7 @@ MISSING_LEADER: Final[int] = FAIL_REASON.MISSING_LEADER
 DISCARDED: Final[int] = FAIL_REASON.DISCARDED
 NOT_LEADER: Final[int] = FAIL_REASON.NOT_LEADER
 
-REGULAR: Final = b"\x00"
+COMMAND_ENTRY_PREFIX: Final = b"\x00"
 """First byte of a log entry that holds a ledger command."""
 
 STALL_S: Final = 0.1
@@ -80,14 +80,14 @@ STALL_S: Final = 0.1
 FOLLOWER_WAIT_S: Final = 0.08
 """Longest wait of a follower's thread: messages and proposals wake it, and its election deadline is waited for."""
 
-REPORT_EVERY_S: Final = 0.09
+REPORT_INTERVAL_S: Final = 0.09
 """A follower whose log has not changed answers a leader's heartbeats so often: a third of its time-out."""
 
 NEVER: Final = float("inf")
 
 _log = logging.getLogger(__name__)
 
-_PRIVATE: Final = (
+_REQUIRED_PRIVATE_NAMES: Final = (
     "raftState",
     "raftLeader",
     "raftLog",
@@ -111,7 +111,7 @@ _PRIVATE: Final = (
     "setState",
 )
 
-Callback = Callable[[CommandResult | None, int], None]
+ProposalCallback = Callable[[CommandResult | None, int], None]
 """(answer, reason): reason is one of the library's FAIL_REASON codes, SUCCESS with an answer."""
 
 
@@ -145,7 +145,7 @@ library.createJournal = _use_given_journal
 """The library makes its journal from a file name; ours is opened before, because opening it may fail clearly."""
 
 
-class Consensus(Rejoining, Elections, Restoring, SyncObj):  # type: ignore[misc]
+class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ignore[misc]
     """One member's consensus. Construct it, `transport.listen()`, then `tick` for ever, then `shut_down`."""
 
     _SyncObj__raftCommitIndex: int
@@ -155,40 +155,40 @@ class Consensus(Rejoining, Elections, Restoring, SyncObj):  # type: ignore[misc]
         self,
         settings: RaftSettings,
         journal: Journal,
-        listener: Listener,
+        listener: ConsensusListener,
         transport_class: type[Transport] = Transport,
     ) -> None:
         self._settings = settings
         self._transport_class = transport_class
         self._journal = journal
         self._listener = listener
-        self._begin_rejoining()
-        self.ledger = StateMachine(settings.genesis_number, settings.genesis_hash)
+        self._init_rejoin_state()
+        self.state_machine = StateMachine(settings.genesis_number, settings.genesis_hash)
         self._ticked_at = self._deadline = monotonic()
         self.leader_lost_at: float | None = None
-        self._heard_leader_at = -1e9
+        self._leader_contact_at = -1e9
         self._replayed_to = journal[-1][1] if len(journal) else 0
-        self._reported: tuple[tuple[int, int] | None, float] = None, 0.0
-        self._leader_committed: int | None = None
+        self._last_report: tuple[tuple[int, int] | None, float] = None, 0.0
+        self._leader_commit_index: int | None = None
         """The commit index the current leader announced last; the library's own notion is only what is proven."""
-        self._pre_votes = PreVotes(len(settings.peers), PREVOTE_FAVOUR_S)
+        self._pre_votes = PreVotes(len(settings.peers), PREVOTE_HOLD_S)
         self.malformed_messages = 0
         self.membership = Membership(settings.peers)
-        self._changing = False
+        self._member_change_pending = False
         self._nodes = {name: MemberNode(name, address) for name, address in settings.peers.items()}
         snapshot_path = settings.data_dir / SNAPSHOT_FILE
         conf = SyncObjConf(**library_options(settings), fullDumpFile=str(snapshot_path), journalFile=journal)
         conf.onStateChanged = self._on_state_changed
         own = self._nodes[settings.node_id]
         others = [node for node in self._nodes.values() if node is not own]
-        super().__init__(own, others, conf, transportClass=self._make_transport)
-        for name in _PRIVATE:
+        super().__init__(own, others, conf, transportClass=self._create_transport)
+        for name in _REQUIRED_PRIVATE_NAMES:
             if not hasattr(self, f"_SyncObj__{name}"):
                 raise UnsupportedLibrary(f"PySyncObj {VERSION} has no {name}")
         self._snapshots = SnapshotStore(
             snapshot_path,
-            view=lambda: self.ledger.state,
-            keep_from=self._keep_from,
+            get_state=lambda: self.state_machine.state,
+            first_index_to_keep=self._first_index_to_keep,
             overlay=self.membership.overlay,
             backlog_bytes=self.transport.backlog_bytes,
             clock=monotonic,
@@ -197,26 +197,26 @@ class Consensus(Rejoining, Elections, Restoring, SyncObj):  # type: ignore[misc]
         self._SyncObj__needLoadDumpFile = False
         _close_pipe(self._SyncObj__pipeNotifier, self._poller)
         self._SyncObj__pipeNotifier = self._waker = Waker(self._poller)
-        self._begin_from_disk()
-        journal.watch(self._on_added, self._on_cut)
+        self._restore_from_disk()
+        journal.set_callbacks(self._on_entry_added, self._on_log_truncated)
         # A fresh node knows of no leader; a pre-vote disturbs nobody, so it need not wait a whole time-out for one.
         self._SyncObj__raftElectionDeadline = monotonic() + random.uniform(*PREVOTE_RETRY_S)
 
-    def _make_transport(self, _library: object, _own: Node, others: set[Node]) -> Watched:
+    def _create_transport(self, _library: object, _own: Node, others: set[Node]) -> InterceptedTransport:
         self.transport = self._transport_class(self._settings, self._poller, monotonic)
         self.transport.on_peer_death = self._on_peer_death
-        self.transport.make_guest = lambda name: MemberNode(name, "")
+        self.transport.create_non_member = lambda name: MemberNode(name, "")
         for node in others:
             self.transport.addNode(node)
-        self.addOnTickCallback(self.transport.upkeep)
+        self.addOnTickCallback(self.transport.maintain_links)
         self.addOnTickCallback(self._journal.sync)  # while new entries are on their way to the others
-        return Watched(self.transport, self)
+        return InterceptedTransport(self.transport, self)
 
     # What the node calls.
 
-    def submit(self, command: bytes, callback: Callback) -> None:
+    def submit(self, command: bytes, callback: ProposalCallback) -> None:
         """Queue an encoded command (any thread); the callback comes on the Raft thread, or at once if full."""
-        self._applyCommand(REGULAR + command, callback)
+        self._applyCommand(COMMAND_ENTRY_PREFIX + command, callback)
 
     def wake(self) -> None:
         """End the wait of a running `tick` (any thread)."""
@@ -228,19 +228,19 @@ class Consensus(Rejoining, Elections, Restoring, SyncObj):  # type: ignore[misc]
         now = monotonic()
         if now - self._ticked_at > STALL_S:
             self._poller.poll(0.0)
-            self._forgive_silence(now - self._ticked_at)
+            self._discount_own_stall(now - self._ticked_at)
             now = monotonic()
         self._ticked_at = now
         wait = self._settings.tick_period_s
-        may_stand = self._consider_election(now)
+        may_campaign = self._may_start_election(now)
         self._deadline = self._SyncObj__raftElectionDeadline
         leader = self._SyncObj__raftLeader
-        self.transport.follow(None if leader is None else leader.id)
+        self.transport.set_leader(None if leader is None else leader.id)
         if self._SyncObj__raftState != LEADER:
             wait = min(wait if leader is None else FOLLOWER_WAIT_S, max(0.0, self._deadline - now))
         if self._journal.entry_bytes > self._settings.compaction_bytes:
             self._SyncObj__forceLogCompaction = True
-        if may_stand:
+        if may_campaign:
             self.doTick(wait)
             return
         # However long this thread is held up between here and there, the library must not stand for election.
@@ -249,13 +249,13 @@ class Consensus(Rejoining, Elections, Restoring, SyncObj):  # type: ignore[misc]
         if self._SyncObj__raftElectionDeadline == NEVER:
             self._SyncObj__raftElectionDeadline = self._deadline
 
-    def _forgive_silence(self, stalled_s: float) -> None:
+    def _discount_own_stall(self, stalled_s: float) -> None:
         """While this thread was away nobody could answer it: a leader still linked to a majority counts from now."""
         linked = len(self._SyncObj__connectedNodes) + 1
         if self._SyncObj__raftState == LEADER and linked * 2 > len(self.membership.addresses):
-            heard = self._SyncObj__lastResponseTime
-            for node in heard:
-                heard[node] += stalled_s
+            last_response_at = self._SyncObj__lastResponseTime
+            for node in last_response_at:
+                last_response_at[node] += stalled_s
 
     def shut_down(self) -> None:
         """Close port, links, files and pipes."""
@@ -263,7 +263,7 @@ class Consensus(Rejoining, Elections, Restoring, SyncObj):  # type: ignore[misc]
         self.destroy()
         self._waker.close()
 
-    def hand_over(self, target: str, callback: Callback) -> None:
+    def transfer_leadership(self, target: str, callback: ProposalCallback) -> None:
         """Ask a connected and fully caught-up member to stand for election now; SUCCESS says that it was asked."""
         node = self._nodes.get(target)
         if node is not None and node in self._SyncObj__connectedNodes:
@@ -275,23 +275,23 @@ class Consensus(Rejoining, Elections, Restoring, SyncObj):  # type: ignore[misc]
         """The library's clock: monotonic seconds."""
         return float(monotonic())
 
-    def propose_change(self, change: MemberChange, callback: Callback) -> None:
+    def propose_change(self, change: MemberChange, callback: ProposalCallback) -> None:
         """Add or remove one member; on the Raft thread. Raises ChangeRefused; the callback comes as after `submit`."""
         if self._SyncObj__raftState != LEADER:
-            raise ChangeRefused("this node does not lead")
+            raise MemberChangeRejected("this node does not lead")
         if self._SyncObj__raftLastApplied < self._SyncObj__noopIDx:
-            raise ChangeRefused("this leader has committed nothing in its term yet: try again")
+            raise MemberChangeRejected("this leader has committed nothing in its term yet: try again")
         own, commit_index = self._settings.node_id, self._SyncObj__raftCommitIndex
-        self.membership.check(change, own, self.transport.connected(), commit_index)
-        if self._changing:
-            raise ChangeRefused("another change is on its way: try again")
-        self._changing = True
+        self.membership.validate_change(change, own, self.transport.connected(), commit_index)
+        if self._member_change_pending:
+            raise MemberChangeRejected("another change is on its way: try again")
+        self._member_change_pending = True
 
-        def answered(answer: CommandResult | None, reason: int) -> None:
-            self._changing = False
-            callback(answer, reason)
+        def on_result(result: CommandResult | None, reason: int) -> None:
+            self._member_change_pending = False
+            callback(result, reason)
 
-        self._applyCommand(encode_change(change), answered)
+        self._applyCommand(encode_change(change), on_result)
 
     def role(self) -> int:
         """FOLLOWER, CANDIDATE or LEADER (any thread)."""
@@ -310,7 +310,7 @@ class Consensus(Rejoining, Elections, Restoring, SyncObj):  # type: ignore[misc]
         if self.role() == LEADER:
             first_own = self._SyncObj__noopIDx
             return first_own is not None and bool(applied >= max(first_own, self._SyncObj__raftCommitIndex))
-        committed = self._leader_committed
+        committed = self._leader_commit_index
         return self.leader_name() is not None and committed is not None and bool(applied >= committed)
 
     def match_index(self, node: str) -> int | None:
@@ -319,7 +319,7 @@ class Consensus(Rejoining, Elections, Restoring, SyncObj):  # type: ignore[misc]
             return None
         return int(self._SyncObj__raftMatchIndex.get(self._nodes.get(node), 0))
 
-    def figures(self) -> dict[str, Any]:
+    def stats(self) -> dict[str, Any]:
         """Counters and positions for the status (any thread)."""
         return {
             "term": self._SyncObj__raftCurrentTerm,
@@ -329,7 +329,7 @@ class Consensus(Rejoining, Elections, Restoring, SyncObj):  # type: ignore[misc]
             "log_entries": len(self._journal),
             "log_bytes": self._journal.entry_bytes,
             "rejoining": self.rejoining,
-            "rejected_connections": self.transport.rejected,
+            "rejected_connections": self.transport.rejected_connections,
             "malformed_messages": self.malformed_messages,
             "snapshot_failure": self._snapshots.failure,
         }
@@ -337,13 +337,13 @@ class Consensus(Rejoining, Elections, Restoring, SyncObj):  # type: ignore[misc]
     # What the library calls, replaced.
 
     def _SyncObj__doApplyCommand(self, entry: bytes) -> CommandResult | None:
-        if entry[:1] != REGULAR:
+        if entry[:1] != COMMAND_ENTRY_PREFIX:
             return None
-        answer, events = self.ledger.apply(decode_command(entry[1:]))
+        result, changes = self.state_machine.apply(decode_command(entry[1:]))
         replayed = self._SyncObj__raftLastApplied + 1 <= self._replayed_to
-        for event in events:
-            self._listener.on_event_applied(event, replayed)
-        return answer
+        for change in changes:
+            self._listener.on_change_applied(change, replayed)
+        return result
 
     def _checkCommandsToApply(self) -> None:
         if self._SyncObj__raftState == LEADER:
@@ -358,29 +358,29 @@ class Consensus(Rejoining, Elections, Restoring, SyncObj):  # type: ignore[misc]
 
     # Members.
 
-    def _on_added(self, command: bytes, index: int) -> None:
-        if command[:1] == MEMBERSHIP:
-            self._changing = False
+    def _on_entry_added(self, command: bytes, index: int) -> None:
+        if command[:1] == MEMBERSHIP_ENTRY_PREFIX:
+            self._member_change_pending = False
         if self.membership.on_entry(command, index):
-            self._use_members()
+            self._apply_membership()
 
-    def _on_cut(self, index: int) -> None:
+    def _on_log_truncated(self, index: int) -> None:
         self._replayed_to = min(self._replayed_to, index - 1)
-        if self.membership.on_cut(index):
-            self._use_members()
+        if self.membership.on_truncate(index):
+            self._apply_membership()
 
-    def _use_members(self) -> None:
+    def _apply_membership(self) -> None:
         """Have links to the members as they are now, and count majorities of them."""
-        wanted, own = self.membership.addresses, self._settings.node_id
+        addresses, own = self.membership.addresses, self._settings.node_id
         for name, node in list(self._nodes.items()):
-            if wanted.get(name) != node.address and name != own:
+            if addresses.get(name) != node.address and name != own:
                 del self._nodes[name]
                 self._SyncObj__otherNodes.discard(node)
                 self._SyncObj__connectedNodes.discard(node)
                 self._SyncObj__raftNextIndex.pop(node, None)
                 self._SyncObj__raftMatchIndex.pop(node, None)
                 self.transport.dropNode(node)
-        for name, address in wanted.items():
+        for name, address in addresses.items():
             if name not in self._nodes:
                 node = self._nodes[name] = MemberNode(name, address)
                 self._SyncObj__otherNodes.add(node)
@@ -388,19 +388,19 @@ class Consensus(Rejoining, Elections, Restoring, SyncObj):  # type: ignore[misc]
                 self._SyncObj__raftMatchIndex[node] = 0
                 self._SyncObj__lastResponseTime[node] = monotonic()
                 self.transport.addNode(node)
-        self.transport.introduce_as(sorted(wanted), self.membership.version)
-        self._pre_votes.members = len(wanted)
-        _log.warning("members are now %s (version %d)", dict(wanted), self.membership.version)
+        self.transport.set_membership(sorted(addresses), self.membership.version)
+        self._pre_votes.members = len(addresses)
+        _log.warning("members are now %s (version %d)", dict(addresses), self.membership.version)
 
     # Messages.
 
-    def outgoing(self, message: Message) -> Message | None:
+    def intercept_outgoing(self, message: Message) -> Message | None:
         """Before anything leaves: what it rests on is on disk; position reports carry their term.
 
         A leader's entries promise nothing yet: they go out while its own disk still writes them (`tick`).
         None: it need not leave, as the leader has just heard the same.
         """
-        if message["type"] == "next_node_idx" and self._has_reported(message):
+        if message["type"] == "next_node_idx" and self._is_duplicate_report(message):
             return None
         if message["type"] != "append_entries":
             self._journal.sync()
@@ -408,25 +408,25 @@ class Consensus(Rejoining, Elections, Restoring, SyncObj):  # type: ignore[misc]
             return {**message, "term": self._SyncObj__raftCurrentTerm}
         return message
 
-    def _has_reported(self, message: Message) -> bool:
+    def _is_duplicate_report(self, message: Message) -> bool:
         plain = message["success"] and not message["reset"]
         position = (self._SyncObj__raftCurrentTerm, message["next_node_idx"]) if plain else None
-        now, (before, reported_at) = monotonic(), self._reported
-        if position is not None and position == before and now - reported_at < REPORT_EVERY_S:
+        now, (before, reported_at) = monotonic(), self._last_report
+        if position is not None and position == before and now - reported_at < REPORT_INTERVAL_S:
             return True
-        self._reported = position, now
+        self._last_report = position, now
         return False
 
-    def incoming(self, deliver: Callable[[Peer, Message], None], node: Peer, message: Message) -> None:
+    def intercept_incoming(self, deliver: Callable[[Peer, Message], None], node: Peer, message: Message) -> None:
         """Every message of an authenticated member, before the library sees it."""
         term = self._SyncObj__raftCurrentTerm
-        if not well_formed(message, term):
+        if not is_well_formed(message, term):
             self.malformed_messages += 1
             return
         kind = message["type"]
-        if node.id not in self._nodes and kind not in GUESTS_MAY:
+        if node.id not in self._nodes and kind not in NON_MEMBER_MESSAGE_TYPES:
             return
-        if kind in HEARD_WITH_A_TERM and not self._journal.knows_vote:
+        if kind in MESSAGES_REQUIRING_STORED_TERM and not self._journal.has_stored_vote:
             return
         if kind == "append_entries":
             self._on_append(deliver, node, message)
@@ -441,9 +441,9 @@ class Consensus(Rejoining, Elections, Restoring, SyncObj):  # type: ignore[misc]
             if message["term"] > term:
                 self._step_down(message["term"])
         elif kind == "ask_memory":
-            self._tell_memory(node)
+            self._send_log_status(node)
         elif kind == "memory":
-            self._on_memory(node, message)
+            self._on_log_status(node, message)
         elif not self.rejoining:
             deliver(node, message)
 
@@ -451,9 +451,9 @@ class Consensus(Rejoining, Elections, Restoring, SyncObj):  # type: ignore[misc]
         if message["term"] < self._SyncObj__raftCurrentTerm:
             self.transport.send(node, {"type": "higher_term", "term": self._SyncObj__raftCurrentTerm})
             return
-        self._heard_leader_at = monotonic()
+        self._leader_contact_at = monotonic()
         self._pre_votes.abandon()
-        self._leader_committed = message["commit_index"]
+        self._leader_commit_index = message["commit_index"]
         repair = repair_append(message, self._journal)
         self._journal.keep_suffix = repair.keep_suffix
         try:
@@ -464,20 +464,20 @@ class Consensus(Rejoining, Elections, Restoring, SyncObj):  # type: ignore[misc]
         if new and new[0][1] <= message["commit_index"]:
             self._replayed_to = max(self._replayed_to, min(new[-1][1], message["commit_index"]))
         if message.get("serialized") is not None:
-            self._confirm_piece(node)
+            self._acknowledge_snapshot_chunk(node)
         if self.rejoining:
-            self._consider_rejoined(message)
+            self._finish_rejoin_if_caught_up(message)
 
-    def _confirm_piece(self, node: Peer) -> None:
+    def _acknowledge_snapshot_chunk(self, node: Peer) -> None:
         """The library answers only the last piece of a snapshot; a leader that hears nothing would step down."""
-        following = self._journal[-1][1] + 1
-        report = {"type": "next_node_idx", "next_node_idx": following, "reset": False, "success": False}
-        if (told := self.outgoing(report)) is not None:
-            self.transport.send(node, told)
+        next_index = self._journal[-1][1] + 1
+        report = {"type": "next_node_idx", "next_node_idx": next_index, "reset": False, "success": False}
+        if (outgoing := self.intercept_outgoing(report)) is not None:
+            self.transport.send(node, outgoing)
 
-    def connected(self, deliver: Callable[[Peer], None], node: Peer) -> None:
+    def intercept_connected(self, deliver: Callable[[Peer], None], node: Peer) -> None:
         """A member is back, perhaps without the end of its log: it must report its position again."""
-        self._reported = None, 0.0
+        self._last_report = None, 0.0
         if node.id not in self._nodes:
             return
         if self._SyncObj__raftState == LEADER:

@@ -25,17 +25,17 @@ from flashblocks.raft.settings import RaftSettings, split_address
 from flashblocks.wire.hexadecimal import DECODE_ERRORS
 
 LISTEN_BACKLOG: Final = 64
-STRANGERS_MAX: Final = 32
+UNAUTHENTICATED_LINKS_MAX: Final = 32
 """Accepted connections that have not introduced themselves yet; further ones are closed at once."""
-GUESTS_MAX: Final = 8
+NON_MEMBERS_MAX: Final = 8
 """Nodes that hold the secret and are no members by this node's log: it may not have heard yet that they are."""
-DIAL_ANYWAY_S: Final = 1.0
+REVERSE_DIAL_AFTER_S: Final = 1.0
 """The member whose turn it is to dial may not know of this one yet: after so long this one dials."""
 KEEPALIVES_PER_TIMEOUT: Final = 4
-FOLLOWERS_PATIENCE: Final = 4
+FOLLOWER_LINK_TIMEOUT_FACTOR: Final = 4
 """So much longer two followers may be silent towards each other. A hang of one of them is noticed by the leader, and a
 hang of the leader by all; another follower believed to live only costs an election one `election_stagger_s`."""
-UPKEEP_PERIOD_S: Final = 0.02
+MAINTENANCE_PERIOD_S: Final = 0.02
 STALL_S: Final = 0.15
 """If upkeep comes this late, the silence of the others may be our own fault: nobody is judged this time."""
 
@@ -53,19 +53,19 @@ class Peer(Protocol):
         """The member's name."""
 
 
-class Introduction(msgspec.Struct, frozen=True, array_like=True, tag="hi"):
+class Handshake(msgspec.Struct, frozen=True, array_like=True, tag="hi"):
     """First sealed message of either side: who speaks, to whom it believes to speak, and who it believes the members
     are, by which version of the membership."""
 
     node: str
-    to: str
+    recipient: str
     members: list[str]
     version: int
 
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode_message = msgspec.msgpack.Decoder(Message).decode
-_decode_introduction = msgspec.msgpack.Decoder(Introduction).decode
+_decode_handshake = msgspec.msgpack.Decoder(Handshake).decode
 
 
 class Transport:
@@ -86,8 +86,8 @@ class Transport:
         self._peers: dict[str, Peer] = {}
         self._links: dict[str, Link] = {}
         self._dialling: dict[str, Link] = {}
-        self._strangers: set[Link] = set()
-        self._guests: dict[str, Peer] = {}
+        self._unauthenticated: set[Link] = set()
+        self._non_members: dict[str, Peer] = {}
         self._missing_since: dict[str, float] = {}
         self._members: list[str] = sorted(settings.peers)
         self._version = 1
@@ -95,7 +95,7 @@ class Transport:
         self._addresses: dict[str, tuple[int, Any]] = {}
         self._resolving: set[str] = set()
         self._listener: socket.socket | None = None
-        self._upkeep_at = 0.0
+        self._maintained_at = 0.0
         self._leader: str | None = None
         self._encoded: tuple[object, bytes] = (None, b"")
         self._message_callback: Callable[[Peer, Message], None] | None = None
@@ -103,16 +103,16 @@ class Transport:
         self._disconnected_callback: Callable[[Peer], None] | None = None
         self.on_peer_death: Callable[[Peer], None] | None = None
         """Called after the disconnected callback if the peer's side ended the connection."""
-        self.make_guest: Callable[[str], Peer] | None = None
+        self.create_non_member: Callable[[str], Peer] | None = None
         """How a node that is no member looks to the library; without it there are no guests."""
-        self.rejected = 0
+        self.rejected_connections = 0
         """Connections ended because the other side was no authenticated member."""
 
-    def introduce_as(self, members: list[str], version: int) -> None:
+    def set_membership(self, members: list[str], version: int) -> None:
         """Tell new links who the members are, in order, and by which version of the membership."""
         self._members, self._version = members, version
 
-    def follow(self, leader: str | None) -> None:
+    def set_leader(self, leader: str | None) -> None:
         """Say who leads: it and its followers hear each other all the time, two followers do not."""
         if leader == self._self_id != self._leader:
             for link in self._links.values():
@@ -122,11 +122,11 @@ class Transport:
     def listen(self) -> None:
         """Bind and listen; raises OSError. Called once, before the Raft thread starts."""
         own = self._settings.listen or self._settings.peers[self._self_id]
-        family, address = resolve(own, of=self._self_id)
+        family, address = resolve(own, label=self._self_id)
         listener = socket.socket(family, socket.SOCK_STREAM)
         try:
             listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            self._tune(listener)
+            self._set_socket_options(listener)
             listener.setblocking(False)
             listener.bind(address)
             listener.listen(LISTEN_BACKLOG)
@@ -173,35 +173,35 @@ class Transport:
             self._encoded = (key, _encode(message))
         return self._encoded[1]
 
-    def upkeep(self) -> None:
+    def maintain_links(self) -> None:
         """Dial missing members, keep silent links alive, end dead ones; called on every tick."""
         now = self._clock()
-        if now - self._upkeep_at < UPKEEP_PERIOD_S:
+        if now - self._maintained_at < MAINTENANCE_PERIOD_S:
             return
-        stalled = now - self._upkeep_at > STALL_S
-        self._upkeep_at = now
+        stalled = now - self._maintained_at > STALL_S
+        self._maintained_at = now
         self._encoded = (None, b"")
         for name in self._peers:
             self._dial_if_needed(name, now)
         for name, link in [*self._links.items()]:
             timeout_s = self._settings.connection_timeout_s
             if self._leader not in (name, self._self_id):
-                timeout_s *= FOLLOWERS_PATIENCE
+                timeout_s *= FOLLOWER_LINK_TIMEOUT_FACTOR
             if stalled:
                 link.received_at = now
             elif now - link.received_at > timeout_s:
-                link.end(f"silent for {now - link.received_at:.2f} s")
+                link.close(f"silent for {now - link.received_at:.2f} s")
             if now - link.sent_at > timeout_s / KEEPALIVES_PER_TIMEOUT:
                 link.send(KEEPALIVE, now)
-        for link in [*self._strangers, *self._dialling.values()]:
+        for link in [*self._unauthenticated, *self._dialling.values()]:
             if now - link.opened_at > self._settings.handshake_timeout_s:
-                link.end("no introduction in time")
+                link.close("no introduction in time")
 
     def _dial_if_needed(self, name: str, now: float) -> None:
         if name in self._links or name in self._dialling:
             self._missing_since.pop(name, None)
             return
-        if self._self_id < name and now - self._missing_since.setdefault(name, now) < DIAL_ANYWAY_S:
+        if self._self_id < name and now - self._missing_since.setdefault(name, now) < REVERSE_DIAL_AFTER_S:
             return
         if now - self._dialled_at.get(name, -1e9) < self._settings.connection_retry_s:
             return
@@ -217,7 +217,7 @@ class Transport:
         """Look a member's address up beside the Raft thread: a slow name server must not cost the leader."""
         try:
             peer = self._peers[name]
-            found = resolve(peer.address, of=name)
+            found = resolve(peer.address, label=name)
             if self._peers.get(name) is peer:
                 self._addresses[name] = found
         except (OSError, KeyError):
@@ -227,7 +227,7 @@ class Transport:
 
     def _dial(self, name: str, family: int, address: Any, now: float) -> None:
         sock = socket.socket(family, socket.SOCK_STREAM)
-        self._tune(sock)
+        self._set_socket_options(sock)
         sock.setblocking(False)
         try:
             sock.connect(address)
@@ -238,7 +238,7 @@ class Transport:
             return
         link = self._new_link(sock, now, initiator=True)
         self._dialling[name] = link
-        link.send(self._introduction(name), now)
+        link.send(self._encode_handshake(name), now)
 
     def _on_accept(self, _descriptor: int, _events: int) -> None:
         assert self._listener is not None
@@ -247,12 +247,12 @@ class Transport:
                 sock, _ = self._listener.accept()
             except OSError:
                 return
-            if len(self._strangers) >= STRANGERS_MAX:
+            if len(self._unauthenticated) >= UNAUTHENTICATED_LINKS_MAX:
                 sock.close()
                 continue
-            self._tune(sock)
+            self._set_socket_options(sock)
             sock.setblocking(False)
-            self._strangers.add(self._new_link(sock, self._clock(), initiator=False))
+            self._unauthenticated.add(self._new_link(sock, self._clock(), initiator=False))
 
     def _new_link(self, sock: socket.socket, now: float, initiator: bool) -> Link:
         channel = Channel(self._settings.password, self._context, os.urandom(NONCE_BYTES), initiator)
@@ -262,13 +262,13 @@ class Transport:
             sock,
             channel,
             self._on_message,
-            self._on_end,
+            self._on_closed,
             now=now,
             connecting=initiator,
             backlog_bytes_max=backlog,
         )
 
-    def _tune(self, sock: socket.socket) -> None:
+    def _set_socket_options(self, sock: socket.socket) -> None:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, self._settings.socket_buffer_bytes)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, self._settings.socket_buffer_bytes)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -277,82 +277,82 @@ class Transport:
         now = self._clock()
         link.received_at = now
         if link.peer is None:
-            self._introduce(link, data, now)
+            self._on_handshake(link, data, now)
             return
         if data == KEEPALIVE:
             return
         try:
             message = _decode_message(data)
         except DECODE_ERRORS as error:
-            link.end(f"message cannot be decoded: {error}")
+            link.close(f"message cannot be decoded: {error}")
             return
         if self._message_callback is not None:
             self._message_callback(self._peer(link.peer), message)
 
     def _peer(self, name: str) -> Peer:
-        return self._peers.get(name) or self._guests[name]
+        return self._peers.get(name) or self._non_members[name]
 
-    def _introduction(self, to: str) -> bytes:
-        return _encode(Introduction(self._self_id, to, self._members, self._version))
+    def _encode_handshake(self, recipient: str) -> bytes:
+        return _encode(Handshake(self._self_id, recipient, self._members, self._version))
 
-    def _introduce(self, link: Link, data: bytes, now: float) -> None:
+    def _on_handshake(self, link: Link, data: bytes, now: float) -> None:
         try:
-            introduction = _decode_introduction(data)
+            handshake = _decode_handshake(data)
         except DECODE_ERRORS as error:
-            link.end(f"no introduction: {error}")
+            link.close(f"no introduction: {error}")
             return
-        name = introduction.node
-        if introduction.to != self._self_id or not self._expected(link, name) or not self._welcome(name):
-            link.end(f"introduction of {name!r} to {introduction.to!r} is not expected here")
+        name = handshake.node
+        if handshake.recipient != self._self_id or not self._is_expected(link, name) or not self._admit(name):
+            link.close(f"introduction of {name!r} to {handshake.recipient!r} is not expected here")
             return
-        if introduction.version == self._version and introduction.members != self._members:
+        if handshake.version == self._version and handshake.members != self._members:
             # One of the two was configured with other members: with two ideas of a majority nothing is safe.
-            link.end(f"{name!r} believes the members to be {introduction.members}")
+            link.close(f"{name!r} believes the members to be {handshake.members}")
             return
         link.peer = name
-        if link in self._strangers:
-            self._strangers.discard(link)
-            link.send(self._introduction(name), now)
+        if link in self._unauthenticated:
+            self._unauthenticated.discard(link)
+            link.send(self._encode_handshake(name), now)
             if name in self._dialling:
-                self._dialling.pop(name).end("the other side dialled, too")
+                self._dialling.pop(name).close("the other side dialled, too")
         else:
             del self._dialling[name]
         former = self._links.pop(name, None)
         if former is not None:
-            former.end("replaced by a newer connection")
+            former.close("replaced by a newer connection")
         self._links[name] = link
         if self._connected_callback is not None:
             self._connected_callback(self._peer(name))
 
-    def _expected(self, link: Link, name: str) -> bool:
+    def _is_expected(self, link: Link, name: str) -> bool:
         """Of two that dial each other, the call of the one whose name sorts later counts."""
-        if link not in self._strangers:
+        if link not in self._unauthenticated:
             return self._dialling.get(name) is link
         return name > self._self_id or (name != self._self_id and name not in self._dialling)
 
-    def _welcome(self, name: str) -> bool:
-        if name in self._peers or name in self._guests:
+    def _admit(self, name: str) -> bool:
+        if name in self._peers or name in self._non_members:
             return True
-        if self.make_guest is None or len(self._guests) >= GUESTS_MAX:
+        if self.create_non_member is None or len(self._non_members) >= NON_MEMBERS_MAX:
             return False
-        self._guests[name] = self.make_guest(name)
+        self._non_members[name] = self.create_non_member(name)
         return True
 
-    def _on_end(self, link: Link, peer_closed: bool) -> None:
+    def _on_closed(self, link: Link, peer_closed: bool) -> None:
         if link.peer is None:
-            if link in self._strangers:
-                self._strangers.discard(link)
-                self.rejected += 1
+            if link in self._unauthenticated:
+                self._unauthenticated.discard(link)
+                self.rejected_connections += 1
             for name, dialled in list(self._dialling.items()):
                 if dialled is link:
                     del self._dialling[name]
                     peer = self._peers.get(name)
-                    if peer is not None and not is_numeric(peer.address, of=name):
+                    if peer is not None and not is_ip_address(peer.address, label=name):
                         self._addresses.pop(name, None)  # the name may stand for another machine by now
             return
         if self._links.get(link.peer) is link:
             del self._links[link.peer]
-            self._guests.pop(link.peer, None)
+            self._non_members.pop(link.peer, None)
         peer = self._peers.get(link.peer)
         if peer is None:
             return
@@ -393,10 +393,10 @@ class Transport:
     def addNode(self, node: Peer) -> None:
         """Keep a link to this member; a guest that becomes one keeps the link it has."""
         self._peers[node.id] = node
-        if self._guests.pop(node.id, None) is not None and self._connected_callback is not None:
+        if self._non_members.pop(node.id, None) is not None and self._connected_callback is not None:
             self._connected_callback(node)
-        if is_numeric(node.address, of=node.id):
-            self._addresses[node.id] = resolve(node.address, of=node.id)
+        if is_ip_address(node.address, label=node.id):
+            self._addresses[node.id] = resolve(node.address, label=node.id)
 
     def dropNode(self, node: Peer) -> None:
         """Forget this member."""
@@ -404,7 +404,7 @@ class Transport:
         self._addresses.pop(node.id, None)
         for link in (self._links.pop(node.id, None), self._dialling.get(node.id)):
             if link is not None:
-                link.end("member dropped")
+                link.close("member dropped")
 
     def destroy(self) -> None:
         """Close the port and all links; no callback is called any more."""
@@ -413,45 +413,45 @@ class Transport:
             self._poller.unsubscribe(self._listener.fileno())
             self._listener.close()
             self._listener = None
-        for link in [*self._links.values(), *self._dialling.values(), *self._strangers]:
-            link.end("shutting down")
+        for link in [*self._links.values(), *self._dialling.values(), *self._unauthenticated]:
+            link.close("shutting down")
 
 
-class Watcher(Protocol):
+class Interceptor(Protocol):
     """Who sees every message and every new link before the library does."""
 
-    def outgoing(self, message: Message) -> Message | None:
+    def intercept_outgoing(self, message: Message) -> Message | None:
         """What to send instead of `message`; None for nothing."""
 
-    def incoming(self, deliver: Callable[[Peer, Message], None], node: Peer, message: Message) -> None:
+    def intercept_incoming(self, deliver: Callable[[Peer, Message], None], node: Peer, message: Message) -> None:
         """Deliver a received message, another one, or none."""
 
-    def connected(self, deliver: Callable[[Peer], None], node: Peer) -> None:
+    def intercept_connected(self, deliver: Callable[[Peer], None], node: Peer) -> None:
         """Deliver the news of a link."""
 
 
-class Watched:
+class InterceptedTransport:
     """What the library takes for its transport: ours, with a watcher in between."""
 
-    def __init__(self, transport: Transport, watcher: Watcher) -> None:
+    def __init__(self, transport: Transport, interceptor: Interceptor) -> None:
         self._transport = transport
-        self._watcher = watcher
+        self._interceptor = interceptor
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._transport, name)
 
     def send(self, node: Peer, message: Message) -> bool:
         """See `Transport.send`."""
-        watched = self._watcher.outgoing(message)
-        return watched is None or self._transport.send(node, watched)
+        outgoing = self._interceptor.intercept_outgoing(message)
+        return outgoing is None or self._transport.send(node, outgoing)
 
     def setOnMessageReceivedCallback(self, callback: Callable[[Peer, Message], None]) -> None:
         """Whom to hand received messages, after the watcher."""
-        self._transport.setOnMessageReceivedCallback(partial(self._watcher.incoming, callback))
+        self._transport.setOnMessageReceivedCallback(partial(self._interceptor.intercept_incoming, callback))
 
     def setOnNodeConnectedCallback(self, callback: Callable[[Peer], None]) -> None:
         """Whom to tell of a new link, after the watcher."""
-        self._transport.setOnNodeConnectedCallback(partial(self._watcher.connected, callback))
+        self._transport.setOnNodeConnectedCallback(partial(self._interceptor.intercept_connected, callback))
 
 
 def cluster_context(settings: RaftSettings) -> bytes:
@@ -460,17 +460,17 @@ def cluster_context(settings: RaftSettings) -> bytes:
     return sha256(text.encode() + settings.genesis_hash).digest()
 
 
-def is_numeric(address: str, of: str) -> bool:
+def is_ip_address(address: str, label: str) -> bool:
     """Whether an address names an IP directly, so that resolving it asks nobody."""
     try:
-        ipaddress.ip_address(split_address(address, of)[0])
+        ipaddress.ip_address(split_address(address, label)[0])
     except ValueError:
         return False
     return True
 
 
-def resolve(address: str, of: str) -> tuple[int, Any]:
+def resolve(address: str, label: str) -> tuple[int, Any]:
     """ "host:port" → (address family, socket address); raises OSError if the name does not resolve."""
-    host, port = split_address(address, of)
+    host, port = split_address(address, label)
     family, _, _, _, found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0]
     return family, found

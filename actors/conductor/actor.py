@@ -35,7 +35,7 @@ from flashblocks.actors.links.jsonrpc.server import Probes
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.conductor.events import RunningChangedEvent
 from flashblocks.raft.node import RaftNode
-from flashblocks.raft.settings import RaftSettings, for_distance, read_password
+from flashblocks.raft.settings import RaftSettings, read_password, scale_for_round_trip
 from flashblocks.wire.frames import Frame
 from flashblocks.wire.jwt import derive_stream_secret
 
@@ -257,5 +257,5 @@ def create_raft_supervisor(settings: Settings, log: Any) -> RaftSupervisor:
         genesis_hash=read_genesis_hash(settings.genesis_hash, settings.genesis_path),
         listen=f"{settings.raft_host or settings.host}:{settings.raft_port}",
     )
-    raft_settings = for_distance(base_settings, settings.round_trip_ms)
-    return RaftSupervisor(RaftNode(raft_settings), raft_settings.data_dir, raft_settings.room_bytes, log)
+    raft_settings = scale_for_round_trip(base_settings, settings.round_trip_ms)
+    return RaftSupervisor(RaftNode(raft_settings), raft_settings.data_dir, raft_settings.required_free_bytes, log)

@@ -66,10 +66,14 @@ class BlockAdopter:
 
     async def adopt(self, request: AdoptBlocksAction) -> AdoptBlocksResultEvent:
         """Seal everything up to that block under our epoch."""
-        first = self._raft.ledger.head_number + 1
+        first = self._raft.replicated_state.head_number + 1
         for number in range(first, min(request.number, first + ADOPTED_BLOCKS_MAX - 1) + 1):
             envelope = await self._blocks.fetch(number)
-            command = None if envelope is None else seal_command(self._raft.ledger, request.epoch, self._node, envelope)
+            command = (
+                None
+                if envelope is None
+                else seal_command(self._raft.replicated_state, request.epoch, self._node, envelope)
+            )
             outcome = None if command is None else await self._raft.propose(command, COMMIT_S_MAX)
             if not isinstance(outcome, Accepted):
                 self._log.error("a block beyond the ledger is not adopted", block=number, outcome=str(outcome))

@@ -65,7 +65,7 @@ from flashblocks.conductor.events import (
     TransferResultEvent,
 )
 from flashblocks.conductor.health import HealthLimits
-from flashblocks.raft.node import Transferred
+from flashblocks.raft.node import LeadershipTransferred
 from flashblocks.replicated_state.commands import Accepted, ChainRewound, EpochClaimed, StateChange
 from flashblocks.wire.frames import FlashblockFrame, Frame, HealthFrame
 
@@ -177,7 +177,7 @@ class ControlLoop:
             case QueryRollupBoostAction():
                 self.tasks.spawn(self._query_rollup_boost(action), "ask rollup-boost")
             case SetElectionPriorityAction(low_priority):
-                self._raft.stand_back(low_priority)
+                self._raft.set_low_priority(low_priority)
             case ScheduleTickAction(at_s):
                 self._schedule_tick(at_s)
             case CompleteTransferRequestAction(token, ok):
@@ -193,7 +193,7 @@ class ControlLoop:
                 self._operation_started_at = self._now()
                 if planned.operation is Operation.START:
                     self._trace.failover.starting(time.time())
-                epoch = self._raft.ledger.epoch
+                epoch = self._raft.replicated_state.epoch
                 self._log.info("action", action=planned.operation.value, target=planned.target, epoch=epoch)
             case RecordOperationEndAction(planned, ok):
                 self._metrics.record_operation_duration(self._now() - self._operation_started_at)
@@ -229,7 +229,7 @@ class ControlLoop:
 
     def on_leadership(self, leading: bool, term: int) -> None:
         """Raft gave or took leadership."""
-        self._log.info("leadership", leading=leading, term=term, epoch=self._raft.ledger.epoch)
+        self._log.info("leadership", leading=leading, term=term, epoch=self._raft.replicated_state.epoch)
         self.dispatch(LeadershipChangedEvent(leading))
 
     async def _propose(self, request: ProposeAction) -> None:
@@ -246,7 +246,7 @@ class ControlLoop:
         if not request.before_claim:
             self._trace.failover.handing_over(time.time())
         outcome = await self._raft.transfer_leadership(request.target, request.timeout_s)
-        ok = isinstance(outcome, Transferred) or not self._raft.is_leader
+        ok = isinstance(outcome, LeadershipTransferred) or not self._raft.is_leader
         if request.before_claim:
             self._log.warning("a group that went on alone leads first", node=request.target, outcome=str(outcome))
         else:

@@ -50,17 +50,21 @@ class ConductorMetrics(Collector):
         registry.register(self)
         for name, text, value in (
             (f"{PREFIX}flashblocks_published", "Flashblocks published", published),
-            (f"{PREFIX}epoch", "Newest claimed epoch", lambda: raft.ledger.epoch),
+            (f"{PREFIX}epoch", "Newest claimed epoch", lambda: raft.replicated_state.epoch),
             (f"{PREFIX}leader_overridden", "1 while an operator lets this node lead", overridden),
             ("flashblocks_conductor_leader", "1 while this node leads in Raft", lambda: raft.is_leader),
             ("flashblocks_conductor_publishing", "1 while this node feeds the public stream", publishing),
-            ("flashblocks_ledger_head", "Newest sealed block in this node's ledger", lambda: raft.ledger.head_number),
+            (
+                "flashblocks_ledger_head",
+                "Newest sealed block in this node's ledger",
+                lambda: raft.replicated_state.head_number,
+            ),
             (
                 "flashblocks_ledger_rewinds",
                 "How often a majority took the chain back",
-                lambda: raft.ledger.rewind_count,
+                lambda: raft.replicated_state.rewind_count,
             ),
-            ("flashblocks_ledger_epoch", "Newest epoch in this node's ledger", lambda: raft.ledger.epoch),
+            ("flashblocks_ledger_epoch", "Newest epoch in this node's ledger", lambda: raft.replicated_state.epoch),
         ):
             Gauge(name, text, registry=registry).set_function(value)
 

@@ -38,7 +38,7 @@ class LeaderOverride:
         self._node = state_selector.raft.node_id
         self.requested = False
         self.readmitting = False
-        self._raft.on_event(self._on_state_change)
+        self._raft.on_state_change(self._on_state_change)
 
     # The operator's word
 
@@ -58,7 +58,7 @@ class LeaderOverride:
             return
         if self._state_selector.standalone is None:
             async with asyncio.timeout(ACTIVATION_WAIT_S_MAX):
-                state, log = await self._raft.whole_log()
+                state, log = await self._raft.state_and_unapplied_commands()
             self._state_selector.standalone = StandaloneStateMachine(state, log, self._node)
         self._lead_standalone()
 
@@ -164,7 +164,7 @@ class LeaderOverride:
 
     async def _commit_standalone_blocks(self, epoch: int, standalone: StandaloneStateMachine) -> bool | None:
         """Whether all of it is committed now; None where that is not known and may be tried again."""
-        first = self._raft.ledger.head_number + 1
+        first = self._raft.replicated_state.head_number + 1
         async for number, command in readmission_commands(
             standalone, first, epoch, self._node, self._control.adopter.fetch
         ):

@@ -13,7 +13,7 @@ import time
 from pathlib import Path
 from typing import Any
 
-from flashblocks.raft.journal import JournalDamaged, is_disk_full, move_aside
+from flashblocks.raft.journal import JournalDamaged, is_disk_full, quarantine_journal
 from flashblocks.raft.node import RaftNode
 
 DISK_POLL_S = 0.5
@@ -42,7 +42,7 @@ class RaftSupervisor:
         try:
             await self.raft.start()
         except JournalDamaged as error:
-            aside = move_aside(self._directory)
+            aside = quarantine_journal(self._directory)
             self._log.error("journal damaged, rejoining from the peers", error=str(error), kept=str(aside))
             await self.raft.start()
 

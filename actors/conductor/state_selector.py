@@ -6,7 +6,7 @@ import asyncio
 
 from flashblocks.conductor.candidates import Voter
 from flashblocks.conductor.events import RaftStatus
-from flashblocks.raft.node import EventCallback, RaftNode
+from flashblocks.raft.node import RaftNode, StateChangeCallback
 from flashblocks.replicated_state.commands import Claim, Command, ProposalOutcome, Rewind, StateChange
 from flashblocks.replicated_state.standalone import StandaloneStateMachine
 from flashblocks.replicated_state.state import ReplicatedState
@@ -25,9 +25,9 @@ class StateSelector:
         """Held while an override begins or ends."""
         self._cached_follower_status: RaftStatus | None = None
         """That of an ordinary follower, made once for each ledger: it is asked for at every fact."""
-        self._callbacks: list[EventCallback] = []
+        self._callbacks: list[StateChangeCallback] = []
 
-    def on_state_change(self, callback: EventCallback) -> None:
+    def on_state_change(self, callback: StateChangeCallback) -> None:
         """Call back for every event of the ledger that counts."""
         self._callbacks.append(callback)
 
@@ -39,22 +39,31 @@ class StateSelector:
     @property
     def replicated_state(self) -> ReplicatedState:
         """The ledger that counts here."""
-        return self.standalone.state if self.standalone is not None and self.override_active else self.raft.ledger
+        return (
+            self.standalone.state
+            if self.standalone is not None and self.override_active
+            else self.raft.replicated_state
+        )
 
     def raft_status(self) -> RaftStatus:
         """Where this node stands now."""
         raft, standalone = self.raft, self.standalone
         is_raft_leader = raft.is_leader
         if not is_raft_leader and standalone is None and not raft.disk_slow and not self.override_lock.locked():
-            if self._cached_follower_status is None or self._cached_follower_status.replicated_state is not raft.ledger:
+            if (
+                self._cached_follower_status is None
+                or self._cached_follower_status.replicated_state is not raft.replicated_state
+            ):
                 self._cached_follower_status = RaftStatus(
-                    replicated_state=raft.ledger, is_raft_leader=False, epoch_min=raft.ledger.epoch + 1
+                    replicated_state=raft.replicated_state,
+                    is_raft_leader=False,
+                    epoch_min=raft.replicated_state.epoch + 1,
                 )
             return self._cached_follower_status
         return RaftStatus(
             replicated_state=self.replicated_state,
             is_raft_leader=is_raft_leader,
-            epoch_min=max(raft.ledger.epoch, 0 if standalone is None else standalone.epoch) + 1,
+            epoch_min=max(raft.replicated_state.epoch, 0 if standalone is None else standalone.epoch) + 1,
             voters=self._voters() if is_raft_leader else (),
             disk_slow=raft.disk_slow,
             overridden=self.override_active,

@@ -50,7 +50,7 @@ class ConductorTrace:
                 self.blocks.told(change.number, context.build.sampled)
             self.failover.committed(is_own, change.number, change.index, now, change.node)
         elif isinstance(change, BlockSealed):
-            block = self._raft.ledger.sealed_block(change.number)
+            block = self._raft.replicated_state.sealed_block(change.number)
             payload_id = None if block is None else block.payload_id
             self.blocks.sealed(change.number, change.node, payload_id, change.block_hash, change.epoch, now)
             self.failover.committed(is_own, change.number, 0, now, change.node)

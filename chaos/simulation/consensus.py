@@ -21,8 +21,8 @@ from flashblocks.chaos.simulation.elections import ELECTION_S_MAX, ELECTION_S_MI
 from flashblocks.chaos.simulation.kernel import Process, resolve_future
 from flashblocks.chaos.simulation.network import Network
 from flashblocks.chaos.simulation.raft_disk import AppendEntries, RaftDisk
-from flashblocks.raft.elections import PREVOTE_FAVOUR_S, PREVOTE_RETRY_S
-from flashblocks.raft.node import EventCallback, LeadershipCallback, Member, Transferred
+from flashblocks.raft.elections import PREVOTE_HOLD_S, PREVOTE_RETRY_S
+from flashblocks.raft.node import LeadershipCallback, LeadershipTransferred, Member, StateChangeCallback
 from flashblocks.raft.replication import PreVotes, election_rank
 from flashblocks.replicated_state.commands import (
     Command,
@@ -84,7 +84,7 @@ class SimulatedRaftNode(ElectionsMixin):
         self.role_leader = False
         self._leader = ""
         self._candidate_votes: set[str] | None = None
-        self._pre_votes = PreVotes(len(members), PREVOTE_FAVOUR_S)
+        self._pre_votes = PreVotes(len(members), PREVOTE_HOLD_S)
         self._leader_contact_at = -1e9
         self._responded_at: dict[str, float] = {}
         self._next: dict[str, int] = {}
@@ -97,7 +97,7 @@ class SimulatedRaftNode(ElectionsMixin):
         self._deadline = 0.0
         self._timer_generation = 0
         self._leader_committed: int | None = None
-        self._event_callbacks: list[EventCallback] = []
+        self._event_callbacks: list[StateChangeCallback] = []
         self._leadership_callbacks: list[LeadershipCallback] = []
         self.on_voted: Callable[[], None] = lambda: None
         if variant.forgets_vote:
@@ -107,7 +107,7 @@ class SimulatedRaftNode(ElectionsMixin):
     # What the conductor sees
 
     @property
-    def ledger(self) -> ReplicatedState:
+    def replicated_state(self) -> ReplicatedState:
         """The ledger as applied here."""
         return self._ledger.state
 
@@ -136,7 +136,7 @@ class SimulatedRaftNode(ElectionsMixin):
     def _member(self, other: str, matched: int, last: int) -> Member:
         return Member(other, "", True, self._connected(other), matched, max(0, last - matched))
 
-    def on_state_change(self, callback: EventCallback) -> None:
+    def on_state_change(self, callback: StateChangeCallback) -> None:
         """Call back for every event applied on this member."""
         self._event_callbacks.append(callback)
 
@@ -153,7 +153,7 @@ class SimulatedRaftNode(ElectionsMixin):
 
     async def transfer_leadership(
         self, target: str | None, timeout_s: float
-    ) -> Transferred | Rejected | UnknownOutcome:
+    ) -> LeadershipTransferred | Rejected | UnknownOutcome:
         """Ask the target until it leads; Refused where it never was level, Unknown where it was asked and did not."""
         if not self.is_leader:
             return Rejected(RejectionReason.NOT_LEADER, "")
@@ -165,7 +165,7 @@ class SimulatedRaftNode(ElectionsMixin):
         finally:
             self._transferring = False
 
-    async def _transfer(self, target: str | None, deadline: float) -> Transferred | Rejected | UnknownOutcome:
+    async def _transfer(self, target: str | None, deadline: float) -> LeadershipTransferred | Rejected | UnknownOutcome:
         requested_at = float("-inf")
         while (leader := self.leader()) is None or leader == self.name:
             now = self._clock.now
@@ -175,7 +175,7 @@ class SimulatedRaftNode(ElectionsMixin):
             if now - requested_at > TRANSFER_RETRY_S and self._send_timeout_now(target):
                 requested_at = now
             await asyncio.sleep(TRANSFER_POLL_S)
-        return Transferred(leader, self.term)
+        return LeadershipTransferred(leader, self.term)
 
     def start(self) -> None:
         """Begin from the disk."""

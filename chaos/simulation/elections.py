@@ -10,7 +10,7 @@ import msgspec
 from flashblocks.chaos.simulation.kernel import Process
 from flashblocks.chaos.simulation.raft_disk import RaftDisk
 from flashblocks.raft.elections import prevote_retry_s
-from flashblocks.raft.replication import PreVotes, as_good_as
+from flashblocks.raft.replication import PreVotes, is_log_up_to_date
 from flashblocks.raft.settings import RaftSettings
 
 SETTINGS: Final = {field.name: field.default for field in msgspec.structs.fields(RaftSettings)}
@@ -65,7 +65,7 @@ class ElectionsMixin:
         if self.disk.rejoining:
             self._reset_election_timer(ELECTION_S_MAX, ELECTION_S_MAX)
             return
-        round_ = self._pre_votes.begin(self._process.clock.now, self.name)
+        round_ = self._pre_votes.start_round(self._process.clock.now, self.name)
         self._reset_election_timer(*prevote_retry_s(self._pre_votes.rounds))
         for other in self._others:
             self._post(
@@ -77,9 +77,9 @@ class ElectionsMixin:
         if term < self.disk.term:
             self._post(candidate, "on_higher_term", self.disk.term)
             return
-        complete = as_good_as(last_term, last_index, [(b"", self.disk.last_index, self.disk.last_term)])
+        complete = is_log_up_to_date(last_term, last_index, [(b"", self.disk.last_index, self.disk.last_term)])
         free = not self.disk.rejoining and not self._is_leader_alive()
-        if complete and free and self._pre_votes.favour(candidate, self._process.clock.now):
+        if complete and free and self._pre_votes.try_grant(candidate, self._process.clock.now):
             self._post(candidate, "on_pre_vote_granted", self.name, round_)
 
     def _is_leader_alive(self) -> bool:
@@ -88,8 +88,8 @@ class ElectionsMixin:
 
     def on_pre_vote_granted(self, voter: str, round_: int) -> None:
         """Somebody would vote for us."""
-        if not self.role_leader and self._pre_votes.grant(voter, round_, self._leader_contact_at):
-            self._pre_votes.take()
+        if not self.role_leader and self._pre_votes.record_grant(voter, round_, self._leader_contact_at):
+            self._pre_votes.consume_win()
             self._start_election()
 
     def on_timeout_now(self, term: int) -> None:
@@ -116,7 +116,7 @@ class ElectionsMixin:
             self._step_down(term)
         if term < disk.term or disk.rejoining:
             return
-        complete = as_good_as(last_term, last_index, [(b"", self.disk.last_index, self.disk.last_term)])
+        complete = is_log_up_to_date(last_term, last_index, [(b"", self.disk.last_index, self.disk.last_term)])
         if complete and disk.voted_for in ("", candidate) and not self.role_leader:
             disk.voted_for = candidate
             self._reset_election_timer(ELECTION_S_MIN, ELECTION_S_MAX)

@@ -71,7 +71,7 @@ class FaultInjector:
 
     def _leader(self) -> str:
         leading = [
-            (conductor.raft.ledger.epoch, group)
+            (conductor.raft.replicated_state.epoch, group)
             for group in self._groups
             if (conductor := self._network.slots[f"{group}/conductor"].component) is not None
             and conductor.control.core.epoch is not None
@@ -356,7 +356,7 @@ async def _ignore_rejection(command: Coroutine[Any, Any, Any]) -> None:
 
 async def _rewind(conductor: Conductor, blocks: int) -> None:
     """conductor_rewind by so many blocks; by none, the open one ends."""
-    state = conductor.raft.ledger
+    state = conductor.raft.replicated_state
     target = state.sealed_block(state.head_number - blocks)
     number, block_hash = state.head if target is None else (target.number, target.block_hash)
     await _ignore_rejection(conductor.rewinds.rewind(number, data(block_hash), "an operator says so"))
@@ -364,7 +364,7 @@ async def _rewind(conductor: Conductor, blocks: int) -> None:
 
 def _try_seal_poison(conductor: Conductor) -> bool:
     """A block with a hash that is none is committed; whether one is."""
-    state, epoch = conductor.raft.ledger, conductor.control.core.epoch
+    state, epoch = conductor.raft.replicated_state, conductor.control.core.epoch
     if state.head_hash == POISON_BLOCK_HASH:
         return True
     if epoch is not None and state.open_block is None and state.sealed_blocks:
@@ -381,7 +381,7 @@ def _try_seal_poison(conductor: Conductor) -> bool:
 
 def _try_rewind_poison(conductor: Conductor) -> bool:
     """conductor_rewind to the block before it; whether the ledger has none."""
-    if conductor.raft.ledger.head_hash == POISON_BLOCK_HASH:
+    if conductor.raft.replicated_state.head_hash == POISON_BLOCK_HASH:
         asyncio.get_running_loop().create_task(_rewind(conductor, 1))
         return False
     return conductor.control.core.epoch is not None

@@ -237,7 +237,7 @@ class Listener:
         for group in cluster.groups:
             if group.conductor is None:
                 continue
-            view = group.conductor.component.raft.ledger
+            view = group.conductor.component.raft.replicated_state
             blocks = [*view.sealed_blocks, *([view.open_block] if view.open_block is not None else [])]
             sealed |= {(block.number, entry.index): entry.digest for block in blocks for entry in block.entries}
         return [key for key, digest in self.seen.items() if sealed.get(key) != digest]

@@ -45,14 +45,16 @@ async def test_paused_conductor_passes_on_transferred_leadership(tmp_path: Path,
     async with closing(target), cluster(tmp_path, 3) as running:
         leader = await until(lambda: running.leader, "a leader")
         successor = next(group for group in running.groups if group is not leader)
-        epoch = leader.conductor.component.raft.ledger.epoch
+        epoch = leader.conductor.component.raft.replicated_state.epoch
         fault = TransferToPaused(target, endpoints_entry(running, leader), endpoints_entry(running, successor))
         await fault.prepare()
         await fault.inject()
         await until(
             lambda: running.leader not in (None, successor) and running.leader.conductor, "somebody who may act leads"
         )
-        assert running.leader.conductor.component.raft.ledger.epoch >= epoch + 2, "the paused one had it in between"
+        assert running.leader.conductor.component.raft.replicated_state.epoch >= epoch + 2, (
+            "the paused one had it in between"
+        )
         await asyncio.to_thread(fault.abandon)
 
 

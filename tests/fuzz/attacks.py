@@ -297,7 +297,7 @@ async def raft(port: int, password: bytes, context: bytes, random: Random, count
         try:
             writer.write(hello)
             async with asyncio.timeout(ANSWER_S_MAX):
-                while not channel.keyed:
+                while not channel.has_keys:
                     channel.feed(await reader.readexactly(40))
             name = random.choice(("zz-guest", "sequencer-0", "", "z" * 500))
             version = random.choice((1, 2, -1))
@@ -308,7 +308,7 @@ async def raft(port: int, password: bytes, context: bytes, random: Random, count
                 for _ in range(5)
             ]
             for message in said:
-                writer.write(b"".join(channel.seal(message)))
+                writer.write(b"".join(channel.encrypt(message)))
             async with asyncio.timeout(PAUSE_S):
                 await reader.read(65_536)
         except (TimeoutError, OSError, EOFError, ChannelError):

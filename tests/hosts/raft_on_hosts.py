@@ -46,14 +46,14 @@ class HostedCluster(LocalCluster):
             stdout=asyncio.subprocess.PIPE,
             limit=LINE_BYTES_MAX,
         )
-        member = self.members[name] = MemberProcess(name, process, self._on_fact)
+        member = self.members[name] = MemberProcess(name, process, self._on_report)
         async with asyncio.timeout(READY_TIMEOUT_S):
             await member.ready.wait()
         return member
 
     async def kill(self, name: str) -> float:
         """SIGKILL a member: its pid is a number of its host's own; the moment it was sent."""
-        pid = next(fact["pid"] for fact in self.members[name].facts if "ready" in fact)
+        pid = next(fact["pid"] for fact in self.members[name].reports if "ready" in fact)
         moment = time.monotonic()
         self._machines[name].run("kill", "-KILL", str(pid))
         await self.members[name].stop()

@@ -37,7 +37,7 @@ async def test_a_leader_is_found_however_far_the_others_are(five: Machines, dela
         leader, fact = await cluster.acked_after(0.0, NEXT_S_MAX)
         for _ in range(KILLS):
             killed_at = await cluster.kill(leader)
-            successor, fact = await cluster.acked_after(killed_at + 2 * delay_s, NEXT_S_MAX, but=leader)
+            successor, fact = await cluster.acked_after(killed_at + 2 * delay_s, NEXT_S_MAX, excluding=leader)
             gap_ms = (fact["at"] - killed_at) * 1000
             FIGURES.append(f"members {delay_s * 1000:.0f} ms apart, loss {loss}: next commit after {gap_ms:.0f} ms")
             await cluster.start(leader)

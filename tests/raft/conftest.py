@@ -13,7 +13,7 @@ from tests.ports import free_ports
 from tests.waiting import until
 
 SMALL_SEGMENT_BYTES = 1024 * 1024
-PATIENT = {
+LONG_TIMEOUTS = {
     "raft_min_timeout_s": 1.2,
     "raft_max_timeout_s": 1.5,
     "leader_fallback_timeout_s": 1.0,
@@ -22,7 +22,7 @@ PATIENT = {
 """Time-outs under which a busy machine does not look like a dead leader; a closed connection counts at once."""
 
 
-class Group:
+class RaftGroup:
     """Nodes "n0" … of one group; `settings(name)` may be changed before a (re)start."""
 
     def __init__(self, directory: Path, members: int, **changes) -> None:
@@ -30,7 +30,7 @@ class Group:
         names = [f"n{number}" for number in range(members)]
         self.peers = dict(zip(names, (f"127.0.0.1:{port}" for port in free_ports(members)), strict=True))
         self.password = os.urandom(32)
-        self.changes = {"segment_bytes": SMALL_SEGMENT_BYTES, "free_space_bytes_min": 1, **PATIENT, **changes}
+        self.changes = {"segment_bytes": SMALL_SEGMENT_BYTES, "free_space_bytes_min": 1, **LONG_TIMEOUTS, **changes}
         self.nodes = {name: RaftNode(self.settings(name)) for name in names}
 
     def settings(self, name: str, **changes) -> RaftSettings:
@@ -48,17 +48,17 @@ class Group:
         for name in names or self.nodes:
             await self.nodes[name].start()
 
-    async def leader(self, *, but: str | None = None) -> RaftNode:
+    async def leader(self, *, excluding: str | None = None) -> RaftNode:
         """The node that leads and has applied everything committed before."""
         found: list[RaftNode] = []
 
-        def one_leads() -> bool:
+        def has_leader() -> bool:
             found[:] = [
-                node for node in self.nodes.values() if node.is_leader and node.caught_up and node.node_id != but
+                node for node in self.nodes.values() if node.is_leader and node.caught_up and node.node_id != excluding
             ]
             return bool(found)
 
-        await until(one_leads)
+        await until(has_leader)
         return max(found, key=lambda node: node.term)
 
     async def close(self) -> None:
@@ -72,11 +72,11 @@ def until_fixture() -> Callable[[Callable[[], bool]], Awaitable[None]]:
 
 
 @pytest.fixture
-async def make_group(tmp_path) -> AsyncIterator[Callable[..., Group]]:
-    groups: list[Group] = []
+async def make_group(tmp_path) -> AsyncIterator[Callable[..., RaftGroup]]:
+    groups: list[RaftGroup] = []
 
-    def make(members: int = 3, **changes) -> Group:
-        group = Group(tmp_path, members, **changes)
+    def make(members: int = 3, **changes) -> RaftGroup:
+        group = RaftGroup(tmp_path, members, **changes)
         groups.append(group)
         return group
 

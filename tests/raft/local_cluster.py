@@ -19,7 +19,7 @@ from tests.ports import free_ports
 from tests.raft.member import Load, MemberConfig
 
 READY_TIMEOUT_S: Final = 60.0
-ASK_TIMEOUT_S: Final = 10.0
+REQUEST_TIMEOUT_S: Final = 10.0
 STOP_TIMEOUT_S: Final = 5.0
 LINE_BYTES_MAX: Final = 64 * 1024 * 1024
 POLL_S: Final = 0.002
@@ -28,11 +28,13 @@ POLL_S: Final = 0.002
 class MemberProcess:
     """One running member: its process, and every fact it told."""
 
-    def __init__(self, name: str, process: asyncio.subprocess.Process, on_fact: Callable[[str, dict[str, Any]], None]):
+    def __init__(
+        self, name: str, process: asyncio.subprocess.Process, on_report: Callable[[str, dict[str, Any]], None]
+    ):
         self.name = name
         self.process = process
-        self.facts: list[dict[str, Any]] = []
-        self._on_fact = on_fact
+        self.reports: list[dict[str, Any]] = []
+        self._on_report = on_report
         self._replies: dict[int, asyncio.Future[Any]] = {}
         self._ids = count()
         self.ready = asyncio.Event()
@@ -41,22 +43,22 @@ class MemberProcess:
     async def _read(self) -> None:
         assert self.process.stdout is not None
         while line := await self.process.stdout.readline():
-            fact = msgspec.json.decode(line)
-            if "reply" in fact:
-                self._replies.pop(fact["reply"]).set_result(fact["result"])
+            report = msgspec.json.decode(line)
+            if "reply" in report:
+                self._replies.pop(report["reply"]).set_result(report["result"])
                 continue
-            self.facts.append(fact)
-            self._on_fact(self.name, fact)
-            if "ready" in fact:
+            self.reports.append(report)
+            self._on_report(self.name, report)
+            if "ready" in report:
                 self.ready.set()
 
-    async def ask(self, kind: str, **more: Any) -> Any:
+    async def request(self, kind: str, **more: Any) -> Any:
         """Send a request and await its answer; raises TimeoutError."""
         assert self.process.stdin is not None
         number = next(self._ids)
         reply = self._replies[number] = asyncio.get_running_loop().create_future()
         self.process.stdin.write(msgspec.json.encode({"id": number, "ask": kind, **more}) + b"\n")
-        async with asyncio.timeout(ASK_TIMEOUT_S):
+        async with asyncio.timeout(REQUEST_TIMEOUT_S):
             return await reply
 
     def signal(self, number: signal.Signals) -> None:
@@ -129,7 +131,7 @@ class LocalCluster:
             limit=LINE_BYTES_MAX,
             env={**os.environ, "PYTHONPATH": str(Path(__file__).parents[1])},
         )
-        member = self.members[name] = MemberProcess(name, process, self._on_fact)
+        member = self.members[name] = MemberProcess(name, process, self._on_report)
         async with asyncio.timeout(READY_TIMEOUT_S):
             await member.ready.wait()
         return member
@@ -138,20 +140,26 @@ class LocalCluster:
         """Where a member keeps its journal."""
         return self._directory / name
 
-    def _on_fact(self, name: str, fact: dict[str, Any]) -> None:
-        if "acked" in fact:
-            self.acked.append((name, fact))
+    def _on_report(self, name: str, report: dict[str, Any]) -> None:
+        if "acked" in report:
+            self.acked.append((name, report))
 
-    async def acked_after(self, moment: float, timeout_s: float, but: str | None = None) -> tuple[str, dict[str, Any]]:
+    async def acked_after(
+        self, moment: float, timeout_s: float, excluding: str | None = None
+    ) -> tuple[str, dict[str, Any]]:
         """The first flashblock acknowledged later than `moment` by any member `but` that one; raises TimeoutError."""
         async with asyncio.timeout(timeout_s):
             while True:
-                for name, fact in reversed(self.acked):
-                    if fact["at"] <= moment:
+                for name, report in reversed(self.acked):
+                    if report["at"] <= moment:
                         break
-                    if name != but:
+                    if name != excluding:
                         return min(
-                            ((who, what) for who, what in self.acked if what["at"] > moment and who != but),
+                            (
+                                (member_name, ack)
+                                for member_name, ack in self.acked
+                                if ack["at"] > moment and member_name != excluding
+                            ),
                             key=lambda item: float(item[1]["at"]),
                         )
                 await asyncio.sleep(POLL_S)
@@ -165,15 +173,17 @@ class LocalCluster:
 
     async def set_load(self, load: Load) -> None:
         """Change pace and size on all members."""
-        await asyncio.gather(*(member.ask("load", load=msgspec.to_builtins(load)) for member in self.members.values()))
+        await asyncio.gather(
+            *(member.request("load", load=msgspec.to_builtins(load)) for member in self.members.values())
+        )
 
-    async def level(self, timeout_s: float) -> list[dict[str, Any]]:
+    async def wait_until_in_sync(self, timeout_s: float) -> list[dict[str, Any]]:
         """Wait until every member has the same ledger (with the load off); their ledgers. Raises TimeoutError."""
         async with asyncio.timeout(timeout_s):
             while True:
-                ledgers = await asyncio.gather(*(member.ask("ledger") for member in self.members.values()))
-                if all(ledger == ledgers[0] for ledger in ledgers):
-                    return list(ledgers)
+                states = await asyncio.gather(*(member.request("ledger") for member in self.members.values()))
+                if all(state == states[0] for state in states):
+                    return list(states)
                 await asyncio.sleep(POLL_S * 10)
 
     async def close(self) -> None:

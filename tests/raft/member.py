@@ -77,7 +77,7 @@ class Member:
             **config.raft,
         )
         self.node = RaftNode(self._settings)
-        self.node.on_event(self._on_event)
+        self.node.on_state_change(self._on_state_change)
         self.node.on_leadership(lambda leading, term: emit(leading=leading, term=term))
         self.node.on_fault(lambda fault: emit(fault=fault))
 
@@ -100,16 +100,16 @@ class Member:
         try:
             while line := await reader.readline():
                 request = msgspec.json.decode(line)
-                emit(reply=request["id"], result=await self._answer(request))
+                emit(reply=request["id"], result=await self._handle_request(request))
         finally:
             transport.close()
 
-    async def _answer(self, request: dict[str, Any]) -> Any:
+    async def _handle_request(self, request: dict[str, Any]) -> Any:
         kind = request["ask"]
         if kind == "status":
             return self.node.status()
         if kind == "ledger":
-            return describe(self.node.ledger)
+            return describe_state(self.node.replicated_state)
         if kind == "load":
             self._load = msgspec.convert(request["load"], Load)
             return None
@@ -130,67 +130,73 @@ class Member:
 
     async def _lead(self, epoch: int) -> None:
         due = time.monotonic()
-        while self._load.leads and self.node.is_leader and self.node.ledger.epoch == epoch:
+        while self._load.leads and self.node.is_leader and self.node.replicated_state.epoch == epoch:
             if not isinstance(await self._step(epoch), Accepted):
                 return
             due = max(due + self._load.interval_s, time.monotonic() - self._load.interval_s)
             await asyncio.sleep(max(0.0, due - time.monotonic()))
 
     async def _step(self, epoch: int) -> ProposalOutcome:
-        view = self.node.ledger
-        if view.open_block is not None and len(view.open_block.entries) >= self._config.flashblocks_per_block:
-            block = view.open_block
+        state = self.node.replicated_state
+        if state.open_block is not None and len(state.open_block.entries) >= self._config.flashblocks_per_block:
+            block = state.open_block
             seal = Seal(epoch, self.node.node_id, block.number, block.payload_id, block.last_index, block.block_hash)
             outcome = await self.node.propose(seal, PROPOSAL_TIMEOUT_S)
             if not isinstance(outcome, Accepted):
                 emit(seal=repr(outcome))
                 return outcome
-            view = self.node.ledger
-        command = next_append(view, epoch, self.node.node_id, self._load.body_bytes)
-        began = time.monotonic()
+            state = self.node.replicated_state
+        command = next_append(state, epoch, self.node.node_id, self._load.body_bytes)
+        started_at = time.monotonic()
         outcome = await self.node.propose(command, PROPOSAL_TIMEOUT_S)
         at = time.monotonic()
         if isinstance(outcome, Accepted):
-            emit(acked=[command.number, command.index, command.digest.hex(), epoch], at=at, latency_s=at - began)
+            emit(acked=[command.number, command.index, command.digest.hex(), epoch], at=at, latency_s=at - started_at)
         else:
             emit(unacked=repr(outcome), at=at)
         return outcome
 
-    def _on_event(self, event: StateChange, replayed: bool) -> None:
-        if isinstance(event, EpochClaimed | SnapshotRestored):
-            emit(event=type(event).__name__, epoch=event.epoch, node=event.node, replayed=replayed, at=time.monotonic())
-        elif isinstance(event, FlashblockAppended | BlockSealed) and replayed:
-            emit(event=type(event).__name__, number=event.number, replayed=True)
+    def _on_state_change(self, change: StateChange, replayed: bool) -> None:
+        if isinstance(change, EpochClaimed | SnapshotRestored):
+            emit(
+                event=type(change).__name__,
+                epoch=change.epoch,
+                node=change.node,
+                replayed=replayed,
+                at=time.monotonic(),
+            )
+        elif isinstance(change, FlashblockAppended | BlockSealed) and replayed:
+            emit(event=type(change).__name__, number=change.number, replayed=True)
 
 
-def next_append(view: ReplicatedState, epoch: int, node: str, body_bytes: int) -> Append:
+def next_append(state: ReplicatedState, epoch: int, node: str, body_bytes: int) -> Append:
     """The next flashblock of random bytes on top of what is committed."""
     body = os.urandom(body_bytes)
     digest = hashlib.sha256(body).digest()
-    if view.open_block is not None:
-        number, index, payload_id = view.open_block.number, len(view.open_block.entries), view.open_block.payload_id
+    if state.open_block is not None:
+        number, index, payload_id = state.open_block.number, len(state.open_block.entries), state.open_block.payload_id
     else:
-        number, index, payload_id = view.head_number + 1, 0, digest[:8]
+        number, index, payload_id = state.head_number + 1, 0, digest[:8]
     block_hash = hashlib.sha256(number.to_bytes(8, "big") + index.to_bytes(8, "big") + digest).digest()
-    return Append(epoch, node, payload_id, number, index, view.head_hash, block_hash, digest, body)
+    return Append(epoch, node, payload_id, number, index, state.head_hash, block_hash, digest, body)
 
 
-def describe(view: ReplicatedState) -> dict[str, Any]:
+def describe_state(state: ReplicatedState) -> dict[str, Any]:
     """A ledger's contents as JSON: head, epoch, and [number, index, digest] of every kept flashblock."""
-    kept = [(block.number, entry) for block in view.sealed_blocks for entry in block.entries]
-    if view.open_block is not None:
-        kept += [(view.open_block.number, entry) for entry in view.open_block.entries]
+    kept = [(block.number, entry) for block in state.sealed_blocks for entry in block.entries]
+    if state.open_block is not None:
+        kept += [(state.open_block.number, entry) for entry in state.open_block.entries]
     return {
-        "epoch": view.epoch,
-        "head": view.head_number,
-        "head_hash": view.head_hash.hex(),
+        "epoch": state.epoch,
+        "head": state.head_number,
+        "head_hash": state.head_hash.hex(),
         "flashblocks": [[number, entry.index, entry.digest.hex()] for number, entry in kept],
     }
 
 
-def emit(**fact: Any) -> None:
+def emit(**report: Any) -> None:
     """One fact as a JSON line on stdout."""
-    sys.stdout.buffer.write(msgspec.json.encode(fact) + b"\n")
+    sys.stdout.buffer.write(msgspec.json.encode(report) + b"\n")
     sys.stdout.buffer.flush()
 
 

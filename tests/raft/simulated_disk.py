@@ -7,14 +7,14 @@ from pathlib import Path
 SECTOR_BYTES = 512
 
 
-class Disk:
+class SimulatedDisk:
     """One member's directory, whose files are written for real; what of it is safe is remembered here."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._names: dict[str, int] = {}
         """Names that are safe → a descriptor of their file, which also keeps its inode from being used again."""
-        self._safe: dict[int, bytes] = {}
+        self._durable: dict[int, bytes] = {}
         """Inode → contents."""
 
     def sync_names(self) -> None:
@@ -23,18 +23,18 @@ class Disk:
         files = [path for path in self._directory.iterdir() if path.is_file()]
         self._names = {path.name: os.open(path, os.O_RDONLY) for path in files}
         inodes = {os.fstat(descriptor).st_ino for descriptor in self._names.values()}
-        self._safe = {inode: data for inode, data in self._safe.items() if inode in inodes}
+        self._durable = {inode: data for inode, data in self._durable.items() if inode in inodes}
 
     def sync_file(self, path: Path) -> None:
         """A file was synced: its contents are safe, its name may not be."""
-        self._safe[path.stat().st_ino] = path.read_bytes()
+        self._durable[path.stat().st_ino] = path.read_bytes()
 
     def lose_power(self, kept: Callable[[], bool]) -> None:
         """Put the directory back to what is safe; each sector written since is `kept` or not."""
         found = {}
         for name, descriptor in self._names.items():
-            safe, written = self._safe.get(os.fstat(descriptor).st_ino, b""), Path(f"/proc/self/fd/{descriptor}")
-            found[name] = _mixed(safe, written.read_bytes(), kept)
+            durable, written = self._durable.get(os.fstat(descriptor).st_ino, b""), Path(f"/proc/self/fd/{descriptor}")
+            found[name] = _mix_sectors(durable, written.read_bytes(), kept)
         for path in self._directory.iterdir():
             if path.is_file():
                 path.unlink()
@@ -51,12 +51,12 @@ class Disk:
         self._names = {}
 
 
-def _mixed(safe: bytes, written: bytes, kept: Callable[[], bool]) -> bytes:
-    if len(safe) != len(written):
-        return written if kept() else safe
-    mixed = bytearray(safe)
-    for start in range(0, len(safe), SECTOR_BYTES):
+def _mix_sectors(durable: bytes, written: bytes, kept: Callable[[], bool]) -> bytes:
+    if len(durable) != len(written):
+        return written if kept() else durable
+    mixed = bytearray(durable)
+    for start in range(0, len(durable), SECTOR_BYTES):
         sector = slice(start, start + SECTOR_BYTES)
-        if safe[sector] != written[sector] and kept():
+        if durable[sector] != written[sector] and kept():
             mixed[sector] = written[sector]
     return bytes(mixed)

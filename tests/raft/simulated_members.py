@@ -13,14 +13,14 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from flashblocks.raft import syncobj
-from flashblocks.raft.journal import Journal, move_aside
-from flashblocks.raft.membership import ChangeRefused, MemberChange
+from flashblocks.raft.journal import Journal, quarantine_journal
+from flashblocks.raft.membership import MemberChange, MemberChangeRejected
 from flashblocks.raft.settings import RaftSettings
 from flashblocks.raft.syncobj import LEADER, Consensus
 from flashblocks.raft.transport import _decode_message, _encode
 from flashblocks.replicated_state.state_machine import Accepted, Claim, EpochClaimed, Seal, encode_command
 from tests.raft.member import next_append
-from tests.raft.simulated_disk import Disk
+from tests.raft.simulated_disk import SimulatedDisk
 
 NAMES = [f"n{number}" for number in range(5)]
 STEP_S = 0.008
@@ -45,7 +45,7 @@ FAULTS = (
     "member",
 )
 MEMBERS_MIN = 3
-AMNESIACS_MAX = 2
+LOST_JOURNALS_MAX = 2
 """So many journals may be lost at a time: with more, a majority would not know what it acknowledged."""
 
 
@@ -61,13 +61,13 @@ class World:
         self.directory = directory
         self.now = 1000.0
         self.nodes: dict[str, SimulatedNode] = {}
-        self.cut: set[tuple[str, str]] = set()
+        self.cut_links: set[tuple[str, str]] = set()
         self.connection_ids = 0
         self.leaders: dict[int, str] = {}
         self.applied: dict[int, bytes] = {}
         self.acknowledged: dict[tuple[int, int], bytes] = {}
         self.proposes = True
-        self.disks = {directory / name: Disk(directory / name) for name in NAMES}
+        self.disks = {directory / name: SimulatedDisk(directory / name) for name in NAMES}
 
     def sync(self, descriptor: int) -> None:
         """`os.fsync` and `os.fdatasync`, for everybody's disk."""
@@ -85,7 +85,7 @@ class SimulatedTransport:
     """The transport's interface over the world's queues. Each end believes in a connection until it learns better."""
 
     ready = True
-    rejected = 0
+    rejected_connections = 0
     world: World
 
     def __init__(self, settings, poller, clock) -> None:
@@ -93,7 +93,7 @@ class SimulatedTransport:
         self.timeout_s = settings.connection_timeout_s
         self.peers = {}
         self.open: dict[str, int] = {}
-        self.heard: dict[str, float] = {}
+        self.last_contact_at: dict[str, float] = {}
         self.inbox: dict[str, deque] = {name: deque() for name in NAMES}
         self.on_peer_death = None
 
@@ -101,21 +101,21 @@ class SimulatedTransport:
         self.deliver = callback
 
     def setOnNodeConnectedCallback(self, callback) -> None:
-        self.up = callback
+        self.on_connected = callback
 
     def setOnNodeDisconnectedCallback(self, callback) -> None:
-        self.down = callback
+        self.on_disconnected = callback
 
     def _ignore(self, *_) -> None:
         pass
 
     setOnReadonlyNodeConnectedCallback = setOnReadonlyNodeDisconnectedCallback = setOnUtilityMessageCallback = _ignore
-    tryGetReady = waitReady = destroy = introduce_as = follow = _ignore
+    tryGetReady = waitReady = destroy = set_membership = set_leader = _ignore
 
     def addNode(self, node) -> None:
         self.peers[node.id] = node
         if node.id in self.open:
-            self.up(node)
+            self.on_connected(node)
 
     def dropNode(self, node) -> None:
         del self.peers[node.id]
@@ -123,7 +123,7 @@ class SimulatedTransport:
         self.inbox[node.id].clear()
 
     def peer(self, name: str):
-        return self.peers.get(name) or self.make_guest(name)
+        return self.peers.get(name) or self.create_non_member(name)
 
     def connected(self) -> set[str]:
         return set(self.open)
@@ -146,30 +146,30 @@ class SimulatedTransport:
         if self.open.pop(name, None) is None:
             return
         self.inbox[name].clear()
-        self.down(self.peer(name))
+        self.on_disconnected(self.peer(name))
         if death:
             self.on_peer_death(self.peer(name))
 
     def connect(self, name: str, connection: int) -> None:
         self.close(name)
         self.open[name] = connection
-        self.heard[name] = self.world.now
-        self.up(self.peer(name))
+        self.last_contact_at[name] = self.world.now
+        self.on_connected(self.peer(name))
 
-    def upkeep(self) -> None:
+    def maintain_links(self) -> None:
         for name, connection in list(self.open.items()):
             other = self.world.nodes[name]
-            if (name, self.name) not in self.world.cut and not other.paused:
+            if (name, self.name) not in self.world.cut_links and not other.paused:
                 if other.transport is None or other.transport.open.get(self.name) != connection:
                     self.close(name, death=True)  # its FIN or RST arrives
                     continue
-                self.heard[name] = self.world.now
-            if self.world.now - self.heard[name] > self.timeout_s:
+                self.last_contact_at[name] = self.world.now
+            if self.world.now - self.last_contact_at[name] > self.timeout_s:
                 self.close(name)
 
     def receive(self) -> None:
         for name, inbox in self.inbox.items():
-            while inbox and inbox[0][0] <= self.world.now and (name, self.name) not in self.world.cut:
+            while inbox and inbox[0][0] <= self.world.now and (name, self.name) not in self.world.cut_links:
                 _, connection, data = inbox.popleft()
                 if self.open.get(name) == connection:
                     self.deliver(self.peer(name), _decode_message(data))
@@ -233,12 +233,12 @@ class SimulatedNode:
         self.crash()
         self.world.disks[self.settings.data_dir].lose_power(lambda: self.world.random.random() < kept)
 
-    def on_event_applied(self, event, replayed) -> None:
-        if self.consensus is None or not isinstance(event, EpochClaimed) or event.node != self.name:
+    def on_change_applied(self, change, replayed) -> None:
+        if self.consensus is None or not isinstance(change, EpochClaimed) or change.node != self.name:
             return
-        leads_in_it = self.consensus.role() == LEADER and self.consensus.figures()["term"] == event.epoch
+        leads_in_it = self.consensus.role() == LEADER and self.consensus.stats()["term"] == change.epoch
         assert not (leads_in_it and replayed), (
-            f"{self.name} is told of its claim {event.epoch} as if it were an old one"
+            f"{self.name} is told of its claim {change.epoch} as if it were an old one"
         )
 
     def on_role_changed(self, leading: bool, term: int) -> None:
@@ -258,21 +258,21 @@ class SimulatedNode:
 
     def propose(self) -> None:
         consensus = self.consensus
-        view, term = consensus.ledger.state, consensus.figures()["term"]
-        if (view.epoch, view.owner) != (term, self.name) and self.world.random.random() < 0.8:
-            consensus.submit(encode_command(Claim(term, self.name)), lambda answer, reason: None)
+        state, term = consensus.state_machine.state, consensus.stats()["term"]
+        if (state.epoch, state.owner) != (term, self.name) and self.world.random.random() < 0.8:
+            consensus.submit(encode_command(Claim(term, self.name)), lambda result, reason: None)
             return
         # Sometimes a command of an epoch that is over, as a leader in error would send it.
-        epoch = view.epoch
-        if view.open_block is not None and self.world.random.random() < 0.3:
-            block = view.open_block
+        epoch = state.epoch
+        if state.open_block is not None and self.world.random.random() < 0.3:
+            block = state.open_block
             seal = Seal(epoch, self.name, block.number, block.payload_id, block.last_index, block.block_hash)
-            consensus.submit(encode_command(seal), lambda answer, reason: None)
+            consensus.submit(encode_command(seal), lambda result, reason: None)
             return
-        command = next_append(view, epoch, self.name, self.world.random.choice((10, 100, 2000)))
+        command = next_append(state, epoch, self.name, self.world.random.choice((10, 100, 2000)))
 
-        def acknowledged(answer, reason) -> None:
-            if isinstance(answer, Accepted):
+        def acknowledged(result, reason) -> None:
+            if isinstance(result, Accepted):
                 known = self.world.acknowledged.setdefault((command.number, command.index), command.digest)
                 assert known == command.digest, "two acknowledged flashblocks at one index"
 
@@ -284,7 +284,7 @@ def connect(world: World) -> None:
     for position, name in enumerate(NAMES):
         for other in NAMES[:position]:
             one, two = world.nodes[name], world.nodes[other]
-            reachable = not {(name, other), (other, name)} & world.cut and not one.paused and not two.paused
+            reachable = not {(name, other), (other, name)} & world.cut_links and not one.paused and not two.paused
             if not reachable or one.transport is None or two.transport is None:
                 continue
             if other not in one.transport.peers and name not in two.transport.peers:
@@ -297,18 +297,18 @@ def connect(world: World) -> None:
                 two.transport.connect(name, world.connection_ids)
 
 
-def amnesiacs(world: World) -> int:
+def count_lost_journals(world: World) -> int:
     """How many lost their journal or disk and have not caught up since."""
     directories = [world.directory / name for name in NAMES]
     return sum((one / "rejoining").exists() or not (one / "vote").exists() for one in directories)
 
 
-def shrunk(world: World) -> bool:
+def has_removed_members(world: World) -> bool:
     """Whether somebody may count fewer members than there are: then two lost journals may be one too many."""
     return any(node.members < len(NAMES) for node in world.nodes.values())
 
 
-def disturb(world: World) -> None:
+def inject_fault(world: World) -> None:
     """One random fault, or the end of one."""
     chance = world.random.random
     up = [node for node in world.nodes.values() if node.consensus is not None]
@@ -318,9 +318,9 @@ def disturb(world: World) -> None:
     fault = world.random.choice(FAULTS)
     if fault == "crash" and victim.consensus is not None and len(down) < 3:
         victim.crash()
-        if chance() < 0.25 and amnesiacs(world) < AMNESIACS_MAX and not shrunk(world):
+        if chance() < 0.25 and count_lost_journals(world) < LOST_JOURNALS_MAX and not has_removed_members(world):
             if chance() < 0.4:
-                move_aside(victim.settings.data_dir)
+                quarantine_journal(victim.settings.data_dir)
             else:
                 shutil.rmtree(victim.settings.data_dir)
     elif fault == "power" and victim.consensus is not None:
@@ -338,22 +338,22 @@ def disturb(world: World) -> None:
         for inside in side:
             for outside in set(NAMES) - side:
                 if kind != "deaf":
-                    world.cut.add((inside, outside))
+                    world.cut_links.add((inside, outside))
                 if kind != "mute":
-                    world.cut.add((outside, inside))
+                    world.cut_links.add((outside, inside))
     elif fault == "heal":
-        world.cut.clear()
+        world.cut_links.clear()
     elif fault == "pause" and victim.consensus is not None:
         victim.paused = True
     elif fault == "resume":
         for node in world.nodes.values():
             node.paused = False
-    elif fault == "member" and leaders and not amnesiacs(world):
+    elif fault == "member" and leaders and not count_lost_journals(world):
         change_members(leaders[0].consensus, world.random.choice(NAMES))
     elif fault == "transfer" and leaders:
         target = world.random.choice(NAMES)
         if target != leaders[0].name:
-            leaders[0].consensus.hand_over(target, lambda answer, reason: None)
+            leaders[0].consensus.transfer_leadership(target, lambda result, reason: None)
 
 
 def change_members(leader: CheckedConsensus, name: str) -> None:
@@ -362,41 +362,41 @@ def change_members(leader: CheckedConsensus, name: str) -> None:
     if not gone and len(leader.membership.addresses) <= MEMBERS_MIN:
         return
     change = MemberChange(name, address_of(name) if gone else None)
-    with contextlib.suppress(ChangeRefused):
-        leader.propose_change(change, lambda answer, reason: None)
+    with contextlib.suppress(MemberChangeRejected):
+        leader.propose_change(change, lambda result, reason: None)
 
 
-def take_everybody_back(world: World) -> None:
+def restore_all_members(world: World) -> None:
     for node in world.nodes.values():
         if node.consensus is not None and node.consensus.role() == LEADER:
             for name in set(NAMES) - set(node.consensus.membership.addresses):
                 change_members(node.consensus, name)
 
 
-def run(world: World, seconds: float, disturbing: bool, until=lambda: False) -> None:
+def run(world: World, seconds: float, with_faults: bool, until=lambda: False) -> None:
     end = world.now + seconds
     while world.now < end and not until():
         world.now += STEP_S
-        if disturbing and world.random.random() < 0.08:
-            disturb(world)
+        if with_faults and world.random.random() < 0.08:
+            inject_fault(world)
         connect(world)
-        if not disturbing:
-            take_everybody_back(world)
+        if not with_faults:
+            restore_all_members(world)
         for name in world.random.sample(NAMES, len(NAMES)):
             world.nodes[name].step()
 
 
-def agreed(world: World) -> bool:
+def has_converged(world: World) -> bool:
     consensuses = [node.consensus for node in world.nodes.values()]
     if any(consensus is not None and len(consensus.membership.addresses) < len(NAMES) for consensus in consensuses):
         return False
     if any(consensus is None or not consensus.is_caught_up() or consensus.rejoining for consensus in consensuses):
         return False
-    return len({consensus.figures()["last_applied"] for consensus in consensuses}) == 1
+    return len({consensus.stats()["last_applied"] for consensus in consensuses}) == 1
 
 
 @contextlib.contextmanager
-def world_of(directory: Path, seed: int, monkeypatch) -> Iterator[World]:
+def create_world(directory: Path, seed: int, monkeypatch) -> Iterator[World]:
     """Five nodes that have just started; they are ended with it."""
     world = World(directory, seed)
     monkeypatch.setattr(SimulatedTransport, "world", world, raising=False)
@@ -420,33 +420,33 @@ def world_of(directory: Path, seed: int, monkeypatch) -> Iterator[World]:
 
 
 def simulate(directory: Path, seed: int, monkeypatch) -> World:
-    with world_of(directory, seed, monkeypatch) as world:
-        run(world, 2.0, disturbing=False)
-        run(world, CHAOS_S, disturbing=True)
-        world.cut.clear()
+    with create_world(directory, seed, monkeypatch) as world:
+        run(world, 2.0, with_faults=False)
+        run(world, CHAOS_S, with_faults=True)
+        world.cut_links.clear()
         for node in world.nodes.values():
             node.paused = False
             if node.consensus is None:
                 node.start()
-        run(world, CALM_S, disturbing=False, until=lambda: agreed(world))
-        assert agreed(world), "\n".join(
-            f"{name}: {node.consensus.figures()} {sorted(node.consensus.membership.addresses)} {node.transport.open}"
+        run(world, CALM_S, with_faults=False, until=lambda: has_converged(world))
+        assert has_converged(world), "\n".join(
+            f"{name}: {node.consensus.stats()} {sorted(node.consensus.membership.addresses)} {node.transport.open}"
             for name, node in world.nodes.items()
         )
-        check_end(world)
+        check_final_state(world)
     return world
 
 
-def check_end(world: World) -> None:
-    snapshots = {hashlib.sha256(node.consensus.ledger.snapshot()).digest() for node in world.nodes.values()}
+def check_final_state(world: World) -> None:
+    snapshots = {hashlib.sha256(node.consensus.state_machine.snapshot()).digest() for node in world.nodes.values()}
     assert len(snapshots) == 1, "the ledgers differ"
-    ledger = world.nodes[NAMES[0]].consensus.ledger
-    ledger.check_invariants()
-    assert ledger.sealed_since(0) is not None, "the window must reach back to the start for the check below"
+    machine = world.nodes[NAMES[0]].consensus.state_machine
+    machine.check_invariants()
+    assert machine.sealed_since(0) is not None, "the window must reach back to the start for the check below"
     kept = {
-        (block.number, entry.index): entry.digest for block in ledger.sealed_since(0) or () for entry in block.entries
+        (block.number, entry.index): entry.digest for block in machine.sealed_since(0) or () for entry in block.entries
     }
-    if ledger.open_block is not None:
-        kept |= {(ledger.open_block.number, entry.index): entry.digest for entry in ledger.open_block.entries}
+    if machine.open_block is not None:
+        kept |= {(machine.open_block.number, entry.index): entry.digest for entry in machine.open_block.entries}
     for key, digest in world.acknowledged.items():
         assert kept.get(key) == digest, f"acknowledged flashblock {key} is lost or altered"

@@ -9,79 +9,79 @@ from tests.raft.local_cluster import LocalCluster
 from tests.raft.member import Load
 
 LOAD = Load(body_bytes=10_000, interval_s=0.02, leads=True)
-QUIET = Load(body_bytes=10_000, interval_s=0.02, leads=False)
+NO_LOAD = Load(body_bytes=10_000, interval_s=0.02, leads=False)
 COMMIT_TIMEOUT_S = 15.0
 
 pytestmark = pytest.mark.timeout(240)
 
 
-def assert_all_acknowledged(cluster: LocalCluster, ledger: dict) -> None:
+def assert_all_acknowledged(cluster: LocalCluster, state: dict) -> None:
     """Every flashblock that any member ever acknowledged is in the ledger, with the acknowledged digest."""
-    kept = {(number, index): digest for number, index, digest in ledger["flashblocks"]}
-    for name, fact in cluster.acked:
-        number, index, digest, _ = fact["acked"]
-        assert kept.get((number, index)) == digest, (name, fact)
+    kept = {(number, index): digest for number, index, digest in state["flashblocks"]}
+    for name, report in cluster.acked:
+        number, index, digest, _ = report["acked"]
+        assert kept.get((number, index)) == digest, (name, report)
     assert len(cluster.acked) > 0
 
 
 def assert_one_owner_per_flashblock(cluster: LocalCluster) -> None:
-    acknowledged = [tuple(fact["acked"][:2]) for _, fact in cluster.acked]
+    acknowledged = [tuple(report["acked"][:2]) for _, report in cluster.acked]
     assert len(acknowledged) == len(set(acknowledged))
 
 
-async def settle(cluster: LocalCluster) -> dict:
+async def stop_load_and_sync(cluster: LocalCluster) -> dict:
     """Stop the load and wait until all members agree."""
-    await cluster.set_load(QUIET)
+    await cluster.set_load(NO_LOAD)
     await asyncio.sleep(0.1)
-    return (await cluster.level(COMMIT_TIMEOUT_S))[0]
+    return (await cluster.wait_until_in_sync(COMMIT_TIMEOUT_S))[0]
 
 
-async def newest_leader(cluster: LocalCluster) -> tuple[str, int]:
+async def current_leader(cluster: LocalCluster) -> tuple[str, int]:
     """Who acknowledged last, and in which epoch."""
-    name, fact = await cluster.acked_after(cluster.acked[-1][1]["at"] if cluster.acked else 0.0, COMMIT_TIMEOUT_S)
-    return name, fact["acked"][3]
+    name, report = await cluster.acked_after(cluster.acked[-1][1]["at"] if cluster.acked else 0.0, COMMIT_TIMEOUT_S)
+    return name, report["acked"][3]
 
 
-async def stepped_down(cluster: LocalCluster, name: str) -> None:
+async def wait_for_step_down(cluster: LocalCluster, name: str) -> None:
     role = "leader"
     while role == "leader":
         await asyncio.sleep(0.05)
-        role = (await cluster.members[name].ask("status"))["role"]
+        role = (await cluster.members[name].request("status"))["role"]
 
 
 async def kill_the_leader(cluster: LocalCluster) -> None:
-    leader, _ = await newest_leader(cluster)
+    leader, _ = await current_leader(cluster)
     killed_at = await cluster.kill(leader)
-    successor, _ = await cluster.acked_after(killed_at, COMMIT_TIMEOUT_S, but=leader)
+    successor, _ = await cluster.acked_after(killed_at, COMMIT_TIMEOUT_S, excluding=leader)
     assert successor != leader
     await cluster.start(leader)
 
 
 async def pause_the_leader(cluster: LocalCluster) -> None:
     """It commits nothing once it wakes."""
-    leader, stale_epoch = await newest_leader(cluster)
+    leader, stale_epoch = await current_leader(cluster)
     cluster.members[leader].signal(signal.SIGSTOP)
     try:
-        _, fact = await cluster.acked_after(cluster.acked[-1][1]["at"], COMMIT_TIMEOUT_S, but=leader)
-        assert fact["acked"][3] > stale_epoch
+        _, report = await cluster.acked_after(cluster.acked[-1][1]["at"], COMMIT_TIMEOUT_S, excluding=leader)
+        assert report["acked"][3] > stale_epoch
     finally:
         cluster.members[leader].signal(signal.SIGCONT)
-    await stepped_down(cluster, leader)
+    await wait_for_step_down(cluster, leader)
     stale = [
-        told
-        for _, told in cluster.acked
-        if told["acked"][3] == stale_epoch and told["at"] - told["latency_s"] > fact["at"]
+        ack
+        for _, ack in cluster.acked
+        if ack["acked"][3] == stale_epoch and ack["at"] - ack["latency_s"] > report["at"]
     ]
     assert stale == []
 
 
 async def kill_a_majority(cluster: LocalCluster) -> None:
     """Nothing is acknowledged until there is one again."""
-    leader, _ = await newest_leader(cluster)
+    leader, _ = await current_leader(cluster)
     down = [name for name in cluster.peers if name != leader][:3]
     for name in down:
         await cluster.kill(name)
-    await stepped_down(cluster, leader)  # until then it may hear old answers
+    await wait_for_step_down(cluster, leader)  # until then it may hear old answers
     count = len(cluster.acked)
     await asyncio.sleep(0.5)
     assert len(cluster.acked) == count
@@ -89,7 +89,7 @@ async def kill_a_majority(cluster: LocalCluster) -> None:
 
 
 async def kill_all(cluster: LocalCluster) -> None:
-    await newest_leader(cluster)
+    await current_leader(cluster)
     for member in cluster.members.values():
         member.signal(signal.SIGKILL)
     for name in cluster.peers:
@@ -97,14 +97,16 @@ async def kill_all(cluster: LocalCluster) -> None:
     await asyncio.gather(*(cluster.start(name) for name in cluster.peers))
 
 
-async def test_nothing_acknowledged_is_lost_whoever_is_killed_or_hangs(tmp_path):
+async def test_acknowledged_flashblocks_survive_kills_and_hangs(tmp_path):
     """Real processes, sockets and disks; what else may happen, and in any order, `test_simulation` tries."""
     async with LocalCluster(tmp_path, interval_s=LOAD.interval_s) as cluster:
-        for happens in (kill_the_leader, pause_the_leader, kill_a_majority, kill_all):
-            await happens(cluster)
-        await newest_leader(cluster)
-        ledger = await settle(cluster)
-        assert_all_acknowledged(cluster, ledger)
+        for inject_fault in (kill_the_leader, pause_the_leader, kill_a_majority, kill_all):
+            await inject_fault(cluster)
+        await current_leader(cluster)
+        state = await stop_load_and_sync(cluster)
+        assert_all_acknowledged(cluster, state)
         assert_one_owner_per_flashblock(cluster)
-        replayed = [fact for member in cluster.members.values() for fact in member.facts if fact.get("replayed")]
+        replayed = [
+            report for member in cluster.members.values() for report in member.reports if report.get("replayed")
+        ]
         assert replayed, "a restarted member must have replayed its journal"

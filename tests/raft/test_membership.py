@@ -4,13 +4,13 @@ import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from flashblocks.raft.membership import ChangeRefused, MemberChange, Membership, Overlay, encode_change
+from flashblocks.raft.membership import MemberChange, MemberChangeRejected, Membership, MembershipOverlay, encode_change
 from flashblocks.raft.node import RaftNode
 from flashblocks.raft.settings import MEMBERS_MAX
 from flashblocks.replicated_state.state_machine import Claim, Rejected, RejectionReason, Seal
 from tests.ports import free_ports
 from tests.raft.member import next_append
-from tests.raft.test_node import append, blocks, claim
+from tests.raft.test_node import append, claim, commit_blocks
 
 BASE = {"n0": "h:1", "n1": "h:2", "n2": "h:3"}
 TIMEOUT_S = 10.0
@@ -25,23 +25,23 @@ def removed(name: str) -> MemberChange:
 
 
 class TestRules:
-    def test_a_change_counts_as_soon_as_it_is_in_the_log_and_no_longer_once_it_is_cut(self):
+    def test_change_takes_effect_on_append_and_is_undone_on_truncate(self):
         members = Membership(BASE)
         assert not members.on_entry(b"\x00something", 4)
         assert members.on_entry(encode_change(removed("n1")), 5)
         assert members.addresses == {"n0": "h:1", "n2": "h:3"}
         assert members.version == 2
-        assert not members.on_cut(6)
-        assert members.on_cut(5)
+        assert not members.on_truncate(6)
+        assert members.on_truncate(5)
         assert members.addresses == BASE
         assert members.version == 1
 
-    def test_a_snapshot_holds_the_changes_up_to_it_and_no_others(self):
+    def test_snapshot_overlay_holds_only_changes_up_to_its_index(self):
         members = Membership(BASE)
         members.on_entry(encode_change(removed("n1")), 5)
         members.on_entry(encode_change(added("n3")), 9)
-        assert members.overlay(4) == Overlay()
-        assert members.overlay(8) == Overlay({"n1": None}, 1)
+        assert members.overlay(4) == MembershipOverlay()
+        assert members.overlay(8) == MembershipOverlay({"n1": None}, 1)
         other = Membership({**BASE, "n2": "moved:3"})
         assert other.restore(members.overlay(8), 8, [(encode_change(added("n3")), 9, 1)])
         assert other.addresses == {"n0": "h:1", "n2": "moved:3", "n3": "h:9"}
@@ -58,30 +58,30 @@ class TestRules:
             (added("n3", "nowhere"), "host:port"),
         ],
     )
-    def test_refusals(self, change, text):
+    def test_rejects_invalid_changes(self, change, text):
         members = Membership(BASE)
-        with pytest.raises(ChangeRefused, match=text):
-            members.check(change, "n0", {"n1"}, 100)
+        with pytest.raises(MemberChangeRejected, match=text):
+            members.validate_change(change, "n0", {"n1"}, 100)
         assert members.addresses == BASE
 
-    def test_one_change_at_a_time(self):
+    def test_allows_one_uncommitted_change_at_a_time(self):
         members = Membership(BASE)
         members.on_entry(encode_change(added("n3")), 5)
-        with pytest.raises(ChangeRefused, match="not committed yet"):
-            members.check(removed("n1"), "n0", {"n1", "n2"}, 4)
-        members.check(removed("n1"), "n0", {"n1", "n2", "n3"}, 5)
+        with pytest.raises(MemberChangeRejected, match="not committed yet"):
+            members.validate_change(removed("n1"), "n0", {"n1", "n2"}, 4)
+        members.validate_change(removed("n1"), "n0", {"n1", "n2", "n3"}, 5)
 
-    def test_there_is_a_largest_group(self):
+    def test_limits_member_count(self):
         members = Membership({f"n{number}": f"h:{number + 1}" for number in range(MEMBERS_MAX)})
-        with pytest.raises(ChangeRefused, match="at most"):
-            members.check(added("more", "h:99"), "n0", set(), 0)
+        with pytest.raises(MemberChangeRejected, match="at most"):
+            members.validate_change(added("more", "h:99"), "n0", set(), 0)
 
 
-class AnyLog(RuleBasedStateMachine):
+class MembershipOverAnyLog(RuleBasedStateMachine):
     """However a log grew, was cut, was compacted and read again: the members are those a reader of all of it has."""
 
     @initialize()
-    def begin(self) -> None:
+    def set_up(self) -> None:
         self.members = Membership(BASE)
         self.log: list[tuple[bytes, int, int]] = []
 
@@ -98,10 +98,10 @@ class AnyLog(RuleBasedStateMachine):
 
     @precondition(lambda self: self.log)
     @rule(data=st.data())
-    def cut(self, data) -> None:
+    def truncate(self, data) -> None:
         index = data.draw(st.integers(1, len(self.log)))
         del self.log[index - 1 :]
-        self.members.on_cut(index)
+        self.members.on_truncate(index)
 
     @rule(data=st.data())
     def restart_from_a_snapshot(self, data) -> None:
@@ -112,43 +112,43 @@ class AnyLog(RuleBasedStateMachine):
         assert (again.addresses, again.version) == (self.members.addresses, self.members.version)
 
     @invariant()
-    def as_read_from_the_start(self) -> None:
+    def matches_full_replay(self) -> None:
         if not hasattr(self, "log"):
             return
         whole = Membership(BASE)
-        whole.restore(Overlay(), 0, self.log)
+        whole.restore(MembershipOverlay(), 0, self.log)
         assert (whole.addresses, whole.version) == (self.members.addresses, self.members.version)
 
 
-TestAnyLog = AnyLog.TestCase
+TestMembershipOverAnyLog = MembershipOverAnyLog.TestCase
 
 
-async def grow(group, head_number: int) -> None:
+async def grow_chain(group, head_number: int) -> None:
     """Seal blocks until there are so many, with whoever leads; a busy machine may take leadership away in between."""
-    while (leader := await group.leader()).ledger.head_number < head_number:
-        view = leader.ledger
-        if view.owner != leader.node_id or view.epoch != leader.term:
+    while (leader := await group.leader()).replicated_state.head_number < head_number:
+        state = leader.replicated_state
+        if state.owner != leader.node_id or state.epoch != leader.term:
             await leader.propose(Claim(leader.term, leader.node_id), TIMEOUT_S)
-        elif view.open_block is None:
-            await leader.propose(next_append(view, view.epoch, leader.node_id, 100), TIMEOUT_S)
+        elif state.open_block is None:
+            await leader.propose(next_append(state, state.epoch, leader.node_id, 100), TIMEOUT_S)
         else:
-            block = view.open_block
-            seal = Seal(view.epoch, leader.node_id, block.number, block.payload_id, block.last_index, block.block_hash)
+            block = state.open_block
+            seal = Seal(state.epoch, leader.node_id, block.number, block.payload_id, block.last_index, block.block_hash)
             await leader.propose(seal, TIMEOUT_S)
 
 
 class TestNodes:
-    async def test_a_member_is_added_catches_up_and_counts(self, make_group, until):
+    async def test_added_member_catches_up_and_counts_toward_quorum(self, make_group, until):
         group = make_group()
         await group.start()
         leader = await group.leader()
         epoch = await claim(leader)
-        await blocks(leader, epoch, 3)
+        await commit_blocks(leader, epoch, 3)
         address = f"127.0.0.1:{free_ports(1)[0]}"
         newcomer = group.nodes["n3"] = RaftNode(group.settings("n3", peers={**group.peers, "n3": address}))
         await newcomer.start()
         assert await leader.change_member(added("n3", address), TIMEOUT_S) is None
-        await until(lambda: newcomer.caught_up and newcomer.ledger.head_number == 3)
+        await until(lambda: newcomer.caught_up and newcomer.replicated_state.head_number == 3)
         assert [member.id for member in leader.members()] == ["n0", "n1", "n2", "n3"]
         assert {node.membership_version for node in group.nodes.values()} == {2}
         # Of four, three are needed: without the newcomer two old members could not commit.
@@ -156,7 +156,7 @@ class TestNodes:
         await others[0].close()
         await append(leader, epoch)
 
-    async def test_a_member_is_removed_and_counts_no_more(self, make_group, until):
+    async def test_removed_member_no_longer_counts_toward_quorum(self, make_group, until):
         group = make_group()
         await group.start()
         leader = await group.leader()
@@ -168,11 +168,11 @@ class TestNodes:
         await until(lambda: gone.leader() is None)
         await append(leader, epoch)
         assert (leader.is_leader, leader.term) == (True, term)
-        refused = await leader.change_member(removed(leader.node_id), TIMEOUT_S)
-        assert isinstance(refused, Rejected)
-        assert refused.reason == RejectionReason.MEMBERSHIP
+        rejected = await leader.change_member(removed(leader.node_id), TIMEOUT_S)
+        assert isinstance(rejected, Rejected)
+        assert rejected.reason == RejectionReason.MEMBERSHIP
 
-    async def test_a_host_is_replaced_for_good_and_everybody_restarted(self, make_group, until):
+    async def test_member_replacement_survives_compaction_and_restart(self, make_group, until):
         group = make_group(compaction_entries=24, trailing_entries=8)
         await group.start()
         leader = await group.leader()
@@ -186,20 +186,20 @@ class TestNodes:
         newcomer = group.nodes["n3"] = RaftNode(group.settings("n3", peers=peers))
         await newcomer.start()
         await until(lambda: newcomer.caught_up)
-        await grow(group, 30)  # enough for snapshots: the changes are no longer in the log
+        await grow_chain(group, 30)  # enough for snapshots: the changes are no longer in the log
         await group.close()
         await group.start()
-        await grow(group, 31)
-        await until(lambda: all(node.ledger.head_number == 31 for node in group.nodes.values()))
+        await grow_chain(group, 31)
+        await until(lambda: all(node.replicated_state.head_number == 31 for node in group.nodes.values()))
         assert {tuple(member.id for member in node.members()) for node in group.nodes.values()} == {
             tuple(sorted(peers))
         }
 
-    async def test_followers_change_nothing(self, make_group):
+    async def test_follower_rejects_membership_change(self, make_group):
         group = make_group()
         await group.start()
         leader = await group.leader()
         follower = next(node for node in group.nodes.values() if node is not leader)
-        refused = await follower.change_member(removed(leader.node_id), TIMEOUT_S)
-        assert isinstance(refused, Rejected)
-        assert refused.reason == RejectionReason.NOT_LEADER
+        rejected = await follower.change_member(removed(leader.node_id), TIMEOUT_S)
+        assert isinstance(rejected, Rejected)
+        assert rejected.reason == RejectionReason.NOT_LEADER

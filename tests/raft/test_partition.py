@@ -20,7 +20,7 @@ CHUNK_BYTES = 64 * 1024
 
 
 @dataclass
-class Wires:
+class PartitionableNetwork:
     """Forwarders between members, and which directions are cut."""
 
     cut: set[tuple[str, str]] = field(default_factory=set)
@@ -28,7 +28,7 @@ class Wires:
     servers: list[asyncio.Server] = field(default_factory=list)
     tasks: set[asyncio.Task] = field(default_factory=set)
 
-    async def lay(self, dialler: str, listener: str, address: str) -> str:
+    async def add_forwarder(self, dialler: str, listener: str, address: str) -> str:
         """A forwarder for connections of one member to another; its address."""
 
         async def forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -48,15 +48,15 @@ class Wires:
     async def _pump(self, source: str, target: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
             while data := await reader.read(CHUNK_BYTES):
-                await self._passable(source, target)
+                await self._wait_until_healed(source, target)
                 writer.write(data)
-            await self._passable(source, target)
+            await self._wait_until_healed(source, target)
         except OSError:
             pass
         finally:
             writer.close()
 
-    async def _passable(self, source: str, target: str) -> None:
+    async def _wait_until_healed(self, source: str, target: str) -> None:
         while (source, target) in self.cut:
             self.healed.clear()
             await self.healed.wait()
@@ -83,16 +83,16 @@ class Client:
     async def run(self) -> None:
         while True:
             if self.node.is_leader:
-                epoch = max(self.node.ledger.epoch, self.node.term)
-                if self.node.ledger.owner != self.node.node_id or self.node.ledger.epoch != epoch:
+                epoch = max(self.node.replicated_state.epoch, self.node.term)
+                if self.node.replicated_state.owner != self.node.node_id or self.node.replicated_state.epoch != epoch:
                     await self.node.propose(Claim(epoch, self.node.node_id), 1.0)
-                command = next_append(self.node.ledger, epoch, self.node.node_id, 1000)
+                command = next_append(self.node.replicated_state, epoch, self.node.node_id, 1000)
                 if command.index < 200 and await self.node.propose(command, 1.0) == Accepted():
                     self.acknowledged.append((self.node.node_id, time.monotonic(), command))
             await asyncio.sleep(0.02)
 
 
-def directions(kind: str, leader: str, names: list[str]) -> set[tuple[str, str]]:
+def directions_to_cut(kind: str, leader: str, names: list[str]) -> set[tuple[str, str]]:
     others = [name for name in names if name != leader]
     if kind == "deaf":
         return {(other, leader) for other in others}
@@ -103,18 +103,18 @@ def directions(kind: str, leader: str, names: list[str]) -> set[tuple[str, str]]
 
 
 @pytest.mark.parametrize("kind", ["isolated", "deaf", "mute", "two of five"])
-async def test_the_majority_goes_on_and_the_minority_acknowledges_nothing(make_group, until, capsys, kind):
+async def test_majority_continues_and_minority_acknowledges_nothing(make_group, until, capsys, kind):
     group = make_group(
         5, raft_min_timeout_s=0.3, raft_max_timeout_s=0.4, leader_fallback_timeout_s=0.3, connection_timeout_s=0.5
     )
     names = sorted(group.nodes)
-    wires = Wires()
+    network = PartitionableNetwork()
     listening = dict(zip(names, (f"127.0.0.1:{port}" for port in free_ports(5)), strict=True))
     for name in names:
         # Of two members the later name dials, so only its way to the earlier one needs a forwarder.
         peers = {
             **listening,
-            **{other: await wires.lay(name, other, listening[other]) for other in names if other < name},
+            **{other: await network.add_forwarder(name, other, listening[other]) for other in names if other < name},
         }
         group.nodes[name] = RaftNode(group.settings(name, peers=peers))
     acknowledged: list[tuple[str, float, Append]] = []
@@ -124,14 +124,14 @@ async def test_the_majority_goes_on_and_the_minority_acknowledges_nothing(make_g
     try:
         await until(lambda: len(acknowledged) > 5)
         leader = acknowledged[-1][0]
-        wires.cut |= directions(kind, leader, names)
+        network.cut |= directions_to_cut(kind, leader, names)
         cut_at = time.monotonic()
         await until(lambda: acknowledged[-1][0] != leader)
         gap_s = acknowledged[-1][1] - cut_at
         successor = acknowledged[-1][0]
         taken_over_at = next(at for name, at, _ in acknowledged if name == successor and at > cut_at)
         await asyncio.sleep(0.7)
-        wires.heal()
+        network.heal()
         await until(lambda: all(node.caught_up for node in group.nodes.values()))
         count = len(acknowledged)
         await until(lambda: len(acknowledged) > count + 5)
@@ -139,19 +139,19 @@ async def test_the_majority_goes_on_and_the_minority_acknowledges_nothing(make_g
         for client in clients:
             client.cancel()
         await asyncio.gather(*clients, return_exceptions=True)
-        wires.heal()
-    await until(lambda: len({node.ledger for node in group.nodes.values()}) == 1)
+        network.heal()
+    await until(lambda: len({node.replicated_state for node in group.nodes.values()}) == 1)
     stale = [
         name for name, at, _ in acknowledged if name == leader and at > taken_over_at and at < cut_at + gap_s + 0.7
     ]
     assert stale == []
     keys = [(command.number, command.index) for _, _, command in acknowledged]
     assert len(keys) == len(set(keys)), "nothing was acknowledged twice"
-    block = group.nodes[successor].ledger.open_block
+    block = group.nodes[successor].replicated_state.open_block
     assert block is not None
     kept = {entry.index: entry.digest for entry in block.entries}
     assert all(kept[command.index] == command.digest for _, _, command in acknowledged)
     await group.close()
-    await wires.close()
+    await network.close()
     with capsys.disabled():
         print(f"\nleader {kind}: next acknowledged flashblock after {gap_s * 1000:.0f} ms")

@@ -7,12 +7,12 @@ from hypothesis import strategies as st
 from flashblocks.raft.replication import (
     TERM_STEP_MAX,
     PreVotes,
-    Repair,
-    as_good_as,
+    RepairedAppend,
     election_rank,
+    is_log_up_to_date,
+    is_well_formed,
     repair_append,
     term_at,
-    well_formed,
 )
 
 
@@ -32,63 +32,63 @@ def message(previous: int, previous_term: int, entries=(), *, term: int, commit:
     }
 
 
-def receive(follower: list, repair: Repair) -> tuple[list, int, int | None]:
+def receive(follower: list, repair: RepairedAppend) -> tuple[list, int, int | None]:
     """What the library does with a message: (log, commit bound, reported position or None)."""
-    asked = repair.message
-    if term_at(follower, asked["prevLogIdx"]) != asked["prevLogTerm"]:
+    received = repair.message
+    if term_at(follower, received["prevLogIdx"]) != received["prevLogTerm"]:
         return follower, 0, None
-    position = asked["prevLogIdx"] - follower[0][1] + 1
+    position = received["prevLogIdx"] - follower[0][1] + 1
     kept = follower if repair.keep_suffix else follower[:position]
-    kept = kept + [tuple(entry) for entry in asked["entries"]]
-    reported = asked["entries"][-1][1] if asked["entries"] else asked["prevLogIdx"]
-    return kept, min(asked["commit_index"], kept[-1][1]), reported
+    kept = kept + [tuple(entry) for entry in received["entries"]]
+    reported = received["entries"][-1][1] if received["entries"] else received["prevLogIdx"]
+    return kept, min(received["commit_index"], kept[-1][1]), reported
 
 
 class TestAppend:
     def test_new_entries_at_the_end_pass_unchanged(self):
         given_ = message(2, 1, log(1, 1, 2)[2:], term=2)
-        assert repair_append(given_, log(1, 1)) == Repair(given_, keep_suffix=False)
+        assert repair_append(given_, log(1, 1)) == RepairedAppend(given_, keep_suffix=False)
 
-    def test_a_retransmission_of_what_is_there_cuts_nothing(self):
+    def test_retransmitted_entries_truncate_nothing(self):
         follower = log(1, 1, 2, 2, 2)
         repair = repair_append(message(1, 1, follower[1:3], term=2), follower)
         assert receive(follower, repair)[0] == follower
 
-    def test_a_heartbeat_with_an_older_position_cuts_nothing(self):
+    def test_heartbeat_with_older_position_truncates_nothing(self):
         follower = log(1, 1, 2, 2)
         after, _, reported = receive(follower, repair_append(message(2, 1, term=2), follower))
         assert (after, reported) == (follower, 4)
 
-    def test_entries_of_an_earlier_term_behind_the_message_stay_but_prove_nothing(self):
+    def test_older_term_suffix_is_kept_but_not_committed(self):
         follower = log(1, 1, 1, 1)
         after, commit, reported = receive(follower, repair_append(message(2, 1, term=3, commit=9), follower))
         assert (after, commit, reported) == (follower, 2, 2)
 
-    def test_a_conflict_cuts_the_log(self):
+    def test_conflict_truncates_log(self):
         follower, leader = log(1, 1, 1, 1), log(1, 1, 3)
         after, _, reported = receive(follower, repair_append(message(2, 1, leader[2:], term=3), follower))
         assert (after, reported) == (leader, 3)
 
-    def test_a_conflict_behind_known_entries_cuts_only_there(self):
+    def test_conflict_after_known_entries_truncates_only_from_there(self):
         follower, leader = log(1, 1, 2, 2), log(1, 1, 2, 3, 3)
         after, _, reported = receive(follower, repair_append(message(1, 1, leader[1:], term=3), follower))
         assert (after, reported) == (leader, 5)
 
-    def test_a_piece_of_a_snapshot_commits_nothing(self):
+    def test_snapshot_chunk_commits_nothing(self):
         piece = {"type": "append_entries", "term": 2, "commit_index": 9, "serialized": [b"x", True, False]}
-        assert repair_append(piece, log(1, 1)) == Repair({**piece, "commit_index": 0}, keep_suffix=False)
+        assert repair_append(piece, log(1, 1)) == RepairedAppend({**piece, "commit_index": 0}, keep_suffix=False)
 
     @pytest.mark.parametrize(("previous", "term"), [(9, 1), (2, 7), (0, 1)])
-    def test_a_position_the_log_does_not_have_is_left_to_the_library(self, previous, term):
+    def test_unknown_previous_position_is_left_to_the_library(self, previous, term):
         given_ = message(previous, term, term=8)
-        assert repair_append(given_, log(1, 1)) == Repair(given_, keep_suffix=False)
+        assert repair_append(given_, log(1, 1)) == RepairedAppend(given_, keep_suffix=False)
 
     @given(
         st.lists(st.integers(1, 4), min_size=1, max_size=8),
         st.lists(st.integers(1, 4), max_size=6),
         st.data(),
     )
-    def test_whatever_arrives_the_log_agrees_with_the_leader_as_far_as_it_reports(self, shared, own, data):
+    def test_follower_log_matches_leader_up_to_reported_position(self, shared, own, data):
         """Leader and follower share a prefix, then differ by term; any window of the leader's log may arrive."""
         shared = sorted(shared)
         leader_term = 5
@@ -117,14 +117,14 @@ class TestVotes:
     @pytest.mark.parametrize(
         ("candidate", "good"), [((2, 1), True), ((1, 9), False), ((1, 3), False), ((2, 3), True), ((1, 4), False)]
     )
-    def test_a_later_last_term_wins_and_then_the_longer_log(self, candidate, good):
-        assert as_good_as(*candidate, log(1, 1, 2, first=-1)) is good
+    def test_compares_last_term_then_log_length(self, candidate, good):
+        assert is_log_up_to_date(*candidate, log(1, 1, 2, first=-1)) is good
 
-    def test_equal_logs_are_good_enough(self):
-        assert as_good_as(2, 3, log(1, 1, 2))
-        assert not as_good_as(2, 2, log(1, 1, 2))
+    def test_equal_log_is_up_to_date(self):
+        assert is_log_up_to_date(2, 3, log(1, 1, 2))
+        assert not is_log_up_to_date(2, 2, log(1, 1, 2))
 
-    def test_survivors_stand_for_election_in_the_order_of_their_names(self):
+    def test_election_rank_follows_name_order(self):
         assert election_rank("b", "a", {"c", "d", "e"}) == 0
         assert election_rank("e", "a", {"b", "c", "d"}) == 3
         assert election_rank("e", "a", {"d"}) == 1
@@ -132,63 +132,68 @@ class TestVotes:
 
 
 class TestPreVotes:
-    def test_a_majority_wins_once_and_is_used_once(self):
-        votes = PreVotes(5, favour_s=0.05)
-        asked = votes.begin(10.0, "a")
-        assert [votes.grant(name, asked, heard_leader_at=0.0) for name in "bbcd"] == [False, False, True, False]
-        assert (votes.take(), votes.take()) == (True, False)
+    def test_majority_wins_round_once(self):
+        votes = PreVotes(5, hold_s=0.05)
+        asked = votes.start_round(10.0, "a")
+        assert [votes.record_grant(name, asked, leader_contact_at=0.0) for name in "bbcd"] == [
+            False,
+            False,
+            True,
+            False,
+        ]
+        assert (votes.consume_win(), votes.consume_win()) == (True, False)
 
-    def test_answers_to_an_earlier_round_do_not_count(self):
-        votes = PreVotes(3, favour_s=0.05)
-        old = votes.begin(10.0, "a")
-        votes.begin(11.0, "a")
-        assert not votes.grant("b", old, heard_leader_at=0.0)
-        assert not votes.take()
+    def test_grants_for_earlier_round_are_ignored(self):
+        votes = PreVotes(3, hold_s=0.05)
+        old = votes.start_round(10.0, "a")
+        votes.start_round(11.0, "a")
+        assert not votes.record_grant("b", old, leader_contact_at=0.0)
+        assert not votes.consume_win()
 
-    def test_a_leader_heard_of_meanwhile_ends_the_round(self):
-        votes = PreVotes(3, favour_s=0.05)
-        asked = votes.begin(10.0, "a")
-        assert not votes.grant("b", asked, heard_leader_at=10.1)
-        assert not votes.take()
+    def test_leader_contact_invalidates_round(self):
+        votes = PreVotes(3, hold_s=0.05)
+        asked = votes.start_round(10.0, "a")
+        assert not votes.record_grant("b", asked, leader_contact_at=10.1)
+        assert not votes.consume_win()
 
-    def test_a_victory_is_void_once_a_leader_is_there(self):
-        votes = PreVotes(3, favour_s=0.05)
-        assert votes.grant("b", votes.begin(10.0, "a"), heard_leader_at=0.0)
+    def test_abandon_discards_unused_win(self):
+        votes = PreVotes(3, hold_s=0.05)
+        assert votes.record_grant("b", votes.start_round(10.0, "a"), leader_contact_at=0.0)
         votes.abandon()
-        assert not votes.take()
+        assert not votes.consume_win()
 
-    def test_one_candidate_is_favoured_for_a_moment(self):
-        votes = PreVotes(3, favour_s=0.05)
-        assert votes.favour("b", 10.0)
-        assert not votes.favour("c", 10.04)
-        assert votes.favour("b", 10.04)
-        assert votes.favour("c", 10.10)
+    def test_grants_to_one_candidate_per_hold_period(self):
+        votes = PreVotes(3, hold_s=0.05)
+        assert votes.try_grant("b", 10.0)
+        assert not votes.try_grant("c", 10.04)
+        assert votes.try_grant("b", 10.04)
+        assert votes.try_grant("c", 10.10)
 
-    def test_of_two_that_ask_each_other_one_withdraws(self):
-        first, second = PreVotes(3, favour_s=0.05), PreVotes(3, favour_s=0.05)
-        asked = first.begin(10.0, "a")
-        withdrawn = second.begin(10.0, "b")
-        assert not first.favour("b", 10.01)
-        assert second.favour("a", 10.01)
-        assert first.grant("b", asked, heard_leader_at=0.0)
-        assert not second.grant("c", withdrawn, heard_leader_at=0.0)
+    def test_of_two_concurrent_candidates_one_withdraws(self):
+        first, second = PreVotes(3, hold_s=0.05), PreVotes(3, hold_s=0.05)
+        asked = first.start_round(10.0, "a")
+        withdrawn = second.start_round(10.0, "b")
+        assert not first.try_grant("b", 10.01)
+        assert second.try_grant("a", 10.01)
+        assert first.record_grant("b", asked, leader_contact_at=0.0)
+        assert not second.record_grant("c", withdrawn, leader_contact_at=0.0)
 
-    def test_whoever_has_won_withdraws_no_more(self):
-        votes = PreVotes(3, favour_s=0.05)
-        assert votes.grant("c", votes.begin(10.0, "b"), heard_leader_at=0.0)
-        assert not votes.favour("a", 10.01)
-        assert votes.favour("a", 10.10)
+    def test_round_winner_does_not_withdraw(self):
+        votes = PreVotes(3, hold_s=0.05)
+        assert votes.record_grant("c", votes.start_round(10.0, "b"), leader_contact_at=0.0)
+        assert not votes.try_grant("a", 10.01)
+        assert votes.try_grant("a", 10.10)
 
-    def test_a_new_round_forgets_a_victory(self):
-        votes = PreVotes(3, favour_s=0.05)
-        assert votes.grant("b", votes.begin(10.0, "a"), heard_leader_at=0.0)
-        votes.begin(11.0, "a")
-        assert not votes.take()
+    def test_new_round_discards_previous_win(self):
+        votes = PreVotes(3, hold_s=0.05)
+        assert votes.record_grant("b", votes.start_round(10.0, "a"), leader_contact_at=0.0)
+        votes.start_round(11.0, "a")
+        assert not votes.consume_win()
 
-    def test_rounds_are_counted_until_a_leader_is_there(self):
-        votes = PreVotes(3, favour_s=0.05)
+    def test_round_count_resets_when_leader_appears(self):
+        votes = PreVotes(3, hold_s=0.05)
         for number in (1, 2, 3):
-            votes.begin(10.0 + number, "a")
+            votes.start_round(10.0 + number, "a")
             assert votes.rounds == number
         votes.abandon()
         assert votes.rounds == 0
@@ -207,8 +212,8 @@ class TestMessages:
             {"type": "higher_term", "term": 3},
         ],
     )
-    def test_the_groups_messages_are_well_formed(self, good):
-        assert well_formed(good)
+    def test_accepts_well_formed_messages(self, good):
+        assert is_well_formed(good)
 
     @pytest.mark.parametrize(
         "bad",
@@ -229,9 +234,9 @@ class TestMessages:
             {**message(1, 1, term=1), "entries": [[b"x", 1, 2]]},
         ],
     )
-    def test_anything_else_is_not(self, bad):
-        assert not well_formed(bad)
+    def test_rejects_malformed_messages(self, bad):
+        assert not is_well_formed(bad)
 
-    def test_a_member_that_is_far_ahead_is_believed_within_a_bound(self):
-        assert well_formed({"type": "higher_term", "term": 10 + TERM_STEP_MAX}, own_term=10)
-        assert not well_formed({"type": "higher_term", "term": 11 + TERM_STEP_MAX}, own_term=10)
+    def test_limits_how_far_ahead_a_term_may_be(self):
+        assert is_well_formed({"type": "higher_term", "term": 10 + TERM_STEP_MAX}, own_term=10)
+        assert not is_well_formed({"type": "higher_term", "term": 11 + TERM_STEP_MAX}, own_term=10)

@@ -6,17 +6,17 @@ import pytest
 
 from flashblocks.actors.cluster.plan import ClusterOptions
 from flashblocks.raft.settings import (
-    ROUND_TRIPS,
+    ROUND_TRIPS_PER_TIMEOUT,
     RaftSettings,
     RaftSettingsError,
-    for_distance,
     library_options,
     read_password,
+    scale_for_round_trip,
     split_address,
-    timeouts_s,
+    timeouts_for_round_trip,
 )
 
-GOOD = {
+VALID_FIELDS = {
     "node_id": "sequencer-0",
     "peers": {"sequencer-0": "127.0.0.1:50050", "sequencer-1": "127.0.0.1:50150"},
     "data_dir": "/nowhere",
@@ -26,8 +26,8 @@ GOOD = {
 }
 
 
-def test_the_defaults_fit_together():
-    RaftSettings(**GOOD)
+def test_defaults_are_consistent():
+    RaftSettings(**VALID_FIELDS)
 
 
 @pytest.mark.parametrize(
@@ -51,23 +51,23 @@ def test_the_defaults_fit_together():
         ({"segment_bytes": 0}, "segment_bytes"),
     ],
 )
-def test_a_contradiction_is_refused_by_name(change, text):
+def test_inconsistent_settings_are_rejected_by_name(change, text):
     with pytest.raises(RaftSettingsError, match=text):
-        RaftSettings(**{**GOOD, **change})
+        RaftSettings(**{**VALID_FIELDS, **change})
 
 
-def test_unknown_settings_are_refused():
+def test_unknown_settings_are_rejected():
     with pytest.raises(TypeError):
-        RaftSettings(**GOOD, raft_minimum=3)
+        RaftSettings(**VALID_FIELDS, raft_minimum=3)
 
 
-def test_a_password_file_is_read_without_white_space(tmp_path):
+def test_password_file_is_stripped_of_whitespace(tmp_path):
     path = tmp_path / "secret"
     path.write_bytes(b"\n" + b"s" * 32 + b"\n")
     assert read_password(path) == b"s" * 32
 
 
-def test_a_missing_or_short_password_is_refused(tmp_path):
+def test_missing_or_short_password_is_rejected(tmp_path):
     with pytest.raises(RaftSettingsError, match="cannot read"):
         read_password(tmp_path / "none")
     (tmp_path / "short").write_bytes(b"s" * 31 + b"\n")
@@ -76,18 +76,18 @@ def test_a_missing_or_short_password_is_refused(tmp_path):
 
 
 def test_addresses_may_be_names_or_ipv6():
-    assert split_address("conductor-0.local:50050", of="x") == ("conductor-0.local", 50050)
-    assert split_address("[::1]:50050", of="x") == ("::1", 50050)
+    assert split_address("conductor-0.local:50050", label="x") == ("conductor-0.local", 50050)
+    assert split_address("[::1]:50050", label="x") == ("::1", 50050)
 
 
-def test_the_password_is_not_shown():
-    settings = RaftSettings(**{**GOOD, "password": b"very secret password of 32 bytes"})
+def test_repr_hides_password():
+    settings = RaftSettings(**{**VALID_FIELDS, "password": b"very secret password of 32 bytes"})
     assert "secret" not in repr(settings)
     assert "secret" not in f"{settings}"
 
 
-def test_the_library_is_told_what_was_measured():
-    options = library_options(RaftSettings(**GOOD))
+def test_library_options_have_tuned_values():
+    options = library_options(RaftSettings(**VALID_FIELDS))
     assert (options["appendEntriesUseBatch"], options["commandsWaitLeader"], options["useFork"]) == (
         False,
         False,
@@ -107,19 +107,19 @@ def settings() -> RaftSettings:
     )
 
 
-def test_neighbours_keep_what_was_measured() -> None:
+def test_zero_round_trip_keeps_default_timeouts() -> None:
     default = settings()
-    assert {name: getattr(default, name) for name in ROUND_TRIPS} == timeouts_s(0)
+    assert {name: getattr(default, name) for name in ROUND_TRIPS_PER_TIMEOUT} == timeouts_for_round_trip(0)
 
 
 @pytest.mark.parametrize("round_trip_ms", [0, 1, 10, 100, 300, 1000])
-def test_they_fit_together_at_every_distance(round_trip_ms: int) -> None:
-    found = for_distance(settings(), round_trip_ms)  # which checks them
+def test_scaled_timeouts_are_consistent_for_any_round_trip(round_trip_ms: int) -> None:
+    found = scale_for_round_trip(settings(), round_trip_ms)  # which checks them
     assert found.raft_min_timeout_s > 2 * round_trip_ms / 1000
     assert found.election_stagger_s >= 2 * round_trip_ms / 1000
 
 
-def test_at_a_hundred_milliseconds() -> None:
-    assert timeouts_s(100)["raft_min_timeout_s"] == 0.5
-    assert timeouts_s(100)["raft_max_timeout_s"] == 0.7
+def test_timeouts_at_100_ms_round_trip() -> None:
+    assert timeouts_for_round_trip(100)["raft_min_timeout_s"] == 0.5
+    assert timeouts_for_round_trip(100)["raft_max_timeout_s"] == 0.7
     assert ClusterOptions().round_trip_ms == 0

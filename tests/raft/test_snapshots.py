@@ -7,8 +7,8 @@ import pytest
 
 from flashblocks.raft import snapshots
 from flashblocks.raft.journal import Journal, JournalDamaged
-from flashblocks.raft.membership import Overlay
-from flashblocks.raft.snapshots import FAILED, IDLE, WRITING, WRITTEN, SnapshotStore, keep_from
+from flashblocks.raft.membership import MembershipOverlay
+from flashblocks.raft.snapshots import FAILED, IDLE, WRITING, WRITTEN, SnapshotStore, first_index_to_keep
 from flashblocks.replicated_state.state_machine import Claim, SealWithPayload, StateMachine
 
 LAST, PREVIOUS = (b"last", 9, 2), (b"previous", 8, 2)
@@ -21,19 +21,24 @@ class Clock:
         return self.now
 
 
-def ledger_with_blocks(blocks: int = 3) -> StateMachine:
-    ledger = StateMachine(0, bytes(32))
-    ledger.apply(Claim(1, "a"))
+def machine_with_blocks(blocks: int = 3) -> StateMachine:
+    machine = StateMachine(0, bytes(32))
+    machine.apply(Claim(1, "a"))
     for number in range(1, blocks + 1):
-        ledger.apply(SealWithPayload(1, "a", number, ledger.head[1], bytes([number]) * 32, b"payload" * 100_000))
-    return ledger
+        machine.apply(SealWithPayload(1, "a", number, machine.head[1], bytes([number]) * 32, b"payload" * 100_000))
+    return machine
 
 
-def store_in(directory, ledger=None, clock=None, backlog=lambda node: 0) -> SnapshotStore:
-    ledger = ledger or ledger_with_blocks()
+def store_in(directory, machine=None, clock=None, backlog=lambda node: 0) -> SnapshotStore:
+    machine = machine or machine_with_blocks()
     directory.mkdir(exist_ok=True)
     return SnapshotStore(
-        directory / "snapshot", lambda: ledger.state, lambda: 5, lambda index: Overlay(), backlog, clock or Clock()
+        directory / "snapshot",
+        lambda: machine.state,
+        lambda: 5,
+        lambda index: MembershipOverlay(),
+        backlog,
+        clock or Clock(),
     )
 
 
@@ -44,28 +49,28 @@ def write(store: SnapshotStore) -> tuple[int, int | None]:
     return store.checkSerializing()
 
 
-def test_a_snapshot_is_written_beside_the_ledger_and_read_back(tmp_path):
-    ledger = ledger_with_blocks()
-    store = store_in(tmp_path, ledger)
+def test_snapshot_is_written_in_background_and_read_back(tmp_path):
+    machine = machine_with_blocks()
+    store = store_in(tmp_path, machine)
     assert store.load() is None
     assert store.checkSerializing() == (IDLE, None)
-    expected = ledger.snapshot()
+    expected = machine.snapshot()
     assert write(store) == (WRITTEN, 5)
     assert store.checkSerializing() == (IDLE, None)
     read = store.load()
     assert read is not None
-    assert (read.header.last, read.header.previous, read.ledger) == (LAST, PREVIOUS, expected)
+    assert (read.header.last, read.header.previous, read.state_bytes) == (LAST, PREVIOUS, expected)
     store.close()
 
 
-def test_the_ledger_may_go_on_while_it_is_written(tmp_path, monkeypatch):
-    ledger, gate = ledger_with_blocks(), threading.Event()
-    store = store_in(tmp_path, ledger)
-    expected = ledger.snapshot()
+def test_state_may_change_while_snapshot_is_written(tmp_path, monkeypatch):
+    machine, gate = machine_with_blocks(), threading.Event()
+    store = store_in(tmp_path, machine)
+    expected = machine.snapshot()
     replace = snapshots.sync_directory
     monkeypatch.setattr(snapshots, "sync_directory", lambda directory: (gate.wait(10), replace(directory)))
     store.serialize((None, LAST, PREVIOUS, None), 8)
-    ledger.apply(Claim(2, "b"))
+    machine.apply(Claim(2, "b"))
     assert store.checkSerializing() == (WRITING, 5)
     assert store.getTransmissionData(SimpleNamespace(id="b")) is None
     gate.set()
@@ -73,10 +78,10 @@ def test_the_ledger_may_go_on_while_it_is_written(tmp_path, monkeypatch):
     assert store.checkSerializing()[0] == WRITTEN
     read = store.load()
     assert read is not None
-    assert read.ledger == expected
+    assert read.state_bytes == expected
 
 
-def test_a_failure_is_reported_once_and_not_repeated_at_once(tmp_path):
+def test_write_failure_is_reported_once_after_retry_delay(tmp_path):
     clock = Clock()
     store = store_in(tmp_path / "data", clock=clock)
     (tmp_path / "data").rmdir()
@@ -101,7 +106,7 @@ def transmit(sender: SnapshotStore, receiver: SnapshotStore, alter=lambda chunk:
     return done
 
 
-def test_a_member_receives_it_in_chunks(tmp_path):
+def test_snapshot_is_transferred_in_chunks(tmp_path):
     sender, receiver = store_in(tmp_path / "a"), store_in(tmp_path / "b")
     write(sender)
     assert transmit(sender, receiver)
@@ -109,7 +114,7 @@ def test_a_member_receives_it_in_chunks(tmp_path):
     assert transmit(sender, receiver)
 
 
-def test_a_snapshot_altered_on_its_way_or_disk_is_not_taken(tmp_path):
+def test_rejects_snapshot_corrupted_in_transit(tmp_path):
     sender, receiver = store_in(tmp_path / "a"), store_in(tmp_path / "b")
     write(sender)
     assert not transmit(sender, receiver, alter=lambda chunk: chunk[:-1])
@@ -118,7 +123,7 @@ def test_a_snapshot_altered_on_its_way_or_disk_is_not_taken(tmp_path):
     assert receiver.setTransmissionData(None) is False
 
 
-def test_a_busy_link_gets_no_chunk(tmp_path):
+def test_sends_no_chunk_while_link_is_backlogged(tmp_path):
     waiting = {"b": snapshots.LINK_BACKLOG_BYTES_MAX + 1}
     store = store_in(tmp_path, backlog=lambda node: waiting[node])
     write(store)
@@ -131,7 +136,7 @@ def test_a_busy_link_gets_no_chunk(tmp_path):
 
 
 @pytest.mark.parametrize("position", [0, 12, 40, -1, -40])
-def test_an_altered_file_is_refused(tmp_path, position):
+def test_rejects_corrupted_snapshot_file(tmp_path, position):
     store = store_in(tmp_path)
     write(store)
     data = bytearray((tmp_path / "snapshot").read_bytes())
@@ -141,11 +146,11 @@ def test_an_altered_file_is_refused(tmp_path, position):
         store.load()
 
 
-def test_the_kept_tail_of_the_log_is_bounded_in_entries_and_bytes(tmp_path):
+def test_retained_log_tail_is_bounded_in_entries_and_bytes(tmp_path):
     log = Journal(tmp_path, 1_000_000, 1)
     for index in range(11, 111):
         log.add(bytes(1000), index, 1)
-    assert keep_from(log, applied_index=100, entries_max=20, bytes_max=10**9) == 80
-    assert keep_from(log, applied_index=100, entries_max=20, bytes_max=5_500) == 95
-    assert keep_from(log, applied_index=100, entries_max=2000, bytes_max=10**9) == 11
+    assert first_index_to_keep(log, applied_index=100, entries_max=20, bytes_max=10**9) == 80
+    assert first_index_to_keep(log, applied_index=100, entries_max=20, bytes_max=5_500) == 95
+    assert first_index_to_keep(log, applied_index=100, entries_max=2000, bytes_max=10**9) == 11
     log._destroy()

@@ -6,7 +6,7 @@ import select
 from flashblocks.raft.waker import Waker
 
 
-class OnePoller:
+class SingleDescriptorPoller:
     def __init__(self) -> None:
         self._poll = select.poll()
 
@@ -24,8 +24,8 @@ class OnePoller:
         return len(events)
 
 
-def test_any_number_of_calls_ends_one_wait():
-    poller = OnePoller()
+def test_multiple_notifications_cause_one_wakeup():
+    poller = SingleDescriptorPoller()
     waker = Waker(poller)
     assert poller.poll() == 0
     for _ in range(100_000):
@@ -35,8 +35,8 @@ def test_any_number_of_calls_ends_one_wait():
     waker.close()
 
 
-def test_after_closing_nothing_is_written_anywhere():
-    poller = OnePoller()
+def test_notify_after_close_writes_nothing():
+    poller = SingleDescriptorPoller()
     waker = Waker(poller)
     waker.close()
     reader, writer = os.pipe()  # likely gets the number of the closed descriptor

@@ -19,9 +19,10 @@ async def test_single_group_builds_blocks_from_flashblocks(tmp_path: Path) -> No
         group = deployment.groups[0]
         raft = group.conductor.component.raft
         await until(
-            lambda: any(len(block.entries) > 3 for block in raft.ledger.sealed_blocks), "a block of flashblocks"
+            lambda: any(len(block.entries) > 3 for block in raft.replicated_state.sealed_blocks),
+            "a block of flashblocks",
         )
-        block = next(block for block in raft.ledger.sealed_blocks if len(block.entries) > 3)
+        block = next(block for block in raft.replicated_state.sealed_blocks if len(block.entries) > 3)
         assert not block.fallback
         await until(lambda: block.block_hash in group.boost.numbers, "the sealed block is inserted")
         assert group.boost.numbers[block.block_hash] == block.number
@@ -262,8 +263,8 @@ async def test_payload_differing_from_open_block_is_rejected_as_prefix_mismatch(
     async with cluster(tmp_path) as deployment:
         group = deployment.groups[0]
         conductor = group.conductor.component
-        await until(lambda: conductor.raft.ledger.open_block is not None, "an open block")
-        build = group.boost.builds[conductor.raft.ledger.open_block.payload_id]
+        await until(lambda: conductor.raft.replicated_state.open_block is not None, "an open block")
+        build = group.boost.builds[conductor.raft.replicated_state.open_block.payload_id]
         rpc = group.rpc()
         with pytest.raises(RpcRejected, match=r"^prefix mismatch"):
             await rpc.call("conductor_commitUnsafePayload", build.fallback().to_json())
@@ -292,7 +293,7 @@ async def test_invalid_payload_is_never_sealed(tmp_path: Path) -> None:
         group = deployment.groups[0]
         group.boost.set_health(206)  # no flashblocks: the ledger takes whole payloads
         await until(lambda: group.head >= 2, "blocks")
-        state, client = group.conductor.component.raft.ledger, RpcClient(group.conductor.component.server.url)
+        state, client = group.conductor.component.raft.replicated_state, RpcClient(group.conductor.component.server.url)
         forged = envelope_of(state.sealed_block(state.head_number)).to_json()
         payload = {
             name: "0x" + "00" * ((len(value) - 2) // 2) if isinstance(value, str) else []
@@ -301,7 +302,7 @@ async def test_invalid_payload_is_never_sealed(tmp_path: Path) -> None:
         payload |= dict.fromkeys(("gasLimit", "gasUsed", "timestamp", "baseFeePerGas"), "0x0")
         payload |= {"blockHash": "0x" + "ee" * 32, "blobGasUsed": "0x0", "excessBlobGas": "0x0", "extraData": "0x"}
         while True:
-            state = group.conductor.component.raft.ledger
+            state = group.conductor.component.raft.replicated_state
             payload |= {"blockNumber": hex(state.head_number + 1), "parentHash": "0x" + state.head_hash.hex()}
             with pytest.raises(RpcRejected) as rejected:
                 await client.call("conductor_commitUnsafePayload", forged | {"executionPayload": payload})

@@ -155,7 +155,7 @@ async def test_blocks_built_under_override_are_adopted_in_order(
         await node.propose(Claim(5, NODE), 5.0)
         adopter = BlockAdopter(node, NODE, FakeExecutionBlocks(envelopes), structlog.get_logger())
         assert (await adopter.adopt(AdoptBlocksAction(5, 3, source.state_machine.head[1]))).ok is adopted
-        assert node.ledger.head_number == head
+        assert node.replicated_state.head_number == head
         await adopter.close()
     finally:
         await node.close()

@@ -28,7 +28,10 @@ async def lose_quorum(deployment: Cluster) -> Group:
     leader = await until(lambda: deployment.leader, "a leader")
     await wait_until_in_sync(deployment)
     raft = leader.conductor.component.raft
-    await until(lambda: raft.ledger.open_block is not None and raft.ledger.open_block.last_index >= 3, "an open block")
+    await until(
+        lambda: raft.replicated_state.open_block is not None and raft.replicated_state.open_block.last_index >= 3,
+        "an open block",
+    )
     for group in deployment.groups:
         if group is not leader:
             await group.kill_conductor()
@@ -61,13 +64,13 @@ async def assert_converged(deployment: Cluster, listener: Listener) -> None:
 async def test_stream_continues_standalone_and_quorum_later_commits_it(tmp_path: Path) -> None:
     async with cluster(tmp_path, 3) as deployment, Listener(deployment) as listener:
         standalone = await lose_quorum(deployment)
-        block = standalone.conductor.component.raft.ledger.open_block
+        block = standalone.conductor.component.raft.replicated_state.open_block
         await call_once(standalone.rpc(), "conductor_overrideLeader", True)
         assert await call_once(standalone.rpc(), "conductor_leader") is True
         assert (await call_once(standalone.rpc(), "conductor_leaderWithID"))["addr"] == "N/A"
         await wait_for_stream_progress(listener)
         assert standalone.sequences
-        assert standalone.conductor.component.raft.ledger.head_number == block.number - 1
+        assert standalone.conductor.component.raft.replicated_state.head_number == block.number - 1
         assert standalone.head > block.number
         assert standalone.conductor.component.status()["role"] == "overridden"
         streamed = list(listener.order)
@@ -113,7 +116,7 @@ async def test_override_ended_before_quorum_returns_keeps_its_blocks(tmp_path: P
         kept = standalone.head
         await restart_conductors(deployment)
         await assert_converged(deployment, listener)
-        assert deployment.groups[0].conductor.component.raft.ledger.sealed_block(kept) is not None
+        assert deployment.groups[0].conductor.component.raft.replicated_state.sealed_block(kept) is not None
 
 
 async def test_override_with_quorum_only_changes_rpc_responses(tmp_path: Path) -> None:

@@ -11,7 +11,7 @@ import pytest
 import structlog
 
 from flashblocks.chaos.full_disk import fill_file_system
-from flashblocks.raft.node import Transferred
+from flashblocks.raft.node import LeadershipTransferred
 from flashblocks.replicated_state.commands import ENTRY_SIZE_BYTES_MAX, Append
 from tests.actors.group_under_test import Cluster, Group, Listener, cluster
 from tests.waiting import until
@@ -54,7 +54,7 @@ async def test_leader_with_full_disk_steps_down_and_rejoins_when_space_is_freed(
             first = await wait_for_leader(deployment)
             if first is not victim:
                 moved = await first.conductor.component.raft.transfer_leadership(victim.name, RAFT_S_MAX)
-                assert isinstance(moved, Transferred)
+                assert isinstance(moved, LeadershipTransferred)
             await until(lambda: victim.leads and victim.sequences, "the victim leads")
             ballast = tmp_path / "sequencer-0" / "ballast"
             fill_file_system(ballast)

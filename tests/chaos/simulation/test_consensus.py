@@ -8,7 +8,7 @@ from flashblocks.chaos.simulation.consensus import GENESIS_HASH, RaftVariant, Si
 from flashblocks.chaos.simulation.kernel import VirtualClock
 from flashblocks.chaos.simulation.network import Network, PathImpairment
 from flashblocks.chaos.simulation.raft_disk import RaftDisk
-from flashblocks.raft.node import Transferred
+from flashblocks.raft.node import LeadershipTransferred
 from flashblocks.replicated_state.commands import (
     Accepted,
     Append,
@@ -75,7 +75,7 @@ class RaftHarness:
 
     def propose_next(self, raft):
         """Propose what comes next, as a conductor would."""
-        view = raft.ledger
+        view = raft.replicated_state
         if (view.epoch, view.owner) != (raft.term, raft.name):
             return self.propose(raft, Claim(raft.term, raft.name))
         if view.open_block is not None and len(view.open_block.entries) == 4:
@@ -110,7 +110,7 @@ def test_elects_one_leader_and_replicates_commits():
     outcome = harness.propose(leader, Claim(leader.term, leader.name))
     harness.run(0.2)
     assert outcome == [Accepted()]
-    assert {raft.ledger.owner for raft in harness.rafts()} == {leader.name}
+    assert {raft.replicated_state.owner for raft in harness.rafts()} == {leader.name}
 
 
 def test_follower_rejects_proposal_without_forwarding():
@@ -120,7 +120,7 @@ def test_follower_rejects_proposal_without_forwarding():
     outcome = harness.propose(follower, Claim(99, follower.name))
     harness.run(0.5)
     assert isinstance(outcome[0], Rejected) and outcome[0].reason is RejectionReason.NOT_LEADER
-    assert all(raft.ledger.epoch == 0 for raft in harness.rafts())
+    assert all(raft.replicated_state.epoch == 0 for raft in harness.rafts())
 
 
 def test_dead_leader_is_replaced_quickly():
@@ -150,7 +150,7 @@ def test_isolated_leader_steps_down_and_loses_uncommitted_entries():
     assert claimed == [Accepted()]
     harness.network.restore_all()
     harness.run(1.0)
-    assert {raft.ledger.owner for raft in harness.rafts()} == {new.name}
+    assert {raft.replicated_state.owner for raft in harness.rafts()} == {new.name}
     harness.check()
 
 
@@ -166,7 +166,7 @@ def test_transfers_leadership_to_requested_member():
 
     leader._process.spawn(work())
     harness.run(1.0)
-    assert isinstance(outcomes[0], Transferred) and outcomes[0].leader == target
+    assert isinstance(outcomes[0], LeadershipTransferred) and outcomes[0].leader == target
     assert harness.leader().name == target
 
 
@@ -187,7 +187,7 @@ def test_lagging_member_gets_snapshot_and_wiped_member_rejoins():
     assert harness.slot(forgetful).disk.rejoining
     harness.run(1.0)
     assert not harness.slot(forgetful).disk.rejoining
-    assert {raft.ledger.head for raft in harness.rafts()} == {leader.ledger.head}
+    assert {raft.replicated_state.head for raft in harness.rafts()} == {leader.replicated_state.head}
     harness.check()
 
 
@@ -231,8 +231,16 @@ def test_random_faults_lose_no_acknowledged_entry(seed):
     harness.run(3.0)
     leader = harness.leader()
     assert leader is not None and harness.acknowledged, "the schedule must leave room for work"
-    assert {(raft.ledger.head, raft.applied) for raft in harness.rafts()} == {(leader.ledger.head, leader.applied)}
-    blocks = [*leader.ledger.sealed_blocks, *([leader.ledger.open_block] if leader.ledger.open_block else [])]
+    assert {(raft.replicated_state.head, raft.applied) for raft in harness.rafts()} == {
+        (leader.replicated_state.head, leader.applied)
+    }
+    blocks = [
+        *leader.replicated_state.sealed_blocks,
+        *([leader.replicated_state.open_block] if leader.replicated_state.open_block else []),
+    ]
     kept = {(block.number, entry.index): entry.digest for block in blocks for entry in block.entries}
     assert harness.acknowledged.items() <= kept.items()
-    assert leader.ledger.sealed_blocks == () or leader.ledger.sealed_blocks[0].parent_hash == GENESIS_HASH
+    assert (
+        leader.replicated_state.sealed_blocks == ()
+        or leader.replicated_state.sealed_blocks[0].parent_hash == GENESIS_HASH
+    )

@@ -34,33 +34,33 @@ if TYPE_CHECKING:
 
 EMPTY_LOG_INDEX: Final = 1
 """The entry that every log begins with stands for nothing."""
-HEARD_WITH_A_TERM: Final = ("append_entries", "higher_term")
+MESSAGES_REQUIRING_STORED_TERM: Final = ("append_entries", "higher_term")
 """What is not heard by a member that does not know in which terms it may have voted."""
-WAITING_TOLD_ROUNDS: Final = 64
+WAIT_LOG_INTERVAL_ROUNDS: Final = 64
 """After so many rounds of questions, some 40 s, the log says again whom a member waits for."""
 
 _log = logging.getLogger(__name__)
 
 
-class Memory(msgspec.Struct, frozen=True):
+class LogStatus(msgspec.Struct, frozen=True):
     """One member's word: its term, the end of its log, and whether it knows all that it ever acknowledged."""
 
     term: int
     last_index: int
-    whole: bool
+    intact: bool
 
 
-class Memories:
+class PeerLogStatuses:
     """What the others told, each its latest word."""
 
     def __init__(self) -> None:
-        self._told: dict[str, Memory] = {}
+        self._statuses: dict[str, LogStatus] = {}
 
-    def hear(self, member: str, memory: Memory) -> None:
+    def record(self, member: str, status: LogStatus) -> None:
         """A member said this."""
-        self._told[member] = memory
+        self._statuses[member] = status
 
-    def term(self, others: Collection[str]) -> int | None:
+    def safe_term(self, others: Collection[str]) -> int | None:
         """A term no earlier than any this member voted in; None while too few have told theirs.
 
         A majority that it belonged to has `majority - 1` of the others: all but fewer than so many must have spoken,
@@ -68,38 +68,38 @@ class Memories:
         """
         members = len(others) + 1
         needed = min(members - members // 2, len(others))
-        if sum(self._told[name].whole for name in others if name in self._told) < needed:
+        if sum(self._statuses[name].intact for name in others if name in self._statuses) < needed:
             return None
         return self.highest_term()
 
     def highest_term(self) -> int:
         """The highest term anybody told, 0 if nobody did."""
-        return max((memory.term for memory in self._told.values()), default=0)
+        return max((status.term for status in self._statuses.values()), default=0)
 
     def all_empty(self, others: Collection[str]) -> bool:
         """Whether every other member has said that its log is empty."""
-        return all(name in self._told and self._told[name].last_index <= EMPTY_LOG_INDEX for name in others)
+        return all(name in self._statuses and self._statuses[name].last_index <= EMPTY_LOG_INDEX for name in others)
 
-    def silent(self, others: Collection[str]) -> list[str]:
+    def unreported(self, others: Collection[str]) -> list[str]:
         """Who has not said anything yet."""
-        return sorted(set(others) - set(self._told))
+        return sorted(set(others) - set(self._statuses))
 
 
-def lacks_memory(directory: Path, journal: Journal) -> bool:
+def needs_rejoin(directory: Path, journal: Journal) -> bool:
     """Whether the disk may have forgotten what this member acknowledged; from now on it says so itself."""
     marker = directory / REJOINING_FILE
-    if not marker.exists() and (journal.fresh or not journal.knows_vote):
+    if not marker.exists() and (journal.fresh or not journal.has_stored_vote):
         replace_file(marker, [b"rejoining\n"])
     return marker.exists()
 
 
-class Rejoining:
+class RejoinMixin:
     """Mixed into the consensus: how a member without memory comes back. Runs on the Raft thread."""
 
     _settings: RaftSettings
     _journal: Journal
-    _memories: Memories
-    _memory_rounds: int
+    _peer_log_statuses: PeerLogStatuses
+    _log_status_rounds: int
     transport: Transport
     membership: Membership
     rejoining: bool
@@ -113,29 +113,29 @@ class Rejoining:
         """Monotonic seconds."""
         raise NotImplementedError
 
-    def _begin_rejoining(self) -> None:
-        self._memories, self._memory_rounds = Memories(), 0
-        self.rejoining = lacks_memory(self._settings.data_dir, self._journal)
+    def _init_rejoin_state(self) -> None:
+        self._peer_log_statuses, self._log_status_rounds = PeerLogStatuses(), 0
+        self.rejoining = needs_rejoin(self._settings.data_dir, self._journal)
 
-    def _others(self) -> set[str]:
+    def _other_members(self) -> set[str]:
         return set(self.membership.addresses) - {self._settings.node_id}
 
-    def _ask_for_memories(self, now: float) -> None:
+    def _request_log_statuses(self, now: float) -> None:
         """Ask all others what they know, again and again."""
-        self._memory_rounds += 1
-        self._SyncObj__raftElectionDeadline = now + random.uniform(*prevote_retry_s(self._memory_rounds))
+        self._log_status_rounds += 1
+        self._SyncObj__raftElectionDeadline = now + random.uniform(*prevote_retry_s(self._log_status_rounds))
         for node in self._SyncObj__otherNodes:
             self.transport.send(node, {"type": "ask_memory"})
-        silent = self._memories.silent(self._others())
-        if self._memory_rounds % WAITING_TOLD_ROUNDS == 0:
+        unreported = self._peer_log_statuses.unreported(self._other_members())
+        if self._log_status_rounds % WAIT_LOG_INTERVAL_ROUNDS == 0:
             _log.warning(
                 "%s has an empty or a damaged disk and does not vote yet; not heard of: %s",
                 self._settings.node_id,
-                ", ".join(silent) or "nobody, but there is no leader to catch up with",
+                ", ".join(unreported) or "nobody, but there is no leader to catch up with",
             )
-        self._consider_memories()
+        self._evaluate_log_statuses()
 
-    def _tell_memory(self, node: Peer) -> None:
+    def _send_log_status(self, node: Peer) -> None:
         self.transport.send(
             node,
             {
@@ -146,39 +146,41 @@ class Rejoining:
             },
         )
 
-    def _on_memory(self, node: Peer, message: Message) -> None:
+    def _on_log_status(self, node: Peer, message: Message) -> None:
         if self.rejoining:
-            self._memories.hear(node.id, Memory(message["term"], message["last_log_index"], message["whole"]))
-            self._consider_memories()
+            self._peer_log_statuses.record(
+                node.id, LogStatus(message["term"], message["last_log_index"], message["whole"])
+            )
+            self._evaluate_log_statuses()
 
-    def _consider_memories(self) -> None:
-        others = self._others()
-        term = self._memories.term(others)
-        if term is not None and not self._journal.knows_vote:
-            self._give_no_vote_up_to(term)
-        empty = self._journal.last_index <= EMPTY_LOG_INDEX and self._memories.all_empty(others)
+    def _evaluate_log_statuses(self) -> None:
+        others = self._other_members()
+        term = self._peer_log_statuses.safe_term(others)
+        if term is not None and not self._journal.has_stored_vote:
+            self._forfeit_votes_up_to(term)
+        empty = self._journal.last_index <= EMPTY_LOG_INDEX and self._peer_log_statuses.all_empty(others)
         if empty or not others:
-            self._give_no_vote_up_to(self._memories.highest_term())
-            self._end_rejoining()
+            self._forfeit_votes_up_to(self._peer_log_statuses.highest_term())
+            self._finish_rejoin()
             # Nobody has led yet: the first member, whose group a cluster starts first, stands first.
             rank = election_rank(self._settings.node_id, "", others)
             self._SyncObj__raftElectionDeadline = self.clock() + rank * self._settings.election_stagger_s
 
-    def _give_no_vote_up_to(self, term: int) -> None:
+    def _forfeit_votes_up_to(self, term: int) -> None:
         """It may have been given already: it is stored as if it were."""
         self._SyncObj__setCurrentTerm(max(term, self._SyncObj__raftCurrentTerm), self._settings.node_id)
 
-    def _consider_rejoined(self, message: Message) -> None:
+    def _finish_rejoin_if_caught_up(self, message: Message) -> None:
         """After a leader's message: whether this member is level with it, and it has committed in its own term."""
         committed = self._SyncObj__raftCommitIndex
         if committed >= message["commit_index"] and term_at(self._journal, committed) == message["term"]:
-            self._give_no_vote_up_to(message["term"])
-            self._end_rejoining()
+            self._forfeit_votes_up_to(message["term"])
+            self._finish_rejoin()
 
-    def _end_rejoining(self) -> None:
+    def _finish_rejoin(self) -> None:
         self._journal.sync()  # before the mark is gone
         (self._settings.data_dir / REJOINING_FILE).unlink(missing_ok=True)
         sync_directory(self._settings.data_dir)
         self.rejoining = False
         for node in self._SyncObj__otherNodes:
-            self._tell_memory(node)
+            self._send_log_status(node)

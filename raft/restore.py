@@ -2,40 +2,40 @@
 
 from __future__ import annotations
 
-from flashblocks.raft.elections import Listener
+from flashblocks.raft.elections import ConsensusListener
 from flashblocks.raft.journal import Journal, JournalDamaged
-from flashblocks.raft.membership import Membership, Overlay
+from flashblocks.raft.membership import Membership, MembershipOverlay
 from flashblocks.raft.replication import term_at
 from flashblocks.raft.settings import RaftSettings
-from flashblocks.raft.snapshots import Snapshot, SnapshotHeader, SnapshotStore, keep_from
+from flashblocks.raft.snapshots import Snapshot, SnapshotHeader, SnapshotStore, first_index_to_keep
 from flashblocks.replicated_state.state_machine import SnapshotError, StateMachine
 
 
-class Restoring:
+class RestoreMixin:
     """Mixed into the consensus: log, ledger and members as a snapshot has them. Runs on the Raft thread."""
 
-    ledger: StateMachine
+    state_machine: StateMachine
     membership: Membership
     _settings: RaftSettings
     _journal: Journal
-    _listener: Listener
+    _listener: ConsensusListener
     _snapshots: SnapshotStore
     _replayed_to: int
     _SyncObj__raftLastApplied: int
     _SyncObj__raftCommitIndex: int
     _SyncObj__raftCurrentTerm: int
 
-    def _use_members(self) -> None:
+    def _apply_membership(self) -> None:
         raise NotImplementedError
 
-    def _begin_from_disk(self) -> None:
+    def _restore_from_disk(self) -> None:
         snapshot = self._snapshots.load()
         if snapshot is None:
             if self._journal[0][1] != 1:
                 raise JournalDamaged(f"the journal begins at entry {self._journal[0][1]} and there is no snapshot")
-            self._restore_members(Overlay(), 0)
+            self._restore_members(MembershipOverlay(), 0)
             return
-        self._adopt(snapshot)
+        self._install_snapshot(snapshot)
         _, index, term = snapshot.header.last
         if self._journal[0][1] > index + 1:
             raise JournalDamaged(f"the snapshot ends at entry {index}, the journal begins at {self._journal[0][1]}")
@@ -44,20 +44,20 @@ class Restoring:
         self._restore_members(snapshot.header.members, index)
         self._SyncObj__raftCurrentTerm = max(self._SyncObj__raftCurrentTerm, term)
 
-    def _restore_members(self, before: Overlay, index: int) -> None:
-        if self.membership.restore(before, index, self._journal):
-            self._use_members()
+    def _restore_members(self, snapshot_overlay: MembershipOverlay, index: int) -> None:
+        if self.membership.restore(snapshot_overlay, index, self._journal):
+            self._apply_membership()
 
-    def _adopt(self, snapshot: Snapshot) -> None:
+    def _install_snapshot(self, snapshot: Snapshot) -> None:
         try:
-            restored = self.ledger.restore(snapshot.ledger)
+            restored = self.state_machine.restore(snapshot.state_bytes)
         except SnapshotError as error:
             raise JournalDamaged(str(error)) from error
         index = snapshot.header.last[1]
         self._SyncObj__raftLastApplied = index
         self._SyncObj__raftCommitIndex = max(index, self._SyncObj__raftCommitIndex)
         self._replayed_to = max(index, self._replayed_to)
-        self._listener.on_event_applied(restored, True)
+        self._listener.on_change_applied(restored, True)
 
     def _replace_log(self, header: SnapshotHeader) -> None:
         self._journal.clear()
@@ -65,9 +65,11 @@ class Restoring:
         self._journal.add(*header.last)
         self._SyncObj__raftCommitIndex = self._replayed_to = header.last[1]
 
-    def _keep_from(self) -> int:
+    def _first_index_to_keep(self) -> int:
         applied = self._SyncObj__raftLastApplied - 1
-        return keep_from(self._journal, applied, self._settings.trailing_entries, self._settings.trailing_bytes_max)
+        return first_index_to_keep(
+            self._journal, applied, self._settings.trailing_entries, self._settings.trailing_bytes_max
+        )
 
     def _SyncObj__loadDumpFile(self, clearJournal: bool) -> None:
         """Install the snapshot that a leader has just sent."""
@@ -78,6 +80,6 @@ class Restoring:
             # Older than what is applied here. The library reports our log's end as agreed next: keep only what is.
             self._journal.deleteEntriesFrom(applied + 1 - self._journal[0][1])
             return
-        self._adopt(snapshot)
+        self._install_snapshot(snapshot)
         self._replace_log(snapshot.header)
         self._restore_members(snapshot.header.members, snapshot.header.last[1])
