@@ -24,11 +24,11 @@ from pathlib import Path
 from typing import Any
 
 from flashblocks.tracing import names
-from flashblocks.tracing.building import BuildTrace
+from flashblocks.tracing.builder_spans import BuildTrace
 from flashblocks.tracing.context import transaction_root
-from flashblocks.tracing.sending import SendTrace
-from flashblocks.tracing.stages import Stages
-from flashblocks.tracing.tracer import Tracer, make_tracer
+from flashblocks.tracing.stages import StageRecorder
+from flashblocks.tracing.tracer import Tracer, create_tracer
+from flashblocks.tracing.transaction_spans import SendTrace
 
 TRANSACTIONS = 2_000
 TPS = 100
@@ -49,7 +49,9 @@ def cost_per_span_us(tracer: Tracer) -> float:
     trace = transaction_root(b"\1" * 32)
     started_at = time.process_time()
     for number in range(SPANS):
-        tracer.span(trace, names.JUDGE, 1.0, 2.0, {"block.number": number, "flashblock.index": 1, "a": "b", "c": 3})
+        tracer.record_span(
+            trace, names.VALIDATE, 1.0, 2.0, {"block.number": number, "flashblock.index": 1, "a": "b", "c": 3}
+        )
         if number % 4_000 == 0:
             tracer.flush()
     tracer.flush()
@@ -58,7 +60,7 @@ def cost_per_span_us(tracer: Tracer) -> float:
 
 def cost_per_second_ms(tracer: Tracer, *, all_traced: bool) -> float:
     """Processor time of all that is recorded in a second at TPS, in milliseconds."""
-    stages = Stages(tracer)
+    stages = StageRecorder(tracer)
     builder, node, ingress = BuildTrace(stages, CHAIN_ID), SendTrace(stages, names.SEND), SendTrace(stages, names.ADMIT)
     hashes = [number.to_bytes(32, "big") for number in range(TRANSACTIONS)]
     per_flashblock = TPS // FLASHBLOCKS_PER_S
@@ -67,17 +69,17 @@ def cost_per_second_ms(tracer: Tracer, *, all_traced: bool) -> float:
     for index, first in enumerate(range(0, TRANSACTIONS, per_flashblock), 1):
         own = hashes[first : first + per_flashblock]
         for tx_hash in own:
-            node.took(tx_hash, now, now, "")
-            ingress.took(tx_hash, now, now, transaction_root(tx_hash).traceparent)
-            builder.arrived(tx_hash, now)
+            node.on_accepted(tx_hash, now, now, "")
+            ingress.on_accepted(tx_hash, now, now, transaction_root(tx_hash).traceparent)
+            builder.on_transaction_received(tx_hash, now)
         if all_traced:
-            builder.took_over()
-        text = builder.built(payload_id, 1, index, now, now, own)
-        builder.published(payload_id, 1, index, own, now)
-        for stage in (names.JUDGE, names.COMMIT, names.PUBLISH, *[names.FAN_OUT] * PROXIES, names.PENDING):
-            stages.flashblock(text, stage, now, now, number=1, index=index, payload_id=payload_id)
-        ingress.seen(text, 1, index, own, now, now)
-        node.seen(text, 1, index, own, now, now)
+            builder.on_takeover()
+        text = builder.on_built(payload_id, 1, index, now, now, own)
+        builder.on_published(payload_id, 1, index, own, now)
+        for stage in (names.VALIDATE, names.COMMIT, names.PUBLISH, *[names.FAN_OUT] * PROXIES, names.PENDING):
+            stages.record_flashblock(text, stage, now, now, number=1, index=index, payload_id=payload_id)
+        ingress.on_included(text, 1, index, own, now, now)
+        node.on_included(text, 1, index, own, now, now)
         if index % 10 == 0:
             tracer.flush()
     tracer.flush()
@@ -184,7 +186,7 @@ def main() -> None:
 def compare_in_one_process() -> None:
     """The cost of a span, and of all that is recorded in a second."""
     with tempfile.TemporaryDirectory() as directory:
-        tracer = make_tracer("benchmark", "0", Path(directory), {})
+        tracer = create_tracer("benchmark", "0", Path(directory), {})
         cost_per_span_us(tracer)
         print(f"one span, exported            {cost_per_span_us(tracer):8.1f} µs")
         for all_traced, text in ((False, "usual bound"), (True, "all traced ")):

@@ -14,7 +14,7 @@ from typing import Any
 from flashblocks.cli.output import CommandError
 from flashblocks.tracing import names
 from flashblocks.tracing.context import run_name
-from flashblocks.tracing.reading import Span, newest, spans_of_jaeger, spans_of_otlp
+from flashblocks.tracing.reader import Span, newest_root, spans_from_jaeger, spans_from_otlp
 
 RESPONSE_S_MAX = 5.0
 TRACES_MAX = 50
@@ -36,7 +36,7 @@ class Jaeger:
         """All spans of a trace."""
         return self._first_supported(
             lambda: self._get_spans(f"/api/v3/traces/{trace_id}", _spans_of_v3),
-            lambda: self._get_spans(f"/api/traces/{trace_id}", spans_of_jaeger),
+            lambda: self._get_spans(f"/api/traces/{trace_id}", spans_from_jaeger),
         )
 
     def find_root_candidates(self, operation: str, tag: str, value: str) -> Sequence[Span]:
@@ -47,7 +47,7 @@ class Jaeger:
     def find_send_span(self, tx_hash: str) -> Span | None:
         """The root of a transaction's trace, by what it says: of whatever run."""
         tags = {names.TX_HASH: tx_hash}
-        return newest(
+        return newest_root(
             self._search("rpc-node", names.SEND, tags) or self._search("ingress", names.SEND, tags), names.SEND
         )
 
@@ -55,7 +55,7 @@ class Jaeger:
         """Spans of the newest traces in which one span of this service and operation has these tags."""
         # The old search first: the new one is there for longer than it has known tags.
         return self._first_supported(
-            lambda: self._get_spans(_legacy_search_path(service, operation, tags), spans_of_jaeger),
+            lambda: self._get_spans(_legacy_search_path(service, operation, tags), spans_from_jaeger),
             lambda: self._get_spans(_v3_search_path(service, operation, tags), _spans_of_v3),
         )
 
@@ -110,4 +110,4 @@ def _v3_search_path(service: str, operation: str, tags: Mapping[str, str]) -> st
 
 
 def _spans_of_v3(response: Mapping[str, Any]) -> Iterator[Span]:
-    yield from spans_of_otlp(response["result"])
+    yield from spans_from_otlp(response["result"])

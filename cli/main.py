@@ -120,9 +120,9 @@ def _run(command: str, arguments: list[str]) -> int:
 
 
 def _version() -> int:
-    from flashblocks.tracing.upstream_metrics import our_version
+    from flashblocks.tracing.upstream_metrics import package_version
 
-    print(our_version())
+    print(package_version())
     return 0
 
 

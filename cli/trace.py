@@ -57,9 +57,9 @@ def run(options: argparse.Namespace) -> int:
 def _jaeger_source(options: argparse.Namespace) -> Jaeger:
     """Where the traces of the cluster that is meant are; of any cluster, if there is none by now."""
     from flashblocks.cli.jaeger import Jaeger
-    from flashblocks.tracing.context import begin_run
+    from flashblocks.tracing.context import set_run_name
 
-    begin_run(b"")
+    set_run_name(b"")
     try:
         _select_run(_data_directory(options))
     except CommandError:
@@ -70,9 +70,9 @@ def _jaeger_source(options: argparse.Namespace) -> Jaeger:
 
 def _select_run(directory: Path) -> None:
     from flashblocks.actors.component.chain_files import read_cluster_run_id
-    from flashblocks.tracing.context import begin_run
+    from flashblocks.tracing.context import set_run_name
 
-    begin_run(read_cluster_run_id(directory))
+    set_run_name(read_cluster_run_id(directory))
 
 
 def _data_directory(options: argparse.Namespace) -> Path:
@@ -85,10 +85,10 @@ def _data_directory(options: argparse.Namespace) -> Path:
 
 
 def _save(path: Path, spans: Sequence[Any]) -> None:
-    from flashblocks.tracing.reading import otlp_of
+    from flashblocks.tracing.reader import spans_to_otlp
 
     try:
-        path.write_text(json.dumps(otlp_of(spans)))
+        path.write_text(json.dumps(spans_to_otlp(spans)))
     except OSError as error:
         raise CommandError(f"--save {path}: {error}") from None
 
@@ -97,7 +97,7 @@ class _TraceFiles:
     """The OTLP-JSON files of a cluster."""
 
     def __init__(self, directory: Path) -> None:
-        from flashblocks.tracing.reading import TRACE_FILES
+        from flashblocks.tracing.reader import TRACE_FILES
 
         _select_run(directory)
         self._directory = directory
@@ -106,7 +106,7 @@ class _TraceFiles:
 
     def by_id(self, trace_id: str) -> Sequence[Any]:
         """All spans of a trace."""
-        from flashblocks.tracing.reading import read_files
+        from flashblocks.tracing.reader import read_files
 
         return read_files(self._directory, trace_id)
 
@@ -115,7 +115,7 @@ class _TraceFiles:
 
     def find_root_candidates(self, operation: str, tag: str, value: str) -> Sequence[Any]:
         """Spans that may be the root looked for."""
-        from flashblocks.tracing.reading import read_files
+        from flashblocks.tracing.reader import read_files
 
         return read_files(self._directory, value)
 
@@ -125,7 +125,7 @@ def find_trace(source: _TraceFiles | Jaeger, subject: str) -> list[Any]:
 
     Raises `CommandError` for a word that names nothing.
     """
-    from flashblocks.tracing import names, reading
+    from flashblocks.tracing import names, reader
     from flashblocks.tracing.context import transaction_root
 
     if subject == LAST_FAILOVER:
@@ -134,10 +134,10 @@ def find_trace(source: _TraceFiles | Jaeger, subject: str) -> list[Any]:
             for span in source.find_root_candidates(names.FAILOVER, "", names.FAILOVER)
             if span.attributes.get(names.CAUSE) != "start"
         ]
-        found = reading.newest(candidates, names.FAILOVER)
+        found = reader.newest_root(candidates, names.FAILOVER)
     elif re.fullmatch(r"0x[0-9a-fA-F]{64}", subject):
         trace_id = f"{transaction_root(bytes.fromhex(subject[2:])).trace_id:032x}"
-        spans = reading.trace(source.by_id(trace_id), trace_id)
+        spans = reader.select_trace(source.by_id(trace_id), trace_id)
         if spans:
             return spans
         found = source.find_send_span(subject.lower()) or _find_block_span(source, names.BLOCK_HASH, subject.lower())
@@ -145,14 +145,14 @@ def find_trace(source: _TraceFiles | Jaeger, subject: str) -> list[Any]:
         found = _find_block_span(source, names.BLOCK_NUMBER, str(int(subject, 0)))
     else:
         raise CommandError(f"{subject!r} is no transaction hash, no block and not {LAST_FAILOVER}", status=2)
-    return [] if found is None else reading.trace(source.by_id(found.trace_id), found.trace_id)
+    return [] if found is None else reader.select_trace(source.by_id(found.trace_id), found.trace_id)
 
 
 def _find_block_span(source: _TraceFiles | Jaeger, attribute: str, value: str) -> Any:
-    from flashblocks.tracing import names, reading
+    from flashblocks.tracing import names, reader
 
     found = source.find_root_candidates(names.BLOCK, attribute, value)
-    return reading.newest([span for span in found if str(span.attributes.get(attribute)) == value], names.BLOCK)
+    return reader.newest_root([span for span in found if str(span.attributes.get(attribute)) == value], names.BLOCK)
 
 
 def read_trace(directory: Path, subject: str) -> dict[str, Any] | None:
@@ -163,7 +163,7 @@ def read_trace(directory: Path, subject: str) -> dict[str, Any] | None:
 
 def as_json(spans: Sequence[Any], link: str | None) -> dict[str, Any]:
     """What ``--json`` prints: times in milliseconds from the root's start."""
-    from flashblocks.tracing import reading
+    from flashblocks.tracing import reader
 
     zero = spans[0].start
     return {
@@ -171,7 +171,7 @@ def as_json(spans: Sequence[Any], link: str | None) -> dict[str, Any]:
         "name": spans[0].name,
         "started_at": zero,
         "duration_ms": _ms(spans[0].seconds),
-        "complete": reading.root(spans) is not None and not reading.orphans(spans),
+        "complete": reader.root_span(spans) is not None and not reader.orphan_spans(spans),
         "services": sorted({span.service for span in spans}),
         "stages": [
             {
@@ -180,10 +180,10 @@ def as_json(spans: Sequence[Any], link: str | None) -> dict[str, Any]:
                 "count": share.count,
                 "max_ms": _ms(share.seconds_max),
             }
-            for share in reading.shares(spans)
+            for share in reader.summarize_stages(spans)
         ],
-        "phases_ms": {name: _ms(seconds) for name, seconds in reading.phases(spans).items()},
-        "between_ms": _ms(reading.between_s(spans)),
+        "phases_ms": {name: _ms(seconds) for name, seconds in reader.phase_durations(spans).items()},
+        "between_ms": _ms(reader.uncovered_s(spans)),
         "jaeger": link,
         "spans": [
             {
@@ -220,14 +220,14 @@ def _print_trace(spans: Sequence[Any], link: str | None) -> None:
 
 def render_trace(spans: Sequence[Any], link: str | None, width: int) -> list[Any]:
     """What is printed, for a terminal of this many columns."""
-    from flashblocks.tracing import reading
+    from flashblocks.tracing import reader
 
     parts: list[Any] = [_title(spans), waterfall(spans, width), stage_table(spans)]
-    phases = reading.phases(spans)
+    phases = reader.phase_durations(spans)
     if phases:
         parts.append("  ".join(f"[dim]{name}[/] {_ms(seconds):.1f} ms" for name, seconds in phases.items()))
-    lost = reading.orphans(spans)
-    if reading.root(spans) is None:
+    lost = reader.orphan_spans(spans)
+    if reader.root_span(spans) is None:
         parts.append(f"the root span is not there (yet): {INCOMPLETE_HINT}")
     elif lost:
         parts.append(f"{len(lost)} spans have a parent that is not there")
@@ -241,7 +241,7 @@ def _title(spans: Sequence[Any]) -> str:
 
     root = spans[0]
     about = (names.TX_HASH, names.BLOCK_NUMBER, names.FLASHBLOCK_INDEX, names.EPOCH)
-    failed_over = (names.CAUSE, names.LOST_LEADER, names.NEW_LEADER)
+    failed_over = (names.CAUSE, names.PREVIOUS_LEADER, names.NEW_LEADER)
     attributes = [
         f"{key} {root.attributes[key]}" for key in (*about, *failed_over, names.OUTCOME) if key in root.attributes
     ]
@@ -253,10 +253,10 @@ def waterfall(spans: Sequence[Any], width: int) -> Any:
     from rich.table import Table
     from rich.text import Text
 
-    from flashblocks.tracing import reading
+    from flashblocks.tracing import reader
 
     zero, last = min(span.start for span in spans), max(span.end for span in spans)
-    depths = reading.depths(spans)
+    depths = reader.span_depths(spans)
     labels = [_span_label(span, depths[span.span_id]) for span in spans]
     services = [f"{span.service} {span.instance}".strip() for span in spans]
     times = [(f"{_ms(span.start - zero):.1f}", f"{_ms(span.seconds):.1f}") for span in spans]
@@ -307,9 +307,9 @@ def stage_table(spans: Sequence[Any]) -> Any:
     """The stages of a trace, each with what it took in total, at most, and of the whole."""
     from rich.table import Table
 
-    from flashblocks.tracing import reading
+    from flashblocks.tracing import reader
 
-    root = reading.root(spans)
+    root = reader.root_span(spans)
     table = Table(title="where the time went", title_justify="left", box=None, padding=(0, 1, 0, 0))
     table.add_column("stage", header_style="dim")
     for heading in ("total ms", "times", "longest ms", "of the whole"):
@@ -318,9 +318,9 @@ def stage_table(spans: Sequence[Any]) -> Any:
     def percent(seconds: float) -> str:
         return f"{100 * seconds / root.seconds:.0f} %" if root is not None and root.seconds > 0 else ""
 
-    for share in reading.shares(spans):
+    for share in reader.summarize_stages(spans):
         took, longest = f"{_ms(share.seconds):.1f}", f"{_ms(share.seconds_max):.1f}"
         table.add_row(share.stage, took, str(share.count), longest, percent(share.seconds))
-    between = reading.between_s(spans)
+    between = reader.uncovered_s(spans)
     table.add_row("between the stages", f"{_ms(between):.1f}", "", "", percent(between))
     return table

@@ -15,8 +15,8 @@ from typing import NamedTuple
 
 TRACEPARENT_LENGTH = 55
 SAMPLED_FLAG = 1
-FLASHBLOCK_MASK = 0xF1A5_4B10_C4B1_0C4B
-TRANSACTIONS_REMEMBERED = 256  # each is asked for several times between its arrival and its block
+FLASHBLOCK_SPAN_MASK = 0xF1A5_4B10_C4B1_0C4B
+TRANSACTION_ROOT_CACHE_SIZE = 256  # each is asked for several times between its arrival and its block
 TRACED_TRANSACTIONS_MAX = 64
 """Per flashblock, whoever asks for it: what a frame's text can name at most."""
 
@@ -27,7 +27,7 @@ class _Run:
     name = b""
 
 
-def begin_run(name: bytes) -> None:
+def set_run_name(name: bytes) -> None:
     """Derive every id from here on for this run of a chain."""
     _Run.name = name
     transaction_root.cache_clear()
@@ -38,7 +38,7 @@ def run_name() -> bytes:
     return _Run.name
 
 
-class TraceRoot(NamedTuple):
+class TraceContext(NamedTuple):
     """A derived trace: its id (128 bits) and the id of its root span (64 bits); or those of any span.
 
     `sampled` is traceparent's flag: whether the trace is kept.
@@ -54,33 +54,33 @@ class TraceRoot(NamedTuple):
         return f"00-{self.trace_id:032x}-{self.span_id:016x}-{self.sampled:02x}"
 
 
-def block_root(chain_id: int, payload_id: bytes) -> TraceRoot:
+def block_root(chain_id: int, payload_id: bytes) -> TraceContext:
     """The trace of the block that this payload id builds."""
-    return _root(b"block", chain_id.to_bytes(8, "big") + payload_id)
+    return _derive_root(b"block", chain_id.to_bytes(8, "big") + payload_id)
 
 
-@lru_cache(TRANSACTIONS_REMEMBERED)
-def transaction_root(tx_hash: bytes) -> TraceRoot:
+@lru_cache(TRANSACTION_ROOT_CACHE_SIZE)
+def transaction_root(tx_hash: bytes) -> TraceContext:
     """The trace of one transaction, from the wallet's send to its preconfirmation."""
-    return _root(b"transaction", tx_hash)
+    return _derive_root(b"transaction", tx_hash)
 
 
-def failover_root(chain_id: int, epoch: int) -> TraceRoot:
+def failover_root(chain_id: int, epoch: int) -> TraceContext:
     """The trace of the failover that ended in this epoch."""
-    return _root(b"failover", chain_id.to_bytes(8, "big") + epoch.to_bytes(8, "big"))
+    return _derive_root(b"failover", chain_id.to_bytes(8, "big") + epoch.to_bytes(8, "big"))
 
 
-def flashblock_span(build: TraceRoot) -> TraceRoot:
+def flashblock_span(build: TraceContext) -> TraceContext:
     """The span below which everything about one flashblock hangs, out of that of its build, and the other way round.
 
     After a failover there may be two of one index: what the new leader's builder made is another flashblock.
     """
-    return TraceRoot(build.trace_id, build.span_id ^ FLASHBLOCK_MASK or FLASHBLOCK_MASK, build.sampled)
+    return TraceContext(build.trace_id, build.span_id ^ FLASHBLOCK_SPAN_MASK or FLASHBLOCK_SPAN_MASK, build.sampled)
 
 
-def root_of(context: TraceRoot) -> TraceRoot:
+def root_context(context: TraceContext) -> TraceContext:
     """The root of the derived trace that a span of it lies in."""
-    return TraceRoot(context.trace_id, context.trace_id >> 64, context.sampled)
+    return TraceContext(context.trace_id, context.trace_id >> 64, context.sampled)
 
 
 class FrameContext(NamedTuple):
@@ -90,7 +90,7 @@ class FrameContext(NamedTuple):
     which transactions are traced, and nobody behind it has to open the body.
     """
 
-    build: TraceRoot
+    build: TraceContext
     transactions: tuple[bytes, ...] = ()
 
     @property
@@ -114,13 +114,13 @@ def parse_frame_context(text: str) -> FrameContext | None:
     return FrameContext(build, tuple([each for each in named[:TRACED_TRANSACTIONS_MAX] if len(each) == 32]))
 
 
-def traceparent_of(text: str) -> str:
+def frame_traceparent(text: str) -> str:
     """The traceparent alone of a frame's text; empty when there is none of ours."""
     context = parse_frame_context(text)
     return "" if context is None else context.build.traceparent
 
 
-def parse_traceparent(text: str | None) -> TraceRoot | None:
+def parse_traceparent(text: str | None) -> TraceContext | None:
     """Read a traceparent header (W3C Trace Context, version 00); None when it is absent or malformed."""
     if not text or len(text) < TRACEPARENT_LENGTH:
         return None
@@ -128,12 +128,12 @@ def parse_traceparent(text: str | None) -> TraceRoot | None:
     if len(parts) < 4 or (len(parts[0]), len(parts[1]), len(parts[2])) != (2, 32, 16) or parts[0] == "ff":
         return None
     try:
-        root = TraceRoot(int(parts[1], 16), int(parts[2], 16), bool(int(parts[3][:2], 16) & SAMPLED_FLAG))
+        root = TraceContext(int(parts[1], 16), int(parts[2], 16), bool(int(parts[3][:2], 16) & SAMPLED_FLAG))
     except ValueError:
         return None
     return root if root.trace_id and root.span_id else None
 
 
-def _root(kind: bytes, name: bytes) -> TraceRoot:
+def _derive_root(kind: bytes, name: bytes) -> TraceContext:
     trace_id = int.from_bytes(sha256(b"flashblocks " + kind + b"\0" + _Run.name + name).digest()[:16], "big")
-    return TraceRoot(trace_id, trace_id >> 64)
+    return TraceContext(trace_id, trace_id >> 64)

@@ -13,7 +13,7 @@ from itertools import accumulate
 from math import isfinite
 from typing import TYPE_CHECKING
 
-from flashblocks.tracing.context import TraceRoot
+from flashblocks.tracing.context import TraceContext
 
 if TYPE_CHECKING:
     from prometheus_client import Metric
@@ -22,20 +22,20 @@ METRIC = "flashblocks_stage_seconds"
 BUCKETS_S = (0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.4, 0.8, 1.6, 3.2, 6.4)
 
 
-class _Stage:
+class _StageHistogram:
     def __init__(self) -> None:
         self.counts = [0] * (len(BUCKETS_S) + 1)
         self.sum_s, self.created = 0.0, time.time()
         self.exemplars: dict[int, tuple[int, float, float]] = {}  # by bucket: the last trace, its duration, and when
 
 
-class Durations:
+class StageDurations:
     """A collector for a Prometheus registry; counted and read on the component's loop."""
 
     def __init__(self) -> None:
-        self._stages = defaultdict[str, _Stage](_Stage)
+        self._stages = defaultdict[str, _StageHistogram](_StageHistogram)
 
-    def count(self, name: str, seconds: float, exemplar: TraceRoot | None) -> None:
+    def observe(self, name: str, seconds: float, exemplar: TraceContext | None) -> None:
         """One more duration of this stage; less than none, as clocks differ, counts as none."""
         if not isfinite(seconds):
             return

@@ -10,10 +10,10 @@ from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from flashblocks.tracing.context import TraceRoot
+from flashblocks.tracing.context import TraceContext
 from flashblocks.wire.hexadecimal import WireError, to_bytes
 
-PAYLOADS_REMEMBERED_MAX = 64
+PAYLOADS_TRACKED_MAX = 64
 PAYLOAD_ID_BYTES = 8
 HASH_BYTES = 32
 
@@ -22,34 +22,34 @@ class PayloadTraces:
     """Which trace belongs to a payload id or a block hash, for the newest of them."""
 
     def __init__(self) -> None:
-        self._roots: OrderedDict[bytes, TraceRoot] = OrderedDict()
-        self._waiting: OrderedDict[bytes, list[Callable[[TraceRoot], None]]] = OrderedDict()
+        self._roots: OrderedDict[bytes, TraceContext] = OrderedDict()
+        self._waiting: OrderedDict[bytes, list[Callable[[TraceContext], None]]] = OrderedDict()
 
-    def learn(self, root: TraceRoot, *payloads: bytes) -> None:
+    def register(self, root: TraceContext, *payloads: bytes) -> None:
         """These are of that trace."""
         for payload in payloads:
             if payload not in self._roots:
                 self._roots[payload] = root
-                _bound(self._roots)
+                _evict_oldest(self._roots)
             for record in self._waiting.pop(payload, ()):
                 record(root)
 
-    def tell(self, payload: bytes, record: Callable[[TraceRoot], None]) -> None:
+    def when_known(self, payload: bytes, record: Callable[[TraceContext], None]) -> None:
         """Have a call about this payload recorded as soon as its trace is known."""
         root = self._roots.get(payload)
         if root is not None:
             record(root)
             return
         self._waiting.setdefault(payload, []).append(record)
-        _bound(self._waiting)
+        _evict_oldest(self._waiting)
 
 
-def payload_of(params: Sequence[Any], answer: Any) -> bytes:
+def payload_key(params: Sequence[Any], response: Any) -> bytes:
     """The payload id or block hash that a call is about; empty for a call that is about none."""
-    first, begun = params[0] if params else None, answer.get("payloadId") if isinstance(answer, dict) else None
+    first, started_id = params[0] if params else None, response.get("payloadId") if isinstance(response, dict) else None
     try:
-        if begun is not None:
-            return to_bytes(begun, PAYLOAD_ID_BYTES)
+        if started_id is not None:
+            return to_bytes(started_id, PAYLOAD_ID_BYTES)
         if isinstance(first, str):
             return to_bytes(first, PAYLOAD_ID_BYTES)
         if isinstance(first, dict):
@@ -59,6 +59,6 @@ def payload_of(params: Sequence[Any], answer: Any) -> bytes:
     return b""
 
 
-def _bound(kept: OrderedDict[bytes, Any]) -> None:
-    if len(kept) > PAYLOADS_REMEMBERED_MAX:
+def _evict_oldest(kept: OrderedDict[bytes, Any]) -> None:
+    if len(kept) > PAYLOADS_TRACKED_MAX:
         kept.popitem(last=False)

@@ -31,7 +31,7 @@ def merge(parts: Iterable[tuple[Mapping[str, str], str]], *, openmetrics: bool =
     heads: dict[str, list[str]] = {}
     samples: dict[str, list[str]] = {}
     for labels, text in parts:
-        added = ",".join(f'{name}="{_escaped(value)}"' for name, value in labels.items())
+        added = ",".join(f'{name}="{_escape_label_value(value)}"' for name, value in labels.items())
         for line in text.splitlines():
             if line.startswith(("# HELP ", "# TYPE ")):
                 family = line.split(" ", 3)[2]
@@ -43,18 +43,18 @@ def merge(parts: Iterable[tuple[Mapping[str, str], str]], *, openmetrics: bool =
                 if openmetrics and exemplar is not None:
                     rest = rest.rstrip() + " " + exemplar.strip()
                 inside = added if own is None or own == "{}" else f"{own[1:-1].rstrip(',')},{added}"
-                samples.setdefault(_family(name, heads), []).append(f"{name}{{{inside}}}{rest}")
+                samples.setdefault(_family_name(name, heads), []).append(f"{name}{{{inside}}}{rest}")
     lines = [line for family in samples for line in (*heads.get(family, ()), *samples[family])]
     return "\n".join(lines) + "\n" + (OPENMETRICS_END if openmetrics else "")
 
 
-def names_in(text: str) -> set[str]:
+def sample_names(text: str) -> set[str]:
     """The names of all samples in an exposition."""
     found = (_SAMPLE.fullmatch(line) for line in text.splitlines() if not line.startswith("#"))
     return {each.group(1) for each in found if each is not None}
 
 
-def _family(name: str, heads: Mapping[str, object]) -> str:
+def _family_name(name: str, heads: Mapping[str, object]) -> str:
     if name not in heads:
         for suffix in SUFFIXES:
             if name.endswith(suffix) and name.removesuffix(suffix) in heads:
@@ -62,5 +62,5 @@ def _family(name: str, heads: Mapping[str, object]) -> str:
     return name
 
 
-def _escaped(value: str) -> str:
+def _escape_label_value(value: str) -> str:
     return value.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n")

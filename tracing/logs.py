@@ -21,9 +21,9 @@ from flashblocks.tracing.context import parse_frame_context, transaction_root
 LOG_FILE_BYTES_MAX = 64 * 1024 * 1024
 LINE_BYTES_MAX = 32 * 1024
 SHORTENED_LENGTH = 1024  # at either end, of each value of a line that is too long
-COLLECTOR_NEWS_S = 60.0
+COLLECTOR_WARNING_INTERVAL_S = 60.0
 TX_HASH_TEXT_LENGTH = 66
-OWN_CLASS = "OwnLogger"
+LOGGER_CLASS_NAME = "OwnLogger"
 LEVELS = {"debug": 10, "info": 20, "warning": 30, "error": 40}
 
 Logger = structlog.typing.FilteringBoundLogger
@@ -64,7 +64,7 @@ class LogFile:
         self._finalizer = weakref.finalize(self, os.close, self._descriptor)
 
 
-class _Both:
+class _TeeWriter:
     """Writes each line to the file and to stderr."""
 
     def __init__(self, file: LogFile | None) -> None:
@@ -87,17 +87,17 @@ def get_logger(
     Without *log_dir* it writes to stderr only.  *level* is one of ``LEVELS``; lower events cost next to nothing.
     """
     file = LogFile(log_dir / f"{component}-{group}.jsonl") if log_dir is not None else None
-    sink: Any = file if file is not None and not stderr else _Both(file)
+    sink: Any = file if file is not None and not stderr else _TeeWriter(file)
     logger: Logger = structlog.wrap_logger(
         structlog.BytesLogger(sink),
         processors=[
             structlog.processors.add_log_level,
             structlog.processors.TimeStamper(fmt="iso", utc=True, key="time"),
             structlog.processors.format_exc_info,
-            _name_trace,
+            _add_trace_id,
             _encode,
         ],
-        wrapper_class=type(OWN_CLASS, (structlog.make_filtering_bound_logger(LEVELS[level]),), {}),
+        wrapper_class=type(LOGGER_CLASS_NAME, (structlog.make_filtering_bound_logger(LEVELS[level]),), {}),
         component=component,
         group=group,
     )
@@ -107,12 +107,12 @@ def get_logger(
 def set_level(logger: Logger, level: str) -> None:
     """Change the level of a logger made by `get_logger`, and of all that were bound from it; one of ``LEVELS``."""
     own = type(logger.bind())
-    assert own.__name__ == OWN_CLASS, "a logger that others made"
+    assert own.__name__ == LOGGER_CLASS_NAME, "a logger that others made"
     # Each has a class of its own, whose base is that of its level: what is left out costs as little as before.
     own.__bases__ = (structlog.make_filtering_bound_logger(LEVELS[level]),)
 
 
-def _name_trace(_logger: Any, _method: str, event: structlog.typing.EventDict) -> structlog.typing.EventDict:
+def _add_trace_id(_logger: Any, _method: str, event: structlog.typing.EventDict) -> structlog.typing.EventDict:
     """What is said of a transaction (`tx`) gets the id of its trace; of what came with a `traceparent`, of that one."""
     traceparent = event.pop("traceparent", None)
     if isinstance(traceparent, str) and (context := parse_frame_context(traceparent)) is not None:
@@ -129,15 +129,15 @@ def _encode(_logger: Any, _method: str, event: structlog.typing.EventDict) -> by
     What a peer made long, or what is no UTF-8, is told all the same, but shortened.
     """
     try:
-        line = orjson.dumps(event, default=_json_form, option=orjson.OPT_NON_STR_KEYS)
+        line = orjson.dumps(event, default=_json_default, option=orjson.OPT_NON_STR_KEYS)
     except TypeError:
         line = b""
     if 0 < len(line) <= LINE_BYTES_MAX:
         return line
-    return orjson.dumps({name: _shortened(value) for name, value in event.items()})
+    return orjson.dumps({name: _truncate(value) for name, value in event.items()})
 
 
-def _shortened(value: Any) -> Any:
+def _truncate(value: Any) -> Any:
     if value is None or isinstance(value, bool | int | float):
         return value
     text = value if isinstance(value, str) else repr(value)
@@ -146,11 +146,11 @@ def _shortened(value: Any) -> Any:
     return text.encode(errors="backslashreplace").decode()
 
 
-def _json_form(value: Any) -> str:
+def _json_default(value: Any) -> str:
     return "0x" + value.hex() if isinstance(value, bytes) else str(value)
 
 
-class _Forward(logging.Handler):
+class _ForwardingHandler(logging.Handler):
     """Hands the standard library's records (asyncio, aiohttp, websockets) to our logger."""
 
     def __init__(self, logger: Logger) -> None:
@@ -162,7 +162,7 @@ class _Forward(logging.Handler):
         if record.name.startswith("opentelemetry"):  # a collector that is gone is news once a minute
             if record.created < self._quiet_until:
                 return
-            self._quiet_until = record.created + COLLECTOR_NEWS_S
+            self._quiet_until = record.created + COLLECTOR_WARNING_INTERVAL_S
         write = self._logger.error if record.levelno >= logging.ERROR else self._logger.warning
         write(record.getMessage(), logger=record.name, exc_info=record.exc_info)
 
@@ -170,5 +170,5 @@ class _Forward(logging.Handler):
 def forward_standard_library(logger: Logger) -> None:
     """Send warnings and errors of the standard ``logging`` module to *logger*, and nowhere else."""
     root = logging.getLogger()
-    root.handlers = [_Forward(logger)]
+    root.handlers = [_ForwardingHandler(logger)]
     root.setLevel(logging.WARNING)

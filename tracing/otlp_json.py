@@ -16,12 +16,12 @@ from opentelemetry.sdk.resources import Resource
 from opentelemetry.sdk.trace.export import SpanExportResult
 from opentelemetry.trace import StatusCode
 
-from flashblocks.tracing.context import TraceRoot
-from flashblocks.tracing.recorded import SCOPE, Attribute, Recorded
+from flashblocks.tracing.context import TraceContext
+from flashblocks.tracing.span_record import SCOPE, Attribute, SpanRecord
 
 FILE_SIZE_BYTES_MAX = 16 * 1024 * 1024
 FILES_KEPT_MAX = 3
-ATTRIBUTES_REMEMBERED_MAX = 128  # the spans of one flashblock share nearly all
+ATTRIBUTE_CACHE_SIZE = 128  # the spans of one flashblock share nearly all
 NO_ERROR = {"code": StatusCode.UNSET.value, "message": ""}
 
 
@@ -36,7 +36,7 @@ class FileExporter:
         self._size_bytes_max, self._files_max = size_bytes_max, files_max
         path.parent.mkdir(parents=True, exist_ok=True)
 
-    def export(self, resource: Resource, spans: Sequence[Recorded]) -> SpanExportResult:
+    def export(self, resource: Resource, spans: Sequence[SpanRecord]) -> SpanExportResult:
         """Write one batch."""
         if not spans:
             return SpanExportResult.SUCCESS
@@ -58,50 +58,50 @@ class FileExporter:
                 os.replace(older, self.path.with_name(f"{self.path.name}.{number}"))
 
 
-def spans_to_json(resource: Resource, spans: Sequence[Recorded]) -> dict[str, Any]:
+def spans_to_json(resource: Resource, spans: Sequence[SpanRecord]) -> dict[str, Any]:
     """Return the TracesData object of the spans of one process."""
     return {
         "resourceSpans": [
             {
                 "resource": {"attributes": attributes_json(resource.attributes)},
-                "scopeSpans": [{"scope": {"name": SCOPE.name}, "spans": [_span(span) for span in spans]}],
+                "scopeSpans": [{"scope": {"name": SCOPE.name}, "spans": [_span_json(span) for span in spans]}],
             }
         ]
     }
 
 
-def _span(span: Recorded) -> dict[str, Any]:
+def _span_json(span: SpanRecord) -> dict[str, Any]:
     obj = {
-        **_ids(span.own),
+        **_ids_json(span.ids),
         "name": span.name,
         "kind": span.kind._value_ + 1,
         "startTimeUnixNano": str(span.start_ns),
         "endTimeUnixNano": str(span.end_ns),
-        "attributes": list(map(_attribute, span.attributes, span.attributes.values())),
+        "attributes": list(map(_attribute_json, span.attributes, span.attributes.values())),
         "status": NO_ERROR if span.error is None else {"code": StatusCode.ERROR.value, "message": span.error},
     }
     if span.parent is not None:
         obj["parentSpanId"] = span.parent.span_id.to_bytes(8).hex()
     if span.links:
-        obj["links"] = list(map(_ids, span.links))
+        obj["links"] = list(map(_ids_json, span.links))
     return obj
 
 
-def _ids(span: TraceRoot) -> dict[str, Any]:
+def _ids_json(span: TraceContext) -> dict[str, Any]:
     return {"traceId": span.trace_id.to_bytes(16).hex(), "spanId": span.span_id.to_bytes(8).hex()}
 
 
-@lru_cache(ATTRIBUTES_REMEMBERED_MAX, typed=True)
-def _attribute(key: str, value: Attribute) -> dict[str, Any]:
-    return {"key": key, "value": _value(value)}
+@lru_cache(ATTRIBUTE_CACHE_SIZE, typed=True)
+def _attribute_json(key: str, value: Attribute) -> dict[str, Any]:
+    return {"key": key, "value": _value_json(value)}
 
 
 def attributes_json(values: Mapping[str, Any]) -> list[dict[str, Any]]:
     """Attributes as OTLP JSON has them: a list of key and typed value."""
-    return [{"key": key, "value": _value(value)} for key, value in values.items()]
+    return [{"key": key, "value": _value_json(value)} for key, value in values.items()]
 
 
-def _value(value: Any) -> dict[str, Any]:
+def _value_json(value: Any) -> dict[str, Any]:
     if isinstance(value, str):  # most are, and asking an abstract class is slow
         return {"stringValue": value}
     if isinstance(value, bool):
@@ -111,5 +111,5 @@ def _value(value: Any) -> dict[str, Any]:
     if isinstance(value, float):
         return {"doubleValue": value}
     if isinstance(value, Sequence):
-        return {"arrayValue": {"values": [_value(one) for one in value]}}
+        return {"arrayValue": {"values": [_value_json(one) for one in value]}}
     return {"stringValue": str(value)}

@@ -8,10 +8,16 @@ from typing import TYPE_CHECKING
 from opentelemetry.trace import SpanKind
 
 from flashblocks.tracing import names
-from flashblocks.tracing.context import TraceRoot, flashblock_span, parse_frame_context, root_of, transaction_root
-from flashblocks.tracing.durations import Durations
+from flashblocks.tracing.context import (
+    TraceContext,
+    flashblock_span,
+    parse_frame_context,
+    root_context,
+    transaction_root,
+)
+from flashblocks.tracing.durations import StageDurations
 from flashblocks.tracing.engine_calls import PayloadTraces
-from flashblocks.tracing.recorded import Attribute
+from flashblocks.tracing.span_record import Attribute
 from flashblocks.tracing.tracer import Tracer, component_tracer
 
 if TYPE_CHECKING:
@@ -19,7 +25,7 @@ if TYPE_CHECKING:
 
     from flashblocks.wire.frames import FlashblockFrame
 
-NOT_OF_TRANSACTIONS = frozenset((names.PUBLISH, names.PENDING, names.APPLY))
+BLOCK_ONLY_STAGES = frozenset((names.PUBLISH, names.PENDING, names.APPLY))
 """Of a transaction's trace the first is too short to see, the second is what `PRECONFIRM` shows, and the third goes on
 in every group, mostly after the transaction is preconfirmed."""
 
@@ -43,22 +49,22 @@ MESSAGING: dict[str, tuple[SpanKind, dict[str, Attribute]]] = {
 """The stages that hand a flashblock to a stream or take it out of one (semantic conventions, messaging)."""
 
 
-class Stages:
+class StageRecorder:
     """One component's door to traces and to the histogram of stages. Times are Unix seconds."""
 
     def __init__(self, tracer: Tracer, registry: CollectorRegistry | None = None) -> None:
         self.tracer = tracer
         self._payloads = PayloadTraces()
-        self._durations = Durations()
+        self._durations = StageDurations()
         if registry is not None:
             registry.register(self._durations)
 
-    def observe(self, stage: str, seconds: float, trace: TraceRoot | None = None) -> None:
+    def observe(self, stage: str, seconds: float, trace: TraceContext | None = None) -> None:
         """Count a duration; the trace, where it is recorded, is its exemplar."""
         is_recorded = trace is not None and trace.sampled and self.tracer.enabled
-        self._durations.count(stage, seconds, trace if is_recorded else None)
+        self._durations.observe(stage, seconds, trace if is_recorded else None)
 
-    def flashblock(
+    def record_flashblock(
         self,
         context_text: str,
         stage: str,
@@ -70,7 +76,7 @@ class Stages:
         payload_id: bytes,
         error: str | None = None,
         kind: SpanKind = SpanKind.INTERNAL,
-        more: dict[str, Attribute] | None = None,
+        extra: dict[str, Attribute] | None = None,
     ) -> None:
         """Record a stage of one flashblock in its block's trace, and in those of its traced transactions.
 
@@ -84,34 +90,36 @@ class Stages:
         if stage in MESSAGING:
             kind, messaging = MESSAGING[stage]
             attributes.update(messaging)
-        if more:
-            attributes.update(more)
-        root = root_of(context.build)
+        if extra:
+            attributes.update(extra)
+        root = root_context(context.build)
         parent = root if context.build == root else flashblock_span(context.build)
-        own = self.tracer.stage(parent, stage, start, end, attributes, kind=kind, error=error, links=[context.build])
-        if stage in NOT_OF_TRANSACTIONS:
+        stage_span = self.tracer.record_stage(
+            parent, stage, start, end, attributes, kind=kind, error=error, links=[context.build]
+        )
+        if stage in BLOCK_ONLY_STAGES:
             return
         for tx_hash in context.transactions:
             attributes = {**attributes, names.TX_HASH: "0x" + tx_hash.hex()}
             trace = transaction_root(tx_hash)
-            self.tracer.span(trace, stage, start, end, attributes, kind=kind, error=error, links=[own])
+            self.tracer.record_span(trace, stage, start, end, attributes, kind=kind, error=error, links=[stage_span])
 
-    def frame(
+    def record_frame(
         self,
         frame: FlashblockFrame,
         stage: str,
         took_s: float,
         error: str | None = None,
         kind: SpanKind = SpanKind.INTERNAL,
-        more: dict[str, Attribute] | None = None,
+        extra: dict[str, Attribute] | None = None,
         ended: float | None = None,
     ) -> None:
         """Record a stage of a frame's flashblock that ended at `ended`, or just now."""
         now = time.time() if ended is None else ended
         context = parse_frame_context(frame.traceparent)
         if context is not None and self.tracer.enabled:
-            self._payloads.learn(root_of(context.build), frame.payload_id, frame.block_hash)
-        self.flashblock(
+            self._payloads.register(root_context(context.build), frame.payload_id, frame.block_hash)
+        self.record_flashblock(
             frame.traceparent,
             stage,
             now - took_s,
@@ -121,10 +129,10 @@ class Stages:
             payload_id=frame.payload_id,
             error=error or None,
             kind=kind,
-            more=more,
+            extra=extra,
         )
 
-    def call(
+    def record_call(
         self,
         traceparent: str,
         span: str,
@@ -147,22 +155,24 @@ class Stages:
         if status:
             attributes |= {names.RPC_STATUS: status, names.ERROR_TYPE: status}
 
-        def record(root: TraceRoot) -> None:
-            self.tracer.stage(root, span, start, end, attributes, kind=SpanKind.SERVER, error=error)
+        def record(root: TraceContext) -> None:
+            self.tracer.record_stage(root, span, start, end, attributes, kind=SpanKind.SERVER, error=error)
 
         if context is not None:
-            record(root_of(context.build))
+            record(root_context(context.build))
         elif payload:
-            self._payloads.tell(payload, record)
+            self._payloads.when_known(payload, record)
 
     def close(self) -> None:
         """Hand over what is recorded and stop."""
         self.tracer.close()
 
 
-def component_stages(component: str, name: str, data_dir: str, registry: CollectorRegistry | None = None) -> Stages:
+def create_stage_recorder(
+    component: str, name: str, data_dir: str, registry: CollectorRegistry | None = None
+) -> StageRecorder:
     """The stages of one component, with the tracer its settings and the environment ask for."""
-    return Stages(component_tracer(component, name, data_dir), registry)
+    return StageRecorder(component_tracer(component, name, data_dir), registry)
 
 
 def jsonrpc_attributes(method: str) -> dict[str, Attribute]:

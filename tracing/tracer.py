@@ -20,16 +20,16 @@ from opentelemetry.trace import (
 )
 
 from flashblocks.tracing import names
-from flashblocks.tracing.context import TraceRoot, run_name
-from flashblocks.tracing.exporting import (
+from flashblocks.tracing.context import TraceContext, run_name
+from flashblocks.tracing.exporter_config import (
     EXPORT_TIMEOUT_MS,
-    Batching,
-    batching,
+    BatchConfig,
+    create_exporter,
     is_sampled,
-    make_exporter,
-    sampled_share,
+    read_batch_config,
+    read_sample_ratio,
 )
-from flashblocks.tracing.recorded import Attribute, Exporter, Outlet, Recorded
+from flashblocks.tracing.span_record import Attribute, Exporter, ExporterAdapter, SpanRecord
 
 CLOSE_S_MAX = 1.0
 SLOW_S = 1.0
@@ -49,34 +49,36 @@ class Tracer:
         group: str,
         exporter: Exporter | None,
         *,
-        sampled_share: float = 1.0,
-        batching: Batching | None = None,
+        sample_ratio: float = 1.0,
+        batching: BatchConfig | None = None,
         namespace: str = "",
     ) -> None:
         self.enabled = exporter is not None
-        self.samples_all = sampled_share >= 1.0
-        self._share = sampled_share
+        self.samples_all = sample_ratio >= 1.0
+        self._sample_ratio = sample_ratio
         self._closed = False
         self._group = group
         self._processor: BatchSpanProcessor | None = None
         if exporter is not None:
-            self._outlet = Outlet(_resource(component, group, namespace), exporter)
-            batching = batching or Batching()
+            self._adapter = ExporterAdapter(_resource(component, group, namespace), exporter)
+            batching = batching or BatchConfig()
             self._processor = BatchSpanProcessor(
-                self._outlet,
+                self._adapter,
                 max_queue_size=batching.queue_spans_max,
                 max_export_batch_size=batching.batch_spans_max,
                 schedule_delay_millis=batching.delay_ms,
                 export_timeout_millis=batching.timeout_ms,
             )
 
-    def sampled(self, root: TraceRoot) -> TraceRoot:
+    def apply_sampler(self, root: TraceContext) -> TraceContext:
         """A derived root with the word on whether its trace is kept: the same in every process."""
-        return root if self.samples_all or is_sampled(root.trace_id, self._share) else root._replace(sampled=False)
+        return (
+            root if self.samples_all or is_sampled(root.trace_id, self._sample_ratio) else root._replace(sampled=False)
+        )
 
-    def span(
+    def record_span(
         self,
-        parent: TraceRoot,
+        parent: TraceContext,
         name: str,
         start: float,
         end: float,
@@ -84,17 +86,17 @@ class Tracer:
         *,
         kind: SpanKind = SpanKind.INTERNAL,
         error: str | None = None,
-        links: Sequence[TraceRoot] = (),
-    ) -> TraceRoot:
+        links: Sequence[TraceContext] = (),
+    ) -> TraceContext:
         """Record a span below `parent`; `start` and `end` are Unix seconds. Returns its own context.
 
         Of a trace that is not kept, errors and what took SLOW_S are recorded apart, with a link to where they belong.
         """
         return self._record(parent, None, name, start, end, attributes, kind, error, links)
 
-    def stage(
+    def record_stage(
         self,
-        parent: TraceRoot,
+        parent: TraceContext,
         stage: str,
         start: float,
         end: float,
@@ -102,20 +104,20 @@ class Tracer:
         *,
         kind: SpanKind = SpanKind.INTERNAL,
         error: str | None = None,
-        links: Sequence[TraceRoot] = (),
-        whose: str = "",
-        own: TraceRoot | None = None,
-    ) -> TraceRoot:
+        links: Sequence[TraceContext] = (),
+        instance: str = "",
+        span_context: TraceContext | None = None,
+    ) -> TraceContext:
         """Record a span that tells in its name also whose it is (ours, by default): many do the same with one block.
 
         `own` is its context, where that was known before (`new_span`).
         """
-        attributes, name = {**attributes, names.STAGE: stage}, f"{stage} {whose or self._group}"
-        return self._record(parent, own, name, start, end, attributes, kind, error, links)
+        attributes, name = {**attributes, names.STAGE: stage}, f"{stage} {instance or self._group}"
+        return self._record(parent, span_context, name, start, end, attributes, kind, error, links)
 
-    def root(
+    def record_root(
         self,
-        root: TraceRoot,
+        root: TraceContext,
         name: str,
         start: float,
         end: float,
@@ -123,29 +125,29 @@ class Tracer:
         *,
         kind: SpanKind = SpanKind.INTERNAL,
         error: str | None = None,
-        links: Sequence[TraceRoot] = (),
-    ) -> TraceRoot:
+        links: Sequence[TraceContext] = (),
+    ) -> TraceContext:
         """Record the root span of a derived trace under its derived id: exactly one process does this per trace."""
         return self._record(None, root, name, start, end, attributes, kind, error, links)
 
-    def new_span(self, root: TraceRoot) -> TraceRoot:
+    def new_span_context(self, root: TraceContext) -> TraceContext:
         """The context of a span that is going to be recorded in that trace."""
         return root._replace(span_id=getrandbits(64) or 1)
 
-    def below(
+    def record_derived_span(
         self,
-        parent: TraceRoot,
-        own: TraceRoot,
+        parent: TraceContext,
+        span_context: TraceContext,
         name: str,
         start: float,
         end: float,
         attributes: Mapping[str, Attribute],
     ) -> None:
         """Record a span whose id others derive, too, to hang theirs below it."""
-        if self._processor is not None and own.sampled:
-            self._emit(parent, own, name, start, end, attributes, SpanKind.INTERNAL, None, ())
+        if self._processor is not None and span_context.sampled:
+            self._emit(parent, span_context, name, start, end, attributes, SpanKind.INTERNAL, None, ())
 
-    def apart(
+    def record_standalone(
         self,
         name: str,
         start: float,
@@ -154,52 +156,54 @@ class Tracer:
         *,
         kind: SpanKind = SpanKind.INTERNAL,
         error: str | None = None,
-        links: Sequence[TraceRoot] = (),
-    ) -> TraceRoot:
+        links: Sequence[TraceContext] = (),
+    ) -> TraceContext:
         """Record a trace of this one span, under an id of its own."""
         return self._record(None, None, name, start, end, attributes, kind, error, links)
 
     def _record(
         self,
-        parent: TraceRoot | None,
-        own: TraceRoot | None,
+        parent: TraceContext | None,
+        span_context: TraceContext | None,
         name: str,
         start: float,
         end: float,
         attributes: Mapping[str, Attribute],
         kind: SpanKind,
         error: str | None,
-        links: Sequence[TraceRoot],
-    ) -> TraceRoot:
+        links: Sequence[TraceContext],
+    ) -> TraceContext:
         if self._processor is None:
-            return own or parent or TraceRoot(1, 1)
+            return span_context or parent or TraceContext(1, 1)
         links = links and [link for link in links if link.sampled]
-        whole = own or parent
-        if whole is not None and not whole.sampled:
+        trace_context = span_context or parent
+        if trace_context is not None and not trace_context.sampled:
             if error is not None or (parent is not None and end - start >= SLOW_S):
-                self._emit(None, _new_trace(), name, start, end, attributes, kind, error, [*links, whole])
-            return whole
-        made = own or (_new_trace() if parent is None else TraceRoot(parent.trace_id, getrandbits(64) or 1))
-        self._emit(parent, made, name, start, end, attributes, kind, error, links)
-        return made
+                self._emit(None, _new_trace(), name, start, end, attributes, kind, error, [*links, trace_context])
+            return trace_context
+        recorded = span_context or (
+            _new_trace() if parent is None else TraceContext(parent.trace_id, getrandbits(64) or 1)
+        )
+        self._emit(parent, recorded, name, start, end, attributes, kind, error, links)
+        return recorded
 
     def _emit(
         self,
-        parent: TraceRoot | None,
-        made: TraceRoot,
+        parent: TraceContext | None,
+        recorded: TraceContext,
         name: str,
         start: float,
         end: float,
         attributes: Mapping[str, Attribute],
         kind: SpanKind,
         error: str | None,
-        links: Sequence[TraceRoot],
+        links: Sequence[TraceContext],
     ) -> None:
         assert self._processor is not None
         if error is not None:
             attributes = {names.ERROR_TYPE: names.OTHER_ERROR, **attributes}
-        span = Recorded(
-            parent, made, name, int(start * 1e9), int(max(start, end) * 1e9), attributes, kind, error, links
+        span = SpanRecord(
+            parent, recorded, name, int(start * 1e9), int(max(start, end) * 1e9), attributes, kind, error, links
         )
         self._processor.on_end(span)  # type: ignore[arg-type]
 
@@ -208,7 +212,7 @@ class Tracer:
         if self._processor is not None:
             self._processor.force_flush(EXPORT_TIMEOUT_MS)
 
-    def hurry(self) -> None:
+    def flush_in_background(self) -> None:
         """Hand everything recorded so far to the exporter, and do not wait for it: it would be missed."""
         if self._processor is not None and not self._closed:
             threading.Thread(target=self.flush, name="hurried tracing", daemon=True).start()
@@ -222,18 +226,18 @@ class Tracer:
         closing.start()
         closing.join(CLOSE_S_MAX)
         if closing.is_alive():
-            self._outlet.shutdown()  # ends its retries, and with them the thread
+            self._adapter.shutdown()  # ends its retries, and with them the thread
 
 
 def _resource(component: str, group: str, namespace: str) -> Resource:
     machine = socket.gethostname()
-    who = {"service.name": component, names.GROUP: group, names.HOST: machine, names.JAEGERS_HOST: machine}
+    attributes = {"service.name": component, names.GROUP: group, names.HOST: machine, names.JAEGER_HOST: machine}
     if run_name():
-        who[names.RUN] = run_name().hex()
-    return Resource.create(who | ({names.NAMESPACE: namespace} if namespace else {}))
+        attributes[names.RUN] = run_name().hex()
+    return Resource.create(attributes | ({names.NAMESPACE: namespace} if namespace else {}))
 
 
-def make_tracer(
+def create_tracer(
     component: str, group: str, data_dir: Path | None, environment: Mapping[str, str] | None = None
 ) -> Tracer:
     """Make the tracer that the OTEL_* variables ask for: a collector, a file under `data_dir`, or nothing.
@@ -245,22 +249,22 @@ def make_tracer(
     return Tracer(
         component,
         group,
-        make_exporter(path, variables),
-        sampled_share=sampled_share(variables),
-        batching=batching(variables),
+        create_exporter(path, variables),
+        sample_ratio=read_sample_ratio(variables),
+        batching=read_batch_config(variables),
         namespace=variables.get("OTEL_SERVICE_NAME", ""),
     )
 
 
 def component_tracer(component: str, name: str, data_dir: str) -> Tracer:
     """The tracer of one component from its settings; off without a data directory and a collector."""
-    return make_tracer(component, name, Path(data_dir) if data_dir else None)
+    return create_tracer(component, name, Path(data_dir) if data_dir else None)
 
 
-def no_tracer() -> Tracer:
+def noop_tracer() -> Tracer:
     """A tracer that records nothing."""
     return Tracer("none", "none", None)
 
 
-def _new_trace() -> TraceRoot:
-    return TraceRoot(getrandbits(128) or 1, getrandbits(64) or 1)
+def _new_trace() -> TraceContext:
+    return TraceContext(getrandbits(128) or 1, getrandbits(64) or 1)

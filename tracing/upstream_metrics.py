@@ -95,7 +95,7 @@ class UpstreamMetrics(Collector):
 
 
 @cache
-def our_version() -> str:
+def package_version() -> str:
     """The installed version, "unknown" in a checkout that is not installed."""
     try:
         return version(DISTRIBUTION)
@@ -109,5 +109,5 @@ def version_info(prefix: str = "") -> UpstreamMetrics:
     A checkout has no build: those labels are empty.
     """
     info = UpstreamMetrics(prefix)
-    info.gauge("builder_info", 1, version=our_version(), build_timestamp="", git_sha="")
+    info.gauge("builder_info", 1, version=package_version(), build_timestamp="", git_sha="")
     return info

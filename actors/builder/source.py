@@ -132,7 +132,7 @@ class FlashblockSource:
             self._block_hashes = {step.index: step.diff.block_hash for step in steps}
             self._began_s = schedule_time()
             if last is not None:
-                self._trace.took_over()
+                self._trace.on_takeover()
             block_time_ms = BLOCK_TIME_MS if attributes.is_single_flashblock else self._timing.block_time_ms
             slot_began_s = attributes.time_s - block_time_ms / 1000
             self._metrics.observe("fcu_arrival_delay", (schedule_time() - slot_began_s) * 1000)
@@ -401,7 +401,7 @@ class FlashblockSource:
         flashblock, began_s = built.flashblock, ready.sealed_s - ready.took_s
         hashes = [transaction.hash for transaction in built.transactions]
         quiet = flashblock.whole and not any(transaction.is_signed for transaction in built.transactions)
-        trace = self._trace.built(
+        trace = self._trace.on_built(
             flashblock.payload_id, flashblock.number, flashblock.index, began_s, ready.sealed_s, hashes, quiet=quiet
         )
         return build_frame(flashblock, ready.body, self._parent.hash, traceparent=trace)
@@ -453,7 +453,7 @@ class FlashblockSource:
 
     def _trace_published(self, built: BuiltFlashblock) -> None:
         flashblock, hashes = built.flashblock, [transaction.hash for transaction in built.transactions]
-        self._trace.published(flashblock.payload_id, flashblock.number, flashblock.index, hashes, time.time())
+        self._trace.on_published(flashblock.payload_id, flashblock.number, flashblock.index, hashes, time.time())
 
     def _adopt(self, built: BuiltFlashblock) -> bool:
         flashblock = built.flashblock

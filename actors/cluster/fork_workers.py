@@ -21,7 +21,7 @@ RESTART_DELAY_S = 0.3
 """How long after a death its successor begins: by then another group leads."""
 EVM_COMPONENTS = frozenset({"builder", "fallback-el", "rpc-node"})
 WARM_UP = "flashblocks.actors.execution.warm_up:warm_up_process"
-OTLP_EXPORTER = "flashblocks.tracing.exporting:import_exporter"
+OTLP_EXPORTER = "flashblocks.tracing.exporter_config:import_exporter"
 OTLP_VARIABLES = frozenset({"OTEL_EXPORTER_OTLP_ENDPOINT", "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT"})
 
 

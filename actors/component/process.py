@@ -17,7 +17,7 @@ from flashblocks.actors.component import settings as settings_loader
 from flashblocks.actors.component.chain_files import read_run_id
 from flashblocks.actors.component.log_levels import parse_log_level
 from flashblocks.actors.component.registry import EXTERNAL_COMPONENT, PROGRAM_KEY, locate_component
-from flashblocks.tracing.context import begin_run
+from flashblocks.tracing.context import set_run_name
 from flashblocks.tracing.logs import Logger, forward_standard_library, get_logger
 
 CLOSE_S_MAX = 3.0
@@ -63,7 +63,7 @@ def create_component(component: str, values: Mapping[str, Any], log: Logger) -> 
     if PROGRAM_KEY in values:
         component = EXTERNAL_COMPONENT
     if run := read_run_id(values):
-        begin_run(run)
+        set_run_name(run)
     module, name = locate_component(component)
     settings = settings_loader.load(settings_type(component), values)
     instance: Component = getattr(importlib.import_module(module), name)(settings, log)

@@ -110,7 +110,7 @@ class Conductor:
             {node: platform.rpc_client(url, timeout_s=PEER_S_MAX) for node, url in others.items()},
             self.control.dispatch,
             log,
-            self.trace.blocks.imported,
+            self.trace.blocks.on_imported,
         )
         self._lifeline = platform.lifeline(settings.op_node_url, self.control.on_op_node_connection)
         for callback in (self.trace.on_state_change, self.control.on_state_change):

@@ -192,13 +192,13 @@ class ControlLoop:
             case RecordOperationStartAction(planned):
                 self._operation_started_at = self._now()
                 if planned.operation is Operation.START:
-                    self._trace.failover.starting(time.time())
+                    self._trace.failover.on_sequencer_starting(time.time())
                 epoch = self._raft.replicated_state.epoch
                 self._log.info("action", action=planned.operation.value, target=planned.target, epoch=epoch)
             case RecordOperationEndAction(planned, ok):
                 self._metrics.record_operation_duration(self._now() - self._operation_started_at)
                 if planned.operation is Operation.START:
-                    self._trace.failover.started(time.time())
+                    self._trace.failover.on_sequencer_started(time.time())
                     self._metrics.record_sequencer_start(ok)
                 if not ok:
                     self._log.warning("action failed", action=planned.operation.value, target=planned.target)
@@ -244,7 +244,7 @@ class ControlLoop:
 
     async def _transfer_leadership(self, request: TransferLeadershipAction) -> None:
         if not request.before_claim:
-            self._trace.failover.handing_over(time.time())
+            self._trace.failover.on_transfer_started(time.time())
         outcome = await self._raft.transfer_leadership(request.target, request.timeout_s)
         ok = isinstance(outcome, LeadershipTransferred) or not self._raft.is_leader
         if request.before_claim:

@@ -12,7 +12,7 @@ from flashblocks.actors.links.websocket.frame_client import FrameClient
 from flashblocks.actors.links.websocket.frame_server import FrameServer
 from flashblocks.conductor.health import Health
 from flashblocks.raft.node import RaftNode
-from flashblocks.tracing.upstream_metrics import UpstreamMetrics, our_version
+from flashblocks.tracing.upstream_metrics import UpstreamMetrics, package_version
 
 PREFIX = "op_conductor_"
 LOOP_BUCKETS_S = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
@@ -35,7 +35,7 @@ class ConductorMetrics(Collector):
         self._rollup_boost, self._stream_server = rollup_boost, stream_server
         self._state: tuple[bool, bool, bool] | None = None
         self._upstream = UpstreamMetrics(PREFIX)
-        self._upstream.gauge("info", 1, version=our_version())
+        self._upstream.gauge("info", 1, version=package_version())
         self._upstream.gauge("up", 1)
         for name in ("leader_transfers_count", "sequencer_starts_count", "sequencer_stops_count"):
             for success in (True, False):

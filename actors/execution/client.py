@@ -38,7 +38,7 @@ from flashblocks.actors.links.websocket.transaction_link import ForwardingEndpoi
 from flashblocks.execution.block.genesis import load_genesis
 from flashblocks.execution.block.genesis_files import read_genesis
 from flashblocks.execution.pool.pool import PoolLimits
-from flashblocks.tracing.stages import component_stages
+from flashblocks.tracing.stages import create_stage_recorder
 from flashblocks.wire import transactions as handover
 from flashblocks.wire.hexadecimal import data, to_bytes
 
@@ -135,7 +135,7 @@ class ExecutionClient:
         data_dir = Path(options.data_dir) if options.data_dir else None
         load_engine()  # before the chain, which executes blocks at opening
         persistence, chain = open_chain(genesis, data_dir, log, archive=options.archive or options.rewindable)
-        stages = component_stages(options.component, options.name, options.data_dir, self.registry)
+        stages = create_stage_recorder(options.component, options.name, options.data_dir, self.registry)
         return LiveChain(
             chain,
             persistence,

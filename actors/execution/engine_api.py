@@ -32,7 +32,7 @@ from flashblocks.execution.chain.store import StoreError
 from flashblocks.execution.errors import ExecutionError, InvalidBlock
 from flashblocks.execution.primitives.header import ZERO_HASH, Header
 from flashblocks.tracing import names
-from flashblocks.tracing.recorded import Attribute
+from flashblocks.tracing.span_record import Attribute
 from flashblocks.wire.engine import (
     INVALID,
     INVALID_FORKCHOICE_STATE,
@@ -279,7 +279,7 @@ class EngineApi:
         result, took_s = outcome
         span_error = f"INVALID {result.error}" if result.status == INVALID else None
         more: dict[str, Attribute] = {names.VERDICT: result.status, names.COMMITTED: committed}
-        self._live.stages.frame(frame, names.APPLY, took_s, span_error, kind=SpanKind.SERVER, more=more)
+        self._live.stages.record_frame(frame, names.APPLY, took_s, span_error, kind=SpanKind.SERVER, extra=more)
         response = {
             "status": result.status,
             "expected_index": result.expected_index,
@@ -333,9 +333,9 @@ class EngineApi:
         """A flashblock made here in a builder's place, traced as a builder's is."""
         trace, now = self._live.build_trace, time.time()
         hashes = tuple(built.metadata.receipts)
-        context = trace.built(built.payload_id, built.number, built.index, began, now, hashes)
+        context = trace.on_built(built.payload_id, built.number, built.index, began, now, hashes)
         frame = build_frame(built, encode_body(built), parent_hash, traceparent=context)
-        trace.published(built.payload_id, built.number, built.index, hashes, now)
+        trace.on_published(built.payload_id, built.number, built.index, hashes, now)
         return frame
 
 

@@ -10,8 +10,8 @@ from typing import Any
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.tracing import names
-from flashblocks.tracing.engine_calls import payload_of
-from flashblocks.tracing.stages import Stages
+from flashblocks.tracing.engine_calls import payload_key
+from flashblocks.tracing.stages import StageRecorder
 from flashblocks.wire.jsonrpc import RpcError
 
 SPAN_NAMES = {
@@ -24,14 +24,14 @@ SPAN_NAMES = {
 }
 
 
-def traced_methods(stages: Stages, methods: Mapping[str, Method]) -> dict[str, Method]:
+def traced_methods(stages: StageRecorder, methods: Mapping[str, Method]) -> dict[str, Method]:
     """The same methods, those of `SPANS` with a span for each call that names its block's trace."""
     if not stages.tracer.enabled:
         return dict(methods)
     return {name: _traced(stages, name, serve) if name in SPAN_NAMES else serve for name, serve in methods.items()}
 
 
-def _traced(stages: Stages, method: str, serve: Method) -> Method:
+def _traced(stages: StageRecorder, method: str, serve: Method) -> Method:
     @wraps(serve)
     async def served(*params: Any) -> Any:
         traceparent, response = CALLER.get().traceparent, None
@@ -44,9 +44,11 @@ def _traced(stages: Stages, method: str, serve: Method) -> Method:
             error, status = rpc_error.message, str(rpc_error.code)
             raise
         finally:
-            payload = b"" if traceparent else payload_of(params, response)
+            payload = b"" if traceparent else payload_key(params, response)
             now = time.time()
-            stages.call(traceparent, SPAN_NAMES[method], began, now, error, payload, method=method, status=status)
+            stages.record_call(
+                traceparent, SPAN_NAMES[method], began, now, error, payload, method=method, status=status
+            )
 
     return served
 

@@ -34,8 +34,8 @@ from flashblocks.execution.primitives.header import Block
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction, recover_sender
 from flashblocks.execution.state.world import ForkStateSource, WorldState
 from flashblocks.fork.dry_run import dry_run
-from flashblocks.tracing.building import BuildTrace
-from flashblocks.tracing.stages import Stages
+from flashblocks.tracing.builder_spans import BuildTrace
+from flashblocks.tracing.stages import StageRecorder
 from flashblocks.wire.flashblock import Flashblock
 from flashblocks.wire.payload_id import payload_era
 
@@ -67,7 +67,7 @@ class LiveChain:
         chain: Chain,
         persistence: ChainPersistence | None,
         pool: PoolLimits,
-        stages: Stages,
+        stages: StageRecorder,
         registry: CollectorRegistry,
         log: Any,
         callbacks: ChainCallbacks,
@@ -164,7 +164,7 @@ class LiveChain:
     def on_submitted(self, tx_hash: bytes) -> None:
         """The pool took a transaction: its trace begins here, unless it came from outside."""
         if CALLER.get().traceparent:  # from one of ours, who records the root of its trace
-            self.build_trace.arrived(tx_hash, time.time())
+            self.build_trace.on_transaction_received(tx_hash, time.time())
 
     async def recover_senders(self, transactions: Sequence[Transaction]) -> None:
         """Recover senders; raises InvalidTransaction for the first signature that is none.
@@ -319,7 +319,7 @@ class LiveChain:
             self.follower.prune_below(self.chain.head.number)
             if change.removed:
                 self.log.warning("reorganised", removed=len(change.removed), number=self.chain.head.number)
-            self.build_trace.landed(*joined)
+            self.build_trace.on_transactions_included(*joined)
             self._callbacks.on_head_changed(change)
         return change
 

@@ -43,8 +43,8 @@ from flashblocks.ingress.outbox import (
 )
 from flashblocks.ingress.rejections import Rejection
 from flashblocks.tracing import names
-from flashblocks.tracing.sending import SendTrace
-from flashblocks.tracing.stages import component_stages
+from flashblocks.tracing.stages import create_stage_recorder
+from flashblocks.tracing.transaction_spans import SendTrace
 from flashblocks.wire import transactions as handover
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
@@ -89,7 +89,7 @@ class Ingress:
         self._drop_notifier = DropNotifier(tuple(self._targets.values()), port.notify_dropped, self._tasks, log)
         self._flush_timer: asyncio.TimerHandle | None = None
         registry = CollectorRegistry()
-        self._stages = component_stages("ingress", settings.name, settings.data_dir, registry)
+        self._stages = create_stage_recorder("ingress", settings.name, settings.data_dir, registry)
         self._trace = SendTrace(self._stages, names.ADMIT)
         self._admission = AdmissionController(
             settings, self._chain, self._outbox, self._overload, self._enqueue, self._trace, self._tasks, registry, log
@@ -255,12 +255,12 @@ class Ingress:
         self._overload.record_completed(at, waited_s, self._outbox.unincluded_count)
         self._execute_actions(self._outbox.on_included(number, hashes, waited_s))
         now = time.time()
-        self._trace.seen(context, number, index, hashes, now, now)
+        self._trace.on_included(context, number, index, hashes, now, now)
 
     def on_sealed(self, number: int, hashes: Sequence[bytes]) -> None:
         """A sealed block holds these."""
         self._execute_actions(self._outbox.on_sealed(time.monotonic(), number, hashes))
-        self._trace.seen("", number, None, hashes, time.time(), time.time())
+        self._trace.on_included("", number, None, hashes, time.time(), time.time())
 
     def on_rewind(self, number: int) -> None:
         """A majority withdrew whatever came after this block."""
@@ -356,7 +356,7 @@ class Ingress:
                     self._removed_counter(reason).inc()
                     if detail:
                         self._log.info("transaction given up", tx=data(tx_hash), reason=reason, why=detail)
-                        self._trace.gone(tx_hash, time.time(), detail)
+                        self._trace.on_dropped(tx_hash, time.time(), detail)
                         self._write_journal(partial(_journal_drop, tx_hash, detail))
                         self._drop_notifier.on_dropped(action)
 

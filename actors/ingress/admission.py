@@ -26,7 +26,7 @@ from flashblocks.ingress.outbox import Outbox
 from flashblocks.ingress.rate_limit import RateLimiter
 from flashblocks.ingress.rejections import OVERLOADED, Rejection
 from flashblocks.ingress.validation import AccountState, BlockParameters
-from flashblocks.tracing.sending import OURS, SendTrace
+from flashblocks.tracing.transaction_spans import CALLER_RECORDS_ROOT, SendTrace
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, SERVER_ERROR, RpcError
 
 FIRST_RESPONSE_S_MAX = 2.0
@@ -91,7 +91,7 @@ class AdmissionController:
             return reply(self._reject_invalid(started_at, caller.traceparent, error))
         self.in_progress += 1
         self._size_bytes += len(raw)
-        request = _Request(transaction, started_at, OURS if traced else caller.traceparent, reply)
+        request = _Request(transaction, started_at, CALLER_RECORDS_ROOT if traced else caller.traceparent, reply)
         parameters, account = self._chain.block_parameters, self._chain.cached_account(transaction.sender)
         if parameters is None or account is None:
             self._tasks.spawn(self._fetch_state_and_validate(request), "take")
@@ -102,7 +102,7 @@ class AdmissionController:
         """The pools have spoken, or were waited for long enough."""
         request = self._awaiting_pool.pop(tx_hash, None)
         if request is not None:
-            self._trace.answered(tx_hash, time.time())
+            self._trace.on_responded(tx_hash, time.time())
             self._record_and_reply(request, rejection)
 
     def overdue_hashes(self, now: float) -> list[bytes]:
@@ -129,7 +129,7 @@ class AdmissionController:
             return self._record_and_reply(request, rejection)
         self.resolve(tx.hash, None)  # an earlier call with it, if the outbox was done with it before a pool answered
         request.deadline, self._awaiting_pool[tx.hash] = now + FIRST_RESPONSE_S_MAX, request
-        self._trace.took(tx.hash, request.started_at, time.time(), request.traceparent)
+        self._trace.on_accepted(tx.hash, request.started_at, time.time(), request.traceparent)
         self._enqueue(request.started_at, tx)
 
     def _throttle(self, now: float, tx: Transaction) -> Rejection | None:
@@ -146,7 +146,7 @@ class AdmissionController:
         if rejection is None:
             self._accepted_counter.inc()
         else:
-            self._trace.refused(
+            self._trace.on_rejected(
                 request.transaction.hash, request.started_at, time.time(), request.traceparent, rejection.message
             )
             self._count_rejection("target", rejection)
@@ -158,7 +158,7 @@ class AdmissionController:
         request.reply(rejection)
 
     def _reject_invalid(self, started_at: float, traceparent: str, error: InvalidTransaction) -> Rejection:
-        self._trace.refused(b"", started_at, time.time(), traceparent, str(error))
+        self._trace.on_rejected(b"", started_at, time.time(), traceparent, str(error))
         return self._count_rejection("ingress", Rejection(SERVER_ERROR, str(error)))
 
     def _count_rejection(self, by: str, rejection: Rejection) -> Rejection:

@@ -21,7 +21,7 @@ from flashblocks.actors.links.jsonrpc.server import RpcServer
 from flashblocks.actors.links.websocket.frame_client import FrameClient
 from flashblocks.actors.links.websocket.frame_server import FrameServer
 from flashblocks.actors.links.websocket.lifeline import Lifeline
-from flashblocks.tracing.stages import Stages, component_stages
+from flashblocks.tracing.stages import StageRecorder, create_stage_recorder
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,7 +38,7 @@ class Platform:
     """By which blocks are due, in Unix seconds."""
     random_float: Callable[[], float] = random.random
     """A number from 0 to 1."""
-    stages: Callable[[str, str, str, CollectorRegistry], Stages] = component_stages
+    stages: Callable[[str, str, str, CollectorRegistry], StageRecorder] = create_stage_recorder
     """Traces: of this component, this instance, in this data directory, counted in this registry."""
     fault_point: Callable[[str], None] = fault_points.crash_if_armed
     """The component is at a place where a drill may end it."""

@@ -23,7 +23,7 @@ from flashblocks.op_node.l1 import L1Block
 from flashblocks.op_node.payload_queue import QUEUE_PAYLOADS_MAX
 from flashblocks.op_node.references import block_ref_from_json
 from flashblocks.tracing.logs import set_level
-from flashblocks.tracing.upstream_metrics import our_version
+from flashblocks.tracing.upstream_metrics import package_version
 from flashblocks.wire.engine import Envelope
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, SERVER_ERROR, RpcError
@@ -196,7 +196,7 @@ class OpNodeRpc:
 
     async def version(self) -> str:
         """Our version."""
-        return f"v{our_version()}"
+        return f"v{package_version()}"
 
     async def p2p_self(self) -> dict[str, Any]:
         """Who we are; there is no libp2p host behind it."""

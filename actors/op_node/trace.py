@@ -16,9 +16,9 @@ from flashblocks.op_node.driver import (
     StartBuildAction,
 )
 from flashblocks.tracing import names
-from flashblocks.tracing.context import TraceRoot, block_root, parse_traceparent, root_of
-from flashblocks.tracing.recorded import Attribute
-from flashblocks.tracing.stages import Stages, jsonrpc_attributes
+from flashblocks.tracing.context import TraceContext, block_root, parse_traceparent, root_context
+from flashblocks.tracing.span_record import Attribute
+from flashblocks.tracing.stages import StageRecorder, jsonrpc_attributes
 from flashblocks.wire.base_time import is_muted_empty_block
 from flashblocks.wire.engine import Envelope
 from flashblocks.wire.payload_id import payload_id
@@ -39,9 +39,9 @@ METHODS: dict[type[SequencerStep], str] = {
 class OpNodeTrace:
     """Spans of one op-node. The sequencer makes one block at a time, so the trace it is in is the last one begun."""
 
-    def __init__(self, chain_id: int, stages: Stages) -> None:
+    def __init__(self, chain_id: int, stages: StageRecorder) -> None:
         self.stages, self._chain_id = stages, chain_id
-        self._root: TraceRoot | None = None
+        self._root: TraceContext | None = None
         self._is_muted = False
         """Of blocks every 200 ms the steps of one in two seconds are recorded."""
 
@@ -54,9 +54,9 @@ class OpNodeTrace:
             self._root = self._payload_root(step.payload_id)
         return None if self._root is None else {"traceparent": self._root.traceparent}
 
-    def _payload_root(self, payload: bytes) -> TraceRoot:
+    def _payload_root(self, payload: bytes) -> TraceContext:
         root = block_root(self._chain_id, payload)
-        return root._replace(sampled=False) if self._is_muted else self.stages.tracer.sampled(root)
+        return root._replace(sampled=False) if self._is_muted else self.stages.tracer.apply_sampler(root)
 
     def on_step_finished(self, step: SequencerStep, took_s: float, error: str | None = None) -> None:
         """A step is through."""
@@ -72,7 +72,7 @@ class OpNodeTrace:
         kind = SpanKind.INTERNAL if isinstance(step, InsertPayloadAction) else SpanKind.CLIENT
         stage = SPANS[type(step)]
         self.stages.observe(stage, took_s, root)
-        self.stages.tracer.stage(root, stage, now - took_s, now, attributes, kind=kind, error=error)
+        self.stages.tracer.record_stage(root, stage, now - took_s, now, attributes, kind=kind, error=error)
 
     def propagation_headers(self) -> dict[str, str] | None:
         """The headers for the calls that this call leads to: its own trace."""
@@ -89,7 +89,9 @@ class OpNodeTrace:
         self.stages.observe(names.IMPORT, took_s, caller)
         attributes = _block_attributes(envelope) | {names.OUTCOME: outcome}
         kind = SpanKind.CONSUMER
-        self.stages.tracer.stage(root_of(caller), names.IMPORT, now - took_s, now, attributes, kind=kind, error=error)
+        self.stages.tracer.record_stage(
+            root_context(caller), names.IMPORT, now - took_s, now, attributes, kind=kind, error=error
+        )
 
 
 def _block_attributes(envelope: Envelope) -> dict[str, Attribute]:

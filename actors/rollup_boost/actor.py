@@ -112,7 +112,7 @@ class RollupBoost:
             self.clients[EngineTarget.BUILDER],
             self.dispatch,
             self._tasks.spawn,
-            self.stages.call,
+            self.stages.record_call,
             log,
             self.metrics,
             self.core.has_executed,

@@ -24,7 +24,7 @@ from flashblocks.rollup_boost.events import (
     HeadPolledEvent,
 )
 from flashblocks.tracing import names
-from flashblocks.tracing.stages import Stages
+from flashblocks.tracing.stages import StageRecorder
 from flashblocks.tracing.upstream_metrics import UpstreamMetrics
 from flashblocks.wire.assembly import assemble
 from flashblocks.wire.engine import ACCEPTED, INVALID, SYNCING, VALID, Envelope, PayloadStatus
@@ -161,7 +161,7 @@ class ClientCalls:
         clients: Mapping[EngineTarget, UpstreamClient],
         core: RollupBoostCore,
         dispatch: Callable[[Event], object],
-        stages: Stages,
+        stages: StageRecorder,
         metrics: UpstreamMetrics,
         log: Any,
     ) -> None:
@@ -190,7 +190,7 @@ class ClientCalls:
             )
         )
         if apply.target is EngineTarget.FALLBACK_EL and frame.epoch == 0:  # after the offer is on its way
-            self._stages.frame(frame, names.JUDGE, took_s, result.error, ended=ended)
+            self._stages.record_frame(frame, names.VALIDATE, took_s, result.error, ended=ended)
 
     async def build_fallback_flashblock(self, payload_id: bytes, index: int) -> None:
         """Have a flashblock made in the builder's place."""

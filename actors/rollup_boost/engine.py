@@ -30,7 +30,7 @@ from flashblocks.rollup_boost.events import (
 )
 from flashblocks.rollup_boost.selection import PayloadCandidate, PayloadSource
 from flashblocks.tracing import names
-from flashblocks.tracing.engine_calls import payload_of
+from flashblocks.tracing.engine_calls import payload_key
 from flashblocks.wire.base_time import is_muted_empty_block
 from flashblocks.wire.engine import (
     INVALID_PAYLOAD_ATTRIBUTES,
@@ -203,7 +203,7 @@ class EngineProxy:
                 self._metrics.observe(f"{span}_duration", took_s, **labels)
                 error_text = None if labels["status"] == "ok" else "error"
                 if span in SPANS:
-                    key = payload_of(params, response)
+                    key = payload_key(params, response)
                     self._on_served(CALLER.get().traceparent, SPANS[span], now - took_s, now, error_text, key)
 
         return timed

@@ -51,9 +51,9 @@ from flashblocks.rpc_node.chain_updates import ChainUpdate
 from flashblocks.rpc_node.sent_transactions import SentTransactions
 from flashblocks.rpc_node.unsupported_methods import DEVELOPMENT_PREFIXES, FORK_HINT
 from flashblocks.tracing import names
-from flashblocks.tracing.pending import PendingTrace
-from flashblocks.tracing.sending import SendTrace
-from flashblocks.tracing.stages import component_stages
+from flashblocks.tracing.rpc_node_spans import PendingTrace
+from flashblocks.tracing.stages import create_stage_recorder
+from flashblocks.tracing.transaction_spans import SendTrace
 from flashblocks.wire.hexadecimal import data, to_bytes
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, METHOD_NOT_FOUND, SERVER_ERROR, RpcError
 from flashblocks.wire.jwt import derive_stream_secret
@@ -112,7 +112,7 @@ class RpcNode:
     def __init__(self, settings: Settings, log: Any) -> None:
         self.settings, self._log = settings, log
         self._registry = CollectorRegistry()
-        self._stages = component_stages("rpc-node", settings.name, settings.data_dir, self._registry)
+        self._stages = create_stage_recorder("rpc-node", settings.name, settings.data_dir, self._registry)
         sends = SendTrace(self._stages, names.SEND)
         self._stale_after_ms = settings.stale_after_ms or 3 * settings.flashblock_time_ms
         genesis = load_genesis(read_genesis(settings.genesis_path))

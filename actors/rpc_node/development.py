@@ -24,7 +24,7 @@ from flashblocks.execution.rpc.arguments import parse_address
 from flashblocks.execution.rpc.serialization import block_time_ms
 from flashblocks.rpc_node.chain_updates import ChainUpdate, HeadChanged
 from flashblocks.rpc_node.unsupported_methods import UNSUPPORTED_METHODS
-from flashblocks.tracing.upstream_metrics import our_version
+from flashblocks.tracing.upstream_metrics import package_version
 from flashblocks.wire.base_time import BLOCKS_IN_TWO_SECONDS
 from flashblocks.wire.hexadecimal import data, quantity, to_int
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, SERVER_ERROR, RpcError
@@ -208,7 +208,7 @@ class RpcDevelopment:
 
     async def client_version(self) -> str:
         """web3_clientVersion. Hardhat's helpers speak to nobody whose name does not begin with `anvil` or `hardhat`."""
-        return f"anvil-compatible/flashblocks/v{our_version()}"
+        return f"anvil-compatible/flashblocks/v{package_version()}"
 
     async def metadata(self) -> dict[str, Any]:
         """anvil_metadata, hardhat_metadata."""

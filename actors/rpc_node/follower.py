@@ -58,7 +58,7 @@ from flashblocks.rpc_node.chain_updates import (
 from flashblocks.rpc_node.decoding import event_from_foreign, event_from_frame
 from flashblocks.rpc_node.pending import PendingStateMachine
 from flashblocks.rpc_node.pending_snapshot import PendingSnapshot
-from flashblocks.tracing.pending import PendingTrace
+from flashblocks.tracing.rpc_node_spans import PendingTrace
 from flashblocks.wire.external_stream import ExternalStreamDecoder
 from flashblocks.wire.frames import AnnounceGapFrame, FlashblockFrame, Frame, RewindFrame, SealedFrame
 from flashblocks.wire.hexadecimal import WireError, to_bytes, to_int
@@ -231,7 +231,7 @@ class PreconfFollower:
             except WireError as error:
                 self._on_malformed_flashblock(error)
                 return
-            self.trace.arrived(frame.digest, time.time())
+            self.trace.on_received(frame.digest, time.time())
             self._enqueue_actions(self.machine.on_flashblock(now, arrival))
         elif isinstance(frame, RewindFrame):
             self._enqueue_actions(self.machine.on_rewind(now, frame, self.chain.canonical_hash(frame.number + 1)))
@@ -410,7 +410,7 @@ class PreconfFollower:
             rewound_to = None if change.added else self.chain.head
             self._publish(HeadChanged(change.removed, change.added, rewound_to))
             for block in change.added:
-                self.trace.sealed(block.number, block.transaction_hashes(), time.time())
+                self.trace.on_sealed(block.number, block.transaction_hashes(), time.time())
 
     def _publish_flashblock(self, arrival: FlashblockEvent) -> None:
         self._trace_preconfirmed(arrival)
@@ -426,7 +426,7 @@ class PreconfFollower:
     def _trace_preconfirmed(self, arrival: FlashblockEvent) -> None:
         number, index, hashes = arrival.number, arrival.index, arrival.transactions
         payload_id, now = arrival.payload_id, time.time()
-        self.trace.shown(arrival.traceparent, arrival.digest, number, index, payload_id, hashes, now)
+        self.trace.on_applied(arrival.traceparent, arrival.digest, number, index, payload_id, hashes, now)
 
     def _invalidate(self, invalidation: InvalidateAction) -> None:
         snapshot = self._published_snapshots.pop(invalidation.number, None)

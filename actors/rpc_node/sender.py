@@ -27,7 +27,7 @@ from flashblocks.execution.rpc.serialization import receipt_json
 from flashblocks.rpc_node.chain_updates import ChainUpdate, FlashblockAppended, HeadChanged, TransactionAccepted
 from flashblocks.rpc_node.sent_transactions import SentTransactions
 from flashblocks.tracing.context import transaction_root
-from flashblocks.tracing.sending import SendTrace
+from flashblocks.tracing.transaction_spans import SendTrace
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, SERVER_ERROR, RpcError
 from flashblocks.wire.transactions import CODE_ACCEPTED
@@ -211,11 +211,11 @@ class RpcSender:
         if not self._view.is_included(transaction):
             started_at, caller = time.time(), CALLER.get().traceparent
             # Its flashblock may be shown before the ingress has answered: the trace begins first.
-            self._trace.took(transaction.hash, started_at, started_at, caller)
+            self._trace.on_accepted(transaction.hash, started_at, started_at, caller)
             try:
                 await self._forward_unless_overloaded(transaction, raw)
             except RpcError as error:
-                self._trace.refused(transaction.hash, started_at, time.time(), caller, error.message)
+                self._trace.on_rejected(transaction.hash, started_at, time.time(), caller, error.message)
                 raise
         if self._sent.drop_reason(transaction.hash) is None:
             self._sent.add(transaction, time.monotonic())
@@ -380,7 +380,7 @@ class RpcSender:
     def _on_dropped(self, tx_hash: bytes, reason: str) -> None:
         """An ingress has given it up: who waits for it is answered, and its nonce is free."""
         if self._sent.on_dropped(tx_hash, reason):
-            self._trace.gone(tx_hash, time.time(), reason)
+            self._trace.on_dropped(tx_hash, time.time(), reason)
         self._wake_waiters([tx_hash])
 
     def _wake_waiters(self, hashes: Iterable[bytes]) -> None:

@@ -326,7 +326,7 @@ class WebsocketProxy:
         duration_s, more = time.perf_counter() - started_at, {names.SUBSCRIBERS: len(self._subscribers)}
         self._fan_outs, self._fan_out_s = self._fan_outs + 1, self._fan_out_s + duration_s
         number, index, now = arrival.number, arrival.index, time.time()
-        self._stages.flashblock(
+        self._stages.record_flashblock(
             outgoing.traceparent,
             names.FAN_OUT,
             now - duration_s,
@@ -334,7 +334,7 @@ class WebsocketProxy:
             number=number,
             index=index,
             payload_id=arrival.payload_id,
-            more=dict(more),
+            extra=dict(more),
         )
         self._backlog.add(number, index, outgoing.size_bytes, outgoing)
 

@@ -29,7 +29,7 @@ from flashblocks.actors.links.websocket.connections import (
     to_response,
 )
 from flashblocks.actors.links.websocket.stream_server import StreamServer
-from flashblocks.tracing.context import traceparent_of
+from flashblocks.tracing.context import frame_traceparent
 from flashblocks.websocket_proxy.filters import FlashblockIndex
 from flashblocks.websocket_proxy.handshake import (
     Format,
@@ -89,7 +89,7 @@ class OutgoingFlashblock:
         if isinstance(self._item, ExternalFlashblock):
             text, has_hashes = self._item.text, self._item.block_hash != b""
         else:
-            traceparent = traceparent_of(self._item.traceparent) if self._traced else ""
+            traceparent = frame_traceparent(self._item.traceparent) if self._traced else ""
             text, has_hashes = encode_json(decode_body(self._item.body), traceparent, self._previous), True
         return as_subblock(text) if has_hashes and self._dialect == "subblocks" else text
 

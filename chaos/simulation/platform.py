@@ -17,15 +17,15 @@ from flashblocks.actors.links.websocket.connections import Query
 from flashblocks.actors.links.websocket.frame_server import LinkCounters
 from flashblocks.chaos.simulation.kernel import Process
 from flashblocks.chaos.simulation.network import Connection, Network, ReconnectingLink
-from flashblocks.tracing.stages import Stages
-from flashblocks.tracing.tracer import no_tracer
+from flashblocks.tracing.stages import StageRecorder
+from flashblocks.tracing.tracer import noop_tracer
 from flashblocks.wire.engine import Envelope
 from flashblocks.wire.frames import Frame
 from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, METHOD_NOT_FOUND, RpcError
 
 PEER_CALL_S_MAX = 0.5
-NO_STAGES = Stages(no_tracer())
+NO_STAGES = StageRecorder(noop_tracer())
 
 
 def create_platform(

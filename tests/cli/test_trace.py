@@ -16,12 +16,12 @@ from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE
 from flashblocks.cli.main import main
 from flashblocks.cli.trace import as_json, render_trace
 from flashblocks.tracing import names
-from flashblocks.tracing.conducting import BlockTrace, FailoverTrace
+from flashblocks.tracing.conductor_spans import BlockTrace, FailoverTrace
 from flashblocks.tracing.context import block_root, failover_root, transaction_root
-from flashblocks.tracing.reading import otlp_of, read_files, spans_of_jaeger, spans_of_otlp, trace
-from flashblocks.tracing.sending import SendTrace
-from flashblocks.tracing.stages import Stages
-from flashblocks.tracing.tracer import make_tracer
+from flashblocks.tracing.reader import read_files, select_trace, spans_from_jaeger, spans_from_otlp, spans_to_otlp
+from flashblocks.tracing.stages import StageRecorder
+from flashblocks.tracing.tracer import create_tracer
+from flashblocks.tracing.transaction_spans import SendTrace
 
 PAYLOAD = b"\3" * 8
 TX = b"\x11" * 32
@@ -30,21 +30,21 @@ BLOCK_HASH = b"\x22" * 32
 
 @pytest.fixture
 def data_dir(tmp_path: Path) -> Path:
-    conductor = Stages(make_tracer("conductor", "sequencer-1", tmp_path / "sequencer-1", {}))
+    conductor = StageRecorder(create_tracer("conductor", "sequencer-1", tmp_path / "sequencer-1", {}))
     blocks, failover = BlockTrace(conductor, 901, "a"), FailoverTrace(conductor, 901)
-    blocks.sealing(22, None, 1.0, 2.9)
-    blocks.sealed(22, "a", PAYLOAD, BLOCK_HASH, 4, 3.0)
-    blocks.sealed(23, "a", None, b"\x23" * 32, 4, 5.0)
+    blocks.on_seal_requested(22, None, 1.0, 2.9)
+    blocks.on_sealed(22, "a", PAYLOAD, BLOCK_HASH, 4, 3.0)
+    blocks.on_sealed(23, "a", None, b"\x23" * 32, 4, 5.0)
     for epoch, last_commit in ((1, None), (4, 10.0)):
         if last_commit is not None:
-            failover.committed(False, 22, 3, last_commit)
-        failover.elected(True, None if last_commit is None else 10.2, 10.3)
-        failover.claimed(epoch, 10.35)
-        failover.committed(True, 22, 4, 10.5)
-    node = Stages(make_tracer("rpc-node", "rpc-0", tmp_path / "rpc-0", {}))
+            failover.on_committed(False, 22, 3, last_commit)
+        failover.on_leadership_changed(True, None if last_commit is None else 10.2, 10.3)
+        failover.on_local_claim(epoch, 10.35)
+        failover.on_committed(True, 22, 4, 10.5)
+    node = StageRecorder(create_tracer("rpc-node", "rpc-0", tmp_path / "rpc-0", {}))
     sends = SendTrace(node, names.SEND)
-    sends.took(TX, 1.0, 1.0, "")
-    sends.seen("", 22, 3, [TX], 1.19, 1.2)
+    sends.on_accepted(TX, 1.0, 1.0, "")
+    sends.on_included("", 22, 3, [TX], 1.19, 1.2)
     conductor.close()
     node.close()
     return tmp_path
@@ -72,7 +72,7 @@ def test_a_saved_trace_is_otlp_json_of_the_same_spans(data_dir, tmp_path, capsys
     saved = tmp_path / "trace.json"
     assert main(["trace", "last-failover", "--data-dir", str(data_dir), "--json", "--save", str(saved)]) == 0
     shown = json.loads(capsys.readouterr().out)["spans"]
-    again = list(spans_of_otlp(json.loads(saved.read_text())))
+    again = list(spans_from_otlp(json.loads(saved.read_text())))
     expected = [
         (one["span_id"], one["parent_id"] or "", one["name"], one["service"], one["attributes"]) for one in shown
     ]
@@ -94,7 +94,7 @@ def test_waterfall_shows_stages_in_order(data_dir, capsys):
 
 def test_reports_missing_root_span(data_dir):
     trace_id = f"{failover_root(901, 4).trace_id:032x}"
-    spans = [span for span in trace(read_files(data_dir), trace_id) if span.parent_id]
+    spans = [span for span in select_trace(read_files(data_dir), trace_id) if span.parent_id]
     assert not as_json(spans, None)["complete"]
     console = Console(file=io.StringIO(), width=140)
     for part in render_trace(spans, "http://j/trace/1", console.width):
@@ -150,7 +150,7 @@ class _FakeJaeger(BaseHTTPRequestHandler):
             spans = []
         answer: Any = {"data": [{"processes": {"p": {"serviceName": "conductor"}}, "spans": spans}]}
         if new:
-            answer = {"result": otlp_of(spans_of_jaeger(answer))}
+            answer = {"result": spans_to_otlp(spans_from_jaeger(answer))}
         body = json.dumps(answer if spans else {"error": "no such trace"}).encode()
         self.send_response(200 if spans else 404)
         self.end_headers()
@@ -198,7 +198,7 @@ def test_suggests_jaeger_when_there_are_no_files(tmp_path, capsys):
 
 @pytest.mark.parametrize("width", [80, 60, 200])
 def test_narrow_terminal_does_not_truncate_numbers(data_dir, width):
-    spans = trace(read_files(data_dir), read_files(data_dir)[0].trace_id)
+    spans = select_trace(read_files(data_dir), read_files(data_dir)[0].trace_id)
     far = [msgspec.structs.replace(spans[0], start=spans[0].start + 12_345.6789)]
     console = Console(width=width, record=True, file=io.StringIO())
     for part in render_trace([*spans, *far], None, width):

@@ -15,10 +15,10 @@ from tests.ports import free_ports
 ALL_IN_ONE, JAEGER = "jaeger-all-in-one", "jaeger"
 START_S_MAX = 60.0
 QUERY_S_MAX = 10.0
-WHY_NOT = f"no {ALL_IN_ONE} and no {JAEGER} on the PATH"
+SKIP_REASON = f"no {ALL_IN_ONE} and no {JAEGER} on the PATH"
 
 
-def binary() -> str | None:
+def find_binary() -> str | None:
     """The path of a Jaeger, or None."""
     return shutil.which(ALL_IN_ONE) or shutil.which(JAEGER)
 
@@ -27,15 +27,19 @@ class Jaeger:
     """One process with everything in memory: `otlp_url` (HTTP) and `grpc_url` take spans, `url` answers queries."""
 
     def __init__(self) -> None:
-        path = binary()
+        path = find_binary()
         assert path is not None
         query, http, grpc, *others = (str(port) for port in free_ports(15))
         self.url, self.otlp_url = f"http://127.0.0.1:{query}", f"http://127.0.0.1:{http}"
         self.grpc_url = f"http://127.0.0.1:{grpc}"
-        options = _v1(query, http, grpc, others) if path.endswith(ALL_IN_ONE) else _v2(query, http, grpc, others)
+        options = (
+            _v1_options(query, http, grpc, others)
+            if path.endswith(ALL_IN_ONE)
+            else _v2_options(query, http, grpc, others)
+        )
         self._process = subprocess.Popen([path, *options], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
         deadline = time.monotonic() + START_S_MAX
-        while not self._answers():
+        while not self._is_ready():
             assert self._process.poll() is None, f"{path} ended with {self._process.returncode}"
             assert time.monotonic() < deadline, f"{path} does not answer at {self.url}"
             time.sleep(0.1)
@@ -45,7 +49,7 @@ class Jaeger:
         self._process.terminate()
         self._process.wait()
 
-    def ask(self, path: str) -> Any:
+    def query(self, path: str) -> Any:
         """The `data` of an answer of the query API; None where there is no such thing (404)."""
         try:
             with urllib.request.urlopen(self.url + path, timeout=QUERY_S_MAX) as response:
@@ -56,15 +60,15 @@ class Jaeger:
                     return None
             raise
 
-    def _answers(self) -> bool:
+    def _is_ready(self) -> bool:
         try:
-            self.ask("/api/services")
+            self.query("/api/services")
         except OSError:
             return False
         return True
 
 
-def _v1(query: str, http: str, grpc: str, others: list[str]) -> list[str]:
+def _v1_options(query: str, http: str, grpc: str, others: list[str]) -> list[str]:
     ports = {
         "query.http-server": query,
         "collector.otlp.http": http,
@@ -82,8 +86,8 @@ def _v1(query: str, http: str, grpc: str, others: list[str]) -> list[str]:
     ]
 
 
-def _v2(query: str, http: str, grpc: str, others: list[str]) -> list[str]:
-    places = {
+def _v2_options(query: str, http: str, grpc: str, others: list[str]) -> list[str]:
+    endpoints = {
         "extensions.jaeger_query.http.endpoint": query,
         "extensions.jaeger_query.grpc.endpoint": others[0],
         "receivers.otlp.protocols.http.endpoint": http,
@@ -100,5 +104,5 @@ def _v2(query: str, http: str, grpc: str, others: list[str]) -> list[str]:
         "receivers.jaeger.protocols.thrift_binary.endpoint": others[10],
         "receivers.jaeger.protocols.thrift_compact.endpoint": others[11],
     }
-    alone = "--set=service.telemetry.metrics.level=none"  # else it wants port 8888, which another one may have
-    return [alone, *(f"--set={name}=127.0.0.1:{port}" for name, port in places.items())]
+    no_telemetry = "--set=service.telemetry.metrics.level=none"  # else it wants port 8888, which another one may have
+    return [no_telemetry, *(f"--set={name}=127.0.0.1:{port}" for name, port in endpoints.items())]

@@ -20,8 +20,8 @@ from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTrace
 
 from flashblocks.tracing import names
 from flashblocks.tracing.context import transaction_root
-from flashblocks.tracing.exposition import names_in
-from flashblocks.tracing.reading import Span, orphans, root, spans_of_jaeger, trace
+from flashblocks.tracing.exposition import sample_names
+from flashblocks.tracing.reader import Span, orphan_spans, root_span, select_trace, spans_from_jaeger
 from tests.tracing import jaeger
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(400)]
@@ -43,7 +43,7 @@ class _Server(ThreadingHTTPServer):
 class Receiver:
     """An OTLP/HTTP receiver on a free port; passes on to another, where there is one."""
 
-    def __init__(self, onwards: str | None = None) -> None:
+    def __init__(self, forward_url: str | None = None) -> None:
         self.spans: list[Span] = []
         received = self.spans
 
@@ -51,11 +51,11 @@ class Receiver:
             def do_POST(self) -> None:
                 raw = self.rfile.read(int(self.headers["Content-Length"]))
                 assert self.path == "/v1/traces"
-                received.extend(spans_of(ExportTraceServiceRequest.FromString(raw)))
+                received.extend(spans_from_request(ExportTraceServiceRequest.FromString(raw)))
                 self.send_response(200)
                 self.end_headers()
-                if onwards is not None:
-                    request = urllib.request.Request(onwards + self.path, raw, {"Content-Type": PROTOBUF})
+                if forward_url is not None:
+                    request = urllib.request.Request(forward_url + self.path, raw, {"Content-Type": PROTOBUF})
                     urllib.request.urlopen(request, timeout=ARRIVAL_S_MAX).close()
 
             def log_message(self, *_: Any) -> None: ...
@@ -75,9 +75,9 @@ class Receiver:
         self._server.server_close()
 
 
-def spans_of(request: ExportTraceServiceRequest) -> Iterator[Span]:
+def spans_from_request(request: ExportTraceServiceRequest) -> Iterator[Span]:
     for resource in request.resource_spans:
-        who = {each.key: each.value.string_value for each in resource.resource.attributes}
+        resource_attributes = {each.key: each.value.string_value for each in resource.resource.attributes}
         for scope in resource.scope_spans:
             for span in scope.spans:
                 values = {each.key: each.value for each in span.attributes}
@@ -86,8 +86,8 @@ def spans_of(request: ExportTraceServiceRequest) -> Iterator[Span]:
                     span_id=span.span_id.hex(),
                     parent_id=span.parent_span_id.hex(),
                     name=span.stage,
-                    service=who["service.name"],
-                    instance=who["service.instance.id"],
+                    service=resource_attributes["service.name"],
+                    instance=resource_attributes["service.instance.id"],
                     start=span.start_time_unix_nano / 1e9,
                     end=span.end_time_unix_nano / 1e9,
                     attributes={key: value.string_value or value.int_value for key, value in values.items()},
@@ -115,34 +115,34 @@ class Cluster:
 
 @pytest.fixture(scope="module")
 def jaeger_server() -> Iterator[jaeger.Jaeger | None]:
-    made = jaeger.Jaeger() if jaeger.binary() is not None else None
-    yield made
-    if made is not None:
-        made.close()
+    instance = jaeger.Jaeger() if jaeger.find_binary() is not None else None
+    yield instance
+    if instance is not None:
+        instance.close()
 
 
 @pytest.fixture(scope="module")
 def receiver(jaeger_server: jaeger.Jaeger | None) -> Iterator[Receiver]:
-    made = Receiver(None if jaeger_server is None else jaeger_server.otlp_url)
-    yield made
-    made.close()
+    instance = Receiver(None if jaeger_server is None else jaeger_server.otlp_url)
+    yield instance
+    instance.close()
 
 
 @pytest.fixture(scope="module")
 def cluster(receiver: Receiver) -> Iterator[Cluster]:
     directory = Path(f"/tmp/flashblocks-otlp-{os.getpid()}")  # short: Ray's socket paths end at 107 bytes
     directory.mkdir(mode=0o700)
-    made = Cluster(directory)
+    instance = Cluster(directory)
     try:
-        made.run("up", "--groups", "3", "--otlp", receiver.url, "--detach", "--json")
-        yield made
+        instance.run("up", "--groups", "3", "--otlp", receiver.url, "--detach", "--json")
+        yield instance
     finally:
-        made.run("down")
+        instance.run("down")
         if directory.exists():  # down removes it with the last cluster
             directory.rmdir()
 
 
-def arrived(
+def wait_for_traces(
     receiver: Receiver,
     wanted: Callable[[dict[str, list[Span]]], Any],
     what: str,
@@ -156,28 +156,28 @@ def arrived(
     return found
 
 
-def told(spans: list[Span]) -> str:
+def describe_spans(spans: list[Span]) -> str:
     return "; ".join(f"{span.stage} ({span.service} {span.instance}) {span.attributes}" for span in spans)
 
 
 def roots_named(traces: dict[str, list[Span]], name: str) -> list[list[Span]]:
-    return [spans for spans in traces.values() if (whole := root(spans)) is not None and whole.name == name]
+    return [spans for spans in traces.values() if (whole := root_span(spans)) is not None and whole.name == name]
 
 
 def check_tree(spans: list[Span]) -> None:
     assert [span.stage for span in spans if not span.parent_id] == [names.SEND]
-    assert not orphans(spans)
+    assert not orphan_spans(spans)
     tx_hash = next(span.attributes[names.TX_HASH] for span in spans if not span.parent_id)
     assert spans[0].trace_id == f"{transaction_root(bytes.fromhex(tx_hash[2:])).trace_id:032x}"
 
 
-def test_every_transaction_is_one_unbroken_tree(cluster: Cluster, receiver: Receiver) -> None:
+def test_every_transaction_has_one_complete_trace(cluster: Cluster, receiver: Receiver) -> None:
     report = json.loads(cluster.run("load", "--tps", "5", "--duration", "4", "--json"))
     assert report["sealed"] == 20
 
     def missing(spans: list[Span]) -> set[str]:
         """Of a block that the fallback made alone no stage is told; of a flashblock that it made, who judges it."""
-        streamed = root(spans).attributes[names.OUTCOME] == "ok"  # type: ignore[union-attr]
+        streamed = root_span(spans).attributes[names.OUTCOME] == "ok"  # type: ignore[union-attr]
         services = {span.service for span in spans}
         made_by = {"fallback-el"} if "fallback-el" in services else {"builder", "rollup-boost"}
         wanted = TRANSACTION_SERVICES - {"builder", "rollup-boost"} | made_by
@@ -189,13 +189,19 @@ def test_every_transaction_is_one_unbroken_tree(cluster: Cluster, receiver: Rece
 
     def why(traces: dict[str, list[Span]]) -> str:
         found = roots_named(traces, names.SEND)
-        rootless = [spans for spans in traces.values() if root(spans) is None and names.TX_HASH in spans[0].attributes]
+        rootless = [
+            spans for spans in traces.values() if root_span(spans) is None and names.TX_HASH in spans[0].attributes
+        ]
         lines = [f"{len(found)} roots of transactions"]
-        lines += [f"without {' and '.join(sorted(missing(spans)))}: {told(spans)}" for spans in found if missing(spans)]
-        lines += [f"without a root: {told(spans)}" for spans in rootless]
+        lines += [
+            f"without {' and '.join(sorted(missing(spans)))}: {describe_spans(spans)}"
+            for spans in found
+            if missing(spans)
+        ]
+        lines += [f"without a root: {describe_spans(spans)}" for spans in rootless]
         return "\n".join(lines)
 
-    trees = arrived(receiver, whole, "twenty traces of transactions", why)
+    trees = wait_for_traces(receiver, whole, "twenty traces of transactions", why)
     assert len(trees) == 20
     for spans in trees:
         check_tree(spans)
@@ -204,7 +210,7 @@ def test_every_transaction_is_one_unbroken_tree(cluster: Cluster, receiver: Rece
     assert include.links[0] in {(span.trace_id, span.span_id) for span in receiver.spans if span.stage == names.BUILD}
 
 
-def test_a_blocks_trace_joins_seven_services_on_every_group(cluster: Cluster, receiver: Receiver) -> None:
+def test_block_trace_spans_seven_services_on_every_group(cluster: Cluster, receiver: Receiver) -> None:
     services = (TRANSACTION_SERVICES - {"ingress"}) | {"op-node", "fallback-el"}
 
     def groups(spans: list[Span], name: str, service: str) -> int:
@@ -220,25 +226,25 @@ def test_a_blocks_trace_joins_seven_services_on_every_group(cluster: Cluster, re
             and groups(spans, names.NEW_PAYLOAD, "fallback-el") == 3
         ]
 
-    for spans in arrived(receiver, complete, "a whole block"):
-        assert not orphans(spans)
-        assert {names.FORKCHOICE_UPDATED, names.GET_PAYLOAD, names.SEAL} <= names_of(spans)
+    for spans in wait_for_traces(receiver, complete, "a whole block"):
+        assert not orphan_spans(spans)
+        assert {names.FORKCHOICE_UPDATED, names.GET_PAYLOAD, names.SEAL} <= stage_names(spans)
         built = {span.attributes[names.FLASHBLOCK_INDEX] for span in spans if span.stage == names.BUILD}
         committed = {span.attributes[names.FLASHBLOCK_INDEX] for span in spans if span.stage == names.COMMIT}
         assert committed
         assert committed <= built
 
 
-def test_a_killed_leader_breaks_no_tree_and_the_failover_has_its_own(cluster: Cluster, receiver: Receiver) -> None:
+def test_leader_kill_keeps_traces_complete_and_adds_failover_trace(cluster: Cluster, receiver: Receiver) -> None:
     result = json.loads(cluster.run("drill", "kill-leader", "--count", "1", "--tps", "10", "--json"))
     assert result["verdict"] == "pass", result
 
     def lost(traces: dict[str, list[Span]]) -> list[list[Span]]:
         failovers = roots_named(traces, names.FAILOVER)
-        return [spans for spans in failovers if root(spans).attributes[names.CAUSE] == "leader lost"]  # type: ignore[union-attr]
+        return [spans for spans in failovers if root_span(spans).attributes[names.CAUSE] == "leader lost"]  # type: ignore[union-attr]
 
-    steps = arrived(receiver, lost, "the failover")[-1]
-    assert not orphans(steps)
+    steps = wait_for_traces(receiver, lost, "the failover")[-1]
+    assert not orphan_spans(steps)
     own = sorted((span for span in steps if span.parent_id), key=lambda span: (span.start, span.end))
     assert {span.stage for span in own} == {
         names.DETECT,
@@ -248,7 +254,7 @@ def test_a_killed_leader_breaks_no_tree_and_the_failover_has_its_own(cluster: Cl
         names.RESUME,
         names.FIRST_FLASHBLOCK,
     }
-    whole = root(steps)
+    whole = root_span(steps)
     assert whole is not None
     assert own[0].start == whole.start
     assert own[-1].end == whole.end
@@ -257,50 +263,50 @@ def test_a_killed_leader_breaks_no_tree_and_the_failover_has_its_own(cluster: Cl
         check_tree(spans)
 
 
-@pytest.mark.skipif(jaeger.binary() is None, reason=jaeger.WHY_NOT)
-def test_jaeger_shows_the_same(cluster: Cluster, receiver: Receiver, jaeger_server: jaeger.Jaeger) -> None:
+@pytest.mark.skipif(jaeger.find_binary() is None, reason=jaeger.SKIP_REASON)
+def test_jaeger_returns_the_same_spans(cluster: Cluster, receiver: Receiver, jaeger_server: jaeger.Jaeger) -> None:
     sent = roots_named(receiver.traces(), names.SEND)[0]
     tx_hash = next(span.attributes[names.TX_HASH] for span in sent if not span.parent_id)
     query = urlencode({"service": "rpc-node", "tags": json.dumps({names.TX_HASH: tx_hash}), "lookback": "1h"})
-    (found,) = jaeger_server.ask(f"/api/traces?{query}")
-    spans = trace(spans_of_jaeger({"data": [found]}), found["traceID"])
+    (found,) = jaeger_server.query(f"/api/traces?{query}")
+    spans = select_trace(spans_from_jaeger({"data": [found]}), found["traceID"])
     assert {(span.span_id, span.stage, span.service) for span in spans} == {
         (span.span_id, span.stage, span.service) for span in sent
     }
-    assert not orphans(spans)
-    assert set(jaeger_server.ask("/api/services")) >= TRANSACTION_SERVICES | {"op-node"}
-    graph = jaeger_server.ask(
+    assert not orphan_spans(spans)
+    assert set(jaeger_server.query("/api/services")) >= TRANSACTION_SERVICES | {"op-node"}
+    graph = jaeger_server.query(
         f"/api/dependencies?{urlencode({'endTs': int(time.time() * 1000), 'lookback': 3600_000})}"
     )
     edges = {(edge["parent"], edge["child"]) for edge in graph}
     assert edges >= {("rpc-node", service) for service in TRANSACTION_SERVICES - {"rpc-node"}}
-    told = json.loads(cluster.run("trace", "last-failover", "--jaeger", jaeger_server.url, "--json"))
-    assert told["complete"] and told["jaeger"].startswith(jaeger_server.url)
+    output = json.loads(cluster.run("trace", "last-failover", "--jaeger", jaeger_server.url, "--json"))
+    assert output["complete"] and output["jaeger"].startswith(jaeger_server.url)
 
 
-def metrics_of(expression: str) -> set[str]:
+def metrics_in_query(expression: str) -> set[str]:
     """The metrics a PromQL expression reads: what is a word outside selectors and is neither function nor label."""
     bare = re.sub(r"\{[^}]*\}|\[[^\]]*\]|\bby \([^)]*\)", "", expression)
     return set(re.findall(r"[a-z_]+(?![a-z_]*\()\b", bare)) - {"sum", "max", "by", "and", "or", "up"}
 
 
-def names_of(spans: list[Span]) -> set[str]:
+def stage_names(spans: list[Span]) -> set[str]:
     return {span.stage for span in spans}
 
 
-def test_dashboard_and_alerts_ask_for_metrics_that_are_exported(cluster: Cluster) -> None:
-    exported = names_in(cluster.run("metrics"))
+def test_dashboard_and_alerts_query_only_exported_metrics(cluster: Cluster) -> None:
+    exported = sample_names(cluster.run("metrics"))
     dashboard = json.loads((GRAFANA / "dashboard.json").read_text())
-    asked = [target["expr"] for panel in dashboard["panels"] for target in panel["targets"]]
-    asked += re.findall(r"^ +expr: (.+)$", (GRAFANA / "alerts.yml").read_text(), re.MULTILINE)
-    assert len(asked) > 30
-    for expression in asked:
-        wanted = metrics_of(expression)
+    expressions = [target["expr"] for panel in dashboard["panels"] for target in panel["targets"]]
+    expressions += re.findall(r"^ +expr: (.+)$", (GRAFANA / "alerts.yml").read_text(), re.MULTILINE)
+    assert len(expressions) > 30
+    for expression in expressions:
+        wanted = metrics_in_query(expression)
         assert wanted, expression
         assert wanted <= exported, f"{expression}: nobody exports {wanted - exported}"
 
 
-def test_every_component_is_a_target_and_answers(cluster: Cluster) -> None:
+def test_every_component_is_a_reachable_scrape_target(cluster: Cluster) -> None:
     found = json.loads(cluster.run("metrics", "--targets"))
     assert len(found) == 3 * 5 + 2 + 1 + 1
     assert len({target["targets"][0] for target in found}) == len(found)

@@ -3,9 +3,9 @@
 import pytest
 from prometheus_client import CollectorRegistry, Counter
 
-from flashblocks.tracing.exposition import encoder_for, merge, names_in
+from flashblocks.tracing.exposition import encoder_for, merge, sample_names
 
-ONE = """# HELP a_total Things
+EXPOSITION = """# HELP a_total Things
 # TYPE a_total counter
 a_total{kind="x",text="a } b, \\"c\\""} 1.0
 a_total 2.0 1700000000
@@ -16,8 +16,8 @@ plain 4
 """
 
 
-def test_each_family_stands_once_and_every_sample_says_whose_it_is():
-    merged = merge([({"name": "n0"}, ONE), ({"name": 'n"1'}, ONE)])
+def test_families_are_merged_and_samples_are_labelled():
+    merged = merge([({"name": "n0"}, EXPOSITION), ({"name": 'n"1'}, EXPOSITION)])
     assert merged.count("# TYPE a_total counter") == merged.count("# HELP a_total Things") == 1
     lines = merged.splitlines()
     assert 'a_total{kind="x",text="a } b, \\"c\\"",name="n0"} 1.0' in lines
@@ -27,16 +27,16 @@ def test_each_family_stands_once_and_every_sample_says_whose_it_is():
     assert 'plain{name="n0"} 4' in lines
 
 
-def test_it_reads_back_as_prometheus_does():
+def test_merged_text_parses_with_prometheus_parser():
     from prometheus_client.parser import text_string_to_metric_families
 
-    families = list(text_string_to_metric_families(merge([({"name": "n0"}, ONE), ({"name": "n1"}, ONE)])))
+    families = list(text_string_to_metric_families(merge([({"name": "n0"}, EXPOSITION), ({"name": "n1"}, EXPOSITION)])))
     samples = [sample for family in families for sample in family.samples]
     assert len(samples) == 10
     assert {sample.labels["name"] for sample in samples} == {"n0", "n1"}
 
 
-def test_exemplars_are_kept_for_those_who_know_them():
+def test_exemplars_are_kept_only_for_openmetrics():
     from prometheus_client import CollectorRegistry, Counter, Histogram
     from prometheus_client.openmetrics.exposition import generate_latest
     from prometheus_client.openmetrics.parser import text_string_to_metric_families
@@ -57,13 +57,13 @@ def test_exemplars_are_kept_for_those_who_know_them():
     assert "trace_id" not in merge(parts)
 
 
-def test_what_is_no_exposition_is_left_out():
+def test_invalid_lines_are_dropped():
     assert merge([({"name": "n0"}, "<html>\nnot found\n</html>")]) == "\n"
-    assert names_in(ONE) == {"a_total", "took_sum", "took_count", "plain"}
+    assert sample_names(EXPOSITION) == {"a_total", "took_sum", "took_count", "plain"}
 
 
 @pytest.mark.parametrize("version", ["x", "1..0", "1.0.0.\udcff", "9" * 5_000])
-def test_a_wish_that_cannot_be_read_is_none(version):
+def test_invalid_accept_header_falls_back_to_plain_text(version):
     registry = CollectorRegistry()
     Counter("seen", "Things", registry=registry).inc()
     encode, content_type = encoder_for(f"application/openmetrics-text; version={version}")

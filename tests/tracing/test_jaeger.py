@@ -10,16 +10,16 @@ from urllib.parse import urlencode
 import pytest
 
 from flashblocks.cli import trace
-from flashblocks.tracing import names, reading
-from flashblocks.tracing.conducting import BlockTrace, FailoverTrace
+from flashblocks.tracing import names, reader
+from flashblocks.tracing.conductor_spans import BlockTrace, FailoverTrace
 from flashblocks.tracing.context import block_root, failover_root
-from flashblocks.tracing.stages import Stages
-from flashblocks.tracing.tracer import make_tracer
+from flashblocks.tracing.stages import StageRecorder
+from flashblocks.tracing.tracer import create_tracer
 from tests.tracing import jaeger
 
 pytestmark = [
     pytest.mark.long,
-    pytest.mark.skipif(jaeger.binary() is None, reason=jaeger.WHY_NOT),
+    pytest.mark.skipif(jaeger.find_binary() is None, reason=jaeger.SKIP_REASON),
     pytest.mark.timeout(120),
 ]
 
@@ -31,81 +31,83 @@ NUMBER = 7
 
 @pytest.fixture(scope="module")
 def server() -> Iterator[jaeger.Jaeger]:
-    made = jaeger.Jaeger()
-    yield made
-    made.close()
+    instance = jaeger.Jaeger()
+    yield instance
+    instance.close()
 
 
-def tell(
-    server: jaeger.Jaeger, group: str, payload: bytes, epoch: int, began: float, variables: dict[str, str]
+def record_block_and_failover(
+    server: jaeger.Jaeger, group: str, payload: bytes, epoch: int, started: float, variables: dict[str, str]
 ) -> None:
     """One block and the failover before it, as a conductor tells them."""
-    tracer = make_tracer("conductor", group, None, variables)
-    stages = Stages(tracer)
+    tracer = create_tracer("conductor", group, None, variables)
+    stages = StageRecorder(tracer)
     failover = FailoverTrace(stages, 901)
-    failover.committed(False, NUMBER, 3, began)
-    failover.elected(True, began + 0.2, began + 0.3)
-    failover.claimed(epoch, began + 0.35)
-    failover.starting(began + 0.36)
-    failover.started(began + 0.40)
-    failover.committed(True, NUMBER, 4, began + 0.5)
+    failover.on_committed(False, NUMBER, 3, started)
+    failover.on_leadership_changed(True, started + 0.2, started + 0.3)
+    failover.on_local_claim(epoch, started + 0.35)
+    failover.on_sequencer_starting(started + 0.36)
+    failover.on_sequencer_started(started + 0.40)
+    failover.on_committed(True, NUMBER, 4, started + 0.5)
     text = block_root(901, payload).traceparent
-    stages.flashblock(text, names.COMMIT, began, began + 0.1, number=NUMBER, index=1, payload_id=payload)
-    stages.flashblock(
-        text, names.COMMIT, began, began + 0.1, number=NUMBER, index=2, payload_id=payload, error="index_gap"
+    stages.record_flashblock(text, names.COMMIT, started, started + 0.1, number=NUMBER, index=1, payload_id=payload)
+    stages.record_flashblock(
+        text, names.COMMIT, started, started + 0.1, number=NUMBER, index=2, payload_id=payload, error="index_gap"
     )
     blocks = BlockTrace(stages, 901, group)
-    blocks.sealing(NUMBER, None, began, began + 1.9)
-    blocks.sealed(NUMBER, group, payload, BLOCK_HASH, epoch, began + 2.0)
-    blocks.sealed(NUMBER + 1, group, payload[::-1], BLOCK_HASH, epoch, began + 4.0)
+    blocks.on_seal_requested(NUMBER, None, started, started + 1.9)
+    blocks.on_sealed(NUMBER, group, payload, BLOCK_HASH, epoch, started + 2.0)
+    blocks.on_sealed(NUMBER + 1, group, payload[::-1], BLOCK_HASH, epoch, started + 4.0)
     tracer.flush()
     tracer.close()
 
 
-def arrived(asked: Callable[[], Any], what: str) -> Any:
+def wait_for_result(query: Callable[[], Any], what: str) -> Any:
     deadline = time.monotonic() + ARRIVAL_S_MAX
-    while not (found := asked()):
+    while not (found := query()):
         assert time.monotonic() < deadline, f"Jaeger never showed {what}"
         time.sleep(0.1)
     return found
 
 
 @pytest.mark.parametrize("protocol", ["http/protobuf", "grpc"])
-def test_jaeger_finds_what_an_operator_looks_for(server, monkeypatch, capsys, protocol):
+def test_jaeger_finds_traces_by_attributes(server, monkeypatch, capsys, protocol):
     url = server.grpc_url if protocol == "grpc" else server.otlp_url
-    payload, epoch, began = protocol.encode()[:4] * 2, len(protocol), time.time() - 10.0
+    payload, epoch, started = protocol.encode()[:4] * 2, len(protocol), time.time() - 10.0
     monkeypatch.setenv("OTEL_EXPORTER_OTLP_ENDPOINT", url)
     variables = {"OTEL_EXPORTER_OTLP_ENDPOINT": url, "OTEL_EXPORTER_OTLP_PROTOCOL": protocol}
-    tell(server, "sequencer-1", payload, epoch, began, variables)
+    record_block_and_failover(server, "sequencer-1", payload, epoch, started, variables)
 
     def search(operation: str, tags: dict[str, str]) -> Any:
         query = urlencode({"service": "conductor", "operation": operation, "tags": json.dumps(tags), "lookback": "1h"})
         return server.query(f"/api/traces?{query}")
 
-    arrived(lambda: "conductor" in (server.query("/api/services") or ()), "the service")
+    wait_for_result(lambda: "conductor" in (server.query("/api/services") or ()), "the service")
     by_payload = {names.PAYLOAD_ID: "0x" + payload.hex(), names.BLOCK_NUMBER: str(NUMBER)}
-    (block,) = arrived(lambda: search(names.BLOCK, by_payload), "the block by its payload's id")
+    (block,) = wait_for_result(lambda: search(names.BLOCK, by_payload), "the block by its payload's id")
     assert block["traceID"] == f"{block_root(901, payload).trace_id:032x}"
-    spans = reading.trace(reading.spans_of_jaeger({"data": [block]}), block["traceID"])
+    spans = reader.select_trace(reader.spans_from_jaeger({"data": [block]}), block["traceID"])
     assert spans[0].name == names.BLOCK
-    assert not reading.orphans(spans)
+    assert not reader.orphan_spans(spans)
     assert {span.instance for span in spans} == {"sequencer-1"}
     assert {each.get("warnings") is None for each in block["spans"]} == {True}
-    failed = arrived(
+    failed = wait_for_result(
         lambda: search(f"{names.COMMIT} sequencer-1", {names.ERROR_TYPE: "_OTHER", **by_payload}), "the refused commit"
     )
     assert failed[0]["traceID"] == block["traceID"]
-    found = arrived(lambda: search(names.FAILOVER, {names.CAUSE: "leader lost", names.EPOCH: str(epoch)}), "failover")
+    found = wait_for_result(
+        lambda: search(names.FAILOVER, {names.CAUSE: "leader lost", names.EPOCH: str(epoch)}), "failover"
+    )
     assert found[0]["traceID"] == f"{failover_root(901, epoch).trace_id:032x}"
 
     options = trace.argparse.Namespace(
         what="last-failover", jaeger=server.url, json=True, save=None, name=None, data_dir=None
     )
     assert trace.run(options) == 0
-    told = json.loads(capsys.readouterr().out)
-    assert told["complete"]
-    assert told["jaeger"] == f"{server.url}/trace/{told['trace_id']}"
-    assert [stage["stage"] for stage in told["stages"]] == [
+    output = json.loads(capsys.readouterr().out)
+    assert output["complete"]
+    assert output["jaeger"] == f"{server.url}/trace/{output['trace_id']}"
+    assert [stage["stage"] for stage in output["stages"]] == [
         names.DETECT,
         names.ELECT,
         names.CLAIM,
@@ -118,23 +120,23 @@ def test_jaeger_finds_what_an_operator_looks_for(server, monkeypatch, capsys, pr
     assert json.loads(capsys.readouterr().out)["name"] == names.BLOCK
 
 
-def test_jaegers_upload_takes_our_files(server, tmp_path):
+def test_jaeger_upload_accepts_trace_files(server, tmp_path):
     """The UI's "JSON File" puts the lines of a file together, posts them to `/api/transform` and shows the answer."""
     for _ in range(2):  # a batch each
-        tracer = make_tracer("conductor", "sequencer-0", tmp_path, {})
-        whole = block_root(901, PAYLOAD)
-        tracer.stage(whole, names.SEAL, 10.0, 11.0, {})
-        tracer.root(whole, names.BLOCK, 9.0, 11.0, {names.BLOCK_NUMBER: NUMBER})
+        tracer = create_tracer("conductor", "sequencer-0", tmp_path, {})
+        top = block_root(901, PAYLOAD)
+        tracer.record_stage(top, names.SEAL, 10.0, 11.0, {})
+        tracer.record_root(top, names.BLOCK, 9.0, 11.0, {names.BLOCK_NUMBER: NUMBER})
         tracer.close()
     (path,) = (tmp_path / "traces").iterdir()
     lines = [json.loads(line) for line in path.read_text().splitlines()]
     assert len(lines) == 2
     together = {"resourceSpans": [resource for line in lines for resource in line["resourceSpans"]]}
-    saved = reading.otlp_of(reading.read_files(tmp_path))
+    saved = reader.spans_to_otlp(reader.read_files(tmp_path))
     for otlp in (lines[0], together, saved):
         request = urllib.request.Request(server.url + "/api/transform", json.dumps(otlp).encode(), method="POST")
         with urllib.request.urlopen(request, timeout=10) as response:
-            answer = json.load(response)
-        spans = list(reading.spans_of_jaeger(answer))
+            body = json.load(response)
+        spans = list(reader.spans_from_jaeger(body))
         assert {span.stage for span in spans} == {names.BLOCK, names.SEAL}
         assert {span.trace_id for span in spans} == {f"{block_root(901, PAYLOAD).trace_id:032x}"}

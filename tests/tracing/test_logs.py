@@ -38,14 +38,14 @@ def test_lower_levels_are_left_out(tmp_path: Path) -> None:
     assert [line["event"] for line in lines(tmp_path / "builder-0.jsonl")] == ["this"]
 
 
-def test_what_came_with_a_traceparent_names_its_trace(tmp_path: Path) -> None:
+def test_traceparent_is_logged_as_trace_id(tmp_path: Path) -> None:
     log, root = get_logger("conductor", 0, log_dir=tmp_path), transaction_root(b"\1" * 32)
     log.info("one", traceparent=root.traceparent)
     log.info("two", traceparent=f"{root.traceparent} {'ab' * 32}")
     log.info("three", traceparent="")
-    told = lines(tmp_path / "conductor-0.jsonl")
-    assert [line.get("trace_id") for line in told] == [f"{root.trace_id:032x}"] * 2 + [None]
-    assert not any("traceparent" in line for line in told)
+    logged = lines(tmp_path / "conductor-0.jsonl")
+    assert [line.get("trace_id") for line in logged] == [f"{root.trace_id:032x}"] * 2 + [None]
+    assert not any("traceparent" in line for line in logged)
 
 
 def test_the_level_of_a_running_component_can_be_changed(tmp_path: Path) -> None:
@@ -56,8 +56,8 @@ def test_the_level_of_a_running_component_can_be_changed(tmp_path: Path) -> None
         for logger in (log, bound, other):
             logger.debug(f"debug at {level}")
             logger.warning(f"warning at {level}")
-    told = [line["event"] for line in lines(tmp_path / "builder-0.jsonl")]
-    assert told == [
+    logged = [line["event"] for line in lines(tmp_path / "builder-0.jsonl")]
+    assert logged == [
         *["warning at info"] * 2,
         *["debug at debug", "warning at debug"] * 2,
         *["warning at info"] * 2,
@@ -67,7 +67,7 @@ def test_the_level_of_a_running_component_can_be_changed(tmp_path: Path) -> None
     ]
 
 
-def test_exceptions_carry_their_trace(tmp_path: Path) -> None:
+def test_exceptions_include_traceback(tmp_path: Path) -> None:
     log = get_logger("builder", 0, log_dir=tmp_path)
     try:
         raise ValueError("the reason")
@@ -76,7 +76,7 @@ def test_exceptions_carry_their_trace(tmp_path: Path) -> None:
     assert "ValueError: the reason" in str(lines(tmp_path / "builder-0.jsonl")[0]["exception"])
 
 
-def test_a_full_file_is_kept_once_and_started_anew(tmp_path: Path) -> None:
+def test_full_file_is_rotated_once(tmp_path: Path) -> None:
     file = LogFile(tmp_path / "log", bytes_max=10)
     for number in range(4):
         file.write(b"line %d\n" % number)
@@ -91,7 +91,7 @@ def test_an_existing_file_is_continued(tmp_path: Path) -> None:
     assert [line["event"] for line in lines(tmp_path / "a-0.jsonl")] == ["one", "two"]
 
 
-def test_on_stderr_too_when_asked(tmp_path: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
+def test_logs_to_stderr_when_requested(tmp_path: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
     get_logger("a", 0, log_dir=tmp_path, stderr=True).info("both")
     get_logger("b", 0).info("only stderr")
     written = [orjson.loads(line)["event"] for line in capfdbinary.readouterr().err.splitlines()]
@@ -99,7 +99,7 @@ def test_on_stderr_too_when_asked(tmp_path: Path, capfdbinary: pytest.CaptureFix
     assert [line["event"] for line in lines(tmp_path / "a-0.jsonl")] == ["both"]
 
 
-def test_warnings_of_the_standard_library_arrive(tmp_path: Path) -> None:
+def test_standard_library_warnings_are_forwarded(tmp_path: Path) -> None:
     root = logging.getLogger()
     before, level = root.handlers, root.level
     try:
@@ -114,17 +114,17 @@ def test_warnings_of_the_standard_library_arrive(tmp_path: Path) -> None:
     assert (line["event"], line["logger"], line["level"]) == ("broken pipe", "aiohttp.server", "error")
 
 
-def test_what_is_said_of_a_transaction_names_its_trace(tmp_path: Path) -> None:
+def test_transaction_log_line_includes_trace_id(tmp_path: Path) -> None:
     log = get_logger("builder", 0, log_dir=tmp_path)
     log.info("transaction dropped", tx="0x" + "ab" * 32)
     log.info("something else", tx="0xab")
-    told, other = lines(tmp_path / "builder-0.jsonl")
-    assert told["trace_id"] == f"{transaction_root(bytes.fromhex('ab' * 32)).trace_id:032x}"
+    logged, other = lines(tmp_path / "builder-0.jsonl")
+    assert logged["trace_id"] == f"{transaction_root(bytes.fromhex('ab' * 32)).trace_id:032x}"
     assert "trace_id" not in other
 
 
-def test_a_collector_that_is_gone_is_news_once_a_minute(tmp_path: Path) -> None:
-    (handler,) = forwarding(get_logger("a", 0, log_dir=tmp_path))
+def test_collector_warnings_are_limited_to_one_per_minute(tmp_path: Path) -> None:
+    (handler,) = forwarding_handlers(get_logger("a", 0, log_dir=tmp_path))
     for at in (1000.0, 1010.0, 1059.0, 1061.0):
         record = logging.LogRecord("opentelemetry.exporter.x", logging.WARNING, "", 0, "gone at %d", (int(at),), None)
         record.created = at
@@ -132,7 +132,7 @@ def test_a_collector_that_is_gone_is_news_once_a_minute(tmp_path: Path) -> None:
     assert [line["event"] for line in lines(tmp_path / "a-0.jsonl")] == ["gone at 1000", "gone at 1061"]
 
 
-def forwarding(logger: Logger) -> list[logging.Handler]:
+def forwarding_handlers(logger: Logger) -> list[logging.Handler]:
     root = logging.getLogger()
     before, level = root.handlers, root.level
     try:
@@ -143,7 +143,7 @@ def forwarding(logger: Logger) -> list[logging.Handler]:
         root.setLevel(level)
 
 
-def test_what_a_peer_made_long_is_shortened_and_what_is_no_text_spelled_out(tmp_path: Path) -> None:
+def test_long_values_are_truncated_and_invalid_utf8_is_escaped(tmp_path: Path) -> None:
     log = get_logger("builder", 0, log_dir=tmp_path)
     log.info("asked", method="m" * 10**6, params=["x" * 10**6], number=7)
     log.info("a header", value="\udcff")

@@ -32,7 +32,7 @@ from flashblocks.actors.links.websocket.connections import (
     to_response,
 )
 from flashblocks.actors.links.websocket.stream_server import StreamServer
-from flashblocks.tracing.context import traceparent_of
+from flashblocks.tracing.context import frame_traceparent
 from flashblocks.wire.dialects import FlashblockPosition, PredecessorTracker
 from flashblocks.wire.flashblock import decode_body
 from flashblocks.wire.flashblock_json import encode_json
@@ -295,7 +295,7 @@ class _EncodedFrame:
     def text(self) -> bytes | None:
         """The public JSON; None for a frame that is not a flashblock."""
         if self._text is None and isinstance(self._frame, FlashblockFrame):
-            traceparent = traceparent_of(self._frame.traceparent) if self._traced else ""
+            traceparent = frame_traceparent(self._frame.traceparent) if self._traced else ""
             self._text = text_message(encode_json(decode_body(self._frame.body), traceparent, self._previous))
         return self._text
 

@@ -9,9 +9,9 @@ from flashblocks.actors.execution.engine_spans import traced_methods
 from flashblocks.actors.links.jsonrpc.caller import CALLER, Caller
 from flashblocks.tracing import names
 from flashblocks.tracing.context import block_root
-from flashblocks.tracing.reading import Span, read_files
-from flashblocks.tracing.stages import Stages
-from flashblocks.tracing.tracer import make_tracer, no_tracer
+from flashblocks.tracing.reader import Span, read_files
+from flashblocks.tracing.stages import StageRecorder
+from flashblocks.tracing.tracer import create_tracer, noop_tracer
 from flashblocks.wire.frames import FlashblockFrame
 from flashblocks.wire.jsonrpc import RpcError
 
@@ -24,7 +24,7 @@ async def spans_of(directory: Path, method: str, response: Any, traceparent: str
             raise response
         return response
 
-    stages = Stages(make_tracer("fallback-el", "sequencer-0", directory, {}))
+    stages = StageRecorder(create_tracer("fallback-el", "sequencer-0", directory, {}))
     CALLER.set(Caller(traceparent=traceparent))
     served = traced_methods(stages, {method: serve})[method]
     if isinstance(response, Exception):
@@ -77,13 +77,13 @@ def test_methods_are_not_wrapped_when_tracing_is_off():
     async def serve() -> None: ...
 
     methods = {"engine_newPayloadV4": serve}
-    assert traced_methods(Stages(no_tracer()), methods) == methods
+    assert traced_methods(StageRecorder(noop_tracer()), methods) == methods
 
 
 async def test_calls_without_traceparent_join_the_trace_of_their_payload(tmp_path):
     """As those of upstream's op-node: the first comes before any flashblock, the last has a block's hash only."""
     payload, block_hash = bytes([3] * 8), bytes([5] * 32)
-    stages = Stages(make_tracer("fallback-el", "sequencer-0", tmp_path, {}))
+    stages = StageRecorder(create_tracer("fallback-el", "sequencer-0", tmp_path, {}))
 
     async def begin(state, attributes):
         return {"payloadStatus": {"status": "VALID"}, "payloadId": "0x" + payload.hex()}
@@ -94,7 +94,7 @@ async def test_calls_without_traceparent_join_the_trace_of_their_payload(tmp_pat
     served = traced_methods(stages, {"engine_forkchoiceUpdatedV3": begin, "engine_newPayloadV4": take})
     await served["engine_forkchoiceUpdatedV3"]({"headBlockHash": "0x" + bytes(32).hex()}, {})
     frame = FlashblockFrame(1, 7, 0, payload, bytes(32), block_hash, bytes(32), ROOT.traceparent, b"")
-    stages.frame(frame, names.APPLY, 0.01)
+    stages.record_frame(frame, names.APPLY, 0.01)
     await served["engine_newPayloadV4"]({"blockHash": "0x" + block_hash.hex()}, [])
     await served["engine_newPayloadV4"]({"blockHash": "0x" + bytes(32).hex()}, [])
     stages.close()

@@ -21,7 +21,7 @@ from flashblocks.execution.primitives.signing import address_of, sign_transactio
 from flashblocks.execution.primitives.transaction import decode_transaction
 from flashblocks.tracing import names
 from flashblocks.tracing.context import parse_frame_context, transaction_root
-from flashblocks.tracing.reading import read_files
+from flashblocks.tracing.reader import read_files
 from flashblocks.wire.assembly import assemble, attributes_from_flashblock
 from flashblocks.wire.engine import Envelope
 from flashblocks.wire.flashblock import decode_body

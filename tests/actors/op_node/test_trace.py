@@ -9,8 +9,8 @@ from flashblocks.actors.op_node.trace import OpNodeTrace
 from flashblocks.op_node.driver import CommitPayloadAction, InsertPayloadAction, QueryOpenBlockAction, SealBlockAction
 from flashblocks.tracing import names
 from flashblocks.tracing.context import block_root, parse_traceparent
-from flashblocks.tracing.reading import Span, read_files
-from flashblocks.tracing.stages import component_stages
+from flashblocks.tracing.reader import Span, read_files
+from flashblocks.tracing.stages import create_stage_recorder
 from flashblocks.wire.engine import Envelope, ExecutionPayload
 
 PAYLOAD = b"\3" * 8
@@ -44,7 +44,7 @@ def recorded_spans(trace: OpNodeTrace, directory: Path) -> list[Span]:
 
 
 def test_the_steps_of_a_block_are_in_its_trace(tmp_path: Path) -> None:
-    trace = OpNodeTrace(901, component_stages("op-node", "sequencer-0", str(tmp_path), CollectorRegistry()))
+    trace = OpNodeTrace(901, create_stage_recorder("op-node", "sequencer-0", str(tmp_path), CollectorRegistry()))
     root = block_root(901, PAYLOAD)
     assert trace.on_step_started(QueryOpenBlockAction(1)) is None
     headers = trace.on_step_started(SealBlockAction(1, PAYLOAD, 4))
@@ -63,7 +63,7 @@ def test_the_steps_of_a_block_are_in_its_trace(tmp_path: Path) -> None:
 
 
 def test_an_import_is_in_the_trace_that_the_conductor_names(tmp_path: Path) -> None:
-    trace = OpNodeTrace(901, component_stages("op-node", "sequencer-1", str(tmp_path), CollectorRegistry()))
+    trace = OpNodeTrace(901, create_stage_recorder("op-node", "sequencer-1", str(tmp_path), CollectorRegistry()))
     trace.on_imported(ENVELOPE, 0.2, "next")  # nobody named one: only counted
     token = CALLER.set(Caller(traceparent=block_root(901, PAYLOAD).traceparent))
     trace.on_imported(ENVELOPE, 0.1, "next")

@@ -14,7 +14,7 @@ from websockets.exceptions import ConnectionClosed, InvalidStatus
 from flashblocks.actors.links.websocket.connections import LinkClientConnection
 from flashblocks.actors.websocket_proxy.actor import WebsocketProxy
 from flashblocks.actors.websocket_proxy.settings import Settings
-from flashblocks.tracing.context import TraceRoot
+from flashblocks.tracing.context import TraceContext
 from flashblocks.tracing.durations import METRIC
 from flashblocks.wire.external_stream import ExternalStreamDecoder
 from flashblocks.wire.flashblock import (
@@ -112,7 +112,7 @@ async def test_default_format_is_configurable(option):
 
 @pytest.mark.parametrize("wanted", [False, True])
 async def test_json_includes_traceparent_only_if_enabled(wanted):
-    own = TraceRoot(7 << 64, 9).traceparent
+    own = TraceContext(7 << 64, 9).traceparent
     frame = msgspec.structs.replace(flashblock_frame(7, 0), traceparent=f"{own} {'ab' * 32}")
     async with ProxyHarness(traceparent_in_metadata=wanted) as cluster, connect(cluster.url) as client:
         cluster.conductors[0].publish(frame)
@@ -122,7 +122,7 @@ async def test_json_includes_traceparent_only_if_enabled(wanted):
 
 
 async def test_fan_out_duration_has_trace_exemplar(tmp_path):
-    own = TraceRoot(7 << 64, 9)
+    own = TraceContext(7 << 64, 9)
     frame = msgspec.structs.replace(flashblock_frame(7, 0), traceparent=own.traceparent)
     async with ProxyHarness(data_dir=str(tmp_path)) as cluster, connect(cluster.url) as client:
         cluster.conductors[0].publish(frame)

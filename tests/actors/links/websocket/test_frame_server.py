@@ -15,7 +15,7 @@ from flashblocks.actors.links.websocket.connections import ACCEPT, LinkClientCon
 from flashblocks.actors.links.websocket.frame_client import FrameClient
 from flashblocks.actors.links.websocket.frame_server import FRAME_SUBPROTOCOL, FrameServer
 from flashblocks.actors.links.websocket.stream_server import HANDSHAKE_TIMEOUT_S
-from flashblocks.tracing.context import TraceRoot
+from flashblocks.tracing.context import TraceContext
 from flashblocks.wire.flashblock import (
     decode_body,
 )
@@ -77,7 +77,7 @@ async def test_subscriber_without_subprotocol_gets_only_flashblock_json():
 async def test_json_includes_traceparent_when_enabled():
     server = FrameServer("127.0.0.1", 0, None, traceparent_in_metadata=True)
     await server.start()
-    own = TraceRoot(7 << 64, 9).traceparent
+    own = TraceContext(7 << 64, 9).traceparent
     traced = msgspec.structs.replace(flashblock_frame(), traceparent=f"{own} {'ab' * 32}")
     async with connect(f"ws://127.0.0.1:{server.port}/whatever") as listener:
         server.publish(traced)

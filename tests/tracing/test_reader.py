@@ -1,7 +1,14 @@
 """What is computed from the spans of a trace, whoever kept them."""
 
 from flashblocks.tracing import names
-from flashblocks.tracing.reading import Span, between_s, orphans, phases, shares, spans_of_jaeger
+from flashblocks.tracing.reader import (
+    Span,
+    orphan_spans,
+    phase_durations,
+    spans_from_jaeger,
+    summarize_stages,
+    uncovered_s,
+)
 
 
 def span(name, start, end, parent="r", span_id=None):
@@ -11,22 +18,22 @@ def span(name, start, end, parent="r", span_id=None):
     )  # fmt: skip
 
 
-def test_time_is_shared_out_and_the_rest_lies_between():
+def test_stage_summaries_and_uncovered_time():
     spans = [
         span("whole", 0.0, 10.0, "", "r"),
         span("a", 1.0, 3.0),
         span("a", 2.0, 4.0, span_id="a2"),
         span("b", 9, 11),
     ]
-    assert [(share.stage, share.seconds, share.count, share.seconds_max) for share in shares(spans)] == [
+    assert [(share.stage, share.seconds, share.count, share.seconds_max) for share in summarize_stages(spans)] == [
         ("a", 4.0, 2, 2.0),
         ("b", 2.0, 1, 2.0),
     ]
-    assert between_s(spans) == 6.0
-    assert [each.name for each in orphans([*spans, span("c", 1, 2, "gone")])] == ["c"]
+    assert uncovered_s(spans) == 6.0
+    assert [each.name for each in orphan_spans([*spans, span("c", 1, 2, "gone")])] == ["c"]
 
 
-def test_phases_count_what_goes_on_at_once_once():
+def test_phases_count_overlapping_spans_once():
     spans = [
         span("whole", 0.0, 10.0, "", "r"),
         span(names.POOL, 0.0, 3.0),
@@ -35,12 +42,12 @@ def test_phases_count_what_goes_on_at_once_once():
         span(names.FAN_OUT, 5.5, 7.0, span_id="f2"),
         span(names.PRECONFIRM, 8.0, 8.5),
     ]
-    assert phases(spans) == {"queue": 3.0, "build": 0.5, "fan-out": 2.5}
-    assert phases([span("failover", 0.0, 1.0, "", "r")]) == {}
+    assert phase_durations(spans) == {"queue": 3.0, "build": 0.5, "fan-out": 2.5}
+    assert phase_durations([span("failover", 0.0, 1.0, "", "r")]) == {}
 
 
-def test_jaegers_answer_reads_as_our_files_do():
-    answer = {
+def test_parses_jaeger_response():
+    response = {
         "data": [
             {
                 "processes": {"p1": {"serviceName": "builder", "tags": [{"key": names.GROUP, "value": "sequencer-0"}]}},
@@ -69,7 +76,7 @@ def test_jaegers_answer_reads_as_our_files_do():
             }
         ]
     }
-    whole, judge = spans_of_jaeger(answer)
-    assert (whole.service, whole.instance, whole.start, whole.end) == ("builder", "sequencer-0", 2.0, 2.5)
-    assert whole.attributes["epoch"] == 3
-    assert (judge.parent_id, judge.error) == (whole.span_id, "gap")
+    top, child = spans_from_jaeger(response)
+    assert (top.service, top.instance, top.start, top.end) == ("builder", "sequencer-0", 2.0, 2.5)
+    assert top.attributes["epoch"] == 3
+    assert (child.parent_id, child.error) == (top.span_id, "gap")

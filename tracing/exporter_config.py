@@ -17,7 +17,7 @@ import msgspec
 from opentelemetry.sdk.trace.export import SpanExporter
 
 from flashblocks.tracing.otlp_json import FileExporter
-from flashblocks.tracing.recorded import Exporter
+from flashblocks.tracing.span_record import Exporter
 
 QUEUE_SPANS_MAX = 8192
 BATCH_SPANS_MAX = 512
@@ -31,7 +31,7 @@ TRACE_ID_HALF = 1 << 64
 _log = logging.getLogger("opentelemetry.flashblocks")
 
 
-class Batching(msgspec.Struct, frozen=True, kw_only=True):
+class BatchConfig(msgspec.Struct, frozen=True, kw_only=True):
     """How spans wait for their export; OTEL_BSP_…, with a shorter delay and a longer queue than the SDK's."""
 
     queue_spans_max: int = QUEUE_SPANS_MAX
@@ -40,23 +40,23 @@ class Batching(msgspec.Struct, frozen=True, kw_only=True):
     timeout_ms: int = EXPORT_TIMEOUT_MS
 
 
-def is_on(variables: Mapping[str, str]) -> bool:
+def is_tracing_enabled(variables: Mapping[str, str]) -> bool:
     """Whether anything is recorded: OTEL_SDK_DISABLED, OTEL_TRACES_EXPORTER=none."""
     return variables.get("OTEL_SDK_DISABLED", "").lower() != "true" and variables.get("OTEL_TRACES_EXPORTER") != "none"
 
 
-def batching(variables: Mapping[str, str]) -> Batching:
+def read_batch_config(variables: Mapping[str, str]) -> BatchConfig:
     """OTEL_BSP_SCHEDULE_DELAY, _EXPORT_TIMEOUT, _MAX_QUEUE_SIZE, _MAX_EXPORT_BATCH_SIZE."""
-    queue = _positive(variables, "OTEL_BSP_MAX_QUEUE_SIZE", QUEUE_SPANS_MAX)
-    return Batching(
+    queue = _read_positive_int(variables, "OTEL_BSP_MAX_QUEUE_SIZE", QUEUE_SPANS_MAX)
+    return BatchConfig(
         queue_spans_max=queue,
-        batch_spans_max=min(queue, _positive(variables, "OTEL_BSP_MAX_EXPORT_BATCH_SIZE", BATCH_SPANS_MAX)),
-        delay_ms=_positive(variables, "OTEL_BSP_SCHEDULE_DELAY", BATCH_DELAY_MS),
-        timeout_ms=_positive(variables, "OTEL_BSP_EXPORT_TIMEOUT", EXPORT_TIMEOUT_MS),
+        batch_spans_max=min(queue, _read_positive_int(variables, "OTEL_BSP_MAX_EXPORT_BATCH_SIZE", BATCH_SPANS_MAX)),
+        delay_ms=_read_positive_int(variables, "OTEL_BSP_SCHEDULE_DELAY", BATCH_DELAY_MS),
+        timeout_ms=_read_positive_int(variables, "OTEL_BSP_EXPORT_TIMEOUT", EXPORT_TIMEOUT_MS),
     )
 
 
-def sampled_share(variables: Mapping[str, str]) -> float:
+def read_sample_ratio(variables: Mapping[str, str]) -> float:
     """Which share of the ordinary traces is kept: OTEL_TRACES_SAMPLER and OTEL_TRACES_SAMPLER_ARG.
 
     Our roots have no parents, so the `parentbased_` samplers are what they are based on.
@@ -69,54 +69,56 @@ def sampled_share(variables: Mapping[str, str]) -> float:
     if sampler == "traceidratio":
         text = variables.get("OTEL_TRACES_SAMPLER_ARG", "1.0")
         try:
-            share = float(text)
+            ratio = float(text)
         except ValueError:
-            share = -1.0
-        if 0.0 <= share <= 1.0:
-            return share
+            ratio = -1.0
+        if 0.0 <= ratio <= 1.0:
+            return ratio
         _log.warning("OTEL_TRACES_SAMPLER_ARG=%r is no share between 0 and 1: every trace is kept", text)
         return 1.0
     _log.warning("OTEL_TRACES_SAMPLER=%r is not known: every trace is kept", sampler)
     return 1.0
 
 
-def is_sampled(trace_id: int, share: float) -> bool:
+def is_sampled(trace_id: int, ratio: float) -> bool:
     """Whether a trace is among the share: the same answer in every process (SDK, TraceIdRatioBased)."""
-    return trace_id % TRACE_ID_HALF < round(share * TRACE_ID_HALF)
+    return trace_id % TRACE_ID_HALF < round(ratio * TRACE_ID_HALF)
 
 
-def make_exporter(path: Path | None, variables: Mapping[str, str]) -> Exporter | None:
+def create_exporter(path: Path | None, variables: Mapping[str, str]) -> Exporter | None:
     """The exporter that is asked for: to a collector, or without one to the file `path`; None for neither."""
-    if not is_on(variables):
+    if not is_tracing_enabled(variables):
         return None
-    wanted = variables.get("OTEL_TRACES_EXPORTER", "")
-    if wanted not in ("", "otlp"):
-        _log.warning("OTEL_TRACES_EXPORTER=%r is not supported: otlp or none", wanted)
-    own, shared = _endpoints(variables)
-    if not own and not shared and wanted != "otlp":
+    requested = variables.get("OTEL_TRACES_EXPORTER", "")
+    if requested not in ("", "otlp"):
+        _log.warning("OTEL_TRACES_EXPORTER=%r is not supported: otlp or none", requested)
+    traces_endpoint, base_endpoint = _endpoints(variables)
+    if not traces_endpoint and not base_endpoint and requested != "otlp":
         return None if path is None else FileExporter(path)
     exporter: SpanExporter
-    if protocol(variables) == GRPC:
-        endpoint = own or shared
+    if read_protocol(variables) == GRPC:
+        endpoint = traces_endpoint or base_endpoint
         insecure = endpoint.startswith("http://") or None  # else as OTEL_EXPORTER_OTLP_INSECURE says
         exporter = import_otlp(GRPC)(endpoint=endpoint or None, insecure=insecure)
     else:
-        url = own or (shared.rstrip("/") + "/v1/traces" if shared else None)
+        url = traces_endpoint or (base_endpoint.rstrip("/") + "/v1/traces" if base_endpoint else None)
         exporter = import_otlp(HTTP)(endpoint=url)
     return exporter
 
 
-def protocol(variables: Mapping[str, str]) -> str:
+def read_protocol(variables: Mapping[str, str]) -> str:
     """How to talk to the collector: OTEL_EXPORTER_OTLP_TRACES_PROTOCOL, OTEL_EXPORTER_OTLP_PROTOCOL."""
-    wanted = variables.get("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL") or variables.get("OTEL_EXPORTER_OTLP_PROTOCOL") or HTTP
-    if wanted not in (GRPC, HTTP):
-        _log.warning("OTEL_EXPORTER_OTLP_PROTOCOL=%r is not supported: %s or %s", wanted, HTTP, GRPC)
-    return GRPC if wanted == GRPC else HTTP
+    requested = (
+        variables.get("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL") or variables.get("OTEL_EXPORTER_OTLP_PROTOCOL") or HTTP
+    )
+    if requested not in (GRPC, HTTP):
+        _log.warning("OTEL_EXPORTER_OTLP_PROTOCOL=%r is not supported: %s or %s", requested, HTTP, GRPC)
+    return GRPC if requested == GRPC else HTTP
 
 
-def import_otlp(wanted: str) -> Any:
+def import_otlp(requested: str) -> Any:
     """The exporter's class of this protocol; only then is it imported, which takes a tenth of a second or two."""
-    if wanted == GRPC:
+    if requested == GRPC:
         from opentelemetry.exporter.otlp.proto.grpc.trace_exporter import OTLPSpanExporter as OverGrpc
 
         return OverGrpc
@@ -127,9 +129,9 @@ def import_otlp(wanted: str) -> Any:
 
 def import_exporter() -> None:
     """Import what the environment asks for, once for all processes that are forked afterwards."""
-    own, shared = _endpoints(os.environ)
-    if is_on(os.environ) and (own or shared):
-        import_otlp(protocol(os.environ))
+    traces_endpoint, base_endpoint = _endpoints(os.environ)
+    if is_tracing_enabled(os.environ) and (traces_endpoint or base_endpoint):
+        import_otlp(read_protocol(os.environ))
 
 
 def _endpoints(variables: Mapping[str, str]) -> tuple[str, str]:
@@ -139,7 +141,7 @@ def _endpoints(variables: Mapping[str, str]) -> tuple[str, str]:
     )
 
 
-def _positive(variables: Mapping[str, str], name: str, default: int) -> int:
+def _read_positive_int(variables: Mapping[str, str], name: str, default: int) -> int:
     text = variables.get(name, "").strip()
     if text.isascii() and text.isdigit() and int(text) > 0:
         return int(text)

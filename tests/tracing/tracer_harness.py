@@ -6,12 +6,12 @@ from opentelemetry.sdk.trace.export import SpanExportResult
 from prometheus_client import CollectorRegistry
 
 from flashblocks.tracing.otlp_json import spans_to_json
-from flashblocks.tracing.reading import spans_of_otlp
-from flashblocks.tracing.stages import Stages
+from flashblocks.tracing.reader import spans_from_otlp
+from flashblocks.tracing.stages import StageRecorder
 from flashblocks.tracing.tracer import Tracer
 
 
-class Kept:
+class MemoryExporter:
     def __init__(self):
         self.lines = []
 
@@ -20,19 +20,19 @@ class Kept:
         return SpanExportResult.SUCCESS
 
 
-class Rig:
+class TracerHarness:
     """One tracer and what it recorded."""
 
-    def __init__(self, sampled_share=1.0):
-        self._kept = Kept()
+    def __init__(self, sample_ratio=1.0):
+        self._exporter = MemoryExporter()
         self.registry = CollectorRegistry()
-        self.tracer = Tracer("test", "0", self._kept, sampled_share=sampled_share)
-        self.stages = Stages(self.tracer, self.registry)
+        self.tracer = Tracer("test", "0", self._exporter, sample_ratio=sample_ratio)
+        self.stages = StageRecorder(self.tracer, self.registry)
 
     def spans(self):
         self.tracer.flush()  # whatever else the machine does: closing waits for a second only
         self.tracer.close()
-        return [span for line in self._kept.lines for span in spans_of_otlp(line)]
+        return [span for line in self._exporter.lines for span in spans_from_otlp(line)]
 
     def traces(self):
         found = defaultdict(list)

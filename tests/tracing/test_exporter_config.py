@@ -10,24 +10,24 @@ import grpc
 import pytest
 from opentelemetry.proto.collector.trace.v1 import trace_service_pb2, trace_service_pb2_grpc
 
-from flashblocks.tracing.context import TraceRoot, failover_root
-from flashblocks.tracing.exporting import (
+from flashblocks.tracing.context import TraceContext, failover_root
+from flashblocks.tracing.exporter_config import (
     BATCH_DELAY_MS,
     BATCH_SPANS_MAX,
     EXPORT_TIMEOUT_MS,
     GRPC,
     HTTP,
     QUEUE_SPANS_MAX,
-    Batching,
-    batching,
-    is_on,
+    BatchConfig,
+    create_exporter,
     is_sampled,
-    make_exporter,
-    protocol,
-    sampled_share,
+    is_tracing_enabled,
+    read_batch_config,
+    read_protocol,
+    read_sample_ratio,
 )
 from flashblocks.tracing.otlp_json import FileExporter
-from flashblocks.tracing.tracer import make_tracer
+from flashblocks.tracing.tracer import create_tracer
 
 COLLECTOR = "http://127.0.0.1:4318"
 
@@ -52,9 +52,9 @@ class GrpcCollector(trace_service_pb2_grpc.TraceServiceServicer):
 
 @pytest.fixture
 def grpc_collector() -> Iterator[GrpcCollector]:
-    made = GrpcCollector()
-    yield made
-    made.close()
+    collector = GrpcCollector()
+    yield collector
+    collector.close()
 
 
 @pytest.mark.parametrize("scheme", ["http://", ""])
@@ -65,19 +65,19 @@ def test_a_collector_gets_the_spans_over_grpc_with_the_headers(tmp_path, monkeyp
     monkeypatch.setenv("OTEL_EXPORTER_OTLP_INSECURE", "true")
     monkeypatch.setenv("OTEL_RESOURCE_ATTRIBUTES", "deployment.environment.name=test,service.name=overruled")
     monkeypatch.setenv("OTEL_SERVICE_NAME", "my-chain")
-    tracer = make_tracer("conductor", "sequencer-3", tmp_path)
+    tracer = create_tracer("conductor", "sequencer-3", tmp_path)
     root = failover_root(901, 4)
-    tracer.root(root, "failover", 1.0, 1.2, {"epoch": 4})
+    tracer.record_root(root, "failover", 1.0, 1.2, {"epoch": 4})
     tracer.flush()
     tracer.close()
     (resource,) = grpc_collector.requests[0].resource_spans
     (span,) = resource.scope_spans[0].spans
     assert (span.name, span.trace_id.hex()) == ("failover", f"{root.trace_id:032x}")
-    who = {each.key: each.value.string_value for each in resource.resource.attributes}
-    assert who["service.name"] == "conductor"
-    assert who["service.instance.id"] == "sequencer-3"
-    assert who["service.namespace"] == "my-chain"
-    assert who["deployment.environment.name"] == "test"
+    attributes = {each.key: each.value.string_value for each in resource.resource.attributes}
+    assert attributes["service.name"] == "conductor"
+    assert attributes["service.instance.id"] == "sequencer-3"
+    assert attributes["service.namespace"] == "my-chain"
+    assert attributes["deployment.environment.name"] == "test"
     assert grpc_collector.headers["x-tenant"] == "blocks"
     assert list(tmp_path.iterdir()) == []
 
@@ -91,8 +91,8 @@ def test_a_collector_gets_the_spans_over_grpc_with_the_headers(tmp_path, monkeyp
         ({"OTEL_EXPORTER_OTLP_PROTOCOL": "http/json"}, HTTP),
     ],
 )
-def test_the_protocol(variables, expected):
-    assert protocol(variables) == expected
+def test_protocol_selection(variables, expected):
+    assert read_protocol(variables) == expected
 
 
 @pytest.mark.parametrize(
@@ -105,16 +105,16 @@ def test_the_protocol(variables, expected):
         ({"OTEL_TRACES_EXPORTER": "zipkin", "OTEL_EXPORTER_OTLP_ENDPOINT": COLLECTOR}, COLLECTOR + "/v1/traces"),
     ],
 )
-def test_where_spans_go_over_http(tmp_path, variables, url):
-    exporter = make_exporter(tmp_path / "spans.jsonl", variables)
+def test_http_endpoint_selection(tmp_path, variables, url):
+    exporter = create_exporter(tmp_path / "spans.jsonl", variables)
     assert exporter._endpoint == url
     exporter.shutdown()
 
 
-def test_without_a_collector_they_go_to_the_file_or_nowhere(tmp_path):
-    exporter = make_exporter(tmp_path / "spans.jsonl", {})
+def test_without_collector_spans_go_to_file_or_are_dropped(tmp_path):
+    exporter = create_exporter(tmp_path / "spans.jsonl", {})
     assert isinstance(exporter, FileExporter)
-    assert make_exporter(None, {}) is None
+    assert create_exporter(None, {}) is None
 
 
 @pytest.mark.parametrize(
@@ -126,26 +126,26 @@ def test_without_a_collector_they_go_to_the_file_or_nowhere(tmp_path):
         ({"OTEL_TRACES_EXPORTER": "none", "OTEL_EXPORTER_OTLP_ENDPOINT": COLLECTOR}, False),
     ],
 )
-def test_switching_it_off(tmp_path, variables, on):
-    assert is_on(variables) == on
-    assert (make_exporter(tmp_path / "spans.jsonl", variables) is not None) == on
+def test_tracing_can_be_disabled(tmp_path, variables, on):
+    assert is_tracing_enabled(variables) == on
+    assert (create_exporter(tmp_path / "spans.jsonl", variables) is not None) == on
 
 
-def test_batching_is_the_operators_and_nonsense_is_nobodys():
-    assert batching({}) == Batching(
+def test_batch_config_is_read_and_invalid_values_are_ignored():
+    assert read_batch_config({}) == BatchConfig(
         queue_spans_max=QUEUE_SPANS_MAX,
         batch_spans_max=BATCH_SPANS_MAX,
         delay_ms=BATCH_DELAY_MS,
         timeout_ms=EXPORT_TIMEOUT_MS,
     )
-    asked = {
+    variables = {
         "OTEL_BSP_MAX_QUEUE_SIZE": "100",
         "OTEL_BSP_MAX_EXPORT_BATCH_SIZE": "200",
         "OTEL_BSP_SCHEDULE_DELAY": "250",
         "OTEL_BSP_EXPORT_TIMEOUT": "-1",
     }
-    made = Batching(queue_spans_max=100, batch_spans_max=100, delay_ms=250, timeout_ms=EXPORT_TIMEOUT_MS)
-    assert batching(asked) == made
+    expected = BatchConfig(queue_spans_max=100, batch_spans_max=100, delay_ms=250, timeout_ms=EXPORT_TIMEOUT_MS)
+    assert read_batch_config(variables) == expected
 
 
 @pytest.mark.parametrize(
@@ -163,27 +163,27 @@ def test_batching_is_the_operators_and_nonsense_is_nobodys():
         ("jaeger_remote", None, 1.0),
     ],
 )
-def test_the_sampler(sampler, argument, share):
+def test_sample_ratio_is_read_from_environment(sampler, argument, share):
     variables = {"OTEL_TRACES_SAMPLER": sampler, "OTEL_TRACES_SAMPLER_ARG": argument}
-    assert sampled_share({name: value for name, value in variables.items() if value is not None}) == share
+    assert read_sample_ratio({name: value for name, value in variables.items() if value is not None}) == share
 
 
-def test_a_share_is_a_share_of_the_ids_and_a_smaller_one_is_part_of_a_larger():
+def test_sample_ratio_selects_nested_subsets_of_trace_ids():
     ids = [failover_root(901, epoch).trace_id for epoch in range(2000)]
-    kept = [{each for each in ids if is_sampled(each, share)} for share in (0.0, 0.1, 0.5, 1.0)]
+    kept = [{each for each in ids if is_sampled(each, ratio)} for ratio in (0.0, 0.1, 0.5, 1.0)]
     assert (len(kept[0]), len(kept[3])) == (0, 2000)
     assert kept[1] < kept[2]
     assert 0.07 < len(kept[1]) / 2000 < 0.13
 
 
-def test_of_a_trace_that_is_not_kept_errors_and_what_was_slow_are(tmp_path):
-    tracer = make_tracer("builder", "sequencer-0", tmp_path, {"OTEL_TRACES_SAMPLER": "always_off"})
-    root = tracer.sampled(TraceRoot(7 << 64, 7))
+def test_errors_and_slow_spans_of_unsampled_trace_are_recorded(tmp_path):
+    tracer = create_tracer("builder", "sequencer-0", tmp_path, {"OTEL_TRACES_SAMPLER": "always_off"})
+    root = tracer.apply_sampler(TraceContext(7 << 64, 7))
     assert root.traceparent.endswith("-00")
-    tracer.span(root, "fine", 1.0, 1.1, {})
-    tracer.root(root, "whole", 1.0, 3.0, {})
-    tracer.span(root, "wrong", 1.0, 1.1, {}, error="it broke")
-    tracer.span(root, "slow", 1.0, 2.0, {})
+    tracer.record_span(root, "fine", 1.0, 1.1, {})
+    tracer.record_root(root, "whole", 1.0, 3.0, {})
+    tracer.record_span(root, "wrong", 1.0, 1.1, {}, error="it broke")
+    tracer.record_span(root, "slow", 1.0, 2.0, {})
     tracer.close()
     (path,) = (tmp_path / "traces").iterdir()
     spans = [

@@ -21,7 +21,7 @@ TRACE_FILES = "**/traces/*.jsonl*"
 PHASES: tuple[tuple[str, tuple[str, ...]], ...] = (
     ("queue", (names.ADMIT, names.POOL)),
     ("build", (names.BUILD, names.INCLUDE)),
-    ("judge", (names.JUDGE,)),
+    ("judge", (names.VALIDATE,)),
     ("commit", (names.COMMIT,)),
     ("fan-out", (names.PUBLISH, names.FAN_OUT, names.PRECONFIRM)),
 )
@@ -54,7 +54,7 @@ class Span(msgspec.Struct, frozen=True, kw_only=True):
         return self.end - self.start
 
 
-class Share(msgspec.Struct, frozen=True):
+class StageSummary(msgspec.Struct, frozen=True):
     """What one stage took of the whole: `seconds` of it in total over `count` spans, the longest `seconds_max`."""
 
     stage: str
@@ -73,34 +73,34 @@ def read_files(directory: Path, needle: str = "") -> list[Span]:
             continue  # rotated away just now
         for line in content.splitlines():
             if needle.encode() in line:
-                for span in _spans_of_line(line):
+                for span in _parse_line(line):
                     found[span.trace_id, span.span_id] = span
     return list(found.values())
 
 
-def _spans_of_line(line: bytes) -> list[Span]:
+def _parse_line(line: bytes) -> list[Span]:
     try:
-        return list(spans_of_otlp(orjson.loads(line)))
+        return list(spans_from_otlp(orjson.loads(line)))
     except (orjson.JSONDecodeError, KeyError, TypeError, ValueError):
         return []
 
 
-def spans_of_otlp(batch: Mapping[str, Any]) -> Iterator[Span]:
+def spans_from_otlp(batch: Mapping[str, Any]) -> Iterator[Span]:
     """The spans of one OTLP-JSON object; raises KeyError, TypeError or ValueError for what is none."""
     for resource in batch["resourceSpans"]:
-        who = _values(resource["resource"]["attributes"])
+        resource_attributes = _parse_attributes(resource["resource"]["attributes"])
         for scope in resource["scopeSpans"]:
             for span in scope["spans"]:
                 status = span.get("status", {})
-                attributes = _values(span.get("attributes", []))
+                attributes = _parse_attributes(span.get("attributes", []))
                 failed = status.get("code") in (ERROR_CODE, "STATUS_CODE_ERROR")
                 yield Span(
                     trace_id=span["traceId"],
                     span_id=span["spanId"],
                     parent_id=span.get("parentSpanId", ""),
                     name=span["name"],
-                    service=str(who.get("service.name", "")),
-                    instance=str(who.get(names.GROUP, "")),
+                    service=str(resource_attributes.get("service.name", "")),
+                    instance=str(resource_attributes.get(names.GROUP, "")),
                     start=int(span["startTimeUnixNano"]) / 1e9,
                     end=int(span["endTimeUnixNano"]) / 1e9,
                     attributes=attributes,
@@ -109,7 +109,7 @@ def spans_of_otlp(batch: Mapping[str, Any]) -> Iterator[Span]:
                 )
 
 
-def otlp_of(spans: Iterable[Span]) -> dict[str, Any]:
+def spans_to_otlp(spans: Iterable[Span]) -> dict[str, Any]:
     """The inverse of `spans_of_otlp`: one object that Jaeger's UI opens as a file."""
     by_resource: dict[tuple[str, str], list[dict[str, Any]]] = {}
     for span in spans:
@@ -138,13 +138,13 @@ def otlp_of(spans: Iterable[Span]) -> dict[str, Any]:
     }
 
 
-def spans_of_jaeger(answer: Mapping[str, Any]) -> Iterator[Span]:
+def spans_from_jaeger(response: Mapping[str, Any]) -> Iterator[Span]:
     """The spans in an answer of Jaeger's `/api/traces`; raises KeyError, TypeError or ValueError for what is none."""
-    for trace in answer.get("data") or []:
+    for trace in response.get("data") or []:
         processes = trace["processes"]
         for span in trace["spans"]:
             process = processes[span["processID"]]
-            who = {tag["key"]: tag["value"] for tag in process.get("tags", [])}
+            resource_attributes = {tag["key"]: tag["value"] for tag in process.get("tags", [])}
             tags = {tag["key"]: tag["value"] for tag in span.get("tags", [])}
             references = span.get("references", [])
             parents = [each["spanID"] for each in references if each["refType"] == "CHILD_OF"]
@@ -155,7 +155,7 @@ def spans_of_jaeger(answer: Mapping[str, Any]) -> Iterator[Span]:
                 parent_id=parents[0].zfill(16) if parents else "",
                 name=span["operationName"],
                 service=process["serviceName"],
-                instance=str(who.get(names.GROUP, "")),
+                instance=str(resource_attributes.get(names.GROUP, "")),
                 start=span["startTime"] / 1e6,
                 end=(span["startTime"] + span["duration"]) / 1e6,
                 attributes=tags,
@@ -164,23 +164,23 @@ def spans_of_jaeger(answer: Mapping[str, Any]) -> Iterator[Span]:
             )
 
 
-def trace(spans: Iterable[Span], trace_id: str) -> list[Span]:
+def select_trace(spans: Iterable[Span], trace_id: str) -> list[Span]:
     """One trace, its root first, then by start, each followed by what is below it; what was recorded twice once."""
     own = {span.span_id: span for span in spans if span.trace_id == trace_id}
-    below: dict[str, list[Span]] = {}
+    children: dict[str, list[Span]] = {}
     for span in sorted(own.values(), key=lambda span: (span.start, -span.end)):
-        below.setdefault(span.parent_id if span.parent_id in own else "", []).append(span)
-    tops = sorted(below.pop("", []), key=lambda span: span.parent_id != "")
-    return [each for top in tops for each in _whole(top, below)]
+        children.setdefault(span.parent_id if span.parent_id in own else "", []).append(span)
+    tops = sorted(children.pop("", []), key=lambda span: span.parent_id != "")
+    return [each for top in tops for each in _walk_subtree(top, children)]
 
 
-def _whole(span: Span, below: dict[str, list[Span]]) -> Iterator[Span]:
+def _walk_subtree(span: Span, children: dict[str, list[Span]]) -> Iterator[Span]:
     yield span
-    for child in below.pop(span.span_id, []):
-        yield from _whole(child, below)
+    for child in children.pop(span.span_id, []):
+        yield from _walk_subtree(child, children)
 
 
-def depths(spans: Sequence[Span]) -> dict[str, int]:
+def span_depths(spans: Sequence[Span]) -> dict[str, int]:
     """How many spans each one is below, by its id; for a trace as `trace` gives it."""
     found: dict[str, int] = {}
     for span in spans:
@@ -188,40 +188,40 @@ def depths(spans: Sequence[Span]) -> dict[str, int]:
     return found
 
 
-def root(spans: Sequence[Span]) -> Span | None:
+def root_span(spans: Sequence[Span]) -> Span | None:
     """The span without a parent, where there is one."""
     return next((span for span in spans if not span.parent_id), None)
 
 
-def orphans(spans: Sequence[Span]) -> list[Span]:
+def orphan_spans(spans: Sequence[Span]) -> list[Span]:
     """Spans whose parent is not in the trace."""
     known = {span.span_id for span in spans}
     return [span for span in spans if span.parent_id and span.parent_id not in known]
 
 
-def shares(spans: Sequence[Span]) -> list[Share]:
+def summarize_stages(spans: Sequence[Span]) -> list[StageSummary]:
     """Where the time went: every stage, in the order in which they first began."""
     by_stage: dict[str, list[float]] = {}
-    for span in sorted(_steps(spans), key=lambda span: span.start):
+    for span in sorted(_stage_spans(spans), key=lambda span: span.start):
         by_stage.setdefault(span.stage, []).append(span.seconds)
-    return [Share(stage, sum(took), len(took), max(took)) for stage, took in by_stage.items()]
+    return [StageSummary(stage, sum(took), len(took), max(took)) for stage, took in by_stage.items()]
 
 
-def phases(spans: Sequence[Span]) -> dict[str, float]:
+def phase_durations(spans: Sequence[Span]) -> dict[str, float]:
     """Seconds of the trace in each phase that it has; what goes on at the same time counts once."""
     took = {name: _covered_s([span for span in spans if span.stage in stages]) for name, stages in PHASES}
     return {name: seconds for name, seconds in took.items() if seconds > 0}
 
 
-def between_s(spans: Sequence[Span]) -> float:
+def uncovered_s(spans: Sequence[Span]) -> float:
     """Seconds of the root during which no other span was open: sockets, queues between processes, waiting."""
-    whole = root(spans)
-    if whole is None:
+    top = root_span(spans)
+    if top is None:
         return 0.0
-    return whole.seconds - _covered_s(_steps(spans), whole.start, whole.end)
+    return top.seconds - _covered_s(_stage_spans(spans), top.start, top.end)
 
 
-def _steps(spans: Sequence[Span]) -> list[Span]:
+def _stage_spans(spans: Sequence[Span]) -> list[Span]:
     """What happened: neither the root nor what holds a flashblock's stages together."""
     return [span for span in spans if span.parent_id and span.stage != names.FLASHBLOCK]
 
@@ -236,19 +236,19 @@ def _covered_s(spans: Sequence[Span], start: float = 0.0, until: float = math.in
     return covered
 
 
-def newest(spans: Iterable[Span], name: str) -> Span | None:
+def newest_root(spans: Iterable[Span], name: str) -> Span | None:
     """The root of this name that began last."""
     roots = [span for span in spans if span.name == name and not span.parent_id]
     return max(roots, key=lambda span: span.start, default=None)
 
 
-def _values(attributes: Iterable[Mapping[str, Any]]) -> dict[str, Any]:
-    return {each["key"]: _value(each["value"]) for each in attributes}
+def _parse_attributes(attributes: Iterable[Mapping[str, Any]]) -> dict[str, Any]:
+    return {each["key"]: _parse_value(each["value"]) for each in attributes}
 
 
-def _value(value: Mapping[str, Any]) -> Any:
+def _parse_value(value: Mapping[str, Any]) -> Any:
     if "intValue" in value:
         return int(value["intValue"])
     if "arrayValue" in value:
-        return [_value(each) for each in value["arrayValue"].get("values", [])]
+        return [_parse_value(each) for each in value["arrayValue"].get("values", [])]
     return next(iter(value.values()), None)

@@ -12,13 +12,13 @@ from flashblocks.tracing import names
 from flashblocks.tracing.context import (
     TRACED_TRANSACTIONS_MAX,
     FrameContext,
-    TraceRoot,
+    TraceContext,
     block_root,
     flashblock_span,
     transaction_root,
 )
-from flashblocks.tracing.recorded import Attribute
-from flashblocks.tracing.stages import Stages, flashblock_attributes
+from flashblocks.tracing.span_record import Attribute
+from flashblocks.tracing.stages import StageRecorder, flashblock_attributes
 
 SAMPLED_PER_FLASHBLOCK_MAX = 16
 SLOW_PER_FLASHBLOCK_MAX = 16
@@ -26,20 +26,20 @@ FAILOVER_PER_FLASHBLOCK_MAX = 64
 SLOW_POOL_WAIT_S = 1.0
 FAILOVER_FLASHBLOCKS = 10
 """How many flashblocks after taking a block over have their transactions traced beyond the usual bound."""
-SPREAD_S = 0.2
+PROPAGATION_S = 0.2
 """How long a flashblock's span lasts beyond its build: by then it is judged, committed and shown everywhere."""
 ARRIVALS_MAX = 8192
-BUILDS_REMEMBERED_MAX = 32
+BUILDS_TRACKED_MAX = 32
 
 
 class _Build:
     """A flashblock that was built and is not published yet."""
 
-    def __init__(self, start: float, end: float, span: TraceRoot, traced: Sequence[bytes]) -> None:
+    def __init__(self, start: float, end: float, span: TraceContext, traced: Sequence[bytes]) -> None:
         self.start, self.end, self.span, self.traced = start, end, span, traced
 
 
-class _Waiting:
+class _PooledTransaction:
     """A transaction in the pool; `since` is its arrival, or when a flashblock with it was last published."""
 
     __slots__ = ("since", "traced")
@@ -55,29 +55,29 @@ class BuildTrace:
     block is committed by nobody, and what it held comes again in the next.
     """
 
-    def __init__(self, stages: Stages, chain_id: int) -> None:
+    def __init__(self, stages: StageRecorder, chain_id: int) -> None:
         self._stages, self._chain_id = stages, chain_id
-        self._arrivals: OrderedDict[bytes, _Waiting] = OrderedDict()
+        self._arrivals: OrderedDict[bytes, _PooledTransaction] = OrderedDict()
         self._builds: OrderedDict[tuple[bytes, int], _Build] = OrderedDict()
         self._failover_left = 0
 
-    def arrived(self, tx_hash: bytes, now: float) -> None:
+    def on_transaction_received(self, tx_hash: bytes, now: float) -> None:
         """A transaction came from one of ours, who records the root of its trace; others' have no trace."""
         if self._stages.tracer.enabled and tx_hash not in self._arrivals:
-            self._arrivals[tx_hash] = _Waiting(now)
+            self._arrivals[tx_hash] = _PooledTransaction(now)
             if len(self._arrivals) > ARRIVALS_MAX:
                 self._arrivals.popitem(last=False)
 
-    def landed(self, *hashes: bytes) -> None:
+    def on_transactions_included(self, *hashes: bytes) -> None:
         """A block holds these."""
         for tx_hash in self._arrivals.keys() & hashes:
             del self._arrivals[tx_hash]
 
-    def took_over(self) -> None:
+    def on_takeover(self) -> None:
         """A block that another builder began goes on here."""
         self._failover_left = FAILOVER_FLASHBLOCKS
 
-    def built(
+    def on_built(
         self,
         payload_id: bytes,
         number: int,
@@ -95,23 +95,25 @@ class BuildTrace:
         stages = self._stages
         root = block_root(self._chain_id, payload_id)
         if not self._failover_left:
-            root = root._replace(sampled=False) if quiet else stages.tracer.sampled(root)
+            root = root._replace(sampled=False) if quiet else stages.tracer.apply_sampler(root)
         stages.observe(names.BUILD, end - start, root)
         if not stages.tracer.enabled:
             return ""
         attributes = flashblock_attributes(number, index, payload_id, "ok") | {names.TRANSACTIONS: len(hashes)}
-        span = stages.tracer.new_span(root)
-        whole = flashblock_span(span)
-        name, over = f"{names.FLASHBLOCK} {index}", end + SPREAD_S
-        stages.tracer.below(root, whole, name, start, over, attributes | {names.STAGE: names.FLASHBLOCK})
-        stages.tracer.stage(whole, names.BUILD, start, end, attributes, own=span)
-        traced = self._choose(hashes, start)
+        span = stages.tracer.new_span_context(root)
+        flashblock_context = flashblock_span(span)
+        name, span_end = f"{names.FLASHBLOCK} {index}", end + PROPAGATION_S
+        stages.tracer.record_derived_span(
+            root, flashblock_context, name, start, span_end, attributes | {names.STAGE: names.FLASHBLOCK}
+        )
+        stages.tracer.record_stage(flashblock_context, names.BUILD, start, end, attributes, span_context=span)
+        traced = self._select_traced(hashes, start)
         self._builds[payload_id, index] = _Build(start, end, span, traced)
-        if len(self._builds) > BUILDS_REMEMBERED_MAX:
+        if len(self._builds) > BUILDS_TRACKED_MAX:
             self._builds.popitem(last=False)
         return FrameContext(span, tuple(traced)).text
 
-    def published(self, payload_id: bytes, number: int, index: int, hashes: Sequence[bytes], now: float) -> None:
+    def on_published(self, payload_id: bytes, number: int, index: int, hashes: Sequence[bytes], now: float) -> None:
         """A built flashblock went out: its transactions have left the pool, for good if it is committed."""
         build = self._builds.pop((payload_id, index), None)
         if build is None:
@@ -125,20 +127,20 @@ class BuildTrace:
                 continue
             since, waiting.since = waiting.since, now
             # One that came while the flashblock was being built has not waited.
-            began = max(since, build.start)
+            started = max(since, build.start)
             waiting.traced |= tx_hash in traced
             trace = transaction_root(tx_hash) if waiting.traced else None
-            self._stages.observe(names.POOL, began - since, trace)
-            self._stages.observe(names.INCLUDE, now - began, trace)
+            self._stages.observe(names.POOL, started - since, trace)
+            self._stages.observe(names.INCLUDE, now - started, trace)
             if trace is None:
                 continue
             attributes: dict[str, Attribute] = flashblock_attributes(number, index, payload_id, "ok")
             attributes[names.TX_HASH] = "0x" + tx_hash.hex()
             tracer = self._stages.tracer
-            tracer.span(trace, names.POOL, since, began, attributes)
-            tracer.span(trace, names.INCLUDE, began, now, attributes, links=[build.span])
+            tracer.record_span(trace, names.POOL, since, started, attributes)
+            tracer.record_span(trace, names.INCLUDE, started, now, attributes, links=[build.span])
 
-    def _choose(self, hashes: Sequence[bytes], now: float) -> list[bytes]:
+    def _select_traced(self, hashes: Sequence[bytes], now: float) -> list[bytes]:
         """Of those with a root: the ones with the smallest hashes, the slow ones; nearly all after a failover.
 
         The sampler has a say in the ordinary ones only. First of all those that have spans already, from a flashblock
@@ -157,4 +159,4 @@ class BuildTrace:
 
     def _is_sampled(self, tx_hash: bytes) -> bool:
         tracer = self._stages.tracer
-        return tracer.samples_all or tracer.sampled(transaction_root(tx_hash)).sampled
+        return tracer.samples_all or tracer.apply_sampler(transaction_root(tx_hash)).sampled

@@ -13,32 +13,27 @@ import msgspec
 from opentelemetry.trace import SpanKind
 
 from flashblocks.tracing import names
-from flashblocks.tracing.context import (
-    TraceRoot,
-    parse_frame_context,
-    parse_traceparent,
-    transaction_root,
-)
-from flashblocks.tracing.recorded import Attribute
-from flashblocks.tracing.stages import MESSAGING, Stages, jsonrpc_attributes
+from flashblocks.tracing.context import TraceContext, parse_frame_context, parse_traceparent, transaction_root
+from flashblocks.tracing.span_record import Attribute
+from flashblocks.tracing.stages import MESSAGING, StageRecorder, jsonrpc_attributes
 
 WAITING_MAX = 16_384
 WAITING_S_MAX = 660.0  # an ingress gives up after ten minutes, and says why
 SLOW_S = 1.0
-UNNAMED_PER_FLASHBLOCK_MAX = 64
+UNLISTED_PER_FLASHBLOCK_MAX = 64
 ERRORS_PER_S_MAX = 50
 SLOW_PER_FLASHBLOCK_MAX = 16
-OURS = "\0ours"
+CALLER_RECORDS_ROOT = "\0ours"
 """In place of a traceparent, and no header can say it: the caller records the root of the transaction's own trace."""
 
 
-class Sent(msgspec.Struct, gc=False):
+class PendingSend(msgspec.Struct, gc=False):
     """A transaction that was taken in and has not been seen in a flashblock yet."""
 
     start: float
     end: float
-    own_root: bool
-    parent: TraceRoot | None
+    records_root: bool
+    parent: TraceContext | None
 
 
 class SendTrace:
@@ -48,49 +43,49 @@ class SendTrace:
     a stream of others – all that the sampler keeps are (at most UNNAMED_PER_FLASHBLOCK_MAX).
     """
 
-    def __init__(self, stages: Stages, taken: str) -> None:
+    def __init__(self, stages: StageRecorder, span_name: str) -> None:
         self._stages = stages
-        self._taken = taken  # the name of the span from the call to its answer
-        self._waiting: OrderedDict[bytes, Sent] = OrderedDict()
-        self._errors_in = (0, 0)  # second, how many in it
+        self._span_name = span_name  # the name of the span from the call to its answer
+        self._waiting: OrderedDict[bytes, PendingSend] = OrderedDict()
+        self._error_window = (0, 0)  # second, how many in it
 
-    def took(self, tx_hash: bytes, start: float, end: float, traceparent: str) -> None:
+    def on_accepted(self, tx_hash: bytes, start: float, end: float, traceparent: str) -> None:
         """A transaction was accepted; `traceparent` is the caller's header."""
         if tx_hash not in self._waiting:
-            self._waiting[tx_hash] = self._sent(tx_hash, start, end, traceparent)
-        self._give_up(end)
+            self._waiting[tx_hash] = self._create_entry(tx_hash, start, end, traceparent)
+        self._evict_expired(end)
 
-    def answered(self, tx_hash: bytes, now: float) -> None:
+    def on_responded(self, tx_hash: bytes, now: float) -> None:
         """The caller has its answer."""
         sent = self._waiting.get(tx_hash)
         if sent is not None:
             sent.end = now
 
-    def refused(self, tx_hash: bytes, start: float, end: float, traceparent: str, error: str) -> None:
+    def on_rejected(self, tx_hash: bytes, start: float, end: float, traceparent: str, error: str) -> None:
         """A transaction was not accepted: always recorded, up to ERRORS_PER_S_MAX, in a trace apart.
 
         It may be sent again and be accepted then; its own trace is for that. `tx_hash` is empty for what is none.
         """
-        may_tell = self._may_tell(end)
+        may_record = self._may_record_error(end)
         waiting = self._waiting.get(tx_hash)
         if waiting is not None and waiting.start == start:  # else an earlier call was accepted
             del self._waiting[tx_hash]
-        sent = self._sent(tx_hash, start, end, traceparent)
+        sent = self._create_entry(tx_hash, start, end, traceparent)
         tracer = self._stages.tracer
-        if tracer.enabled and sent.own_root and may_tell:
+        if tracer.enabled and sent.records_root and may_record:
             attributes: dict[str, Attribute] = {**jsonrpc_attributes(names.SEND), names.OUTCOME: error}
             if tx_hash:
                 attributes[names.TX_HASH] = "0x" + tx_hash.hex()
             links = [] if sent.parent is None else [sent.parent]
-            tracer.apart(names.SEND, start, end, attributes, kind=SpanKind.SERVER, error=error, links=links)
+            tracer.record_standalone(names.SEND, start, end, attributes, kind=SpanKind.SERVER, error=error, links=links)
 
-    def seen(
+    def on_included(
         self, context_text: str, number: int, index: int | None, hashes: Iterable[bytes], arrived: float, now: float
     ) -> None:
         """A flashblock is shown (rpc-node: executed; ingress: read) that holds these transactions."""
         context = parse_frame_context(context_text)
-        named = frozenset(() if context is None else context.transactions)
-        left = UNNAMED_PER_FLASHBLOCK_MAX if context is None else 0
+        listed = frozenset(() if context is None else context.transactions)
+        left = UNLISTED_PER_FLASHBLOCK_MAX if context is None else 0
         slow_left = SLOW_PER_FLASHBLOCK_MAX
         for tx_hash in hashes:
             sent = self._waiting.pop(tx_hash, None)
@@ -98,14 +93,14 @@ class SendTrace:
                 continue
             # What was slow for an ingress was slower for the rpc-node before it, which records the root.
             slow = now - sent.start > SLOW_S and slow_left > 0
-            unnamed = left > 0 and sent.own_root and self._is_sampled(tx_hash)
-            recorded = tx_hash in named or unnamed or slow
+            unlisted = left > 0 and sent.records_root and self._is_sampled(tx_hash)
+            recorded = tx_hash in listed or unlisted or slow
             trace = transaction_root(tx_hash) if recorded else None
-            self._stages.observe(self._total, now - sent.start, trace)
-            if self._taken == names.SEND:
+            self._stages.observe(self._total_stage, now - sent.start, trace)
+            if self._span_name == names.SEND:
                 self._stages.observe(names.PRECONFIRM, now - arrived, trace)
             else:
-                self._stages.observe(self._taken, sent.end - sent.start, trace)
+                self._stages.observe(self._span_name, sent.end - sent.start, trace)
             if not recorded:
                 continue
             left, slow_left = left - 1, slow_left - slow
@@ -116,9 +111,9 @@ class SendTrace:
             if index is not None:
                 attributes[names.FLASHBLOCK_INDEX] = index
             self._record(tx_hash, sent, now, attributes, None)
-            if self._taken == names.SEND and self._stages.tracer.enabled:
+            if self._span_name == names.SEND and self._stages.tracer.enabled:
                 kind, messaging = MESSAGING[names.PRECONFIRM]
-                self._stages.tracer.span(
+                self._stages.tracer.record_span(
                     transaction_root(tx_hash),
                     names.PRECONFIRM,
                     arrived,
@@ -128,26 +123,26 @@ class SendTrace:
                     links=[] if context is None else [context.build],
                 )
 
-    def gone(self, tx_hash: bytes, now: float, why: str) -> None:
+    def on_dropped(self, tx_hash: bytes, now: float, reason: str) -> None:
         """One that was accepted will not be included: always recorded, up to ERRORS_PER_S_MAX."""
         sent = self._waiting.pop(tx_hash, None)
-        if sent is not None and self._may_tell(now):
-            self._record(tx_hash, sent, now, {names.OUTCOME: why}, why)
+        if sent is not None and self._may_record_error(now):
+            self._record(tx_hash, sent, now, {names.OUTCOME: reason}, reason)
 
-    def _may_tell(self, now: float) -> bool:
-        second, count = self._errors_in
-        self._errors_in = (int(now), count + 1 if second == int(now) else 1)
-        return self._errors_in[1] <= ERRORS_PER_S_MAX
+    def _may_record_error(self, now: float) -> bool:
+        second, count = self._error_window
+        self._error_window = (int(now), count + 1 if second == int(now) else 1)
+        return self._error_window[1] <= ERRORS_PER_S_MAX
 
     def _is_sampled(self, tx_hash: bytes) -> bool:
         tracer = self._stages.tracer
-        return tracer.samples_all or tracer.sampled(transaction_root(tx_hash)).sampled
+        return tracer.samples_all or tracer.apply_sampler(transaction_root(tx_hash)).sampled
 
     @property
-    def _total(self) -> str:
-        return "send to preconfirmed" if self._taken == names.SEND else "admit to streamed"
+    def _total_stage(self) -> str:
+        return "send to preconfirmed" if self._span_name == names.SEND else "admit to streamed"
 
-    def _give_up(self, now: float) -> None:
+    def _evict_expired(self, now: float) -> None:
         """The oldest that were never seen again are errors, and recorded as such."""
         while self._waiting:
             oldest = next(iter(self._waiting))
@@ -155,28 +150,30 @@ class SendTrace:
             if len(self._waiting) <= WAITING_MAX and now - sent.start < WAITING_S_MAX:
                 return
             del self._waiting[oldest]
-            if sent.own_root:
-                self._record(oldest, sent, now, {names.OUTCOME: names.LOST}, names.LOST)
+            if sent.records_root:
+                self._record(oldest, sent, now, {names.OUTCOME: names.TRANSACTION_LOST}, names.TRANSACTION_LOST)
 
     @staticmethod
-    def _sent(tx_hash: bytes, start: float, end: float, traceparent: str) -> Sent:
-        if traceparent in ("", OURS):
-            return Sent(start, end, not traceparent, None)
+    def _create_entry(tx_hash: bytes, start: float, end: float, traceparent: str) -> PendingSend:
+        if traceparent in ("", CALLER_RECORDS_ROOT):
+            return PendingSend(start, end, not traceparent, None)
         caller = parse_traceparent(traceparent)
-        ours = caller is not None and caller.trace_id == transaction_root(tx_hash).trace_id
-        return Sent(start, end, not ours, None if ours else caller)
+        same_trace = caller is not None and caller.trace_id == transaction_root(tx_hash).trace_id
+        return PendingSend(start, end, not same_trace, None if same_trace else caller)
 
     def _record(
-        self, tx_hash: bytes, sent: Sent, end: float, attributes: dict[str, Attribute], error: str | None
+        self, tx_hash: bytes, sent: PendingSend, end: float, attributes: dict[str, Attribute], error: str | None
     ) -> None:
         tracer = self._stages.tracer
         if not tracer.enabled:
             return
         trace = transaction_root(tx_hash)
         attributes = {**attributes, **jsonrpc_attributes(names.SEND), names.TX_HASH: "0x" + tx_hash.hex()}
-        if sent.own_root:
+        if sent.records_root:
             links = [] if sent.parent is None else [sent.parent]
-            tracer.root(trace, names.SEND, sent.start, end, attributes, kind=SpanKind.SERVER, error=error, links=links)
-        if self._taken != names.SEND:
+            tracer.record_root(
+                trace, names.SEND, sent.start, end, attributes, kind=SpanKind.SERVER, error=error, links=links
+            )
+        if self._span_name != names.SEND:
             kind = SpanKind.SERVER
-            tracer.span(trace, self._taken, sent.start, sent.end, attributes, kind=kind, error=error)
+            tracer.record_span(trace, self._span_name, sent.start, sent.end, attributes, kind=kind, error=error)

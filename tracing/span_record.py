@@ -16,7 +16,7 @@ from opentelemetry.sdk.trace.export import SpanExporter, SpanExportResult
 from opentelemetry.sdk.util.instrumentation import InstrumentationScope
 from opentelemetry.trace import Link, SpanContext, SpanKind, Status, StatusCode, TraceFlags
 
-from flashblocks.tracing.context import TraceRoot
+from flashblocks.tracing.context import TraceContext
 
 SAMPLED = TraceFlags(TraceFlags.SAMPLED)
 UNSET = Status(StatusCode.UNSET)
@@ -25,18 +25,18 @@ SCOPE = InstrumentationScope("flashblocks")
 Attribute = str | bool | int | float
 
 
-class Recorded(msgspec.Struct, frozen=True, gc=False):
+class SpanRecord(msgspec.Struct, frozen=True, gc=False):
     """A span that is over; times in nanoseconds since 1970."""
 
-    parent: TraceRoot | None
-    own: TraceRoot
+    parent: TraceContext | None
+    ids: TraceContext
     name: str
     start_ns: int
     end_ns: int
     attributes: Mapping[str, Attribute]
     kind: SpanKind
     error: str | None
-    links: Sequence[TraceRoot]
+    links: Sequence[TraceContext]
 
     context: ClassVar[SpanContext] = SpanContext(1, 1, is_remote=False, trace_flags=SAMPLED)
     """All that the batch processor asks of a span is whether it is sampled."""
@@ -45,14 +45,14 @@ class Recorded(msgspec.Struct, frozen=True, gc=False):
 class RecordExporter(Protocol):
     """Takes records as they are."""
 
-    def export(self, resource: Resource, spans: Sequence[Recorded]) -> SpanExportResult:
+    def export(self, resource: Resource, spans: Sequence[SpanRecord]) -> SpanExportResult:
         """One batch of one process."""
 
 
 Exporter = RecordExporter | SpanExporter
 
 
-class Outlet(SpanExporter):
+class ExporterAdapter(SpanExporter):
     """Stands between the batch processor and an exporter of either kind."""
 
     def __init__(self, resource: Resource, exporter: Exporter) -> None:
@@ -61,7 +61,7 @@ class Outlet(SpanExporter):
     def export(self, spans: Sequence[Any]) -> SpanExportResult:
         """Pass a batch of records on."""
         if isinstance(self._exporter, SpanExporter):
-            return self._exporter.export([self._readable(span) for span in spans])
+            return self._exporter.export([self._to_readable_span(span) for span in spans])
         return self._exporter.export(self._resource, spans)
 
     def shutdown(self) -> None:
@@ -69,14 +69,14 @@ class Outlet(SpanExporter):
         if isinstance(self._exporter, SpanExporter):
             self._exporter.shutdown()
 
-    def _readable(self, span: Recorded) -> ReadableSpan:
+    def _to_readable_span(self, span: SpanRecord) -> ReadableSpan:
         return ReadableSpan(
             span.name,
-            context=SpanContext(span.own.trace_id, span.own.span_id, is_remote=False, trace_flags=SAMPLED),
-            parent=None if span.parent is None else _remote(span.parent),
+            context=SpanContext(span.ids.trace_id, span.ids.span_id, is_remote=False, trace_flags=SAMPLED),
+            parent=None if span.parent is None else _remote_context(span.parent),
             resource=self._resource,
             attributes=span.attributes,
-            links=[Link(_remote(link)) for link in span.links],
+            links=[Link(_remote_context(link)) for link in span.links],
             kind=span.kind,
             status=UNSET if span.error is None else Status(StatusCode.ERROR, span.error),
             start_time=span.start_ns,
@@ -85,5 +85,5 @@ class Outlet(SpanExporter):
         )
 
 
-def _remote(root: TraceRoot) -> SpanContext:
+def _remote_context(root: TraceContext) -> SpanContext:
     return SpanContext(root.trace_id, root.span_id, is_remote=True, trace_flags=SAMPLED)
