@@ -80,7 +80,7 @@ drill: setup  ## kill the leader ten times and judge what subscribers saw
 	$(BIN)/flashblocks drill kill-leader --count 10
 
 picture: tools  ## take the picture of the live page anew; needs Chromium
-	$(BIN)/python -m tests.system.take_picture docs/live-page.webp
+	$(BIN)/python -m tests.system.take_screenshot docs/live-page.webp
 
 lock: tools  ## resolve pyproject.toml's ranges anew: requirements-test.lock has what requirements.lock has, and more
 	for more in "requirements-test.lock --extra test" "requirements.lock --constraints requirements-test.lock"; do \

@@ -31,9 +31,9 @@ from flashblocks.chaos.load import LoadGenerator, LoadOptions
 from flashblocks.tracing import names
 from flashblocks.tracing.stages import METRIC
 from tests.hosts.deployment import EDGE, HEAD, SEQUENCERS, Deployment, deployed
-from tests.hosts.drilling import drilled
-from tests.hosts.host_faults import KilledThere, Partitioned
-from tests.hosts.machines import Machines, missing
+from tests.hosts.drills import run_drill
+from tests.hosts.host_faults import ActorsKilled, Partitioned
+from tests.hosts.machines import Machines, missing_requirement
 from tests.hosts.raft_on_hosts import HostedCluster
 
 DELAYS_MS = (0.0, 5.0, 50.0)
@@ -97,7 +97,7 @@ QUANTILES = {"p50": 0.5, "p99": 0.99}
 
 def failover(deployment: Deployment, name: str, count: int, fault: Callable[[FaultContext], Fault]) -> dict[str, Any]:
     """Do something to the leader `count` times; how long until the next flashblock, and the checker's verdict."""
-    result: DrillResult = asyncio.run(drilled(deployment, name, fault, count=count, tps=TPS))
+    result: DrillResult = asyncio.run(run_drill(deployment, name, fault, count=count, tps=TPS))
     gaps = sorted(run.gap_ms for run in result.runs)
     return {
         "p50": percentile(gaps, 50),
@@ -131,7 +131,7 @@ def measure(deployment: Deployment, delay_ms: float, options: argparse.Namespace
             deployment,
             f"conductor killed, {delay_ms:.0f} ms",
             options.kills,
-            lambda scene: KilledThere(deployment, scene, scene.leader, ["conductor"]),
+            lambda scene: ActorsKilled(deployment, scene, scene.leader, ["conductor"]),
         )
     if options.pulls:
         row["pulled"] = failover(
@@ -219,7 +219,7 @@ def main() -> None:
     parser.add_argument("--up", nargs="*", default=[], metavar="WORD", help="further words for `flashblocks up`")
     parser.add_argument("--json", action="store_true", help="print the rows as JSON too")
     options = parser.parse_args()
-    if (reason := missing()) is not None:
+    if (reason := missing_requirement()) is not None:
         print(f"hosts: not measured: {reason}")
         return
     members = []

@@ -19,16 +19,16 @@ from flashblocks.actors.cluster.reaper import descendants
 # The gate draws the same examples every time, so that a change is judged and not a die; HYPOTHESIS_PROFILE=explore
 # draws new ones, and what it finds becomes a test of its own.
 # How fast a machine draws them is not judged: that check has failed on a busy one.
-UNHURRIED = {"deadline": None, "suppress_health_check": [HealthCheck.too_slow]}
-settings.register_profile("gate", derandomize=True, **UNHURRIED)
-settings.register_profile("explore", derandomize=False, **UNHURRIED)
+NO_TIME_LIMITS = {"deadline": None, "suppress_health_check": [HealthCheck.too_slow]}
+settings.register_profile("gate", derandomize=True, **NO_TIME_LIMITS)
+settings.register_profile("explore", derandomize=False, **NO_TIME_LIMITS)
 settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "gate"))
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # started with `&`: what tests start would ignore Ctrl-C as well
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
 LEAK_GRACE_S = 2.0
-LOOP_TURNS_TO_END = 20  # a task that was cancelled a moment ago needs a few turns of the loop
+TASK_EXIT_LOOP_ITERATIONS = 20  # a task that was cancelled a moment ago needs a few turns of the loop
 
 
 @pytest.hookimpl(wrapper=True)
@@ -50,16 +50,16 @@ def _forbidden(*_: Any, **__: Any) -> None:
 @pytest.fixture(autouse=True)
 def no_process_is_left_behind() -> Iterator[None]:
     """A test ends every process it starts."""
-    before = _processes()
+    before = _descendant_pids()
     yield
     deadline = time.monotonic() + LEAK_GRACE_S
-    while left := _processes() - before:
+    while left := _descendant_pids() - before:
         if time.monotonic() > deadline:
             pytest.fail(f"the test left processes behind: {sorted(_describe(pid) for pid in left)}")
         time.sleep(0.02)
 
 
-def _processes() -> set[int]:
+def _descendant_pids() -> set[int]:
     """Everything below this process."""
     try:
         os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
@@ -104,7 +104,7 @@ async def no_task_is_left_behind() -> AsyncIterator[None]:
     """An async test and its fixtures end every task; asyncio's runner would cancel what is left without a word."""
     yield
     left: set[asyncio.Task[Any]] = set()
-    for _ in range(LOOP_TURNS_TO_END):
+    for _ in range(TASK_EXIT_LOOP_ITERATIONS):
         left = {task for task in asyncio.all_tasks() if task is not asyncio.current_task()}
         if not left:
             return

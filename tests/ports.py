@@ -4,20 +4,20 @@ import socket
 from collections import deque
 from collections.abc import Iterable
 
-HELD_MAX = 200
+RESERVED_MAX = 200
 
-_held: deque[socket.socket] = deque()
+_reserved: deque[socket.socket] = deque()
 
 
 def free_ports(count: int) -> list[int]:
     """Loopback TCP ports that nobody else is given: each stays bound here, and who listens on it shares it."""
-    _held.extend(holders := hold([0] * count))
-    while len(_held) > HELD_MAX:
-        _held.popleft().close()
+    _reserved.extend(holders := reserve_ports([0] * count))
+    while len(_reserved) > RESERVED_MAX:
+        _reserved.popleft().close()
     return [int(holder.getsockname()[1]) for holder in holders]
 
 
-def hold(ports: Iterable[int]) -> list[socket.socket]:
+def reserve_ports(ports: Iterable[int]) -> list[socket.socket]:
     """Bind these ports (0: any) for a server of this process or another; raises OSError where somebody has one."""
     holders: list[socket.socket] = []
     try:

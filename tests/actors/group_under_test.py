@@ -26,7 +26,7 @@ from tests.ports import free_ports
 GENESIS_HASH = b"\xaa" * 32
 
 
-class Running:
+class RunningComponent:
     """A component with its `run` task; `kill` ends it without its farewells."""
 
     def __init__(self, component: Any) -> None:
@@ -59,8 +59,8 @@ class Group:
         self.index, self.name, self.cluster = index, f"sequencer-{index}", cluster
         self.log = structlog.get_logger().bind(group=index)
         self.boost = ScriptedBoost(GENESIS_HASH, cluster.genesis_time, cluster.flashblock_time_ms / 1000, self.log)
-        self.op_node: Running | None = None
-        self.conductor: Running | None = None
+        self.op_node: RunningComponent | None = None
+        self.conductor: RunningComponent | None = None
 
     @property
     def settings(self) -> ConductorSettings:
@@ -101,11 +101,11 @@ class Group:
         )
 
     async def start_op_node(self) -> None:
-        self.op_node = Running(OpNode(self.op_node_settings, self.log))
+        self.op_node = RunningComponent(OpNode(self.op_node_settings, self.log))
         await self.op_node.start()
 
     async def start_conductor(self) -> None:
-        self.conductor = Running(Conductor(self.settings, self.log))
+        self.conductor = RunningComponent(Conductor(self.settings, self.log))
         await self.conductor.start()
 
     async def start(self) -> None:
@@ -133,11 +133,11 @@ class Group:
         await running.stop()
 
     @property
-    def leads(self) -> bool:
+    def is_leader(self) -> bool:
         return self.conductor is not None and self.conductor.component.control.core.epoch is not None
 
     @property
-    def sequences(self) -> bool:
+    def is_sequencing(self) -> bool:
         return self.op_node is not None and self.op_node.component.core.driver.active
 
     @property
@@ -174,7 +174,7 @@ class Cluster:
 
     @property
     def leader(self) -> Group | None:
-        leaders = [group for group in self.groups if group.leads and group.sequences]
+        leaders = [group for group in self.groups if group.is_leader and group.is_sequencing]
         return leaders[0] if leaders else None
 
     def url(self, group: int, path: str = "") -> str:
@@ -183,15 +183,15 @@ class Cluster:
 
 @asynccontextmanager
 async def cluster(directory: Path, groups: int = 1, **options: Any) -> AsyncIterator[Cluster]:
-    made = Cluster(directory, groups, **options)
+    instance = Cluster(directory, groups, **options)
     try:
-        await asyncio.gather(*(group.start() for group in made.groups))
-        yield made
+        await asyncio.gather(*(group.start() for group in instance.groups))
+        yield instance
     finally:
-        await asyncio.gather(*(group.stop() for group in made.groups))
+        await asyncio.gather(*(group.stop() for group in instance.groups))
 
 
-class Listener:
+class StreamObserver:
     """Listens to every conductor as a proxy does: drops repetitions and older epochs, notes every violation."""
 
     def __init__(self, cluster: Cluster) -> None:
@@ -205,7 +205,7 @@ class Listener:
             for index in range(len(cluster.groups))
         ]
 
-    async def __aenter__(self) -> Listener:
+    async def __aenter__(self) -> StreamObserver:
         for client in self.clients:
             await client.start()
         return self

@@ -58,7 +58,7 @@ TOKEN_ABI: list[dict[str, Any]] = [
 ]
 
 
-class Walk:
+class WalletSession:
     """One wallet on one RPC address."""
 
     def __init__(self, url: str, key: str = MNEMONIC_KEY) -> None:
@@ -81,30 +81,30 @@ class Walk:
         }
         filled.setdefault("gas", eth.estimate_gas(filled))
         signed = self.account.sign_transaction(filled)
-        began = time.perf_counter()
+        started_at = time.perf_counter()
         tx_hash = eth.send_raw_transaction(signed.raw_transaction)
         receipt = eth.wait_for_transaction_receipt(tx_hash, timeout=RECEIPT_S_MAX, poll_latency=POLL_S)
-        took = time.perf_counter() - began
+        duration_s = time.perf_counter() - started_at
         assert receipt["status"] == 1, receipt
         assert eth.get_transaction_count(self.account.address, "pending") == nonce + 1, (
             "the pending nonce agrees at once"
         )
         self.sent.append((tx_hash.to_0x_hex(), receipt["blockNumber"], receipt["transactionIndex"]))
-        return receipt, took
+        return receipt, duration_s
 
-    def transfers(self, count: int) -> list[float]:
+    def send_transfers(self, count: int) -> list[float]:
         """Send ether to a new account and look at its pending balance each time."""
         to = self.web3.eth.account.create().address
         seconds = []
         for turn in range(1, count + 1):
-            _, took = self.send({"to": to, "value": 10**15})
+            _, duration_s = self.send({"to": to, "value": 10**15})
             assert self.web3.eth.get_balance(to, "pending") == turn * 10**15, "the pending balance agrees at once"
-            seconds.append(took)
+            seconds.append(duration_s)
         return seconds
 
-    def token(self) -> tuple[str, float]:
+    def deploy_and_use_token(self) -> tuple[str, float]:
         """Deploy a token, transfer some of it, and read it on `pending`; its address and the deployment's seconds."""
-        receipt, took = self.send({"data": TOKEN})
+        receipt, duration_s = self.send({"data": TOKEN})
         address = receipt["contractAddress"]
         assert address is not None
         assert len(self.web3.eth.get_code(address, "pending")) > 200
@@ -115,7 +115,7 @@ class Walk:
         (event,) = contract.events.Transfer().process_receipt(receipt)
         assert (event["args"]["to"], event["args"]["amount"]) == (to, 123)
         assert contract.functions.balanceOf(to).call(block_identifier="pending") == 123
-        return address, took
+        return address, duration_s
 
     def check_sealed(self) -> int:
         """Every preconfirmed transaction is in the sealed block of its number, at its index; how many blocks."""
@@ -127,8 +127,8 @@ class Walk:
         for number in numbers:
             block = self.web3.eth.get_block(number)
             hashes = [tx_hash.to_0x_hex() for tx_hash in block["transactions"]]
-            for tx_hash, shown_number, index in self.sent:
-                if shown_number == number:
+            for tx_hash, preconfirmed_number, index in self.sent:
+                if preconfirmed_number == number:
                     assert hashes[index] == tx_hash, f"{tx_hash} was preconfirmed as {number}/{index}"
                     receipt = self.web3.eth.get_transaction_receipt(tx_hash)
                     assert (receipt["blockHash"], receipt["transactionIndex"]) == (block["hash"], index)
@@ -137,14 +137,14 @@ class Walk:
 
 def first_transactions(url: str, count: int = TRANSFERS) -> dict[str, Any]:
     """The whole walk; raises AssertionError for the first thing that is not as promised."""
-    walk = Walk(url)
-    assert walk.web3.is_connected()
-    walk.transfers(1)  # the connection and the first execution are warm from here on
-    seconds = walk.transfers(count)
-    token, deployed = walk.token()
-    blocks = walk.check_sealed()
+    session = WalletSession(url)
+    assert session.web3.is_connected()
+    session.send_transfers(1)  # the connection and the first execution are warm from here on
+    seconds = session.send_transfers(count)
+    token, deployed = session.deploy_and_use_token()
+    blocks = session.check_sealed()
     return {
-        "chain_id": walk.web3.eth.chain_id,
+        "chain_id": session.web3.eth.chain_id,
         "transfers": count,
         "send_to_receipt_ms": {
             "median": round(statistics.median(seconds) * 1000, 1),

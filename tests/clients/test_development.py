@@ -12,68 +12,68 @@ from web3.exceptions import Web3RPCError
 from flashblocks.actors.cluster.plan import GENESIS_FILE
 from flashblocks.execution.block.genesis import default_genesis
 from flashblocks.rpc_node.unsupported_methods import UNSUPPORTED_METHODS
-from tests.fuzz.victim import running_group
+from tests.fuzz.target import running_group
 
 WAIT_S_MAX = 30.0
 WETH = Web3.to_checksum_address("0x4200000000000000000000000000000000000006")
 WHALE = Web3.to_checksum_address("0x" + "77" * 20)
 
 
-class Suite:
+class DeveloperSuite:
     """A developer's tests."""
 
     def __init__(self, url: str) -> None:
         self.web3 = Web3(Web3.HTTPProvider(url, request_kwargs={"timeout": WAIT_S_MAX}))
 
-    def ask(self, method: str, *params: Any) -> Any:
+    def rpc(self, method: str, *params: Any) -> Any:
         return self.web3.manager.request_blocking(method, list(params))
 
     def run(self) -> None:
         eth = self.web3.eth
         with pytest.raises(Web3RPCError, match="No Signer available"):
-            self.ask("eth_sendTransaction", {"from": WHALE, "to": WETH})
+            self.rpc("eth_sendTransaction", {"from": WHALE, "to": WETH})
         # ether for an account, and for a contract that would take it for a deposit; then less of it
         for account in (WHALE, WETH):
             before = eth.get_transaction_count(account)
-            self.ask("anvil_setBalance", account, hex(5 * 10**18))
+            self.rpc("anvil_setBalance", account, hex(5 * 10**18))
             assert (eth.get_balance(account), eth.get_transaction_count(account)) == (5 * 10**18, before)
-        assert self.ask("eth_call", {"to": WETH, "data": "0x70a08231" + WHALE[2:].rjust(64, "0")}, "latest") != "0x"
-        self.ask("hardhat_setBalance", WHALE, hex(10**18))
+        assert self.rpc("eth_call", {"to": WETH, "data": "0x70a08231" + WHALE[2:].rjust(64, "0")}, "latest") != "0x"
+        self.rpc("hardhat_setBalance", WHALE, hex(10**18))
         assert eth.get_balance(WHALE) == 10**18
         # a transaction that nobody signed
-        self.ask("anvil_impersonateAccount", WHALE)
+        self.rpc("anvil_impersonateAccount", WHALE)
         assert WHALE.lower() in [account.lower() for account in eth.accounts]
-        tx_hash = self.ask(
+        tx_hash = self.rpc(
             "eth_sendTransaction", {"from": WHALE, "to": WETH, "value": hex(10**17), "data": "0xd0e30db0"}
         )
         receipt = eth.get_transaction_receipt(tx_hash)
         assert (receipt["status"], receipt["from"], len(receipt["logs"])) == (1, WHALE, 1)
         assert eth.get_balance(WHALE) == 9 * 10**17, "it paid no fee"
-        self.ask("hardhat_stopImpersonatingAccount", WHALE)
+        self.rpc("hardhat_stopImpersonatingAccount", WHALE)
         with pytest.raises(Web3RPCError, match="No Signer available"):
-            self.ask("eth_sendTransaction", {"from": WHALE, "to": WETH})
-        self.ask("anvil_setNonce", WHALE, 9)
+            self.rpc("eth_sendTransaction", {"from": WHALE, "to": WETH})
+        self.rpc("anvil_setNonce", WHALE, 9)
         assert eth.get_transaction_count(WHALE) == 9
         # blocks
         head = eth.block_number
-        self.ask("evm_mine")
+        self.rpc("evm_mine")
         assert eth.block_number > head
-        assert self.ask("anvil_nodeInfo")["network"] == "optimism"
+        assert self.rpc("anvil_nodeInfo")["network"] == "optimism"
         assert self.web3.client_version.startswith("anvil")
         with pytest.raises(Web3RPCError, match="block overrides"):
-            self.ask("evm_increaseTime", 3600)
+            self.rpc("evm_increaseTime", 3600)
 
 
-async def test_a_development_chain_does_what_it_honestly_can(tmp_path: Path) -> None:
+async def test_development_methods_on_a_running_group(tmp_path: Path) -> None:
     """One whose genesis funds nobody: a project's own."""
     (tmp_path / GENESIS_FILE).write_text(json.dumps(default_genesis(funded=())))
     async with running_group(tmp_path) as group:
         (port,) = (port.port for port in group.listening.rpc if port.name == "rpc-node")
-        await asyncio.to_thread(Suite(f"http://127.0.0.1:{port}").run)
-        assert group.why_wrong() == []
+        await asyncio.to_thread(DeveloperSuite(f"http://127.0.0.1:{port}").run)
+        assert group.log_problems() == []
 
 
-def test_every_refusal_names_a_way_out() -> None:
+def test_every_unsupported_method_names_an_alternative() -> None:
     for method, reason in UNSUPPORTED_METHODS.items():
         assert method.startswith(("evm_", "anvil_", "hardhat_", "base_meter"))
         assert any(way in reason for way in ("flashblocks ", "anvil --fork-url", "eth_call", "eth_simulateV1")), method

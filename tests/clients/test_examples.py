@@ -41,7 +41,7 @@ def no_process_is_left_behind() -> None:
     """Not asked here: of the session's chain, what was killed comes back as a new process."""
 
 
-class Project:
+class ExampleProject:
     """A copy of an example, with what it needs from npm."""
 
     def __init__(self, example: str, directory: Path, *packages: str) -> None:
@@ -79,39 +79,39 @@ class Project:
         )
 
 
-def finish(running: subprocess.Popen[str], chain: Any = None) -> str:
+def wait_for_output(running: subprocess.Popen[str], chain: Any = None) -> str:
     """Wait for it, killing the leader of its chain again and again; what it said."""
-    ends = time.monotonic() + RUN_S_MAX
-    while chain is not None and running.poll() is None and time.monotonic() < ends:
+    deadline = time.monotonic() + RUN_S_MAX
+    while chain is not None and running.poll() is None and time.monotonic() < deadline:
         chain.kill_leader()
         time.sleep(BETWEEN_KILLS_S)
     try:
-        said, _ = running.communicate(timeout=RUN_S_MAX)
+        output, _ = running.communicate(timeout=RUN_S_MAX)
     finally:
         running.kill()
-    assert running.returncode == 0, said
-    return said
+    assert running.returncode == 0, output
+    return output
 
 
 def test_foundry(tmp_path: Path, flashblocks: Any) -> None:
-    project = Project("foundry", tmp_path, "@foundry-rs/forge", "@foundry-rs/cast", f"solc@{SOLC[0]}")
-    said_by_up = re.search(r"Foundry +(.*)\n +(.*)", tools_section(flashblocks.endpoints))
-    assert said_by_up is not None
-    assert "1 (success)" in finish(project.start("bash", "-c", "\n".join(said_by_up.groups())))
+    project = ExampleProject("foundry", tmp_path, "@foundry-rs/forge", "@foundry-rs/cast", f"solc@{SOLC[0]}")
+    printed_commands = re.search(r"Foundry +(.*)\n +(.*)", tools_section(flashblocks.endpoints))
+    assert printed_commands is not None
+    assert "1 (success)" in wait_for_output(project.start("bash", "-c", "\n".join(printed_commands.groups())))
     rpc = ("--rpc-url", flashblocks.url, "--private-key", flashblocks.accounts[0].private_key)
-    finish(project.start("forge", "build"))
-    said = finish(project.start("forge", "script", "script/Deploy.s.sol", *rpc, "--broadcast"), flashblocks)
-    assert "ONCHAIN EXECUTION COMPLETE & SUCCESSFUL" in said
-    assert "1 passed" in finish(project.start("forge", "test", "--fork-url", flashblocks.url), flashblocks)
+    wait_for_output(project.start("forge", "build"))
+    output = wait_for_output(project.start("forge", "script", "script/Deploy.s.sol", *rpc, "--broadcast"), flashblocks)
+    assert "ONCHAIN EXECUTION COMPLETE & SUCCESSFUL" in output
+    assert "1 passed" in wait_for_output(project.start("forge", "test", "--fork-url", flashblocks.url), flashblocks)
 
 
 def test_hardhat(tmp_path: Path, flashblocks: Any) -> None:
-    project = Project("hardhat", tmp_path, f"solc@{SOLC[0]}")
-    finish(project.start("npx", "hardhat", "compile"))
+    project = ExampleProject("hardhat", tmp_path, f"solc@{SOLC[0]}")
+    wait_for_output(project.start("npx", "hardhat", "compile"))
     command = ("npx", "hardhat", "test", "--network", "flashblocks")
-    assert "2 passing" in finish(project.start(*command, FLASHBLOCKS_RPC=flashblocks.url), flashblocks)
+    assert "2 passing" in wait_for_output(project.start(*command, FLASHBLOCKS_RPC=flashblocks.url), flashblocks)
 
 
 def test_node(tmp_path: Path) -> None:
     """It starts a chain of its own, and kills the leader itself."""
-    assert "pass 1" in finish(Project("node", tmp_path).start("node", "--test"))
+    assert "pass 1" in wait_for_output(ExampleProject("node", tmp_path).start("node", "--test"))

@@ -12,12 +12,12 @@ from typing import Any
 
 import pytest
 
-from tests.clients.live_edge import LiveEdge, live_edge
+from tests.clients.rpc_stack import RpcStack, running_rpc_stack
 
 SUITE = Path(__file__).parent / "node"
 INSTALL_S_MAX = 120
 SUITE_S_MAX = 150
-WITHOUT_A_SETTING_MS_MAX = 1_000  # it is 250 on an idle machine
+DEFAULT_CONFIG_RECEIPT_MS_MAX = 1_000  # it is 250 on an idle machine
 VIEM_KEY = "0x7c852118294e51e653712a81e05800f419141751be58f605c371e15141b007a6"
 ETHERS_KEY = "0x47e179ec197488593b187f80a00eb0da91f1b9d0b13f8733639f19c30a34926a"
 
@@ -41,13 +41,13 @@ def suite() -> Path:
 
 
 @pytest.fixture(scope="module")
-def edge(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveEdge]:
-    with live_edge(tmp_path_factory.mktemp("edge")) as made:
-        yield made
+def stack(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RpcStack]:
+    with running_rpc_stack(tmp_path_factory.mktemp("edge")) as started:
+        yield started
 
 
-def run(suite: Path, edge: LiveEdge, rounds: int) -> dict[str, Any]:
-    command = ["node", str(suite), edge.url, edge.ws_url, VIEM_KEY, ETHERS_KEY, str(rounds)]
+def run_suite(suite: Path, stack: RpcStack, rounds: int) -> dict[str, Any]:
+    command = ["node", str(suite), stack.url, stack.ws_url, VIEM_KEY, ETHERS_KEY, str(rounds)]
     done = subprocess.run(command, capture_output=True, timeout=SUITE_S_MAX, check=False, text=True)
     assert done.stdout, done.stderr
     results: dict[str, Any] = json.loads(done.stdout.splitlines()[-1])
@@ -56,17 +56,17 @@ def run(suite: Path, edge: LiveEdge, rounds: int) -> dict[str, Any]:
 
 
 @pytest.mark.slow  # the gate runs the same suite on a whole cluster
-def test_viem_and_ethers(suite: Path, edge: LiveEdge) -> None:
-    results = run(suite, edge, rounds=3)
+def test_viem_and_ethers(suite: Path, stack: RpcStack) -> None:
+    results = run_suite(suite, stack, rounds=3)
     assert {name: result["error"] for name, result in results.items() if not result["ok"]} == {}
     assert len(results) == 9
     for client in ("viem", "ethers"):  # with nothing set: a flashblock or two, where a block number is four seconds
-        assert results[f"{client} waits"]["median_ms"] < WITHOUT_A_SETTING_MS_MAX
+        assert results[f"{client} waits"]["median_ms"] < DEFAULT_CONFIG_RECEIPT_MS_MAX
 
 
 @pytest.mark.slow  # the gate kills real leaders instead: tests/system/test_clients_on_system.py
-def test_neither_notices_a_dying_leader(suite: Path, edge: LiveEdge) -> None:
-    edge.pause(1.5, every_s=4.0)
-    results = run(suite, edge, rounds=8)
-    edge.pause(0.0)
+def test_viem_and_ethers_are_unaffected_by_leader_failure(suite: Path, stack: RpcStack) -> None:
+    stack.pause(1.5, every_s=4.0)
+    results = run_suite(suite, stack, rounds=8)
+    stack.pause(0.0)
     assert {name: result["error"] for name, result in results.items() if not result["ok"]} == {}

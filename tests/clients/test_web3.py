@@ -10,8 +10,8 @@ import pytest
 from web3 import AsyncWeb3, Web3, WebSocketProvider
 from web3.exceptions import Web3RPCError
 
-from tests.clients.first_transaction import Walk, first_transactions
-from tests.clients.live_edge import LiveEdge, live_edge
+from tests.clients.first_transaction import WalletSession, first_transactions
+from tests.clients.rpc_stack import RpcStack, running_rpc_stack
 
 SECOND_KEY = "0x59c6995e998f97a5a0044966f0945389dc9e86dae88c7a8412f4603b6b78690d"
 FOURTH_KEY = "0x7c852118294e51e653712a81e05800f419141751be58f605c371e15141b007a6"
@@ -19,20 +19,20 @@ THIRD_KEY = "0x5de4111afa1a4b94908f83103eb1f1706367c2e68ca870fc3fb9a804cdab365a"
 
 
 @pytest.fixture(scope="module")
-def edge(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveEdge]:
-    with live_edge(tmp_path_factory.mktemp("edge")) as made:
-        yield made
+def stack(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RpcStack]:
+    with running_rpc_stack(tmp_path_factory.mktemp("edge")) as started:
+        yield started
 
 
-def test_a_new_users_first_transactions(edge: LiveEdge) -> None:
-    report = first_transactions(edge.url, count=8)
+def test_a_new_users_first_transactions(stack: RpcStack) -> None:
+    report = first_transactions(stack.url, count=8)
     print(report)
     assert report["chain_id"] == 901
     assert report["sealed_blocks"] >= 1
 
 
-def test_everything_web3_asks_of_a_node(edge: LiveEdge) -> None:
-    web3 = Web3(Web3.HTTPProvider(edge.url))
+def test_standard_web3_queries(stack: RpcStack) -> None:
+    web3 = Web3(Web3.HTTPProvider(stack.url))
     assert web3.client_version.startswith("flashblocks/")
     assert web3.net.version == "901"
     assert web3.eth.syncing is False
@@ -49,8 +49,8 @@ def test_everything_web3_asks_of_a_node(edge: LiveEdge) -> None:
     assert web3.eth.get_logs({"fromBlock": 0, "toBlock": "pending"}) is not None
 
 
-def test_errors_are_those_of_other_nodes(edge: LiveEdge) -> None:
-    web3 = Web3(Web3.HTTPProvider(edge.url))
+def test_errors_match_other_nodes(stack: RpcStack) -> None:
+    web3 = Web3(Web3.HTTPProvider(stack.url))
     account = web3.eth.account.from_key(THIRD_KEY)
     transaction = {"to": account.address, "value": 10**30, "gas": 21_000, "nonce": 0, "chainId": 901, "gasPrice": 10**9}
     with pytest.raises(Web3RPCError, match="insufficient funds for gas"):
@@ -60,18 +60,18 @@ def test_errors_are_those_of_other_nodes(edge: LiveEdge) -> None:
         web3.eth.send_raw_transaction(signed.raw_transaction)
 
 
-def test_a_dying_leader_is_not_noticed_by_a_wallet(edge: LiveEdge) -> None:
+def test_wallet_is_unaffected_by_leader_failure(stack: RpcStack) -> None:
     """For a second nothing is shown, then the next leader goes on in the same block: no error, nothing lost."""
-    walk = Walk(edge.url, SECOND_KEY)
-    edge.pause(1.0)
-    seconds = [took for _ in range(4) for took in walk.transfers(2)]
-    walk.check_sealed()
+    session = WalletSession(stack.url, SECOND_KEY)
+    stack.pause(1.0)
+    seconds = [duration_s for _ in range(4) for duration_s in session.send_transfers(2)]
+    session.check_sealed()
     assert len(seconds) == 8
 
 
-async def test_subscriptions_over_a_websocket(edge: LiveEdge) -> None:
+async def test_subscriptions_over_a_websocket(stack: RpcStack) -> None:
     seen: list[Any] = []
-    async with AsyncWeb3(WebSocketProvider(edge.ws_url)) as web3:
+    async with AsyncWeb3(WebSocketProvider(stack.ws_url)) as web3:
         await web3.eth.subscribe("newHeads")
         deadline = time.monotonic() + 15
         async for message in web3.socket.process_subscriptions():
@@ -82,33 +82,33 @@ async def test_subscriptions_over_a_websocket(edge: LiveEdge) -> None:
     await asyncio.sleep(0)
 
 
-def test_one_client_sees_one_chain_whatever_it_asks_and_whoever_leads(edge: LiveEdge) -> None:
+def test_client_reads_are_consistent_across_failovers(stack: RpcStack) -> None:
     """Random questions between transfers, while the leader dies again and again: each name is one block."""
-    web3, chance = Web3(Web3.HTTPProvider(edge.url)), Random(22)
-    walk = Walk(edge.url, FOURTH_KEY)
+    web3, rng = Web3(Web3.HTTPProvider(stack.url)), Random(22)
+    session = WalletSession(stack.url, FOURTH_KEY)
     hashes: dict[int, Any] = {}
-    newest, sent, told = 0, 0, 0  # height and nonce that this client knows of
-    edge.pause(1.5, every_s=4.0)
+    newest, sent, receipt_number = 0, 0, 0  # height and nonce that this client knows of
+    stack.pause(1.5, every_s=4.0)
 
     def nonce(block: Any) -> int:
-        return web3.eth.get_transaction_count(walk.account.address, block)
+        return web3.eth.get_transaction_count(session.account.address, block)
 
     for _ in range(60):
-        match chance.choice(["send", "block", "number", "state", "above"]):
+        match rng.choice(["send", "block", "number", "state", "above"]):
             case "send":
-                receipt, _ = walk.send({"to": walk.account.address, "value": 1, "gas": 21_000})
-                sent, told = sent + 1, receipt["blockNumber"]
+                receipt, _ = session.send({"to": session.account.address, "value": 1, "gas": 21_000})
+                sent, receipt_number = sent + 1, receipt["blockNumber"]
                 assert nonce("latest") >= sent
                 assert nonce("pending") >= sent
             case "block":
                 block = web3.eth.get_block("latest")
-                assert block["number"] >= max(newest, told)
+                assert block["number"] >= max(newest, receipt_number)
                 assert hashes.setdefault(block["number"], block["hash"]) == block["hash"]
                 assert nonce(block["number"]) == sent, "it holds whatever this client was told"
                 newest = block["number"]
             case "number":
                 number = web3.eth.block_number
-                assert number >= max(newest, told)
+                assert number >= max(newest, receipt_number)
                 newest = number
             case "state":
                 assert nonce("latest") == nonce("pending") == sent
@@ -116,4 +116,4 @@ def test_one_client_sees_one_chain_whatever_it_asks_and_whoever_leads(edge: Live
                 assert web3.eth.get_logs({"fromBlock": newest + 50, "toBlock": "latest"}) == []
     for number, block_hash in hashes.items():
         assert web3.eth.get_block(number)["hash"] == block_hash
-    edge.pause(0.0)
+    stack.pause(0.0)

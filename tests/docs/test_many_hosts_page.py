@@ -20,12 +20,12 @@ def documented_ports(where: str) -> set[int]:
 
 
 @pytest.mark.parametrize(("where", "address"), [("sequencer", "10.0.0.10"), ("edge", "10.0.0.21")])
-def test_the_firewalls_table_names_what_listens(where: str, address: str) -> None:
+def test_firewall_table_matches_listening_ports(where: str, address: str) -> None:
     found = {each.port for each in exposed_listeners(cluster_spec(), cluster_spec().plan()) if each.address == address}
     assert documented_ports(where) == found
 
 
-def test_rays_ports_are_in_the_table() -> None:
+def test_firewall_table_includes_ray_ports() -> None:
     for each in ray_ports():
         first, _, last = each.port.partition("-")
         inside = any(
@@ -36,7 +36,7 @@ def test_rays_ports_are_in_the_table() -> None:
         assert inside, each
 
 
-def test_the_units_start_what_there_is() -> None:
+def test_systemd_units_use_valid_options() -> None:
     lines = re.findall(r"^ExecStart=\S+/flashblocks ray (.*)$", PAGE, re.M)
     worker, head = (build_parser().parse_args(line.split()) for line in lines)
     assert worker.foreground

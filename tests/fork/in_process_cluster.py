@@ -16,7 +16,7 @@ from flashblocks.actors.cluster.ports import ClusterPorts, cluster_ports
 from flashblocks.actors.component.chain_files import read_chain_id
 from flashblocks.actors.component.process import create_component
 from flashblocks.actors.links.jsonrpc.client import RpcClient
-from tests.ports import hold
+from tests.ports import reserve_ports
 from tests.waiting import POLL_S, WAIT_S_MAX
 
 PORT_ATTEMPTS = 200
@@ -79,7 +79,7 @@ def _free_ports(shape: dict[str, int], stack: AsyncExitStack) -> ClusterPorts:
     for _ in range(PORT_ATTEMPTS):
         ports = cluster_ports(**shape, offset=random.randrange(11_000, 22_000))
         with suppress(OSError):
-            for holder in hold(ports.all_ports()):
+            for holder in reserve_ports(ports.all_ports()):
                 stack.callback(holder.close)
             return ports
     raise AssertionError("no free block of ports")

@@ -33,13 +33,13 @@ from flashblocks.wire.frames import (
 from flashblocks.wire.jsonrpc import INTERNAL_ERROR
 from flashblocks.wire.jwt import bearer_header
 from flashblocks.wire.transactions import PATH, ForwardedTransaction, encode
-from tests.fuzz import nonsense
-from tests.fuzz.whole_group import Parameters, RpcPort
+from tests.fuzz import generators
+from tests.fuzz.whole_group import Arity, RpcPort
 
-ANSWER_S_MAX = 30.0
+RESPONSE_S_MAX = 30.0
 PAUSE_S = 0.05  # for an answer that need not come
 ROUTES = (APPLY_PATH, PAYLOAD_PATH, FALLBACK_BUILD_PATH)
-OBEYED = frozenset(
+DISRUPTIVE_METHODS = frozenset(
     {  # what these ask for is done, and ends the chain that the others are tried on: they get what means nothing
         "conductor_overrideLeader",
         "debug_setExecutionMode",
@@ -53,7 +53,7 @@ OBEYED = frozenset(
 )
 
 
-class Fault(AssertionError):
+class FuzzFailure(AssertionError):
     """A peer's nonsense was answered as if it were our own bug."""
 
 
@@ -64,7 +64,7 @@ class Attacker:
         self._session, self._secret = session, secret
         self.head_hash = "0x" + "cd" * 32
 
-    async def look(self, port: int) -> None:
+    async def fetch_head_hash(self, port: int) -> None:
         """Learn the hash of a block that exists."""
         raw = b'{"jsonrpc":"2.0","id":1,"method":"eth_getBlockByNumber","params":["latest"]}'
         self.head_hash = orjson.loads((await self.post(port, "/", raw))[1])["result"]["hash"]
@@ -92,23 +92,27 @@ class Attacker:
             yield opened
 
 
-def _drawn_calls(random: Random, method: str, least: int, most: int, count: int) -> list[dict[str, Any]]:
+def _random_calls(random: Random, method: str, least: int, most: int, count: int) -> list[dict[str, Any]]:
     calls = []
     for number in range(count):
-        if method in nonsense.RIGHT and random.random() < 0.7:
-            params = nonsense.parameters(random, method)
+        if method in generators.VALID_PARAMS and random.random() < 0.7:
+            params = generators.mutated_params(random, method)
             calls.append({"jsonrpc": "2.0", "id": number, "method": method, "params": params})
             continue
         many = random.choice((least, most, most, random.randint(least, most), most + 1, max(0, least - 1)))
         many = max(many, 1)  # without any parameter it is no nonsense, but a command
-        draw = (lambda: random.choice(([], {}, [[]], {"a": 1}))) if method in OBEYED else lambda: nonsense.value(random)
+        draw = (
+            (lambda: random.choice(([], {}, [[]], {"a": 1})))
+            if method in DISRUPTIVE_METHODS
+            else lambda: generators.random_value(random)
+        )
         calls.append({"jsonrpc": "2.0", "id": number, "method": method, "params": [draw() for _ in range(many)]})
     return calls
 
 
-def _judge(status: int, raw: bytes, sent: bytes) -> None:
+def _check_response(status: int, raw: bytes, sent: bytes) -> None:
     if status in range(500, 600) and status != 503:
-        raise Fault(f"{status} for {sent[:2_000]!r}")
+        raise FuzzFailure(f"{status} for {sent[:2_000]!r}")
     try:
         answers = orjson.loads(raw)
     except orjson.JSONDecodeError:
@@ -118,72 +122,72 @@ def _judge(status: int, raw: bytes, sent: bytes) -> None:
         if isinstance(error, dict) and error.get("code") == INTERNAL_ERROR:
             calls = orjson.loads(sent) if sent.startswith(b"[{") and b"[" * 99 not in sent else []
             call = next((each for each in calls if each.get("id") == answer.get("id")), sent[:2_000])
-            raise Fault(f"{error} for {str(call)[:3_000]}")
+            raise FuzzFailure(f"{error} for {str(call)[:3_000]}")
 
 
-async def methods(attacker: Attacker, port: RpcPort, random: Random, count: int) -> AsyncIterator[None]:
+async def fuzz_methods(attacker: Attacker, port: RpcPort, random: Random, count: int) -> AsyncIterator[None]:
     """Wrong types for every parameter of every method."""
-    for method, takes in port.methods.items():
+    for method, arity in port.methods.items():
         known_hash = random.choice((attacker.head_hash, attacker.head_hash, "0x" + "ab" * 32))
-        sent = nonsense.encoded(_drawn_calls(random, method, takes.least, takes.most, count), known_hash)
-        _judge(*await attacker.post(port.port, "/", sent), sent)
+        sent = generators.encode_json(_random_calls(random, method, arity.minimum, arity.maximum, count), known_hash)
+        _check_response(*await attacker.post(port.port, "/", sent), sent)
         yield
 
 
-async def bodies(attacker: Attacker, port: RpcPort, random: Random, count: int) -> AsyncIterator[None]:
+async def fuzz_bodies(attacker: Attacker, port: RpcPort, random: Random, count: int) -> AsyncIterator[None]:
     """Bodies that are no JSON-RPC, and what is no frame on the engine's other paths."""
     for _ in range(count):
-        sent = nonsense.body(random, _drawn_calls(random, "eth_chainId", 0, 1, 1))
-        _judge(*await attacker.post(port.port, "/", sent), sent)
+        sent = generators.malformed_body(random, _random_calls(random, "eth_chainId", 0, 1, 1))
+        _check_response(*await attacker.post(port.port, "/", sent), sent)
         yield
     for path in ROUTES:
         if path in port.paths:
             for _ in range(count):
-                sent = random.choice((nonsense.packed(random), _frame(random, commands=True)))
-                _judge(*await attacker.post(port.port, path, sent), path.encode() + b" " + sent)
+                sent = random.choice((generators.malformed_msgpack(random), _random_frame(random, commands=True)))
+                _check_response(*await attacker.post(port.port, path, sent), path.encode() + b" " + sent)
                 yield
 
 
-async def sessions(attacker: Attacker, port: RpcPort, random: Random, count: int) -> AsyncIterator[None]:
+async def fuzz_sessions(attacker: Attacker, port: RpcPort, random: Random, count: int) -> AsyncIterator[None]:
     """The same over a WebSocket, with the methods that are there only, many at a time."""
-    for method, takes in {"eth_chainId": Parameters(0, 1), **port.session_methods}.items():
-        calls = _drawn_calls(random, method, takes.least, takes.most, count)
-        sent = [nonsense.encoded(call) for call in calls]
+    for method, arity in {"eth_chainId": Arity(0, 1), **port.session_methods}.items():
+        calls = _random_calls(random, method, arity.minimum, arity.maximum, count)
+        sent = [generators.encode_json(call) for call in calls]
         async with attacker.websocket(port.port, "/") as opened:
             try:
                 for each in sent:
                     await opened.send_str(each.decode())
-                for each in (nonsense.body(random, calls), nonsense.packed(random)):
+                for each in (generators.malformed_body(random, calls), generators.malformed_msgpack(random)):
                     await opened.send_bytes(each)
             except ConnectionError:
                 pass  # to be closed is an answer, too
-            message = await _received(opened, ANSWER_S_MAX)
+            message = await _receive_or_none(opened, RESPONSE_S_MAX)
             if message is None:
-                raise Fault(f"no answer to {str(calls)[:2_000]}")
+                raise FuzzFailure(f"no answer to {str(calls)[:2_000]}")
             while message is not None and message.type is WSMsgType.TEXT:
-                _judge(200, message.data.encode(), b"\n".join(sent))
-                message = await _received(opened, PAUSE_S)  # until nothing more comes
+                _check_response(200, message.data.encode(), b"\n".join(sent))
+                message = await _receive_or_none(opened, PAUSE_S)  # until nothing more comes
         yield
 
 
-async def _received(opened: aiohttp.ClientWebSocketResponse, s_max: float) -> aiohttp.WSMessage | None:
+async def _receive_or_none(opened: aiohttp.ClientWebSocketResponse, s_max: float) -> aiohttp.WSMessage | None:
     try:
         return await opened.receive(s_max)
     except TimeoutError:
         return None
 
 
-async def requests(port: int, paths: Sequence[str], random: Random, count: int) -> AsyncIterator[None]:
+async def fuzz_http_requests(port: int, paths: Sequence[str], random: Random, count: int) -> AsyncIterator[None]:
     """HTTP that is broken, cut off, or in pieces."""
     for _ in range(count):
-        sent = nonsense.request(random, paths)
-        answer = await _talk(port, sent, random)
+        sent = generators.malformed_request(random, paths)
+        answer = await _send_raw(port, sent, random)
         if answer.startswith((b"HTTP/1.1 500", b"HTTP/1.0 500")):
-            raise Fault(f"{answer[:200]!r} for {sent[:2_000]!r}")
+            raise FuzzFailure(f"{answer[:200]!r} for {sent[:2_000]!r}")
         yield
 
 
-async def _talk(port: int, sent: bytes, random: Random) -> bytes:
+async def _send_raw(port: int, sent: bytes, random: Random) -> bytes:
     """What is answered to bytes that come in one or two pieces; the connection is then closed or reset."""
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     answer = b""
@@ -209,27 +213,31 @@ async def _talk(port: int, sent: bytes, random: Random) -> bytes:
     return answer
 
 
-def _frame(random: Random, *, commands: bool) -> bytes:
+def _random_frame(random: Random, *, commands: bool) -> bytes:
     """A frame of ours that comes out of order, or is damaged; `commands` are those that a conductor's word is in."""
 
-    def wild() -> int:
+    def random_int() -> int:
         return random.choice((0, 1, 2, 5, -1, 2**63))
 
-    body = random.choice((nonsense.packed(random), b"", b"\x96" + b"\xc0" * 6))
+    body = random.choice((generators.malformed_msgpack(random), b"", b"\x96" + b"\xc0" * 6))
     texts = random.choice(("", "00-zz", "\0" * 100, "x" * 100_000))
     flashblock = FlashblockFrame(
-        *(wild(), wild(), wild()),
+        *(random_int(), random_int(), random_int()),
         *(random.randbytes(random.choice((0, 8, 32))) for _ in range(3)),
         *(body_digest(body), texts, body),
     )
-    frames: list[Frame] = [flashblock, HealthFrame(wild(), texts), AnnounceGapFrame(wild(), wild(), wild())]
+    frames: list[Frame] = [
+        flashblock,
+        HealthFrame(random_int(), texts),
+        AnnounceGapFrame(random_int(), random_int(), random_int()),
+    ]
     if commands:
-        frames += [CommittedFrame(flashblock), SealedFrame(wild(), random.randbytes(5))]
+        frames += [CommittedFrame(flashblock), SealedFrame(random_int(), random.randbytes(5))]
     raw = encode_frame(random.choice(frames))
-    return raw if random.random() < 0.7 else nonsense.damaged(random, raw)
+    return raw if random.random() < 0.7 else generators.corrupt_bytes(random, raw)
 
 
-async def streams(attacker: Attacker, port: int, random: Random, count: int) -> AsyncIterator[None]:
+async def fuzz_streams(attacker: Attacker, port: int, random: Random, count: int) -> AsyncIterator[None]:
     """Frames and texts nobody asked for, on every stream, from one who holds the token."""
     for _ in range(count):
         path = random.choice(
@@ -240,7 +248,9 @@ async def streams(attacker: Attacker, port: int, random: Random, count: int) -> 
                 port, path, *random.choice(((SUBPROTOCOL,), ("x", SUBPROTOCOL), ()))
             ) as opened:
                 for _ in range(5):
-                    await opened.send_bytes(random.choice((_frame(random, commands=False), nonsense.packed(random))))
+                    await opened.send_bytes(
+                        random.choice((_random_frame(random, commands=False), generators.malformed_msgpack(random)))
+                    )
                     await opened.send_str("x" * random.choice((0, 1, 1_000)))
                 if random.random() < 0.5:  # not even a WebSocket frame
                     opened._writer.transport.write(random.randbytes(50))
@@ -250,7 +260,7 @@ async def streams(attacker: Attacker, port: int, random: Random, count: int) -> 
         yield
 
 
-async def handing_over(attacker: Attacker, port: RpcPort, random: Random, count: int) -> AsyncIterator[None]:
+async def fuzz_transaction_link(attacker: Attacker, port: RpcPort, random: Random, count: int) -> AsyncIterator[None]:
     """Transactions that are none, numbers said twice, and messages that are damaged."""
     if PATH not in port.paths:
         return
@@ -268,15 +278,17 @@ async def handing_over(attacker: Attacker, port: RpcPort, random: Random, count:
                         random.randbytes(200),
                         b"\x02" * 50_000,
                     )
-                    handed = [
+                    batch = [
                         ForwardedTransaction(
                             random.choice((0, 1, -1, 2**63)), random.choice(raws), random.choice((b"", b"\1" * 20)), "x"
                         )
                         for _ in range(random.choice((0, 1, 10, 10, 513)))
                     ]
-                    raw = encode(handed)
+                    raw = encode(batch)
                     await opened.send_bytes(
-                        random.choice((raw, raw, nonsense.damaged(random, raw), nonsense.packed(random)))
+                        random.choice(
+                            (raw, raw, generators.corrupt_bytes(random, raw), generators.malformed_msgpack(random))
+                        )
                     )
                     await opened.send_str("x")
             except ConnectionError:
@@ -284,30 +296,32 @@ async def handing_over(attacker: Attacker, port: RpcPort, random: Random, count:
         yield
 
 
-async def raft(port: int, password: bytes, context: bytes, random: Random, count: int) -> AsyncIterator[None]:
+async def fuzz_raft(port: int, password: bytes, context: bytes, random: Random, count: int) -> AsyncIterator[None]:
     """Strangers, and one who knows the secret and says what no member says."""
     for _ in range(count):
         channel = Channel(password, context, random.randbytes(32), initiator=True)
         hello = channel.hello()
         if random.random() < 0.3:
-            await _talk(port, random.choice((nonsense.damaged(random, hello), hello + random.randbytes(2_000))), random)
+            await _send_raw(
+                port, random.choice((generators.corrupt_bytes(random, hello), hello + random.randbytes(2_000))), random
+            )
             yield
             continue
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         try:
             writer.write(hello)
-            async with asyncio.timeout(ANSWER_S_MAX):
+            async with asyncio.timeout(RESPONSE_S_MAX):
                 while not channel.has_keys:
                     channel.feed(await reader.readexactly(40))
             name = random.choice(("zz-guest", "sequencer-0", "", "z" * 500))
             version = random.choice((1, 2, -1))
             introduction = msgpack.packb(["hi", name, "sequencer-0", random.choice((["sequencer-0"], [])), version])
-            said = [introduction if random.random() < 0.9 else nonsense.packed(random)]
-            said += [
-                msgpack.packb(_raft_message(random)) if random.random() < 0.8 else nonsense.packed(random)
+            messages = [introduction if random.random() < 0.9 else generators.malformed_msgpack(random)]
+            messages += [
+                msgpack.packb(_raft_message(random)) if random.random() < 0.8 else generators.malformed_msgpack(random)
                 for _ in range(5)
             ]
-            for message in said:
+            for message in messages:
                 writer.write(b"".join(channel.encrypt(message)))
             async with asyncio.timeout(PAUSE_S):
                 await reader.read(65_536)

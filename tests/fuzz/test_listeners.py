@@ -17,7 +17,7 @@ from flashblocks.actors.links.jsonrpc.client import RpcClient
 from flashblocks.actors.links.websocket.stream_client import stream
 from tests.fuzz import attacks
 from tests.fuzz.attacks import Attacker
-from tests.fuzz.victim import Victim, running_group
+from tests.fuzz.target import FuzzTarget, running_group
 
 SEED = int(os.environ.get("FUZZ_SEED", "13"))
 LONG_S = float(os.environ.get("FUZZ_S", "300"))
@@ -27,10 +27,10 @@ SERVED_S_MAX = 10.0
 """The longest another client waits, on a busy machine, for an answer or the next flashblock."""
 
 
-class Witness:
+class Observer:
     """Another client, who asks and listens all the while."""
 
-    def __init__(self, victim: Victim) -> None:
+    def __init__(self, victim: FuzzTarget) -> None:
         rpc = {port.name: port.port for port in victim.listening.rpc}
         self._clients = [
             RpcClient(f"http://127.0.0.1:{rpc[name]}", timeout_s=SERVED_S_MAX) for name in rpc if "engine" not in name
@@ -38,13 +38,13 @@ class Witness:
         self._stream = f"ws://127.0.0.1:{victim.listening.streams['proxy']}/ws"
         self.flashblocks = 0
 
-    async def asks(self) -> None:
+    async def poll_rpc(self) -> None:
         while True:
             for client in self._clients:
                 await client.get("/livez")
             await asyncio.sleep(0.2)
 
-    async def listens(self) -> None:
+    async def follow_stream(self) -> None:
         async with aclosing(stream(self._stream)) as flashblocks:
             while True:
                 async with asyncio.timeout(SERVED_S_MAX):
@@ -56,60 +56,65 @@ class Witness:
             await client.close()
 
 
-def _every_attack(victim: Victim, attacker: Attacker, seed: int, count: int) -> dict[str, AsyncIterator[None]]:
+def _all_attacks(victim: FuzzTarget, attacker: Attacker, seed: int, count: int) -> dict[str, AsyncIterator[None]]:
     """By name; each has a die of its own, so that its part of a seed does not depend on the others."""
-    made: dict[str, AsyncIterator[None]] = {}
+    by_name: dict[str, AsyncIterator[None]] = {}
     here = victim.listening
 
     def add(name: str, attack: Callable[..., AsyncIterator[None]], *arguments: object) -> None:
-        made[name] = attack(*arguments, Random(f"{seed} {name}"), count)
+        by_name[name] = attack(*arguments, Random(f"{seed} {name}"), count)
 
     for port in here.rpc:
-        for attack in (attacks.methods, attacks.bodies, attacks.sessions, attacks.handing_over):
+        for attack in (attacks.fuzz_methods, attacks.fuzz_bodies, attacks.fuzz_sessions, attacks.fuzz_transaction_link):
             add(f"{attack.__name__} of {port.name}", attack, attacker, port)
-        add(f"requests to {port.name}", attacks.requests, port.port, port.paths)
+        add(f"requests to {port.name}", attacks.fuzz_http_requests, port.port, port.paths)
     for stream_name, number in here.streams.items():
-        add(f"requests to {stream_name}", attacks.requests, number, ("/ws", "/", "/metrics", "/healthz", "/status"))
-        add(f"frames to {stream_name}", attacks.streams, attacker, number)
-    add("raft", attacks.raft, here.raft, victim.raft_password, bytes.fromhex(here.raft_context))
-    return made
+        add(
+            f"requests to {stream_name}",
+            attacks.fuzz_http_requests,
+            number,
+            ("/ws", "/", "/metrics", "/healthz", "/status"),
+        )
+        add(f"frames to {stream_name}", attacks.fuzz_streams, attacker, number)
+    add("raft", attacks.fuzz_raft, here.raft, victim.raft_password, bytes.fromhex(here.raft_context))
+    return by_name
 
 
-async def _attack(victim: Victim, seed: int, count: int) -> None:
+async def _run_round(victim: FuzzTarget, seed: int, count: int) -> None:
     """One round of everything, with a witness."""
-    async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(attacks.ANSWER_S_MAX)) as session:
-        attacker, witness = Attacker(session, victim.secret), Witness(victim)
-        await attacker.look(next(port.port for port in victim.listening.rpc if port.name == "rpc-node"))
-        watching = [asyncio.create_task(witness.asks()), asyncio.create_task(witness.listens())]
+    async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(attacks.RESPONSE_S_MAX)) as session:
+        attacker, observer = Attacker(session, victim.secret), Observer(victim)
+        await attacker.fetch_head_hash(next(port.port for port in victim.listening.rpc if port.name == "rpc-node"))
+        watching = [asyncio.create_task(observer.poll_rpc()), asyncio.create_task(observer.follow_stream())]
         try:
-            for name, attack in _every_attack(victim, attacker, seed, count).items():
+            for name, attack in _all_attacks(victim, attacker, seed, count).items():
                 try:
                     async for _ in attack:
                         assert victim.rss_mib <= RSS_MIB_MAX, f"{victim.rss_mib} MiB"
                         for watch in watching:
                             assert not watch.done(), f"another client is not served: {watch.exception()!r}"
-                    assert not (wrong := victim.why_wrong()), "\n".join(wrong)
+                    assert not (wrong := victim.log_problems()), "\n".join(wrong)
                 except Exception as fault:
                     raise AssertionError(f"seed {seed}, {name}: {fault!r}") from fault
         finally:
             for watch in watching:
                 watch.cancel()
             await asyncio.gather(*watching, return_exceptions=True)
-            await witness.close()
-        assert witness.flashblocks > 0
+            await observer.close()
+        assert observer.flashblocks > 0
 
 
-async def test_every_listener_outlives_what_strangers_send(tmp_path: Path) -> None:
+async def test_every_listener_survives_malformed_input(tmp_path: Path) -> None:
     async with running_group(tmp_path) as victim:
-        await _attack(victim, SEED, 3)
+        await _run_round(victim, SEED, 3)
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(LONG_S + 300)
-async def test_every_listener_outlives_it_for_long(tmp_path: Path) -> None:
+async def test_every_listener_survives_extended_fuzzing(tmp_path: Path) -> None:
     """FUZZ_SEED begins elsewhere, FUZZ_S says for how many seconds."""
     deadline, seed = time.monotonic() + LONG_S, SEED
     async with running_group(tmp_path) as victim:
         while time.monotonic() < deadline:
             seed += 1
-            await _attack(victim, seed, 20)
+            await _run_round(victim, seed, 20)

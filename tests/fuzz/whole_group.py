@@ -36,11 +36,11 @@ OPTIONS = ClusterOptions(groups=1, proxies=1, page=False, rewindable=REWINDABLE 
 PORTS = (*GroupPorts.__struct_fields__, "rpc_node", "proxy", "ingress", "proxy_metrics", "l1", "page")
 
 
-class Parameters(msgspec.Struct, frozen=True):
+class Arity(msgspec.Struct, frozen=True):
     """How many a method takes: at least, and at most."""
 
-    least: int
-    most: int
+    minimum: int
+    maximum: int
 
 
 class RpcPort(msgspec.Struct, frozen=True):
@@ -49,12 +49,12 @@ class RpcPort(msgspec.Struct, frozen=True):
     name: str
     port: int
     secret: bool
-    methods: dict[str, Parameters]
-    session_methods: dict[str, Parameters]
+    methods: dict[str, Arity]
+    session_methods: dict[str, Arity]
     paths: list[str]
 
 
-class Listening(msgspec.Struct, frozen=True):
+class Listeners(msgspec.Struct, frozen=True):
     """What listens in the process."""
 
     rpc: list[RpcPort]
@@ -63,12 +63,12 @@ class Listening(msgspec.Struct, frozen=True):
     raft_context: str
 
 
-def _parameters(methods: Mapping[str, Method], own: int = 0) -> dict[str, Parameters]:
+def _arities(methods: Mapping[str, Method], own: int = 0) -> dict[str, Arity]:
     found = {}
     for name, method in methods.items():
         kinds = [each for each in inspect.signature(method).parameters.values()][own:]
         least = sum(each.default is each.empty and each.kind is not each.VAR_POSITIONAL for each in kinds)
-        found[name] = Parameters(least, 3 if any(each.kind is each.VAR_POSITIONAL for each in kinds) else len(kinds))
+        found[name] = Arity(least, 3 if any(each.kind is each.VAR_POSITIONAL for each in kinds) else len(kinds))
     return found
 
 
@@ -78,23 +78,23 @@ def _rpc_port(server: RpcServer) -> RpcPort:
         server._name,
         server.port,
         server._secret is not None,
-        _parameters(server.methods),
-        _parameters(server.session_methods, own=1),
+        _arities(server.methods),
+        _arities(server.session_methods, own=1),
         paths,
     )
 
 
-def listening(names: Mapping[int, str]) -> Listening:
+def find_listeners(names: Mapping[int, str]) -> Listeners:
     """Everything that serves, found among the objects of this process; `names` are those of the ports."""
     gc.unfreeze()  # what a component has put out of the collector's sight is not in its list
     objects = gc.get_objects()
     rpc = [_rpc_port(each) for each in objects if isinstance(each, RpcServer)]
     streams = {names[each.port]: each.port for each in objects if isinstance(each, StreamServer)}
     (transport,) = (each for each in objects if isinstance(each, Transport))
-    return Listening(sorted(rpc, key=lambda each: each.name), streams, transport.port, transport._context.hex())
+    return Listeners(sorted(rpc, key=lambda each: each.name), streams, transport.port, transport._context.hex())
 
 
-async def _nothing_yet(request: web.Request) -> web.Response:
+async def _unavailable(request: web.Request) -> web.Response:
     return web.Response(status=503)
 
 
@@ -140,12 +140,12 @@ async def main(directory: Path, numbers: list[int]) -> None:
                 run_until_stopped(component, asyncio.Event(), lambda name=name: serves(name)), name=name
             )
         )
-    keeper = endpoints_server("127.0.0.1", 0, _nothing_yet, log)  # a keeper itself needs Ray
-    await keeper.start()
+    controller = endpoints_server("127.0.0.1", 0, _unavailable, log)  # a keeper itself needs Ray
+    await controller.start()
     started = asyncio.create_task(all_serve.wait())
     await asyncio.wait([started, *running], return_when=asyncio.FIRST_COMPLETED)
     if started.done():
-        print(msgspec.json.encode(listening({port: name for name, port in at.items()})).decode(), flush=True)
+        print(msgspec.json.encode(find_listeners({port: name for name, port in at.items()})).decode(), flush=True)
     done, _ = await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
     for task in done:
         log.error("a component ended", component=task.get_name(), exc_info=task.exception())

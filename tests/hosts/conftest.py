@@ -4,14 +4,14 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.hosts.deployment import FIGURES, Deployment, deployed
-from tests.hosts.machines import missing
+from tests.hosts.deployment import MEASUREMENTS, Deployment, deployed
+from tests.hosts.machines import missing_requirement
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Skip what needs hosts where there can be none."""
     marked = [item for item in items if item.get_closest_marker("hosts") is not None]
-    reason = missing() if marked else None
+    reason = missing_requirement() if marked else None
     if reason is not None:
         for item in marked:
             item.add_marker(pytest.mark.skip(reason=reason))
@@ -32,5 +32,5 @@ def deployment() -> Iterator[Deployment]:
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     """Say what was measured: a passed test would keep it to itself."""
-    for line in FIGURES:
+    for line in MEASUREMENTS:
         terminalreporter.write_line(f"hosts: {line}")

@@ -21,7 +21,7 @@ from tests.hosts.machines import Machines
 from tests.hosts.network import REPOSITORY
 
 CLUSTER_FILE = Path(os.environ.get("FLASHBLOCKS_CLUSTER_YAML", REPOSITORY / "cluster.yaml"))
-EDGE_IN_THE_FILE = "192.0.2.31"
+EXAMPLE_EDGE_ADDRESS = "192.0.2.31"
 NAME = "hosts"
 RUN_DIRECTORY = f"/tmp/flashblocks-0/{NAME}"
 DATA_DIRECTORY = f"{HOME}/data"  # outlives a boot, as docs/many-hosts.md wants it
@@ -30,7 +30,7 @@ SPARE = "spare"  # has nothing until a test gives it something
 SEQUENCERS = tuple(f"sequencer-{number}" for number in range(5))
 HOSTS = (OPERATOR, HEAD, *SEQUENCERS, EDGE, SPARE)
 SOURCES = f"{HOME}/sources"
-DELIVERED = (
+SOURCE_PATHS = (
     "flashblocks",
     "raft",
     "tracing",
@@ -47,7 +47,7 @@ UP_S_MAX = 300.0
 POLL_S = 1.0
 
 
-FIGURES: list[str] = []
+MEASUREMENTS: list[str] = []
 """What the tests measured, for the end of their report."""
 
 
@@ -77,12 +77,12 @@ class Deployment:
 
     def ray_up(self) -> None:
         """`ray up` from the operator's host, then wait until Ray knows every host."""
-        began = time.monotonic()
+        started_at = time.monotonic()
         operator = self.machines[OPERATOR]
         key = operator.file(f"{HOME}/.ssh/id_ed25519")
         shutil.copy(self.machines.key, key)
         key.chmod(0o600)
-        for name in DELIVERED:
+        for name in SOURCE_PATHS:
             source, target = REPOSITORY / name, operator.file(f"{SOURCES}/{name}")
             if source.is_dir():
                 shutil.copytree(source, target, ignore=shutil.ignore_patterns("__pycache__"))
@@ -91,81 +91,84 @@ class Deployment:
                 shutil.copy(source, target)
         operator.file(f"{SOURCES}/cluster.yaml").write_text(self._cluster_yaml())
         operator.run("flashblocks", "ray", "token")
-        self._operate("ray", "up", "-y", "cluster.yaml")
+        self._run_as_operator("ray", "up", "-y", "cluster.yaml")
         self.await_nodes()
-        self.took_s["ray up"] = time.monotonic() - began
+        self.took_s["ray up"] = time.monotonic() - started_at
 
-    def announce(self, old: str, new: str) -> None:
+    def replace_address(self, old: str, new: str) -> None:
         """Put another address in the place of one in the operator's cluster.yaml, and `ray up` once more."""
         file = self.machines[OPERATOR].file(f"{SOURCES}/cluster.yaml")
         text = file.read_text()
         assert not re.search(rf"\b{re.escape(new)}\b", text), f"{new} is in cluster.yaml already"
         file.write_text(re.sub(rf"\b{re.escape(old)}\b", new, text))
-        self._operate("ray", "up", "-y", "cluster.yaml")
+        self._run_as_operator("ray", "up", "-y", "cluster.yaml")
 
     def await_nodes(self) -> None:
         """Wait until Ray's head counts every sequencer and edge host; raises MachineError."""
         deadline = time.monotonic() + NODES_S_MAX
         while True:
-            said = self.machines[HEAD].run("ray", "status", check=False, RAY_AUTH_MODE="token")
-            if f"/{len(SEQUENCERS)}.0 sequencer" in said.stdout and "/1.0 edge" in said.stdout:
+            done = self.machines[HEAD].run("ray", "status", check=False, RAY_AUTH_MODE="token")
+            if f"/{len(SEQUENCERS)}.0 sequencer" in done.stdout and "/1.0 edge" in done.stdout:
                 return
             if time.monotonic() > deadline:
-                raise MachineError(f"Ray has not all hosts:\n{said.stdout}{said.stderr}")
+                raise MachineError(f"Ray has not all hosts:\n{done.stdout}{done.stderr}")
             time.sleep(POLL_S)
 
     def up(self, *options: str) -> None:
         """`flashblocks up --address auto` on Ray's head."""
-        began = time.monotonic()
+        started_at = time.monotonic()
         words = ("flashblocks", "up", "--address", "auto", "--name", NAME, "--detach", "--json")
         kept = ("--data-dir", DATA_DIRECTORY)
-        said = self.machines[HEAD].run(*words, *kept, *options, timeout_s=UP_S_MAX)
-        assert json.loads(said.stdout)["name"] == NAME
-        self.took_s["flashblocks up"] = time.monotonic() - began
+        done = self.machines[HEAD].run(*words, *kept, *options, timeout_s=UP_S_MAX)
+        assert json.loads(done.stdout)["name"] == NAME
+        self.took_s["flashblocks up"] = time.monotonic() - started_at
 
     def down(self) -> None:
         """`flashblocks down` where `up` ran; a head that was booted since forgot it, any host of the system did not."""
-        began = time.monotonic()
-        remembers = self.machines[HEAD].is_up and own_files(self.machines[HEAD])
+        started_at = time.monotonic()
+        remembers = self.machines[HEAD].is_up and run_files(self.machines[HEAD])
         self.machines[HEAD if remembers else self.edge].run("flashblocks", "down", "--name", NAME)
-        self.took_s["flashblocks down"] = time.monotonic() - began
+        self.took_s["flashblocks down"] = time.monotonic() - started_at
 
     def ray_down(self) -> None:
         """End Ray everywhere: `ray down` ends the head's, which would start a worker's again, then each worker's."""
-        began = time.monotonic()
-        self._operate("ray", "down", "-y", "cluster.yaml")
+        started_at = time.monotonic()
+        self._run_as_operator("ray", "down", "-y", "cluster.yaml")
         stopping = [
-            (machine.name, subprocess.Popen(machine.inside("flashblocks", "ray", "stop"), stdout=subprocess.DEVNULL))
+            (
+                machine.name,
+                subprocess.Popen(machine.wrap_command("flashblocks", "ray", "stop"), stdout=subprocess.DEVNULL),
+            )
             for machine in self.machines
             if machine.name in (*SEQUENCERS, EDGE, SPARE) and machine.is_up
         ]
         failed = [name for name, process in stopping if process.wait(RAY_S_MAX) != 0]
         if failed:
             raise MachineError(f"flashblocks ray stop failed on {', '.join(failed)}")
-        self.took_s["ray down"] = time.monotonic() - began
+        self.took_s["ray down"] = time.monotonic() - started_at
 
     def host_of(self, group: str) -> Machine:
         """The host a group runs on."""
         found = next(each for each in self.endpoints["groups"] if each["name"] == group)
-        return self.machines[self.machines.named(found["actors"]["conductor"]["host"])]
+        return self.machines[self.machines.name_at(found["actors"]["conductor"]["host"])]
 
-    def start_words(self, machine: Machine) -> list[str]:
+    def ray_start_command(self, machine: Machine) -> list[str]:
         """The command that joins a host to Ray again after a boot, for `subprocess`; see docs/many-hosts.md."""
         config = yaml.safe_load(self._cluster_yaml())
         if machine.name == HEAD:
             command = config["head_start_ray_commands"][-1]
         else:
             command = config["worker_start_ray_commands"][-1]
-        return machine.inside("bash", "-l", "-c", command, RAY_HEAD_IP=self.machines.address(HEAD))
+        return machine.wrap_command("bash", "-l", "-c", command, RAY_HEAD_IP=self.machines.address(HEAD))
 
-    def _operate(self, *words: str) -> None:
+    def _run_as_operator(self, *words: str) -> None:
         """A command of the operator, in the folder of the sources."""
         self.machines[OPERATOR].run("sh", "-c", f'cd {SOURCES} && exec "$@"', "sh", *words, timeout_s=RAY_S_MAX)
 
     def _cluster_yaml(self) -> str:
         """The real file with these hosts' addresses, and nothing to install: they see this repository."""
         address = self.machines.address
-        config = yaml.safe_load(CLUSTER_FILE.read_text().replace(EDGE_IN_THE_FILE, address(EDGE)))
+        config = yaml.safe_load(CLUSTER_FILE.read_text().replace(EXAMPLE_EDGE_ADDRESS, address(EDGE)))
         workers = [address(name) for name in (*SEQUENCERS, EDGE)]
         config["provider"] = {**config["provider"], "head_ip": address(HEAD), "worker_ips": workers}
         config["auth"] = {"ssh_user": "root", "ssh_private_key": "~/.ssh/id_ed25519"}
@@ -185,15 +188,15 @@ def deployed(*options: str, seed: int = 1) -> Iterator[Deployment]:
         yield deployment
         machines.network.heal()
         deployment.down()
-        left = [f"{machine.name}: {path}" for machine in machines for path in own_files(machine) if machine.is_up]
+        left = [f"{machine.name}: {path}" for machine in machines for path in run_files(machine) if machine.is_up]
         deployment.ray_down()
         left += [f"{machine.name}: {line}" for machine in machines if machine.is_up for line in ray_processes(machine)]
-        FIGURES.append(", ".join(f"{step} {took_s:.0f} s" for step, took_s in deployment.took_s.items()))
+        MEASUREMENTS.append(", ".join(f"{step} {took_s:.0f} s" for step, took_s in deployment.took_s.items()))
         if left:
             raise MachineError("left behind:\n" + "\n".join(left))
 
 
-def own_files(machine: Machine) -> list[str]:
+def run_files(machine: Machine) -> list[str]:
     """What a host has in our run directory."""
     root = machine.file(RUN_DIRECTORY).parent
     return [str(path.relative_to(root)) for path in root.rglob("*")] if root.exists() else []
@@ -201,5 +204,5 @@ def own_files(machine: Machine) -> list[str]:
 
 def ray_processes(machine: Machine) -> list[str]:
     """The processes of Ray on a host."""
-    said = machine.run("ps", "-e", "-o", "pid=,args=").stdout.splitlines()
-    return [line[:100] for line in said if "/ray/" in line or "ray::" in line]
+    done = machine.run("ps", "-e", "-o", "pid=,args=").stdout.splitlines()
+    return [line[:100] for line in done if "/ray/" in line or "ray::" in line]

@@ -14,7 +14,7 @@ from flashblocks.chaos.target import DrillError
 from tests.hosts.deployment import HEAD, Deployment
 from tests.hosts.machine import Machine
 
-BACK_S_MAX = 240.0
+RECOVERY_S_MAX = 240.0
 JOIN_S_MAX = 180.0
 HOLD_S = 5.0
 
@@ -43,7 +43,7 @@ class HostKilled(Fault):
         """Wait until every actor of the group runs there again and its chain is level."""
         found: list[HistoryEvent] = []
         for victim in self.victims:  # the pids of another boot may be the same numbers
-            pid = await self._target.wait_for_actor(self._group, victim.actor, 0, BACK_S_MAX)
+            pid = await self._target.wait_for_actor(self._group, victim.actor, 0, RECOVERY_S_MAX)
             found.append(ActorRestored(time.time(), run, pid))
         return found
 
@@ -51,7 +51,7 @@ class HostKilled(Fault):
         """Leave it as it is: the hosts end with the test."""
 
 
-class KilledThere(Fault):
+class ActorsKilled(Fault):
     """SIGKILL of actors on the host of their group; Ray starts them again."""
 
     kind = "killed"
@@ -80,27 +80,27 @@ class Partitioned(Fault):
         scene: FaultContext,
         group: dict[str, Any],
         *,
-        deaf: bool = True,
-        mute: bool = True,
+        drop_inbound: bool = True,
+        drop_outbound: bool = True,
         hold_s: float = HOLD_S,
     ) -> None:
-        self.kind = "cut off" if deaf and mute else "deaf" if deaf else "mute"
+        self.kind = "cut off" if drop_inbound and drop_outbound else "deaf" if drop_inbound else "mute"
         self.victims, self.hold_s = select_victims([group], ["conductor"]), hold_s
         self._network, self._target, self._group = deployment.machines.network, scene.target, group["name"]
         self._host = deployment.host_of(self._group).name
         self._others = [name for name in deployment.machines.network.hosts if name != self._host]
-        self._deaf, self._mute = deaf, mute
+        self._drop_inbound, self._drop_outbound = drop_inbound, drop_outbound
 
     async def inject(self) -> None:
         """Cut."""
-        if self._mute:
+        if self._drop_outbound:
             self._network.cut([self._host], self._others, both=False)
-        if self._deaf:
+        if self._drop_inbound:
             self._network.cut(self._others, [self._host], both=False)
 
     async def recovered(self, run: int) -> list[HistoryEvent]:
         """Wait until the group is level again."""
-        pid = await self._target.wait_for_actor(self._group, "conductor", 0, BACK_S_MAX)
+        pid = await self._target.wait_for_actor(self._group, "conductor", 0, RECOVERY_S_MAX)
         return [ActorRestored(time.time(), run, pid)]
 
     def abandon(self) -> None:
@@ -108,7 +108,7 @@ class Partitioned(Fault):
         self._network.heal()
 
 
-class Slowed(Fault):
+class DegradedNetwork(Fault):
     """The network between two halves is slow and loses frames for `hold_s`."""
 
     kind = "slow and lossy"
@@ -152,7 +152,7 @@ class HeadKilled(Fault):
         """Leave it as it is: the hosts end with the test."""
 
 
-class HeadCutOff(Fault):
+class HeadPartitioned(Fault):
     """Ray's head host is cut off from everybody for `hold_s`, and is watched for as long again when it is back."""
 
     kind = "Ray's head cut off"
@@ -180,13 +180,13 @@ async def boot_and_join(deployment: Deployment, machine: Machine) -> None:
     """Boot a host and run the command that starts Ray there; raises DrillError when that fails."""
     machine.boot()  # in this thread: a host ends with the thread that booted it
     process = await asyncio.create_subprocess_exec(
-        *deployment.start_words(machine), stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT
+        *deployment.ray_start_command(machine), stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT
     )
     try:
         async with asyncio.timeout(JOIN_S_MAX):
-            said, _ = await process.communicate()
+            output, _ = await process.communicate()
     except TimeoutError:
         process.kill()
         raise DrillError(f"{machine.name} did not join Ray within {JOIN_S_MAX:.0f} s") from None
     if process.returncode:
-        raise DrillError(f"{machine.name} did not join Ray: {said.decode(errors='replace')}")
+        raise DrillError(f"{machine.name} did not join Ray: {output.decode(errors='replace')}")

@@ -19,16 +19,20 @@ from typing import IO
 from tests.hosts.network import REPOSITORY, Network
 
 HOME = "/root"  # sshd takes it from /etc/passwd
-COVERED = (HOME, "/tmp", "/run", "/var/tmp")  # a host has its own
-EMPTIED_BY_A_BOOT = ("/tmp", "/run", "/var/tmp")
-SHOWN = (Path(sys.prefix), Path(sys.base_prefix), REPOSITORY)  # readable also where they lie below one of those
+PRIVATE_DIRECTORIES = (HOME, "/tmp", "/run", "/var/tmp")  # a host has its own
+CLEARED_ON_BOOT = ("/tmp", "/run", "/var/tmp")
+SHARED_READ_ONLY = (
+    Path(sys.prefix),
+    Path(sys.base_prefix),
+    REPOSITORY,
+)  # readable also where they lie below one of those
 SHARED_MEMORY = "512m"
 SSH_PORT = 22
 BOOT_S_MAX = 30.0
 COMMAND_S_MAX = 240.0
 POLL_S = 0.02
 SEARCH_PATH = f"{sys.prefix}/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-STAND_INS = REPOSITORY / "tests" / "hosts" / "stand_ins"
+STUBS_DIRECTORY = REPOSITORY / "tests" / "hosts" / "stand_ins"
 
 SSHD_CONFIG = """
 Port {port}
@@ -60,23 +64,23 @@ class Machine:
         self.private = private
         self._device = device
         self._network = network
-        self._outer: subprocess.Popen[str] | None = None
-        self._first_pid = 0
+        self._unshare_process: subprocess.Popen[str] | None = None
+        self._init_pid = 0
 
     @property
     def is_up(self) -> bool:
         """Whether its first process lives."""
-        return self._outer is not None and self._outer.poll() is None
+        return self._unshare_process is not None and self._unshare_process.poll() is None
 
     def prepare(self, key: Path, names: dict[str, str]) -> None:
         """Lay out its disk: the operator's public key, its own host key, the names of all hosts."""
-        for directory in COVERED:
-            self._own(directory).mkdir(parents=True, exist_ok=True)
-        ssh = self._own(HOME) / ".ssh"
+        for directory in PRIVATE_DIRECTORIES:
+            self._private_path(directory).mkdir(parents=True, exist_ok=True)
+        ssh = self._private_path(HOME) / ".ssh"
         ssh.mkdir(mode=0o700)
         shutil.copy(key.with_suffix(".pub"), ssh / "authorized_keys")
         for file in (".profile", ".bashrc"):
-            (self._own(HOME) / file).write_text(f"export PATH={SEARCH_PATH}{_stand_ins()}\n")
+            (self._private_path(HOME) / file).write_text(f"export PATH={SEARCH_PATH}{_stub_search_path()}\n")
         generate_key(self.private / "sshd_host_key")
         lines = ["127.0.0.1 localhost", *(f"{address} {name}" for name, address in names.items())]
         (self.private / "hosts").write_text("\n".join(lines) + "\n")
@@ -84,11 +88,11 @@ class Machine:
 
     def boot(self) -> None:
         """Start it and wait until its sshd answers; raises MachineError. What it had in HOME is still there."""
-        for directory in EMPTIED_BY_A_BOOT:
-            _empty(self._own(directory))
+        for directory in CLEARED_ON_BOOT:
+            _clear_directory(self._private_path(directory))
         self._write_boot_files()
         with (self.private / "console.log").open("a") as console:
-            self._outer = subprocess.Popen(
+            self._unshare_process = subprocess.Popen(
                 [
                     *("setpriv", "--pdeathsig", "KILL"),
                     *("unshare", "--net", "--pid", "--mount", "--uts", "--ipc", "--fork", "--kill-child=SIGKILL"),
@@ -101,31 +105,31 @@ class Machine:
                 env={"PATH": SEARCH_PATH},
                 start_new_session=True,
             )
-        assert self._outer.stdin is not None and self._outer.stdout is not None
-        told = self._outer.stdout.readline()
-        if not told:
+        assert self._unshare_process.stdin is not None and self._unshare_process.stdout is not None
+        pid_line = self._unshare_process.stdout.readline()
+        if not pid_line:
             raise MachineError(f"{self.name} did not start: {self.console()}")
-        self._first_pid = int(told)
-        self._network.plug(self.name, self._device, self._first_pid, f"{self.address}/24")
-        self._outer.stdin.write("go\n")
-        self._outer.stdin.flush()
+        self._init_pid = int(pid_line)
+        self._network.plug(self.name, self._device, self._init_pid, f"{self.address}/24")
+        self._unshare_process.stdin.write("go\n")
+        self._unshare_process.stdin.flush()
         self._await_sshd()
 
     def kill(self) -> None:
         """Pull the plug: every process of the host is gone when this returns, and so are its network and mounts."""
-        if self._outer is None:
+        if self._unshare_process is None:
             return
-        if self._outer.poll() is None:
-            os.kill(self._first_pid or self._outer.pid, signal.SIGKILL)
+        if self._unshare_process.poll() is None:
+            os.kill(self._init_pid or self._unshare_process.pid, signal.SIGKILL)
             try:
-                self._outer.wait(BOOT_S_MAX)
+                self._unshare_process.wait(BOOT_S_MAX)
             except subprocess.TimeoutExpired:
-                self._outer.kill()
-        for pipe in (self._outer.stdin, self._outer.stdout):
+                self._unshare_process.kill()
+        for pipe in (self._unshare_process.stdin, self._unshare_process.stdout):
             if pipe is not None:
                 _close(pipe)
-        self._outer.wait()
-        self._outer, self._first_pid = None, 0
+        self._unshare_process.wait()
+        self._unshare_process, self._init_pid = None, 0
         self._network.unplug(self.name)
 
     def run(
@@ -133,18 +137,18 @@ class Machine:
     ) -> subprocess.CompletedProcess[str]:
         """Run a command there as root in HOME, not over the network; raises MachineError when it fails and `check`."""
         done = subprocess.run(
-            self.inside(*words, **environment), capture_output=True, text=True, timeout=timeout_s, check=False
+            self.wrap_command(*words, **environment), capture_output=True, text=True, timeout=timeout_s, check=False
         )
         if check and done.returncode:
             raise MachineError(f"{self.name}: {' '.join(words)}: {done.returncode}\n{done.stdout}{done.stderr}")
         return done
 
-    def inside(self, *words: str, **environment: str) -> list[str]:
+    def wrap_command(self, *words: str, **environment: str) -> list[str]:
         """The words that run a command there, for `subprocess`."""
         if not self.is_up:
             raise MachineError(f"{self.name} is down")
         variables = {
-            "PATH": SEARCH_PATH + _stand_ins(),
+            "PATH": SEARCH_PATH + _stub_search_path(),
             "HOME": HOME,
             "USER": "root",
             "SHELL": "/bin/bash",
@@ -153,7 +157,7 @@ class Machine:
             **environment,
         }
         return [
-            *("nsenter", "--target", str(self._first_pid), "--net", "--pid", "--mount", "--uts", "--ipc"),
+            *("nsenter", "--target", str(self._init_pid), "--net", "--pid", "--mount", "--uts", "--ipc"),
             *("env", "--ignore-environment", f"--chdir={HOME}"),
             *(f"{name}={text}" for name, text in variables.items()),
             *words,
@@ -161,9 +165,9 @@ class Machine:
 
     def file(self, path: str) -> Path:
         """Where a file of its HOME, /tmp, /run or /var/tmp lies for us; it need not exist."""
-        for directory in COVERED:
+        for directory in PRIVATE_DIRECTORIES:
             if path == directory or path.startswith(f"{directory}/"):
-                return self._own(directory) / path[len(directory) + 1 :]
+                return self._private_path(directory) / path[len(directory) + 1 :]
         raise MachineError(f"{path} is not {self.name}'s own")
 
     def console(self) -> str:
@@ -173,15 +177,15 @@ class Machine:
         except OSError:
             return ""
 
-    def _own(self, directory: str) -> Path:
+    def _private_path(self, directory: str) -> Path:
         return self.private / "disk" / directory.strip("/").replace("/", "-")
 
     def _write_boot_files(self) -> None:
-        run = self._own("/run")
+        run = self._private_path("/run")
         (run / "sshd").mkdir(mode=0o755)
         shutil.copy(self.private / "sshd_host_key", run / "sshd_host_key")
         (run / "sshd_config").write_text(
-            SSHD_CONFIG.format(port=SSH_PORT, address=self.address, home=HOME, path=SEARCH_PATH + _stand_ins())
+            SSHD_CONFIG.format(port=SSH_PORT, address=self.address, home=HOME, path=SEARCH_PATH + _stub_search_path())
         )
         (self.private / "boot.sh").write_text(self._boot_script())
 
@@ -199,14 +203,16 @@ class Machine:
             "mount -t devpts -o newinstance,ptmxmode=0666,mode=0620 devpts /dev/pts",
         ]
         lines += [f"mount --bind {self.private / name} /etc/{name}" for name in ("hosts", "resolv.conf")]
-        for path in SHOWN:
-            for directory in COVERED:
+        for path in SHARED_READ_ONLY:
+            for directory in PRIVATE_DIRECTORIES:
                 if str(path).startswith(f"{directory}/"):
-                    place = self._own(directory) / path.relative_to(directory)
+                    place = self._private_path(directory) / path.relative_to(directory)
                     place.mkdir(parents=True, exist_ok=True)
                     lines += [f"mount --bind {path} {place}", f"mount -o remount,bind,ro {place}"]
-        order = sorted(COVERED, key=lambda directory: str(self.private).startswith(f"{directory}/"))
-        lines += [f"mount --rbind {self._own(directory)} {directory}" for directory in order]  # the one we lie in last
+        order = sorted(PRIVATE_DIRECTORIES, key=lambda directory: str(self.private).startswith(f"{directory}/"))
+        lines += [
+            f"mount --rbind {self._private_path(directory)} {directory}" for directory in order
+        ]  # the one we lie in last
         lines += ["mount -t proc proc /proc", "mount -o remount,bind,ro /"]  # what is mounted above stays writable
         lines += ["exec /usr/sbin/sshd -D -e -f /run/sshd_config < /dev/null"]
         return "\n".join(lines) + "\n"
@@ -230,12 +236,12 @@ def generate_key(path: Path) -> None:
     subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C", "flashblocks-test", "-f", path], check=True)
 
 
-def _stand_ins() -> str:
+def _stub_search_path() -> str:
     """A folder for the search path with what `ray up` needs and this machine lacks; empty when it lacks nothing."""
-    return "" if shutil.which("rsync") else f":{STAND_INS}"
+    return "" if shutil.which("rsync") else f":{STUBS_DIRECTORY}"
 
 
-def _empty(directory: Path) -> None:
+def _clear_directory(directory: Path) -> None:
     for path in directory.iterdir():
         if path.is_dir() and not path.is_symlink():
             shutil.rmtree(path)

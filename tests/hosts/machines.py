@@ -21,15 +21,15 @@ PREFIX = "fbh-"
 ROOT = Path("/tmp")  # short: Ray's socket paths end at 107 bytes
 OUTSIDE = "outside"
 OUTSIDE_NUMBER, FIRST_NUMBER = 1, 11
-NEEDED = ("ip", "setpriv", "unshare", "nsenter", "mount", "ssh", "ssh-keygen", "/usr/sbin/sshd")
-KEEP = "FLASHBLOCKS_HOSTS_KEEP"  # a folder to copy the hosts' logs to before they are removed
+REQUIRED_PROGRAMS = ("ip", "setpriv", "unshare", "nsenter", "mount", "ssh", "ssh-keygen", "/usr/sbin/sshd")
+KEEP_LOGS_VARIABLE = "FLASHBLOCKS_HOSTS_KEEP"  # a folder to copy the hosts' logs to before they are removed
 
 
-def missing() -> str | None:
+def missing_requirement() -> str | None:
     """Why hosts cannot be made here, None when they can."""
     if os.geteuid() != 0:
         return "hosts need root, for network namespaces"
-    lacking = [name for name in NEEDED if shutil.which(name) is None]
+    lacking = [name for name in REQUIRED_PROGRAMS if shutil.which(name) is None]
     if lacking:
         return f"hosts need {', '.join(lacking)} (Debian: iproute2, openssh-server, openssh-client, util-linux)"
     if not os.access("/dev/net/tun", os.R_OK | os.W_OK):
@@ -64,11 +64,11 @@ class Machines:
         return self._root / "id_ed25519"
 
     def __enter__(self) -> Machines:
-        _sweep()
+        _remove_stale_directories()
         with ExitStack() as stack:
             self._root = Path(tempfile.mkdtemp(prefix=f"{PREFIX}{os.getpid()}-", dir=ROOT))
             stack.callback(shutil.rmtree, self._root)
-            stack.callback(self._keep_logs)
+            stack.callback(self._save_logs)
             generate_key(self.key)
             self.network = stack.enter_context(Network(self._seed))
             subnet = free_subnet()
@@ -93,12 +93,12 @@ class Machines:
         """The address of a host."""
         return self._machines[name].address
 
-    def named(self, address: str) -> str:
+    def name_at(self, address: str) -> str:
         """The host at an address; raises KeyError when there is none."""
         return {machine.address: name for name, machine in self._machines.items()}[address]
 
-    def _keep_logs(self) -> None:
-        folder = os.environ.get(KEEP)
+    def _save_logs(self) -> None:
+        folder = os.environ.get(KEEP_LOGS_VARIABLE)
         if not folder:
             return
         for machine in self._machines.values():
@@ -113,7 +113,7 @@ class Machines:
                     shutil.copy(path, target)
 
 
-def _sweep() -> None:
+def _remove_stale_directories() -> None:
     """Remove the folders of runs that were killed; their processes, devices and mounts went with them."""
     for path in ROOT.glob(f"{PREFIX}*"):
         made_by = re.fullmatch(rf"{PREFIX}(\d+)-.*", path.name)

@@ -13,19 +13,19 @@ import msgspec
 
 from tests.hosts.switch import Condition, Direction
 from tests.hosts.switch_process import (
-    ORDER_BYTES_MAX,
-    Answer,
-    Conditions,
-    Counts,
+    COMMAND_BYTES_MAX,
+    Command,
+    GetCounts,
     Link,
-    Order,
     Plug,
+    Response,
+    SetConditions,
     Unplug,
 )
 
 REPOSITORY = Path(__file__).resolve().parents[2]
-ANSWER_S_MAX = 10.0
-END_S_MAX = 5.0
+RESPONSE_S_MAX = 10.0
+STOP_S_MAX = 5.0
 
 
 class NetworkError(RuntimeError):
@@ -39,14 +39,14 @@ class Network:
         self.hosts: list[str] = []
         """Everybody ever plugged in, by name, the outside too."""
         self._conditions: dict[Direction, Condition] = {}
-        ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        self._control = ours
-        self._control.settimeout(ANSWER_S_MAX)
-        with theirs:
+        parent_end, child_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        self._control = parent_end
+        self._control.settimeout(RESPONSE_S_MAX)
+        with child_end:
             # its own session: a Ctrl-C is for the test, which ends the switch after the hosts
             self._process = subprocess.Popen(
-                [sys.executable, "-m", "tests.hosts.switch_process", str(theirs.fileno()), str(seed)],
-                pass_fds=[theirs.fileno()],
+                [sys.executable, "-m", "tests.hosts.switch_process", str(child_end.fileno()), str(seed)],
+                pass_fds=[child_end.fileno()],
                 cwd=REPOSITORY,
                 start_new_session=True,
             )
@@ -61,14 +61,14 @@ class Network:
         """End the switch; its devices vanish with it."""
         self._control.close()
         try:
-            self._process.wait(END_S_MAX)
+            self._process.wait(STOP_S_MAX)
         except subprocess.TimeoutExpired:
             self._process.send_signal(signal.SIGKILL)
             self._process.wait()
 
     def plug(self, host: str, device: str, pid: int | None, address: str) -> None:
         """Give a host its end of a wire: `eth0` in the network namespace of `pid`, else `device` in ours."""
-        self._order(Plug(host, device))
+        self._send_command(Plug(host, device))
         name = device
         if pid is not None:
             _ip("link", "set", "dev", device, "netns", str(pid))
@@ -83,11 +83,11 @@ class Network:
 
     def unplug(self, host: str) -> None:
         """Take a host off the network, device and all; conditions on it stay for when it is back."""
-        self._order(Unplug(host))
+        self._send_command(Unplug(host))
 
     def cut(self, hosts: Collection[str], others: Collection[str] | None = None, *, both: bool = True) -> None:
         """Let nothing pass from `hosts` to `others` (default: everybody else), nor back when `both`."""
-        self._condition(hosts, others, both, cut=True)
+        self._update_conditions(hosts, others, both, cut=True)
 
     def slow(
         self,
@@ -99,12 +99,12 @@ class Network:
         both: bool = True,
     ) -> None:
         """Delay frames between two sets of hosts by `delay_s` one way and lose a part of them."""
-        self._condition(hosts, others, both, delay_s=delay_s, loss=loss)
+        self._update_conditions(hosts, others, both, delay_s=delay_s, loss=loss)
 
     def slow_everywhere(self, delay_s: float, loss: float = 0.0) -> None:
         """Delay and lose between every two hosts."""
         for host in self.hosts:
-            self._condition([host], None, False, delay_s=delay_s, loss=loss)
+            self._update_conditions([host], None, False, delay_s=delay_s, loss=loss)
 
     def heal(self) -> None:
         """Remove every condition."""
@@ -113,9 +113,9 @@ class Network:
 
     def counts(self) -> dict[str, float]:
         """How many frames passed, were cut, lost, …; `cpu_s` is what the switch has used."""
-        return self._order(Counts())
+        return self._send_command(GetCounts())
 
-    def _condition(
+    def _update_conditions(
         self, hosts: Collection[str], others: Collection[str] | None, both: bool, **changes: float | bool
     ) -> None:
         for name in [*hosts, *(others or ())]:
@@ -132,22 +132,22 @@ class Network:
 
     def _send_conditions(self) -> None:
         links = tuple(Link(source, to, each) for (source, to), each in self._conditions.items())
-        self._order(Conditions(links))
+        self._send_command(SetConditions(links))
 
-    def _order(self, order: Order) -> dict[str, float]:
-        self._control.send(msgspec.json.encode(order))
-        message = self._control.recv(ORDER_BYTES_MAX)
+    def _send_command(self, command: Command) -> dict[str, float]:
+        self._control.send(msgspec.json.encode(command))
+        message = self._control.recv(COMMAND_BYTES_MAX)
         if not message:
             raise NetworkError(f"the switch has ended, status {self._process.poll()}")
-        answer = msgspec.json.decode(message, type=Answer)
-        if answer.error:
-            raise NetworkError(f"{order}: {answer.error}")
-        return answer.counts
+        response = msgspec.json.decode(message, type=Response)
+        if response.error:
+            raise NetworkError(f"{command}: {response.error}")
+        return response.counts
 
 
 def _ip(*words: str, pid: int | None = None) -> None:
     inside = [] if pid is None else ["nsenter", "--target", str(pid), "--net"]
-    done = subprocess.run([*inside, "ip", *words], capture_output=True, text=True, check=False, timeout=ANSWER_S_MAX)
+    done = subprocess.run([*inside, "ip", *words], capture_output=True, text=True, check=False, timeout=RESPONSE_S_MAX)
     if done.returncode:
         raise NetworkError(f"ip {' '.join(words)}: {done.stderr.strip()}")
 

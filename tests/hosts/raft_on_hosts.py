@@ -39,7 +39,7 @@ class HostedCluster(LocalCluster):
         )
         machine.file(f"{HOME}/member.json").write_bytes(msgspec.json.encode(config))
         process = await asyncio.create_subprocess_exec(
-            *machine.inside(
+            *machine.wrap_command(
                 sys.executable, "-m", "tests.raft.member", f"{HOME}/member.json", PYTHONPATH=str(REPOSITORY)
             ),
             stdin=asyncio.subprocess.PIPE,

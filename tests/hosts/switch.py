@@ -46,7 +46,7 @@ class Switch:
         self._port_by_address: dict[bytes, str] = {}
         self._conditions: dict[Direction, Condition] = {}
         self._in_flight: list[tuple[float, int, str, str, bytes]] = []
-        self._number = 0  # keeps frames that are due together in their order
+        self._sequence = 0  # keeps frames that are due together in their order
 
     def plug(self, port: str) -> None:
         """Add a port; one that is there keeps its place and forgets what was learnt behind it."""
@@ -63,14 +63,14 @@ class Switch:
         """Replace every condition; directions that are not named are clear."""
         self._conditions = {direction: each for direction, each in conditions.items() if each != CLEAR}
 
-    def arrived(self, port: str, frame: bytes, now: float) -> list[Delivery]:
+    def on_frame(self, port: str, frame: bytes, now: float) -> list[Delivery]:
         """Take a frame from a port; returns what is delivered at once. Anything later comes from `due`."""
         if port not in self._ports:
             return []
         self._port_by_address[frame[MAC_BYTES : 2 * MAC_BYTES]] = port
         return [(to, frame) for to in self._destinations(port, frame) if self._passes_at_once(port, to, frame, now)]
 
-    def due(self, now: float) -> list[Delivery]:
+    def pop_due(self, now: float) -> list[Delivery]:
         """Return the held frames whose time has come, in the order of their times. A cut made meanwhile counts."""
         deliveries = []
         while self._in_flight and self._in_flight[0][0] <= now:
@@ -109,6 +109,6 @@ class Switch:
         if len(self._in_flight) >= self._in_flight_max:
             self.counts["overflowed"] += 1
             return False
-        self._number += 1
-        heapq.heappush(self._in_flight, (now + condition.delay_s, self._number, port, to, frame))
+        self._sequence += 1
+        heapq.heappush(self._in_flight, (now + condition.delay_s, self._sequence, port, to, frame))
         return False

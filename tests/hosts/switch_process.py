@@ -24,10 +24,14 @@ TUNSETIFF = 0x400454CA
 IFF_TAP, IFF_NO_PI = 0x0002, 0x1000
 FRAME_BYTES_MAX = 1_600  # MTU 1500, Ethernet header, room for a VLAN tag
 FRAMES_PER_TURN_MAX = 64  # of one port, so that a busy one does not starve the others
-ORDER_BYTES_MAX = 64 * 1024
+COMMAND_BYTES_MAX = 64 * 1024
 IDLE_S = 1.0
 REALTIME_PRIORITY = 1
-GONE = (errno.EBADF, errno.EBADFD, errno.ENODEV)  # the host was killed, and its network namespace went with it
+DEVICE_GONE_ERRORS = (
+    errno.EBADF,
+    errno.EBADFD,
+    errno.ENODEV,
+)  # the host was killed, and its network namespace went with it
 
 
 class Link(msgspec.Struct, frozen=True):
@@ -51,24 +55,24 @@ class Unplug(msgspec.Struct, frozen=True, tag="unplug"):
     port: str
 
 
-class Conditions(msgspec.Struct, frozen=True, tag="conditions"):
+class SetConditions(msgspec.Struct, frozen=True, tag="conditions"):
     """Replace all conditions."""
 
     links: tuple[Link, ...]
 
 
-class Counts(msgspec.Struct, frozen=True, tag="counts"):
+class GetCounts(msgspec.Struct, frozen=True, tag="counts"):
     """Ask how many frames passed, were cut, lost, or found no room, and how much CPU that took."""
 
 
-class Answer(msgspec.Struct, frozen=True):
+class Response(msgspec.Struct, frozen=True):
     """What the process says to an order: counts, or why it failed."""
 
     counts: dict[str, float]
     error: str = ""
 
 
-Order = Plug | Unplug | Conditions | Counts
+Command = Plug | Unplug | SetConditions | GetCounts
 
 
 class SwitchProcess:
@@ -79,7 +83,7 @@ class SwitchProcess:
         self._switch = switch
         self._devices: dict[str, int] = {}  # port to file descriptor
         self._ports: dict[int, str] = {}
-        self._decoder = msgspec.json.Decoder(Order)
+        self._decoder = msgspec.json.Decoder(Command)
 
     def run(self) -> None:
         """Carry frames until the tests hang up."""
@@ -88,14 +92,14 @@ class SwitchProcess:
             wait_s = IDLE_S if due is None else max(0.0, due - time.monotonic())
             # select and not poll or epoll: their time-outs are whole milliseconds
             ready, _, _ = select.select([self._control.fileno(), *self._ports], [], [], wait_s)
-            self._deliver(self._switch.due(time.monotonic()))
+            self._deliver(self._switch.pop_due(time.monotonic()))
             for each in ready:
                 if each != self._control.fileno():
-                    self._carry(each)
-                elif not self._obey():
+                    self._forward_frames(each)
+                elif not self._handle_command():
                     return
 
-    def _carry(self, device: int) -> None:
+    def _forward_frames(self, device: int) -> None:
         port = self._ports.get(device)
         for _ in range(FRAMES_PER_TURN_MAX):
             if port is None:
@@ -105,11 +109,11 @@ class SwitchProcess:
             except BlockingIOError:
                 return
             except OSError as error:
-                if error.errno not in GONE:
+                if error.errno not in DEVICE_GONE_ERRORS:
                     raise
                 self._unplug(port)
                 return
-            self._deliver(self._switch.arrived(port, frame, time.monotonic()))
+            self._deliver(self._switch.on_frame(port, frame, time.monotonic()))
 
     def _deliver(self, deliveries: list[Delivery]) -> None:
         for to, frame in deliveries:
@@ -118,37 +122,37 @@ class SwitchProcess:
             except OSError:  # not up yet, its queue full, or gone: a wire loses such a frame too
                 self._switch.counts["refused"] += 1
 
-    def _obey(self) -> bool:
-        message = self._control.recv(ORDER_BYTES_MAX)
+    def _handle_command(self) -> bool:
+        message = self._control.recv(COMMAND_BYTES_MAX)
         if not message:
             return False
         try:
-            answer = self._carried_out(self._decoder.decode(message))
+            response = self._execute(self._decoder.decode(message))
         except OSError as error:
-            answer = Answer({}, str(error))
-        self._control.send(msgspec.json.encode(answer))
+            response = Response({}, str(error))
+        self._control.send(msgspec.json.encode(response))
         return True
 
-    def _carried_out(self, order: Order) -> Answer:
-        if isinstance(order, Plug):
-            self._plug(order)
-        elif isinstance(order, Unplug):
-            self._unplug(order.port)
-        elif isinstance(order, Conditions):
-            self._switch.set_conditions({(link.source, link.to): link.condition for link in order.links})
-        return Answer({**self._switch.counts, "cpu_s": time.process_time()})
+    def _execute(self, command: Command) -> Response:
+        if isinstance(command, Plug):
+            self._plug(command)
+        elif isinstance(command, Unplug):
+            self._unplug(command.port)
+        elif isinstance(command, SetConditions):
+            self._switch.set_conditions({(link.source, link.to): link.condition for link in command.links})
+        return Response({**self._switch.counts, "cpu_s": time.process_time()})
 
-    def _plug(self, order: Plug) -> None:
-        self._unplug(order.port)
+    def _plug(self, command: Plug) -> None:
+        self._unplug(command.port)
         device = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
         try:
-            fcntl.ioctl(device, TUNSETIFF, struct.pack("16sH22x", order.device.encode(), IFF_TAP | IFF_NO_PI))
+            fcntl.ioctl(device, TUNSETIFF, struct.pack("16sH22x", command.device.encode(), IFF_TAP | IFF_NO_PI))
         except OSError:
             os.close(device)
             raise
-        self._devices[order.port] = device
-        self._ports[device] = order.port
-        self._switch.plug(order.port)
+        self._devices[command.port] = device
+        self._ports[device] = command.port
+        self._switch.plug(command.port)
 
     def _unplug(self, port: str) -> None:
         device = self._devices.pop(port, None)

@@ -44,22 +44,22 @@ for _ in range(int(sys.argv[2])):
 
 
 @pytest.fixture(scope="module")
-def three() -> Iterator[Machines]:
+def three_hosts() -> Iterator[Machines]:
     with Machines(["a", "b", "c"]) as machines:
         yield machines
 
 
 @pytest.fixture(autouse=True)
-def healed(request: pytest.FixtureRequest) -> Iterator[None]:
+def heal_network(request: pytest.FixtureRequest) -> Iterator[None]:
     yield
-    if "three" in request.fixturenames:
-        request.getfixturevalue("three").network.heal()
+    if "three_hosts" in request.fixturenames:
+        request.getfixturevalue("three_hosts").network.heal()
 
 
 def received(machines: Machines, source: str, to: str, count: int = 20) -> int:
     """How many of `count` datagrams sent by one host reach another."""
     listener = subprocess.Popen(
-        machines[to].inside(sys.executable, "-S", "-c", LISTEN), stdout=subprocess.PIPE, text=True
+        machines[to].wrap_command(sys.executable, "-S", "-c", LISTEN), stdout=subprocess.PIPE, text=True
     )
     with listener:
         assert listener.stdout is not None
@@ -68,12 +68,12 @@ def received(machines: Machines, source: str, to: str, count: int = 20) -> int:
         return int(listener.stdout.readline())
 
 
-def test_each_has_its_own_name_address_processes_and_files(three: Machines) -> None:
-    for machine in three:
+def test_each_host_has_own_name_address_processes_and_files(three_hosts: Machines) -> None:
+    for machine in three_hosts:
         assert machine.run("hostname").stdout.strip() == machine.name
         assert machine.address in machine.run("ip", "-4", "-o", "address").stdout
         machine.run("sh", "-c", "for place in ~ /tmp /run /var/tmp /dev/shm; do echo $(hostname) > $place/mine; done")
-    for machine in three:
+    for machine in three_hosts:
         found = machine.run("sh", "-c", "cat ~/mine /tmp/mine /run/mine /var/tmp/mine /dev/shm/mine").stdout.split()
         assert found == [machine.name] * 5
         assert machine.file("/tmp/mine").read_text().strip() == machine.name
@@ -82,61 +82,61 @@ def test_each_has_its_own_name_address_processes_and_files(three: Machines) -> N
 
 
 @pytest.mark.parametrize("place", ["/etc", "/var", str(REPOSITORY), sys.prefix, sys.base_prefix])
-def test_what_they_have_in_common_cannot_be_written(three: Machines, place: str) -> None:
-    three["a"].run("test", "-r", place)
+def test_shared_directories_are_read_only(three_hosts: Machines, place: str) -> None:
+    three_hosts["a"].run("test", "-r", place)
     with pytest.raises(MachineError, match="Read-only"):
-        three["a"].run("touch", f"{place}/written-by-a-host")
+        three_hosts["a"].run("touch", f"{place}/written-by-a-host")
 
 
-def test_one_reaches_another_by_ssh_and_copies_keep_their_mode(three: Machines) -> None:
-    key = three["a"].file("/root/.ssh/id_ed25519")
-    key.write_bytes(three.key.read_bytes())
+def test_ssh_works_and_rsync_keeps_file_mode(three_hosts: Machines) -> None:
+    key = three_hosts["a"].file("/root/.ssh/id_ed25519")
+    key.write_bytes(three_hosts.key.read_bytes())
     key.chmod(0o600)
-    secret = three["a"].file("/root/secret")
+    secret = three_hosts["a"].file("/root/secret")
     secret.write_text("word")
     secret.chmod(0o600)
     shell = "ssh -o StrictHostKeyChecking=accept-new"
-    assert three["a"].run(*shell.split(), "b", "hostname; which flashblocks").stdout.splitlines()[0] == "b"
-    three["a"].run("rsync", "--rsh", shell, "-avz", "/root/secret", "root@b:~/delivered")
-    assert three["b"].run("stat", "--format", "%a %s", "/root/delivered").stdout == "600 4\n"
+    assert three_hosts["a"].run(*shell.split(), "b", "hostname; which flashblocks").stdout.splitlines()[0] == "b"
+    three_hosts["a"].run("rsync", "--rsh", shell, "-avz", "/root/secret", "root@b:~/delivered")
+    assert three_hosts["b"].run("stat", "--format", "%a %s", "/root/delivered").stdout == "600 4\n"
 
 
-def test_a_cut_holds_between_the_named_and_in_both_directions(three: Machines) -> None:
-    three.network.cut(["a"], ["b"])
-    assert received(three, "a", "b") == 0
-    assert received(three, "b", "a") == 0
-    assert received(three, "a", "c") == 20
-    three.network.heal()
-    assert received(three, "a", "b") == 20
+def test_cut_blocks_both_directions_between_named_hosts(three_hosts: Machines) -> None:
+    three_hosts.network.cut(["a"], ["b"])
+    assert received(three_hosts, "a", "b") == 0
+    assert received(three_hosts, "b", "a") == 0
+    assert received(three_hosts, "a", "c") == 20
+    three_hosts.network.heal()
+    assert received(three_hosts, "a", "b") == 20
 
 
-def test_a_cut_of_one_direction_lets_the_other_pass(three: Machines) -> None:
-    assert received(three, "b", "a") == 20
-    three.network.cut(["a"], both=False)
-    assert received(three, "a", "b") == 0
-    assert received(three, "b", "a") == 20
+def test_one_way_cut_leaves_other_direction_open(three_hosts: Machines) -> None:
+    assert received(three_hosts, "b", "a") == 20
+    three_hosts.network.cut(["a"], both=False)
+    assert received(three_hosts, "a", "b") == 0
+    assert received(three_hosts, "b", "a") == 20
 
 
-def test_frames_take_as_long_as_was_asked(three: Machines) -> None:
-    three.network.slow(["a"], ["b"], delay_s=0.05)
-    script = f"import socket; socket.create_connection(({three.address('b')!r}, {SSH_PORT})).recv(4)"
+def test_configured_delay_is_applied(three_hosts: Machines) -> None:
+    three_hosts.network.slow(["a"], ["b"], delay_s=0.05)
+    script = f"import socket; socket.create_connection(({three_hosts.address('b')!r}, {SSH_PORT})).recv(4)"
     began = time.monotonic()
-    three["a"].run(sys.executable, "-S", "-c", script)
+    three_hosts["a"].run(sys.executable, "-S", "-c", script)
     assert time.monotonic() - began > 0.2, "two round trips of 100 ms: the handshake, and the banner"
 
 
-def test_as_much_is_lost_as_was_asked(three: Machines) -> None:
-    before = three.network.counts()["lost"]
-    three.network.slow(["a"], ["b"], delay_s=0.0, loss=0.5)
-    count = received(three, "a", "b", 200)
+def test_configured_loss_is_applied(three_hosts: Machines) -> None:
+    before = three_hosts.network.counts()["lost"]
+    three_hosts.network.slow(["a"], ["b"], delay_s=0.0, loss=0.5)
+    count = received(three_hosts, "a", "b", 200)
     assert 60 <= count <= 140
-    assert three.network.counts()["lost"] - before >= 200 - count
+    assert three_hosts.network.counts()["lost"] - before >= 200 - count
 
 
-def test_a_killed_host_loses_its_processes_and_comes_back_with_its_home(three: Machines) -> None:
-    machine = three["c"]
+def test_killed_host_loses_processes_and_keeps_home_after_boot(three_hosts: Machines) -> None:
+    machine = three_hosts["c"]
     machine.run("sh", "-c", "echo kept > ~/kept; echo gone > /tmp/gone")
-    sleeper = subprocess.Popen(machine.inside("sleep", "600"))
+    sleeper = subprocess.Popen(machine.wrap_command("sleep", "600"))
     machine.kill()
     assert sleeper.wait(10) != 0
     assert not machine.is_up
@@ -145,7 +145,7 @@ def test_a_killed_host_loses_its_processes_and_comes_back_with_its_home(three: M
     machine.boot()
     assert machine.run("cat", "kept").stdout == "kept\n"
     assert not machine.file("/tmp/gone").exists()
-    assert received(three, "a", "c") == 20
+    assert received(three_hosts, "a", "c") == 20
 
 
 TWO_HOSTS = """
@@ -161,7 +161,7 @@ with Machines(["a", "b"]) as machines:
 """
 
 
-def started(way: str) -> tuple[subprocess.Popen[str], Path]:
+def start_two_hosts(way: str) -> tuple[subprocess.Popen[str], Path]:
     """A process that makes two hosts and then ends in a way of its own; and its folder."""
     process = subprocess.Popen(
         [sys.executable, "-c", TWO_HOSTS, way],
@@ -174,7 +174,7 @@ def started(way: str) -> tuple[subprocess.Popen[str], Path]:
     return process, Path(process.stdout.readline().strip())
 
 
-def left_of(folder: Path, watched: set[int], until_s: float = 10.0) -> list[str]:
+def leftovers(folder: Path, watched: set[int], until_s: float = 10.0) -> list[str]:
     """What is still there of a run some time after its end: processes, devices, namespaces, mounts."""
     deadline = time.monotonic() + until_s
     while True:
@@ -192,29 +192,29 @@ def left_of(folder: Path, watched: set[int], until_s: float = 10.0) -> list[str]
 
 @pytest.mark.parametrize(("way", "status"), [("end", 0), ("raise", 1), ("wait", -signal.SIGINT)])
 def test_nothing_is_left_after_success_failure_and_ctrl_c(way: str, status: int) -> None:
-    process, folder = started(way)
+    process, folder = start_two_hosts(way)
     with process:
         watched = set(descendants(process.pid))
         if way == "wait":
             assert watched, "the hosts run"
             process.send_signal(signal.SIGINT)
         assert process.wait(30) == status, process.stderr and process.stderr.read()
-    assert left_of(folder, watched) == []
+    assert leftovers(folder, watched) == []
     assert not folder.exists()
 
 
-def test_a_killed_test_run_leaves_no_process_and_its_files_only_until_the_next_run() -> None:
-    process, folder = started("wait")
+def test_killed_test_run_leaves_only_files_until_next_run() -> None:
+    process, folder = start_two_hosts("wait")
     with process:
         watched = set(descendants(process.pid))
         process.kill()
-    assert left_of(folder, watched) == []
+    assert leftovers(folder, watched) == []
     assert folder.exists()
     with Machines([]):
         assert not folder.exists()
 
 
-def test_a_host_that_cannot_start_says_why_and_leaves_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_boot_failure_reports_reason_and_cleans_up(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("tests.hosts.machine.SSHD_CONFIG", "no such setting\n")
     machines = Machines(["a"])
     before = set(descendants(os.getpid()))

@@ -17,7 +17,7 @@ import pytest
 from flashblocks.actors.cluster.run_directory import run_root
 from flashblocks.wire.jwt import create_token, read_secret
 from tests.promises.survey import keys, known_methods, missing, released, servers
-from tests.system.running import flashblocks
+from tests.system.command_line import flashblocks
 from tests.waiting import wait_until
 
 STORED = Path(__file__).with_name("stored")

@@ -22,17 +22,19 @@ DESCRIPTORS_GROWN_MAX = 100
 pytestmark = [pytest.mark.soak, pytest.mark.timeout(START_S + FAULTS * FAULT_S_MAX)]
 
 
-def test_random_faults_break_no_promise_and_nothing_grows_without_end(monkeypatch):
+def test_random_faults_violate_no_guarantee_and_leak_no_resources(monkeypatch):
     root = Path(f"/tmp/fb-soak-{os.getpid()}")  # short: Ray's socket paths end at 107 bytes
     monkeypatch.setenv("FLASHBLOCKS_RUN_ROOT", str(root))
     root.mkdir(mode=0o700)
     with drill_cluster(None, print) as directory:
-        soaked, _ = asyncio.run(
+        soak_result, _ = asyncio.run(
             soak(ClusterClient(directory.endpoints), DrillOptions(count=FAULTS, seed=SEED, tps=10.0), print)
         )
-    print(format_soak_result(soaked))
-    assert soaked.result.violations == []
-    assert soaked.result.kills == FAULTS
-    watched = [one for one in soaked.growth if one.lived_s >= GROWTH_WATCHED_S_MIN]
+    print(format_soak_result(soak_result))
+    assert soak_result.result.violations == []
+    assert soak_result.result.kills == FAULTS
+    watched = [one for one in soak_result.growth if one.lived_s >= GROWTH_WATCHED_S_MIN]
     assert not [one for one in watched if one.mib_per_hour > GROWTH_MIB_PER_HOUR_MAX]
-    assert not [one for one in soaked.growth if one.descriptors_last - one.descriptors_warm > DESCRIPTORS_GROWN_MAX]
+    assert not [
+        one for one in soak_result.growth if one.descriptors_last - one.descriptors_warm > DESCRIPTORS_GROWN_MAX
+    ]

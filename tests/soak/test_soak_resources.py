@@ -30,12 +30,12 @@ def process(proc: Path, pid: int, mib: int, descriptors: int) -> None:
         (proc / str(pid) / "fd" / str(number)).touch()
 
 
-def test_every_process_that_runs_is_named(tmp_path):
+def test_lists_every_running_process(tmp_path):
     target = endpoints(tmp_path, 11, 12)
     assert list(cluster_processes(target.endpoints())) == [("sequencer-0/conductor", 11), ("proxy-0", 12)]
 
 
-def test_growth_counts_from_when_a_process_is_warm(tmp_path):
+def test_growth_is_measured_after_warmup(tmp_path):
     resources = ResourceMonitor(endpoints(tmp_path, 11), tmp_path)
     for at_s, mib, descriptors in (
         (0.0, 50, 5),
@@ -52,7 +52,7 @@ def test_growth_counts_from_when_a_process_is_warm(tmp_path):
     assert "sequencer-0/conductor" in growth_table([grown])
 
 
-def test_one_that_died_young_or_is_gone_says_nothing(tmp_path):
+def test_short_lived_or_missing_process_is_omitted(tmp_path):
     resources = ResourceMonitor(endpoints(tmp_path, 11), tmp_path)
     process(tmp_path, 11, 50, 5)
     resources.sample(0.0)

@@ -16,7 +16,7 @@ from typing import Any
 
 from websockets.asyncio.client import ClientConnection, connect
 
-PROGRAM = next(
+CHROMIUM = next(
     (found for name in ("chromium", "chromium-browser", "google-chrome") if (found := shutil.which(name))), None
 )
 START_S_MAX = 60.0
@@ -33,15 +33,15 @@ class Tab:
         self.requests: list[str] = []
         self._connection = connection
         self._numbers = itertools.count(1)
-        self._answers: dict[int, asyncio.Future[dict[str, Any]]] = {}
+        self._responses: dict[int, asyncio.Future[dict[str, Any]]] = {}
 
     async def read(self) -> None:
         """Take in answers and events until the browser is gone."""
         async for message in self._connection:
-            said = json.loads(message)
-            method, params = said.get("method"), said.get("params", {})
-            if "id" in said:
-                self._answers.pop(said["id"]).set_result(said)
+            decoded = json.loads(message)
+            method, params = decoded.get("method"), decoded.get("params", {})
+            if "id" in decoded:
+                self._responses.pop(decoded["id"]).set_result(decoded)
             elif method == "Runtime.exceptionThrown":
                 self.errors.append(str(params["exceptionDetails"]))
             elif method == "Runtime.consoleAPICalled" and params["type"] in ("error", "warning", "assert"):
@@ -56,27 +56,27 @@ class Tab:
     async def call(self, method: str, **params: Any) -> dict[str, Any]:
         """One command of the protocol."""
         number = next(self._numbers)
-        answer = self._answers[number] = asyncio.get_running_loop().create_future()
+        future = self._responses[number] = asyncio.get_running_loop().create_future()
         await self._connection.send(json.dumps({"id": number, "method": method, "params": params}))
-        said = await answer
-        assert "error" not in said, f"{method}: {said}"
-        result: dict[str, Any] = said["result"]
+        response = await future
+        assert "error" not in response, f"{method}: {response}"
+        result: dict[str, Any] = response["result"]
         return result
 
     async def open(self, url: str) -> None:
         """Go to an address."""
         await self.call("Page.navigate", url=url)
 
-    async def run(self, expression: str) -> Any:
+    async def evaluate(self, expression: str) -> Any:
         """The value of a JavaScript expression on the page."""
-        said = await self.call("Runtime.evaluate", expression=expression, returnByValue=True, awaitPromise=True)
-        assert "exceptionDetails" not in said, f"{expression}: {said}"
-        return said["result"].get("value")
+        response = await self.call("Runtime.evaluate", expression=expression, returnByValue=True, awaitPromise=True)
+        assert "exceptionDetails" not in response, f"{expression}: {response}"
+        return response["result"].get("value")
 
     async def wait_for(self, expression: str) -> Any:
         """Wait until an expression is true for the page; returns its value."""
         async with asyncio.timeout(WAIT_S_MAX):
-            while not (value := await self.run(expression)):  # noqa: ASYNC110 – the page tells nobody
+            while not (value := await self.evaluate(expression)):  # noqa: ASYNC110 – the page tells nobody
                 await asyncio.sleep(POLL_S)
         return value
 
@@ -88,7 +88,7 @@ class Tab:
         place = (
             f"(() => {{ const e = {found}; e.scrollIntoView({{block: 'center'}}); const b = e.getBoundingClientRect(); "
         )
-        x, y = await self.run(place + "return [b.x + b.width / 2, b.y + b.height / 2]; })()")
+        x, y = await self.evaluate(place + "return [b.x + b.width / 2, b.y + b.height / 2]; })()")
         for kind in ("mousePressed", "mouseReleased"):
             await self.call("Input.dispatchMouseEvent", type=kind, x=x, y=y, button="left", clickCount=1)
 
@@ -97,32 +97,32 @@ class Tab:
         await self.call("Input.dispatchKeyEvent", type="keyDown", key=key, code=key, text=text)
         await self.call("Input.dispatchKeyEvent", type="keyUp", key=key, code=key)
 
-    async def look(self, width: int, height: int, scheme: str = "light", scale: float = 1.0) -> None:
+    async def set_viewport(self, width: int, height: int, scheme: str = "light", scale: float = 1.0) -> None:
         """Be a screen of this size, in light or dark."""
         size = {"width": width, "height": height, "deviceScaleFactor": scale, "mobile": False}
         await self.call("Emulation.setDeviceMetricsOverride", **size)
         await self.call("Emulation.setScrollbarsHidden", hidden=True)
         await self.call("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": scheme}])
 
-    async def picture(self, path: Path) -> None:
+    async def screenshot(self, path: Path) -> None:
         """Write what is seen to a file; its ending says the format."""
         kind = path.suffix.removeprefix(".")
-        taken = await self.call("Page.captureScreenshot", format=kind)
-        await asyncio.to_thread(path.write_bytes, base64.b64decode(taken["data"]))
+        captured = await self.call("Page.captureScreenshot", format=kind)
+        await asyncio.to_thread(path.write_bytes, base64.b64decode(captured["data"]))
 
 
 @asynccontextmanager
 async def browser() -> AsyncIterator[Tab]:
     """A browser of its own with one empty page, gone afterwards."""
-    assert PROGRAM is not None
+    assert CHROMIUM is not None
     with tempfile.TemporaryDirectory(prefix="fb-chromium-", ignore_cleanup_errors=True) as profile:
         process = await asyncio.create_subprocess_exec(
-            *(PROGRAM, *FLAGS, f"--user-data-dir={profile}", "about:blank"),
+            *(CHROMIUM, *FLAGS, f"--user-data-dir={profile}", "about:blank"),
             stdout=asyncio.subprocess.DEVNULL,
             stderr=asyncio.subprocess.DEVNULL,
         )
         try:
-            async with connect(await _address(Path(profile)), max_size=None, compression=None) as connection:
+            async with connect(await _devtools_url(Path(profile)), max_size=None, compression=None) as connection:
                 tab = Tab(connection)
                 reading = asyncio.create_task(tab.read())
                 for domain in ("Page", "Runtime", "Log", "Network"):
@@ -138,7 +138,7 @@ async def browser() -> AsyncIterator[Tab]:
             await process.wait()
 
 
-async def _address(profile: Path) -> str:
+async def _devtools_url(profile: Path) -> str:
     """Where the protocol of the one page is spoken."""
     async with asyncio.timeout(START_S_MAX):
         port_file = profile / "DevToolsActivePort"

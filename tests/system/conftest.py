@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from flashblocks.actors.cluster.run_directory import run_root
-from tests.system.running import NAME, Cluster, flashblocks
+from tests.system.command_line import NAME, Cluster, flashblocks
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

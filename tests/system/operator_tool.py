@@ -6,10 +6,10 @@ import urllib.request
 from pathlib import Path
 from typing import Any
 
-ANSWER_S_MAX = 10.0
+RESPONSE_S_MAX = 10.0
 
 
-class Refused(Exception):
+class Rejected(Exception):
     """The answer was a JSON-RPC error."""
 
 
@@ -17,11 +17,11 @@ def post(url: str, method: str, *params: Any) -> Any:
     """One JSON-RPC call over HTTP as any client makes it."""
     body = json.dumps({"id": 1, "jsonrpc": "2.0", "method": method, "params": list(params)}).encode()
     request = urllib.request.Request(url, body, {"Content-Type": "application/json"})
-    with urllib.request.urlopen(request, timeout=ANSWER_S_MAX) as response:
-        answer = json.load(response)
-    if "error" in answer:
-        raise Refused(answer["error"]["message"])
-    return answer["result"]
+    with urllib.request.urlopen(request, timeout=RESPONSE_S_MAX) as response:
+        decoded = json.load(response)
+    if "error" in decoded:
+        raise Rejected(decoded["error"]["message"])
+    return decoded["result"]
 
 
 class Sequencer:

@@ -7,25 +7,29 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.running import Cluster, flashblocks
+from tests.system.command_line import Cluster, flashblocks
 
-SHORT = ["hang-op-node", "failing-transactions"]
-ON_THE_NETWORK = "leader-deaf"
+SHORT_DRILLS = ["hang-op-node", "failing-transactions"]
+NETWORK_DRILL = "leader-deaf"
 ALL_S_MAX = 1500
 
 
 @pytest.mark.cluster
 @pytest.mark.long
 @pytest.mark.timeout(300)
-def test_the_short_form_passes_and_its_page_is_kept(cluster: Cluster, tmp_path: Path) -> None:
-    cuts = [ON_THE_NETWORK] if os.geteuid() == 0 and shutil.which("nft") else []
-    run = cluster.run("drill", "run", *SHORT, *cuts, "--tps", "10", "--json", "--report", str(tmp_path), check=False)
+def test_short_drills_pass_and_write_report(cluster: Cluster, tmp_path: Path) -> None:
+    cuts = [NETWORK_DRILL] if os.geteuid() == 0 and shutil.which("nft") else []
+    run = cluster.run(
+        "drill", "run", *SHORT_DRILLS, *cuts, "--tps", "10", "--json", "--report", str(tmp_path), check=False
+    )
     results = json.loads(run.stdout)
-    assert [(one["drill"], one["verdict"]) for one in results] == [(name, "pass") for name in (*SHORT, *cuts)], results
+    assert [(one["drill"], one["verdict"]) for one in results] == [(name, "pass") for name in (*SHORT_DRILLS, *cuts)], (
+        results
+    )
     assert all(one["included"] > 0 and one["kills"] == 1 for one in results)
     again = flashblocks("drill", "report", str(tmp_path), "--json", root=cluster.root)
-    judged = {one["drill"]: one for one in json.loads(again.stdout)}
-    assert [judged[one["drill"]] for one in results] == results  # from the histories alone
+    reevaluated = {one["drill"]: one for one in json.loads(again.stdout)}
+    assert [reevaluated[one["drill"]] for one in results] == results  # from the histories alone
     assert "<svg" in (tmp_path / "report.html").read_text()
 
 

@@ -4,18 +4,18 @@ import asyncio
 
 import pytest
 
-from tests.system.browser import PROGRAM, browser
-from tests.system.running import Cluster
+from tests.system.browser import CHROMIUM, browser
+from tests.system.command_line import Cluster
 
 pytestmark = [
     pytest.mark.cluster,
     pytest.mark.timeout(300),
-    pytest.mark.skipif(PROGRAM is None, reason="no Chromium on this machine (apt-get install chromium)"),
+    pytest.mark.skipif(CHROMIUM is None, reason="no Chromium on this machine (apt-get install chromium)"),
 ]
 
 LEADER = "document.querySelector('.lane.leads strong')?.textContent.replace('▶ ', '')"
 EPOCH = "+(document.querySelector('.lane.leads .badge')?.textContent.match(/\\d+/) ?? 0)"
-TOLD = "[...document.querySelectorAll('.moments li')].map(e => e.textContent).join(' ')"
+EVENT_LOG_TEXT = "[...document.querySelectorAll('.moments li')].map(e => e.textContent).join(' ')"
 
 
 async def test_a_click_kills_the_leader_and_the_next_one_is_shown(cluster: Cluster) -> None:
@@ -27,11 +27,11 @@ async def test_a_click_kills_the_leader_and_the_next_one_is_shown(cluster: Clust
         await asyncio.sleep(1)  # nobody presses sooner, and what comes at once when one begins to look is no news
         await tab.click(".press", "Kill the leader")
         await tab.wait_for(f"{EPOCH} > {epoch}")
-        killed = await tab.wait_for(f"{TOLD}.match(/(sequencer-[0-9])\\/conductor is dead/)?.[1]")
-        await tab.wait_for(f"{TOLD}.includes('leads in epoch')")
+        killed = await tab.wait_for(f"{EVENT_LOG_TEXT}.match(/(sequencer-[0-9])\\/conductor is dead/)?.[1]")
+        await tab.wait_for(f"{EVENT_LOG_TEXT}.includes('leads in epoch')")
         assert await tab.wait_for(LEADER) in {group["name"] for group in cluster.endpoints["groups"]}
-        await tab.wait_for(f"{TOLD}.includes('{killed}/conductor is back and well')")
-        assert await tab.run("[...document.querySelectorAll('.lamp.broken')].map(e => e.textContent)") == []
+        await tab.wait_for(f"{EVENT_LOG_TEXT}.includes('{killed}/conductor is back and well')")
+        assert await tab.evaluate("[...document.querySelectorAll('.lamp.broken')].map(e => e.textContent)") == []
         assert tab.errors == []
         assert {request.partition("://")[2].partition("/")[0] for request in tab.requests} == {url.partition("://")[2]}
 
@@ -47,22 +47,22 @@ async def test_a_transaction_is_looked_up_by_its_hash_with_the_keyboard_alone(cl
             "[...document.querySelectorAll('.past tbody tr')]"
             ".find(e => parseInt(e.querySelector('.number').textContent))?.querySelector('a').textContent"
         )
-        await tab.run(f"{find}.focus()")
+        await tab.evaluate(f"{find}.focus()")
         await tab.call("Input.insertText", text=number)
         await tab.press("Enter", "\r")
         row = "document.querySelector('tbody tr:nth-child(2) a')"
         await tab.wait_for(f"Boolean({row})")
-        await tab.run(f"{row}.focus()")
+        await tab.evaluate(f"{row}.focus()")
         await tab.press("Enter", "\r")
         await tab.wait_for("document.querySelector('h2')?.textContent.includes('sealed')")
         await tab.wait_for("document.querySelectorAll('.way > div').length > 3")
-        assert (await tab.run("location.pathname")).startswith("/tx/0x")
+        assert (await tab.evaluate("location.pathname")).startswith("/tx/0x")
         await sending
         assert tab.errors == []
 
 
 @pytest.mark.long
-async def test_a_drill_is_run_from_the_page_and_played_again(cluster: Cluster) -> None:
+async def test_drill_is_run_and_replayed_from_the_page(cluster: Cluster) -> None:
     async with browser() as tab:
         await tab.open(cluster.endpoints["page"])
         await tab.wait_for("document.querySelector('.drills select')?.value === 'transfer'")
@@ -77,10 +77,10 @@ async def test_a_drill_is_run_from_the_page_and_played_again(cluster: Cluster) -
 
 
 @pytest.mark.long
-async def test_what_is_restarted_comes_back(cluster: Cluster) -> None:
+async def test_restarted_component_recovers(cluster: Cluster) -> None:
     async with browser() as tab:
         await tab.open(cluster.endpoints["page"])
         await tab.wait_for(LEADER)
         await tab.click(".part", "ingress-0")
         await tab.click("dialog .press", "Restart")
-        await tab.wait_for(f"{TOLD}.includes('ingress-0/ingress is back and well')")
+        await tab.wait_for(f"{EVENT_LOG_TEXT}.includes('ingress-0/ingress is back and well')")

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.system.running import FLASHBLOCKS, NAME, Cluster
+from tests.system.command_line import FLASHBLOCKS, NAME, Cluster
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(300)]
 
@@ -16,9 +16,9 @@ SOAK_GRACE_S = 120
 MIX = ("--mix", "transfer,erc20")
 
 
-def load(cluster: Cluster, *words: str, timeout_s: float) -> dict[str, Any]:
+def load(cluster: Cluster, *arguments: str, timeout_s: float) -> dict[str, Any]:
     environment = {**os.environ, "FLASHBLOCKS_RUN_ROOT": str(cluster.root)}
-    command = [FLASHBLOCKS, "load", "--name", NAME, *MIX, *words, "--json"]
+    command = [FLASHBLOCKS, "load", "--name", NAME, *MIX, *arguments, "--json"]
     done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=timeout_s, check=False)
     assert done.returncode == 0, f"{done.stdout}{done.stderr}"
     report: dict[str, Any] = json.loads(done.stdout)
@@ -31,7 +31,7 @@ def assert_nothing_lost(report: dict[str, Any], count: int) -> None:
     assert report["refused"] == report["unknown"] == report["not_sent_in_time"] == 0, report
 
 
-def test_a_burst_of_a_thousand_is_taken_in_and_sealed_whole(cluster: Cluster) -> None:
+def test_burst_of_1000_is_fully_sealed(cluster: Cluster) -> None:
     assert_nothing_lost(load(cluster, "--burst", "1000", timeout_s=200), 1000)
 
 
@@ -42,6 +42,6 @@ def test_a_burst_of_a_thousand_is_taken_in_and_sealed_whole(cluster: Cluster) ->
         pytest.param(200, SOAK_S, marks=[pytest.mark.soak, pytest.mark.timeout(SOAK_S + 3 * SOAK_GRACE_S)], id="soak"),
     ],
 )
-def test_a_steady_rate_is_sealed_whole(cluster: Cluster, tps: int, seconds: int) -> None:
+def test_steady_load_is_fully_sealed(cluster: Cluster, tps: int, seconds: int) -> None:
     report = load(cluster, "--tps", str(tps), "--duration", str(seconds), timeout_s=seconds + SOAK_GRACE_S)
     assert_nothing_lost(report, tps * seconds)

@@ -7,14 +7,14 @@ from typing import TypeVar
 
 import pytest
 
-from tests.system.operator_tool import Network, Refused, Sequencer
-from tests.system.running import NAME, Cluster
+from tests.system.command_line import NAME, Cluster
+from tests.system.operator_tool import Network, Rejected, Sequencer
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
 
 T = TypeVar("T")
 WAIT_S_MAX = 60.0
-STILL_S = 3.0
+HALT_CHECK_S = 3.0
 """A stopped chain is one without a block in this time; a block takes two seconds."""
 
 
@@ -23,28 +23,28 @@ def network(cluster: Cluster) -> Network:
     return Network(Path(cluster.endpoints["data_dir"]) / "op-conductor-ops.toml", NAME)
 
 
-def eventually(ask: Callable[[], T | None], what: str) -> T:
+def eventually(poll: Callable[[], T | None], what: str) -> T:
     deadline = time.monotonic() + WAIT_S_MAX
-    while (found := ask()) is None:
+    while (found := poll()) is None:
         assert time.monotonic() < deadline, what
         time.sleep(0.1)
     return found
 
 
-def leading(network: Network) -> Sequencer:
+def wait_for_leader(network: Network) -> Sequencer:
     """The leader, once it alone sequences and every group is healthy: a young cluster still changes its mind."""
 
-    def ask() -> Sequencer | None:
+    def poll() -> Sequencer | None:
         leader = network.leader()
         if leader is None or not all(each.conductor("sequencerHealthy") for each in network.sequencers):
             return None
-        alone = [each.name for each in network.sequencers if each.admin("sequencerActive")] == [leader.name]
-        return leader if alone and network.leader() is leader else None
+        sole_sequencer = [each.name for each in network.sequencers if each.admin("sequencerActive")] == [leader.name]
+        return leader if sole_sequencer and network.leader() is leader else None
 
-    return eventually(ask, "no healthy cluster with one that leads and sequences")
+    return eventually(poll, "no healthy cluster with one that leads and sequences")
 
 
-def grows(network: Network) -> None:
+def wait_for_new_blocks(network: Network) -> None:
     """Two further blocks on every op-node."""
     wanted = max(each.unsafe_head()[0] for each in network.sequencers) + 2
     eventually(
@@ -53,18 +53,18 @@ def grows(network: Network) -> None:
     )
 
 
-def fit(network: Network, leader: Sequencer) -> Sequencer:
+def wait_for_healthy_follower(network: Network, leader: Sequencer) -> Sequencer:
     """A healthy follower."""
 
-    def ask() -> Sequencer | None:
+    def poll() -> Sequencer | None:
         others = (each for each in network.sequencers if each.name != leader.name)
         return next((each for each in others if each.conductor("sequencerHealthy")), None)
 
-    return eventually(ask, "no follower is healthy")
+    return eventually(poll, "no follower is healthy")
 
 
 def test_status(network: Network) -> None:
-    leader = leading(network)
+    leader = wait_for_leader(network)
     for each in network.sequencers:
         assert each.conductor("active") is True
         assert each.conductor("leader") is (each.name == leader.name)
@@ -78,16 +78,16 @@ def test_status(network: Network) -> None:
 
 
 def test_transfer_leader(network: Network) -> None:
-    before = leading(network)
-    target = fit(network, before)
+    before = wait_for_leader(network)
+    target = wait_for_healthy_follower(network, before)
     before.conductor("transferLeaderToServer", target.name, target.raft_addr)
-    assert leading(network).name == target.name
-    with pytest.raises(Refused, match="not the leader"):
+    assert wait_for_leader(network).name == target.name
+    with pytest.raises(Rejected, match="not the leader"):
         before.conductor("transferLeaderToServer", target.name, target.raft_addr)
 
 
 def test_pause_halt_force_active_and_resume(network: Network) -> None:
-    leader = leading(network)
+    leader = wait_for_leader(network)
     for each in network.sequencers:
         each.conductor("pause")
     assert not any(each.conductor("active") for each in network.sequencers)
@@ -98,29 +98,29 @@ def test_pause_halt_force_active_and_resume(network: Network) -> None:
     assert network.active() is None
     head = active.unsafe_head()
     assert head[1] == stopped_at
-    time.sleep(STILL_S)
+    time.sleep(HALT_CHECK_S)
     assert active.unsafe_head() == head
 
     leader.admin("startSequencer", stopped_at)
-    grows(network)
+    wait_for_new_blocks(network)
     for each in network.sequencers:
         each.conductor("resume")
     assert all(each.conductor("active") for each in network.sequencers)
-    grows(network)
+    wait_for_new_blocks(network)
 
 
 def test_the_chain_resumes_when_a_halted_cluster_is_only_resumed(network: Network) -> None:
-    leader = leading(network)
+    leader = wait_for_leader(network)
     for each in network.sequencers:
         each.conductor("pause")
     leader.admin("stopSequencer")
     for each in network.sequencers:
         each.conductor("resume")
-    grows(network)
+    wait_for_new_blocks(network)
 
 
 def test_override_leader_and_back(network: Network) -> None:
-    other = fit(network, leading(network))
+    other = wait_for_healthy_follower(network, wait_for_leader(network))
     other.conductor("overrideLeader", True)
     assert other.conductor("leader") is True
     other.conductor("overrideLeader", False)
@@ -128,28 +128,28 @@ def test_override_leader_and_back(network: Network) -> None:
 
 
 def test_set_rollup_boost_mode(network: Network) -> None:
-    other = fit(network, leading(network))
+    other = wait_for_healthy_follower(network, wait_for_leader(network))
     assert other.boost("setExecutionMode", {"execution_mode": "dry_run"}) == {"execution_mode": "dry_run"}
     assert other.boost("getExecutionMode") == {"execution_mode": "dry_run"}
     assert other.boost("setExecutionMode", "enabled") == {"execution_mode": "enabled"}
 
 
 def test_update_cluster_membership_and_remove_server(network: Network) -> None:
-    leader = leading(network)
+    leader = wait_for_leader(network)
     for each in network.sequencers:
         leader.conductor("addServerAsVoter", each.name, each.raft_addr, 0)  # all there: nothing to do
     assert leader.conductor("clusterMembership")["version"] == 1
-    with pytest.raises(Refused, match="transfer leadership first"):
+    with pytest.raises(Rejected, match="transfer leadership first"):
         leader.conductor("removeServer", leader.name, 0)
-    with pytest.raises(Refused, match="no members without a vote"):
+    with pytest.raises(Rejected, match="no members without a vote"):
         leader.conductor("addServerAsNonvoter", "newcomer", network.sequencers[0].raft_addr, 0)
 
-    removed = fit(network, leader)
+    removed = wait_for_healthy_follower(network, leader)
     leader.conductor("removeServer", removed.name, 0)
     left = leader.conductor("clusterMembership")
     assert (len(left["servers"]), left["version"]) == (len(network.sequencers) - 1, 2)
-    with pytest.raises(Refused, match="configuration changed since 1"):
+    with pytest.raises(Rejected, match="configuration changed since 1"):
         leader.conductor("addServerAsVoter", removed.name, removed.raft_addr, 1)
     leader.conductor("addServerAsVoter", removed.name, removed.raft_addr, 2)
-    grows(network)  # the one that was away, too
+    wait_for_new_blocks(network)  # the one that was away, too
     assert len(removed.conductor("clusterMembership")["servers"]) == len(network.sequencers)

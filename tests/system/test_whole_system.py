@@ -11,12 +11,12 @@ from web3 import Web3
 from web3.types import RPCEndpoint
 
 from tests.clients.first_transaction import first_transactions
-from tests.system.running import Cluster
+from tests.system.command_line import Cluster
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
 
 DEPOSIT_S_MAX = 40.0  # an L1 block lasts 12 s
-FIT_S_MAX = 30.0
+READY_S_MAX = 30.0
 ACTORS = ["conductor", "op-node", "rollup-boost", "builder", "fallback-el"]
 
 
@@ -41,8 +41,8 @@ def test_a_new_users_transactions_are_preconfirmed_and_sealed(cluster: Cluster) 
     assert report["transfers"] == 20
 
 
-def test_one_leads_and_everybody_is_healthy(cluster: Cluster) -> None:
-    deadline = time.monotonic() + FIT_S_MAX
+def test_one_group_leads_and_all_are_healthy(cluster: Cluster) -> None:
+    deadline = time.monotonic() + READY_S_MAX
     while (done := cluster.run("status", "--json", check=False)).returncode != 0:  # somebody does not answer yet
         assert time.monotonic() < deadline, done.stdout + done.stderr
         time.sleep(0.2)
@@ -64,8 +64,8 @@ def test_an_injected_deposit_is_minted(cluster: Cluster) -> None:
     rpc = Web3(Web3.HTTPProvider(cluster.endpoints["rpc"]["http"]))
     receiver = rpc.eth.account.create().address
     deposit = {"from": receiver, "to": receiver, "mint": hex(10**18), "value": "0x0"}
-    answer = op_node.provider.make_request(RPCEndpoint("flashblocks_injectDeposit"), [deposit])
-    assert "error" not in answer, answer
+    response = op_node.provider.make_request(RPCEndpoint("flashblocks_injectDeposit"), [deposit])
+    assert "error" not in response, response
     deadline = time.monotonic() + DEPOSIT_S_MAX
     while rpc.eth.get_balance(receiver, "latest") != 10**18:
         assert time.monotonic() < deadline, "the deposit was not executed"
@@ -81,22 +81,26 @@ def test_nothing_seen_is_lost_when_an_actor_of_the_leader_is_killed(cluster: Clu
     assert os.path.exists(f"/proc/{result['runs'][0]['pid']}") is False
 
 
-def fit_follower(cluster: Cluster) -> str:
+def ready_follower(cluster: Cluster) -> str:
     """A group that is fit to lead: the drills before this test have only just hurt some of them."""
-    deadline = time.monotonic() + FIT_S_MAX
+    deadline = time.monotonic() + READY_S_MAX
     while True:
         status = json.loads(cluster.run("status", "--json", check=False).stdout)  # 3 while somebody does not answer
         for group in status["groups"]:
-            said = group["actors"]["conductor"]["status"] or {}
-            if (said.get("role"), said.get("health"), said.get("readiness")) == ("follower", "healthy", "ready"):
+            conductor = group["actors"]["conductor"]["status"] or {}
+            if (conductor.get("role"), conductor.get("health"), conductor.get("readiness")) == (
+                "follower",
+                "healthy",
+                "ready",
+            ):
                 return str(group["name"])
         assert time.monotonic() < deadline, "no follower is fit to lead"
         time.sleep(0.2)
 
 
-def test_leadership_can_be_handed_over(cluster: Cluster) -> None:
+def test_leadership_can_be_transferred(cluster: Cluster) -> None:
     before = cluster.json("leader", "show")
-    target = fit_follower(cluster)
+    target = ready_follower(cluster)
     cluster.run("leader", "transfer", "--to", target)
     after = cluster.json("leader", "show")
     assert after["group"] == target

@@ -10,7 +10,7 @@ from flashblocks import story
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.conductor import transcript
 from flashblocks.conductor.catch_up import envelope_of
-from tests.actors.group_under_test import Cluster, Group, Listener, cluster
+from tests.actors.group_under_test import Cluster, Group, StreamObserver, cluster
 from tests.waiting import POLL_S, until
 
 
@@ -55,7 +55,7 @@ async def wait_for_new_leader(deployment: Cluster, old: Group) -> Group:
     return await until(lambda: deployment.leader if deployment.leader is not old else None, "another leader")
 
 
-async def wait_for_stream_progress(listener: Listener) -> None:
+async def wait_for_stream_progress(listener: StreamObserver) -> None:
     seen = len(listener.order)
     await until(lambda: len(listener.order) > seen + 2, "the stream goes on")
 
@@ -64,7 +64,7 @@ async def wait_until_caught_up(group: Group) -> None:
     await until(lambda: group.conductor.component.raft.caught_up, "the killed one is back")
 
 
-async def assert_nothing_lost(deployment: Cluster, listener: Listener) -> None:
+async def assert_nothing_lost(deployment: Cluster, listener: StreamObserver) -> None:
     seen = len(listener.order)
     await until(lambda: len(listener.order) > seen + 3, "the stream goes on")
     await wait_until_in_sync(deployment)
@@ -73,7 +73,7 @@ async def assert_nothing_lost(deployment: Cluster, listener: Listener) -> None:
 
 
 async def test_planned_transfer_loses_no_flashblocks(tmp_path: Path) -> None:
-    async with cluster(tmp_path, 3) as deployment, Listener(deployment) as listener:
+    async with cluster(tmp_path, 3) as deployment, StreamObserver(deployment) as listener:
         await until(lambda: len(listener.order) > 5, "flashblocks")
         for _ in range(2):
             leader = await wait_for_leader(deployment)
@@ -90,7 +90,7 @@ async def test_planned_transfer_loses_no_flashblocks(tmp_path: Path) -> None:
 
 
 async def test_killing_leader_conductor_loses_no_flashblocks(tmp_path: Path) -> None:
-    async with cluster(tmp_path, 3) as deployment, Listener(deployment) as listener:
+    async with cluster(tmp_path, 3) as deployment, StreamObserver(deployment) as listener:
         await until(lambda: len(listener.order) > 5, "flashblocks")
         for _ in range(2):
             leader = await wait_for_leader(deployment)
@@ -105,7 +105,7 @@ async def test_killing_leader_conductor_loses_no_flashblocks(tmp_path: Path) -> 
 
 
 async def test_chain_continues_after_all_conductors_restart(tmp_path: Path) -> None:
-    async with cluster(tmp_path, 3) as deployment, Listener(deployment) as listener:
+    async with cluster(tmp_path, 3) as deployment, StreamObserver(deployment) as listener:
         await until(lambda: len(listener.order) > 15, "flashblocks")
         for group in deployment.groups:
             await group.kill_conductor()
@@ -134,7 +134,7 @@ async def with_stable_leader(deployment: Cluster, scenario: Callable[[Group], Aw
         try:
             return await scenario(leader)
         except (AssertionError, RpcRejected, pytest.fail.Exception):
-            if leader.leads and (term, epoch) == (raft.term, leader.conductor.component.control.core.epoch):
+            if leader.is_leader and (term, epoch) == (raft.term, leader.conductor.component.control.core.epoch):
                 raise
     pytest.fail("no leader stayed for as long as the questions take")
 
@@ -189,7 +189,7 @@ async def exercise_operator_rpc(deployment: Cluster, leader: Group, follower: Gr
         await at_leader.call(
             "conductor_transferLeaderToServer", follower.name, follower.settings.raft_peers[follower.name]
         )
-        await until(lambda: follower.leads and follower.sequences, "the chosen one leads")
+        await until(lambda: follower.is_leader and follower.is_sequencing, "the chosen one leads")
 
 
 async def test_operator_rpc_matches_op_conductor(tmp_path: Path) -> None:
@@ -203,7 +203,7 @@ async def test_operator_rpc_matches_op_conductor(tmp_path: Path) -> None:
 
 
 async def test_paused_conductor_transfers_leadership_it_receives(tmp_path: Path) -> None:
-    async with cluster(tmp_path, 3) as deployment, Listener(deployment) as listener:
+    async with cluster(tmp_path, 3) as deployment, StreamObserver(deployment) as listener:
         leader = await wait_for_leader(deployment)
         await wait_until_in_sync(deployment)
         paused = next(group for group in deployment.groups if group is not leader)
@@ -218,14 +218,14 @@ async def test_paused_conductor_transfers_leadership_it_receives(tmp_path: Path)
 
 
 async def test_no_transfer_while_all_peers_are_paused_and_resumed_peer_takes_over(tmp_path: Path) -> None:
-    async with cluster(tmp_path, 3) as deployment, Listener(deployment) as listener, AsyncExitStack() as stack:
+    async with cluster(tmp_path, 3) as deployment, StreamObserver(deployment) as listener, AsyncExitStack() as stack:
         rpcs = {each.name: await stack.enter_async_context(operator_client(each)) for each in deployment.groups}
 
         async def scenario(leader: Group) -> None:
             core = leader.conductor.component.control.core
             for name, rpc in rpcs.items():
                 await rpc.call("conductor_resume" if name == leader.name else "conductor_pause")
-            await until(lambda: core.transfers.no_eligible_target or not leader.leads, "the leader knows")
+            await until(lambda: core.transfers.no_eligible_target or not leader.is_leader, "the leader knows")
             with pytest.raises(RpcRejected, match="no other member is fit to lead"):
                 await rpcs[leader.name].call("conductor_transferLeader")
 
@@ -234,8 +234,8 @@ async def test_no_transfer_while_all_peers_are_paused_and_resumed_peer_takes_ove
         others = [group for group in deployment.groups if group is not leader]
         await wait_for_stream_progress(listener)
         await leader.kill_conductor()
-        await until(lambda: any(group.leads for group in others), "one of those that are paused is elected")
-        waiting = next(group for group in others if not group.leads)
+        await until(lambda: any(group.is_leader for group in others), "one of those that are paused is elected")
+        waiting = next(group for group in others if not group.is_leader)
         await rpcs[waiting.name].call("conductor_resume")
         await until(lambda: deployment.leader is waiting, "the resumed one leads")
         await leader.start_conductor()
@@ -252,7 +252,7 @@ async def test_paused_conductor_does_not_restart_sequencer(tmp_path: Path) -> No
         assert await rpc.call("conductor_active") is False
         stopped_at = group.head
         await until(lambda: not group.conductor.component.control.core.control.active, "the conductor knows")
-        assert not group.sequences
+        assert not group.is_sequencing
         await rpc.call("conductor_resume")
         await until(lambda: group.head > stopped_at, "it goes on after resume")
         await rpc.close()

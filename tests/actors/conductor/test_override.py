@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from flashblocks.replicated_state.commands import EpochClaimed
-from tests.actors.group_under_test import Cluster, Group, Listener, cluster
+from tests.actors.group_under_test import Cluster, Group, StreamObserver, cluster
 from tests.waiting import until
 
 
@@ -35,7 +35,7 @@ async def lose_quorum(deployment: Cluster) -> Group:
     for group in deployment.groups:
         if group is not leader:
             await group.kill_conductor()
-    await until(lambda: not leader.leads and not leader.sequences, "the leader stops")
+    await until(lambda: not leader.is_leader and not leader.is_sequencing, "the leader stops")
     return leader
 
 
@@ -45,12 +45,12 @@ async def restart_conductors(deployment: Cluster) -> None:
             await group.start_conductor()
 
 
-async def wait_for_stream_progress(listener: Listener, frames: int = 25) -> None:
+async def wait_for_stream_progress(listener: StreamObserver, frames: int = 25) -> None:
     seen = len(listener.order)
     await until(lambda: len(listener.order) >= seen + frames, "the stream goes on")
 
 
-async def assert_converged(deployment: Cluster, listener: Listener) -> None:
+async def assert_converged(deployment: Cluster, listener: StreamObserver) -> None:
     """Somebody leads with a majority, everybody follows, and nothing that was streamed is contradicted."""
     await until(
         lambda: deployment.leader is not None and deployment.leader.conductor.component.raft.is_leader, "a leader"
@@ -62,14 +62,14 @@ async def assert_converged(deployment: Cluster, listener: Listener) -> None:
 
 
 async def test_stream_continues_standalone_and_quorum_later_commits_it(tmp_path: Path) -> None:
-    async with cluster(tmp_path, 3) as deployment, Listener(deployment) as listener:
+    async with cluster(tmp_path, 3) as deployment, StreamObserver(deployment) as listener:
         standalone = await lose_quorum(deployment)
         block = standalone.conductor.component.raft.replicated_state.open_block
         await call_once(standalone.rpc(), "conductor_overrideLeader", True)
         assert await call_once(standalone.rpc(), "conductor_leader") is True
         assert (await call_once(standalone.rpc(), "conductor_leaderWithID"))["addr"] == "N/A"
         await wait_for_stream_progress(listener)
-        assert standalone.sequences
+        assert standalone.is_sequencing
         assert standalone.conductor.component.raft.replicated_state.head_number == block.number - 1
         assert standalone.head > block.number
         assert standalone.conductor.component.status()["role"] == "overridden"
@@ -77,7 +77,7 @@ async def test_stream_continues_standalone_and_quorum_later_commits_it(tmp_path:
         assert {(block.number, entry.index) for entry in block.entries} <= set(streamed)
         await restart_conductors(deployment)
         await until(
-            lambda: standalone.conductor.component.raft.is_leader and standalone.leads, "it leads with a majority"
+            lambda: standalone.conductor.component.raft.is_leader and standalone.is_leader, "it leads with a majority"
         )
         await call_once(standalone.rpc(), "conductor_overrideLeader", False)
         await wait_for_stream_progress(listener, 5)
@@ -87,13 +87,13 @@ async def test_stream_continues_standalone_and_quorum_later_commits_it(tmp_path:
 @pytest.mark.slow
 async def test_upstream_manual_recovery_runbook_works(tmp_path: Path) -> None:
     """Runbook: everything paused, both overrides, admin_startSequencer; then the reverse, with a new op-node."""
-    async with cluster(tmp_path, 3) as deployment, Listener(deployment) as listener:
+    async with cluster(tmp_path, 3) as deployment, StreamObserver(deployment) as listener:
         standalone = await lose_quorum(deployment)
         await call_once(standalone.rpc(), "conductor_pause")
         await call_once(standalone.rpc(), "conductor_overrideLeader", True)
         await call_once(standalone.op_node_rpc(), "admin_overrideLeader")
         head = (await call_once(standalone.op_node_rpc(), "optimism_syncStatus"))["unsafe_l2"]["hash"]
-        assert not standalone.sequences, "a paused conductor starts nothing"
+        assert not standalone.is_sequencing, "a paused conductor starts nothing"
         await call_once(standalone.op_node_rpc(), "admin_startSequencer", head)
         await wait_for_stream_progress(listener)
         await call_once(standalone.op_node_rpc(), "admin_stopSequencer")
@@ -107,12 +107,12 @@ async def test_upstream_manual_recovery_runbook_works(tmp_path: Path) -> None:
 
 
 async def test_override_ended_before_quorum_returns_keeps_its_blocks(tmp_path: Path) -> None:
-    async with cluster(tmp_path, 3) as deployment, Listener(deployment) as listener:
+    async with cluster(tmp_path, 3) as deployment, StreamObserver(deployment) as listener:
         standalone = await lose_quorum(deployment)
         await call_once(standalone.rpc(), "conductor_overrideLeader", True)
         await wait_for_stream_progress(listener)
         await call_once(standalone.rpc(), "conductor_overrideLeader", False)
-        await until(lambda: not standalone.sequences and not standalone.leads, "it stops")
+        await until(lambda: not standalone.is_sequencing and not standalone.is_leader, "it stops")
         kept = standalone.head
         await restart_conductors(deployment)
         await assert_converged(deployment, listener)
@@ -120,7 +120,7 @@ async def test_override_ended_before_quorum_returns_keeps_its_blocks(tmp_path: P
 
 
 async def test_override_with_quorum_only_changes_rpc_responses(tmp_path: Path) -> None:
-    async with cluster(tmp_path, 3) as deployment, Listener(deployment) as listener:
+    async with cluster(tmp_path, 3) as deployment, StreamObserver(deployment) as listener:
         leader = await until(lambda: deployment.leader, "a leader")
         await wait_until_in_sync(deployment)
         follower = next(group for group in deployment.groups if group is not leader)
@@ -129,7 +129,7 @@ async def test_override_with_quorum_only_changes_rpc_responses(tmp_path: Path) -
             assert await call_once(group.rpc(), "conductor_leaderOverridden") is True
             assert not group.conductor.component.state_selector.override_active
         await wait_for_stream_progress(listener, 12)
-        assert not follower.sequences
+        assert not follower.is_sequencing
         for group in (leader, follower):
             await call_once(group.rpc(), "conductor_overrideLeader", False)
         await assert_converged(deployment, listener)
@@ -138,7 +138,7 @@ async def test_override_with_quorum_only_changes_rpc_responses(tmp_path: Path) -
 @pytest.mark.slow
 async def test_standalone_blocks_that_quorum_cannot_adopt_are_replaced(tmp_path: Path) -> None:
     """The lone conductor dies with what only it had; its execution client is on a chain that nobody else has."""
-    async with cluster(tmp_path, 3) as deployment, Listener(deployment) as listener:
+    async with cluster(tmp_path, 3) as deployment, StreamObserver(deployment) as listener:
         standalone = await lose_quorum(deployment)
         first = standalone.conductor.component.raft.replicated_state.head_number + 1
         await call_once(standalone.rpc(), "conductor_overrideLeader", True)
@@ -160,7 +160,7 @@ async def test_standalone_blocks_that_quorum_cannot_adopt_are_replaced(tmp_path:
 
 @pytest.mark.slow
 async def test_override_works_again_after_conductor_restart(tmp_path: Path) -> None:
-    async with cluster(tmp_path, 3) as deployment, Listener(deployment) as listener:
+    async with cluster(tmp_path, 3) as deployment, StreamObserver(deployment) as listener:
         standalone = await lose_quorum(deployment)
         await call_once(standalone.rpc(), "conductor_overrideLeader", True)
         await wait_for_stream_progress(listener)
@@ -173,7 +173,7 @@ async def test_override_works_again_after_conductor_restart(tmp_path: Path) -> N
 
 
 async def test_claim_by_another_leader_ends_override_immediately(tmp_path: Path) -> None:
-    async with cluster(tmp_path, 3) as deployment, Listener(deployment) as listener:
+    async with cluster(tmp_path, 3) as deployment, StreamObserver(deployment) as listener:
         standalone = await lose_quorum(deployment)
         await call_once(standalone.rpc(), "conductor_overrideLeader", True)
         await wait_for_stream_progress(listener, 5)
@@ -182,7 +182,7 @@ async def test_claim_by_another_leader_ends_override_immediately(tmp_path: Path)
             standalone.conductor.component.state_selector,
         )
         override._on_state_change(EpochClaimed(state_selector.replicated_state.epoch + 1, "sequencer-9"), False)
-        assert not standalone.leads and not state_selector.override_active
+        assert not standalone.is_leader and not state_selector.override_active
         assert await call_once(standalone.rpc(), "conductor_leaderOverridden") is False
         assert await call_once(standalone.rpc(), "conductor_leader") is False
-        await until(lambda: not standalone.sequences, "its op-node is stopped")
+        await until(lambda: not standalone.is_sequencing, "its op-node is stopped")

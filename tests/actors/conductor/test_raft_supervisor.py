@@ -13,7 +13,7 @@ import structlog
 from flashblocks.chaos.full_disk import fill_file_system
 from flashblocks.raft.node import LeadershipTransferred
 from flashblocks.replicated_state.commands import ENTRY_SIZE_BYTES_MAX, Append
-from tests.actors.group_under_test import Cluster, Group, Listener, cluster
+from tests.actors.group_under_test import Cluster, Group, StreamObserver, cluster
 from tests.waiting import until
 
 DISK_BYTES = 160 * 1024 * 1024  # a segment, what must remain free, and some room
@@ -39,7 +39,7 @@ async def wait_for_leader(deployment: Cluster) -> Group:
     return await until(lambda: deployment.leader, "a leader")
 
 
-def stream_progress_check(listener: Listener) -> Callable[[], bool]:
+def stream_progress_check(listener: StreamObserver) -> Callable[[], bool]:
     published = len(listener.order)
     return lambda: len(listener.order) > published + 5
 
@@ -48,21 +48,21 @@ def stream_progress_check(listener: Listener) -> Callable[[], bool]:
 @pytest.mark.timeout(120)
 async def test_leader_with_full_disk_steps_down_and_rejoins_when_space_is_freed(tmp_path: Path) -> None:
     with small_disk(tmp_path / "sequencer-0"):
-        async with cluster(tmp_path, 3) as deployment, Listener(deployment) as listener:
+        async with cluster(tmp_path, 3) as deployment, StreamObserver(deployment) as listener:
             victim = deployment.groups[0]
             await until(lambda: all(group.conductor.component.raft.caught_up for group in deployment.groups))
             first = await wait_for_leader(deployment)
             if first is not victim:
                 moved = await first.conductor.component.raft.transfer_leadership(victim.name, RAFT_S_MAX)
                 assert isinstance(moved, LeadershipTransferred)
-            await until(lambda: victim.leads and victim.sequences, "the victim leads")
+            await until(lambda: victim.is_leader and victim.is_sequencing, "the victim leads")
             ballast = tmp_path / "sequencer-0" / "ballast"
             fill_file_system(ballast)
             conductor = victim.conductor.component
             while not conductor.raft.disk_full:  # refused or not, each is in the log, until a new segment is needed
                 await conductor.raft.propose(LARGE_APPEND, RAFT_S_MAX)
                 await asyncio.sleep(0.05)
-            await until(lambda: not victim.sequences, "the group whose disk is full does not sequence")
+            await until(lambda: not victim.is_sequencing, "the group whose disk is full does not sequence")
             await until(lambda: deployment.leader is not None and deployment.leader is not victim, "another one leads")
             await until(stream_progress_check(listener), "the stream goes on")
             assert not victim.conductor.task.done()

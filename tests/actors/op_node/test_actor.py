@@ -21,7 +21,7 @@ from flashblocks.tracing.logs import get_logger
 from flashblocks.wire.engine import Envelope
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import RpcError
-from tests.actors.group_under_test import Running
+from tests.actors.group_under_test import RunningComponent
 from tests.actors.rollup_boost.scripted_boost import ScriptedBoost
 from tests.ports import free_ports
 from tests.waiting import until
@@ -78,7 +78,7 @@ class OpNodeHarness:
         self.engine = ScriptedBoost(GENESIS_HASH, genesis_time, log=self.log)
         self.conductor = ScriptedConductor()
         self.port = overrides.pop("rpc_port", 0) or free_ports(1)[0]
-        self.running: Running | None = None
+        self.running: RunningComponent | None = None
         self.rpc = RpcClient(f"http://127.0.0.1:{self.port}")
 
     @property
@@ -99,7 +99,7 @@ class OpNodeHarness:
             block_time_s=1,
             **self.overrides,
         )
-        self.running = Running(OpNode(settings, self.log))
+        self.running = RunningComponent(OpNode(settings, self.log))
         await self.running.start()
 
     async def stop(self) -> None:

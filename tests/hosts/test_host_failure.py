@@ -5,13 +5,13 @@ import pytest
 from flashblocks.chaos.drill import FaultContext
 from tests.clients.first_transaction import first_transactions
 from tests.hosts.deployment import EDGE, HEAD, SEQUENCERS, Deployment
-from tests.hosts.drilling import drilled
+from tests.hosts.drills import run_drill
 from tests.hosts.host_faults import HostKilled
 
 pytestmark = [pytest.mark.hosts, pytest.mark.timeout(900)]
 
 
-def test_each_group_has_a_host_of_its_own_and_the_head_has_nothing(deployment: Deployment) -> None:
+def test_each_group_has_its_own_host_and_head_runs_no_actors(deployment: Deployment) -> None:
     homes = [deployment.host_of(group["name"]).name for group in deployment.endpoints["groups"]]
     assert sorted(homes) == sorted(SEQUENCERS)
     for group in deployment.endpoints["groups"]:
@@ -29,11 +29,11 @@ def test_transactions_are_preconfirmed_and_sealed(deployment: Deployment) -> Non
     assert report["transfers"] == 10
 
 
-async def test_nothing_seen_is_lost_when_the_leaders_host_dies_and_it_comes_back_level(deployment: Deployment) -> None:
+async def test_leader_host_failure_loses_nothing_and_host_resyncs(deployment: Deployment) -> None:
     def fault(scene: FaultContext) -> HostKilled:
         return HostKilled(deployment, scene, scene.leader)
 
-    result = await drilled(deployment, "leader's host killed", fault)
+    result = await run_drill(deployment, "leader's host killed", fault)
     assert result.verdict == "pass", result.violations
     assert result.runs[0].leader != result.runs[0].new_leader
     assert result.transactions > 0

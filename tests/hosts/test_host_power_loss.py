@@ -10,19 +10,19 @@ import pytest
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from tests.clients.first_transaction import first_transactions
-from tests.hosts.deployment import EDGE, FIGURES, HEAD, SEQUENCERS, Deployment
+from tests.hosts.deployment import EDGE, HEAD, MEASUREMENTS, SEQUENCERS, Deployment
 from tests.hosts.host_faults import boot_and_join
 
 pytestmark = [pytest.mark.hosts, pytest.mark.slow, pytest.mark.timeout(900)]
 
-BACK_S_MAX = 300.0
-ANSWER_S_MAX = 2.0
+RECOVERY_S_MAX = 300.0
+RESPONSE_S_MAX = 2.0
 POLL_S = 0.5
 
 
 async def head_number(url: str) -> int:
     """The newest block of an Ethereum RPC; -1 when it does not answer."""
-    client = RpcClient(url, timeout_s=ANSWER_S_MAX)
+    client = RpcClient(url, timeout_s=RESPONSE_S_MAX)
     try:
         return int(str(await client.call("eth_blockNumber")), 16)
     except (RpcNoResponse, RpcRejected):
@@ -31,60 +31,62 @@ async def head_number(url: str) -> int:
         await client.close()
 
 
-async def newest(urls: Sequence[str]) -> int:
+async def highest_block(urls: Sequence[str]) -> int:
     """The newest block any of them has."""
     return max(await asyncio.gather(*(head_number(url) for url in urls)))
 
 
-async def wait_until_beyond(urls: Sequence[str], number: int) -> None:
+async def wait_for_block_after(urls: Sequence[str], number: int) -> None:
     """Wait until one of them has a block after *number*."""
-    deadline = time.monotonic() + BACK_S_MAX
-    while (found := await newest(urls)) <= number:
+    deadline = time.monotonic() + RECOVERY_S_MAX
+    while (found := await highest_block(urls)) <= number:
         assert time.monotonic() < deadline, f"the newest block is {found}, it was {number}"
         await asyncio.sleep(POLL_S)
 
 
-async def wait_until_written(deployment: Deployment) -> None:
+async def wait_for_endpoints_file(deployment: Deployment) -> None:
     """Wait until the keeper has written endpoints.json again."""
-    deadline = time.monotonic() + BACK_S_MAX
+    deadline = time.monotonic() + RECOVERY_S_MAX
     while not deployment.endpoints_path.exists():
         assert time.monotonic() < deadline, "no keeper writes endpoints.json"
         await asyncio.sleep(POLL_S)
 
 
-async def test_the_chain_goes_on_when_every_host_was_off_and_one_stays_off(deployment: Deployment) -> None:
+async def test_chain_resumes_after_power_loss_with_one_host_down(deployment: Deployment) -> None:
     machines, endpoints = deployment.machines, deployment.endpoints  # the file is lost with the edge host's /tmp
     rpc = endpoints["rpc"]["http"]
     first_transactions(rpc, count=5)
     target = deployment.target()
     try:
-        leader, _ = await target.wait_for_leader(BACK_S_MAX)
+        leader, _ = await target.wait_for_leader(RECOVERY_S_MAX)
         missing = deployment.host_of(leader["name"])
         urls = {
             deployment.host_of(group["name"]).name: group["actors"]["builder"]["rpc"] for group in endpoints["groups"]
         }
-        sealed = await newest([*urls.values()])
+        sealed = await highest_block([*urls.values()])
         assert sealed > 0
         for name in (HEAD, *SEQUENCERS, EDGE):
             machines[name].kill()
 
-        began = time.monotonic()
+        started_at = time.monotonic()
         back = [name for name in SEQUENCERS if name != missing.name]
         await boot_and_join(deployment, machines[HEAD])
         await asyncio.gather(*(boot_and_join(deployment, machines[name]) for name in back))
-        joined_s = time.monotonic() - began
-        await wait_until_beyond([urls[name] for name in back], sealed)  # the keeper's host is off: nobody delivers
-        flows_s = time.monotonic() - began
+        joined_s = time.monotonic() - started_at
+        await wait_for_block_after([urls[name] for name in back], sealed)  # the keeper's host is off: nobody delivers
+        flows_s = time.monotonic() - started_at
 
         await boot_and_join(deployment, machines[EDGE])
-        await wait_until_beyond([rpc], sealed)
-        await wait_until_written(deployment)
-        await target.wait_for_leader(BACK_S_MAX)
+        await wait_for_block_after([rpc], sealed)
+        await wait_for_endpoints_file(deployment)
+        await target.wait_for_leader(RECOVERY_S_MAX)
         assert first_transactions(rpc, count=5)["transfers"] == 5
 
         await boot_and_join(deployment, missing)
         for actor in ("conductor", "op-node", "rollup-boost", "builder", "fallback-el"):
-            await target.wait_for_actor(leader["name"], actor, 0, BACK_S_MAX)
-        FIGURES.append(f"every host off, four groups back: joined after {joined_s:.0f} s, next block {flows_s:.0f} s")
+            await target.wait_for_actor(leader["name"], actor, 0, RECOVERY_S_MAX)
+        MEASUREMENTS.append(
+            f"every host off, four groups back: joined after {joined_s:.0f} s, next block {flows_s:.0f} s"
+        )
     finally:
         await target.close()

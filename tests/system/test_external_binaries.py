@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.running import flashblocks
+from tests.system.command_line import flashblocks
 
 NAME = "mixed"
 
@@ -15,7 +15,7 @@ NAME = "mixed"
 @pytest.mark.cluster
 @pytest.mark.long
 @pytest.mark.timeout(300)
-def test_a_mixed_fleet_keeps_what_it_showed(tmp_path: Path) -> None:
+def test_mixed_fleet_loses_no_preconfirmation_on_failover(tmp_path: Path) -> None:
     op_node, geth = shutil.which("op-node"), shutil.which("op-geth")
     if op_node is None or geth is None:
         pytest.skip("no op-node and op-geth on the PATH")

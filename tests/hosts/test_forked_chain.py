@@ -37,22 +37,34 @@ def host() -> Iterator[Machine]:
 
 
 @pytest.fixture
-def live(host: Machine) -> Iterator[Any]:
+def live_chain(host: Machine) -> Iterator[Any]:
     """What the program says that serves a live chain there."""
     words = (sys.executable, "-m", "tests.fork.serve", "127.0.0.1")
-    inside = host.inside(*words, PYTHONPATH=str(REPOSITORY))
+    inside = host.wrap_command(*words, PYTHONPATH=str(REPOSITORY))
     with subprocess.Popen(inside, stdout=subprocess.PIPE, text=True) as serving:
         assert serving.stdout is not None
         yield json.loads(serving.stdout.readline())
         serving.terminate()
 
 
-async def test_a_host_that_joins_has_the_fork(host: Machine, live: Any) -> None:
+async def test_joined_host_serves_forked_chain(host: Machine, live_chain: Any) -> None:
     size = ("--groups", "1", "--proxies", "1", "--no-page")
-    up = ("flashblocks", "up", "--address", "auto", "--name", NAME, *size, "--detach", "--json", "--fork", live["url"])
+    up = (
+        "flashblocks",
+        "up",
+        "--address",
+        "auto",
+        "--name",
+        NAME,
+        *size,
+        "--detach",
+        "--json",
+        "--fork",
+        live_chain["url"],
+    )
     endpoints = json.loads(host.run(*up, timeout_s=UP_S_MAX).stdout)
-    assert endpoints["forked"]["endpoints"] == [live["url"].partition("/v3")[0]]
-    rpc, sender, (router, calldata) = RpcClient(endpoints["rpc"]["http"]), TEST_ACCOUNTS[BOB], live["swap"]
+    assert endpoints["forked"]["endpoints"] == [live_chain["url"].partition("/v3")[0]]
+    rpc, sender, (router, calldata) = RpcClient(endpoints["rpc"]["http"]), TEST_ACCOUNTS[BOB], live_chain["swap"]
     swap = sign_transaction(
         sender.private_key,
         chain_id=endpoints["chain_id"],

@@ -10,7 +10,7 @@ from typing import Any
 import msgpack
 import orjson
 
-NESTS = {  # within one another as deep as the server's parser lets through, and less deep
+DEEPLY_NESTED = {  # within one another as deep as the server's parser lets through, and less deep
     f"nest {depth} {number}": opening * depth + b"1" + closing * depth
     for depth in (100, 300, 1_000)
     for number, (opening, closing) in enumerate(((b"[", b"]"), (b'{"blockNumber":', b"}"), (b'{"a":', b"}")))
@@ -19,7 +19,7 @@ NESTS = {  # within one another as deep as the server's parser lets through, and
 _ADDRESS = "0xf39fd6e51aad88f6f4ce6ab8827279cfffb92266"
 _HASH = "0x" + "ab" * 32
 
-PLAIN: tuple[Any, ...] = (
+EDGE_CASE_VALUES: tuple[Any, ...] = (
     *(None, True, False, 0, 1, -1, 2**53, 2**63, 2**64 - 1, -(2**63), 0.5, 1e308, -0.0),
     *("", " ", "0x", "0x0", "0x00", "0x-1", "0x+1", "0x 1", "0X1", "0x1_0", "0xg", "0x٣", "٣", "-1", "null"),
     *("latest", "pending", "earliest", "safe", "finalized", "newHeads", "logs", "newFlashblocks", "pendingLogs"),
@@ -96,7 +96,7 @@ _SIMULATION = {
     "traceTransfers": True,
 }
 
-RIGHT: dict[str, list[Any]] = {
+VALID_PARAMS: dict[str, list[Any]] = {
     "engine_forkchoiceUpdatedV3": [_FORKCHOICE, _ATTRIBUTES],
     "engine_newPayloadV3": [_PAYLOAD, [], _HASH],
     "engine_newPayloadV4": [_PAYLOAD, [], _HASH, []],
@@ -129,59 +129,59 @@ RIGHT: dict[str, list[Any]] = {
 }
 """Parameters as some methods want them; a place or two of them are then made wrong."""
 
-OBJECTS = tuple(part for parts in RIGHT.values() for part in parts if isinstance(part, dict))
+OBJECTS = tuple(part for parts in VALID_PARAMS.values() for part in parts if isinstance(part, dict))
 
 
-def encoded(value: Any, known_hash: str = _HASH) -> bytes:
+def encode_json(value: Any, known_hash: str = _HASH) -> bytes:
     """A value as JSON, with the nests in their places: no encoder writes what parsers still read.
 
     The hash of a block that is there takes the place of the one that is nowhere.
     """
     text = orjson.dumps(value).replace(_HASH.encode(), known_hash.encode())
-    for name, nest in NESTS.items():
+    for name, nest in DEEPLY_NESTED.items():
         text = text.replace(b'"%s"' % name.encode(), nest)
     return text
 
 
-def value(random: Random) -> Any:
+def random_value(random: Random) -> Any:
     """Anything JSON can say; often an object some method knows, with a few places that are wrong."""
     kind = random.random()
     if kind < 0.45:
-        return copy.deepcopy(random.choice(PLAIN))
+        return copy.deepcopy(random.choice(EDGE_CASE_VALUES))
     if kind < 0.48:
-        return random.choice(tuple(NESTS))
+        return random.choice(tuple(DEEPLY_NESTED))
     found = copy.deepcopy(random.choice(OBJECTS))
     for _ in range(random.choice((0, 1, 1, 2, 5))):
-        found = _spoiled(random, found)
+        found = _mutate(random, found)
     return found
 
 
-def parameters(random: Random, method: str) -> list[Any]:
+def mutated_params(random: Random, method: str) -> list[Any]:
     """Those of `RIGHT`, spoiled."""
-    found = copy.deepcopy(RIGHT[method])
+    found = copy.deepcopy(VALID_PARAMS[method])
     for _ in range(random.choice((1, 1, 2, 4))):
         place = random.randrange(len(found))
-        found[place] = _spoiled(random, found[place])
+        found[place] = _mutate(random, found[place])
     return found
 
 
-def _spoiled(random: Random, found: Any) -> Any:
+def _mutate(random: Random, found: Any) -> Any:
     """One place of a value replaced, left out, or repeated."""
     if not isinstance(found, dict | list) or not found or random.random() < 0.1:
-        return copy.deepcopy(random.choice(PLAIN))
+        return copy.deepcopy(random.choice(EDGE_CASE_VALUES))
     place = random.choice(list(found)) if isinstance(found, dict) else random.randrange(len(found))
     if isinstance(found[place], dict | list) and random.random() < 0.8:
-        found[place] = _spoiled(random, found[place])
+        found[place] = _mutate(random, found[place])
     elif random.random() < 0.15:
         del found[place]
     elif isinstance(found, list) and random.random() < 0.1:
         found *= 300
     else:
-        found[place] = copy.deepcopy(random.choice((*PLAIN, *NESTS)))
+        found[place] = copy.deepcopy(random.choice((*EDGE_CASE_VALUES, *DEEPLY_NESTED)))
     return found
 
 
-def damaged(random: Random, raw: bytes) -> bytes:
+def corrupt_bytes(random: Random, raw: bytes) -> bytes:
     """Valid bytes that were cut, flipped, doubled, or lengthened."""
     kind = random.randrange(5)
     at = random.randrange(len(raw) + 1)
@@ -198,7 +198,7 @@ def damaged(random: Random, raw: bytes) -> bytes:
     return bytes(flipped)
 
 
-def packed(random: Random) -> bytes:
+def malformed_msgpack(random: Random) -> bytes:
     """MessagePack that some decoder may stumble over: deep, not UTF-8, with huge lengths, of other types."""
     return random.choice(
         (
@@ -222,9 +222,9 @@ def packed(random: Random) -> bytes:
     )
 
 
-def body(random: Random, calls: Sequence[dict[str, Any]]) -> bytes:
+def malformed_body(random: Random, calls: Sequence[dict[str, Any]]) -> bytes:
     """The body of a request that is no JSON-RPC, or hardly any."""
-    valid = encoded(calls[0])
+    valid = encode_json(calls[0])
     return random.choice(
         (
             b"",
@@ -241,7 +241,7 @@ def body(random: Random, calls: Sequence[dict[str, Any]]) -> bytes:
             b'"\\ud800"',
             b"\xef\xbb\xbf" + valid,
             b"\xff\xfe" + valid,
-            damaged(random, valid),
+            corrupt_bytes(random, valid),
             random.randbytes(1_000),
         )
     )
@@ -307,7 +307,7 @@ TARGETS: tuple[bytes, ...] = (
 )
 
 
-def request(random: Random, paths: Sequence[str]) -> bytes:
+def malformed_request(random: Random, paths: Sequence[str]) -> bytes:
     """An HTTP request with something wrong in its line, its headers, or its body."""
     verb = random.choice(
         (b"GET", b"GET", b"GET", b"POST", b"POST", b"OPTIONS", b"HEAD", b"PUT", b"\x16\x03\x01", b"get")
@@ -327,4 +327,4 @@ def request(random: Random, paths: Sequence[str]) -> bytes:
         )
         headers.append(b"Content-Length: %d" % (len(content) + random.choice((0, 0, 0, 5, -1))))
     raw = b" ".join((verb, target, version)) + b"\r\n" + b"\r\n".join(headers) + b"\r\n\r\n" + content
-    return raw if random.random() < 0.8 else damaged(random, raw)
+    return raw if random.random() < 0.8 else corrupt_bytes(random, raw)

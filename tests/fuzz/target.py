@@ -12,18 +12,18 @@ from pathlib import Path
 import msgspec
 
 from flashblocks.tracing.logs import LINE_BYTES_MAX
-from tests.fuzz.whole_group import PORTS, REWINDABLE, Listening
+from tests.fuzz.whole_group import PORTS, REWINDABLE, Listeners
 from tests.ports import free_ports
 
 START_S_MAX = 90.0
-HUNG_UP = b"assert not self.eof_sent"
+KNOWN_WEBSOCKETS_ASSERTION = b"assert not self.eof_sent"
 """In a traceback of `websockets`: it refuses a peer that has hung up meanwhile, and logs that as a bug of its own."""
 
 
-class Victim:
+class FuzzTarget:
     """A running group."""
 
-    def __init__(self, process: asyncio.subprocess.Process, listening: Listening, directory: Path) -> None:
+    def __init__(self, process: asyncio.subprocess.Process, listening: Listeners, directory: Path) -> None:
         self.process, self.listening, self._directory = process, listening, directory
         self.secret = bytes.fromhex((directory / "jwt.hex").read_text())
         self.raft_password = (directory / "raft-password").read_bytes().strip()
@@ -34,11 +34,15 @@ class Victim:
         pages = int(Path(f"/proc/{self.process.pid}/statm").read_text().split()[1])
         return pages * 4096 // 2**20
 
-    def why_wrong(self) -> list[str]:
+    def log_problems(self) -> list[str]:
         """What its log tells of that no peer may cause: its end, exceptions, lines as long as a peer likes."""
         lines = (self._directory / "log").read_bytes().splitlines()
         wrong = [f"a line of {len(line)} bytes: {line[:200]!r}" for line in lines if len(line) > LINE_BYTES_MAX]
-        bugs = [line for line in lines if (b"Traceback" in line or b'"exception"' in line) and HUNG_UP not in line]
+        bugs = [
+            line
+            for line in lines
+            if (b"Traceback" in line or b'"exception"' in line) and KNOWN_WEBSOCKETS_ASSERTION not in line
+        ]
         wrong += [line.decode(errors="replace")[-3_000:] for line in bugs]
         if self.process.returncode is not None:
             wrong.append(f"it ended with {self.process.returncode}: {lines[-1:]}")
@@ -46,7 +50,7 @@ class Victim:
 
 
 @asynccontextmanager
-async def running_group(directory: Path, *, rewindable: bool = False) -> AsyncIterator[Victim]:
+async def running_group(directory: Path, *, rewindable: bool = False) -> AsyncIterator[FuzzTarget]:
     """Start a group in a process of its own, and end it."""
     with (directory / "log").open("wb") as log:
         process = await asyncio.create_subprocess_exec(
@@ -60,8 +64,8 @@ async def running_group(directory: Path, *, rewindable: bool = False) -> AsyncIt
     try:
         assert process.stdout is not None
         async with asyncio.timeout(START_S_MAX):
-            told = await process.stdout.readline()
-        yield Victim(process, msgspec.json.decode(told, type=Listening), directory)
+            line = await process.stdout.readline()
+        yield FuzzTarget(process, msgspec.json.decode(line, type=Listeners), directory)
     finally:
         if process.returncode is None:
             process.kill()

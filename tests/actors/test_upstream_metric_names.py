@@ -56,30 +56,30 @@ def missing(text: str, prefix: str, plain: str, summaries: str) -> list[str]:
     return [name for name in wanted if name not in lines]
 
 
-async def metrics(rig: BoostHarness, of: str) -> str:
-    server = rig.boost.engine_server if of == "boost" else rig.builder.client.engine_server
-    rpc = RpcClient(server.url, jwt_secret=rig.files.secret)
+async def metrics(harness: BoostHarness, of: str) -> str:
+    server = harness.boost.engine_server if of == "boost" else harness.builder.client.engine_server
+    rpc = RpcClient(server.url, jwt_secret=harness.files.secret)
     try:
         return (await rpc.get("/metrics"))[1].decode()
     finally:
         await rpc.close()
 
 
-async def test_all_names_are_there_before_the_first_block_and_after_it(tmp_path: Path) -> None:
-    async with running_harness(tmp_path) as rig:
+async def test_upstream_metrics_exist_before_and_after_the_first_block(tmp_path: Path) -> None:
+    async with running_harness(tmp_path) as harness:
         for nonce in range(2):
-            builder, boost = await metrics(rig, "builder"), await metrics(rig, "boost")
+            builder, boost = await metrics(harness, "builder"), await metrics(harness, "boost")
             assert missing(builder, "op_rbuilder_", BUILDER_COUNTERS_AND_GAUGES, BUILDER_SUMMARIES) == []
             assert missing(boost, "rollup_boost_", BOOST_COUNTERS_AND_GAUGES, BOOST_SUMMARIES) == []
             assert 'rollup_boost_rpc_blocks_created{source="l2"}' in boost
             assert 'rollup_boost_builder_info{build_timestamp="",git_sha="",version="' in boost
             assert '\nbuilder_info{build_timestamp="",git_sha="",version="' in builder
             assert "op_rbuilder_flags_flashblock_time_ms 200.0" in builder
-            await rig.send(0, nonce)
-            await rig.produce_block(flashblocks=2)
+            await harness.send(0, nonce)
+            await harness.produce_block(flashblocks=2)
 
 
-LEAST = {
+MINIMUM_VALUES = {
     "op_rbuilder_block_built_success": 1,
     "op_rbuilder_messages_sent_count": 2,
     "op_rbuilder_successful_tx_gas_used_count": 1,
@@ -91,14 +91,14 @@ LEAST = {
 }
 
 
-async def test_what_happens_is_counted(tmp_path: Path) -> None:
-    async with running_harness(tmp_path) as rig:
-        await rig.send(0, 0)
-        await rig.produce_block(flashblocks=2)
-        lines = [line.split(" ") for line in (await metrics(rig, "builder")).splitlines()]
-        values = {line[0]: float(line[1]) for line in lines if line[0] in LEAST}
-        assert {name: value for name, value in values.items() if value < LEAST[name]} == {}
-        assert values.keys() == LEAST.keys()
+async def test_builder_metrics_count_activity(tmp_path: Path) -> None:
+    async with running_harness(tmp_path) as harness:
+        await harness.send(0, 0)
+        await harness.produce_block(flashblocks=2)
+        lines = [line.split(" ") for line in (await metrics(harness, "builder")).splitlines()]
+        values = {line[0]: float(line[1]) for line in lines if line[0] in MINIMUM_VALUES}
+        assert {name: value for name, value in values.items() if value < MINIMUM_VALUES[name]} == {}
+        assert values.keys() == MINIMUM_VALUES.keys()
 
 
 CONDUCTOR = """
@@ -119,15 +119,15 @@ async def conductor_metrics(group: Group) -> str:
         await rpc.close()
 
 
-async def test_a_conductors_names_and_labels_are_op_conductors(tmp_path: Path) -> None:
-    async with cluster(tmp_path) as made:
-        group = made.groups[0]
-        await until(lambda: group.sequences and group.head >= 1, "a block")
+async def test_conductor_metrics_match_op_conductor(tmp_path: Path) -> None:
+    async with cluster(tmp_path) as instance:
+        group = instance.groups[0]
+        await until(lambda: group.is_sequencing and group.head >= 1, "a block")
         healthy = 'op_conductor_healthchecks_count{error="",success="true"}'
         while f"{healthy} 0" in (text := await conductor_metrics(group)):
             pass  # the next check comes within a second
         lines = text.splitlines()
-        missing_names = [name for name in CONDUCTOR.split() if not any(_begins(line, name) for line in lines)]
+        missing_names = [name for name in CONDUCTOR.split() if not any(_matches_metric(line, name) for line in lines)]
         assert missing_names == []
         buckets = [line for line in lines if line.startswith("op_conductor_loop_execution_time_bucket")]
         assert [line.split('"')[1] for line in buckets] == LOOP_BUCKETS_S
@@ -142,6 +142,6 @@ async def test_a_conductors_names_and_labels_are_op_conductors(tmp_path: Path) -
         assert values[f"op_conductor_rollup_boost_connection_attempts_count{{{source}}}"] == 1
 
 
-def _begins(line: str, name: str) -> bool:
+def _matches_metric(line: str, name: str) -> bool:
     """`name` is a metric's with the labels it begins with, or without any."""
     return line.startswith(f"op_conductor_{name}" if "{" in name else f"op_conductor_{name} ")

@@ -7,23 +7,23 @@ from functools import partial
 import pytest
 
 from tests.actors.links.partial_requests import SENT_BYTES, send_partial_frame, send_partial_message, send_post
-from tests.fuzz.victim import running_group
+from tests.fuzz.target import running_group
 from tests.waiting import until
 
 CONNECTIONS = 15
-GROWN_MIB_MAX = 20
+GROWTH_MIB_MAX = 20
 """Of 45 MiB that were sent to a port; the chain goes on, and takes some meanwhile."""
-ON_RPC_PORTS = {
+RPC_PORT_CASES = {
     "half a message": send_partial_message,
     "half a frame on a lifeline": partial(send_partial_frame, path="/lifeline"),
     "half an upload": partial(send_post, body=bytes(SENT_BYTES), length=SENT_BYTES + 1),
 }
-ON_STREAMS = {
+STREAM_PORT_CASES = {
     name: partial(half, path="/ws") for name, half in (("message", send_partial_message), ("frame", send_partial_frame))
 }
 
 
-async def come_and_go(port, behave):
+async def connect_and_abort(port, behave):
     for _ in range(CONNECTIONS):
         with suppress(OSError, AssertionError, TimeoutError, asyncio.IncompleteReadError):  # it may refuse us
             writer = await behave(port)
@@ -37,18 +37,18 @@ async def come_and_go(port, behave):
 @pytest.mark.long
 @pytest.mark.timeout(300)
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # where a port refused us in between
-async def test_no_port_keeps_what_was_half_sent(tmp_path):
+async def test_no_port_retains_partial_requests(tmp_path):
     grown = {}
     async with running_group(tmp_path) as victim:
-        ports = [(each.name, each.port, ON_RPC_PORTS) for each in victim.listening.rpc]
-        ports += [(name, port, ON_STREAMS) for name, port in victim.listening.streams.items()]
+        ports = [(each.name, each.port, RPC_PORT_CASES) for each in victim.listening.rpc]
+        ports += [(name, port, STREAM_PORT_CASES) for name, port in victim.listening.streams.items()]
         for name, port, behaviours in ports:
             for how, behave in behaviours.items():
-                await come_and_go(port, behave)  # buffers that are made once are there
+                await connect_and_abort(port, behave)  # buffers that are made once are there
                 before = victim.rss_mib
-                await come_and_go(port, behave)
+                await connect_and_abort(port, behave)
                 with suppress(AssertionError):  # on a busy machine the last of them take a while to be over
-                    await until(lambda: victim.rss_mib - before <= GROWN_MIB_MAX, wait_s_max=15.0)  # noqa: B023
+                    await until(lambda: victim.rss_mib - before <= GROWTH_MIB_MAX, wait_s_max=15.0)  # noqa: B023
                 grown[name, how] = victim.rss_mib - before
-        assert victim.why_wrong() == []
-    assert {where: mib for where, mib in grown.items() if mib > GROWN_MIB_MAX} == {}
+        assert victim.log_problems() == []
+    assert {where: mib for where, mib in grown.items() if mib > GROWTH_MIB_MAX} == {}

@@ -7,18 +7,18 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests.system.browser import PROGRAM, browser
-from tests.system.running import flashblocks
+from tests.system.browser import CHROMIUM, browser
+from tests.system.command_line import flashblocks
 
 NAME = "picture"
 WIDTH, HEIGHT = 1320, 1120
 TRAFFIC_S, AFTERWARDS_S = 14.0, 5.0
 
 
-async def take(url: str, path: Path) -> None:
+async def take_screenshot(url: str, path: Path) -> None:
     """Let something happen, and look at it a few seconds later."""
     async with browser() as tab:
-        await tab.look(WIDTH, HEIGHT)
+        await tab.set_viewport(WIDTH, HEIGHT)
         await tab.open(url)
         await tab.click(".facts button")  # sends transactions
         await asyncio.sleep(TRAFFIC_S)
@@ -27,20 +27,20 @@ async def take(url: str, path: Path) -> None:
             "[...document.querySelectorAll('.moments li')].some(e => e.textContent.includes('leads in epoch'))"
         )
         await asyncio.sleep(AFTERWARDS_S)
-        await tab.run("scrollTo(0, 0)")
-        await tab.picture(path)
+        await tab.evaluate("scrollTo(0, 0)")
+        await tab.screenshot(path)
 
 
 def main(path: Path) -> None:
     """Start, look, end."""
-    if PROGRAM is None:
+    if CHROMIUM is None:
         sys.exit("no Chromium on this machine (apt-get install chromium)")
     with tempfile.TemporaryDirectory(prefix="fb-") as directory:
         root = Path(directory)
         os.chmod(root, 0o700)
         try:
             url = json.loads(flashblocks("up", "--name", NAME, "--detach", "--json", root=root).stdout)["page"]
-            asyncio.run(take(url, path))
+            asyncio.run(take_screenshot(url, path))
         finally:
             flashblocks("down", "--name", NAME, root=root, check=False)
 

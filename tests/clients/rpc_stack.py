@@ -21,7 +21,7 @@ START_S_MAX = 30.0
 FLASHBLOCK_S = 0.2
 
 
-class LiveEdge:
+class RpcStack:
     """What the blocking test sees: addresses, and a way to do something on the edge's loop."""
 
     def __init__(self, directory: Path) -> None:
@@ -53,7 +53,7 @@ class LiveEdge:
         if self._error is not None:
             raise RuntimeError("the edge failed") from self._error
 
-    def on_loop(self, work: Callable[[], T]) -> T:
+    def run_on_loop(self, work: Callable[[], T]) -> T:
         """Run something on the edge's loop and wait for its result."""
         assert self._loop is not None
 
@@ -90,7 +90,7 @@ class LiveEdge:
             LOG,
         )
         await ingress.start()
-        tasks = [asyncio.create_task(ingress.run()), asyncio.create_task(self._sequence())]
+        tasks = [asyncio.create_task(ingress.run()), asyncio.create_task(self._produce_blocks())]
         try:
             async with following_rpc_node(self.sequencer, ingress_urls=[ingress.server.url]) as node:
                 self.node, self.url = node, node.server.url
@@ -110,12 +110,12 @@ class LiveEdge:
             if isinstance(result, BaseException) and not isinstance(result, asyncio.CancelledError):
                 raise result
 
-    async def _sequence(self) -> None:
+    async def _produce_blocks(self) -> None:
         while True:
-            began = time.monotonic()
+            started_at = time.monotonic()
             self.sequencer.start_block()
             for turn in range(10):
-                await asyncio.sleep(max(0.0, began + FLASHBLOCK_S * (turn + 1) - time.monotonic()))
+                await asyncio.sleep(max(0.0, started_at + FLASHBLOCK_S * (turn + 1) - time.monotonic()))
                 self.sequencer.publish_flashblock()
                 if time.monotonic() >= self._pause_at and turn == 4:
                     every_s = self._pause_every_s
@@ -126,11 +126,11 @@ class LiveEdge:
 
 
 @contextmanager
-def live_edge(directory: Path) -> Iterator[LiveEdge]:
+def running_rpc_stack(directory: Path) -> Iterator[RpcStack]:
     """A started edge, stopped at the end."""
-    edge = LiveEdge(directory)
-    edge.start()
+    stack = RpcStack(directory)
+    stack.start()
     try:
-        yield edge
+        yield stack
     finally:
-        edge.stop()
+        stack.stop()

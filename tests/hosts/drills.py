@@ -14,13 +14,13 @@ from flashblocks.chaos.history import HistoryEvent
 from flashblocks.chaos.load import drill_load
 from flashblocks.chaos.result_store import ResultStore
 from flashblocks.chaos.runner import DrillOptions, DrillRunner
-from tests.hosts.deployment import FIGURES, Deployment
-from tests.hosts.machines import KEEP
+from tests.hosts.deployment import MEASUREMENTS, Deployment
+from tests.hosts.machines import KEEP_LOGS_VARIABLE
 
 LEADER_S_MAX = 120.0
 
 
-async def drilled(
+async def run_drill(
     deployment: Deployment,
     name: str,
     fault: Callable[[FaultContext], Fault],
@@ -40,17 +40,17 @@ async def drilled(
         await runner.run(lambda record: drill_load(target.endpoints(), tps, record))
     finally:
         await target.close()
-        _keep(name, runner.history)
+        _save_history(name, runner.history)
     result = evaluate(runner.history)
     for run in result.runs:
-        FIGURES.append(
+        MEASUREMENTS.append(
             f"{name}: {result.verdict}, next flashblock {run.gap_ms:.0f} ms, longest silence {run.silence_ms:.0f} ms, "
             f"back and level {run.restored_ms / 1000:.0f} s"
         )
     return result
 
 
-def _keep(name: str, history: list[HistoryEvent]) -> None:
-    folder = os.environ.get(KEEP)
+def _save_history(name: str, history: list[HistoryEvent]) -> None:
+    folder = os.environ.get(KEEP_LOGS_VARIABLE)
     if folder:
         ResultStore(Path(folder)).save(name.replace(" ", "-"), history, evaluate(history))

@@ -17,8 +17,8 @@ from tests.hosts.deployment import (
     SPARE,
     Deployment,
 )
-from tests.hosts.listening import listening
 from tests.hosts.machine import SSH_PORT, Machine
+from tests.hosts.sockets import exposed_sockets
 
 pytestmark = [pytest.mark.hosts, pytest.mark.timeout(900)]
 
@@ -27,13 +27,13 @@ LOG_SUFFIXES = (".jsonl", ".log", ".out", ".err")
 RAY_PORT = re.compile(r"^(\d+)(?:-(\d+))?\s+(head|every host)\s", re.MULTILINE)
 
 
-def secrets_of(machine: Machine) -> list[Path]:
+def secret_files(machine: Machine) -> list[Path]:
     """The files of a host that are named as the chain's secrets are."""
     places = (machine.file(RUN_DIRECTORY), machine.file(DATA_DIRECTORY))
     return [path for place in places for path in place.rglob("*") if path.name in SECRETS]
 
 
-def documented_for_ray(deployment: Deployment, machine: Machine) -> set[int]:
+def documented_ray_ports(deployment: Deployment, machine: Machine) -> set[int]:
     """The ports `flashblocks ray ports` names for this host."""
     table = deployment.machines[OPERATOR].run("flashblocks", "ray", "ports").stdout
     ports: set[int] = set()
@@ -44,31 +44,31 @@ def documented_for_ray(deployment: Deployment, machine: Machine) -> set[int]:
 
 
 @pytest.mark.parametrize("name", [HEAD, *SEQUENCERS, EDGE])
-def test_a_host_listens_where_it_is_documented_and_nowhere_else(deployment: Deployment, name: str) -> None:
+def test_host_listens_only_on_documented_ports(deployment: Deployment, name: str) -> None:
     machine = deployment.machines[name]
     ours = {
         (entry["address"], entry["port"])
         for entry in deployment.endpoints["listens"]
         if entry["address"] == machine.address
     }
-    for_ray = documented_for_ray(deployment, machine)
-    found = set(listening(machine)) - {(machine.address, SSH_PORT)}
+    for_ray = documented_ray_ports(deployment, machine)
+    found = set(exposed_sockets(machine)) - {(machine.address, SSH_PORT)}
     undocumented = {(address, port) for address, port in found - ours if port not in for_ray}
     assert undocumented == set()
     assert ours - found == set(), "documented, and nobody listens there"
-    assert list(listening(machine, "--udp")) == []
+    assert list(exposed_sockets(machine, "--udp")) == []
 
 
-def test_hosts_that_have_nothing_of_ours_listen_nowhere(deployment: Deployment) -> None:
+def test_unused_hosts_listen_only_on_ssh(deployment: Deployment) -> None:
     for name in (OPERATOR, SPARE):
         machine = deployment.machines[name]
-        assert set(listening(machine)) == {(machine.address, SSH_PORT)}
+        assert set(exposed_sockets(machine)) == {(machine.address, SSH_PORT)}
 
 
-def test_secrets_are_where_they_are_needed_and_their_owners_only(deployment: Deployment) -> None:
+def test_secrets_are_private_and_only_where_needed(deployment: Deployment) -> None:
     contents: dict[str, set[bytes]] = {name: set() for name in SECRETS}
     for machine in deployment.machines:
-        found = secrets_of(machine)
+        found = secret_files(machine)
         needed = SECRETS if machine.name in SEQUENCERS else {"jwt.hex"} if machine.name in (EDGE, HEAD) else set()
         assert {path.name for path in found} == needed, machine.name
         tokens = [machine.file("/root/.ray/auth_token")] if machine.name != SPARE else []
@@ -81,9 +81,9 @@ def test_secrets_are_where_they_are_needed_and_their_owners_only(deployment: Dep
     assert {name: len(each) for name, each in contents.items()} == {"jwt.hex": 1, "raft-password": 1, "auth_token": 1}
 
 
-def test_secrets_are_not_told_on_command_lines_or_in_logs(deployment: Deployment) -> None:
+def test_secrets_do_not_appear_in_command_lines_or_logs(deployment: Deployment) -> None:
     machine = deployment.machines[SEQUENCERS[0]]
-    secrets = [path.read_text().strip() for path in secrets_of(machine)]
+    secrets = [path.read_text().strip() for path in secret_files(machine)]
     assert len(secrets) == len(SECRETS)
     secrets.append(machine.file("/root/.ray/auth_token").read_text().strip())
     lines = machine.run("ps", "-e", "-o", "args=").stdout
@@ -96,10 +96,10 @@ def test_secrets_are_not_told_on_command_lines_or_in_logs(deployment: Deployment
         assert [path for path in logs if secret in path.read_text(errors="replace")] == []
 
 
-def test_another_host_commands_with_the_secret_only(deployment: Deployment) -> None:
+def test_remote_admin_calls_require_secret(deployment: Deployment) -> None:
     head, found = deployment.machines[HEAD], deployment.endpoints
     body = '{"jsonrpc":"2.0","id":1,"method":"%s","params":[]}'
-    asking = (
+    curl = (
         "curl",
         "-s",
         "-H",
@@ -107,6 +107,6 @@ def test_another_host_commands_with_the_secret_only(deployment: Deployment) -> N
         found["groups"][0]["actors"]["conductor"]["rpc"],
         "-d",
     )
-    assert '"result"' in head.run(*asking, body % "conductor_leader").stdout
-    assert "conductor_pause is for operators" in head.run(*asking, body % "conductor_pause").stdout
+    assert '"result"' in head.run(*curl, body % "conductor_leader").stdout
+    assert "conductor_pause is for operators" in head.run(*curl, body % "conductor_pause").stdout
     assert "leads now" in head.run("flashblocks", "leader", "transfer", "--name", NAME).stdout

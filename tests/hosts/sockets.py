@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from tests.hosts.machine import Machine
 
 
-def listening(machine: Machine, kind: str = "--tcp") -> Iterator[tuple[str, int]]:
+def exposed_sockets(machine: Machine, kind: str = "--tcp") -> Iterator[tuple[str, int]]:
     """The sockets of a host that others can reach, as (address, port); every address is written `*`."""
     for line in machine.run("ss", "--no-header", "--listening", "--numeric", kind).stdout.splitlines():
         address, _, port = line.split()[3].rpartition(":")

@@ -1,0 +1,44 @@
+"""Ray's head is not on the data path: the stream goes on while its host is dead or cut off, and after it is back."""
+
+import pytest
+
+from flashblocks.chaos.drill import FaultContext
+from flashblocks.chaos.expectation import StreamExpectation
+from tests.hosts.deployment import Deployment
+from tests.hosts.drills import run_drill
+from tests.hosts.host_faults import HeadKilled, HeadPartitioned
+
+pytestmark = [pytest.mark.hosts, pytest.mark.slow, pytest.mark.timeout(900)]
+
+PARTITION_S = 30.0  # as long as Ray's head takes nobody for dead: docs/many-hosts.md
+DEAD_S = 20.0
+
+
+def actor_pids(deployment: Deployment) -> dict[str, int]:
+    """Every actor of every group and its pid."""
+    return {
+        f"{group['name']}/{actor}": entry["pid"]
+        for group in deployment.endpoints["groups"]
+        for actor, entry in group["actors"].items()
+    }
+
+
+async def test_head_partition_does_not_affect_cluster(deployment: Deployment) -> None:
+    def fault(scene: FaultContext) -> HeadPartitioned:
+        return HeadPartitioned(deployment, PARTITION_S)
+
+    before = actor_pids(deployment)
+    result = await run_drill(deployment, "head cut off", fault, expect=StreamExpectation.UNAFFECTED)
+    assert result.verdict == "pass", result.violations
+    assert actor_pids(deployment) == before
+
+
+async def test_head_failure_does_not_affect_cluster(deployment: Deployment) -> None:
+    def fault(scene: FaultContext) -> HeadKilled:
+        return HeadKilled(deployment, DEAD_S)
+
+    before = actor_pids(deployment)
+    result = await run_drill(deployment, "head killed", fault, expect=StreamExpectation.UNAFFECTED)
+    assert result.verdict == "pass", result.violations
+    deployment.await_nodes()
+    assert actor_pids(deployment) == before, "the head came back to the same actors"
