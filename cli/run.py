@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import argparse
 import os
-from collections.abc import Mapping
-from itertools import pairwise
-from typing import Any
+from typing import TYPE_CHECKING, Any, get_args
 
 from flashblocks.actors.component.aliases import flag_aliases, ignored_flags
 from flashblocks.actors.component.registry import COMPONENTS
 from flashblocks.cli.output import CommandError, print_notice
+
+if TYPE_CHECKING:
+    from msgspec.structs import FieldInfo
 
 NO_SETTINGS = ("component", "command")
 
@@ -41,12 +42,11 @@ def _add_flags(parser: argparse.ArgumentParser, component: str) -> None:
     upstream: dict[str, list[str]] = {}
     for flag, alias in flag_aliases(component).items():
         upstream.setdefault(alias.field, []).append(flag)
-    texts = _field_texts(settings_type(component))
     for field in msgspec.structs.fields(settings_type(component)):
         own = flag_name(field.name)
         # A switch is set by naming it, as in the originals.
         bare: dict[str, Any] = {"nargs": "?", "const": "true"} if isinstance(field.default, bool) else {}
-        parser.add_argument(own, dest=field.name, default=None, metavar="VALUE", help=_help(field, texts), **bare)
+        parser.add_argument(own, dest=field.name, default=None, metavar="VALUE", help=_help(field), **bare)
         for flag in upstream.get(field.name, []):
             if f"--{flag}" != own:
                 parser.add_argument(f"--{flag}", dest=f"upstream {flag}", default=None, help=argparse.SUPPRESS, **bare)
@@ -54,35 +54,28 @@ def _add_flags(parser: argparse.ArgumentParser, component: str) -> None:
         parser.add_argument(f"--{flag}", dest=f"ignored {flag}", nargs="?", const="true", help=argparse.SUPPRESS)
 
 
-def _field_texts(settings: type) -> dict[str, str]:
-    """What the source says below each field, by the field's name."""
-    import ast
-    import inspect
-
-    texts: dict[str, str] = {}
-    for each in reversed(settings.__mro__):
-        if each.__module__.partition(".")[0] != "flashblocks":
-            continue
-        (body,) = ast.parse(inspect.getsource(each)).body
-        assert isinstance(body, ast.ClassDef)
-        for field, below in pairwise(body.body):
-            if isinstance(field, ast.AnnAssign) and isinstance(below, ast.Expr):
-                texts[ast.unparse(field.target)] = " ".join(str(ast.literal_eval(below.value)).split())
-    return texts
-
-
-def _help(field: Any, texts: Mapping[str, str]) -> str:
+def _help(field: FieldInfo) -> str:
+    """Return the help text of a setting: its `Meta` description, followed by its default."""
     import msgspec
 
+    description = next((each.description for each in get_args(field.type) if isinstance(each, msgspec.Meta)), "")
     if field.name == "name":
-        return "default: the component's"
-    if field.required:
-        value = "required"
+        note = "default: the component's name"
+    elif field.required:
+        note = "required"
     else:
         default = field.default if field.default is not msgspec.NODEFAULT else field.default_factory()
-        value = f"default: {default!r}"
-    text = texts.get(field.name)
-    return (f"{text.removesuffix('.')} ({value})" if text else value).replace("%", "%%")
+        note = f"default: {_format_default(default)}"
+    return f"{str(description).removesuffix('.')} ({note})".replace("%", "%%")
+
+
+def _format_default(value: object) -> str:
+    """Format a default as it would be typed on the command line."""
+    if isinstance(value, bool):
+        return str(value).lower()
+    if isinstance(value, list | tuple):
+        value = ",".join(map(str, value))
+    return "none" if value in (None, "", {}) else str(value)
 
 
 def run(options: argparse.Namespace) -> int:

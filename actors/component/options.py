@@ -1,0 +1,14 @@
+"""Annotated types for the settings that most components share; each description is the option's help text."""
+
+from typing import Annotated
+
+from msgspec import Meta
+
+Name = Annotated[str, Meta(description="Name of this instance in logs, traces and status output")]
+Group = Annotated[int, Meta(description="Index of the sequencer group or replica, used to label the logs")]
+Host = Annotated[str, Meta(description="IP address to listen on")]
+DataDir = Annotated[str, Meta(description="Directory for this component's stored data and traces")]
+LogLevel = Annotated[str, Meta(description="Lowest level to log: debug, info, warning or error")]
+GenesisPath = Annotated[str, Meta(description="Path to the chain's genesis file")]
+BlockTimeS = Annotated[int, Meta(description="Time between blocks, in seconds")]
+FlashblockTimeMs = Annotated[int, Meta(description="Time between flashblocks, in milliseconds")]
