@@ -1,1 +1,1 @@
-"""OpenTelemetry and structured logs: one spelling for every span, attribute and event."""
+"""OpenTelemetry tracing, Prometheus metrics and structured logging, with shared span and attribute names."""

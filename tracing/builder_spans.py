@@ -1,6 +1,6 @@
-"""The builder's spans: the build of each flashblock, and of its transactions the wait in the pool and the inclusion.
+"""The builder's spans: each flashblock's build, and each traced transaction's pool wait and inclusion.
 
-Here it is decided which transactions of a flashblock are traced at all; the decision travels with the frame.
+The builder decides which transactions of a flashblock are traced, and the frame carries that decision.
 """
 
 from __future__ import annotations
@@ -25,22 +25,22 @@ SLOW_PER_FLASHBLOCK_MAX = 16
 FAILOVER_PER_FLASHBLOCK_MAX = 64
 SLOW_POOL_WAIT_S = 1.0
 FAILOVER_FLASHBLOCKS = 10
-"""How many flashblocks after taking a block over have their transactions traced beyond the usual bound."""
+"""Number of flashblocks after a takeover whose transactions are traced beyond the usual limit."""
 PROPAGATION_S = 0.2
-"""How long a flashblock's span lasts beyond its build: by then it is judged, committed and shown everywhere."""
+"""How long a flashblock's span extends past its build, to cover validation, commit and delivery to all nodes."""
 ARRIVALS_MAX = 8192
 BUILDS_TRACKED_MAX = 32
 
 
 class _Build:
-    """A flashblock that was built and is not published yet."""
+    """A flashblock that is built but not yet published."""
 
     def __init__(self, start: float, end: float, span: TraceContext, traced: Sequence[bytes]) -> None:
         self.start, self.end, self.span, self.traced = start, end, span, traced
 
 
 class _PooledTransaction:
-    """A transaction in the pool; `since` is its arrival, or when a flashblock with it was last published."""
+    """A transaction in the pool. `since` is when it arrived, or when a flashblock containing it was last published."""
 
     __slots__ = ("since", "traced")
 
@@ -49,10 +49,10 @@ class _PooledTransaction:
 
 
 class BuildTrace:
-    """What one builder records. Bounded: ARRIVALS_MAX transactions wait, the oldest give way.
+    """Records the spans of one builder. Tracks at most ARRIVALS_MAX transactions and evicts the oldest.
 
-    A transaction waits until a block holds it, not until a flashblock does: one that is published too late for its
-    block is committed by nobody, and what it held comes again in the next.
+    A transaction is tracked until it is in a block, not just in a flashblock. A flashblock that is published too late
+    is never committed, and its transactions are included again in the next block.
     """
 
     def __init__(self, stages: StageRecorder, chain_id: int) -> None:
@@ -62,19 +62,22 @@ class BuildTrace:
         self._failover_left = 0
 
     def on_transaction_received(self, tx_hash: bytes, now: float) -> None:
-        """A transaction came from one of ours, who records the root of its trace; others' have no trace."""
+        """Track a transaction forwarded by a component that records its root span.
+
+        Other transactions are not traced.
+        """
         if self._stages.tracer.enabled and tx_hash not in self._arrivals:
             self._arrivals[tx_hash] = _PooledTransaction(now)
             if len(self._arrivals) > ARRIVALS_MAX:
                 self._arrivals.popitem(last=False)
 
     def on_transactions_included(self, *hashes: bytes) -> None:
-        """A block holds these."""
+        """Stop tracking transactions that are now in a block."""
         for tx_hash in self._arrivals.keys() & hashes:
             del self._arrivals[tx_hash]
 
     def on_takeover(self) -> None:
-        """A block that another builder began goes on here."""
+        """Record that this builder is continuing a block that another builder started."""
         self._failover_left = FAILOVER_FLASHBLOCKS
 
     def on_built(
@@ -88,9 +91,9 @@ class BuildTrace:
         *,
         quiet: bool = False,
     ) -> str:
-        """Record a build; the text that its frame shall carry (empty when tracing is off).
+        """Record a flashblock's build and return the trace context for its frame (empty if tracing is off).
 
-        `quiet`: one of many that hold nothing of users, of which nobody records anything.
+        `quiet` marks an empty 200 ms block, for which no component records spans.
         """
         stages = self._stages
         root = block_root(self._chain_id, payload_id)
@@ -114,7 +117,7 @@ class BuildTrace:
         return FrameContext(span, tuple(traced)).text
 
     def on_published(self, payload_id: bytes, number: int, index: int, hashes: Sequence[bytes], now: float) -> None:
-        """A built flashblock went out: its transactions have left the pool, for good if it is committed."""
+        """Record the pool and inclusion spans of the transactions in a published flashblock."""
         build = self._builds.pop((payload_id, index), None)
         if build is None:
             return
@@ -126,7 +129,7 @@ class BuildTrace:
             if waiting is None:
                 continue
             since, waiting.since = waiting.since, now
-            # One that came while the flashblock was being built has not waited.
+            # A transaction that arrived during the build has no pool wait.
             started = max(since, build.start)
             waiting.traced |= tx_hash in traced
             trace = transaction_root(tx_hash) if waiting.traced else None
@@ -141,10 +144,11 @@ class BuildTrace:
             tracer.record_span(trace, names.INCLUDE, started, now, attributes, links=[build.span])
 
     def _select_traced(self, hashes: Sequence[bytes], now: float) -> list[bytes]:
-        """Of those with a root: the ones with the smallest hashes, the slow ones; nearly all after a failover.
+        """Select the transactions to trace among those that have a root span.
 
-        The sampler has a say in the ordinary ones only. First of all those that have spans already, from a flashblock
-        that came to nothing.
+        Transactions that already have spans from an uncommitted flashblock come first. Then come the sampled ones with
+        the smallest hashes and the slow ones, or nearly all after a failover. The sampler applies only to ordinary
+        transactions.
         """
         known = [(tx_hash, waiting) for tx_hash in hashes if (waiting := self._arrivals.get(tx_hash)) is not None]
         chosen = [tx_hash for tx_hash, waiting in known if waiting.traced]

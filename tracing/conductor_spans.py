@@ -1,4 +1,4 @@
-"""The conductor's spans: the root and the seal of each block it seals, and the failover that made it the leader."""
+"""The conductor's spans: the root and seal spans of blocks, and the failover that made it the leader."""
 
 from __future__ import annotations
 
@@ -18,15 +18,15 @@ from flashblocks.wire.base_time import BLOCKS_IN_TWO_SECONDS
 
 BLOCKS_TRACKED_MAX = 16
 COMMIT_NOTIFICATION_LAG_S = 0.25
-"""How much later than it happened the event loop may hear of a commit: a leader lost before that was another one."""
+"""How late the event loop may learn of a commit. A disconnect earlier than that belongs to a previous leader."""
 TRANSFER_S_MAX = 5.0
-"""The successor's claim follows within this time, or is another story."""
+"""A claim that follows later than this after a transfer belongs to a different failover."""
 SETTLE_S = 1.0
-"""After so long every group has a sealed block, and has told of it."""
+"""Time after which every group has imported a sealed block and reported it."""
 
 
 class _SealedBlock(msgspec.Struct):
-    """A sealed block whose root is not recorded yet."""
+    """A sealed block whose root span has not been recorded yet."""
 
     root: TraceContext
     started: float
@@ -35,10 +35,11 @@ class _SealedBlock(msgspec.Struct):
 
 
 class BlockTrace:
-    """The roots of block traces. Every conductor follows along; of each block one records the root: who seals the next.
+    """Records the root span of each block's trace.
 
-    (Where blocks are shorter than SETTLE_S, the next but some.) So there is one also if its leader has died, and it
-    ends when everybody has the block: the last that is told of (`imported`).
+    Every conductor tracks every block, but only the conductor that seals the next block records the root (or a later
+    block, if blocks are shorter than SETTLE_S). So the root exists even if the block's leader died, and it ends when
+    the last group reports its import (`on_imported`).
     """
 
     def __init__(self, stages: StageRecorder, chain_id: int, node: str, block_time_s: float = 2.0) -> None:
@@ -51,31 +52,30 @@ class BlockTrace:
         self._last_seal: tuple[int, float] = (-1, 0.0)
 
     def payload_root(self, payload_id: bytes) -> TraceContext:
-        """The root that a payload's spans hang below."""
+        """Return the root context of a payload's trace, with the sampling decision applied."""
         return self._stages.tracer.apply_sampler(block_root(self._chain_id, payload_id))
 
     def on_block_started(self, number: int, at: float) -> None:
-        """The first sign of a block of this height, which goes on from the one before; later ones do not count."""
+        """Record the start of block `number` when it is first seen. Later calls for the same block are ignored."""
         if number not in self._start_times:
             if at - self._last_seal[1] < SETTLE_S:
-                self.on_imported(number - 1, at)  # by whoever leads, or it could not begin
+                self.on_imported(number - 1, at)  # the leader must have imported the parent to start this block
             before, sealed_at = self._last_seal
             self._start_times[number] = min(at, sealed_at) if number == before + 1 and at - sealed_at < SETTLE_S else at
             if len(self._start_times) > BLOCKS_TRACKED_MAX:
                 self._start_times.popitem(last=False)
 
     def on_builder_sampling(self, number: int, sampled: bool) -> None:
-        """Whether this flashblock's builder records anything of it: its word counts for the block, not the sampler's.
+        """Record the builder's sampling decision for a flashblock. It overrides the sampler for the entire block.
 
-        It does, whatever the sampler says, where leadership changed. It does not of most blocks every 200 ms that hold
-        nothing of users.
+        The builder always samples after a leadership change, and skips most empty 200 ms blocks.
         """
         self._builder_sampled[number] = self._builder_sampled.get(number, False) or sampled
         if len(self._builder_sampled) > BLOCKS_TRACKED_MAX:
             self._builder_sampled.popitem(last=False)
 
     def on_seal_requested(self, number: int, root: TraceContext | None, slot_start: float, now: float) -> None:
-        """The op-node asks for a seal; `root` is the trace its call names."""
+        """Record that op-node requested a seal. `root` is the trace context of its call."""
         self._sealing = (number, root, now)
         start = max(slot_start, self._last_seal[1])
         self._start_times[number] = min(self._start_times.get(number, now), max(start, 0.0) or now)
@@ -83,7 +83,7 @@ class BlockTrace:
     def on_sealed(
         self, number: int, node: str, payload_id: bytes | None, block_hash: bytes, epoch: int, now: float
     ) -> None:
-        """A block was sealed, by whomever."""
+        """Record that a block was sealed by `node`, which may be any conductor."""
         self._record_root(number - self._lag, node == self._node)
         started = self._start_times.pop(number, now)
         request = self._sealing if self._sealing is not None and self._sealing[0] == number else None
@@ -109,11 +109,11 @@ class BlockTrace:
             seal_began = request[2] if request is not None else now
             self._stages.observe(names.SEAL, now - seal_began, root)
             self._stages.tracer.record_stage(root, names.SEAL, seal_began, now, attributes)
-            if payload_id is None:  # nobody else knows which trace this is
+            if payload_id is None:  # no other conductor knows the trace of a fallback block
                 self._record_root(number, True)
 
     def on_imported(self, number: int, at: float) -> None:
-        """A group has the block since that moment."""
+        """Record that a group imported the block at time `at`."""
         block = self._unrecorded.get(number)
         if block is not None:
             block.ended = max(block.ended, at)
@@ -123,11 +123,11 @@ class BlockTrace:
         if block is not None and is_local:
             self._stages.tracer.record_root(block.root, names.BLOCK, block.started, block.ended, block.attributes)
             if block.root.sampled:
-                self._stages.tracer.flush_in_background()  # if we die now, nobody would record it again
+                self._stages.tracer.flush_in_background()  # if this process died now, no other would record the root
 
 
 class FailoverTrace:
-    """One failover after another, as the new leader's conductor sees it: steps in order, each ending where it says."""
+    """Records each failover as consecutive spans, from the viewpoint of the new leader's conductor."""
 
     def __init__(self, stages: StageRecorder, chain_id: int) -> None:
         self._stages, self._chain_id = stages, chain_id
@@ -137,24 +137,25 @@ class FailoverTrace:
         self._claimed: tuple[int, float] | None = None
         self._starting: float | None = None
         self._resumed: float | None = None
-        self._transfer: tuple[float, float, float | None] | None = None  # last commit, begun, leadership lost
+        # Times of: last commit, transfer start, loss of leadership.
+        self._transfer: tuple[float, float, float | None] | None = None
         self._leader, self._previous_leader = "", ""
         self.on_finished: Callable[[dict[str, Any]], None] = lambda summary: None
-        """Hears of each failover that is over: its epoch, cause and trace, how long it took and each of its steps."""
+        """Called after each failover with its epoch, cause, trace id, total duration and step durations."""
 
     def on_transfer_started(self, now: float) -> None:
-        """This leader gives leadership away, because its group cannot go on or somebody asked for it."""
+        """Record that this leader starts a leadership transfer, on request or because its group is unhealthy."""
         self._transfer = (self._last_commit if self._last_commit is not None else now, now, None)
 
     def on_remote_claim(self, epoch: int, now: float, node: str = "") -> None:
-        """Another node leads: what happened here before belongs to its failover's trace."""
+        """Record another node's claim, and add the spans of a preceding local transfer to that failover's trace."""
         lost, self._leader = self._leader, node or self._leader
         transfer, self._transfer = self._transfer, None
         if transfer is None:
             return
         last_commit, started, ended = transfer
         if ended is None or now - ended > TRANSFER_S_MAX:
-            return  # it failed, or is long past
+            return  # the transfer failed, or was too long ago
         root = failover_root(self._chain_id, epoch)
         attributes: dict[str, Attribute] = {names.EPOCH: epoch, names.CAUSE: "transfer", names.OUTCOME: "ok"}
         attributes |= _leader_attributes(lost, node)
@@ -163,14 +164,14 @@ class FailoverTrace:
             self._stages.tracer.record_stage(root, name, start, end, attributes, instance=lost)
 
     def on_committed(self, is_local: bool, number: int, index: int, now: float, node: str = "") -> None:
-        """A flashblock or block of `node` was committed; the first of ours after a claim ends the failover."""
+        """Record a commit by `node`. The first local commit after a claim ends the failover."""
         self._leader = node or self._leader
         if is_local and self._claimed is not None:
             self._finish(number, index, now)
         self._last_commit = now
 
     def on_leadership_changed(self, leading: bool, noticed_at: float | None, now: float) -> None:
-        """Raft made this node the leader, or no longer; `noticed_at` is when the old one's connection broke."""
+        """Record that this node gained or lost Raft leadership. `noticed_at` is when the old leader disconnected."""
         self._claimed = self._starting = self._resumed = None
         self._elected = now if leading else None
         if self._transfer is not None:
@@ -180,22 +181,22 @@ class FailoverTrace:
         self._detected = noticed_at if is_relevant else None
 
     def on_local_claim(self, epoch: int, now: float, node: str = "") -> None:
-        """Our claim is committed; `node` is our name."""
+        """Record that this node's claim was committed. `node` is this node's name."""
         self._previous_leader, self._leader = self._leader, node
         if self._elected is not None:
             self._claimed = (epoch, now)
 
     def trace_id(self, epoch: int) -> str:
-        """The id of the trace of the failover that ends in this epoch, for the log."""
+        """Return the hex trace id of the failover that ends in `epoch`, for logging."""
         return f"{failover_root(self._chain_id, epoch).trace_id:032x}"
 
     def on_sequencer_starting(self, now: float) -> None:
-        """The own sequencer is told to start (again, perhaps)."""
+        """Record that the local sequencer is being started. Retries keep the first time."""
         if self._starting is None and self._claimed is not None:
             self._starting = now
 
     def on_sequencer_started(self, now: float) -> None:
-        """It runs, level with the ledger."""
+        """Record that the local sequencer is running and in sync with the replicated state."""
         if self._resumed is None:
             self._resumed = now
 
@@ -218,7 +219,7 @@ class FailoverTrace:
         starting = self._starting if self._starting is not None else claimed
         resumed = self._resumed if self._resumed is not None else starting
         steps: list[tuple[str, float, float]] = []
-        if noticed is not None:  # else the old leader tells of its side
+        if noticed is not None:  # in a transfer, the old leader records these steps
             steps = [(names.DETECT, start, noticed), (names.ELECT, noticed, self._elected)]
         steps += [
             (names.CLAIM, self._elected, claimed),

@@ -1,10 +1,12 @@
-"""Trace ids that nobody has to be told: derived from what the trace is about, so that every process joins the same one.
+"""Deterministic trace ids, which let every process join the same trace without propagating context.
 
-A block's trace is named by chain id and payload id, a transaction's by its hash, a failover's by chain id and epoch –
-and each by the run: the same hash may be sent to two chains, and a chain may begin again from the same genesis.
-The root span's id is derived too: children can hang below it before – or without ever – seeing the process that
-records it, also the new leader's after a failover. It is the first half of the trace id, so that anybody who has seen
-one span of a trace knows the root. Between processes the context is W3C `traceparent`.
+A block's trace id is derived from the chain id and payload id, a transaction's from its hash, and a failover's from the
+chain id and leader epoch. Each also depends on the run, because one transaction may be sent to two chains and a chain
+may be restarted from the same genesis.
+
+The root span id is derived too, so a process can attach child spans without ever contacting the process that records
+the root, even after a failover. It is the first half of the trace id, so any span identifies its root. Between
+processes, context is sent as a W3C `traceparent`.
 """
 
 from __future__ import annotations
@@ -16,32 +18,32 @@ from typing import NamedTuple
 TRACEPARENT_LENGTH = 55
 SAMPLED_FLAG = 1
 FLASHBLOCK_SPAN_MASK = 0xF1A5_4B10_C4B1_0C4B
-TRANSACTION_ROOT_CACHE_SIZE = 256  # each is asked for several times between its arrival and its block
+TRANSACTION_ROOT_CACHE_SIZE = 256  # each root is needed several times between a transaction's arrival and its block
 TRACED_TRANSACTIONS_MAX = 64
-"""Per flashblock, whoever asks for it: what a frame's text can name at most."""
+"""The most traced transactions that one frame's context can list."""
 
 
 class _Run:
-    """What tells this process's chain from others that report to the same collector; empty where nobody says."""
+    """Holds the run name, which separates this chain from others that use the same collector. Empty by default."""
 
     name = b""
 
 
 def set_run_name(name: bytes) -> None:
-    """Derive every id from here on for this run of a chain."""
+    """Set the run name from which all trace ids in this process are derived."""
     _Run.name = name
     transaction_root.cache_clear()
 
 
 def run_name() -> bytes:
-    """The run whose ids are derived here."""
+    """Return the run name from which trace ids are derived."""
     return _Run.name
 
 
 class TraceContext(NamedTuple):
-    """A derived trace: its id (128 bits) and the id of its root span (64 bits); or those of any span.
+    """The ids of a span, often the root of a derived trace: a 128-bit trace id and a 64-bit span id.
 
-    `sampled` is traceparent's flag: whether the trace is kept.
+    `sampled` is the traceparent flag that says whether the trace is recorded.
     """
 
     trace_id: int
@@ -50,44 +52,44 @@ class TraceContext(NamedTuple):
 
     @property
     def traceparent(self) -> str:
-        """The root as a W3C traceparent."""
+        """This context as a W3C traceparent header."""
         return f"00-{self.trace_id:032x}-{self.span_id:016x}-{self.sampled:02x}"
 
 
 def block_root(chain_id: int, payload_id: bytes) -> TraceContext:
-    """The trace of the block that this payload id builds."""
+    """Return the root context of the trace of the block with this payload id."""
     return _derive_root(b"block", chain_id.to_bytes(8, "big") + payload_id)
 
 
 @lru_cache(TRANSACTION_ROOT_CACHE_SIZE)
 def transaction_root(tx_hash: bytes) -> TraceContext:
-    """The trace of one transaction, from the wallet's send to its preconfirmation."""
+    """Return the root context of a transaction's trace, which runs from submission to preconfirmation."""
     return _derive_root(b"transaction", tx_hash)
 
 
 def failover_root(chain_id: int, epoch: int) -> TraceContext:
-    """The trace of the failover that ended in this epoch."""
+    """Return the root context of the trace of the failover that ended in this leader epoch."""
     return _derive_root(b"failover", chain_id.to_bytes(8, "big") + epoch.to_bytes(8, "big"))
 
 
 def flashblock_span(build: TraceContext) -> TraceContext:
-    """The span below which everything about one flashblock hangs, out of that of its build, and the other way round.
+    """Derive the parent span of a flashblock's stages from its build span. The mapping is its own inverse.
 
-    After a failover there may be two of one index: what the new leader's builder made is another flashblock.
+    After a failover one index may have two such spans, because the new leader's builder builds a different flashblock.
     """
     return TraceContext(build.trace_id, build.span_id ^ FLASHBLOCK_SPAN_MASK or FLASHBLOCK_SPAN_MASK, build.sampled)
 
 
 def root_context(context: TraceContext) -> TraceContext:
-    """The root of the derived trace that a span of it lies in."""
+    """Return the root context of the derived trace that contains this span."""
     return TraceContext(context.trace_id, context.trace_id >> 64, context.sampled)
 
 
 class FrameContext(NamedTuple):
-    """What travels with a flashblock: the span that built it, and the hashes of its transactions that are traced.
+    """The trace context of a flashblock frame: its build span and the hashes of its traced transactions.
 
-    As text it is a traceparent, then – after a blank – the hashes in hex, joined by dots. So the builder decides once
-    which transactions are traced, and nobody behind it has to open the body.
+    The text form is a traceparent, a space, and the hex hashes joined by dots. The builder thus selects the traced
+    transactions once, and downstream components need not decode the body.
     """
 
     build: TraceContext
@@ -95,14 +97,14 @@ class FrameContext(NamedTuple):
 
     @property
     def text(self) -> str:
-        """The text for `FlashblockFrame.traceparent`."""
+        """The text form, for `FlashblockFrame.traceparent`."""
         hashes = ".".join(tx_hash.hex() for tx_hash in self.transactions)
         return f"{self.build.traceparent} {hashes}" if hashes else self.build.traceparent
 
 
-@lru_cache(1)  # each stage of a flashblock reads it
+@lru_cache(1)  # every stage of a flashblock parses the same text
 def parse_frame_context(text: str) -> FrameContext | None:
-    """Read a frame's text; None when there is none, or none of ours."""
+    """Parse a frame's trace context. Return None if it is empty or malformed."""
     traceparent, _, hashes = text.partition(" ")
     build = parse_traceparent(traceparent)
     if build is None:
@@ -115,13 +117,13 @@ def parse_frame_context(text: str) -> FrameContext | None:
 
 
 def frame_traceparent(text: str) -> str:
-    """The traceparent alone of a frame's text; empty when there is none of ours."""
+    """Extract the traceparent from a frame's trace context. Return "" if it is empty or malformed."""
     context = parse_frame_context(text)
     return "" if context is None else context.build.traceparent
 
 
 def parse_traceparent(text: str | None) -> TraceContext | None:
-    """Read a traceparent header (W3C Trace Context, version 00); None when it is absent or malformed."""
+    """Parse a traceparent header (W3C Trace Context, version 00). Return None if it is absent or malformed."""
     if not text or len(text) < TRACEPARENT_LENGTH:
         return None
     parts = text.split("-")

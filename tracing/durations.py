@@ -1,6 +1,7 @@
-"""The histogram of stages. Each transaction is counted in it six times, so counting is an addition and no more.
+"""The histogram of stage durations, optimized for writes because each transaction is observed six times.
 
-prometheus-client's own takes two locks and walks the buckets; here everything but the count waits for whoever reads.
+prometheus-client's histogram takes two locks and scans the buckets per observation. This one only increments a bucket
+and defers all other work to the scrape.
 """
 
 from __future__ import annotations
@@ -26,17 +27,17 @@ class _StageHistogram:
     def __init__(self) -> None:
         self.counts = [0] * (len(BUCKETS_S) + 1)
         self.sum_s, self.created = 0.0, time.time()
-        self.exemplars: dict[int, tuple[int, float, float]] = {}  # by bucket: the last trace, its duration, and when
+        self.exemplars: dict[int, tuple[int, float, float]] = {}  # bucket → (latest trace id, its duration, its time)
 
 
 class StageDurations:
-    """A collector for a Prometheus registry; counted and read on the component's loop."""
+    """Prometheus collector for stage durations. It has no locks and must be used on the component's event loop."""
 
     def __init__(self) -> None:
         self._stages = defaultdict[str, _StageHistogram](_StageHistogram)
 
     def observe(self, name: str, seconds: float, exemplar: TraceContext | None) -> None:
-        """One more duration of this stage; less than none, as clocks differ, counts as none."""
+        """Record a duration for stage `name`. A negative duration, caused by clock skew, counts as zero."""
         if not isfinite(seconds):
             return
         seconds = seconds if seconds > 0 else 0.0
@@ -47,7 +48,7 @@ class StageDurations:
             stage.exemplars[bucket] = exemplar.trace_id, seconds, time.time()
 
     def collect(self) -> Iterator[Metric]:
-        """Write everything; called by the registry."""
+        """Yield the histogram. Called by the Prometheus registry."""
         from prometheus_client.core import Exemplar, Metric
 
         metric = Metric(METRIC, "Duration of a stage on the way to a preconfirmation", "histogram")

@@ -1,7 +1,7 @@
-"""Calls of the Engine API whose caller names no trace, as upstream's op-node: the payload says which block's they are.
+"""Find the block trace for Engine API calls that carry no traceparent, such as those of upstream's op-node.
 
-Every flashblock's frame names its payload and its trace. A call that comes before the first of them – the forkchoice
-update that begins the block – waits for it.
+Every flashblock frame names its payload and its trace. A call that precedes the first flashblock, such as the
+forkchoice update that starts the block, is recorded once that frame arrives.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ HASH_BYTES = 32
 
 
 class PayloadTraces:
-    """Which trace belongs to a payload id or a block hash, for the newest of them."""
+    """Maps recent payload ids and block hashes to their traces."""
 
     def __init__(self) -> None:
         self._roots: OrderedDict[bytes, TraceContext] = OrderedDict()
         self._waiting: OrderedDict[bytes, list[Callable[[TraceContext], None]]] = OrderedDict()
 
     def register(self, root: TraceContext, *payloads: bytes) -> None:
-        """These are of that trace."""
+        """Associate payload ids or block hashes with a trace, and run the callbacks that were waiting for them."""
         for payload in payloads:
             if payload not in self._roots:
                 self._roots[payload] = root
@@ -35,7 +35,7 @@ class PayloadTraces:
                 record(root)
 
     def when_known(self, payload: bytes, record: Callable[[TraceContext], None]) -> None:
-        """Have a call about this payload recorded as soon as its trace is known."""
+        """Call `record` with the payload's trace, immediately or as soon as the trace is known."""
         root = self._roots.get(payload)
         if root is not None:
             record(root)
@@ -45,7 +45,7 @@ class PayloadTraces:
 
 
 def payload_key(params: Sequence[Any], response: Any) -> bytes:
-    """The payload id or block hash that a call is about; empty for a call that is about none."""
+    """Return the payload id or block hash that an Engine API call refers to, or b"" if there is none."""
     first, started_id = params[0] if params else None, response.get("payloadId") if isinstance(response, dict) else None
     try:
         if started_id is not None:

@@ -1,8 +1,8 @@
-"""What the OTEL_* variables ask for: where spans go, how they are batched, how many ordinary traces are kept.
+"""Exporter, batching and sampling configuration from the OTEL_* environment variables.
 
-Read once per process. The exporters themselves read what concerns the connection alone: OTEL_EXPORTER_OTLP_HEADERS,
-_TIMEOUT, _COMPRESSION, _CERTIFICATE, _CLIENT_KEY, _CLIENT_CERTIFICATE and their _TRACES_ forms. A value that means
-nothing is said in the log and counts as absent (OpenTelemetry, "SDK environment variables").
+The variables are read once per process. The exporters read the connection settings themselves:
+OTEL_EXPORTER_OTLP_HEADERS, _TIMEOUT, _COMPRESSION, _CERTIFICATE, _CLIENT_KEY, _CLIENT_CERTIFICATE and their _TRACES_
+forms. An invalid value is logged and treated as unset (OpenTelemetry, "SDK environment variables").
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from flashblocks.tracing.span_record import Exporter
 
 QUEUE_SPANS_MAX = 8192
 BATCH_SPANS_MAX = 512
-BATCH_DELAY_MS = 1000  # what a killed process takes with it
+BATCH_DELAY_MS = 1000  # a killed process loses at most this window of spans
 EXPORT_TIMEOUT_MS = 5000
 
 GRPC = "grpc"
@@ -32,7 +32,7 @@ _log = logging.getLogger("opentelemetry.flashblocks")
 
 
 class BatchConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """How spans wait for their export; OTEL_BSP_…, with a shorter delay and a longer queue than the SDK's."""
+    """Span batching limits (OTEL_BSP_*). The default delay is shorter and the queue longer than the SDK's."""
 
     queue_spans_max: int = QUEUE_SPANS_MAX
     batch_spans_max: int = BATCH_SPANS_MAX
@@ -41,12 +41,12 @@ class BatchConfig(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def is_tracing_enabled(variables: Mapping[str, str]) -> bool:
-    """Whether anything is recorded: OTEL_SDK_DISABLED, OTEL_TRACES_EXPORTER=none."""
+    """Return False if tracing is disabled by OTEL_SDK_DISABLED=true or OTEL_TRACES_EXPORTER=none."""
     return variables.get("OTEL_SDK_DISABLED", "").lower() != "true" and variables.get("OTEL_TRACES_EXPORTER") != "none"
 
 
 def read_batch_config(variables: Mapping[str, str]) -> BatchConfig:
-    """OTEL_BSP_SCHEDULE_DELAY, _EXPORT_TIMEOUT, _MAX_QUEUE_SIZE, _MAX_EXPORT_BATCH_SIZE."""
+    """Read OTEL_BSP_SCHEDULE_DELAY, _EXPORT_TIMEOUT, _MAX_QUEUE_SIZE and _MAX_EXPORT_BATCH_SIZE."""
     queue = _read_positive_int(variables, "OTEL_BSP_MAX_QUEUE_SIZE", QUEUE_SPANS_MAX)
     return BatchConfig(
         queue_spans_max=queue,
@@ -57,9 +57,9 @@ def read_batch_config(variables: Mapping[str, str]) -> BatchConfig:
 
 
 def read_sample_ratio(variables: Mapping[str, str]) -> float:
-    """Which share of the ordinary traces is kept: OTEL_TRACES_SAMPLER and OTEL_TRACES_SAMPLER_ARG.
+    """Return the fraction of ordinary traces to record, from OTEL_TRACES_SAMPLER and OTEL_TRACES_SAMPLER_ARG.
 
-    Our roots have no parents, so the `parentbased_` samplers are what they are based on.
+    Our root spans have no parent, so a `parentbased_` sampler behaves like its underlying sampler.
     """
     sampler = variables.get("OTEL_TRACES_SAMPLER", "").strip().lower().removeprefix("parentbased_")
     if sampler in ("", "always_on"):
@@ -81,12 +81,12 @@ def read_sample_ratio(variables: Mapping[str, str]) -> float:
 
 
 def is_sampled(trace_id: int, ratio: float) -> bool:
-    """Whether a trace is among the share: the same answer in every process (SDK, TraceIdRatioBased)."""
+    """Return whether a trace is sampled at this ratio. Every process agrees (the SDK's TraceIdRatioBased)."""
     return trace_id % TRACE_ID_HALF < round(ratio * TRACE_ID_HALF)
 
 
 def create_exporter(path: Path | None, variables: Mapping[str, str]) -> Exporter | None:
-    """The exporter that is asked for: to a collector, or without one to the file `path`; None for neither."""
+    """Create the OTLP exporter, or without a collector a file exporter for `path`. Return None for neither."""
     if not is_tracing_enabled(variables):
         return None
     requested = variables.get("OTEL_TRACES_EXPORTER", "")
@@ -98,7 +98,7 @@ def create_exporter(path: Path | None, variables: Mapping[str, str]) -> Exporter
     exporter: SpanExporter
     if read_protocol(variables) == GRPC:
         endpoint = traces_endpoint or base_endpoint
-        insecure = endpoint.startswith("http://") or None  # else as OTEL_EXPORTER_OTLP_INSECURE says
+        insecure = endpoint.startswith("http://") or None  # None defers to OTEL_EXPORTER_OTLP_INSECURE
         exporter = import_otlp(GRPC)(endpoint=endpoint or None, insecure=insecure)
     else:
         url = traces_endpoint or (base_endpoint.rstrip("/") + "/v1/traces" if base_endpoint else None)
@@ -107,7 +107,7 @@ def create_exporter(path: Path | None, variables: Mapping[str, str]) -> Exporter
 
 
 def read_protocol(variables: Mapping[str, str]) -> str:
-    """How to talk to the collector: OTEL_EXPORTER_OTLP_TRACES_PROTOCOL, OTEL_EXPORTER_OTLP_PROTOCOL."""
+    """Return the OTLP protocol from OTEL_EXPORTER_OTLP_TRACES_PROTOCOL or OTEL_EXPORTER_OTLP_PROTOCOL."""
     requested = (
         variables.get("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL") or variables.get("OTEL_EXPORTER_OTLP_PROTOCOL") or HTTP
     )
@@ -117,7 +117,7 @@ def read_protocol(variables: Mapping[str, str]) -> str:
 
 
 def import_otlp(requested: str) -> Any:
-    """The exporter's class of this protocol; only then is it imported, which takes a tenth of a second or two."""
+    """Import and return the OTLP exporter class for a protocol. The import is lazy because it takes 0.1 to 0.2 s."""
     if requested == GRPC:
         from opentelemetry.exporter.otlp.proto.grpc.trace_exporter import OTLPSpanExporter as OverGrpc
 
@@ -128,7 +128,7 @@ def import_otlp(requested: str) -> Any:
 
 
 def import_exporter() -> None:
-    """Import what the environment asks for, once for all processes that are forked afterwards."""
+    """Import the configured exporter in advance, so that processes forked later share the import."""
     traces_endpoint, base_endpoint = _endpoints(os.environ)
     if is_tracing_enabled(os.environ) and (traces_endpoint or base_endpoint):
         import_otlp(read_protocol(os.environ))

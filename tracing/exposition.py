@@ -1,4 +1,4 @@
-"""Many components' Prometheus text as one, every sample labelled with whose it is."""
+"""Merge the Prometheus expositions of several components, labelling each sample with its source."""
 
 from __future__ import annotations
 
@@ -16,17 +16,17 @@ OPENMETRICS_END = "# EOF\n"
 
 
 def encoder_for(accept: str) -> tuple[Callable[[CollectorRegistry], bytes], str]:
-    """What writes a registry as an Accept header wants it, and the content type; plain text if it cannot be read."""
+    """Return the encoder and content type for an Accept header. An invalid header selects plain text."""
     try:
-        return choose_encoder(accept if accept.isascii() else "")  # it is said back
-    except (TypeError, ValueError):  # a version that is no number
+        return choose_encoder(accept if accept.isascii() else "")  # the value is echoed in the response
+    except (TypeError, ValueError):  # the version is not a number
         return choose_encoder("")
 
 
 def merge(parts: Iterable[tuple[Mapping[str, str], str]], *, openmetrics: bool = False) -> str:
-    """Join (labels, exposition) pairs: each family once, with its HELP and TYPE, its samples with the labels added.
+    """Merge (labels, exposition) pairs. Each family appears once, and each sample gets its part's labels.
 
-    Lines that are no exposition are left out. Exemplars are kept for `openmetrics`, which alone knows them.
+    Invalid lines are dropped. Exemplars are kept only with `openmetrics`, since the plain text format has none.
     """
     heads: dict[str, list[str]] = {}
     samples: dict[str, list[str]] = {}
@@ -49,7 +49,7 @@ def merge(parts: Iterable[tuple[Mapping[str, str], str]], *, openmetrics: bool =
 
 
 def sample_names(text: str) -> set[str]:
-    """The names of all samples in an exposition."""
+    """Return the names of all samples in an exposition."""
     found = (_SAMPLE.fullmatch(line) for line in text.splitlines() if not line.startswith("#"))
     return {each.group(1) for each in found if each is not None}
 

@@ -1,7 +1,7 @@
-"""Structured logs: one JSON object per line, the same keys for every actor.
+"""Structured logging: one JSON object per line, with the same keys for every actor.
 
-A component writes ``<log_dir>/<component>-<group>.jsonl``; a plain process (without Ray) also writes to stderr.
-Files are cut at a bound: the previous part is kept once as ``….jsonl.1``.
+A component writes to `<log_dir>/<component>-<group>.jsonl`; a process that runs without Ray also writes to stderr.
+Files are rotated at a size limit, and one previous file is kept as `….jsonl.1`.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from flashblocks.tracing.context import parse_frame_context, transaction_root
 
 LOG_FILE_BYTES_MAX = 64 * 1024 * 1024
 LINE_BYTES_MAX = 32 * 1024
-SHORTENED_LENGTH = 1024  # at either end, of each value of a line that is too long
+SHORTENED_LENGTH = 1024  # characters kept at each end of each value in an oversized line
 COLLECTOR_WARNING_INTERVAL_S = 60.0
 TX_HASH_TEXT_LENGTH = 66
 LOGGER_CLASS_NAME = "OwnLogger"
@@ -30,7 +30,7 @@ Logger = structlog.typing.FilteringBoundLogger
 
 
 class LogFile:
-    """An append-only file that starts anew when it has reached its bound."""
+    """An append-only log file that is rotated when it reaches `bytes_max`."""
 
     def __init__(self, path: Path, bytes_max: int = LOG_FILE_BYTES_MAX) -> None:
         path.parent.mkdir(parents=True, exist_ok=True)
@@ -39,7 +39,7 @@ class LogFile:
         self._open()
 
     def write(self, line: bytes) -> int:
-        """Append *line*; a full disk loses the line, not the component."""
+        """Append a line. If the disk is full, the line is dropped and no error is raised."""
         if self._size + len(line) > self._bytes_max:
             self.close()
             os.replace(self._path, self._path.with_name(self._path.name + ".1"))
@@ -52,10 +52,10 @@ class LogFile:
         return written
 
     def flush(self) -> None:
-        """Nothing waits in this process: every line is written at once."""
+        """Do nothing, since writes are unbuffered."""
 
     def close(self) -> None:
-        """Close the file; done by itself when the log is no longer used."""
+        """Close the file. This also happens when the object is garbage-collected."""
         self._finalizer()
 
     def _open(self) -> None:
@@ -82,9 +82,9 @@ class _TeeWriter:
 def get_logger(
     component: str, group: int, *, log_dir: Path | None = None, level: str = "info", stderr: bool = False
 ) -> Logger:
-    """The logger of one component, bound to its name and group.
+    """Create the logger of one component, bound to its name and group.
 
-    Without *log_dir* it writes to stderr only.  *level* is one of ``LEVELS``; lower events cost next to nothing.
+    Without `log_dir` it writes only to stderr. `level` is a key of `LEVELS`; events below it cost almost nothing.
     """
     file = LogFile(log_dir / f"{component}-{group}.jsonl") if log_dir is not None else None
     sink: Any = file if file is not None and not stderr else _TeeWriter(file)
@@ -105,15 +105,15 @@ def get_logger(
 
 
 def set_level(logger: Logger, level: str) -> None:
-    """Change the level of a logger made by `get_logger`, and of all that were bound from it; one of ``LEVELS``."""
+    """Change the level of a logger from `get_logger` and of all loggers bound from it. `level` is a key of `LEVELS`."""
     own = type(logger.bind())
     assert own.__name__ == LOGGER_CLASS_NAME, "a logger that others made"
-    # Each has a class of its own, whose base is that of its level: what is left out costs as little as before.
+    # Each logger has its own class. Swapping its base class keeps filtered events as cheap as before.
     own.__bases__ = (structlog.make_filtering_bound_logger(LEVELS[level]),)
 
 
 def _add_trace_id(_logger: Any, _method: str, event: structlog.typing.EventDict) -> structlog.typing.EventDict:
-    """What is said of a transaction (`tx`) gets the id of its trace; of what came with a `traceparent`, of that one."""
+    """Add `trace_id` to a log event that has a `traceparent` or a transaction hash (`tx`)."""
     traceparent = event.pop("traceparent", None)
     if isinstance(traceparent, str) and (context := parse_frame_context(traceparent)) is not None:
         event.setdefault("trace_id", f"{context.build.trace_id:032x}")
@@ -124,9 +124,9 @@ def _add_trace_id(_logger: Any, _method: str, event: structlog.typing.EventDict)
 
 
 def _encode(_logger: Any, _method: str, event: structlog.typing.EventDict) -> bytes:
-    """One line of JSON; bytes are shown as 0x-hex, anything else JSON does not know as its text.
+    """Encode a log event as one line of JSON, with bytes as 0x-hex and other unknown types as strings.
 
-    What a peer made long, or what is no UTF-8, is told all the same, but shortened.
+    If the line is too long or contains invalid UTF-8, its values are truncated and escaped instead of being dropped.
     """
     try:
         line = orjson.dumps(event, default=_json_default, option=orjson.OPT_NON_STR_KEYS)
@@ -151,7 +151,7 @@ def _json_default(value: Any) -> str:
 
 
 class _ForwardingHandler(logging.Handler):
-    """Hands the standard library's records (asyncio, aiohttp, websockets) to our logger."""
+    """Forwards records of the standard `logging` module (asyncio, aiohttp, websockets) to a structured logger."""
 
     def __init__(self, logger: Logger) -> None:
         super().__init__(logging.WARNING)
@@ -159,7 +159,7 @@ class _ForwardingHandler(logging.Handler):
         self._quiet_until = float("-inf")
 
     def emit(self, record: logging.LogRecord) -> None:
-        if record.name.startswith("opentelemetry"):  # a collector that is gone is news once a minute
+        if record.name.startswith("opentelemetry"):  # report an unreachable collector at most once a minute
             if record.created < self._quiet_until:
                 return
             self._quiet_until = record.created + COLLECTOR_WARNING_INTERVAL_S

@@ -1,6 +1,6 @@
-"""One spelling for every span and attribute, here only (OpenTelemetry semantic conventions where they exist)."""
+"""The names of all spans and attributes. They follow the OpenTelemetry semantic conventions where those exist."""
 
-# attributes
+# Attributes
 GROUP = "service.instance.id"
 NAMESPACE = "service.namespace"
 TX_HASH = "tx.hash"
@@ -15,11 +15,14 @@ VERDICT = "verdict"
 COMMITTED = "committed"
 
 STAGE = "stage"
-"""Which of the stages below a span is, where its name says more."""
+"""The stage of a span, for spans whose name also includes an instance or an index."""
 RUN = "flashblocks.run"
 HOST = "host.name"
 JAEGER_HOST = "ip"
-"""By this attribute Jaeger knows whose clock a span has, whatever it holds; without it it doubts every clock."""
+"""Jaeger identifies a span's clock by this attribute, whatever its value.
+
+Without it, Jaeger assumes skew everywhere.
+"""
 
 CAUSE = "failover.cause"
 PREVIOUS_LEADER = "failover.from"
@@ -27,7 +30,7 @@ NEW_LEADER = "failover.to"
 SUBSCRIBERS = "subscribers"
 
 ERROR_TYPE = "error.type"
-OTHER_ERROR = "_OTHER"  # the conventions' word for an error that has no class of its own
+OTHER_ERROR = "_OTHER"  # the semantic conventions' value for an unclassified error
 RPC_SYSTEM = "rpc.system.name"
 RPC_METHOD = "rpc.method"
 RPC_STATUS = "rpc.response.status_code"
@@ -37,7 +40,7 @@ MESSAGING_DESTINATION = "messaging.destination.name"
 MESSAGING_OPERATION = "messaging.operation.name"
 MESSAGING_OPERATION_TYPE = "messaging.operation.type"
 
-# spans of a block trace, in the order of a flashblock's life
+# Spans of a block trace, in the order of a flashblock's stages
 BLOCK = "block"
 FORKCHOICE_UPDATED = "engine_forkchoiceUpdated"
 FLASHBLOCK = "flashblock"
@@ -54,7 +57,7 @@ COMMIT_PAYLOAD = "conductor_commitUnsafePayload"
 SEAL = "block seal"
 IMPORT = "block import"
 
-# spans of a transaction trace
+# Spans of a transaction trace
 SEND = "eth_sendRawTransaction"
 ADMIT = "transaction admit"
 POOL = "transaction pool"
@@ -62,7 +65,7 @@ INCLUDE = "transaction include"
 TRANSACTION_LOST = "transaction not seen again"
 PRECONFIRM = "transaction preconfirm"
 
-# spans of a failover trace
+# Spans of a failover trace
 FAILOVER = "failover"
 DETECT = "failover detect"
 LEADERSHIP_TRANSFER = "failover hand-over"

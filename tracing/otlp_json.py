@@ -1,6 +1,6 @@
-"""Spans as OTLP JSON (opentelemetry-proto, "JSON Protobuf Encoding": ids in hex, times as decimal strings).
+"""Export spans as OTLP JSON (opentelemetry-proto, "JSON Protobuf Encoding": hex ids, times as decimal strings).
 
-Jaeger's UI opens such a file as it is; `flashblocks trace` reads it too.
+Jaeger's UI can open these files directly, and `flashblocks trace` reads them too.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ from flashblocks.tracing.span_record import SCOPE, Attribute, SpanRecord
 
 FILE_SIZE_BYTES_MAX = 16 * 1024 * 1024
 FILES_KEPT_MAX = 3
-ATTRIBUTE_CACHE_SIZE = 128  # the spans of one flashblock share nearly all
+ATTRIBUTE_CACHE_SIZE = 128  # the spans of one flashblock share nearly all attributes
 NO_ERROR = {"code": StatusCode.UNSET.value, "message": ""}
 
 
 class FileExporter:
-    """Appends one OTLP JSON object a batch to `path`; at the size limit the file becomes `path.1` and so on.
+    """Appends one OTLP JSON object per batch to `path`, and rotates the file to `path.1` and so on.
 
-    Bounded: at most FILES_KEPT_MAX files of FILE_SIZE_BYTES_MAX each. A full disk drops the batch, nothing else.
+    At most FILES_KEPT_MAX files of FILE_SIZE_BYTES_MAX each are kept. If the disk is full, the batch is dropped.
     """
 
     def __init__(self, path: Path, size_bytes_max: int = FILE_SIZE_BYTES_MAX, files_max: int = FILES_KEPT_MAX) -> None:
@@ -59,7 +59,7 @@ class FileExporter:
 
 
 def spans_to_json(resource: Resource, spans: Sequence[SpanRecord]) -> dict[str, Any]:
-    """Return the TracesData object of the spans of one process."""
+    """Return the OTLP TracesData object for the spans of one process."""
     return {
         "resourceSpans": [
             {
@@ -97,12 +97,12 @@ def _attribute_json(key: str, value: Attribute) -> dict[str, Any]:
 
 
 def attributes_json(values: Mapping[str, Any]) -> list[dict[str, Any]]:
-    """Attributes as OTLP JSON has them: a list of key and typed value."""
+    """Convert attributes to OTLP JSON: a list of keys with typed values."""
     return [{"key": key, "value": _value_json(value)} for key, value in values.items()]
 
 
 def _value_json(value: Any) -> dict[str, Any]:
-    if isinstance(value, str):  # most are, and asking an abstract class is slow
+    if isinstance(value, str):  # checked first: most values are strings, and the Sequence check is slow
         return {"stringValue": value}
     if isinstance(value, bool):
         return {"boolValue": value}

@@ -1,4 +1,4 @@
-"""Reads traces back – from the OTLP-JSON files of a cluster, or from Jaeger's query API – and says where time went."""
+"""Read traces from a cluster's OTLP JSON files or from Jaeger's query API, and break down where time was spent."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ PHASES: tuple[tuple[str, tuple[str, ...]], ...] = (
     ("commit", (names.COMMIT,)),
     ("fan-out", (names.PUBLISH, names.FAN_OUT, names.PRECONFIRM)),
 )
-"""What the stages are for, in the order of a flashblock's life."""
+"""Stages grouped into phases, in the order in which a flashblock passes through them."""
 
 
 class Span(msgspec.Struct, frozen=True, kw_only=True):
-    """One span, wherever it was read; times in Unix seconds, ids in hex."""
+    """A span read from a file or from Jaeger. Times are Unix seconds and ids are hex."""
 
     trace_id: str
     span_id: str
@@ -45,17 +45,17 @@ class Span(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def stage(self) -> str:
-        """Which stage it is; its name may say more."""
+        """The stage name, without the instance or index that the span name may include."""
         return str(self.attributes.get(names.STAGE, self.name))
 
     @property
     def seconds(self) -> float:
-        """How long it took."""
+        """The span's duration in seconds."""
         return self.end - self.start
 
 
 class StageSummary(msgspec.Struct, frozen=True):
-    """What one stage took of the whole: `seconds` of it in total over `count` spans, the longest `seconds_max`."""
+    """Time spent in one stage: `seconds` in total over `count` spans, the longest of which took `seconds_max`."""
 
     stage: str
     seconds: float
@@ -64,13 +64,16 @@ class StageSummary(msgspec.Struct, frozen=True):
 
 
 def read_files(directory: Path, needle: str = "") -> list[Span]:
-    """Every span below *directory* whose batch holds *needle*, each once; what is cut off or broken is passed over."""
+    """Read the spans of all batches under `directory` that contain `needle`.
+
+    Duplicates and corrupt lines are skipped.
+    """
     found: dict[tuple[str, str], Span] = {}
     for path in sorted(directory.glob(TRACE_FILES)):
         try:
             content = path.read_bytes()
         except OSError:
-            continue  # rotated away just now
+            continue  # the file has just been rotated
         for line in content.splitlines():
             if needle.encode() in line:
                 for span in _parse_line(line):
@@ -86,7 +89,7 @@ def _parse_line(line: bytes) -> list[Span]:
 
 
 def spans_from_otlp(batch: Mapping[str, Any]) -> Iterator[Span]:
-    """The spans of one OTLP-JSON object; raises KeyError, TypeError or ValueError for what is none."""
+    """Yield the spans of one OTLP JSON object. Raises KeyError, TypeError or ValueError if it is malformed."""
     for resource in batch["resourceSpans"]:
         resource_attributes = _parse_attributes(resource["resource"]["attributes"])
         for scope in resource["scopeSpans"]:
@@ -110,7 +113,7 @@ def spans_from_otlp(batch: Mapping[str, Any]) -> Iterator[Span]:
 
 
 def spans_to_otlp(spans: Iterable[Span]) -> dict[str, Any]:
-    """The inverse of `spans_of_otlp`: one object that Jaeger's UI opens as a file."""
+    """Convert spans to one OTLP JSON object that Jaeger's UI can open. The inverse of `spans_from_otlp`."""
     by_resource: dict[tuple[str, str], list[dict[str, Any]]] = {}
     for span in spans:
         obj: dict[str, Any] = {
@@ -139,7 +142,7 @@ def spans_to_otlp(spans: Iterable[Span]) -> dict[str, Any]:
 
 
 def spans_from_jaeger(response: Mapping[str, Any]) -> Iterator[Span]:
-    """The spans in an answer of Jaeger's `/api/traces`; raises KeyError, TypeError or ValueError for what is none."""
+    """Yield the spans in a Jaeger `/api/traces` response. Raises KeyError, TypeError or ValueError if malformed."""
     for trace in response.get("data") or []:
         processes = trace["processes"]
         for span in trace["spans"]:
@@ -165,7 +168,7 @@ def spans_from_jaeger(response: Mapping[str, Any]) -> Iterator[Span]:
 
 
 def select_trace(spans: Iterable[Span], trace_id: str) -> list[Span]:
-    """One trace, its root first, then by start, each followed by what is below it; what was recorded twice once."""
+    """Return the distinct spans of one trace in depth-first order: the root first, and siblings by start time."""
     own = {span.span_id: span for span in spans if span.trace_id == trace_id}
     children: dict[str, list[Span]] = {}
     for span in sorted(own.values(), key=lambda span: (span.start, -span.end)):
@@ -181,7 +184,7 @@ def _walk_subtree(span: Span, children: dict[str, list[Span]]) -> Iterator[Span]
 
 
 def span_depths(spans: Sequence[Span]) -> dict[str, int]:
-    """How many spans each one is below, by its id; for a trace as `trace` gives it."""
+    """Return each span's depth by span id. `spans` must be ordered as by `select_trace`."""
     found: dict[str, int] = {}
     for span in spans:
         found[span.span_id] = found.get(span.parent_id, 0) + 1 if span.parent_id else 0
@@ -189,18 +192,18 @@ def span_depths(spans: Sequence[Span]) -> dict[str, int]:
 
 
 def root_span(spans: Sequence[Span]) -> Span | None:
-    """The span without a parent, where there is one."""
+    """Return the span without a parent, or None."""
     return next((span for span in spans if not span.parent_id), None)
 
 
 def orphan_spans(spans: Sequence[Span]) -> list[Span]:
-    """Spans whose parent is not in the trace."""
+    """Return the spans whose parent is missing from the trace."""
     known = {span.span_id for span in spans}
     return [span for span in spans if span.parent_id and span.parent_id not in known]
 
 
 def summarize_stages(spans: Sequence[Span]) -> list[StageSummary]:
-    """Where the time went: every stage, in the order in which they first began."""
+    """Return the time spent in each stage, ordered by the stage's first start."""
     by_stage: dict[str, list[float]] = {}
     for span in sorted(_stage_spans(spans), key=lambda span: span.start):
         by_stage.setdefault(span.stage, []).append(span.seconds)
@@ -208,13 +211,13 @@ def summarize_stages(spans: Sequence[Span]) -> list[StageSummary]:
 
 
 def phase_durations(spans: Sequence[Span]) -> dict[str, float]:
-    """Seconds of the trace in each phase that it has; what goes on at the same time counts once."""
+    """Return the seconds spent in each phase that occurs in the trace. Overlapping spans count once."""
     took = {name: _covered_s([span for span in spans if span.stage in stages]) for name, stages in PHASES}
     return {name: seconds for name, seconds in took.items() if seconds > 0}
 
 
 def uncovered_s(spans: Sequence[Span]) -> float:
-    """Seconds of the root during which no other span was open: sockets, queues between processes, waiting."""
+    """Return the seconds of the root span that no other span covers: network, inter-process queues and waiting."""
     top = root_span(spans)
     if top is None:
         return 0.0
@@ -222,12 +225,12 @@ def uncovered_s(spans: Sequence[Span]) -> float:
 
 
 def _stage_spans(spans: Sequence[Span]) -> list[Span]:
-    """What happened: neither the root nor what holds a flashblock's stages together."""
+    """Return the spans that represent work, excluding the root and the per-flashblock parent spans."""
     return [span for span in spans if span.parent_id and span.stage != names.FLASHBLOCK]
 
 
 def _covered_s(spans: Sequence[Span], start: float = 0.0, until: float = math.inf) -> float:
-    """Seconds between these moments in which at least one of the spans was open."""
+    """Return the seconds between `start` and `until` during which at least one span was open."""
     covered, reached = 0.0, start
     for span in sorted(spans, key=lambda span: span.start):
         begin, end = max(span.start, reached), min(span.end, until)
@@ -237,7 +240,7 @@ def _covered_s(spans: Sequence[Span], start: float = 0.0, until: float = math.in
 
 
 def newest_root(spans: Iterable[Span], name: str) -> Span | None:
-    """The root of this name that began last."""
+    """Return the most recently started root span with this name, or None."""
     roots = [span for span in spans if span.name == name and not span.parent_id]
     return max(roots, key=lambda span: span.start, default=None)
 

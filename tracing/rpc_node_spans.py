@@ -1,4 +1,4 @@
-"""The rpc-node's spans: a flashblock from its arrival until `pending` shows it, and its transactions."""
+"""The rpc-node's spans: a flashblock from its arrival until it is in the `pending` block, and its transactions."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ ARRIVALS_MAX = 256
 
 
 class PendingTrace:
-    """What one rpc-node records of the stream; `sends` knows the transactions that came through it."""
+    """Records one rpc-node's spans for the flashblock stream. `sends` tracks the transactions submitted through it."""
 
     def __init__(self, stages: StageRecorder, sends: SendTrace) -> None:
         self._stages, self._sends = stages, sends
         self._arrived: OrderedDict[bytes, float] = OrderedDict()
 
     def on_received(self, digest: bytes, now: float) -> None:
-        """A flashblock came; the first of several copies counts."""
+        """Record the arrival time of a flashblock. Duplicates are ignored."""
         if digest not in self._arrived:
             self._arrived[digest] = now
             if len(self._arrived) > ARRIVALS_MAX:
@@ -36,7 +36,7 @@ class PendingTrace:
         hashes: Sequence[bytes],
         now: float,
     ) -> None:
-        """`pending` holds it."""
+        """Record that a flashblock has been applied to the `pending` block."""
         arrived = self._arrived.pop(digest, now)
         self._stages.record_flashblock(
             context_text,
@@ -50,5 +50,5 @@ class PendingTrace:
         self._sends.on_included(context_text, number, index, hashes, arrived, now)
 
     def on_sealed(self, number: int, hashes: Sequence[bytes], now: float) -> None:
-        """A block became the head: what no flashblock showed here is preconfirmed by it."""
+        """Record a new head block. It confirms any transactions that this node did not see in a flashblock."""
         self._sends.on_included("", number, None, hashes, now, now)

@@ -1,7 +1,8 @@
-"""A span as it waits for its export, and how it reaches an exporter.
+"""A lightweight record of a finished span, and the adapter that passes such records to an exporter.
 
-The SDK's own span, with its contexts and links, takes longer to make than all else that is done for it. So the SDK's
-batch processor queues plain records. Its thread makes spans of them for a collector; a file is written without.
+Creating an SDK span, with its contexts and links, costs more than everything else done for a span. So the SDK's batch
+processor queues plain records. Its thread converts them to SDK spans for a collector; the file exporter uses them
+directly.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ Attribute = str | bool | int | float
 
 
 class SpanRecord(msgspec.Struct, frozen=True, gc=False):
-    """A span that is over; times in nanoseconds since 1970."""
+    """A finished span that is waiting for export. Times are Unix nanoseconds."""
 
     parent: TraceContext | None
     ids: TraceContext
@@ -39,33 +40,33 @@ class SpanRecord(msgspec.Struct, frozen=True, gc=False):
     links: Sequence[TraceContext]
 
     context: ClassVar[SpanContext] = SpanContext(1, 1, is_remote=False, trace_flags=SAMPLED)
-    """All that the batch processor asks of a span is whether it is sampled."""
+    """A constant context: the batch processor only checks whether a span is sampled."""
 
 
 class RecordExporter(Protocol):
-    """Takes records as they are."""
+    """An exporter that accepts `SpanRecord` objects without conversion."""
 
     def export(self, resource: Resource, spans: Sequence[SpanRecord]) -> SpanExportResult:
-        """One batch of one process."""
+        """Export one batch of spans from one process."""
 
 
 Exporter = RecordExporter | SpanExporter
 
 
 class ExporterAdapter(SpanExporter):
-    """Stands between the batch processor and an exporter of either kind."""
+    """Adapts the batch processor's records to either an SDK exporter or a `RecordExporter`."""
 
     def __init__(self, resource: Resource, exporter: Exporter) -> None:
         self._resource, self._exporter = resource, exporter
 
     def export(self, spans: Sequence[Any]) -> SpanExportResult:
-        """Pass a batch of records on."""
+        """Export a batch of records, converting them to SDK spans if the exporter requires it."""
         if isinstance(self._exporter, SpanExporter):
             return self._exporter.export([self._to_readable_span(span) for span in spans])
         return self._exporter.export(self._resource, spans)
 
     def shutdown(self) -> None:
-        """End a collector's connection, and its retries."""
+        """Close the connection to the collector and stop its retries."""
         if isinstance(self._exporter, SpanExporter):
             self._exporter.shutdown()
 

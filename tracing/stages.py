@@ -1,4 +1,4 @@
-"""The stages of a flashblock's life, each recorded once: as a span of its block, of its transactions, as a duration."""
+"""Record each stage of a flashblock as a span in its block's trace, in its transactions' traces, and as a duration."""
 
 from __future__ import annotations
 
@@ -26,8 +26,9 @@ if TYPE_CHECKING:
     from flashblocks.wire.frames import FlashblockFrame
 
 BLOCK_ONLY_STAGES = frozenset((names.PUBLISH, names.PENDING, names.APPLY))
-"""Of a transaction's trace the first is too short to see, the second is what `PRECONFIRM` shows, and the third goes on
-in every group, mostly after the transaction is preconfirmed."""
+"""Stages omitted from transaction traces: PUBLISH is too short to see, PENDING is covered by PRECONFIRM, and APPLY runs
+in every group, mostly after the transaction is preconfirmed.
+"""
 
 MESSAGING: dict[str, tuple[SpanKind, dict[str, Attribute]]] = {
     stage: (
@@ -46,11 +47,11 @@ MESSAGING: dict[str, tuple[SpanKind, dict[str, Attribute]]] = {
         (names.PRECONFIRM, SpanKind.CONSUMER, "preconfirm", "process"),
     )
 }
-"""The stages that hand a flashblock to a stream or take it out of one (semantic conventions, messaging)."""
+"""Span kind and attributes of the stages that produce to or consume from a stream (semantic conventions, messaging)."""
 
 
 class StageRecorder:
-    """One component's door to traces and to the histogram of stages. Times are Unix seconds."""
+    """One component's interface for recording spans and stage durations. Times are Unix seconds."""
 
     def __init__(self, tracer: Tracer, registry: CollectorRegistry | None = None) -> None:
         self.tracer = tracer
@@ -60,7 +61,7 @@ class StageRecorder:
             registry.register(self._durations)
 
     def observe(self, stage: str, seconds: float, trace: TraceContext | None = None) -> None:
-        """Count a duration; the trace, where it is recorded, is its exemplar."""
+        """Add a duration to the stage histogram, with the trace as its exemplar if the trace is recorded."""
         is_recorded = trace is not None and trace.sampled and self.tracer.enabled
         self._durations.observe(stage, seconds, trace if is_recorded else None)
 
@@ -78,9 +79,9 @@ class StageRecorder:
         kind: SpanKind = SpanKind.INTERNAL,
         extra: dict[str, Attribute] | None = None,
     ) -> None:
-        """Record a stage of one flashblock in its block's trace, and in those of its traced transactions.
+        """Record a stage of one flashblock in its block's trace and in the traces of its traced transactions.
 
-        `context_text` is the frame's; without it only the duration is counted.
+        `context_text` is the frame's trace context. If it is empty, only the duration is recorded.
         """
         context = parse_frame_context(context_text)
         self.observe(stage, end - start, None if context is None else context.build)
@@ -114,7 +115,7 @@ class StageRecorder:
         extra: dict[str, Attribute] | None = None,
         ended: float | None = None,
     ) -> None:
-        """Record a stage of a frame's flashblock that ended at `ended`, or just now."""
+        """Record a stage of a frame's flashblock that took `took_s` and finished at `ended` (default: now)."""
         now = time.time() if ended is None else ended
         context = parse_frame_context(frame.traceparent)
         if context is not None and self.tracer.enabled:
@@ -144,9 +145,9 @@ class StageRecorder:
         method: str = "",
         status: str = "",
     ) -> None:
-        """Record a served JSON-RPC call below the caller's trace or, where it names none, that of its payload.
+        """Record a served JSON-RPC call in the caller's trace, or in the payload's trace if the caller sent none.
 
-        `method` is its full name, where that is not the span's; `status` is the code of the answer's error.
+        `method` is the full method name if it differs from `span`. `status` is the error code of the response, if any.
         """
         context = parse_frame_context(traceparent)
         if not self.tracer.enabled:
@@ -164,24 +165,24 @@ class StageRecorder:
             self._payloads.when_known(payload, record)
 
     def close(self) -> None:
-        """Hand over what is recorded and stop."""
+        """Flush the recorded spans and stop the tracer."""
         self.tracer.close()
 
 
 def create_stage_recorder(
     component: str, name: str, data_dir: str, registry: CollectorRegistry | None = None
 ) -> StageRecorder:
-    """The stages of one component, with the tracer its settings and the environment ask for."""
+    """Create a component's stage recorder, with a tracer configured from its settings and the environment."""
     return StageRecorder(component_tracer(component, name, data_dir), registry)
 
 
 def jsonrpc_attributes(method: str) -> dict[str, Attribute]:
-    """What a span of a JSON-RPC call carries (semantic conventions, JSON-RPC)."""
+    """Return the span attributes of a JSON-RPC call (semantic conventions, JSON-RPC)."""
     return {names.RPC_SYSTEM: "jsonrpc", names.RPC_METHOD: method, names.JSONRPC_VERSION: "2.0"}
 
 
 def flashblock_attributes(number: int, index: int, payload_id: bytes, outcome: str) -> dict[str, Attribute]:
-    """What every span about a flashblock carries."""
+    """Return the attributes common to all spans of a flashblock."""
     return {
         names.BLOCK_NUMBER: number,
         names.FLASHBLOCK_INDEX: index,

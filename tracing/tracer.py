@@ -1,7 +1,7 @@
-"""A component's tracer: spans are recorded when they are over, batched off the data path, and never block it.
+"""A component's tracer. Spans are recorded once finished and exported in batches, without blocking the data path.
 
-Without a collector they go to a rotating OTLP-JSON file under the data directory; `tracing/exporting.py` says what the
-OTEL_* variables make of that.
+Without a collector, spans go to a rotating OTLP JSON file under the data directory. `tracing/exporter_config.py`
+describes the OTEL_* variables.
 """
 
 from __future__ import annotations
@@ -33,14 +33,14 @@ from flashblocks.tracing.span_record import Attribute, Exporter, ExporterAdapter
 
 CLOSE_S_MAX = 1.0
 SLOW_S = 1.0
-"""A span as long as this is kept although its trace is not."""
+"""A span that takes at least this long is recorded even if its trace is not sampled."""
 
 
 class Tracer:
-    """Records finished spans of one component; every call is a few microseconds and safe from any thread.
+    """Records the finished spans of one component. Each call takes a few microseconds and is thread-safe.
 
-    A span is made when it is over, out of what is known then: the SDK's own way – start, sampler, locks, end – costs
-    three times as much and could not give a root span its derived id without tricks.
+    A span is created only after it has finished. The SDK's usual path (start, sampler, locks, end) costs three times as
+    much and has no direct way to give a root span a derived id.
     """
 
     def __init__(
@@ -71,7 +71,7 @@ class Tracer:
             )
 
     def apply_sampler(self, root: TraceContext) -> TraceContext:
-        """A derived root with the word on whether its trace is kept: the same in every process."""
+        """Return `root` with its sampled flag set by the sampler, which decides the same in every process."""
         return (
             root if self.samples_all or is_sampled(root.trace_id, self._sample_ratio) else root._replace(sampled=False)
         )
@@ -88,9 +88,9 @@ class Tracer:
         error: str | None = None,
         links: Sequence[TraceContext] = (),
     ) -> TraceContext:
-        """Record a span below `parent`; `start` and `end` are Unix seconds. Returns its own context.
+        """Record a child span of `parent` and return its context. `start` and `end` are Unix seconds.
 
-        Of a trace that is not kept, errors and what took SLOW_S are recorded apart, with a link to where they belong.
+        In an unsampled trace, errors and spans of at least SLOW_S are recorded as separate traces that link to it.
         """
         return self._record(parent, None, name, start, end, attributes, kind, error, links)
 
@@ -108,9 +108,9 @@ class Tracer:
         instance: str = "",
         span_context: TraceContext | None = None,
     ) -> TraceContext:
-        """Record a span that tells in its name also whose it is (ours, by default): many do the same with one block.
+        """Record a span named "<stage> <instance>", since several instances run the same stage for one block.
 
-        `own` is its context, where that was known before (`new_span`).
+        `instance` defaults to this component's. `span_context` is a context allocated earlier by `new_span_context`.
         """
         attributes, name = {**attributes, names.STAGE: stage}, f"{stage} {instance or self._group}"
         return self._record(parent, span_context, name, start, end, attributes, kind, error, links)
@@ -127,11 +127,11 @@ class Tracer:
         error: str | None = None,
         links: Sequence[TraceContext] = (),
     ) -> TraceContext:
-        """Record the root span of a derived trace under its derived id: exactly one process does this per trace."""
+        """Record the root span of a derived trace under its derived id. Exactly one process does so per trace."""
         return self._record(None, root, name, start, end, attributes, kind, error, links)
 
     def new_span_context(self, root: TraceContext) -> TraceContext:
-        """The context of a span that is going to be recorded in that trace."""
+        """Allocate the context of a span that will be recorded later in this trace."""
         return root._replace(span_id=getrandbits(64) or 1)
 
     def record_derived_span(
@@ -143,7 +143,7 @@ class Tracer:
         end: float,
         attributes: Mapping[str, Attribute],
     ) -> None:
-        """Record a span whose id others derive, too, to hang theirs below it."""
+        """Record a span with a given id, which other processes derive in order to attach child spans."""
         if self._processor is not None and span_context.sampled:
             self._emit(parent, span_context, name, start, end, attributes, SpanKind.INTERNAL, None, ())
 
@@ -158,7 +158,7 @@ class Tracer:
         error: str | None = None,
         links: Sequence[TraceContext] = (),
     ) -> TraceContext:
-        """Record a trace of this one span, under an id of its own."""
+        """Record a span as a separate trace with a random id."""
         return self._record(None, None, name, start, end, attributes, kind, error, links)
 
     def _record(
@@ -208,17 +208,17 @@ class Tracer:
         self._processor.on_end(span)  # type: ignore[arg-type]
 
     def flush(self) -> None:
-        """Hand everything recorded so far to the exporter."""
+        """Export all spans recorded so far and wait for the export."""
         if self._processor is not None:
             self._processor.force_flush(EXPORT_TIMEOUT_MS)
 
     def flush_in_background(self) -> None:
-        """Hand everything recorded so far to the exporter, and do not wait for it: it would be missed."""
+        """Export all spans recorded so far without waiting. Use it for spans that must not be lost in a crash."""
         if self._processor is not None and not self._closed:
             threading.Thread(target=self.flush, name="hurried tracing", daemon=True).start()
 
     def close(self) -> None:
-        """Flush and stop; takes at most CLOSE_S_MAX, even when the collector hangs. Safe to call twice."""
+        """Flush and stop, waiting at most CLOSE_S_MAX even if the collector hangs. Idempotent."""
         if self._closed or self._processor is None:
             return
         self._closed = True
@@ -226,7 +226,7 @@ class Tracer:
         closing.start()
         closing.join(CLOSE_S_MAX)
         if closing.is_alive():
-            self._adapter.shutdown()  # ends its retries, and with them the thread
+            self._adapter.shutdown()  # stops the exporter's retries, which lets the thread exit
 
 
 def _resource(component: str, group: str, namespace: str) -> Resource:
@@ -240,9 +240,9 @@ def _resource(component: str, group: str, namespace: str) -> Resource:
 def create_tracer(
     component: str, group: str, data_dir: Path | None, environment: Mapping[str, str] | None = None
 ) -> Tracer:
-    """Make the tracer that the OTEL_* variables ask for: a collector, a file under `data_dir`, or nothing.
+    """Create a tracer from the OTEL_* variables. It exports to a collector, to a file under `data_dir`, or nowhere.
 
-    One cluster has many services, so OTEL_SERVICE_NAME names what they have in common: `service.namespace`.
+    A cluster has many services, so OTEL_SERVICE_NAME sets their common `service.namespace`.
     """
     variables = os.environ if environment is None else environment
     path = None if data_dir is None else data_dir / "traces" / f"{component}-{group}.jsonl"
@@ -257,12 +257,12 @@ def create_tracer(
 
 
 def component_tracer(component: str, name: str, data_dir: str) -> Tracer:
-    """The tracer of one component from its settings; off without a data directory and a collector."""
+    """Create a component's tracer from its settings. It is disabled without a data directory and a collector."""
     return create_tracer(component, name, Path(data_dir) if data_dir else None)
 
 
 def noop_tracer() -> Tracer:
-    """A tracer that records nothing."""
+    """Return a tracer that records nothing."""
     return Tracer("none", "none", None)
 
 

@@ -1,7 +1,7 @@
-"""The spans of those who take transactions in: the root from send to preconfirmation, and the admission.
+"""Spans of the components that accept transactions: the root, from send to preconfirmation, and the admission.
 
-Exactly one process records the root of a transaction's trace: the rpc-node that took it, or the ingress when none was
-involved. The rpc-node's calls carry the trace's own `traceparent`, which is how the ingress knows.
+Exactly one process records the root of a transaction's trace: the rpc-node that accepted it, or the ingress if no
+rpc-node was involved. The ingress can tell because the rpc-node's calls carry that trace's `traceparent`.
 """
 
 from __future__ import annotations
@@ -18,17 +18,17 @@ from flashblocks.tracing.span_record import Attribute
 from flashblocks.tracing.stages import MESSAGING, StageRecorder, jsonrpc_attributes
 
 WAITING_MAX = 16_384
-WAITING_S_MAX = 660.0  # an ingress gives up after ten minutes, and says why
+WAITING_S_MAX = 660.0  # longer than the ten minutes after which the ingress drops a transaction and reports why
 SLOW_S = 1.0
 UNLISTED_PER_FLASHBLOCK_MAX = 64
 ERRORS_PER_S_MAX = 50
 SLOW_PER_FLASHBLOCK_MAX = 16
 CALLER_RECORDS_ROOT = "\0ours"
-"""In place of a traceparent, and no header can say it: the caller records the root of the transaction's own trace."""
+"""Passed in place of a traceparent to say that the caller records the root span. No HTTP header can have this value."""
 
 
 class PendingSend(msgspec.Struct, gc=False):
-    """A transaction that was taken in and has not been seen in a flashblock yet."""
+    """An accepted transaction that has not yet appeared in a flashblock."""
 
     start: float
     end: float
@@ -37,38 +37,39 @@ class PendingSend(msgspec.Struct, gc=False):
 
 
 class SendTrace:
-    """What an rpc-node or an ingress records of the transactions it took in. Bounded by WAITING_MAX.
+    """Records the spans of the transactions that an rpc-node or an ingress accepts. Tracks at most WAITING_MAX.
 
-    A flashblock's frame names the transactions that are traced. Where there is none – a block that the fallback made,
-    a stream of others – all that the sampler keeps are (at most UNNAMED_PER_FLASHBLOCK_MAX).
+    A flashblock's frame lists the transactions to trace. Without such a list, as in a fallback block or a third-party
+    stream, all sampled transactions are traced, up to UNLISTED_PER_FLASHBLOCK_MAX.
     """
 
     def __init__(self, stages: StageRecorder, span_name: str) -> None:
         self._stages = stages
-        self._span_name = span_name  # the name of the span from the call to its answer
+        self._span_name = span_name  # name of the span from the request to its response
         self._waiting: OrderedDict[bytes, PendingSend] = OrderedDict()
-        self._error_window = (0, 0)  # second, how many in it
+        self._error_window = (0, 0)  # (second, errors in that second)
 
     def on_accepted(self, tx_hash: bytes, start: float, end: float, traceparent: str) -> None:
-        """A transaction was accepted; `traceparent` is the caller's header."""
+        """Start tracking an accepted transaction. `traceparent` is the caller's header."""
         if tx_hash not in self._waiting:
             self._waiting[tx_hash] = self._create_entry(tx_hash, start, end, traceparent)
         self._evict_expired(end)
 
     def on_responded(self, tx_hash: bytes, now: float) -> None:
-        """The caller has its answer."""
+        """Record the time at which the caller received its response."""
         sent = self._waiting.get(tx_hash)
         if sent is not None:
             sent.end = now
 
     def on_rejected(self, tx_hash: bytes, start: float, end: float, traceparent: str, error: str) -> None:
-        """A transaction was not accepted: always recorded, up to ERRORS_PER_S_MAX, in a trace apart.
+        """Record a rejected transaction in a separate trace, regardless of sampling, up to ERRORS_PER_S_MAX.
 
-        It may be sent again and be accepted then; its own trace is for that. `tx_hash` is empty for what is none.
+        The transaction's own trace is reserved for a later attempt that may be accepted. `tx_hash` is empty if the
+        input was not a transaction.
         """
         may_record = self._may_record_error(end)
         waiting = self._waiting.get(tx_hash)
-        if waiting is not None and waiting.start == start:  # else an earlier call was accepted
+        if waiting is not None and waiting.start == start:  # otherwise the entry belongs to an earlier, accepted call
             del self._waiting[tx_hash]
         sent = self._create_entry(tx_hash, start, end, traceparent)
         tracer = self._stages.tracer
@@ -82,7 +83,7 @@ class SendTrace:
     def on_included(
         self, context_text: str, number: int, index: int | None, hashes: Iterable[bytes], arrived: float, now: float
     ) -> None:
-        """A flashblock is shown (rpc-node: executed; ingress: read) that holds these transactions."""
+        """Finish the traces of transactions in a flashblock that the rpc-node has executed or the ingress has read."""
         context = parse_frame_context(context_text)
         listed = frozenset(() if context is None else context.transactions)
         left = UNLISTED_PER_FLASHBLOCK_MAX if context is None else 0
@@ -91,7 +92,7 @@ class SendTrace:
             sent = self._waiting.pop(tx_hash, None)
             if sent is None:
                 continue
-            # What was slow for an ingress was slower for the rpc-node before it, which records the root.
+            # A transaction that was slow for the ingress was even slower for the rpc-node, which thus records the root.
             slow = now - sent.start > SLOW_S and slow_left > 0
             unlisted = left > 0 and sent.records_root and self._is_sampled(tx_hash)
             recorded = tx_hash in listed or unlisted or slow
@@ -124,7 +125,7 @@ class SendTrace:
                 )
 
     def on_dropped(self, tx_hash: bytes, now: float, reason: str) -> None:
-        """One that was accepted will not be included: always recorded, up to ERRORS_PER_S_MAX."""
+        """Record that an accepted transaction was dropped, regardless of sampling, up to ERRORS_PER_S_MAX."""
         sent = self._waiting.pop(tx_hash, None)
         if sent is not None and self._may_record_error(now):
             self._record(tx_hash, sent, now, {names.OUTCOME: reason}, reason)
@@ -143,7 +144,7 @@ class SendTrace:
         return "send to preconfirmed" if self._span_name == names.SEND else "admit to streamed"
 
     def _evict_expired(self, now: float) -> None:
-        """The oldest that were never seen again are errors, and recorded as such."""
+        """Evict transactions that exceed the age or count limit, and record them as errors."""
         while self._waiting:
             oldest = next(iter(self._waiting))
             sent = self._waiting[oldest]

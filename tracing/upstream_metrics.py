@@ -1,7 +1,7 @@
-"""Metrics under the exact names of the components we stand for, so that their dashboards work unchanged.
+"""Metrics with exactly the names of the upstream components, so that existing dashboards work unchanged.
 
-prometheus-client would append ``_total`` to every counter.  The originals do not (the Rust exporter writes names as
-they are and histograms as summaries with quantiles), so the samples are written here by their own names.
+prometheus-client appends `_total` to every counter. Upstream's Rust exporter does not, and it exports histograms as
+summaries with quantiles, so this collector writes the samples itself.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ Labels = tuple[tuple[str, str], ...]
 
 
 class UpstreamMetrics(Collector):
-    """Counters, gauges and summaries, made when first used; ``prefix`` goes before every name."""
+    """Counters, gauges and summaries that are created on first use. `prefix` is prepended to every name."""
 
     def __init__(self, prefix: str) -> None:
         self._prefix = prefix
@@ -35,7 +35,7 @@ class UpstreamMetrics(Collector):
     def declare(
         self, *, counters: Iterable[str] = (), gauges: Iterable[str] = (), summaries: Iterable[str] = ()
     ) -> None:
-        """Show these from the start, at zero: a dashboard must not wait for the first event."""
+        """Export these metrics as zero from startup, so that dashboards need not wait for the first event."""
         for name in counters:
             self._values[name].setdefault((), 0)
         for name in gauges:
@@ -50,7 +50,7 @@ class UpstreamMetrics(Collector):
         row[key] = row.get(key, 0) + amount
 
     def set_count(self, name: str, amount: float, **labels: str) -> None:
-        """Set a counter that is kept elsewhere."""
+        """Set a counter whose value is maintained elsewhere."""
         self._values[name][tuple(sorted(labels.items()))] = amount
 
     def gauge(self, name: str, value: float, **labels: str) -> None:
@@ -59,7 +59,7 @@ class UpstreamMetrics(Collector):
         self._values[name][tuple(sorted(labels.items()))] = value
 
     def observe(self, name: str, value: float, **labels: str) -> None:
-        """Add a value to a summary (quantiles over the last values, sum and count over all)."""
+        """Add a value to a summary. Quantiles cover the most recent values; sum and count cover all."""
         key = tuple(sorted(labels.items())) if labels else ()
         samples = self._samples[name].get(key)
         if samples is None:
@@ -69,11 +69,11 @@ class UpstreamMetrics(Collector):
         self._sums[name, key] = total + value, number + 1
 
     def value(self, name: str, **labels: str) -> float:
-        """What a counter or gauge stands at; 0 when it was never used."""
+        """Return the current value of a counter or gauge, or 0 if it was never set."""
         return self._values[name].get(tuple(sorted(labels.items())), 0)
 
     def collect(self) -> Iterable[Metric]:
-        """Write everything; called by the registry."""
+        """Yield all metrics. Called by the Prometheus registry."""
         for name, row in self._values.items():
             full = self._prefix + name
             metric = Metric(full, name.replace("_", " "), "gauge" if name in self._gauges else "unknown")
@@ -96,7 +96,7 @@ class UpstreamMetrics(Collector):
 
 @cache
 def package_version() -> str:
-    """The installed version, "unknown" in a checkout that is not installed."""
+    """Return the installed package version, or "unknown" in a checkout that is not installed."""
     try:
         return version(DISTRIBUTION)
     except PackageNotFoundError:
@@ -104,9 +104,9 @@ def package_version() -> str:
 
 
 def version_info(prefix: str = "") -> UpstreamMetrics:
-    """``builder_info``, as builder and rollup-boost show it: always 1, its labels say what runs.
+    """Return the `builder_info` gauge of the builder and rollup-boost. It is always 1, with the version as a label.
 
-    A checkout has no build: those labels are empty.
+    The build timestamp and git SHA labels are empty, since there is no build step.
     """
     info = UpstreamMetrics(prefix)
     info.gauge("builder_info", 1, version=package_version(), build_timestamp="", git_sha="")

@@ -1,1 +1,1 @@
-"""The simulated L1 as a process that answers Ethereum's JSON-RPC."""
+"""The simulated L1 as a process that serves Ethereum JSON-RPC."""

@@ -1,4 +1,4 @@
-"""The simulated L1: what an op-node and a batcher ask of an Ethereum node, from the chain in `flashblocks.l1`."""
+"""The simulated L1 node: serves the Ethereum RPC methods that op-node and a batcher need, from `flashblocks.l1`."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ TRANSACTIONS_FILE = "l1.jsonl"
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Every option of the simulated L1."""
+    """Options of the simulated L1."""
 
     name: str = "l1"
     group: int = 0
@@ -42,7 +42,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
 
 
 class L1:
-    """One L1 node; there is no other."""
+    """The only node of the simulated L1."""
 
     def __init__(self, settings: Settings, log: Any) -> None:
         self.settings, self._log = settings, log
@@ -53,19 +53,19 @@ class L1:
         self.server = RpcServer(settings.host, settings.port, self.methods(), name="l1", log=log)
 
     async def start(self) -> None:
-        """Come to the present, and bind the port."""
+        """Produce the blocks up to the current time and bind the RPC port."""
         self._advance()
         await self.server.start()
         self._log.info("l1 serves", url=self.server.url, block=self.chain.head.number)
 
     async def run(self) -> None:
-        """Make a block whenever it is time."""
+        """Produce each block when it is due, until cancelled."""
         while True:
             await asyncio.sleep(ADVANCE_INTERVAL_S)
             self._advance()
 
     async def close(self) -> None:
-        """Let go of the port."""
+        """Close the RPC server."""
         await self.server.close()
 
     def _advance(self) -> None:
@@ -76,7 +76,7 @@ class L1:
                     file.write(orjson.dumps([block.number, [data(each.raw) for each in block.transactions]]) + b"\n")
 
     def status(self) -> dict[str, Any]:
-        """The height, for `flashblocks status`."""
+        """Return the status shown by `flashblocks status`."""
         return {
             "component": "l1",
             "name": self.settings.name,
@@ -86,7 +86,7 @@ class L1:
         }
 
     def methods(self) -> dict[str, Method]:
-        """Name → coroutine, as `RpcServer` takes them."""
+        """Return the handlers by method name, for `RpcServer`."""
 
         def constant(value: Any) -> Method:
             async def handler(*_: Any) -> Any:
@@ -120,7 +120,7 @@ class L1:
         }
 
     def _find_block(self, identifier: Any) -> L1Block | None:
-        """A block by label, number, hash, or the object form of EIP-1898."""
+        """Find a block by tag, number, hash or EIP-1898 object."""
         chain = self.chain
         if isinstance(identifier, dict):
             identifier = identifier.get("blockHash", identifier.get("blockNumber"))
@@ -180,7 +180,7 @@ class L1:
 
 
 def load_transactions(path: Path | None) -> dict[int, list[bytes]]:
-    """The transactions of earlier runs; a line that a crash cut off is left out with its block."""
+    """Load the transactions of earlier runs by block number. A line that a crash truncated is skipped."""
     if path is None or not path.exists():
         return {}
     stored = {}

@@ -1,1 +1,1 @@
-"""The op-node as a process; schedule, attributes and imports are decided in `flashblocks/op_node`."""
+"""I/O layer of op-node. The sans-I/O core is in `flashblocks/op_node`."""

@@ -1,7 +1,7 @@
-"""The op-node: the sequencer's driver while its group leads, the follower of committed payloads while it does not.
+"""The op-node actor: sequences blocks while its group leads, and otherwise imports committed payloads.
 
-Its rules are in `flashblocks.op_node`; here its parts are put together. It asks its conductor before a build which
-block is open, has every payload committed before it inserts it, and takes the payloads that the conductor hands it.
+This module wires up the core in `flashblocks.op_node`. The op-node queries its conductor for the open block before
+building, commits every payload before inserting it, and imports the payloads that the conductor sends.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from flashblocks.wire.hexadecimal import to_int
 
 
 class OpNode:
-    """One op-node; `start` serves at once, the engine and the conductor may come later."""
+    """One op-node process. It serves RPC as soon as it starts, even if the engine and the conductor are not up yet."""
 
     def __init__(
         self,
@@ -79,7 +79,7 @@ class OpNode:
         )
 
     async def start(self) -> None:
-        """Bind the RPC port."""
+        """Load stored deposits and bind the RPC port."""
         self._deposits.load()
         await self.server.start()
         self.log.info("op-node serves", url=self.server.url, engine=self.settings.engine_url)
@@ -95,7 +95,7 @@ class OpNode:
             group.create_task(self._deposits.catch_up())
 
     async def close(self) -> None:
-        """Let go of every socket; safe to call twice."""
+        """Close all connections and the server. Idempotent."""
         await self._driver.close()
         await self._engine_lifeline.close()
         await asyncio.gather(*(lifeline.close() for lifeline in self._peer_lifelines))
@@ -109,7 +109,7 @@ class OpNode:
         await asyncio.to_thread(self._trace.stages.close)
 
     def status(self) -> dict[str, Any]:
-        """Role, head and what is under way."""
+        """Return the role, the head and the sequencer phase, for `flashblocks status`."""
         core, head = self.core, self.core.head
         return {
             "component": "op-node",
@@ -127,7 +127,7 @@ class OpNode:
         }
 
     def check(self) -> None:
-        """Assert what must hold between any two events."""
+        """Assert the core's invariants."""
         self.core.check()
 
     def _on_engine_connection(self, up: bool) -> None:
@@ -142,7 +142,7 @@ class OpNode:
 
 
 def load_chain(settings: Settings) -> tuple[RollupConfig, SimulatedL1]:
-    """The chain that the file tells, a genesis or a rollup.json, and its L1."""
+    """Load the rollup configuration and the simulated L1 from a genesis file or a rollup.json."""
     file = read_json(settings.genesis_path)
     try:
         return _parse_chain(file, settings)

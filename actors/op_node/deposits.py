@@ -1,8 +1,8 @@
-"""User deposits injected into the simulated L1, told to every op-node and kept across restarts.
+"""User deposits injected into the simulated L1, replicated to every op-node and persisted across restarts.
 
-The op-node that is asked chooses an L1 block at least `DEPOSIT_NOTICE_S` ahead, writes the deposit down and tells its
-peers. Whichever op-node opens the first L2 block of that epoch includes what it knows then; the others import it. A
-restarted op-node reads its own file and asks its peers for what it missed.
+The op-node that receives a deposit picks an L1 block at least `DEPOSIT_LEAD_TIME_S` ahead, stores the deposit and sends
+it to its peers. The op-node that starts the first L2 block of that L1 epoch includes the deposits that it knows, and
+the others import that block. A restarted op-node loads its own file and fetches missed deposits from its peers.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ LOOK_BACK_L1_BLOCKS = 8
 
 
 class DepositRegistry:
-    """The deposits this op-node knows, and the ways they spread. `tell` is the core's door."""
+    """Stores this op-node's injected deposits and exchanges them with peers. `dispatch` passes an event to the core."""
 
     def __init__(
         self,
@@ -45,7 +45,7 @@ class DepositRegistry:
         self._path = Path(data_dir) / DEPOSITS_FILE if data_dir else None
 
     def load(self) -> None:
-        """Read the own file; a line that was cut off by a crash is left out."""
+        """Load the deposits file, skipping any line that a crash truncated."""
         if self._path is None or not self._path.exists():
             return
         for line in self._path.read_bytes().splitlines():
@@ -56,7 +56,7 @@ class DepositRegistry:
                 self._log.warning("deposit left out", error=str(error))
 
     async def catch_up(self) -> None:
-        """Ask the peers once for what was injected while we were away."""
+        """Fetch the deposits that were injected while this op-node was down, retrying until a peer responds."""
         for _ in range(CATCH_UP_TRIES_MAX if self._peers else 0):
             since = max(0, self._l1.head(self._beat_time()).number - LOOK_BACK_L1_BLOCKS)
             if any(await asyncio.gather(*(self._fetch_from_peer(peer, since) for peer in self._peers))):
@@ -73,7 +73,7 @@ class DepositRegistry:
         return True
 
     async def inject(self, deposit: UserDeposit) -> dict[str, Any]:
-        """Put a new deposit into an L1 block ahead and tell every peer; raises DepositRefused."""
+        """Add a new deposit to a future L1 block and send it to every peer. Raises DepositRejected."""
         number, deposit_id = self._l1.next_deposit_block(self._beat_time()), token_bytes(DEPOSIT_ID_BYTES)
         self._store(number, deposit_id, deposit)
         obj = _to_json(number, deposit_id, deposit)
@@ -88,7 +88,7 @@ class DepositRegistry:
         }
 
     async def force_on_peers(self, transactions: list[str]) -> None:
-        """Have every peer put these into the next block, should it lead."""
+        """Send forced deposits to every peer, so that the leader includes them in its next block."""
         calls = (
             peer.call("flashblocks_forceDeposits", transactions, timeout_s=PEER_CALL_S_MAX) for peer in self._peers
         )
@@ -103,11 +103,11 @@ class DepositRegistry:
         return True
 
     def add_from_peer(self, obj: Any) -> bool:
-        """A peer tells of a deposit; whether it was new. Raises WireError or DepositRefused."""
+        """Store a deposit received from a peer and return whether it was new. Raises WireError or DepositRejected."""
         return self._store(*_from_json(obj))
 
     def list_from_block(self, number: int) -> list[dict[str, Any]]:
-        """All deposits of L1 block `number` and later."""
+        """Return the deposits of L1 block `number` and later, as JSON."""
         return [_to_json(*entry) for entry in self._l1.deposits_from(number)]
 
     async def close(self) -> None:
@@ -126,7 +126,7 @@ class DepositRegistry:
 
 
 def deposit_from_json(obj: Any) -> UserDeposit:
-    """Read {from, to?, mint?, value?, gas?, data?}, hex as in JSON-RPC; raises WireError."""
+    """Parse {from, to?, mint?, value?, gas?, data?} with JSON-RPC hex values. Raises WireError if invalid."""
     if not isinstance(obj, dict):
         raise WireError("deposit: expected an object")
     to = obj.get("to")

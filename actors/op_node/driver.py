@@ -1,4 +1,4 @@
-"""Steps and imports: the core's decisions become calls to engine, conductor and peers, and their outcomes facts."""
+"""Execute the op-node core's actions as calls to the engine, the conductor and peers, and report results as events."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ Headers = dict[str, str] | None
 
 
 class OpNodeDriver:
-    """Drives one core. `conductor` is None where nobody else decides who leads and what is committed."""
+    """Runs one op-node core. `conductor` is None if no conductor controls leadership and commits."""
 
     def __init__(
         self,
@@ -93,29 +93,29 @@ class OpNodeDriver:
         head.set_function(lambda: -1 if core.head is None else core.head.number)
 
     async def close(self) -> None:
-        """Drop what is under way."""
+        """Cancel the timer and all requests in flight."""
         if self._timer is not None:
             self._timer.cancel()
         await self.tasks.close()
 
-    # What others ask for: the answer says whether it was refused
+    # Requests from RPC callers. A response with a non-empty `error` is a rejection.
 
     async def start_sequencer(self, block_hash: bytes) -> RespondAction:
-        """admin_startSequencer."""
+        """Handle admin_startSequencer."""
         response = await self._dispatch_and_wait(StartRequestedEvent(next(self._tokens), block_hash))
         if not response.error:
             self.log.info("sequencer starts", hash=block_hash)
         return response
 
     async def stop_sequencer(self) -> RespondAction:
-        """admin_stopSequencer: answered when what was under way is through, or given up."""
+        """Handle admin_stopSequencer. Return once the step in flight has finished or been abandoned."""
         response = await self._dispatch_and_wait(StopRequestedEvent(next(self._tokens)))
         if not response.error:
             self.log.info("sequencer stopped", block=None if self.core.head is None else self.core.head.number)
         return response
 
     async def import_payload(self, envelope: Envelope, ancestors: tuple[Envelope, ...] = ()) -> RespondAction:
-        """admin_postUnsafePayload: a committed payload, and those `before` it that the engine has executed."""
+        """Import a committed payload. The engine has already executed its `ancestors` as flashblocks."""
         started = time.perf_counter()
         response = await self._dispatch_and_wait(PayloadReceivedEvent(envelope, next(self._tokens), ancestors))
         outcome = "failed" if response.disposition is None else response.disposition.value
@@ -124,13 +124,13 @@ class OpNodeDriver:
         return response
 
     async def rewind(self, number: int, block_hash: bytes) -> RespondAction:
-        """The ledger went back to this block."""
+        """Rewind the engine's head to this block."""
         response = await self._dispatch_and_wait(RewindEvent(next(self._tokens), number, block_hash))
         self.log.warning("chain went back", block=number, hash=block_hash, refusal=response.error or None)
         return response
 
     async def force_deposits(self, transactions: tuple[bytes, ...]) -> RespondAction:
-        """Have these deposits in the next block."""
+        """Queue these deposits for the next block."""
         return await self._dispatch_and_wait(DepositsForcedEvent(next(self._tokens), transactions))
 
     async def _dispatch_and_wait(
@@ -141,22 +141,22 @@ class OpNodeDriver:
         self.dispatch(event)
         return await future
 
-    # The core's door
+    # Event dispatch
 
     def dispatch(self, event: Event) -> None:
-        """Give the core a fact and carry out what it decides."""
+        """Pass an event to the core and execute the resulting actions."""
         try:
             for action in self.core.step(event, self._beat_time()):
                 self._execute_action(action)
         except Exception as bug:
-            self.tasks.fail(bug)  # whoever called may only log it, and the core may be half-way
+            self.tasks.fail(bug)  # crash the actor: the caller may only log the error, and the core may be inconsistent
             raise
 
     def _execute_action(self, action: Action) -> None:
         match action:
             case RespondAction(token):
                 future, _ = self._pending_calls.pop(token)
-                if not future.done():  # a caller may have left
+                if not future.done():  # the caller may have been cancelled
                     future.set_result(action)
             case ScheduleTickAction(at_s):
                 if self._timer is not None:
@@ -249,7 +249,7 @@ class OpNodeDriver:
             obj = await self._conductor.call("flashblocks_openBlock", timeout_s=CONDUCTOR_QUERY_S_MAX)
         except RpcRejected as error:
             if error.code == NOT_FOUND_CODE:
-                return None  # a conductor of another make knows no open blocks
+                return None  # a third-party conductor has no notion of open blocks
             raise
         if obj is None:
             return None
@@ -291,7 +291,7 @@ class OpNodeDriver:
         try:
             return await self._read_block_ref(tag)
         except (EngineRejected, WireError):
-            return None  # a client that knows no such label yet
+            return None  # the client has no block with this label yet
 
     async def _read_block_ref(self, tag: str) -> L2BlockRef | None:
         block = await self.engine.block(tag)

@@ -1,4 +1,4 @@
-"""Handing the own blocks to the other op-nodes, where the conductors are upstream's and leave it to them."""
+"""Send committed blocks to the other op-nodes. Needed with upstream's op-conductor, which does not distribute them."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ PEER_CALL_S_MAX = 5.0
 
 
 class Gossip:
-    """To each peer once; one that missed a block fetches it when the next one comes."""
+    """Sends each block to each peer once. A peer that misses a block fetches it when the next one arrives."""
 
     def __init__(self, peers: list[RpcClient], log: Any) -> None:
         self._peers, self._log = peers, log
 
     async def send(self, envelope: Envelope) -> None:
-        """Hand a committed block to everybody at once."""
+        """Send a committed block to all peers concurrently."""
         await asyncio.gather(*(self._send_to_peer(peer, envelope.to_json()) for peer in self._peers))
 
     async def _send_to_peer(self, peer: RpcClient, payload: dict[str, Any]) -> None:

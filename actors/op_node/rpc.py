@@ -1,4 +1,4 @@
-"""The op-node's RPC: `admin_*`, `optimism_*`, `opp2p_*` with op-node's names and texts, and our private methods."""
+"""op-node's RPC methods: `admin_*`, `optimism_*` and `opp2p_*` as upstream, plus our `flashblocks_*` methods."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ OUTPUT_VERSION = b"\0" * 32
 
 
 class OpNodeRpc:
-    """The methods of one op-node; `status` is what `flashblocks status` shows."""
+    """The RPC handlers of one op-node. `status` supplies the result of `flashblocks_status`."""
 
     def __init__(
         self,
@@ -49,7 +49,7 @@ class OpNodeRpc:
         self._engine, self._deposits, self._beat_time, self._status = engine, deposits, beat_time, status
 
     def methods(self) -> dict[str, Method]:
-        """Name → coroutine, as `RpcServer` takes them."""
+        """Return the handlers by method name, for `RpcServer`."""
         return {
             "admin_startSequencer": self.start_sequencer,
             "admin_stopSequencer": self.stop_sequencer,
@@ -78,28 +78,28 @@ class OpNodeRpc:
         }
 
     async def start_sequencer(self, block_hash: str) -> None:
-        """Become active on that head, if the conductor says that this group leads."""
+        """Start sequencing on this head, if the conductor confirms that this group is the leader."""
         response = await self._driver.start_sequencer(to_bytes(block_hash, 32, "hash"))
         if response.error:
             raise RpcError(SERVER_ERROR, response.error)
 
     async def stop_sequencer(self) -> str:
-        """Stop and return the hash of the last committed head."""
+        """Stop sequencing and return the hash of the last committed head."""
         response = await self._driver.stop_sequencer()
         if response.error:
             raise RpcError(SERVER_ERROR, response.error)
         return data(b"\0" * 32 if self._core.head is None else self._core.head.hash)
 
     async def sequencer_active(self) -> bool:
-        """Whether the sequencer is building."""
+        """Return whether the sequencer is running."""
         return self._core.driver.active
 
     async def post_unsafe_payload(self, envelope: Any) -> None:
-        """Import a committed payload; a known one is a success."""
+        """Import a committed payload. A payload that is already known counts as success."""
         await self.post_payloads([envelope])
 
     async def post_payloads(self, envelopes: Any) -> None:
-        """The same for some that follow one another, all of which the engine should have executed as flashblocks."""
+        """Import consecutive committed payloads, which the engine should already have executed as flashblocks."""
         if not isinstance(envelopes, list) or not 0 < len(envelopes) <= QUEUE_PAYLOADS_MAX:
             raise RpcError(INVALID_PARAMS, f"expected a list of 1 to {QUEUE_PAYLOADS_MAX} payloads")
         *ancestors, last = [Envelope.from_json(envelope) for envelope in envelopes]
@@ -109,43 +109,43 @@ class OpNodeRpc:
             raise RpcError(SERVER_ERROR, f"payload has bad block hash: {text}" if bad_hash else text)
 
     async def rewind(self, number: Any, block_hash: str) -> None:
-        """Make an ancestor the head again: the conductor's word, when a majority has withdrawn what came after it."""
+        """Make an ancestor the head. The conductor calls this after a rewind has been committed."""
         text = (await self._driver.rewind(to_int(number, "number"), to_bytes(block_hash, 32, "hash"))).error
         if text:
             raise RpcError(SERVER_ERROR, text)
 
     async def override_leader(self) -> None:
-        """Disaster recovery: sequence without asking the conductor, from now until a restart."""
+        """Sequence without the conductor's approval until the next restart, for disaster recovery."""
         self._driver.log.error("leader overridden: payloads are inserted without being committed by a majority")
         self._driver.dispatch(LeaderOverriddenEvent())
 
     async def conductor_enabled(self) -> bool:
-        """Whether a conductor decides here."""
+        """Return whether this op-node is controlled by a conductor."""
         return self._settings.conductor_enabled
 
     async def set_recover_mode(self, on: bool) -> None:
-        """Build without the pool."""
+        """Turn recover mode, in which blocks exclude pool transactions, on or off."""
         if not isinstance(on, bool):
             raise WireError("recover mode: expected true or false")
         self._driver.dispatch(RecoverModeSetEvent(on))
 
     async def set_max_safe_lag(self, lag: Any) -> None:
-        """Pause building while the head is that many blocks ahead of the safe head; 0 for no bound."""
+        """Pause building while the head is `lag` blocks ahead of the safe head; 0 means no limit."""
         self._driver.dispatch(MaxSafeLagSetEvent(to_int(lag, "lag")))
 
     async def reset(self) -> None:
-        """Look at the engine's head again."""
+        """Read the head from the engine again."""
         self._driver.dispatch(HeadInvalidatedEvent())
 
     async def set_log_level(self, level: str) -> None:
-        """Change what this op-node logs, by geth's names of levels; at once, until it is started again."""
+        """Set the log level until the next restart. Accepts geth's level names."""
         try:
             set_level(self._driver.log, parse_log_level(str(level)))
         except ValueError as error:
             raise RpcError(SERVER_ERROR, str(error)) from None
 
     async def sync_status(self) -> dict[str, Any]:
-        """Heads of L1 and L2, op-node's shape."""
+        """Return the L1 and L2 heads in upstream op-node's format."""
         head, labels, chain = self._core.head, self._core.labels, self._core.l1
         if head is None:
             raise RpcError(SERVER_ERROR, "the engine's head is not known yet")
@@ -166,11 +166,14 @@ class OpNodeRpc:
         }
 
     async def rollup_config(self) -> dict[str, Any]:
-        """The chain's configuration."""
+        """Return the rollup configuration."""
         return self._config
 
     async def output_at_block(self, number: Any) -> dict[str, Any]:
-        """Output root of a block (OP specs, protocol/proposals): version, state root, withdrawals root, block hash."""
+        """Return a block's output root (OP specs, protocol/proposals).
+
+        It is the hash of the version, the state root, the withdrawals root and the block hash.
+        """
         requested = to_int(number, "number")
         try:
             block = await self._engine.block(quantity(requested))
@@ -195,17 +198,17 @@ class OpNodeRpc:
         }
 
     async def version(self) -> str:
-        """Our version."""
+        """Return the package version."""
         return f"v{package_version()}"
 
     async def p2p_self(self) -> dict[str, Any]:
-        """Who we are; there is no libp2p host behind it."""
+        """Return this node's name and RPC address. There is no real libp2p host."""
         settings = self._settings
         address = f"http://{settings.host}:{settings.rpc_port}"
         return {"peerID": settings.name, "nodeID": settings.name, "addresses": [address]}
 
     async def peer_stats(self) -> dict[str, Any]:
-        """How many of the other op-nodes are alive; blocks travel through the conductors, so there are no topics."""
+        """Return the number of live peer op-nodes. Topic counts are 0 because the conductors distribute blocks."""
         topics = {f"blocksTopic{suffix}": 0 for suffix in ("", "V2", "V3", "V4")}
         return {
             "connected": self._status()["peers"],
@@ -216,7 +219,7 @@ class OpNodeRpc:
         }
 
     async def inject_deposit(self, deposit: Any) -> dict[str, Any]:
-        """Put a user deposit {from, to?, mint?, value?, gas?, data?} into the simulated L1, some seconds ahead."""
+        """Add a user deposit {from, to?, mint?, value?, gas?, data?} to a simulated L1 block a few seconds ahead."""
         try:
             requested = deposit_from_json(deposit)
             if self._core.config.genesis_number:
@@ -226,7 +229,7 @@ class OpNodeRpc:
             raise RpcError(SERVER_ERROR, str(error)) from None
 
     async def _prefetch_fork_state(self, deposit: UserDeposit) -> None:
-        """Have what it touches of a forked chain in the next block: before it, which comes some seconds later."""
+        """On a forked chain, force the state that a deposit touches into the next block, ahead of the deposit."""
         try:
             parts = await self._engine.parts_for([data(encode_user_deposit(deposit, bytes(32), 0))])
         except (EngineRejected, EngineNoResponse) as error:
@@ -236,14 +239,14 @@ class OpNodeRpc:
             await self._deposits.force_on_peers(parts)
 
     async def place_deposit(self, obj: Any) -> bool:
-        """A peer tells of a deposit; whether it was new here."""
+        """Store a deposit sent by a peer and return whether it was new."""
         try:
             return self._deposits.add_from_peer(obj)
         except DepositRejected as error:
             raise RpcError(SERVER_ERROR, str(error)) from None
 
     async def force_deposits(self, transactions: Any) -> None:
-        """Have these deposits, as raw transactions, in the next block."""
+        """Queue these raw deposit transactions for the next block."""
         if not isinstance(transactions, list):
             raise WireError("expected an array of raw transactions")
         response = await self._driver.force_deposits(tuple(map(to_bytes, transactions)))
@@ -251,15 +254,15 @@ class OpNodeRpc:
             raise RpcError(SERVER_ERROR, response.error)
 
     async def deposits(self, number: Any) -> list[dict[str, Any]]:
-        """The deposits of L1 block `number` and later ones."""
+        """Return the deposits of L1 block `number` and later."""
         return self._deposits.list_from_block(to_int(number, "number"))
 
     async def status(self) -> dict[str, Any]:
-        """What `flashblocks status` shows."""
+        """Return the status shown by `flashblocks status`."""
         return self._status()
 
     async def story(self) -> list[str]:
-        """What the core took in last and decided: the lines of a file that `flashblocks incident` keeps."""
+        """Return the core's recent events and actions, as the lines of a file that `flashblocks incident` saves."""
         return await story_lines(self._core.story)
 
 

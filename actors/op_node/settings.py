@@ -1,4 +1,4 @@
-"""Every setting of an op-node."""
+"""Settings of op-node."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import msgspec
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Every option of an op-node; times in the unit their name says."""
+    """Options of op-node."""
 
     name: str
     group: int = 0

@@ -1,4 +1,4 @@
-"""The op-node's spans: its calls while it sequences, its imports while it follows – all in the trace of their block."""
+"""op-node's spans: sequencer steps and payload imports, each recorded in the trace of its block."""
 
 from __future__ import annotations
 
@@ -37,16 +37,16 @@ METHODS: dict[type[SequencerStep], str] = {
 
 
 class OpNodeTrace:
-    """Spans of one op-node. The sequencer makes one block at a time, so the trace it is in is the last one begun."""
+    """Records the spans of one op-node. Blocks are sequenced one at a time, so steps belong to the latest trace."""
 
     def __init__(self, chain_id: int, stages: StageRecorder) -> None:
         self.stages, self._chain_id = stages, chain_id
         self._root: TraceContext | None = None
         self._is_muted = False
-        """Of blocks every 200 ms the steps of one in two seconds are recorded."""
+        """Whether the current block is untraced. Of the empty 200 ms blocks, only one every two seconds is traced."""
 
     def on_step_started(self, step: SequencerStep) -> dict[str, str] | None:
-        """A step is taken now; the headers for its calls."""
+        """Record that a step starts, and return the trace headers for its calls."""
         if isinstance(step, StartBuildAction):
             self._is_muted = is_muted_empty_block(step.head.number + 1, step.attributes.transactions)
             self._root = self._payload_root(payload_id(step.head.hash, step.attributes))
@@ -59,7 +59,7 @@ class OpNodeTrace:
         return root._replace(sampled=False) if self._is_muted else self.stages.tracer.apply_sampler(root)
 
     def on_step_finished(self, step: SequencerStep, took_s: float, error: str | None = None) -> None:
-        """A step is through."""
+        """Record the span and the duration of a finished step."""
         root = self._root
         if root is None or isinstance(step, QueryOpenBlockAction):
             return
@@ -75,12 +75,12 @@ class OpNodeTrace:
         self.stages.tracer.record_stage(root, stage, now - took_s, now, attributes, kind=kind, error=error)
 
     def propagation_headers(self) -> dict[str, str] | None:
-        """The headers for the calls that this call leads to: its own trace."""
+        """Return the headers that propagate the current caller's trace context to downstream calls."""
         traceparent = CALLER.get().traceparent
         return {"traceparent": traceparent} if traceparent else None
 
     def on_imported(self, envelope: Envelope, took_s: float, outcome: str, error: str | None = None) -> None:
-        """A payload of the conductor was taken; the call names the block's trace."""
+        """Record the import of a payload from the conductor, in the trace that the call's traceparent names."""
         caller = parse_traceparent(CALLER.get().traceparent)
         if caller is None:
             self.stages.observe(names.IMPORT, took_s)

@@ -1,1 +1,1 @@
-"""rollup-boost as a process; what it judges, promises and answers is decided in `flashblocks/rollup_boost`."""
+"""I/O layer of rollup-boost. The sans-I/O core is in `flashblocks/rollup_boost`."""

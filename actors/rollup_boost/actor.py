@@ -1,8 +1,8 @@
-"""rollup-boost: the Engine API proxy between op-node and its two execution clients, and the gate of the stream.
+"""The rollup-boost actor: the Engine API proxy between op-node and two execution clients, and the flashblock gateway.
 
-Its rules are in `flashblocks.rollup_boost`; here are the sockets around them.  In: Engine API (JWT), the builder's
-flashblocks, the conductor's answers.  Out: verdicts asked of the execution client, flashblocks offered for commit,
-committed flashblocks applied to both clients, the promised prefix as the payload.
+This module connects the core in `flashblocks.rollup_boost` to sockets. Inputs are Engine API calls (with JWT), the
+builder's flashblocks and the conductor's frames. Outputs are validation requests to the fallback EL, flashblocks
+submitted for commit, committed flashblocks applied to both clients, and the committed prefix as the payload.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ from flashblocks.wire.frames import (
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, RpcError
 
 HEARTBEAT_INTERVAL_S = {True: 0.15, False: 0.35}
-"""For a leader and a follower: with the flashblocks of 200 ms that is with each one, and with each second one."""
+"""Heartbeat interval, keyed by whether this group leads: every 200 ms flashblock, or every second one on a follower."""
 
 BENIGN_DROP_REASONS = (
     "tail",
@@ -78,16 +78,17 @@ BENIGN_DROP_REASONS = (
     "duplicate",
     "superseded",
     "distrusted",
-)  # what follows from something said before
+)  # consequences of something that was already reported
 
 UNAUTHENTICATED_METHODS = frozenset(
     ("eth_blockNumber", "eth_chainId", "eth_getBlockByHash", "eth_getBlockByNumber", "eth_syncing")
 )
-"""An op-conductor whose execution client we are asks without a token, as upstream's rollup-boost lets it."""
+"""Methods that op-conductor calls without a token when we are its execution client, as upstream's rollup-boost allows.
+"""
 
 
 class RollupBoost:
-    """One rollup-boost; see the module's docstring."""
+    """One rollup-boost process: its servers and clients, and the core that they drive."""
 
     def __init__(self, settings: Settings, log: Any, platform: Platform = REAL_PLATFORM) -> None:
         self.settings, self._log, self._beat_time = settings, log, platform.schedule_time
@@ -138,7 +139,7 @@ class RollupBoost:
                     "debug_setExecutionMode": self._set_mode,
                     "debug_getExecutionMode": self._get_mode,
                     "flashblocks_story": self._story,
-                    "flashblocks_status": self._status_method,  # the engine port asks for a JWT
+                    "flashblocks_status": self._status_method,  # also here because the Engine port requires a JWT
                 },
                 secrets.inbound,
                 settings.operator_addresses,
@@ -189,7 +190,7 @@ class RollupBoost:
         self.metrics.gauge("execution_mode", self.core.mode.gauge_value)
 
     async def start(self) -> None:
-        """Bind the ports and begin to look for the peers."""
+        """Bind the ports and start connecting to the builder and the fallback EL."""
         await self.engine_server.start()
         await self.debug_server.start()
         if self.settings.metrics_port:
@@ -199,13 +200,13 @@ class RollupBoost:
         self._l2_lifeline.start()
 
     async def run(self) -> None:
-        """Look at the clients' heads now and then; ends only with our own bug."""
+        """Poll the clients' heads until cancelled. Raises if a background task fails with an internal error."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._poll_heads())
             tasks.create_task(self._tasks.wait())
 
     async def close(self) -> None:
-        """Let go of everything."""
+        """Close all servers, connections and tasks."""
         if self._timer is not None:
             self._timer.cancel()
         await self._l2_lifeline.close()
@@ -220,7 +221,7 @@ class RollupBoost:
         await asyncio.to_thread(self.stages.close)
 
     def status(self) -> dict[str, Any]:
-        """What ``flashblocks status`` shows."""
+        """Return the status shown by `flashblocks status`."""
         number, index = self.core.last_streamed
         return {
             "component": "rollup-boost",
@@ -237,21 +238,22 @@ class RollupBoost:
             "builder_connected": self._builder_stream.connected,
         }
 
-    # The core's door
+    # Event dispatch
 
     def dispatch(self, event: Event) -> None:
-        """Give the core a fact and carry out what it decides."""
+        """Pass an event to the core and execute the resulting actions."""
         try:
             for action in self.core.step(event, self._beat_time()):
                 self._execute_action(action)
             if isinstance(event, ApplyResultEvent):
                 self.engine.notify_applied()
         except Exception as bug:
-            self._tasks.fail(bug)  # whoever called may only log it, and the core may be half-way
+            # Crash the actor: the caller may only log the error, and the core may be inconsistent.
+            self._tasks.fail(bug)
             raise
 
     def check(self) -> None:
-        """Assert what must hold between any two events."""
+        """Assert the core's invariants."""
         self.core.check()
 
     def _execute_action(self, action: Action) -> None:
@@ -314,7 +316,7 @@ class RollupBoost:
         self._log.info("link", peer=target.value, up=up)
         self.dispatch(ClientConnectionEvent(target, up))
 
-    # The conductor and the public
+    # The conductor and public subscribers
 
     def _on_conductor_frame(self, peer: Peer, frame: Frame) -> None:
         match frame:
@@ -333,7 +335,10 @@ class RollupBoost:
         self._send_heartbeat()
 
     def _send_heartbeat(self) -> None:
-        """While all is well, save the conductor its question: it counts the bad answers."""
+        """Send a heartbeat while healthy, so that the conductor need not poll.
+
+        Unhealthy states are left to polling, because the conductor counts the failed health checks.
+        """
         health = self.core.health
         healthy = health.status == HEALTHY and not health.stream_idle
         if healthy and self._beat_time() - self._health_sent_at >= HEARTBEAT_INTERVAL_S[self.core.leading]:
@@ -370,7 +375,7 @@ class RollupBoost:
         status = self.core.health.status
         return Probes(health=(status, STATUS_TEXTS[status]))
 
-    # Methods
+    # RPC methods
 
     async def _status_method(self) -> dict[str, Any]:
         return self.status()
@@ -382,7 +387,7 @@ class RollupBoost:
         return {"execution_mode": self.core.mode.value}
 
     async def _set_mode(self, requested: Any) -> dict[str, str]:
-        """Take the code's object form and the documentation's bare string."""
+        """Set the execution mode, given as an object (upstream's code) or a bare string (upstream's documentation)."""
         text = requested.get("execution_mode") if isinstance(requested, dict) else requested
         try:
             mode = ExecutionMode.parse(str(text))

@@ -1,4 +1,4 @@
-"""rollup-boost's ear: the builder's flashblocks, as our frames or as public JSON, over a link that comes back alone."""
+"""Reconnecting subscription to the builder's flashblocks, received as internal frames or as public JSON."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ RESEND_CONNECT_S_MAX = 0.5
 
 
 class ConnectionTimeouts(msgspec.Struct, frozen=True):
-    """How the link to the builder is kept, in seconds."""
+    """Reconnect delays and timeouts of the WebSocket connection to the builder, in seconds."""
 
     reconnect_first_s: float
     reconnect_max_s: float
@@ -30,7 +30,7 @@ class ConnectionTimeouts(msgspec.Struct, frozen=True):
 
 
 class BuilderStream:
-    """Turns what the builder sends into facts for ``tell``; ``on_link(up)`` is called at once when the link changes."""
+    """Converts the builder's messages into events for `dispatch`, and calls `on_link(up)` when the connection changes."""
 
     def __init__(
         self,
@@ -52,19 +52,19 @@ class BuilderStream:
 
     @property
     def connected(self) -> bool:
-        """True while the link is up."""
+        """Whether the connection to the builder is open."""
         return self._link.connected
 
     async def start(self) -> None:
-        """Begin to connect; the builder may come later."""
+        """Start connecting. The builder need not be running yet."""
         await self._link.start()
 
     async def close(self) -> None:
-        """Leave."""
+        """Close the connection."""
         await self._link.close()
 
     async def request_resend(self) -> None:
-        """Connect anew: every subscriber is greeted with the open block's flashblocks, a missed one among them."""
+        """Reconnect to recover a missed flashblock: the builder resends the open block to every new subscriber."""
         if self._resending:
             return
         self._resending = True
@@ -80,7 +80,7 @@ class BuilderStream:
             self._on_link(False)
 
     def report_malformed(self) -> None:
-        """Tell of messages that the link could not decode since the last time."""
+        """Report messages that the connection failed to decode since the last call."""
         malformed = self._link.counters.malformed
         if malformed > self._malformed:
             self._dispatch(MalformedMessageEvent(f"{malformed - self._malformed} malformed messages"))
@@ -123,7 +123,7 @@ class BuilderStream:
         self._dispatch(FlashblockReceivedEvent(frame, flashblock))
 
     def _on_json_message(self, message: str | bytes) -> None:
-        """A builder that streams public JSON, as op-rbuilder does."""
+        """Handle a message from a builder that streams public JSON, as op-rbuilder does."""
         self._metrics.count("flashblocks_ws_inbound_messages_received")
         try:
             external = self._json_decoder.read(message)

@@ -1,7 +1,7 @@
-"""The two execution clients behind rollup-boost: what the core has them do, and how their answers come back as facts.
+"""Calls from rollup-boost to its two execution clients, and conversion of their responses into events.
 
-Our own clients execute flashblocks one by one (``/flashblocks/v1/apply``).  A foreign one does not know that path; it
-judges by ``engine_newPayload`` of the block so far, which is what the Flashblocks specification asks for.
+Our own clients execute flashblocks one at a time (`/flashblocks/v1/apply`). A third-party client lacks that path, so it
+validates the block so far with `engine_newPayload`, as the Flashblocks specification prescribes.
 """
 
 from __future__ import annotations
@@ -43,12 +43,12 @@ from flashblocks.wire.hexadecimal import WireError, data, to_int
 
 UNSUPPORTED_PATH_STATUSES = (404, 405)
 HTTP_IN_PROGRESS = 202
-FRAME_OVERHEAD_BYTES_MAX = 4_096  # of a frame, beside the body
+FRAME_OVERHEAD_BYTES_MAX = 4_096  # a frame's size excluding its body
 NO_RESPONSE_ERROR_CODE = 13
 
 
 class ApplyResult(NamedTuple):
-    """What a client said to a flashblock."""
+    """An execution client's response to a flashblock."""
 
     status: ApplyStatus
     expected_index: int = 0
@@ -57,7 +57,7 @@ class ApplyResult(NamedTuple):
 
 
 class UpstreamClient:
-    """One execution client as rollup-boost uses it."""
+    """RPC client for one execution client behind rollup-boost: the builder or the fallback EL."""
 
     def __init__(self, target: EngineTarget, rpc: RpcClient) -> None:
         self.target, self.rpc = target, rpc
@@ -70,9 +70,12 @@ class UpstreamClient:
     async def apply(
         self, frame: FlashblockFrame, prefix: Callable[[], Envelope | None], execution_result: bytes = b""
     ) -> ApplyResult:
-        """Have a flashblock executed; ``prefix`` gives the block up to it, for a client that only knows blocks.
+        """Have the client execute a flashblock.
 
-        ``found`` is what the other client has found in it.
+        Args:
+            frame: The flashblock to execute.
+            prefix: Returns the block up to this flashblock, for a client that only accepts complete blocks.
+            execution_result: The other client's result for this flashblock, if available.
         """
         if not self.is_external:
             fits = len(frame.body) + len(execution_result) < FRAME_SIZE_BYTES_MAX - FRAME_OVERHEAD_BYTES_MAX
@@ -88,14 +91,14 @@ class UpstreamClient:
         if self.target is EngineTarget.BUILDER:
             return ApplyResult(
                 ApplyStatus.VALID
-            )  # a foreign builder follows whole blocks only; there is nothing to tell it
+            )  # a third-party builder follows only complete blocks, so nothing is sent
         envelope = prefix()
         if envelope is None:
             return ApplyResult(ApplyStatus.UNREACHABLE, error="the flashblock was replaced meanwhile")
         return await self.validate_block(envelope)
 
     async def fetch_flashblocks(self, payload_id: bytes) -> tuple[tuple[FlashblockFrame, Flashblock], ...]:
-        """The client's own payload as flashblocks; empty where it does not know how, or its answer is no such thing."""
+        """Fetch the client's payload as flashblocks. Return () if that is unsupported or the response is invalid."""
         if self.is_external:
             return ()
         try:
@@ -112,7 +115,13 @@ class UpstreamClient:
         return flashblocks if fits else ()
 
     async def build_fallback_flashblock(self, payload_id: bytes, index: int) -> tuple[FlashblockFrame, Flashblock]:
-        """Have the client make this flashblock; raises RpcRefused, RpcUnknown, and WireError for what is none."""
+        """Have the client build this flashblock.
+
+        Raises:
+            RpcRejected: If the client cannot build it, or is still building it (`HTTP_IN_PROGRESS`).
+            RpcNoResponse: If the client did not respond.
+            WireError: If the response is not the requested flashblock.
+        """
         if self.is_external:
             raise RpcRejected(UNSUPPORTED_PATH_STATUSES[0], "it makes no flashblocks")
         frame = decode_frame(await self.rpc.post_binary(FALLBACK_BUILD_PATH, msgpack.packb((payload_id, index))))
@@ -121,7 +130,7 @@ class UpstreamClient:
         return frame, decode_body(frame.body)
 
     async def validate_block(self, envelope: Envelope) -> ApplyResult:
-        """Judge a whole block by engine_newPayload."""
+        """Validate a complete block with engine_newPayload."""
         try:
             status = PayloadStatus.from_json(await self.new_payload(envelope))
         except (RpcNoResponse, WireError) as error:
@@ -135,7 +144,7 @@ class UpstreamClient:
         return ApplyResult(ApplyStatus.INVALID, error=status.validation_error or INVALID)
 
     async def new_payload(self, envelope: Envelope) -> Any:
-        """engine_newPayload in the version of the block's fork: V4 has a withdrawals root (Isthmus)."""
+        """Call engine_newPayload in the version for the block's fork: V4 if it has a withdrawals root (Isthmus)."""
         payload, root = envelope.payload.to_json(), data(envelope.parent_beacon_block_root)
         if envelope.payload.withdrawals_root is None:
             return await self.rpc.call("engine_newPayloadV3", payload, [], root)
@@ -149,12 +158,12 @@ def _decode_apply_result(raw: bytes) -> ApplyResult:
         return ApplyResult(
             ApplyStatus(response["status"]), int(expected_index), str(error), bytes(response.get("found") or b"")
         )
-    except Exception as error:  # whatever msgpack found, the peer's bytes are at fault
+    except Exception as error:  # any decoding error means that the peer sent invalid bytes
         return ApplyResult(ApplyStatus.UNREACHABLE, error=f"unreadable answer: {error!r}")
 
 
 class ClientCalls:
-    """Calls to the clients; each tells the core what came of it."""
+    """Executes the core's actions on the execution clients and dispatches each result as an event."""
 
     def __init__(
         self,
@@ -169,7 +178,7 @@ class ClientCalls:
         self._stages, self._metrics, self._log = stages, metrics, log
 
     async def apply(self, apply: ApplyFlashblockAction) -> None:
-        """Have a flashblock executed."""
+        """Have a client execute a flashblock, and dispatch the result."""
         frame, client = apply.frame, self._clients[apply.target]
         started = time.perf_counter()
         result = await client.apply(
@@ -189,11 +198,12 @@ class ClientCalls:
                 result.execution_result,
             )
         )
-        if apply.target is EngineTarget.FALLBACK_EL and frame.epoch == 0:  # after the offer is on its way
+        # Recorded last, so as not to delay the submission.
+        if apply.target is EngineTarget.FALLBACK_EL and frame.epoch == 0:
             self._stages.record_frame(frame, names.VALIDATE, took_s, result.error, ended=ended)
 
     async def build_fallback_flashblock(self, payload_id: bytes, index: int) -> None:
-        """Have a flashblock made in the builder's place."""
+        """Have the fallback EL build a flashblock in place of the builder, and dispatch the result."""
         try:
             frame, flashblock = await self._clients[EngineTarget.FALLBACK_EL].build_fallback_flashblock(
                 payload_id, index
@@ -205,14 +215,14 @@ class ClientCalls:
             self._dispatch(FallbackBuildResultEvent(payload_id, index, frame, flashblock))
 
     async def stop_builder_job(self, builder_id: bytes, version: int) -> None:
-        """Tell the builder that its block is closed, in the version of engine_getPayload that the op-node asks in."""
+        """Stop the builder's job by calling engine_getPayload in the version that op-node uses."""
         try:
             await self._clients[EngineTarget.BUILDER].rpc.call(f"engine_getPayloadV{version}", data(builder_id))
         except (RpcRejected, RpcNoResponse) as error:
             self._log.debug("the builder's job was not ended", error=str(error))
 
     async def poll_head(self, target: EngineTarget) -> None:
-        """Look at a client's head."""
+        """Poll a client's latest block and dispatch the result."""
         try:
             block = await self._clients[target].rpc.call("eth_getBlockByNumber", "latest", False)
             number = to_int(block["number"], "number")
@@ -222,7 +232,7 @@ class ClientCalls:
         self._dispatch(event)
 
     def _assemble_prefix(self, payload_id: bytes, frame: FlashblockFrame) -> Envelope | None:
-        """The block up to this flashblock, None where another one stands in its place meanwhile."""
+        """Assemble the block up to this flashblock. Return None if the flashblock has been replaced."""
         block = self._core.blocks.get(payload_id)
         entries = [] if block is None else block.entries[: frame.index + 1]
         if len(entries) <= frame.index or entries[-1].frame.digest != frame.digest:

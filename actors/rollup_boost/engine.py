@@ -1,4 +1,4 @@
-"""rollup-boost's Engine API door: what op-node calls, routed to the execution client, the builder and the core."""
+"""rollup-boost's Engine API: routes op-node's calls to the fallback EL, the builder and the core."""
 
 from __future__ import annotations
 
@@ -79,18 +79,23 @@ Spawn = Callable[[Coroutine[Any, Any, Any]], object]
 
 
 class _Payload:
-    """A payload being answered: an envelope of ours, or the client's own JSON."""
+    """A getPayload result: an envelope assembled from flashblocks, or a client's raw JSON response."""
 
     def __init__(self, source: PayloadSource, envelope: Envelope | None, raw: Any, flashblocks: int) -> None:
         self.source, self.envelope, self.raw, self.flashblocks = source, envelope, raw, flashblocks
 
 
 class EngineProxy:
-    """The methods of the engine port; ``tell`` is the core's door, ``spawn`` runs what nobody waits for.
+    """The RPC methods of rollup-boost's Engine port.
 
-    ``on_served(traceparent, span, start, end, error, payload)`` hears of every call that was answered.
-    ``executed`` tells whether a client has a block that came in flashblocks, and need not be handed it; None where it
-    does not get it that way.
+    Args:
+        l2: The fallback EL.
+        builder: The builder.
+        dispatch: Passes an event to the core.
+        spawn: Runs a coroutine in the background.
+        on_served: Called with (traceparent, span, start, end, error, payload key) after each served call.
+        has_executed: Returns whether a client has executed a block as flashblocks and so needs no engine_newPayload, or
+            None if it will not get the block that way.
     """
 
     def __init__(
@@ -111,9 +116,9 @@ class EngineProxy:
         self._forwards: dict[int, ForwardForkchoiceAction] = {}
         self._client_payloads: dict[int, dict[PayloadSource, Any]] = {}
         self._versions: dict[int, int] = {}
-        self._updates: dict[bytes, tuple[list[Any], str]] = {}  # parameters, trace
+        self._updates: dict[bytes, tuple[list[Any], str]] = {}  # payload id → (parameters, traceparent)
         self._applied = asyncio.Event()
-        self.payload_version = 4  # of the last getPayload: the op-node knows the forks
+        self.payload_version = 4  # version of op-node's latest getPayload, since op-node knows the fork schedule
         self._builder_lock = asyncio.Lock()
         self._builder_waiting = 0
         self.methods: dict[str, Callable[..., Coroutine[Any, Any, Any]]] = {
@@ -128,14 +133,14 @@ class EngineProxy:
             self.methods[f"engine_getPayloadV{version}"] = self._timed(f"get_payload_v{version}", serve)
 
     async def proxy(self, method: str, params: list[Any]) -> Any:
-        """Everything that is not ours: to the execution client; raw transactions and miner calls to both."""
+        """Forward a non-Engine method to the fallback EL. Raw transactions and miner calls also go to the builder."""
         if method.startswith("engine_"):
             raise RpcError(METHOD_NOT_FOUND, f"the method {method} does not exist/is not available")
         if method in MIRRORED_METHODS:
             self._spawn(self._call_builder_or_none(method, params))
         started, labels = time.perf_counter(), {"span_kind": "client", "target": "l2", "status": "error"}
         if method in MIRRORED_METHODS:
-            labels["method"] = method  # callers choose the others' names
+            labels["method"] = method  # other method names are caller-controlled, so they are not used as labels
         try:
             response = await self._call_l2(method, params)
             labels["status"] = "ok"
@@ -147,7 +152,7 @@ class EngineProxy:
             self._metrics.observe("forward_duration", time.perf_counter() - started, **labels)
 
     def resume_builder(self, payload_id: bytes) -> None:
-        """Repeat the forkchoice update of this payload to the builder, in turn with its other calls."""
+        """Repeat this payload's forkchoice update to the builder, in order with the other builder calls."""
         update = self._updates.get(payload_id)
         if update is not None:
             params, traceparent = update
@@ -155,7 +160,7 @@ class EngineProxy:
             self._spawn(self._repeat_forkchoice(params, payload_id, traceparent))
 
     def notify_applied(self) -> None:
-        """A client has executed a flashblock."""
+        """Wake the calls that are waiting for a client to execute a flashblock."""
         self._applied.set()
         self._applied = asyncio.Event()
 
@@ -163,7 +168,7 @@ class EngineProxy:
         self,
         action: ForwardForkchoiceAction | ReturnEnvelopeAction | ReturnClientPayloadAction | FetchClientPayloadsAction,
     ) -> None:
-        """Do what the core decided about a call of the op-node's."""
+        """Execute an action that concerns a pending call from op-node."""
         match action:
             case ForwardForkchoiceAction(token):
                 self._forwards[token] = action
@@ -182,7 +187,7 @@ class EngineProxy:
     def _timed(
         self, span: str, method: Callable[..., Coroutine[Any, Any, Any]]
     ) -> Callable[..., Coroutine[Any, Any, Any]]:
-        """Note the duration of every call under the name of upstream's span."""
+        """Wrap an RPC method to check its argument count and record its duration under upstream's span name."""
 
         least, most = _arity(method)
 
@@ -227,7 +232,8 @@ class EngineProxy:
             while len(self._updates) > UPDATES_KEPT_MAX:
                 del self._updates[next(iter(self._updates))]
         if to_builder:
-            # Not awaited: a slow or hung builder must not delay the block. Its id is ours unless it says otherwise.
+            # Not awaited: a slow or hung builder must not delay the block. Its payload id is assumed to equal ours
+            # until it responds.
             self._spawn(self._forkchoice_to_builder([state, attributes], identifier))
         response = await self._call_l2("engine_forkchoiceUpdatedV3", [state, attributes], EngineTarget.FALLBACK_EL)
         if requested is not None:
@@ -235,7 +241,8 @@ class EngineProxy:
         return response
 
     async def _repeat_forkchoice(self, params: list[Any], identifier: bytes, traceparent: str) -> None:
-        CALLER.set(CALLER.get()._replace(traceparent=traceparent))  # of this task alone: nobody calls now
+        # Affects only this task, which has no caller of its own.
+        CALLER.set(CALLER.get()._replace(traceparent=traceparent))
         await self._forkchoice_to_builder(params, identifier)
 
     async def _forkchoice_to_builder(self, params: list[Any], identifier: bytes) -> None:
@@ -259,7 +266,7 @@ class EngineProxy:
         return await self._call_l2(method, list(params), EngineTarget.FALLBACK_EL)
 
     async def _wait_until_executed(self, target: EngineTarget, block_hash: bytes) -> bool:
-        """Wait for a client that is still executing the flashblocks of this block; whether it has them all."""
+        """Wait while a client executes this block's flashblocks. Return whether it has executed all of them."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(EXECUTION_WAIT_S_MAX):
                 while self._has_executed(target, block_hash) is False:
@@ -267,7 +274,7 @@ class EngineProxy:
         return self._has_executed(target, block_hash) is True
 
     async def _get_payload_checking_fork(self, version: int, identifier: Any) -> Any:
-        """The execution client knows which fork ended a version; an op-node that does not has to learn it here too."""
+        """Serve getPayload, but reject a version that the fallback EL reports as unsupported in the block's fork."""
         if version == PAYLOAD_VERSION_NEWEST:
             return await self._get_payload(version, identifier)
         response, unsupported = await asyncio.gather(
@@ -284,7 +291,7 @@ class EngineProxy:
         except RpcRejected as error:
             return error.code == UNSUPPORTED_FORK
         except RpcNoResponse:
-            pass  # it is slow or away, which ends no fork
+            pass  # a slow or unreachable client says nothing about the fork
         return False
 
     async def _get_payload(self, version: int, identifier: Any) -> Any:
@@ -332,7 +339,7 @@ class EngineProxy:
         try:
             payloads[PayloadSource.L2] = await l2_call
         except RpcError as error:
-            self._fail(action.token, error)  # the id is wrong, not the client
+            self._fail(action.token, error)  # the payload id is wrong; the client is not at fault
             return
         l2 = None if payloads[PayloadSource.L2] is None else _parse_candidate(payloads[PayloadSource.L2])
         if builder is not None and l2 is not None:
@@ -344,7 +351,7 @@ class EngineProxy:
         self._dispatch(ClientPayloadsEvent(action.token, action.client_id, l2, builder, flashblocks))
 
     async def _validate_builder_payload(self, raw: Any) -> PayloadCandidate | None:
-        """A builder's whole block is answered only when the execution client finds it VALID."""
+        """Validate the builder's payload on the fallback EL. It may be returned to op-node only if it is VALID."""
         try:
             envelope = Envelope.from_json(raw)
         except WireError:
@@ -367,7 +374,7 @@ class EngineProxy:
         try:
             response = await self._l2.rpc.call(method, *params, headers=_trace_headers())
         except RpcRejected as error:
-            # An error of the protocol is the caller's fault; one of the server is the client's: its disk is full, say.
+            # A protocol error is the caller's fault. A server error, such as a full disk, counts against the client.
             if report_as is not None and error.code in SERVER_ERROR_CODES:
                 self._dispatch(EngineCallFinishedEvent(report_as, f"{method}: {error.message}"))
             raise RpcError(error.code, error.message, error.data) from None
@@ -380,9 +387,9 @@ class EngineProxy:
         return response
 
     async def _call_builder_in_order(self, method: str, params: list[Any], head: bytes = b"") -> Any:
-        """Calls that change the builder's chain reach it in op-node's order, although nobody waits for them.
+        """Call the builder in op-node's order, although op-node does not wait for these calls.
 
-        It first gets the last flashblocks of the block ``head``, if it was getting them.
+        If the builder is still executing the flashblocks of block `head`, the call waits for it to finish.
         """
         if self._builder_waiting >= BUILDER_CALLS_WAITING_MAX:
             self._dispatch(
@@ -424,7 +431,7 @@ class EngineProxy:
 
 
 def _arity(method: Callable[..., Any]) -> tuple[int, float]:
-    """How many it needs, and how many it takes."""
+    """Return the minimum and maximum number of positional arguments of a method."""
     parameters = signature(method).parameters.values()
     variadic = any(parameter.kind is Parameter.VAR_POSITIONAL for parameter in parameters)
     named = [parameter for parameter in parameters if parameter.kind is not Parameter.VAR_POSITIONAL]
@@ -432,7 +439,7 @@ def _arity(method: Callable[..., Any]) -> tuple[int, float]:
 
 
 def _trace_headers() -> dict[str, str]:
-    """What goes along with a call that op-node's call leads to: the block's trace."""
+    """Return the headers that propagate the trace context of op-node's call to downstream calls."""
     traceparent = CALLER.get().traceparent
     return {"traceparent": traceparent} if traceparent else {}
 

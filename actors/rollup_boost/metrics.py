@@ -1,4 +1,4 @@
-"""rollup-boost's metrics under upstream's names, all of them there from the start."""
+"""rollup-boost's metrics, which use upstream's names and are all exported from startup."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ BLOCK_SOURCES = ("builder", "l2")
 
 
 def create_metrics() -> UpstreamMetrics:
-    """Metrics with every name declared."""
+    """Create rollup-boost's metrics with every name declared."""
     metrics = UpstreamMetrics(METRICS_PREFIX)
     metrics.declare(counters=COUNTERS, gauges=GAUGES, summaries=SUMMARIES)
     for source in BLOCK_SOURCES:
@@ -59,13 +59,13 @@ def create_metrics() -> UpstreamMetrics:
 
 
 class MissingFlashblocksMeter:
-    """Upstream's measure: how many fewer a block has than the fullest block so far."""
+    """Upstream's missing-flashblocks metrics: how many fewer flashblocks a block has than the largest so far."""
 
     def __init__(self, metrics: UpstreamMetrics) -> None:
         self._metrics, self._max_flashblocks = metrics, 0
 
     def record(self, flashblocks: int) -> None:
-        """A block of so many flashblocks was answered."""
+        """Record the number of flashblocks in a block that getPayload returned."""
         self._max_flashblocks = max(self._max_flashblocks, flashblocks)
         missing = self._max_flashblocks - flashblocks
         self._metrics.observe(SERVICE_PREFIX + "flashblocks_missing_histogram", missing)

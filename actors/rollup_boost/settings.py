@@ -1,4 +1,4 @@
-"""What an operator can set of a rollup-boost."""
+"""Settings of rollup-boost."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from flashblocks.wire.jwt import read_secret
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Every option of rollup-boost; URLs are complete.  Without any JWT secret there is no token on either side."""
+    """Options of rollup-boost. Without any JWT secret, tokens are neither required nor sent."""
 
     name: str = "sequencer-0"
     group: int = 0
@@ -58,7 +58,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
 
 
 def build_core_config(settings: Settings) -> CoreConfig:
-    """The rules that the operator chose; raises ValueError for a mode or policy that there is not."""
+    """Build the core's configuration from the settings. Raises ValueError for an unknown mode or policy."""
     return CoreConfig(
         commit_required=settings.commit_required,
         mode=ExecutionMode.parse(settings.execution_mode),
@@ -70,7 +70,7 @@ def build_core_config(settings: Settings) -> CoreConfig:
 
 
 class JwtSecrets(msgspec.Struct, frozen=True):
-    """The JWT secrets: what callers must show, and what the two clients are shown; None is no token."""
+    """JWT secrets for inbound calls and for calls to the two clients. None disables authentication."""
 
     inbound: bytes | None
     l2: bytes | None
@@ -78,7 +78,7 @@ class JwtSecrets(msgspec.Struct, frozen=True):
 
 
 def load_secrets(settings: Settings) -> JwtSecrets:
-    """Read the secrets; raises OSError, ValueError."""
+    """Load the JWT secrets from the settings and their files. Raises OSError or ValueError."""
     common = _load_secret("", settings.jwt_secret_path)
     l2 = _load_secret(settings.l2_jwt_token, settings.l2_jwt_path) or common
     return JwtSecrets(common or l2, l2, _load_secret(settings.builder_jwt_token, settings.builder_jwt_path) or common)

@@ -1,1 +1,1 @@
-"""A simulated L1 whose headers, receipts and proofs hold, as upstream's op-node checks them."""
+"""A simulated L1 whose headers, receipts and proofs pass upstream op-node's verification."""

@@ -1,7 +1,7 @@
-"""The chain itself: a block every so many seconds, empty or with the transactions that came before its time.
+"""The simulated L1 chain: one block per block time, containing the transactions submitted before it was due.
 
-Empty blocks are a function of the genesis time, so a chain is kept as the transactions of the blocks that have any.
-Nothing is executed but the portal: every transaction succeeds, balances do not matter, and the state stays as it is.
+Empty blocks depend only on the genesis time, so the chain is stored as the transactions of its non-empty blocks. Only
+the deposit portal is simulated: every other transaction succeeds, balances are ignored, and the state never changes.
 """
 
 from __future__ import annotations
@@ -39,11 +39,11 @@ FINALIZED_AFTER_BLOCKS: Final = 2
 
 
 class L1TransactionRejected(ValueError):
-    """The transaction has no place here; the text is geth's where geth has one."""
+    """The simulated L1 rejected a transaction. The message matches geth's where geth has one."""
 
 
 class L1Block(msgspec.Struct, frozen=True):
-    """One block with its receipts, as `flashblocks.execution.rpc.shapes` shows it."""
+    """An L1 block with its receipts, in the form that `flashblocks.execution.rpc.serialization` renders."""
 
     header: Header
     transactions: tuple[Transaction, ...] = ()
@@ -57,22 +57,22 @@ class L1Block(msgspec.Struct, frozen=True):
 
     @property
     def transaction_count(self) -> int:
-        """How many transactions it has."""
+        """The number of transactions in the block."""
         return len(self.transactions)
 
     @property
     def listing(self) -> BlockSummary:
-        """What can be told without its transactions."""
+        """The block summary that RPC responses need when full transactions are not requested."""
         return BlockSummary.from_transactions(self.header, self.transactions)
 
     @property
     def number(self) -> int:
-        """The height."""
+        """The block number."""
         return self.header.number
 
 
 class L1Chain:
-    """The blocks up to now; `kept` are the raw transactions of earlier runs, by block number."""
+    """The simulated L1 chain. `stored` maps block numbers to the raw transactions of earlier runs."""
 
     def __init__(
         self,
@@ -95,7 +95,7 @@ class L1Chain:
         return self.blocks[-1]
 
     def advance(self, now: float) -> list[L1Block]:
-        """Make every block whose time has come at `now` (Unix seconds); gives those that have transactions."""
+        """Produce every block that is due at `now` (Unix seconds). Return those that contain new transactions."""
         new_blocks = []
         while (timestamp := self.head.header.timestamp + self._block_time_s) <= now:
             number = self.head.number + 1
@@ -113,12 +113,12 @@ class L1Chain:
         return new_blocks
 
     def _select_pending(self) -> tuple[Transaction, ...]:
-        """As many as a block has gas for: whoever asks for it has to get it in one answer."""
+        """Select pending transactions up to the block gas limit, so that a block fits into one RPC response."""
         gas = accumulate(one.gas_limit for one in self.pending)
         return tuple(one for one, used in zip(self.pending, gas, strict=True) if used <= GAS_LIMIT)
 
     def submit(self, raw: bytes) -> bytes:
-        """Take a signed transaction for the next block: its hash. Raises L1Refused."""
+        """Queue a signed transaction for the next block and return its hash. Raises L1TransactionRejected."""
         if len(raw) > TRANSACTION_BYTES_MAX:
             raise L1TransactionRejected("oversized data")
         if len(self.pending) >= PENDING_MAX:
@@ -143,22 +143,22 @@ class L1Chain:
         return transaction.hash
 
     def nonce(self, address: bytes, *, pending: bool) -> int:
-        """How many transactions of that account there are, with those that wait or without."""
+        """Return an account's transaction count, optionally including pending transactions."""
         waiting = sum(one.sender == address for one in self.pending) if pending else 0
         return self.nonces.get(address, 0) + waiting
 
     def by_hash(self, block_hash: bytes) -> L1Block | None:
-        """The block of that hash."""
+        """Return the block with this hash, or None."""
         number = self._numbers.get(block_hash)
         return None if number is None else self.blocks[number]
 
     def locate_transaction(self, transaction_hash: bytes) -> tuple[L1Block, int] | None:
-        """The block that holds that transaction, and its index there."""
+        """Return the block that contains a transaction and the transaction's index in it, or None."""
         found = self._tx_locations.get(transaction_hash)
         return None if found is None else (self.blocks[found[0]], found[1])
 
     def by_tag(self, tag: str) -> L1Block | None:
-        """latest, safe, finalized, earliest or pending; None for anything else."""
+        """Return the block for the tag latest, pending, safe, finalized or earliest; None for any other tag."""
         behind = {
             "latest": 0,
             "pending": 0,
@@ -193,7 +193,7 @@ class L1Chain:
 
 
 def read_transaction(raw: bytes) -> Transaction:
-    """A signed transaction with its sender; raises L1Refused."""
+    """Decode a signed transaction and recover its sender. Raises L1TransactionRejected."""
     try:
         transaction = decode_transaction(raw)
         recover_sender(transaction)

@@ -1,4 +1,4 @@
-"""The two contracts of L1 that a rollup looks at: the portal for deposits, and the system's configuration."""
+"""Simulation of the two L1 contracts that a rollup reads: OptimismPortal (deposits) and SystemConfig."""
 
 from __future__ import annotations
 
@@ -17,15 +17,15 @@ UNSAFE_BLOCK_SIGNER: Final = TEST_ACCOUNTS[1].address
 DEPOSIT_EVENT_TOPIC: Final = keccak256(b"TransactionDeposited(address,address,uint256,bytes)")
 DEPOSIT_SELECTOR: Final = keccak256(b"depositTransaction(address,uint256,uint64,bool,bytes)")[:4]
 RECEIVE_GAS: Final = 100_000
-"""What a plain transfer to the portal buys on L2."""
+"""L2 gas limit of the deposit created by a plain transfer to the portal."""
 DEPOSITS_GAS_MAX: Final = 20_000_000
-"""Of one L1 block, all together: the portal sells no more, as the first L2 block after it has to hold them."""
+"""Total deposit gas per L1 block. The portal accepts no more, because one L2 block must hold all these deposits."""
 DEPOSIT_BYTES_MAX: Final = 120_000
 WORD: Final = 32
 
 
 def deposit_log(transaction: Transaction, gas_left: int = DEPOSITS_GAS_MAX) -> Log | None:
-    """The event of a transaction to the portal, with its value as the mint; None for one that reverts."""
+    """Return the deposit event of a transaction to the portal, minting its value. Return None if it reverts."""
     sender, minted = transaction.sender, transaction.value
     if not transaction.data and gas_left >= RECEIVE_GAS:
         return encode_deposit_log(sender, sender, minted, minted, RECEIVE_GAS, b"")
@@ -44,7 +44,7 @@ def deposit_log(transaction: Transaction, gas_left: int = DEPOSITS_GAS_MAX) -> L
 
 
 def encode_deposit_log(sender: bytes, to: bytes | None, mint: int, value: int, gas: int, data: bytes) -> Log:
-    """TransactionDeposited(from, to, version 0, opaqueData) (OP specs, protocol/deposits)."""
+    """Encode the event TransactionDeposited(from, to, version 0, opaqueData) (OP specs, protocol/deposits)."""
     opaque = (
         mint.to_bytes(WORD, "big") + value.to_bytes(WORD, "big") + gas.to_bytes(8, "big") + bytes((to is None,)) + data
     )
@@ -55,12 +55,12 @@ def encode_deposit_log(sender: bytes, to: bytes | None, mint: int, value: int, g
 
 
 def deposit_gas_limit(log: Log) -> int:
-    """What a deposit may use on L2."""
+    """Return the L2 gas limit in a deposit event."""
     return int.from_bytes(log.data[4 * WORD : 4 * WORD + 8], "big")
 
 
 def genesis_state() -> WorldState:
-    """L1's state, which no block changes: the contracts are there, and SystemConfig names who signs unsafe blocks."""
+    """Return the L1 state, which never changes: both contracts, with the unsafe block signer set in SystemConfig."""
     signer = "0x" + UNSAFE_BLOCK_SIGNER.rjust(WORD, b"\0").hex()
     stop: dict[str, Any] = {"balance": "0x0", "code": "0x00"}
     accounts = {

@@ -1,6 +1,7 @@
-"""What an L1 header says that no transaction decides: a function of the block before it, alike for everybody.
+"""Deterministic L1 header fields: those that depend on the parent block and not on transactions.
 
-An op-node of ours computes the headers of a chain without transactions by itself; an L1 node serves them to others.
+Our op-node computes the headers of an empty chain locally. The L1 component serves the same headers to third-party
+op-nodes.
 """
 
 from __future__ import annotations
@@ -17,38 +18,38 @@ SEED: Final = "flashblocks"
 DEPOSIT_CONTRACT: Final = b"\x11" * 19 + b"\x01"
 SYSTEM_CONFIG_CONTRACT: Final = b"\x11" * 19 + b"\x02"
 PROTOCOL_VERSIONS_CONTRACT: Final = b"\x11" * 19 + b"\x03"
-"""Where OptimismPortal, SystemConfig and ProtocolVersions stand on L1; upstream's tools refuse zero addresses."""
+"""L1 addresses of OptimismPortal, SystemConfig and ProtocolVersions. Upstream's tools reject zero addresses."""
 BATCHER: Final = TEST_ACCOUNTS[2]
-"""Who posts the batches of a development chain."""
+"""The batcher account of a development chain."""
 STATE_ROOT: Final = bytes.fromhex("d455df5821952c811464b86b54d0c0b0f0c45a26b1551c1994c55dbfcd3f81cf")
-"""Of a state with these contracts, which no block changes (`flashblocks.l1.contracts`)."""
+"""Root of the constant state that holds these contracts (`flashblocks.l1.contracts`)."""
 GAS_LIMIT: Final = 60_000_000
 GAS_FIXED: Final = 21_000
 GAS_PER_BYTE: Final = 40
 BALANCE_WEI: Final = 10_000 * 10**18
-"""Everybody's, at any time."""
+"""The balance reported for every account at every block."""
 BASE_FEE_WEI: Final = 1_000_000_000
 BASE_FEE_SWING_PERMILLE: Final = 125
 
 
 def base_fee(parent_hash: bytes) -> int:
-    """Some 12.5 % around a gwei, in wei."""
+    """Return a pseudo-random base fee in wei, within 12.5 % of one gwei."""
     swing = int.from_bytes(keccak256(b"base fee" + parent_hash)[:8], "big") % (2 * BASE_FEE_SWING_PERMILLE + 1)
     return BASE_FEE_WEI * (1000 - BASE_FEE_SWING_PERMILLE + swing) // 1000
 
 
 def mix_hash(parent_hash: bytes) -> bytes:
-    """The block's randomness."""
+    """Return the block's pseudo-random prevRandao value."""
     return keccak256(b"mix hash" + parent_hash)
 
 
 def beacon_root(parent_hash: bytes) -> bytes:
-    """The root of the beacon block before it."""
+    """Return the block's pseudo-random parent beacon block root."""
     return keccak256(b"beacon root" + parent_hash)
 
 
 def build_header(parent_hash: bytes, number: int, timestamp: int, seed: bytes = b"", **content: Any) -> Header:
-    """The header of a block; `content` is what its transactions make of it. The `seed` is the genesis block's name."""
+    """Build a block header. `content` holds the fields that depend on transactions; `seed` is the genesis extraData."""
     return Header(
         parent_hash=parent_hash,
         fee_recipient=bytes(20),
@@ -65,7 +66,7 @@ def build_header(parent_hash: bytes, number: int, timestamp: int, seed: bytes = 
 
 
 def chain_config() -> dict[str, Any]:
-    """L1's rules as a geth genesis file has them: every fork up to Prague at once."""
+    """Return L1's chain config in geth's genesis format, with every fork up to Prague active at genesis."""
     blocks = "homestead eip150 eip155 eip158 byzantium constantinople petersburg istanbul muirGlacier berlin london"
     blobs = {"target": 6, "max": 9, "baseFeeUpdateFraction": 5_007_716}
     return {

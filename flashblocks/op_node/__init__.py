@@ -1,1 +1,1 @@
-"""The op-node's rules: simulated L1, attributes and deposits, the sequencer's schedule, the import of payloads."""
+"""Sans-I/O core of op-node: simulated L1, payload attributes, deposits, sequencer schedule and payload import."""

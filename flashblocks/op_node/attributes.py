@@ -1,4 +1,4 @@
-"""Payload attributes of the next block: its deposits, its limits and fee parameters, its place in time."""
+"""Payload attributes of the next block: deposits, gas limit, fee parameters and timestamp."""
 
 from __future__ import annotations
 
@@ -14,12 +14,13 @@ from flashblocks.wire.engine import PayloadAttributes
 def next_attributes(
     config: RollupConfig, l1: SimulatedL1, head: L2BlockRef, origin: Origin, time_ms: int | None = None
 ) -> PayloadAttributes:
-    """Attributes of the block on `head` with that origin: the L1-attributes deposit, users' deposits, then the pool.
+    """Return the attributes of the block after `head`. It has the L1-attributes deposit, user deposits, then the pool.
 
-    Where several blocks share a second, the second transaction tells which of them it is; `time_ms` is the block's time
-    where slots are skipped.
-    User deposits are in the first block of an epoch only. A fork's first block takes nothing from the pool and still
-    uses the previous format of the L1 attributes, as the contract is not upgraded when transaction 0 runs.
+    In a 200 ms block, the second transaction carries the milliseconds. User deposits appear only in the first block of
+    an L1 epoch. A fork's activation block excludes the pool and still uses the previous L1-attributes format, because
+    the contract is not yet upgraded when transaction 0 runs.
+
+    `time_ms` overrides the block's Unix time, in milliseconds, when slots are skipped.
     """
     timestamp, part_ms = divmod(config.next_time_ms(head) if time_ms is None else time_ms, 1000)
     jovian_contract = config.is_jovian(timestamp) and not config.activates_jovian(head.timestamp, timestamp)

@@ -1,10 +1,10 @@
-"""The op-node's core: one door, facts in, decisions out.
+"""The op-node state machine: `step` takes an event and returns actions.
 
-While its group leads, the sequencer's steps are handed out one at a time (`driver`). Committed payloads of others are
-imported in the order of the chain (`payload_queue`), and what is missing between them is fetched. Both move one engine:
-who is moving it has it alone until the outcome is known.
+While the group leads, the sequencer's steps are issued one at a time (`driver`). Payloads committed by other groups are
+imported in chain order (`payload_queue`), and missing ones are fetched. Both use the same engine, so only one request
+that moves the engine's head is in flight at a time.
 
-Every fact ends in `_advance`, which does whatever has become possible (level-triggered).
+Every event ends in `_advance`, which emits the actions that have become possible (level-triggered).
 """
 
 from __future__ import annotations
@@ -62,12 +62,15 @@ from flashblocks.story import Story
 from flashblocks.wire.engine import Envelope, ForkchoiceState
 
 STOP_S_MAX: Final = 0.5
-"""How long a stop waits for a commit or an insertion that is under way."""
+"""How long admin_stopSequencer waits for a commit or insert that is in flight."""
 HEAD_REFRESH_RETRY_S: Final = 0.25
 
 
 class OpNodeCore:
-    """See the module's docstring. `starts_itself`: sequence from the first head on, as there is no conductor."""
+    """Sans-I/O state machine of one op-node: sequences blocks as the leader and imports payloads as a follower.
+
+    With `auto_start`, which is for running without a conductor, sequencing starts as soon as the head is known.
+    """
 
     def __init__(
         self,
@@ -93,20 +96,20 @@ class OpNodeCore:
         self._now = 0.0
         self._actions: list[Action] = []
         self.story = Story(self, _event_size_bytes)
-        """Its last facts and decisions."""
+        """Recent events and actions, recorded for incident reports."""
 
     @property
     def head(self) -> L2BlockRef | None:
-        """The engine's head; None until it was seen."""
+        """The engine's head, or None until it has been read."""
         return self.driver.head
 
     def forkchoice(self, head: L2BlockRef) -> ForkchoiceState:
-        """What the engine is told along with this head: no label is above it."""
+        """Return the forkchoice state for `head`, with the safe and finalized blocks capped at it."""
         safe, finalized = (min(label, head, key=_height) for label in (self.labels.safe, self.labels.finalized))
         return ForkchoiceState(head.hash, safe.hash, finalized.hash)
 
     def step(self, event: Event, now: float) -> list[Action]:
-        """Take in one fact at this time (Unix seconds) and say what to do, in order."""
+        """Process one event at time `now` (Unix seconds) and return the actions to execute, in order."""
         if self.story.is_full:
             self.story.start_segment()
         self._actions, self._now = [], now
@@ -144,7 +147,7 @@ class OpNodeCore:
         return self._actions
 
     def check(self) -> None:
-        """Assert what must hold between any two facts."""
+        """Assert the invariants that hold between steps."""
         self.driver.check()
         assert self.driver.active or self._step is None
         assert not self._stop_tokens or self.driver.stopping
@@ -162,7 +165,7 @@ class OpNodeCore:
             error = str(rejected)
         self._respond(token, error)
 
-    # The sequencer
+    # Sequencer control
 
     def _on_start_requested(self, request: CheckLeaderAction) -> None:
         if self.leader_overridden:
@@ -189,7 +192,8 @@ class OpNodeCore:
 
     def _on_commit_failed(self, step: CommitPayloadAction, failed: RequestFailedEvent) -> None:
         if self.leader_overridden and PREFIX_MISMATCH not in failed.error:
-            # What was streamed goes first, overridden or not; nothing else that a conductor says or does not counts.
+            # A leader override ignores every commit failure except a prefix mismatch: published flashblocks always take
+            # precedence.
             self._actions.append(LogUncommittedAction(step.envelope.payload.block_number, failed.error))
             self.driver.on_committed(self._now, step.job)
         elif failed.rejected:
@@ -197,7 +201,7 @@ class OpNodeCore:
         else:
             self.driver.on_commit_unknown(self._now, step.job)
 
-    # What became of a request
+    # Request results
 
     def _clear_in_flight(self, request: Request) -> None:
         if request is self._engine_request:
@@ -254,7 +258,7 @@ class OpNodeCore:
                 driver.on_failed(now, job)
             case ImportPayloadAction(received) if (
                 received.ancestors
-            ):  # the engine has not followed: one after the other
+            ):  # the engine lacks the ancestors, so import them one by one
                 each = [PayloadReceivedEvent(envelope) for envelope in received.ancestors]
                 self._received_payloads.extendleft(
                     reversed([*each, PayloadReceivedEvent(received.envelope, received.token)])
@@ -268,11 +272,11 @@ class OpNodeCore:
             case FetchPayloadAction():
                 self._fetching = False
 
-    # The chain
+    # Payload import
 
     def _reject_payload(self, received: PayloadReceivedEvent, text: str) -> None:
         self._respond(received.token, text)
-        self._refresh_head_at_s = self._now  # the engine may be behind what we believe
+        self._refresh_head_at_s = self._now  # the engine may be behind the head that we have recorded
 
     def _set_head(self, head: L2BlockRef) -> None:
         self.queue.on_head(head)
@@ -285,16 +289,16 @@ class OpNodeCore:
             self.driver.start(self._now, head.hash)
 
     def _on_rewound(self, head: L2BlockRef) -> None:
-        """What was being built, or was about to be committed, is of a chain that is no more."""
+        """Adopt the rewound head and cancel the current step, whose block belongs to the discarded chain."""
         if self._step is not None:
             self._clear_in_flight(self._step)
             self._actions.append(CancelStepAction())
         self.labels.rewind_to(head)
-        self.driver.head = None  # also where the head stays: its successor is begun anew
+        self.driver.head = None  # forces a restart of the next block even if the head is unchanged
         self._set_head(head)
 
     def _process_payload(self, received: PayloadReceivedEvent) -> None:
-        """Import a payload, keep it until its turn, or find that it is known."""
+        """Import a received payload, queue it for later, or acknowledge it as already known."""
         number, first = received.envelope.payload.block_number, (*received.ancestors, received.envelope)[0].payload
         if self.head is not None and received.ancestors and first.parent_hash == self.head.hash:
             self._issue_engine_request(ImportPayloadAction(received, PayloadDisposition.NEXT))
@@ -306,7 +310,8 @@ class OpNodeCore:
         elif self.head is None:
             self._reject_payload(received, "the head of the engine is not known yet")
         elif number < self.head.number and not self.queue.has_hash(number):
-            self._issue_engine_request(LookUpBlockHashAction(received))  # we were not there when that block came
+            # The block predates this process, so its hash is not recorded.
+            self._issue_engine_request(LookUpBlockHashAction(received))
         else:
             self._import_or_queue(received)
 
@@ -320,7 +325,7 @@ class OpNodeCore:
         if disposition is not PayloadDisposition.KNOWN:
             self._should_check_gaps = True
 
-    # What has become possible
+    # Level-triggered progress
 
     def _advance(self) -> None:
         self._complete_stop()
@@ -336,7 +341,7 @@ class OpNodeCore:
             self._actions.append(ScheduleTickAction(min(times)))
 
     def _complete_stop(self) -> None:
-        """Answer who waits for the sequencer's end; what it was about to do is given up when that takes too long."""
+        """Respond to stop requests once the sequencer has stopped. Abandon its current step after `STOP_S_MAX`."""
         if self._stop_tokens and self._now >= self._stop_deadline_s:
             self.driver.abandon()
         if self.driver.active:
@@ -351,7 +356,7 @@ class OpNodeCore:
     def _issue_engine_request(self, request: Request) -> None:
         if isinstance(
             request, ImportPayloadAction | InsertPayloadAction
-        ):  # committed, whatever the engine is going to say
+        ):  # the payload is committed, whatever the engine responds
             before = request.received.ancestors if isinstance(request, ImportPayloadAction) else ()
             last = request.received.envelope if isinstance(request, ImportPayloadAction) else request.envelope
             for envelope in (*before, last):
@@ -360,7 +365,7 @@ class OpNodeCore:
         self._actions.append(request)
 
     def _advance_chain(self) -> None:
-        """Look at the engine's head when that is due; else import what is next."""
+        """Issue the next engine request if none is in flight: a rewind, a head refresh or an import."""
         while self._engine_request is None:
             if self._pending_rewinds:
                 self._issue_engine_request(self._pending_rewinds.popleft())
@@ -375,7 +380,7 @@ class OpNodeCore:
                 return
 
     def _next_step(self) -> float | None:
-        """Hand out the sequencer's next step if none is under way; the time to try again where it is not due."""
+        """Issue the sequencer's next step if none is in flight. Return the wake-up time if the step is not yet due."""
         moves_engine = self.driver.phase in (Phase.START, Phase.INSERT)
         if self._step is not None or (moves_engine and self._engine_request is not None):
             return None
@@ -389,7 +394,7 @@ class OpNodeCore:
         return None
 
     def _fill_gaps(self) -> None:
-        """Fetch the lowest missing block, once for every reason to look for one."""
+        """Fetch the lowest missing block, once per head change or newly queued payload."""
         if self._should_check_gaps and not self._fetching and self._engine_request is None and self.head is not None:
             self._should_check_gaps = False
             missing = self.queue.missing_numbers(self.head)
@@ -403,7 +408,7 @@ def _height(block: L2BlockRef) -> int:
 
 
 def _event_size_bytes(event: Event) -> int:
-    """How many bytes of payloads a fact holds on to."""
+    """Return the bytes of payload transactions that an event keeps in memory."""
     match event:
         case PayloadReceivedEvent(envelope, _, before):
             return sum(map(_payload_size_bytes, (envelope, *before)))

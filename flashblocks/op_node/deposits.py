@@ -1,4 +1,4 @@
-"""Deposit transactions (type 0x7e) as the op-node writes them: the L1-attributes deposit and the users' deposits.
+"""Deposit transactions (type 0x7e) as encoded by op-node: the L1-attributes deposit and user deposits.
 
 Sources: OP specs, protocol/deposits.md and the L1-attributes pages of Ecotone, Isthmus and Jovian.
 """
@@ -27,25 +27,25 @@ ECOTONE_SELECTOR: Final = bytes.fromhex("440a5e20")
 ISTHMUS_SELECTOR: Final = bytes.fromhex("098999be")
 JOVIAN_SELECTOR: Final = bytes.fromhex("3db6be2b")
 GAS_PER_DEPOSIT_MAX: Final = 1 << 24
-"""As much as any transaction may use since Osaka."""
+"""The per-transaction gas cap introduced by Osaka."""
 GAS_PER_BLOCK_MAX: Final = 2 * GAS_PER_DEPOSIT_MAX
 BYTES_PER_BLOCK_MAX: Final = 256 * 1024
-"""All deposits of a block are in its first flashblock."""
+"""Size limit of a block's deposits, which must all fit into its first flashblock."""
 MINT_MAX_WEI: Final = (1 << 128) - 1
-"""As much as the field holds in every execution client."""
+"""The largest mint value that every execution client can represent."""
 
 CALLDATA_BYTES: Final = {ECOTONE_SELECTOR: 164, ISTHMUS_SELECTOR: 176, JOVIAN_SELECTOR: 178}
 
 
 class DepositRejected(ValueError):
-    """It is no deposit, or has no place: there are too many, or its id is taken."""
+    """A deposit is invalid, exceeds a limit, or reuses the id of a different deposit."""
 
 
 class L1Info(msgspec.Struct, frozen=True, kw_only=True):
-    """What the L1-attributes deposit tells the L1Block contract; amounts in wei, `batcher_hash` 32 bytes.
+    """The values that the L1-attributes deposit passes to the L1Block contract.
 
-    The operator fee exists since Isthmus, `da_footprint_gas_scalar` since Jovian (None before). `ecotone` says that the
-    contract is of before Isthmus.
+    Amounts are in wei and `batcher_hash` has 32 bytes. The operator fee exists since Isthmus, and
+    `da_footprint_gas_scalar` since Jovian (None before). `ecotone` means that the contract predates Isthmus.
     """
 
     number: int
@@ -63,9 +63,10 @@ class L1Info(msgspec.Struct, frozen=True, kw_only=True):
     ecotone: bool = False
 
     def to_calldata(self) -> bytes:
-        """Packed calldata of setL1BlockValuesIsthmus (176 bytes), or …Jovian (178) where the DA scalar is given.
+        """Encode the packed calldata of the L1Block setter.
 
-        For a contract that knows neither, of setL1BlockValuesEcotone (164).
+        This is setL1BlockValuesIsthmus (176 bytes), setL1BlockValuesJovian (178) if the DA scalar is set, or
+        setL1BlockValuesEcotone (164) for an older contract.
         """
         jovian = self.da_footprint_gas_scalar is not None
         parts = [
@@ -88,7 +89,7 @@ class L1Info(msgspec.Struct, frozen=True, kw_only=True):
 
     @classmethod
     def from_calldata(cls, calldata: bytes) -> L1Info:
-        """Read the calldata of Ecotone, Isthmus or Jovian; raises WireError for anything else."""
+        """Decode Ecotone, Isthmus or Jovian calldata. Raises WireError for anything else."""
         selector = calldata[:4]
         if CALLDATA_BYTES.get(selector) != len(calldata):
             raise WireError(f"not L1 attributes: selector {selector.hex()}, {len(calldata)} bytes")
@@ -115,7 +116,7 @@ class L1Info(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class UserDeposit(msgspec.Struct, frozen=True, kw_only=True):
-    """A deposit made on L1: `mint` wei appear at `sender`, then the call runs; `to` None creates a contract."""
+    """A deposit made on L1: `mint` wei are credited to `sender`, then the call runs. `to=None` creates a contract."""
 
     sender: bytes
     to: bytes | None
@@ -126,24 +127,24 @@ class UserDeposit(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def source_hash(domain: int, l1_block_hash: bytes, position: int) -> bytes:
-    """Identity of a deposit: its domain, L1 block and position (log index, or the sequence number for attributes)."""
+    """Compute a deposit's source hash. `position` is the log index, or the sequence number for L1 attributes."""
     inner = keccak256(l1_block_hash + position.to_bytes(32, "big"))
     return keccak256(domain.to_bytes(32, "big") + inner)
 
 
 def encode_l1_info(info: L1Info) -> bytes:
-    """The first transaction of a block."""
+    """Encode the L1-attributes deposit, which is the first transaction of every block."""
     deposit = UserDeposit(sender=L1_INFO_DEPOSITOR, to=L1_BLOCK_PREDEPLOY, gas=L1_INFO_GAS, data=info.to_calldata())
     return encode_deposit(source_hash(L1_INFO_DOMAIN, info.hash, info.sequence_number), deposit)
 
 
 def encode_user_deposit(deposit: UserDeposit, l1_block_hash: bytes, log_index: int) -> bytes:
-    """A user's deposit as a transaction of the first L2 block of that L1 block's epoch."""
+    """Encode a user deposit as a transaction for the first L2 block of its L1 block's epoch."""
     return encode_deposit(source_hash(USER_DEPOSIT_DOMAIN, l1_block_hash, log_index), deposit)
 
 
 def encode_deposit(source: bytes, deposit: UserDeposit) -> bytes:
-    """0x7e ++ rlp([sourceHash, from, to, mint, value, gas, isSystemTx, data])."""
+    """Encode a deposit transaction: 0x7e ++ rlp([sourceHash, from, to, mint, value, gas, isSystemTx, data])."""
     fields = (
         encode_bytes(source),
         encode_bytes(deposit.sender),
@@ -158,9 +159,12 @@ def encode_deposit(source: bytes, deposit: UserDeposit) -> bytes:
 
 
 def read_user_deposit(raw: bytes) -> Transaction:
-    """A deposit that every execution client can execute; raises DepositRefused.
+    """Decode a user deposit and check that every execution client can execute it.
 
-    A block has to hold the deposits that there are. With one that nobody can read there would be no next block.
+    Deposits are mandatory in a block, so one that cannot be executed would halt the chain.
+
+    Raises:
+        DepositRejected: If the transaction is not a user deposit or exceeds a limit.
     """
     try:
         transaction = decode_transaction(raw)
@@ -177,7 +181,7 @@ def read_user_deposit(raw: bytes) -> Transaction:
 
 
 def decode_l1_info(transaction: bytes) -> L1Info:
-    """Read the L1-attributes deposit of a block; raises WireError if the transaction is something else."""
+    """Decode a block's L1-attributes deposit. Raises WireError for any other transaction."""
     if transaction[:1] != bytes((L1_INFO_TRANSACTION_TYPE,)):
         raise WireError("first transaction is not a deposit")
     try:

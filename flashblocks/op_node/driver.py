@@ -1,10 +1,10 @@
-"""The sequencer's loop as a pure core: what to do next, and what follows from how it went.
+"""The sequencer loop as a sans-I/O state machine.
 
-One thing is under way at a time: ask for the open block, start a build, seal it, commit it, insert it. `next(now)`
-hands out the next step once; the core has it carried out and reports with the `on_…` method of its outcome, naming the
-step's job. A report of a job that was dropped in the meantime changes nothing.
+One step is in flight at a time: query the open block, start a build, seal, commit, insert. `next_step` returns each
+step once. The core executes it and reports the outcome through the matching `on_…` method with the step's job number. A
+report for a job that has been dropped is ignored.
 
-A block is inserted only after its commit, so a sequencer that loses its leadership has nothing to take back.
+A block is inserted only after it is committed, so a sequencer that loses leadership has nothing to roll back.
 """
 
 from __future__ import annotations
@@ -24,31 +24,34 @@ from flashblocks.op_node.schedule import SEALING_DURATION_S, build_start_time, s
 from flashblocks.wire.engine import Envelope, PayloadAttributes
 
 TEMPORARY_ERROR_S: Final = 1.0
-"""op-node's wait after a temporary error; we reach it step by step, as a failover cannot spare a second."""
+"""Upstream op-node's delay after a temporary error.
+
+We back off to it gradually, since a failover cannot spare a second.
+"""
 RETRY_DELAYS_S: Final = (0.05, 0.1, 0.25, 0.5, TEMPORARY_ERROR_S)
 UNKNOWN_COMMIT_RETRY_S: Final = 0.1
 PREFIX_MISMATCH: Final = "prefix mismatch"
 PREFIX_RESEALS_MAX: Final = 5
-"""Seals in a row that may miss what is committed before the block is started anew."""
+"""Consecutive reseals after a prefix mismatch before the block is restarted."""
 COMMIT_REJECTIONS_MAX: Final = 3
-"""Refusals of one payload after which it is given up and the head looked at again."""
+"""Rejections of one payload after which it is abandoned and the block is restarted."""
 
 
 class StartRejected(Exception):
-    """admin_startSequencer cannot be followed; the text is op-node's."""
+    """admin_startSequencer was rejected. The message matches upstream op-node's."""
 
 
 class QueryOpenBlockAction(msgspec.Struct, frozen=True):
-    """Ask the conductor which block the ledger has open, to resume it and not build anew.
+    """Query the conductor for the open block, in order to resume it instead of building a new one.
 
-    An `OpenBlock`, or `NothingOpen`; None where the conductor knows neither.
+    The result is an `OpenBlock`, a `NoOpenBlock`, or None if the conductor reports neither.
     """
 
     job: int
 
 
 class StartBuildAction(msgspec.Struct, frozen=True):
-    """engine_forkchoiceUpdated with attributes: the payload id."""
+    """Call engine_forkchoiceUpdated with attributes. The result is the payload id."""
 
     job: int
     head: L2BlockRef
@@ -56,7 +59,7 @@ class StartBuildAction(msgspec.Struct, frozen=True):
 
 
 class SealBlockAction(msgspec.Struct, frozen=True):
-    """engine_getPayload in this version: the envelope."""
+    """Call engine_getPayload in `version`. The result is the envelope."""
 
     job: int
     payload_id: bytes
@@ -64,14 +67,14 @@ class SealBlockAction(msgspec.Struct, frozen=True):
 
 
 class CommitPayloadAction(msgspec.Struct, frozen=True):
-    """conductor_commitUnsafePayload."""
+    """Commit the payload by calling conductor_commitUnsafePayload."""
 
     job: int
     envelope: Envelope
 
 
 class InsertPayloadAction(msgspec.Struct, frozen=True):
-    """engine_newPayload and engine_forkchoiceUpdated without attributes: the new head's reference."""
+    """Call engine_newPayload, then engine_forkchoiceUpdated without attributes. The result is the new head."""
 
     job: int
     envelope: Envelope
@@ -81,7 +84,7 @@ SequencerStep = QueryOpenBlockAction | StartBuildAction | SealBlockAction | Comm
 
 
 class OpenBlock(msgspec.Struct, frozen=True):
-    """The ledger's open block, as `flashblocks_openBlock` answers it."""
+    """The open block of the replicated state, as returned by `flashblocks_openBlock`."""
 
     number: int
     payload_id: bytes
@@ -91,13 +94,13 @@ class OpenBlock(msgspec.Struct, frozen=True):
 
 
 class NoOpenBlock(msgspec.Struct, frozen=True):
-    """The ledger has no open block; a new one is begun in this era."""
+    """The replicated state has no open block. A new block uses this era (rewind counter)."""
 
     era: int
 
 
 class Phase(Enum):
-    """Which step comes next, or is under way."""
+    """The sequencer step that is next or in flight."""
 
     QUERY = "ask"
     START = "start"
@@ -107,7 +110,7 @@ class Phase(Enum):
 
 
 class SequencerDriver:
-    """Builds block after block while active. `head` is the newest block the execution client has as its head."""
+    """Builds consecutive blocks while active. `head` is the execution client's current head."""
 
     def __init__(self, config: RollupConfig, l1: SimulatedL1, sealing_duration_s: float = SEALING_DURATION_S) -> None:
         self._config = config
@@ -117,11 +120,11 @@ class SequencerDriver:
         self.active = False
         self.stopping = False
         self.max_safe_lag = 0
-        """Blocks the head may be ahead of the safe head before building pauses; 0 for no bound."""
+        """Building pauses when the head is this many blocks ahead of the safe head; 0 means no limit."""
         self.safe_number = 0
         self.recover_mode = False
         self.skips_missed_slots = False
-        """The next block is of today, however old the head is: on a development chain that was taken back."""
+        """Give the next block the current time, however old the head is. Used on rewindable development chains."""
         self.forced = ForcedDeposits()
         self._era = 0
         self._job = 0
@@ -135,7 +138,7 @@ class SequencerDriver:
         self._reseals = self._rejections = self._failures = 0
 
     def start(self, now: float, block_hash: bytes) -> None:
-        """Become active on `block_hash`, which must be the head; raises StartRefused with op-node's words."""
+        """Start sequencing on `block_hash`, which must be the head. Raises StartRejected otherwise or if running."""
         if self.active and not self.stopping:
             raise StartRejected("sequencer already running")
         if self.stopping:
@@ -150,9 +153,9 @@ class SequencerDriver:
         self._restart(now)
 
     def stop(self) -> bool:
-        """Stop building; True if that is done at once, False while a commit or an insertion is still under way.
+        """Stop building. Return True if stopped immediately, or False if a commit or insert is still in flight.
 
-        The core waits for `active` to become False, a bounded time, and then calls `abandon`. Idempotent.
+        In the latter case the core waits a bounded time for `active` to become False, then calls `abandon`. Idempotent.
         """
         if self.active and self._phase in (Phase.COMMIT, Phase.INSERT):
             self.stopping = True
@@ -161,27 +164,27 @@ class SequencerDriver:
         return True
 
     def abandon(self) -> None:
-        """Stop now, whatever is under way. A committed block will come back from the conductor as a payload."""
+        """Stop immediately, even with a step in flight. If the block was committed, the conductor will deliver it."""
         self.active = self.stopping = False
         self._restart(0.0)
 
     @property
     def wake_at(self) -> float | None:
-        """When `next` will have something to hand out; None while inactive or while a step is under way."""
+        """When the next step is due, or None while inactive or while a step is in flight."""
         return self._due if self.active and not self._step_in_flight else None
 
     @property
     def phase(self) -> Phase:
-        """Which step is next or under way."""
+        """The step that is next or in flight."""
         return self._phase
 
     @property
     def building_payload_id(self) -> bytes | None:
-        """Payload id of the build under way."""
+        """The payload id of the build in progress, if any."""
         return self._payload_id
 
     def next_step(self, now: float) -> SequencerStep | None:
-        """Hand out the step that is due at `now`, or None."""
+        """Return the step that is due at `now` and mark it as in flight, or return None."""
         if not self.active or self._step_in_flight or now < self._due or self.head is None:
             return None
         step = self._create_step(now, self.head)
@@ -225,7 +228,7 @@ class SequencerDriver:
             except NextOriginRequired:
                 self._due = now + TEMPORARY_ERROR_S
                 return None
-            if self.skips_missed_slots:  # the origin is of long ago, and follows by one L1 block at a time
+            if self.skips_missed_slots:  # the L1 origin is far behind and advances by only one L1 block at a time
                 origin = msgspec.structs.replace(origin, no_tx_pool=False)
             attributes = next_attributes(config, self._l1, head, origin, time_ms)
             transactions = attributes.transactions + self.forced.for_next_block()
@@ -237,7 +240,7 @@ class SequencerDriver:
         return StartBuildAction(self._job, head, self._attributes)
 
     def on_open_block(self, now: float, job: int, response: OpenBlock | NoOpenBlock | None) -> None:
-        """The conductor answered: build on what is open, or start a block of our own."""
+        """Handle the conductor's response: resume the open block, or start a new one."""
         if not self._finish_step(job):
             return
         open_block = response if isinstance(response, OpenBlock) else None
@@ -245,32 +248,33 @@ class SequencerDriver:
             self._era = response.attributes.era if isinstance(response, OpenBlock) else response.era
         if open_block is not None and self.head is not None and open_block.parent_hash != self.head.hash:
             if open_block.number > self.head.number:
-                self._schedule_retry(now)  # the ledger is ahead: the conductor is about to hand us the missing payloads
+                # The replicated state is ahead, and the conductor is about to send the missing payloads.
+                self._schedule_retry(now)
                 return
             open_block = None
         self._open_block = open_block
         self._enter_phase(Phase.START, now)
 
     def on_build_started(self, now: float, job: int, payload_id: bytes) -> None:
-        """The engine builds: seal shortly before the block's time."""
+        """Schedule the seal for shortly before the block's timestamp."""
         if not self._finish_step(job) or self._attributes is None:
             return
         self._payload_id = payload_id
         self._enter_phase(Phase.SEAL, seal_start_time(now, self._attributes.time_s, self._sealing_duration_s))
 
     def on_sealed(self, now: float, job: int, envelope: Envelope) -> None:
-        """The engine handed out the payload: have it committed."""
+        """Store the payload that the engine returned and proceed to commit it."""
         if self._finish_step(job):
             self._envelope = envelope
             self._enter_phase(Phase.COMMIT, now)
 
     def on_committed(self, now: float, job: int) -> None:
-        """A majority has the payload: insert it."""
+        """Proceed to insert the payload, which a quorum has now committed."""
         if self._finish_step(job):
             self._enter_phase(Phase.INSERT, now)
 
     def on_commit_rejected(self, now: float, job: int, text: str) -> None:
-        """The payload certainly was not committed. A prefix mismatch is cured by sealing again, at once."""
+        """Handle a definite rejection of the commit. After a prefix mismatch, reseal immediately."""
         if not self._finish_step(job):
             return
         if self.stopping:
@@ -288,7 +292,7 @@ class SequencerDriver:
             self._schedule_retry(now)
 
     def on_commit_unknown(self, now: float, job: int) -> None:
-        """Nobody knows whether the payload was committed: offer the same one again, never another."""
+        """Handle a commit with an unknown outcome by retrying the same payload, never a different one."""
         if not self._finish_step(job):
             return
         if self.stopping:
@@ -297,7 +301,7 @@ class SequencerDriver:
         self._due = now + UNKNOWN_COMMIT_RETRY_S
 
     def on_inserted(self, now: float, job: int, head: L2BlockRef) -> None:
-        """The block is the head: go on with the next one, without asking, as nobody else can have opened it."""
+        """Start the next block. The open-block query is skipped, since no other node can have opened it."""
         if not self._finish_step(job):
             return
         self.head = head
@@ -308,10 +312,10 @@ class SequencerDriver:
         self._enter_phase(Phase.START, now)
 
     def on_failed(self, now: float, job: int) -> None:
-        """A step other than a commit failed or has an unknown outcome.
+        """Handle a failure or unknown outcome of any step except a commit.
 
-        A payload that is committed is inserted again; before that the block is started anew, and asked for first, as
-        the engine may have forgotten the build.
+        The insert of a committed payload is retried. After an earlier step, the block restarts with the open-block
+        query, because the engine may have lost the build.
         """
         if not self._finish_step(job):
             return
@@ -323,7 +327,7 @@ class SequencerDriver:
             self._restart_with_backoff(now)
 
     def on_head(self, now: float, head: L2BlockRef) -> None:
-        """The head moved by an imported payload: a build that is not on top of it is dropped."""
+        """Adopt a head that an import has changed, and drop the build on the old head."""
         if self.head is not None and head.hash == self.head.hash:
             return
         self.head = head
@@ -340,7 +344,7 @@ class SequencerDriver:
         assert self._phase is not Phase.SEAL or self._payload_id is not None
 
     def _finish_step(self, job: int) -> bool:
-        """Whether a report belongs to the step under way; it ends that step."""
+        """Mark the step in flight as finished and return True, or return False if `job` is stale."""
         if job != self._job or not self._step_in_flight:
             return False
         self._step_in_flight = False
@@ -357,7 +361,7 @@ class SequencerDriver:
         self._failures += 1
 
     def _restart_with_backoff(self, now: float) -> None:
-        """Give the block up and begin it anew, with the question for the open block, after a delay."""
+        """Abandon the block and, after a backoff, restart it with the open-block query."""
         failures = self._failures
         self._restart(now)
         self._failures = failures

@@ -1,7 +1,7 @@
-"""What the op-node's core is told, and what it decides: the types of its one door.
+"""Events that the op-node core consumes.
 
-Every request ends in `Done` or `Failed`; the steps of the sequencer are requests too, and stand in `driver`. `token`
-names a caller who waits for `Answer`, 0 nobody. Times are seconds.
+Every request ends in a `RequestSucceededEvent` or a `RequestFailedEvent`. `token` identifies a caller that waits for a
+`RespondAction`; 0 means that there is none. Times are in seconds.
 """
 
 from __future__ import annotations
@@ -17,22 +17,23 @@ from flashblocks.wire.engine import Envelope
 
 
 class StartRequestedEvent(msgspec.Struct, frozen=True):
-    """admin_startSequencer arrived."""
+    """admin_startSequencer was called."""
 
     token: int
     block_hash: bytes
 
 
 class StopRequestedEvent(msgspec.Struct, frozen=True):
-    """admin_stopSequencer arrived."""
+    """admin_stopSequencer was called."""
 
     token: int
 
 
 class PayloadReceivedEvent(msgspec.Struct, frozen=True):
-    """A committed payload: admin_postUnsafePayload, or one that we fetched ourselves.
+    """A committed payload was received through admin_postUnsafePayload or fetched from a peer.
 
-    `before`: those right below it, which the engine has executed as flashblocks. It need hear of the last one alone.
+    `ancestors` are the payloads directly below it. The engine has executed them as flashblocks, so only the last
+    payload needs to be imported.
     """
 
     envelope: Envelope
@@ -41,9 +42,10 @@ class PayloadReceivedEvent(msgspec.Struct, frozen=True):
 
 
 class RewindEvent(msgspec.Struct, frozen=True):
-    """The ledger went back: make this block of the engine's chain the head again, and drop what is being built.
+    """The chain was rewound: make this block the engine's head and drop the build in progress.
 
-    As a request: its reference; refused where the engine has another block there.
+    The core also emits this object as a request. Its result is the block's reference; it fails if the engine has a
+    different block at that height.
     """
 
     token: int
@@ -52,7 +54,7 @@ class RewindEvent(msgspec.Struct, frozen=True):
 
 
 class DepositAddedEvent(msgspec.Struct, frozen=True):
-    """L1 has a deposit more: it stands there already, but where this is told again later."""
+    """A deposit was added to the simulated L1. It is already there, except when the event is replayed."""
 
     number: int
     deposit_id: bytes
@@ -60,79 +62,84 @@ class DepositAddedEvent(msgspec.Struct, frozen=True):
 
 
 class DepositsForcedEvent(msgspec.Struct, frozen=True):
-    """flashblocks_forceDeposits arrived, with raw transactions."""
+    """flashblocks_forceDeposits was called with these raw transactions."""
 
     token: int
     transactions: tuple[bytes, ...]
 
 
 class HeadInvalidatedEvent(msgspec.Struct, frozen=True):
-    """The engine is (back) there, or an operator doubts that its head is what we believe."""
+    """The recorded head may be wrong and must be read again: the engine has connected, or an operator asked for a
+    reset.
+    """
 
 
 class LeaderOverriddenEvent(msgspec.Struct, frozen=True):
-    """Disaster recovery: whatever the conductor says or does not say, go on."""
+    """admin_overrideLeader was called for disaster recovery: sequence regardless of the conductor."""
 
 
 class RecoverModeSetEvent(msgspec.Struct, frozen=True):
-    """Build without the pool, or with it again."""
+    """Recover mode, in which blocks exclude pool transactions, was turned on or off."""
 
     on: bool
 
 
 class MaxSafeLagSetEvent(msgspec.Struct, frozen=True):
-    """Pause building while the head is that many blocks ahead of the safe head; 0 for no bound."""
+    """The maximum safe lag was set: building pauses this many blocks ahead of the safe head; 0 means no limit."""
 
     blocks: int
 
 
 class TickEvent(msgspec.Struct, frozen=True):
-    """The time asked for by `WakeAt` has come."""
+    """The time requested by a `ScheduleTickAction` has been reached."""
 
 
 class CheckLeaderAction(msgspec.Struct, frozen=True):
-    """Ask the conductor whether this group leads: a bool."""
+    """Query the conductor for whether this group is the leader. The result is a bool."""
 
     token: int
     block_hash: bytes
 
 
 class RefreshHeadAction(msgspec.Struct, frozen=True):
-    """Read the engine's latest, safe and finalized block: their references, None for a label it does not know."""
+    """Read the engine's latest, safe and finalized blocks.
+
+    The result is their references; None for an unknown label.
+    """
 
 
 class LookUpBlockHashAction(msgspec.Struct, frozen=True):
-    """Read which block the engine has at the height of a payload below the head: its hash, or None."""
+    """Read the engine's block hash at the height of a payload below the head. The result is the hash, or None."""
 
     received: PayloadReceivedEvent
 
 
 class ImportPayloadAction(msgspec.Struct, frozen=True):
-    """Have the engine import a payload and make it the head: its reference."""
+    """Import a payload into the engine and make it the head. The result is its block reference."""
 
     received: PayloadReceivedEvent
     disposition: PayloadDisposition
 
 
 class FetchPayloadAction(msgspec.Struct, frozen=True):
-    """Ask the other groups' execution clients for a block that is missing: its envelope."""
+    """Fetch a missing block from the other groups' execution clients. The result is its envelope."""
 
     number: int
 
 
 class CancelStepAction(msgspec.Struct, frozen=True):
-    """Give up the sequencer's step under way: nothing is told of it any more."""
+    """Cancel the sequencer step in flight. No result is reported for it."""
 
 
 class LogUncommittedAction(msgspec.Struct, frozen=True):
-    """Tell the operator that a payload is inserted that no majority is known to have, and why."""
+    """Log that a payload is being inserted without a confirmed commit, and why."""
 
     number: int
     reason: str
 
 
 class RespondAction(msgspec.Struct, frozen=True):
-    """Answer a caller: refused with a text, or done; a payload's answer says what became of it."""
+    """Respond to a waiting caller. `error` is empty on success; `disposition` says what happened to a payload."""
 
     token: int
     error: str = ""
@@ -140,7 +147,7 @@ class RespondAction(msgspec.Struct, frozen=True):
 
 
 class ScheduleTickAction(msgspec.Struct, frozen=True):
-    """Tell a `Tick` at this time; replaces an earlier request."""
+    """Deliver a `TickEvent` at this time, replacing any previously scheduled tick."""
 
     at_s: float
 
@@ -158,14 +165,17 @@ Action = Request | CancelStepAction | LogUncommittedAction | RespondAction | Sch
 
 
 class RequestSucceededEvent(msgspec.Struct, frozen=True):
-    """This very request was carried out; `answer` is what its text names, None where it names nothing."""
+    """A request succeeded. `request` is the same object that the core emitted, and its class documents `result`."""
 
     request: Request
     result: Any = None
 
 
 class RequestFailedEvent(msgspec.Struct, frozen=True):
-    """A request came to nothing. `refused`: it was certainly not done; `syncing`: the engine lacks a parent block."""
+    """A request failed.
+
+    `rejected` means it definitely had no effect; `syncing` means the engine lacks a parent block.
+    """
 
     request: Request
     error: str

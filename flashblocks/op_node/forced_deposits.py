@@ -1,7 +1,7 @@
-"""Deposits that a developer forces into the next block: what impersonation and balances at will are made of.
+"""Deposits that a developer forces into the next block, used for impersonation and for setting balances.
 
-They come from no L1 block, so only a chain without an L1 can have them. Every op-node is told; whichever begins the
-next block puts them into it, and each forgets what it has seen in a block.
+They come from no L1 block, so they are only possible on a chain without a real L1. Every op-node receives them. The one
+that starts the next block includes them, and each op-node removes those that it sees in a block.
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ L1_INFO_PREFIX: Final = bytes((L1_INFO_TRANSACTION_TYPE,))
 
 
 class ForcedDeposits:
-    """Those that wait, in the order in which they came."""
+    """FIFO queue of forced deposits that are not yet in a block."""
 
     def __init__(self) -> None:
-        self._waiting: dict[bytes, int] = {}  # → gas
+        self._waiting: dict[bytes, int] = {}  # raw transaction → gas limit
         self._seen: dict[bytes, None] = {}
 
     def add(self, transaction: bytes) -> None:
-        """Have it in the next block; nothing happens where it was in one. Raises DepositRefused."""
+        """Queue a deposit for the next block, unless it was already included. Raises DepositRejected."""
         gas = read_user_deposit(transaction).gas_limit
         if sum(map(len, self._waiting)) + len(transaction) > WAITING_BYTES_MAX:
             raise DepositRejected(f"forced deposits of {WAITING_BYTES_MAX} bytes wait already")
@@ -39,7 +39,7 @@ class ForcedDeposits:
             self._waiting[transaction] = gas
 
     def for_next_block(self) -> tuple[bytes, ...]:
-        """As many as one block has room for."""
+        """Return the oldest queued deposits that fit within one block's gas and size limits."""
         selected, gas_left, bytes_left = [], GAS_PER_BLOCK_MAX, BYTES_PER_BLOCK_MAX
         for transaction, gas in self._waiting.items():
             gas_left, bytes_left = gas_left - gas, bytes_left - len(transaction)
@@ -49,7 +49,7 @@ class ForcedDeposits:
         return tuple(selected)
 
     def mark_included(self, transactions: tuple[bytes, ...]) -> None:
-        """These are in a block that is part of the chain."""
+        """Remove the deposits that appear among the transactions of a canonical block."""
         for transaction in transactions[1 if read_millis_part(transactions) is None else 2 :]:
             if transaction[:1] != L1_INFO_PREFIX:
                 break  # deposits come first

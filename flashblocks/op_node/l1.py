@@ -1,7 +1,7 @@
-"""A simulated L1: one block every twelve seconds, everything in it a function of a seed and the genesis time.
+"""A simulated L1 with one block every twelve seconds, derived entirely from a seed and the genesis time.
 
-Every op-node of a cluster computes the same L1 without asking anybody. What is not computed is injected: user
-deposits, placed in an L1 block that does not exist yet, so that they can reach all op-nodes before any uses it.
+Every op-node of a cluster computes the same L1 without communication. Only user deposits are injected. They are added
+to a future L1 block, so that they reach all op-nodes before any of them uses that block.
 """
 
 from __future__ import annotations
@@ -27,15 +27,15 @@ from flashblocks.wire.hexadecimal import to_bytes
 L1_BLOB_BASE_FEE_WEI: Final = 1
 BLOCK_CACHE_SIZE: Final = 16
 DEPOSIT_LEAD_TIME_S: Final = 4.0
-"""A deposit is put into a block at least this far ahead, time enough to reach every op-node."""
+"""A deposit goes into a block at least this far in the future, so that it can reach every op-node first."""
 DEPOSITS_PER_BLOCK_MAX: Final = 256
 DEPOSITS_TOTAL_BYTES_MAX: Final = 64 * 1024 * 1024
 DEPOSIT_OVERHEAD_BYTES: Final = 1024
-"""What one without data takes in memory."""
+"""Memory used by a deposit, excluding its calldata."""
 
 
 class L1Block(msgspec.Struct, frozen=True, kw_only=True):
-    """The fields of an L1 header that reach L2; fees in wei."""
+    """The fields of an L1 header that L2 uses. Fees are in wei."""
 
     number: int
     hash: bytes
@@ -48,12 +48,12 @@ class L1Block(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def id(self) -> BlockId:
-        """Number and hash."""
+        """The block's number and hash."""
         return BlockId(self.number, self.hash)
 
 
 class L1Origin(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The L1 block that a forked chain goes on from, and L1's fees then, which stay; in wei."""
+    """The L1 block from which a forked chain continues, and the L1 fees (wei) at that block, which stay constant."""
 
     number: int
     hash: str
@@ -62,14 +62,15 @@ class L1Origin(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def read_origin(genesis: Mapping[str, Any]) -> L1Origin | None:
-    """The one that a forked chain's genesis file names; None for every other chain. Raises msgspec.ValidationError."""
+    """Return the L1 origin in a forked chain's genesis file, or None if not forked. Raises msgspec.ValidationError."""
     return msgspec.convert(genesis["l1"], L1Origin) if "l1" in genesis else None
 
 
 class SimulatedL1:
-    """The chain of `seed`, whose first block has `genesis_time` (Unix seconds); `now` is an argument throughout.
+    """A deterministic L1 chain derived from `seed`, whose first block has `genesis_time` (Unix seconds).
 
-    The first block is 0, or the `origin` of a forked chain. A block is seen `late_s` after its time.
+    The first block is block 0, or `origin` for a forked chain. A block becomes visible `late_s` after its timestamp.
+    The class has no clock; callers pass `now`.
     """
 
     def __init__(
@@ -89,16 +90,16 @@ class SimulatedL1:
         self._deposits_bytes = 0
 
     def __getstate__(self) -> dict[str, Any]:
-        """Without what is computed again when it is asked for."""
+        """Return the state to serialize, without the caches that are recomputed on demand."""
         return {**self.__dict__, "_hashes": self._hashes[:1], "_block_cache": {}}
 
     @property
     def first_block(self) -> L1Block:
-        """The one that the chain's genesis belongs to."""
+        """The first L1 block, which is the origin of the L2 genesis."""
         return self.block(self._first_number)
 
     def block(self, number: int) -> L1Block:
-        """Block `number`, whether or not its time has come."""
+        """Return block `number`, even if its timestamp is in the future."""
         block = self._block_cache.get(number)
         if block is None:
             block = self._block_cache[number] = self._build_block(number)
@@ -121,18 +122,18 @@ class SimulatedL1:
         )
 
     def head(self, now: float) -> L1Block:
-        """The newest block at `now`; the genesis block before its time."""
+        """Return the newest block at `now`, or the first block if `now` is earlier."""
         return self.block(
             self._first_number + max(0, int(now - self._delay_s - self.genesis_time) // self._block_time_s)
         )
 
     def deposits(self, number: int) -> tuple[UserDeposit, ...]:
-        """The user deposits of block `number`, in the order of their log index (which is the order of their ids)."""
+        """Return the user deposits of block `number` in log index order, which is the order of their ids."""
         existing = self._deposits.get(number, {})
         return tuple(existing[deposit_id] for deposit_id in sorted(existing))
 
     def deposits_from(self, number: int) -> list[tuple[int, bytes, UserDeposit]]:
-        """All (block number, id, deposit) from block `number` on: what a restarted op-node asks a peer for."""
+        """Return (block number, id, deposit) for all deposits from block `number` on, for a restarted peer."""
         return [
             (block, deposit_id, deposit)
             for block, existing in sorted(self._deposits.items())
@@ -141,14 +142,17 @@ class SimulatedL1:
         ]
 
     def next_deposit_block(self, now: float) -> int:
-        """The first block that is still at least `DEPOSIT_NOTICE_S` ahead of `now`."""
+        """Return the number of the first block that is at least `DEPOSIT_LEAD_TIME_S` after `now`."""
         return self.head(now + DEPOSIT_LEAD_TIME_S).number + 1
 
     def add_deposit(self, number: int, deposit_id: bytes, deposit: UserDeposit) -> bool:
-        """Put a deposit into a block; False if it is there already, so that it may be forwarded more than once.
+        """Add a deposit to block `number`. Return False if it is already there, so that forwarding is idempotent.
 
-        Two op-nodes may know different deposits for a moment; only the view of the one that opens the epoch's first
-        block counts, the others import its payload. Raises DepositRefused where a bound is reached or the id is taken.
+        Two op-nodes may briefly know different deposits. Only the view of the op-node that starts the L1 epoch's first
+        block matters, since the others import its payload.
+
+        Raises:
+            DepositRejected: If the deposit is invalid, a limit is reached, or the id belongs to another deposit.
         """
         existing = self._deposits.get(number, {})
         if deposit_id in existing:

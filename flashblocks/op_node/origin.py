@@ -1,4 +1,4 @@
-"""Which L1 block the next L2 block belongs to (OP specs, protocol/derivation; op-node's origin selector)."""
+"""L1 origin selection for the next L2 block (OP specs, protocol/derivation; op-node's origin selector)."""
 
 from __future__ import annotations
 
@@ -11,15 +11,18 @@ from flashblocks.op_node.references import L2BlockRef
 from flashblocks.op_node.rollup import RollupConfig
 
 L1_CONFIRMATIONS: Final = 0
-"""The simulated L1 has no reorgs, so its newest block is taken at once (op-node's default is 4)."""
+"""The simulated L1 has no reorgs, so its newest block is used immediately. Upstream op-node's default is 4."""
 
 
 class NextOriginRequired(Exception):
-    """The drift is used up and the next L1 block is not there yet: nothing can be built, ask again later."""
+    """The sequencer drift is exhausted and the next L1 block does not exist yet. Retry later."""
 
 
 class Origin(msgspec.Struct, frozen=True):
-    """The origin of the next block; `no_tx_pool` when its time is beyond the drift, so only deposits may be in it."""
+    """The L1 origin of the next block.
+
+    `no_tx_pool` is set beyond the sequencer drift, where only deposits are allowed.
+    """
 
     block: L1Block
     sequence_number: int
@@ -29,10 +32,12 @@ class Origin(msgspec.Struct, frozen=True):
 def select_origin(
     config: RollupConfig, l1: SimulatedL1, head: L2BlockRef, now: float, time_ms: int | None = None
 ) -> Origin:
-    """Origin of the block after `head`: the next L1 block as soon as the L2 time has reached it, else the same one.
+    """Select the origin of the block after `head`: the next L1 block once L2 time reaches it, else the current one.
 
-    Blocks that share a second share their origin. `time_ms` is the block's time where slots are skipped.
-    Raises NextOriginRequired when the L2 time is past the drift and the next L1 block does not exist at `now`.
+    Blocks within the same second share an origin. `time_ms` overrides the block's time when slots are skipped.
+
+    Raises:
+        NextOriginRequired: If L2 time is past the drift and the next L1 block does not exist at `now`.
     """
     timestamp = (config.next_time_ms(head) if time_ms is None else time_ms) // 1000
     current = l1.block(head.l1_origin.number)

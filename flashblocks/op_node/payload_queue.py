@@ -1,4 +1,4 @@
-"""The follower's queue of committed payloads: in any order and any number of times in, in chain order out."""
+"""A follower's queue of committed payloads. Accepts reordered and duplicate payloads and yields them in chain order."""
 
 from __future__ import annotations
 
@@ -14,22 +14,22 @@ KNOWN_HEADS_MAX: Final = 512
 
 
 class PayloadDisposition(Enum):
-    """What became of a payload that arrived."""
+    """How a received payload was handled."""
 
     KNOWN = "known"
-    """It is the head or an ancestor of it, or already queued: success, nothing to do (#12448 of op-conductor)."""
+    """The payload is the head, an ancestor or already queued. This counts as success (op-conductor #12448)."""
     NEXT = "next"
-    """It follows the head: import it now."""
+    """The payload is the child of the head and must be imported now."""
     REPLACES = "replaces"
-    """The head has another block at that height: what is committed wins, import it now."""
+    """The payload conflicts with the local chain. The committed payload wins and must be imported now."""
     QUEUED = "ahead"
-    """Blocks below it are missing; it is kept."""
+    """Earlier blocks are missing, so the payload is queued."""
     DROPPED = "dropped"
-    """It is too far ahead to be kept; it will be fetched again when its turn comes."""
+    """The payload is too far ahead to queue. It will be fetched when it is needed."""
 
 
 class PayloadQueue:
-    """Payloads above the head, bounded in count and bytes; the ones nearest to the head are kept."""
+    """Payloads above the head, bounded in count and bytes. When full, the highest payloads are evicted."""
 
     def __init__(self) -> None:
         self._waiting: dict[int, Envelope] = {}
@@ -37,7 +37,7 @@ class PayloadQueue:
         self._canonical_hashes: dict[int, bytes] = {}
 
     def on_head(self, head: L2BlockRef) -> None:
-        """The head moved: remember its hash, forget what is no longer above it."""
+        """Record the new head's hash and drop the payloads at or below it."""
         self._canonical_hashes[head.number] = head.hash
         for number in [
             number for number in self._canonical_hashes if not head.number - KNOWN_HEADS_MAX < number <= head.number
@@ -47,15 +47,15 @@ class PayloadQueue:
             self._remove(number)
 
     def has_hash(self, number: int) -> bool:
-        """Whether the hash of that block of the chain is known here: not after a restart."""
+        """Return whether the canonical hash at this height is recorded. Hashes are lost on restart."""
         return number in self._canonical_hashes
 
     def record_hash(self, number: int, block_hash: bytes) -> None:
-        """The execution client has that block in its chain."""
+        """Record a canonical hash that was read from the execution client."""
         self._canonical_hashes.setdefault(number, block_hash)
 
     def add(self, envelope: Envelope, head: L2BlockRef) -> PayloadDisposition:
-        """Take a payload in; NEXT and REPLACES are not kept, the caller imports them."""
+        """Classify a payload and queue it if it is ahead. For NEXT and REPLACES the caller must import it."""
         payload = envelope.payload
         if payload.block_number <= head.number:
             known = self._canonical_hashes.get(payload.block_number, payload.block_hash)
@@ -68,7 +68,7 @@ class PayloadQueue:
         return self._enqueue(envelope)
 
     def pop_next(self, head: L2BlockRef) -> Envelope | None:
-        """Take out the payload that follows `head`, or None."""
+        """Remove and return the queued child of `head`, or return None."""
         envelope = self._waiting.get(head.number + 1)
         if envelope is None:
             return None
@@ -76,7 +76,7 @@ class PayloadQueue:
         return envelope if envelope.payload.parent_hash == head.hash else None
 
     def missing_numbers(self, head: L2BlockRef) -> range:
-        """The numbers between the head and the lowest payload that waits: what has to be fetched."""
+        """Return the block numbers to fetch: those between the head and the lowest queued payload."""
         return range(head.number + 1, min(self._waiting, default=head.number + 1))
 
     def __len__(self) -> int:

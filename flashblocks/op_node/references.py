@@ -1,6 +1,6 @@
-"""Block references: what the op-node needs to know of a block to build on it and to report it.
+"""Block references: the fields that op-node needs to build on a block and to report it.
 
-The JSON spelling is op-node's (`optimism_syncStatus`): numbers are plain integers there, not hex quantities.
+The JSON format is that of upstream's `optimism_syncStatus`, where numbers are plain integers, not hex quantities.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ class BlockId(msgspec.Struct, frozen=True):
     hash: bytes
 
     def to_json(self) -> dict[str, Any]:
-        """Spell it as op-node does."""
+        """Serialize the id in upstream op-node's format."""
         return {"hash": data(self.hash), "number": self.number}
 
 
 class L2BlockRef(msgspec.Struct, frozen=True, kw_only=True):
-    """An L2 block with its L1 origin; `sequence_number` counts the blocks of one origin from 0."""
+    """An L2 block with its L1 origin. `sequence_number` counts the blocks of one origin from 0."""
 
     hash: bytes
     number: int
@@ -36,15 +36,15 @@ class L2BlockRef(msgspec.Struct, frozen=True, kw_only=True):
     l1_origin: BlockId
     sequence_number: int
     part_ms: int = 0
-    """Milliseconds after the second, in a block that is one of several to it."""
+    """The millisecond part of the timestamp of a 200 ms block."""
 
     @property
     def time_ms(self) -> int:
-        """When the block is due, in milliseconds since 1970."""
+        """The block's Unix time in milliseconds."""
         return self.timestamp * 1000 + self.part_ms
 
     def to_json(self) -> dict[str, Any]:
-        """Spell the reference as `optimism_syncStatus` does."""
+        """Serialize the reference as in `optimism_syncStatus`."""
         return {
             "hash": data(self.hash),
             "number": self.number,
@@ -56,12 +56,12 @@ class L2BlockRef(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def id(self) -> BlockId:
-        """Number and hash."""
+        """The block's number and hash."""
         return BlockId(self.number, self.hash)
 
 
 def block_ref_from_payload(payload: ExecutionPayload) -> L2BlockRef:
-    """Reference of a payload, its origin read from the L1-attributes deposit; raises WireError where there is none."""
+    """Build a block reference from a payload and its L1-attributes deposit. Raises WireError if it has none."""
     if not payload.transactions:
         raise WireError("block has no L1-attributes deposit")
     info = decode_l1_info(payload.transactions[0])
@@ -70,9 +70,10 @@ def block_ref_from_payload(payload: ExecutionPayload) -> L2BlockRef:
 
 
 def block_ref_from_json(block: dict[str, Any], genesis: L2BlockRef) -> L2BlockRef:
-    """Reference of a block as `eth_getBlockByNumber(_, true)` answers it; only that of the first one is given.
+    """Build a block reference from an `eth_getBlockByNumber(_, true)` response.
 
-    Raises WireError naming the field that is wrong.
+    `genesis` supplies the L1 origin of the genesis block, which has no deposit. Raises WireError naming an invalid
+    field.
     """
     number = to_int(block.get("number"), "number")
     block_hash = to_bytes(block.get("hash"), 32, "hash")

@@ -1,4 +1,4 @@
-"""What an op-node knows of its chain, read from a genesis file (geth's format with OP fields) or a rollup.json."""
+"""The rollup configuration, read from a genesis file (geth's format with OP fields) or a rollup.json."""
 
 from __future__ import annotations
 
@@ -19,7 +19,10 @@ MAX_SEQUENCER_DRIFT_S: Final = 1800
 """Constant since Fjord (OP specs, protocol/fjord/derivation)."""
 MAX_SEQUENCER_DRIFT_DENIM_S: Final = 21_600
 SEQUENCER_WINDOW_BLOCKS: Final = 2_628_000
-"""A year of L1: once it is over, derivation replaces what nobody posted by empty blocks. Usual is half a day."""
+"""One year of L1 blocks, instead of the usual half day.
+
+After it, derivation replaces unposted blocks with empty ones.
+"""
 CHANNEL_TIMEOUT_BLOCKS: Final = 300
 BASE_FEE_SCALAR: Final = 1368
 BLOB_BASE_FEE_SCALAR: Final = 810_949
@@ -27,12 +30,12 @@ EIP1559_DENOMINATOR: Final = 250
 EIP1559_ELASTICITY: Final = 6
 DA_FOOTPRINT_GAS_SCALAR: Final = 400
 FORK_TIMES: Final = ("jovian_time", "karst_time", "lagoon_time", "denim_time")
-"""Those that a chain may not have yet; named alike in rollup.json."""
+"""Optional forks. The field names are the same as in rollup.json."""
 SEQUENCER_FEE_VAULT: Final = bytes.fromhex("4200000000000000000000000000000000000011")
 
 
 class SystemConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """What the SystemConfig contract on L1 would say; fees in wei, `eip1559_params` as in the payload attributes."""
+    """The values of L1's SystemConfig contract. Fees are in wei."""
 
     gas_limit: int
     batcher_address: bytes = BATCHER.address
@@ -51,7 +54,9 @@ class SystemConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
         return self.eip1559_denominator.to_bytes(4, "big") + self.eip1559_elasticity.to_bytes(4, "big")
 
     def scaled_for_denim(self) -> SystemConfig:
-        """The same for blocks that come ten times as often: a tenth of the gas each, and a fee that moves as slowly."""
+        """Return the configuration for 200 ms blocks: a tenth of the gas limit, and the same base fee change per
+        second.
+        """
         return msgspec.structs.replace(
             self,
             gas_limit=self.gas_limit // GAS_LIMIT_DIVISOR,
@@ -60,12 +65,12 @@ class SystemConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
 
 
 class RollupConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """Genesis, block time and forks of the chain; a fork's time None means never. Times in Unix seconds."""
+    """Genesis, block time and fork schedule of the chain. Times are Unix seconds; a fork time of None means never."""
 
     l2_chain_id: int
     genesis_hash: bytes
     genesis_number: int = 0
-    """Another one for a forked chain."""
+    """Non-zero for a forked chain."""
     genesis_time: int
     genesis_l1: BlockId
     system_config: SystemConfig
@@ -76,13 +81,13 @@ class RollupConfig(msgspec.Struct, frozen=True, kw_only=True):
     lagoon_time: int | None = None
     denim_time: int | None = None
     start_time: int = 0
-    """Time from which the first block is counted: that of the genesis block, or later where that is long past."""
+    """The time from which the first block is scheduled: the genesis time, or later if genesis is long past."""
     ecotone_contract: bool = False
-    """Whether the L1Block contract in the genesis is of before Isthmus."""
+    """Whether the L1Block contract in the genesis state predates Isthmus."""
 
     @property
     def schedule(self) -> BlockSchedule:
-        """When every block is due, unless slots are skipped."""
+        """The block schedule, which holds as long as no slot is skipped."""
         genesis_time = max(self.genesis_time, self.start_time)
         return BlockSchedule(
             genesis_time=genesis_time,
@@ -92,25 +97,25 @@ class RollupConfig(msgspec.Struct, frozen=True, kw_only=True):
         )
 
     def next_time_ms(self, head: L2BlockRef) -> int:
-        """When the block on `head` is due, in milliseconds since 1970."""
+        """Return the Unix time in milliseconds of the block after `head`."""
         return max(head.time_ms, self.start_time * 1000) + self.block_interval_ms(head)
 
     def block_interval_ms(self, head: L2BlockRef) -> int:
-        """How long after `head` the next block is due."""
+        """Return the time in milliseconds between `head` and the next block."""
         return BLOCK_TIME_MS if self.is_denim(max(head.timestamp, self.start_time)) else self.block_time_s * 1000
 
     def system_config_at(self, timestamp: int) -> SystemConfig:
-        """What holds in a block of that time: the first one of 200 ms divides what it finds, and the others keep it."""
+        """Return the system config at `timestamp`. It is scaled for 200 ms blocks if Denim activated after genesis."""
         changed = self.is_denim(timestamp) and self.schedule.first_denim_number != self.genesis_number
         return self.system_config.scaled_for_denim() if changed else self.system_config
 
     def max_drift_s(self, timestamp: int) -> int:
-        """How far a block of that time may be ahead of its L1 origin."""
+        """Return how many seconds a block at `timestamp` may be ahead of its L1 origin."""
         return MAX_SEQUENCER_DRIFT_DENIM_S if self.is_denim(timestamp) else self.max_sequencer_drift_s
 
     @property
     def genesis(self) -> L2BlockRef:
-        """The first block."""
+        """The reference of the genesis block."""
         return L2BlockRef(
             hash=self.genesis_hash,
             number=self.genesis_number,
@@ -121,28 +126,28 @@ class RollupConfig(msgspec.Struct, frozen=True, kw_only=True):
         )
 
     def is_jovian(self, timestamp: int) -> bool:
-        """Whether a block of that time follows Jovian's rules."""
+        """Return whether Jovian is active at `timestamp`."""
         return self.jovian_time is not None and timestamp >= self.jovian_time
 
     def is_denim(self, timestamp: int) -> bool:
-        """Whether a block of that time is one of several to its second."""
+        """Return whether Denim (200 ms blocks) is active at `timestamp`."""
         return self.denim_time is not None and timestamp >= self.denim_time
 
     def activates_jovian(self, parent_timestamp: int, timestamp: int) -> bool:
-        """Whether the block of that time upon one of the other is Jovian's first."""
+        """Return whether the block at `timestamp` is the first Jovian block."""
         return self.jovian_time is not None and parent_timestamp < self.jovian_time <= timestamp
 
     def activates_fork(self, parent_timestamp: int, timestamp: int) -> bool:
-        """Whether that block is the first of a fork of OP's: since Jovian it must hold nothing but deposits."""
+        """Return whether the block at `timestamp` activates an OP fork. Since Jovian such a block has only deposits."""
         forks = (self.jovian_time, self.karst_time, self.lagoon_time)
         return any(fork_time is not None and parent_timestamp < fork_time <= timestamp for fork_time in forks)
 
     def payload_version(self, timestamp: int) -> int:
-        """The version of engine_getPayload for a block of that time (since Isthmus)."""
+        """Return the engine_getPayload version for a block at `timestamp`: 4 since Isthmus, 5 since Karst."""
         return 5 if self.karst_time is not None and timestamp >= self.karst_time else 4
 
     def to_json(self) -> dict[str, Any]:
-        """Spell the configuration as `optimism_rollupConfig` does."""
+        """Serialize the configuration as in `optimism_rollupConfig`."""
         system = self.system_config
         early_forks = ("regolith", "canyon", "delta", "ecotone", "fjord", "granite", "holocene", "isthmus")
         obj: dict[str, Any] = {
@@ -184,10 +189,11 @@ class RollupConfig(msgspec.Struct, frozen=True, kw_only=True):
 def rollup_config_from_genesis(
     genesis: Mapping[str, Any], genesis_hash: bytes, genesis_l1: BlockId, block_time_s: int, start_time: int = 0
 ) -> RollupConfig:
-    """Read a genesis file; raises WireError naming the field that is wrong.
+    """Build the rollup configuration from a genesis file. Raises WireError naming an invalid field.
 
-    A chain with `osakaTime` alone, as Base, has Karst's calls and first block too. `config.optimism` may
-    name the EIP-1559 constants, `systemConfig` (ours, optional) any field of SystemConfig.
+    A chain that sets only `osakaTime`, as Base does, gets Karst's Engine API version and activation block.
+    `config.optimism` may set the EIP-1559 constants, and our optional `systemConfig` key may set any field of
+    `SystemConfig`.
     """
     config = genesis.get("config") or {}
     optimism = config.get("optimism") or {}
@@ -219,9 +225,9 @@ def rollup_config_from_genesis(
 
 
 def read_rollup_json(obj: Mapping[str, Any], genesis_l1: BlockId, start_time: int = 0) -> RollupConfig:
-    """Read the file that an op-node is started with; raises WireError naming the field that is wrong.
+    """Build the rollup configuration from an op-node rollup.json. Raises WireError naming an invalid field.
 
-    `genesis_l1` is the first block of the L1 that is followed, whatever the file says.
+    `genesis_l1` is the first block of the L1 in use, and overrides the value in the file.
     """
     genesis = _object_field(obj, "genesis")
     system, constants = _object_field(genesis, "system_config"), obj.get("chain_op_config") or {}
@@ -243,7 +249,7 @@ def read_rollup_json(obj: Mapping[str, Any], genesis_l1: BlockId, start_time: in
             blob_base_fee_scalar=int.from_bytes(scalar[24:28], "big") if scalar[0] else 0,
             operator_fee_scalar=int.from_bytes(operator_fee[20:24], "big"),
             operator_fee_constant=int.from_bytes(operator_fee[24:], "big"),
-            # Zeros leave both to the chain's constants (Holocene).
+            # Zero means "use the chain's constants" (Holocene).
             eip1559_denominator=int.from_bytes(params[:4], "big")
             or parse_uint(constants.get("eip1559DenominatorCanyon", EIP1559_DENOMINATOR), "eip1559DenominatorCanyon"),
             eip1559_elasticity=int.from_bytes(params[4:], "big")

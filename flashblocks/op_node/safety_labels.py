@@ -1,7 +1,8 @@
-"""Safe and finalized heads of a chain without a batcher: blocks whose L1 origin is deep enough under the L1's head.
+"""Safe and finalized heads of a chain without a batcher, based on how deep a block's L1 origin is.
 
-On a real chain a block is safe when its batch is on L1, and finalized when that L1 block is. The simulated L1 takes
-the batches for granted, so both labels only follow the depth of the origin; blocks here are final with their commit.
+On a real chain a block is safe once its batch is on L1, and finalized once that L1 block is finalized. The simulated L1
+assumes that batches are posted, so both labels depend only on the depth of the origin. In fact, blocks here are final
+as soon as they are committed.
 """
 
 from __future__ import annotations
@@ -17,30 +18,27 @@ ORIGINS_TRACKED_MAX: Final = 256
 
 
 class SafetyLabels:
-    """Follows the heads as they come and says which block is safe and which is finalized.
-
-    Neither goes back, but with the whole chain.
-    """
+    """Tracks the safe and finalized blocks as the head advances. Neither decreases except in a rewind."""
 
     def __init__(self, genesis: L2BlockRef) -> None:
         self.safe = genesis
         self.finalized = genesis
-        self._recent: deque[L2BlockRef] = deque(maxlen=ORIGINS_TRACKED_MAX)  # the last block of each
+        self._recent: deque[L2BlockRef] = deque(maxlen=ORIGINS_TRACKED_MAX)  # the last L2 block of each L1 origin
 
     def restore(self, safe: L2BlockRef | None, finalized: L2BlockRef | None) -> None:
-        """Take over what the execution client remembers from before a restart."""
+        """Restore the labels that the execution client stored before a restart."""
         if safe is not None and safe.number > self.safe.number:
             self.safe = safe
         if finalized is not None and finalized.number > self.finalized.number:
             self.finalized = finalized
 
     def rewind_to(self, head: L2BlockRef) -> None:
-        """The chain ends with this block again."""
+        """Cap both labels at `head` after a rewind."""
         self.safe = min(self.safe, head, key=lambda block: block.number)
         self.finalized = min(self.finalized, head, key=lambda block: block.number)
 
     def on_head(self, head: L2BlockRef, l1_head_number: int) -> None:
-        """A new head; an earlier one of the same height was replaced."""
+        """Record a new head, which replaces any earlier head at that height, and advance the labels."""
         recent = self._recent
         while recent and (recent[-1].number >= head.number or recent[-1].l1_origin == head.l1_origin):
             recent.pop()

@@ -1,1 +1,1 @@
-"""rollup-boost's rules: which flashblocks are judged and promised, what getPayload answers, how healthy we are."""
+"""Sans-I/O core of rollup-boost: flashblock validation and submission, getPayload handling and health."""

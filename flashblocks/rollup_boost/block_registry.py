@@ -1,15 +1,15 @@
-"""The blocks that are known, and the ids under which others know them."""
+"""Registry of recent blocks and of the payload ids that the execution clients use for them."""
 
 from collections.abc import Iterator
 
 from flashblocks.rollup_boost.block_state import BlockState
 from flashblocks.rollup_boost.selection import ExecutionMode
 
-BLOCKS_KEPT_MAX = 32  # six seconds of 200 ms each, which a new leader makes up at once
+BLOCKS_KEPT_MAX = 32  # about six seconds of 200 ms blocks, which a new leader builds in one burst to catch up
 
 
 class BlockRegistry:
-    """Blocks by our own payload id; ``current`` is that of the block being put together, empty before the first."""
+    """Recent blocks by locally computed payload id. `current_id` is the block being built; empty before the first."""
 
     def __init__(self) -> None:
         self.current_id = b""
@@ -24,20 +24,20 @@ class BlockRegistry:
         return iter(self._blocks.values())
 
     def get(self, payload_id: bytes) -> BlockState | None:
-        """The block of this id of ours."""
+        """Return the block with this locally computed payload id."""
         return self._blocks.get(payload_id)
 
     def find(self, client_id: bytes) -> BlockState | None:
-        """The block that a client or we ourselves know by this id."""
+        """Return the block with this payload id, which may be a client's id or the locally computed one."""
         return self._blocks.get(self._aliases.get(client_id, client_id))
 
     @property
     def current_block(self) -> BlockState | None:
-        """The block being put together."""
+        """The block being built, if any."""
         return self._blocks.get(self.current_id)
 
     def open(self, payload_id: bytes, parent_hash: bytes, mode: ExecutionMode, now: float) -> BlockState:
-        """The block of this id, begun if it is new; the oldest others are forgotten when there are too many."""
+        """Return the block with this id, creating it if necessary and evicting the oldest beyond the limit."""
         block = self._blocks.get(payload_id)
         if block is None:
             block = self._blocks[payload_id] = BlockState(
@@ -50,13 +50,16 @@ class BlockRegistry:
         return block
 
     def committed_child_of(self, parent_hash: bytes) -> BlockState | None:
-        """The open block on this parent of which something is promised: the only one that can be sealed there."""
+        """Return the open block on this parent that has committed flashblocks. No other child can be sealed."""
         return next(
             (one for one in self if one.parent_hash == parent_hash and one.committed_count and not one.done), None
         )
 
     def supersede_current(self, committed: BlockState) -> None:
-        """What was begun on the same parent can never be sealed: who asks for it gets the promised block."""
+        """Abandon the current block if `committed` has the same parent, and redirect its payload ids to `committed`.
+
+        The abandoned block can never be sealed, so getPayload for it returns the committed block.
+        """
         current = self.current_block
         if (
             current is None
@@ -71,19 +74,19 @@ class BlockRegistry:
         self._aliases[current.payload_id] = committed.payload_id
 
     def add_alias(self, client_id: bytes, payload_id: bytes) -> None:
-        """A client has an id of its own for this block."""
+        """Register a client's own payload id for a block."""
         self._aliases[client_id] = self._aliases.get(payload_id, payload_id)
 
     def set_builder_id(self, payload_id: bytes, client_id: bytes) -> None:
-        """The builder confirmed the block, under this id."""
+        """Record the payload id with which the builder confirmed the block."""
         self._builder_ids[payload_id] = client_id
 
     def builder_id(self, payload_id: bytes) -> bytes | None:
-        """The builder's id of a block that it confirmed."""
+        """Return the builder's payload id for a block, or None if the builder has not confirmed it."""
         return self._builder_ids.get(payload_id)
 
     def check(self) -> None:
-        """Assert what must hold between any two steps."""
+        """Assert the invariants that hold between steps."""
         assert len(self) <= BLOCKS_KEPT_MAX
         for block in self:
             block.check()

@@ -1,8 +1,9 @@
-"""Going on with the block that the ledger has open, whatever the op-node would have begun in its place.
+"""Resume the open block of the replicated state, even if op-node requests different attributes.
 
-A new leader's op-node may see another newest L1 block than the last leader's did. It then wishes for other attributes,
-so for another payload id, and the ledger, which takes nothing else on this parent than the open block, would never
-seal anything again. Ours asks its conductor for the open block first; upstream's does not, and takes what it is given.
+A new leader's op-node may see a different L1 head than the previous leader's did, and so request different attributes
+with a different payload id. The state machine accepts only the open block on that parent, so nothing would ever be
+sealed again. Our op-node first queries its conductor for the open block. Upstream's does not, but accepts the payload
+that it is given.
 """
 
 import msgspec
@@ -17,9 +18,9 @@ from flashblocks.wire.payload_id import payload_era, payload_id
 
 
 def with_era(era: int, event: ForkchoiceUpdatedEvent) -> ForkchoiceUpdatedEvent:
-    """The update in the ledger's era, which an op-node of upstream's does not know.
+    """Add the current era (rewind counter) to a forkchoice update from upstream's op-node, which does not know eras.
 
-    Without it a block that begins like a withdrawn one has its payload id, and would be that block again.
+    Without the era, a block with the same attributes as a rewound one would get its payload id and be mistaken for it.
     """
     if event.attributes is None or event.attributes.era or not era:
         return event
@@ -28,12 +29,12 @@ def with_era(era: int, event: ForkchoiceUpdatedEvent) -> ForkchoiceUpdatedEvent:
 
 
 def with_open_block_attributes(blocks: BlockRegistry, event: ForkchoiceUpdatedEvent) -> ForkchoiceUpdatedEvent:
-    """The update as it counts: with the attributes of the block that is open on this head, if there is one."""
+    """Return the forkchoice update with the attributes of the block that is open on its head, if there is one."""
     block = blocks.committed_child_of(event.head)
     if block is None or block.payload_id == event.payload_id or event.attributes is None or event.attributes.is_derived:
         return event
     if event.attributes.era not in (0, payload_era(block.payload_id)):
-        return event  # the block was withdrawn; the conductor is about to say so
+        return event  # the open block was rewound, and the conductor is about to report it
     attributes = _block_attributes(block)
     return (
         event
@@ -48,4 +49,4 @@ def _block_attributes(block: BlockState) -> PayloadAttributes | None:
     try:
         return attributes_from_flashblock(block.entries[0].flashblock)
     except WireError:
-        return None  # what a leader had committed is no flashblock: the clients will say so
+        return None  # a leader committed a malformed body; the execution clients will report it

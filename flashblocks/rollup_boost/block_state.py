@@ -1,8 +1,8 @@
-"""The block being put together: its flashblocks in order, and how far each has come.
+"""State of a block under construction: its flashblocks in order, and the stage that each has reached.
 
-A flashblock arrives, is judged, is offered to the conductor, and is promised: committed by the ledger or, where no
-commit is required, streamed.  The promised ones are always a prefix.  The ledger is the authority: a committed
-flashblock replaces whatever stood at its index, and what followed on the replaced one is dropped with it.
+A flashblock is received, validated, submitted to the conductor and then committed. If commits are not required, it
+counts as committed once it is published. The committed flashblocks always form a prefix. The Raft log is authoritative:
+a committed flashblock replaces a different one at its index, and everything after that one is dropped.
 """
 
 import enum
@@ -22,7 +22,7 @@ APPLY_FAILURES_MAX = 12
 
 
 class FlashblockStage(enum.IntEnum):
-    """How far a flashblock has come."""
+    """The stage that a flashblock has reached on its way to being committed."""
 
     RECEIVED = 0
     VALIDATED = 1
@@ -31,7 +31,7 @@ class FlashblockStage(enum.IntEnum):
 
 
 class Producer(enum.Enum):
-    """Who made a flashblock: the builder of this group, its execution client, or another group's leader."""
+    """The producer of a flashblock: this group's builder, this group's fallback EL, or another group."""
 
     BUILDER = "builder"
     FALLBACK_EL = "l2"
@@ -40,22 +40,22 @@ class Producer(enum.Enum):
 
 @dataclass(slots=True)
 class FlashblockEntry:
-    """One flashblock of the block."""
+    """One flashblock of a block, with its stage and producer."""
 
     frame: FlashblockFrame
     stage: FlashblockStage
     producer: Producer
-    execution_result: bytes = b""  # by the execution client
+    execution_result: bytes = b""  # reported by the fallback EL
     _decoded: Flashblock | None = None
 
     @property
     def from_local_builder(self) -> bool:
-        """Whether the builder of this group made it."""
+        """Whether this group's builder produced the flashblock."""
         return self.producer is Producer.BUILDER
 
     @property
     def flashblock(self) -> Flashblock:
-        """The decoded body (followers decode only what they are asked for)."""
+        """The decoded body. Decoding is lazy because followers rarely need it."""
         if self._decoded is None:
             self._decoded = decode_body(self.frame.body)
         return self._decoded
@@ -63,7 +63,7 @@ class FlashblockEntry:
 
 @dataclass(slots=True)
 class ExecutionCursor:
-    """How far one of our execution clients has executed the block, and whether it is busy with the next flashblock."""
+    """One execution client's progress through a block: next index, flashblock in flight and retry state."""
 
     next_index: int = 0
     in_flight_digest: bytes = b""
@@ -72,70 +72,73 @@ class ExecutionCursor:
     retries_exhausted: bool = False
 
     def schedule_retry(self, now: float, *, immediately: bool = False) -> None:
-        """The client could not execute it now: again after a growing pause, and not for ever."""
+        """Record a failed attempt and schedule a retry with exponential backoff, up to `APPLY_FAILURES_MAX` times."""
         pause_s = min(APPLY_RETRY_S_MAX, APPLY_RETRY_S_FIRST * 2.0**self.failures)
         self.failures += 1
         self.not_before_s = now if immediately else now + pause_s
         self.retries_exhausted = self.failures > APPLY_FAILURES_MAX
 
     def reset_backoff(self) -> None:
-        """Something has changed for the better: try again at once."""
+        """Clear the failure count and allow an immediate retry."""
         self.failures, self.not_before_s, self.retries_exhausted = 0, 0.0, False
 
 
 @dataclass(slots=True)
 class BlockState:
-    """One payload id: opened by a forkchoice update here, by a committed flashblock from elsewhere, or by both."""
+    """The state of one payload id, created by a local forkchoice update or by another group's committed flashblock."""
 
     payload_id: bytes
     parent_hash: bytes
     attributes: PayloadAttributes | None = None
     mode: ExecutionMode = ExecutionMode.ENABLED
     opened_s: float = 0.0
-    last_flashblock_s: float = 0.0  # when the last flashblock came
-    fallback_payload_started: bool = False  # its payload is begun
-    fallback_active: bool = False  # the execution client made the last flashblock, in the builder's place
-    fallback_requested_index: int = -1  # the index it is asked for
-    fallback_in_progress: bool = False  # it is at it, and is asked again
+    last_flashblock_s: float = 0.0  # when the latest flashblock was added
+    fallback_payload_started: bool = False  # the fallback EL has started building this payload
+    fallback_active: bool = False  # the fallback EL built the latest flashblock in place of the builder
+    fallback_requested_index: int = -1  # index that the fallback EL is asked to build; -1 for none
+    fallback_in_progress: bool = False  # the fallback EL is still building it and must be polled again
     fallback_failures: int = 0
     fallback_not_before_s: float = 0.0
-    slow_index: int = -1  # the flashblock that was said to take long last
-    heartbeat_deadline_s: float = 0.0  # so long its maker is believed to be at it
+    slow_index: int = -1  # index of the latest flashblock that was reported as slow
+    heartbeat_deadline_s: float = 0.0  # until when its producer is assumed to be working on it
     sent_to_builder: bool = False
     builder_confirmed: bool = False
     builder_reconnected: bool = False
-    builder_deadline_s: float = 0.0  # so long a whole block waits for its flashblock, once it was asked for
+    builder_deadline_s: float = 0.0  # until when getPayload waits for the flashblock of a single-flashblock block
     payload_requested: bool = False
     uses_fallback_payload: bool = False
     distrust_reason: str = ""
     submissions_paused: bool = False
     resend_requested_index: int = -1
     done: bool = False
-    rewound: bool = False  # by a rewind: no client need execute it any more
+    rewound: bool = False  # discarded by a rewind, so no client needs to execute it
     entries: list[FlashblockEntry] = field(default_factory=list)
     out_of_order: dict[int, tuple[FlashblockFrame, Flashblock]] = field(default_factory=dict)
     fallback_cursor: ExecutionCursor = field(default_factory=ExecutionCursor)
     builder_cursor: ExecutionCursor = field(default_factory=ExecutionCursor)
 
     def release_caches(self) -> None:
-        """Once it is over and the builder has all of it, keep the frames alone: the rest is several times as large."""
+        """Free decoded bodies and execution results once the block is done and the builder has executed all of it.
+
+        They are several times as large as the frames, which are kept.
+        """
         if self.done and self.builder_cursor.next_index >= len(self.entries):
             for entry in self.entries:
                 entry.execution_result, entry._decoded = b"", None
 
     @property
     def is_single_flashblock(self) -> bool:
-        """Whether it is one of several to a second: made whole, as a single flashblock."""
+        """Whether this is a 200 ms block that is built as a single flashblock."""
         return self.attributes is not None and self.attributes.is_single_flashblock and not self.attributes.no_tx_pool
 
     @property
     def number(self) -> int | None:
-        """The block's number, known from its first flashblock on."""
+        """The block number, or None before the first flashblock."""
         return self.entries[0].frame.number if self.entries else None
 
     @property
     def committed_count(self) -> int:
-        """How many flashblocks are promised: indices 0 … promised - 1."""
+        """The length of the committed prefix of flashblocks."""
         for index, entry in enumerate(self.entries):
             if entry.stage is not FlashblockStage.COMMITTED:
                 return index
@@ -143,21 +146,21 @@ class BlockState:
 
     @property
     def is_fully_executed(self) -> bool:
-        """Whether both clients have all of it."""
+        """Whether both the fallback EL and the builder have executed every flashblock."""
         return self.fallback_cursor.next_index == self.builder_cursor.next_index == len(self.entries)
 
     def is_committed_as(self, block_hash: bytes) -> bool:
-        """Whether a majority has all of it, and that is the block of this hash."""
+        """Return whether all flashblocks are committed and form the block with this hash."""
         fully_committed = bool(self.entries) and self.committed_count == len(self.entries) and not self.rewound
         return fully_committed and self.entries[-1].frame.block_hash == block_hash
 
     @property
     def has_pending_submission(self) -> bool:
-        """True while an offer has not been answered."""
+        """Whether a submitted flashblock is still waiting for the conductor's response."""
         return any(entry.stage is FlashblockStage.SUBMITTED for entry in self.entries)
 
     def append_from_builder(self, frame: FlashblockFrame, flashblock: Flashblock, now: float) -> None:
-        """Append the builder's next flashblock, which the caller has inspected."""
+        """Append the builder's next flashblock, which must have passed `validate_flashblock`."""
         assert frame.index == len(self.entries)
         self.entries.append(FlashblockEntry(frame, FlashblockStage.RECEIVED, Producer.BUILDER, _decoded=flashblock))
         self.last_flashblock_s, self.fallback_active = now, False
@@ -165,7 +168,7 @@ class BlockState:
             self.builder_cursor.next_index += 1
 
     def replace_with_fallback_payload(self, flashblocks: tuple[tuple[FlashblockFrame, Flashblock], ...]) -> None:
-        """Take the execution client's own block, as flashblocks: it made them, so they are judged."""
+        """Replace all flashblocks with those of the fallback EL's own payload, which need no further validation."""
         self.truncate_from(0)
         self.uses_fallback_payload = True
         for frame, flashblock in flashblocks:
@@ -174,7 +177,7 @@ class BlockState:
             )
 
     def append_from_fallback(self, frame: FlashblockFrame, flashblock: Flashblock, now: float) -> None:
-        """Append the flashblock that the execution client made in the builder's place: it is judged."""
+        """Append a flashblock that the fallback EL built in place of the builder. It counts as validated."""
         assert frame.index == len(self.entries)
         self.entries.append(
             FlashblockEntry(frame, FlashblockStage.VALIDATED, Producer.FALLBACK_EL, _decoded=flashblock)
@@ -185,7 +188,7 @@ class BlockState:
             self.fallback_cursor.next_index += 1
 
     def commit(self, frame: FlashblockFrame, now: float) -> bool:
-        """Take in a committed flashblock; False when those before it are missing and it cannot be placed."""
+        """Record a committed flashblock. Return False if earlier flashblocks are missing and it cannot be added."""
         index = frame.index
         if index > len(self.entries):
             return False
@@ -199,7 +202,7 @@ class BlockState:
         return True
 
     def truncate_from(self, index: int) -> None:
-        """Forget the flashblocks from this index on; our clients must execute what comes instead."""
+        """Drop the flashblocks from `index` on, and move the cursors back so that the clients execute the replacements."""
         del self.entries[index:]
         self.out_of_order.clear()
         for cursor in (self.fallback_cursor, self.builder_cursor):
@@ -207,25 +210,25 @@ class BlockState:
             cursor.reset_backoff()
 
     def decode(self) -> None:
-        """Decode all bodies now, so that the payload is at hand when it is asked for."""
+        """Decode all bodies in advance, so that getPayload can respond without delay."""
         try:
             for entry in self.entries:
                 _ = entry.flashblock
         except WireError:
-            pass  # what a leader had committed is no flashblock: the clients will say so
+            pass  # a leader committed a malformed body; the execution clients will report it
 
     def reset_submissions(self) -> None:
-        """What was on offer is merely judged again: the answer will not come, or was a refusal."""
+        """Move submitted flashblocks back to VALIDATED after a rejection or when no response will arrive."""
         for entry in self.entries:
             if entry.stage is FlashblockStage.SUBMITTED:
                 entry.stage = FlashblockStage.VALIDATED
 
     def envelope(self) -> Envelope:
-        """The block that the promised flashblocks make; raises WireError when nothing was promised."""
+        """Assemble the block from the committed flashblocks. Raises WireError if there are none."""
         return assemble([entry.flashblock for entry in self.entries[: self.committed_count]])
 
     def check(self) -> None:
-        """Assert what must hold between any two steps."""
+        """Assert the invariants that hold between steps."""
         assert [entry.frame.index for entry in self.entries] == list(range(len(self.entries)))
         order = [entry.stage for entry in self.entries]
         assert order == sorted(order, reverse=True), "progress never grows along the block"

@@ -1,6 +1,6 @@
-"""Keeping both execution clients level with the block: one flashblock at a time each, in order, and again where needed.
+"""Keep both execution clients in sync with a block by applying its flashblocks in order, one at a time, with retries.
 
-The execution client judges what arrives; the builder is only told what is promised.
+The fallback EL executes every received flashblock to validate it. The builder receives only committed flashblocks.
 """
 
 from flashblocks.rollup_boost.block_state import BlockState, ExecutionCursor, FlashblockStage
@@ -19,11 +19,12 @@ from flashblocks.rollup_boost.events import (
 from flashblocks.rollup_boost.selection import ExecutionMode
 from flashblocks.rollup_boost.slow_flashblocks import record_heartbeat
 
-UNHEALTHY_AFTER_FAILURES = 2  # one time-out on a busy machine is not an outage; a dead process shows by its lifeline
+# One timeout on a busy machine is not an outage, and the lifeline connection detects a dead process.
+UNHEALTHY_AFTER_FAILURES = 2
 
 
 def apply_next(context: CoreContext, target: EngineTarget, block: BlockState) -> float | None:
-    """Give a client the next flashblock it has not executed; when to look again, or None."""
+    """Send a client the next flashblock that it has not executed. Return the next wake-up time, or None."""
     is_fallback, now = target is EngineTarget.FALLBACK_EL, context.now
     cursor = _cursor(block, target)
     if cursor.in_flight_digest or cursor.retries_exhausted or cursor.next_index >= len(block.entries):
@@ -34,7 +35,7 @@ def apply_next(context: CoreContext, target: EngineTarget, block: BlockState) ->
         return None
     entry = block.entries[cursor.next_index]
     if block.payload_requested and entry.stage is FlashblockStage.RECEIVED:
-        return None  # too late to be part of the block: nobody needs the verdict
+        return None  # too late to be included in the block, so validation is pointless
     if now < cursor.not_before_s:
         return cursor.not_before_s
     if cursor.next_index == 0 and _lacks_parent(context, target, block):
@@ -44,7 +45,7 @@ def apply_next(context: CoreContext, target: EngineTarget, block: BlockState) ->
         and block.fallback_cursor.in_flight_digest
         and block.fallback_cursor.next_index <= cursor.next_index
     ):
-        return None  # it will be told what the execution client finds
+        return None  # wait for the fallback EL's execution result, which is sent along
     cursor.in_flight_digest = entry.frame.digest
     context.actions.append(
         ApplyFlashblockAction(target, block.payload_id, entry.frame, b"" if is_fallback else entry.execution_result)
@@ -53,14 +54,15 @@ def apply_next(context: CoreContext, target: EngineTarget, block: BlockState) ->
 
 
 def apply_remaining(context: CoreContext, target: EngineTarget, block: BlockState) -> float | None:
-    """As `execute`, for a block that is over: who has begun with it gets the rest, and what came whole."""
+    """Like `apply_next` for a finished block, if the client has started it or it is a single flashblock."""
     return apply_next(context, target, block) if _has_remaining(target, block) else None
 
 
 def has_executed(context: CoreContext, target: EngineTarget, block: BlockState) -> bool | None:
-    """Whether a client has all that is promised of a block; None where it will not get there from here.
+    """Return whether a client has executed a block's committed flashblocks, or None if it is not going to.
 
-    A builder that made the block itself may be one of others, who want it handed over.
+    The result is also None for a builder that built the block itself: it may be a third-party builder, which expects
+    engine_newPayload.
     """
     cursor, last = _cursor(block, target), block.entries[-1]
     if target is EngineTarget.BUILDER and last.from_local_builder and not last.frame.single_flashblock:
@@ -78,9 +80,9 @@ def _has_remaining(target: EngineTarget, block: BlockState) -> bool:
 
 
 def resume_builder(context: CoreContext, block: BlockState) -> None:
-    """A builder that came back goes on with the block, once all of it is promised and the builder has executed it.
+    """Let a reconnected builder resume the block once all flashblocks are committed and it has executed them.
 
-    Before that it would build other flashblocks in the place of those that are still on their way.
+    If it resumed earlier, it would build flashblocks that conflict with those still in flight.
     """
     if not block.builder_reconnected or not block.sent_to_builder or block.payload_requested or block.distrust_reason:
         return
@@ -91,7 +93,7 @@ def resume_builder(context: CoreContext, block: BlockState) -> None:
 
 
 def on_apply_result(context: CoreContext, event: ApplyResultEvent) -> None:
-    """A client answered."""
+    """Handle a client's response to an `ApplyFlashblockAction`."""
     peer, block, now = context.peer(event.target), context.blocks.get(event.payload_id), context.now
     if block is None:
         return
@@ -100,7 +102,7 @@ def on_apply_result(context: CoreContext, event: ApplyResultEvent) -> None:
     if event.status is not ApplyStatus.UNREACHABLE:
         peer.on_call_result()
     if event.index >= len(block.entries) or block.entries[event.index].frame.digest != event.digest:
-        return  # the ledger has put another flashblock there meanwhile
+        return  # a commit has replaced this flashblock in the meantime
     match event.status:
         case ApplyStatus.WORKING:
             if (
@@ -125,7 +127,7 @@ def on_apply_result(context: CoreContext, event: ApplyResultEvent) -> None:
 def on_peer_event(
     context: CoreContext, event: EngineCallFinishedEvent | ClientConnectionEvent | HeadPolledEvent
 ) -> None:
-    """What was learned about a client otherwise than by a flashblock."""
+    """Update a client's health and cursors after a connection change, a head poll or an Engine API call."""
     peer = context.peer(event.target)
     match event:
         case ClientConnectionEvent(target, up):
@@ -137,12 +139,12 @@ def on_peer_event(
                         block.builder_reconnected, block.fallback_active = True, False
         case HeadPolledEvent():
             peer.on_poll_result(event.failure)
-            if not event.failure and event.number:  # a chain that nobody has begun yet is not old
+            if not event.failure and event.number:  # a chain that is still at genesis is not stale
                 peer.on_head_age(context.now - event.timestamp_s, context.config.max_unsafe_interval_s)
         case EngineCallFinishedEvent():
             peer.on_call_result(event.failure)
             if not event.failure:
-                # A block or a head went through: a parent that was unknown may be known now.
+                # A newPayload or forkchoice update succeeded, so a previously unknown parent may now be known.
                 _reset_cursors(context, event.target, from_start=False)
 
 
@@ -162,7 +164,7 @@ def _on_invalid(context: CoreContext, event: ApplyResultEvent, block: BlockState
         block.truncate_from(event.index)
         context.record_violation(block, "invalid", event.error)
         return
-    # What a majority holds was found invalid here: this client is broken, and it must not look healthy.
+    # The client rejects a flashblock that a quorum committed. It is broken and must not be reported as healthy.
     cursor.retries_exhausted = True
     context.peer(event.target).on_call_result(f"refuses a committed flashblock: {event.error}")
     context.actions.append(IncrementCounterAction("committed_flashblock_invalid", event.target.value, event.error))
@@ -177,7 +179,7 @@ def _reset_cursors(context: CoreContext, target: EngineTarget, *, from_start: bo
 
 
 def _lacks_parent(context: CoreContext, target: EngineTarget, block: BlockState) -> bool:
-    """Whether the client is still to execute the last of the block before."""
+    """Return whether the client has yet to execute the remaining flashblocks of the parent block."""
     return any(
         before.is_committed_as(block.parent_hash) and _has_remaining(target, before) for before in context.blocks
     )

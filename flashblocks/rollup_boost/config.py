@@ -1,4 +1,4 @@
-"""What the operator chose for a rollup-boost."""
+"""Operator configuration of the rollup-boost core."""
 
 import msgspec
 
@@ -9,9 +9,13 @@ FLASHBLOCK_TIME_S_DEFAULT = 0.2
 
 
 class CoreConfig(msgspec.Struct, frozen=True):
-    """What the operator chose: commit before stream or not, mode at start, selection, staleness limit (0: none).
+    """Operator configuration of the rollup-boost core.
 
-    ``flashblock_time_s``: how often the execution client makes a flashblock where the builder does not.
+    Attributes:
+        commit_required: Whether a flashblock must be committed before it is published.
+        mode: The execution mode at startup.
+        max_unsafe_interval_s: Age at which a client's head is stale; 0 disables the check.
+        flashblock_time_s: Interval between flashblocks when the fallback EL builds them.
     """
 
     commit_required: bool = True

@@ -1,4 +1,4 @@
-"""What all parts of the core look at and write to: the rules in force, the peers, the blocks, the decisions so far."""
+"""Mutable state shared by all parts of the rollup-boost core: configuration, peers, blocks and pending actions."""
 
 from dataclasses import dataclass, field
 
@@ -12,7 +12,7 @@ from flashblocks.rollup_boost.selection import ExecutionMode, allows_streaming
 
 @dataclass(slots=True)
 class CoreContext:
-    """The core's state outside its parts; ``now`` is the time of the fact being dealt with (seconds)."""
+    """Shared state of the rollup-boost core. `now` is the time of the current event, in seconds."""
 
     config: CoreConfig
     mode: ExecutionMode
@@ -20,26 +20,27 @@ class CoreContext:
     builder: PeerHealth = field(default_factory=PeerHealth)
     blocks: BlockRegistry = field(default_factory=BlockRegistry)
     leading: bool = False
-    leadership_known: bool = False  # the conductor is there and has said whether we lead
-    conductor_absent_since_s: float | None = (
-        None  # since when it is not there: since the first fact, or since its link closed
-    )
+    leadership_known: bool = False  # the conductor is connected and has reported whether this group leads
+    conductor_absent_since_s: float | None = None  # time of the first event, or of the conductor's last disconnect
     epoch: int = 0
     now: float = 0.0
-    must_resend_health: bool = False  # the conductor is told again, although nothing has changed
-    builder_last_seen_s: float = 0.0  # when the builder's last flashblock came, or this group began to lead
+    must_resend_health: bool = False  # send the health to the conductor even if it is unchanged
+    builder_last_seen_s: float = 0.0  # time of the builder's latest flashblock, or of becoming the leader
     actions: list[Action] = field(default_factory=list)
 
     def peer(self, target: EngineTarget) -> PeerHealth:
-        """What is known of this client."""
+        """Return the health record of an execution client."""
         return self.fallback_el if target is EngineTarget.FALLBACK_EL else self.builder
 
     def count(self, metric: str, reason: str = "", detail: str = "") -> None:
-        """Count an event."""
+        """Emit an action that increments the counter `metric`."""
         self.actions.append(IncrementCounterAction(metric, reason, detail))
 
     def record_violation(self, block: BlockState | None, reason: str, detail: str) -> None:
-        """The builder did something wrong: count it, show it, and end its part in this block."""
+        """Count a builder violation and mark the builder unhealthy.
+
+        The builder's further flashblocks for this block are ignored, unless the violation is only a malformed message.
+        """
         self.count("extend_payload_errors", reason, detail)
         self.builder.record_violation(block.payload_id if block else b"", f"{reason}: {detail}", self.now)
         if block is not None and reason != "garbage":
@@ -47,7 +48,7 @@ class CoreContext:
             block.out_of_order.clear()
 
     def may_submit(self, block: BlockState) -> bool:
-        """Whether flashblocks of this block may be promised to anybody."""
+        """Return whether this block's flashblocks may be submitted for commit or published."""
         if not (allows_streaming(self.mode) and allows_streaming(block.mode)) or block.done:
             return False
         return not self.config.commit_required or (self.leading and not block.submissions_paused)

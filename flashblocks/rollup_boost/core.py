@@ -1,12 +1,13 @@
-"""rollup-boost's core: one door, facts in, decisions out.
+"""The rollup-boost state machine: `step` takes an event and returns actions.
 
-A flashblock of the builder is inspected, executed by the execution client, offered to the conductor, and, once the
-ledger has committed it, promised.  getPayload answers what is promised, whatever has happened to the builder, the mode
-or the rest of the block: nothing is added to it silently and it is never replaced.  Committed flashblocks of another
-leader take the same way from the middle on, so that both execution clients here stand where the chain stands.  Where
-the builder makes none, the execution client does (`standing_in`).
+A flashblock from the builder is checked, executed by the fallback EL, submitted to the conductor and then committed to
+the Raft log. getPayload returns exactly the committed flashblocks, regardless of what happens to the builder, the
+execution mode or the rest of the block. Flashblocks committed by another leader are applied to both local execution
+clients, which keeps them in sync with the chain. If the builder produces no flashblocks, the fallback EL builds them
+(`fallback_building`).
 
-Every fact ends in ``_advance``, which looks at all blocks and does whatever has become possible (level-triggered).
+Every event ends in `_advance`, which scans all blocks and emits the actions that have become possible
+(level-triggered).
 """
 
 from flashblocks.rollup_boost import client_sync, fallback_building
@@ -61,7 +62,7 @@ TARGETS = tuple(EngineTarget)
 
 
 class RollupBoostCore:
-    """See the module's docstring."""
+    """Sans-I/O state machine of one rollup-boost: validates, submits and publishes flashblocks and serves getPayload."""
 
     def __init__(self, config: CoreConfig) -> None:
         self.context = CoreContext(config, config.mode)
@@ -71,46 +72,49 @@ class RollupBoostCore:
         self._early_flashblocks: list[tuple[FlashblockFrame, Flashblock]] = []
         self._rewind_epoch = self._era = 0
         self.story = Story(self, _event_size_bytes)
-        """Its last facts and decisions."""
+        """Recent events and actions, recorded for incident reports."""
 
     @property
     def mode(self) -> ExecutionMode:
-        """What the builder is used for."""
+        """The current execution mode, which determines how the builder is used."""
         return self.context.mode
 
     @property
     def leading(self) -> bool:
-        """Whether this group leads."""
+        """Whether this group is the leader."""
         return self.context.leading
 
     @property
     def epoch(self) -> int:
-        """The epoch of the last word about leadership."""
+        """The leader epoch that the conductor last reported."""
         return self.context.epoch
 
     @property
     def blocks(self) -> BlockRegistry:
-        """The blocks that are known."""
+        """The registry of recent blocks."""
         return self.context.blocks
 
     def peer(self, target: EngineTarget) -> PeerHealth:
-        """What is known of a client."""
+        """Return the health record of an execution client."""
         return self.context.peer(target)
 
     def block(self, client_id: bytes) -> BlockState | None:
-        """The block that a client or we ourselves know by this payload id."""
+        """Return the block with this payload id, which may be a client's id or the locally computed one."""
         return self.blocks.find(client_id)
 
     def has_executed(self, target: EngineTarget, block_hash: bytes) -> bool | None:
-        """Whether a client has all of the committed block of this hash; None where it will not have it from here.
+        """Return whether a client has executed all flashblocks of the committed block with this hash.
 
-        Such a block is part of its chain with the next forkchoice update: nobody need hand it over once more.
+        Such a block joins the client's chain with the next forkchoice update and needs no engine_newPayload.
+
+        Returns:
+            True if it has, False if it is still executing them, None if it will not get the block as flashblocks.
         """
         block = next((each for each in self.blocks if each.is_committed_as(block_hash)), None)
         return None if block is None else client_sync.has_executed(self.context, target, block)
 
     def single_flashblock_block(self, block_hash: bytes) -> BlockState | None:
-        """The committed block of this hash, if it came as a single flashblock and the execution client has it."""
+        """Return the committed single-flashblock block with this hash, if the fallback EL has executed it."""
         for block in self.blocks:
             if block.fallback_cursor.next_index == block.committed_count == len(block.entries) == 1:
                 entry = block.entries[0]
@@ -119,7 +123,7 @@ class RollupBoostCore:
         return None
 
     def step(self, event: Event, now: float) -> list[Action]:
-        """Take in one fact at this time (seconds) and say what to do, in order."""
+        """Process one event at time `now` (seconds) and return the actions to execute, in order."""
         if self.story.is_full:
             self.story.start_segment()
         context = self.context
@@ -167,16 +171,16 @@ class RollupBoostCore:
         return context.actions
 
     def check(self) -> None:
-        """Assert what must hold between any two steps."""
+        """Assert the invariants that hold between steps."""
         self.blocks.check()
         assert len(self._early_flashblocks) <= EARLY_FRAMES_MAX
 
-    # Blocks and their ids
+    # Forkchoice updates and payload ids
 
     def _on_forkchoice_updated(self, event: ForkchoiceUpdatedEvent) -> None:
         context, blocks = self.context, self.blocks
         if event.attributes is None:
-            # Where blocks share a second the leader's next update, with attributes, tells the builder of this head.
+            # With 200 ms blocks, the leader's next update (with attributes) gives the builder this head anyway.
             next_update_imminent = self.leading and self.single_flashblock_block(event.head) is not None
             to_builder = self.mode is not ExecutionMode.DISABLED and not next_update_imminent
             context.actions.append(ForwardForkchoiceAction(event.token, to_builder))
@@ -191,10 +195,10 @@ class RollupBoostCore:
         blocks.current_id = event.payload_id
         block = blocks.open(event.payload_id, event.head, self.mode, context.now)
         if block.attributes is None:
-            # Later updates with the same attributes change nothing: the block goes on (upstream resets it).
+            # A repeated update with the same attributes does not reset the block, unlike upstream.
             block.attributes, block.mode = event.attributes, self.mode
             block.opened_s = block.last_flashblock_s = context.now
-            block.decode()  # of a block that another leader began
+            block.decode()  # flashblocks that a previous leader committed
             self._early_flashblocks.clear()
         block.sent_to_builder = block.sent_to_builder or to_builder
         context.actions.append(ForwardForkchoiceAction(event.token, to_builder, event.attributes, event.payload_id))
@@ -216,7 +220,7 @@ class RollupBoostCore:
             else:
                 self.context.count("pending_flashblocks_dropped", "payload_id", f"0x{frame.payload_id.hex()}")
 
-    # The builder's flashblocks
+    # Flashblocks from the builder
 
     def _on_flashblock(self, frame: FlashblockFrame, flashblock: Flashblock) -> None:
         context = self.context
@@ -256,7 +260,7 @@ class RollupBoostCore:
         else:
             self.context.count("current_payload_id_mismatch", "payload_id", f"0x{frame.payload_id.hex()}")
 
-    # What the conductor says
+    # Events from the conductor
 
     def _on_committed(self, frame: FlashblockFrame) -> None:
         context, blocks = self.context, self.blocks
@@ -272,10 +276,10 @@ class RollupBoostCore:
         blocks.supersede_current(block)
         block.submissions_paused = False
         if block.attributes is not None:
-            block.decode()  # it may be asked for here; a mere follower need not
+            block.decode()  # getPayload may be called for it here; a plain follower need not decode
         current = blocks.current_block
         if not block.done and (current is None or current.done):
-            # Restarted in the middle of a led block there was no forkchoice update here: the ledger tells what is open.
+            # After a restart mid-block there was no local forkchoice update, so the commit identifies the open block.
             blocks.current_id = block.payload_id
         self._stream(frame)
 
@@ -297,7 +301,7 @@ class RollupBoostCore:
                 block.done = True
 
     def _on_rewind(self, event: RewindEvent) -> None:
-        """Nothing of an earlier era is offered or executed any more; what comes next is streamed, however low."""
+        """Stop submitting and executing blocks of earlier eras, and allow publishing from the rewound height again."""
         if event.epoch <= self._rewind_epoch:
             return
         self._rewind_epoch, self._era = event.epoch, event.era
@@ -307,7 +311,8 @@ class RollupBoostCore:
             block.done = block.done or block.rewound
 
     def _on_leadership(self, epoch: int, leading: bool, *, known: bool) -> None:
-        # Whatever was on offer over the old link or epoch may be lost: it is offered again (the ledger knows repeats).
+        # Submissions on the old connection or epoch may be lost, so they are repeated. The state machine accepts
+        # duplicates.
         context = self.context
         if context.leadership_known and not known:
             context.conductor_absent_since_s = context.now
@@ -318,7 +323,7 @@ class RollupBoostCore:
             block.submissions_paused = False
             block.reset_submissions()
 
-    # What has become possible
+    # Level-triggered progress
 
     def _advance(self) -> None:
         context = self.context
@@ -346,7 +351,7 @@ class RollupBoostCore:
             context.actions.append(ScheduleTickAction(min(times)))
 
     def _submit_validated(self, block: BlockState) -> None:
-        """Offer what is judged; where no commit is required, promise it at once."""
+        """Submit validated flashblocks to the conductor, or publish them directly if commits are not required."""
         current = block.payload_id == self.blocks.current_id
         if (
             (block.payload_requested and not block.uses_fallback_payload)
@@ -368,7 +373,7 @@ class RollupBoostCore:
 
 
 def _event_size_bytes(event: Event) -> int:
-    """How many bytes of flashblocks, and of what was found in them, a fact holds on to."""
+    """Return the bytes of flashblock body or execution result that an event keeps in memory."""
     if isinstance(event, ApplyResultEvent):
         return len(event.execution_result)
     frame = (

@@ -1,7 +1,7 @@
-"""What rollup-boost's core is told, and what it decides: the types of its one door.
+"""Events that the rollup-boost core consumes.
 
-``payload_id`` is always our own (computed from head and attributes) where a block is meant; ``token`` names a waiting
-caller of the shell.  Times are seconds.
+`payload_id` is always the id computed locally from the head and the attributes. `token` identifies a pending request in
+the actor. Times are in seconds.
 """
 
 import enum
@@ -16,16 +16,17 @@ from flashblocks.wire.frames import FlashblockFrame
 
 
 class EngineTarget(enum.Enum):
-    """The two execution clients behind us."""
+    """One of the two execution clients behind rollup-boost."""
 
     FALLBACK_EL = "l2"
     BUILDER = "builder"
 
 
 class ApplyStatus(enum.Enum):
-    """What an execution client said to a flashblock; UNREACHABLE when it said nothing.
+    """An execution client's response to a flashblock.
 
-    WORKING: it is still at it. Asked again, it goes on, and answers with the verdict when it has one.
+    UNREACHABLE means that there was no response. WORKING means that execution is still in progress; a repeated request
+    continues it and returns the result when it is ready.
     """
 
     WORKING = "WORKING"
@@ -38,7 +39,7 @@ class ApplyStatus(enum.Enum):
 
 
 class ForkchoiceUpdatedEvent(msgspec.Struct, frozen=True):
-    """engine_forkchoiceUpdated arrived; ``payload_id`` is ours for these attributes, empty without any."""
+    """op-node called engine_forkchoiceUpdated. `payload_id` is computed locally, and is empty without attributes."""
 
     token: int
     head: bytes
@@ -47,7 +48,7 @@ class ForkchoiceUpdatedEvent(msgspec.Struct, frozen=True):
 
 
 class PayloadIdReceivedEvent(msgspec.Struct, frozen=True):
-    """A client answered a forkchoice update with attributes by its own id for the payload, or by none."""
+    """A client responded to a forkchoice update with attributes. `client_id` is its payload id, if it gave one."""
 
     target: EngineTarget
     payload_id: bytes
@@ -55,21 +56,21 @@ class PayloadIdReceivedEvent(msgspec.Struct, frozen=True):
 
 
 class EngineCallFinishedEvent(msgspec.Struct, frozen=True):
-    """A forkchoice update or newPayload to a client ended; empty ``failure`` means it succeeded."""
+    """A forkchoiceUpdated or newPayload call to a client finished. An empty `failure` means success."""
 
     target: EngineTarget
     failure: str = ""
 
 
 class ClientConnectionEvent(msgspec.Struct, frozen=True):
-    """A client's lifeline opened or closed."""
+    """The connection that monitors a client's liveness opened or closed."""
 
     target: EngineTarget
     up: bool
 
 
 class HeadPolledEvent(msgspec.Struct, frozen=True):
-    """The periodic look at a client's head; empty ``failure`` means it answered."""
+    """The periodic poll of a client's head finished. An empty `failure` means success."""
 
     target: EngineTarget
     timestamp_s: int = 0
@@ -85,17 +86,17 @@ class FlashblockReceivedEvent(msgspec.Struct, frozen=True):
 
 
 class MalformedMessageEvent(msgspec.Struct, frozen=True):
-    """The builder sent something that is not a flashblock."""
+    """The builder sent a message that is not a flashblock."""
 
     detail: str
 
 
 class BuilderBusyEvent(msgspec.Struct, frozen=True):
-    """The builder says that its next flashblock needs longer; it goes on saying so as long as that lasts."""
+    """Heartbeat from the builder: its next flashblock is slow. Repeated until the flashblock is ready."""
 
 
 class ApplyResultEvent(msgspec.Struct, frozen=True):
-    """A client's answer to ``Apply``."""
+    """A client's response to an `ApplyFlashblockAction`."""
 
     target: EngineTarget
     payload_id: bytes
@@ -104,13 +105,14 @@ class ApplyResultEvent(msgspec.Struct, frozen=True):
     status: ApplyStatus
     expected_index: int = 0
     error: str = ""
-    execution_result: bytes = b""  # by executing a committed one
+    execution_result: bytes = b""  # from executing a committed flashblock
 
 
 class FallbackBuildResultEvent(msgspec.Struct, frozen=True):
-    """The execution client's answer to ``StandIn``; ``frame`` is None where it could not, and ``error`` says why.
+    """The fallback EL's response to a `BuildFallbackFlashblockAction`.
 
-    ``working``: it is still at it, and to be asked again.
+    On failure `frame` is None and `error` gives the reason. `in_progress` means that the build is still running and the
+    request must be repeated.
     """
 
     payload_id: bytes
@@ -122,13 +124,13 @@ class FallbackBuildResultEvent(msgspec.Struct, frozen=True):
 
 
 class FlashblockCommittedEvent(msgspec.Struct, frozen=True):
-    """The ledger holds this flashblock."""
+    """The conductor committed this flashblock to the Raft log."""
 
     frame: FlashblockFrame
 
 
 class FlashblockRejectedEvent(msgspec.Struct, frozen=True):
-    """The ledger did not take an offered flashblock."""
+    """The conductor rejected a submitted flashblock."""
 
     payload_id: bytes
     index: int
@@ -136,13 +138,13 @@ class FlashblockRejectedEvent(msgspec.Struct, frozen=True):
 
 
 class BlockSealedEvent(msgspec.Struct, frozen=True):
-    """The block of this number is sealed."""
+    """The conductor sealed block `number`."""
 
     number: int
 
 
 class RewindEvent(msgspec.Struct, frozen=True):
-    """The ledger withdrew what came after this block, once per epoch; payloads are begun in another era now."""
+    """The chain was rewound to block `number`, and new payloads use `era`. Applied once per leader epoch."""
 
     epoch: int
     number: int
@@ -150,27 +152,27 @@ class RewindEvent(msgspec.Struct, frozen=True):
 
 
 class LeadershipEvent(msgspec.Struct, frozen=True):
-    """The conductor says whether this group leads; also sent whenever its link comes up."""
+    """The conductor reported whether this group is the leader. Also sent whenever the conductor connects."""
 
     epoch: int
     leading: bool
 
 
 class ConductorDisconnectedEvent(msgspec.Struct, frozen=True):
-    """The conductor's link closed."""
+    """The connection to the conductor closed."""
 
 
 class GetPayloadEvent(msgspec.Struct, frozen=True):
-    """engine_getPayload arrived, with the id that the execution client gave out."""
+    """op-node called engine_getPayload with the payload id that the fallback EL returned."""
 
     token: int
     client_id: bytes
 
 
 class ClientPayloadsEvent(msgspec.Struct, frozen=True):
-    """The answer to ``AskForBlocks``: complete blocks of the clients, None where there is none.
+    """The response to a `FetchClientPayloadsAction`: each client's own payload, or None if it has none.
 
-    ``l2_flashblocks`` is the execution client's block as flashblocks, empty where it cannot give them.
+    `l2_flashblocks` is the fallback EL's payload as flashblocks; it is empty if the client cannot provide them.
     """
 
     token: int
@@ -187,7 +189,7 @@ class ExecutionModeSetEvent(msgspec.Struct, frozen=True):
 
 
 class TickEvent(msgspec.Struct, frozen=True):
-    """The time asked for by ``WakeAt`` has come."""
+    """The time requested by a `ScheduleTickAction` has been reached."""
 
 
 Event = (
@@ -215,9 +217,9 @@ Event = (
 
 
 class ForwardForkchoiceAction(msgspec.Struct, frozen=True):
-    """Send the forkchoice update to the execution client, and to the builder if so said.
+    """Forward the forkchoice update to the fallback EL, and also to the builder if `to_builder` is set.
 
-    ``attributes`` go along, under ``payload_id``; they need not be those that came.
+    `attributes` and `payload_id` are the ones to use; they may differ from those that op-node sent.
     """
 
     token: int
@@ -227,7 +229,10 @@ class ForwardForkchoiceAction(msgspec.Struct, frozen=True):
 
 
 class ApplyFlashblockAction(msgspec.Struct, frozen=True):
-    """Have a client execute a flashblock and answer with ``Applied``; ``found`` is what the other one found in it."""
+    """Have a client execute a flashblock. The result is an `ApplyResultEvent`.
+
+    `execution_result` is the fallback EL's result, which the builder can reuse.
+    """
 
     target: EngineTarget
     payload_id: bytes
@@ -236,38 +241,39 @@ class ApplyFlashblockAction(msgspec.Struct, frozen=True):
 
 
 class BuildFallbackFlashblockAction(msgspec.Struct, frozen=True):
-    """Have the execution client make this flashblock of the block, from its pool, and answer with ``StoodIn``."""
+    """Have the fallback EL build this flashblock from its pool. The result is a `FallbackBuildResultEvent`."""
 
     payload_id: bytes
     index: int
 
 
 class SubmitFlashblockAction(msgspec.Struct, frozen=True):
-    """Hand a judged flashblock to the conductor for commit."""
+    """Submit a validated flashblock to the conductor to be committed."""
 
     frame: FlashblockFrame
 
 
 class PublishFlashblockAction(msgspec.Struct, frozen=True):
-    """Give a promised flashblock to the public subscribers."""
+    """Publish a committed flashblock to the public subscribers."""
 
     frame: FlashblockFrame
 
 
 class RequestResendAction(msgspec.Struct, frozen=True):
-    """Connect to the builder anew: it greets with the open block's flashblocks, the missing one among them."""
+    """Reconnect to the builder, which then resends the open block's flashblocks, including the missing one."""
 
 
 class ResumeBuilderAction(msgspec.Struct, frozen=True):
-    """Send the builder this block's forkchoice update once more: it came back and stands where the block stands."""
+    """Repeat this block's forkchoice update to a builder that has reconnected and caught up."""
 
     payload_id: bytes
 
 
 class FetchClientPayloadsAction(msgspec.Struct, frozen=True):
-    """Ask the execution client (and the builder) for their own blocks and answer with ``BlocksOffered``.
+    """Fetch the payloads of the fallback EL and the builder. The result is a `ClientPayloadsEvent`.
 
-    ``flashblocks``: ask for the execution client's block as flashblocks too.
+    The builder is queried only if `builder_id` is set. With `flashblocks`, the fallback EL's payload is also fetched as
+    flashblocks.
     """
 
     token: int
@@ -277,7 +283,7 @@ class FetchClientPayloadsAction(msgspec.Struct, frozen=True):
 
 
 class ReturnEnvelopeAction(msgspec.Struct, frozen=True):
-    """Answer getPayload with the block of the promised flashblocks."""
+    """Respond to getPayload with the block assembled from the committed flashblocks."""
 
     token: int
     envelope: Envelope
@@ -285,26 +291,26 @@ class ReturnEnvelopeAction(msgspec.Struct, frozen=True):
 
 
 class ReturnClientPayloadAction(msgspec.Struct, frozen=True):
-    """Answer getPayload with the block got from this client; None: there is none."""
+    """Respond to getPayload with the payload fetched from `source`, or with an error if `source` is None."""
 
     token: int
     source: PayloadSource | None
 
 
 class StopBuilderJobAction(msgspec.Struct, frozen=True):
-    """Tell the builder, by getPayload, that its block is closed."""
+    """Call getPayload on the builder, so that it stops building the block."""
 
     builder_id: bytes
 
 
 class SetHealthAction(msgspec.Struct, frozen=True):
-    """The health changed."""
+    """Report the current health to the conductor."""
 
     health: Health
 
 
 class IncrementCounterAction(msgspec.Struct, frozen=True):
-    """Count an event under the metric's name; ``detail`` is for the log."""
+    """Increment the counter `metric`. `detail` is only logged."""
 
     metric: str
     reason: str = ""
@@ -313,7 +319,7 @@ class IncrementCounterAction(msgspec.Struct, frozen=True):
 
 
 class ScheduleTickAction(msgspec.Struct, frozen=True):
-    """Call ``step`` with a Tick at this time; replaces an earlier request."""
+    """Deliver a `TickEvent` at this time, replacing any previously scheduled tick."""
 
     at_s: float
 

@@ -1,9 +1,9 @@
-"""When the execution client makes the flashblocks, in the builder's place.
+"""Fallback building: decide when the fallback EL builds flashblocks in place of the builder.
 
-The builder may be dead, hang, or have been caught lying in the middle of a block.  The block then goes on from its last
-good prefix: the execution client, which has executed all of it, makes one flashblock after another from its own pool.
-They take the way of all flashblocks – offered, committed, streamed – so the stream has no hole, and what getPayload is
-asked for at the end is in memory.  As soon as the builder gets a flashblock in, it has its place back.
+The builder may die, hang or produce an invalid flashblock in the middle of a block. The fallback EL has executed the
+valid prefix and continues from it with transactions from its own pool. Its flashblocks are submitted, committed and
+published like any others, so the stream has no gap and the payload is in memory when getPayload is called. The builder
+takes over again as soon as one of its flashblocks is accepted.
 """
 
 import math
@@ -13,18 +13,19 @@ from flashblocks.rollup_boost.context import CoreContext
 from flashblocks.rollup_boost.events import BuildFallbackFlashblockAction, FallbackBuildResultEvent
 from flashblocks.rollup_boost.slow_flashblocks import record_heartbeat
 
-BUILDER_TIMEOUT_INTERVALS = 3  # a builder that is connected and not accused of anything may be this late
+BUILDER_TIMEOUT_INTERVALS = 3  # flashblock intervals by which a connected builder without violations may be late
 BUILD_CUTOFF_S = (
-    0.110  # nothing is begun later than this before the timestamp, as the builder's own default offset has it
+    0.110  # no build starts closer than this to the block's timestamp; matches the builder's default offset
 )
 FAILURES_MAX = 3
 RETRY_S = 0.1
 LATENESS_S_MAX = 0.03
-MIN_GAP_DIVISOR = 4  # the first one after another's comes at least a quarter of the interval later
+# The next fallback flashblock comes at least a quarter of an interval after the previous flashblock.
+MIN_GAP_DIVISOR = 4
 
 
 def request_if_due(context: CoreContext, block: BlockState) -> float | None:
-    """Ask for the next flashblock if it is time; when to look again, or None."""
+    """Request the next flashblock from the fallback EL if it is due. Return the next wake-up time, or None."""
     at_s = next_build_time_s(context, block)
     if at_s is None or context.now < at_s:
         return at_s
@@ -36,7 +37,7 @@ def request_if_due(context: CoreContext, block: BlockState) -> float | None:
 
 
 def next_build_time_s(context: CoreContext, block: BlockState) -> float | None:
-    """When the execution client shall make the block's next flashblock as things stand; None: it shall not."""
+    """Return when the fallback EL should build the block's next flashblock, or None if it should not."""
     if not _may_build(context, block) or not _is_fallback_in_sync(block):
         return None
     assert block.attributes is not None
@@ -45,7 +46,8 @@ def next_build_time_s(context: CoreContext, block: BlockState) -> float | None:
     last_s = block.attributes.time_s - BUILD_CUTOFF_S
     interval_s = context.config.flashblock_time_s
     if block.is_single_flashblock:
-        # Its one flashblock comes at the end; where the builder is merely late, getPayload asks for another.
+        # The only flashblock is built at the end of the slot. If the builder is merely late, getPayload fetches the
+        # fallback payload instead.
         if block.entries or not _is_builder_unavailable(context, block):
             return None
         at_s = last_s
@@ -54,7 +56,7 @@ def next_build_time_s(context: CoreContext, block: BlockState) -> float | None:
     elif not block.entries:
         at_s = block.opened_s
     else:
-        # At the times at which a builder publishes: a whole number of intervals before the last one.
+        # Keep the builder's cadence: a whole number of intervals before the last flashblock.
         earliest_s = block.last_flashblock_s + interval_s / MIN_GAP_DIVISOR
         at_s = last_s - math.floor((last_s - earliest_s) / interval_s) * interval_s
     at_s = max(at_s, block.fallback_not_before_s)
@@ -63,7 +65,7 @@ def next_build_time_s(context: CoreContext, block: BlockState) -> float | None:
 
 
 def on_build_result(context: CoreContext, event: FallbackBuildResultEvent) -> None:
-    """Take what the execution client made, unless somebody else's flashblock has come in between."""
+    """Append the flashblock that the fallback EL built, unless another one has arrived in the meantime."""
     block = context.blocks.get(event.payload_id)
     if block is None or block.fallback_requested_index != event.index:
         return
@@ -100,13 +102,13 @@ def _may_build(context: CoreContext, block: BlockState) -> bool:
         or block.fallback_failures > FAILURES_MAX
     ):
         return False
-    # Without a ledger a builder may have nothing but a whole block to offer, at the end.
+    # Without commits, the builder may legitimately stream nothing and deliver only a complete payload.
     is_current = context.config.commit_required and block.payload_id == context.blocks.current_id
     return is_current and context.fallback_el.connected is not False and context.may_submit(block)
 
 
 def _is_fallback_in_sync(block: BlockState) -> bool:
-    """Whether the execution client has executed all there is."""
+    """Return whether the fallback EL has executed all flashblocks of the block."""
     validated = not block.entries or block.entries[-1].stage is not FlashblockStage.RECEIVED
     return (
         validated
@@ -116,6 +118,6 @@ def _is_fallback_in_sync(block: BlockState) -> bool:
 
 
 def _is_builder_unavailable(context: CoreContext, block: BlockState) -> bool:
-    """Whether nothing is to be expected of the builder in this block."""
+    """Return whether no more flashblocks are expected from the builder for this block."""
     gone = context.builder.connected is False or not block.sent_to_builder
     return bool(block.distrust_reason) or gone or block.fallback_active

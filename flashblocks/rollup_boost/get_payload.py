@@ -1,4 +1,4 @@
-"""What getPayload is answered: the promised prefix, and only where nothing is promised a client's own block."""
+"""Handling of engine_getPayload: return the committed flashblocks, or a client's payload if none is committed."""
 
 import msgspec
 
@@ -16,17 +16,20 @@ from flashblocks.rollup_boost.selection import PayloadSource, allows_streaming, 
 from flashblocks.rollup_boost.slow_flashblocks import get_payload_deadline_s
 
 CONDUCTOR_WAIT_S_MAX = 0.2
-CONDUCTOR_ABSENCE_S_MAX = 5.0  # a conductor that is away for longer will not come in the next moment either
+CONDUCTOR_ABSENCE_S_MAX = 5.0  # a conductor that has been absent for longer is unlikely to connect in time
 COMMIT_WAIT_S_MAX = 0.5
-"""How long for flashblocks on their way to the ledger, which takes no seal without them: a payload that lacks one is
-refused, and upstream's op-node then pauses for a second before it asks again."""
+"""How long getPayload waits for submitted flashblocks to commit.
+
+A payload that lacks a committed flashblock cannot be sealed, and after such a rejection upstream's op-node pauses for a
+second before it retries.
+"""
 BUILDER_SILENCE_TIMEOUT_S = 0.5
 BUILDER_LATE_S_MAX = 0.2
-"""How long for the only flashblock of a block that is made whole: without it the execution client's block is taken."""
+"""How long getPayload waits for the flashblock of a single-flashblock block before using the fallback EL's block."""
 
 
 class WaitingRequest(msgspec.Struct, frozen=True):
-    """A caller of getPayload, and until when an outstanding offer may keep it waiting (seconds)."""
+    """A getPayload request that waits, until `deadline_s` at most, for a commit, the conductor or the builder."""
 
     token: int
     client_id: bytes
@@ -35,7 +38,7 @@ class WaitingRequest(msgspec.Struct, frozen=True):
 
 
 class GetPayloadHandler:
-    """The callers of getPayload who have no answer yet."""
+    """Tracks pending getPayload requests and decides when and with which payload to respond."""
 
     def __init__(self, context: CoreContext) -> None:
         self._context = context
@@ -43,7 +46,7 @@ class GetPayloadHandler:
         self._postponed: list[GetPayloadEvent] = []
 
     def on_get_payload(self, event: GetPayloadEvent) -> None:
-        """getPayload came; it closes the block, once a flashblock that takes long is in it."""
+        """Handle a getPayload request: close the block, but first wait for a slow flashblock that is in progress."""
         context = self._context
         block, now = context.blocks.find(event.client_id), context.now
         if block is None:
@@ -60,7 +63,7 @@ class GetPayloadHandler:
         self._waiting.append(WaitingRequest(event.token, event.client_id, block.payload_id, until_s))
 
     def _close_block(self, block: BlockState) -> None:
-        """What the builder makes from now on is not part of the block any more."""
+        """Close the block, so that later flashblocks from the builder are not included."""
         if block.payload_requested:
             return
         block.payload_requested = True
@@ -70,10 +73,10 @@ class GetPayloadHandler:
             self._context.actions.append(StopBuilderJobAction(blocks.builder_id(block.payload_id) or block.payload_id))
 
     def on_client_payloads(self, event: ClientPayloadsEvent) -> None:
-        """The clients' own blocks are here."""
+        """Select the response once the clients have returned their own payloads."""
         context = self._context
         block = context.blocks.find(event.client_id)
-        # Asked again here: a flashblock may have been committed while the clients were asked for their blocks.
+        # Check again: a flashblock may have been committed while the clients' payloads were being fetched.
         committed = block is not None and block.committed_count > 0
         mode = context.mode if block is None else block.mode
         source = select_payload_source(committed, mode, context.config.policy, event.builder, event.l2)
@@ -81,7 +84,8 @@ class GetPayloadHandler:
             self._respond(event.token, block)
             return
         if source is PayloadSource.L2 and block is not None and event.l2_flashblocks and self._may_stream_l2(block):
-            # A block without flashblocks would be a hole in the stream: the fallback block takes their way as well.
+            # A block without flashblocks would leave a gap in the stream, so the fallback block is committed and
+            # published as flashblocks too.
             block.replace_with_fallback_payload(event.l2_flashblocks)
             until_s = context.now + COMMIT_WAIT_S_MAX
             self._waiting.append(WaitingRequest(event.token, event.client_id, block.payload_id, until_s))
@@ -93,7 +97,7 @@ class GetPayloadHandler:
         context.actions.append(ReturnClientPayloadAction(event.token, source))
 
     def respond_to_ready(self) -> float | None:
-        """Answer everybody who need not wait longer; when to look again, or None."""
+        """Respond to every request that need not wait any longer. Return the next wake-up time, or None."""
         postponed, self._postponed = self._postponed, []
         for event in postponed:
             self.on_get_payload(event)
@@ -131,7 +135,7 @@ class GetPayloadHandler:
         return self._awaits_commit(block) or self._awaits_conductor(block) or self._awaits_builder(block)
 
     def _awaits_builder(self, block: BlockState) -> bool:
-        """Whether the only flashblock of a whole block is still on its way, or being judged."""
+        """Return whether the flashblock of a single-flashblock block is still being built or validated."""
         if (
             not block.is_single_flashblock
             or block.payload_requested
@@ -149,9 +153,9 @@ class GetPayloadHandler:
         return (builder_available or bool(block.entries)) and self._context.may_submit(block)
 
     def _awaits_conductor(self, block: BlockState) -> bool:
-        """Whether all that is missing is the conductor's word that we lead: its link is about to come up.
+        """Return whether to wait for the conductor, which is about to connect, to confirm our leadership.
 
-        A block answered without it would be a hole in the stream, for none of its flashblocks could be offered.
+        Without that confirmation no flashblock can be submitted, so responding now would leave a gap in the stream.
         """
         context = self._context
         away_s = context.now - (context.conductor_absent_since_s or context.now)
@@ -164,7 +168,7 @@ class GetPayloadHandler:
         return self._context.config.commit_required and self._context.leading and block.has_pending_submission
 
     def _assess_builder(self, block: BlockState) -> None:
-        """At the end of its block: say so if the builder was silent or left a hole."""
+        """At the end of a block, record a violation if the builder was silent or skipped an index."""
         since_s = self._context.builder_last_seen_s if block.is_single_flashblock else block.opened_s
         waited_s = self._context.now - since_s
         opened_here = block.attributes is not None
@@ -185,14 +189,17 @@ class GetPayloadHandler:
             self._context.builder.record_clean_block(block.payload_id)
 
     def _builder_payload_id(self, block: BlockState) -> bytes | None:
-        """The builder's id under which its complete block may be asked for: only where nothing is ever committed."""
+        """Return the id under which to fetch the builder's payload, or None.
+
+        Only used when commits are not required.
+        """
         committed = self._context.config.commit_required
         if committed or block.committed_count or not block.builder_confirmed or block.distrust_reason:
             return None
         return self._context.blocks.builder_id(block.payload_id)
 
     def _may_stream_l2(self, block: BlockState) -> bool:
-        """Whether the execution client's own block may be offered as flashblocks; once per block."""
+        """Return whether the fallback EL's payload may be submitted as flashblocks. This happens once per block."""
         if (
             block.attributes is None
             or block.attributes.no_tx_pool

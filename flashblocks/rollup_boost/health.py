@@ -1,9 +1,10 @@
-"""What /healthz answers: 200 healthy, 206 blocks without a builder, 503 no blocks.
+"""The /healthz status: 200 if healthy, 206 if blocks are built without the builder, 503 if no blocks can be built.
 
-A peer is known by three signs: its lifeline (closed at once when the process dies), the outcome of the last call, and
-the age of its head.  The builder has a fourth: a flashblock that was refused.  It is forgiven after a whole later block
-without offence – not by the next good flashblock, or a builder that lies in every block would look healthy in between –
-or after a while, for a group that was relieved of the lead is not asked for blocks in which to prove itself.
+A client's health has three inputs: its lifeline connection (which closes as soon as the process dies), the result of
+the last call, and the age of its head. The builder has a fourth: a violation, such as a rejected flashblock. A
+violation is cleared by a later block without violations. One good flashblock is not enough, or a builder that
+misbehaves in every block would look healthy in between. A violation also expires, because a group that has lost
+leadership builds no blocks with which to clear it.
 """
 
 from dataclasses import dataclass
@@ -20,7 +21,7 @@ STATUS_TEXTS = {HEALTHY: "OK", PARTIAL: "Partial Content", UNAVAILABLE: "Service
 
 
 class Health(msgspec.Struct, frozen=True):
-    """A status of /healthz and the reason for it. `silent`: of the block being built there will be no flashblocks."""
+    """A /healthz status and its reason. `stream_idle` means that no flashblocks are expected at the moment."""
 
     status: int
     detail: str
@@ -29,7 +30,7 @@ class Health(msgspec.Struct, frozen=True):
 
 @dataclass(slots=True)
 class PeerHealth:
-    """What is known of the execution client or of the builder; empty texts mean nothing is wrong."""
+    """Health inputs for the fallback EL or the builder. An empty string means no problem."""
 
     connected: bool | None = None
     failure: str = ""
@@ -41,41 +42,41 @@ class PeerHealth:
     has_seen_fresh_head: bool = False
 
     def on_connection(self, up: bool) -> None:
-        """Its lifeline opened or closed; a new process starts with a clean record of calls."""
+        """Record that the lifeline connection opened or closed. A new connection clears the last call failure."""
         self.connected = up
         if up:
             self.failure = ""
 
     def on_call_result(self, failure: str = "") -> None:
-        """A call to it ended: with an empty text for success, else with what went wrong."""
+        """Record the result of a call: an empty string for success, otherwise the error."""
         self.failure = failure
 
     def on_poll_result(self, failure: str = "") -> None:
-        """A periodic look at it ended; a single one that failed says little on a busy machine."""
+        """Record the result of a head poll. A single failure is tolerated, since the machine may just be busy."""
         self.poll_failures = self.poll_failures + 1 if failure else 0
         if not failure or self.poll_failures >= POLL_FAILURES_MAX:
             self.failure = failure
 
     def on_head_age(self, age_s: float, age_s_max: float) -> None:
-        """Its head is this old.  A chain that has not begun to move (an old genesis) is not stale yet."""
+        """Record the age of the client's head. A chain that never had a fresh head (an old genesis) is not stale."""
         if age_s <= age_s_max:
             self.has_seen_fresh_head, self.stale_reason = True, ""
         elif self.has_seen_fresh_head and age_s_max > 0:
             self.stale_reason = f"head is {age_s:.0f} s old"
 
     def record_violation(self, payload_id: bytes, violation: str, now: float) -> None:
-        """It did something wrong in this block; the first offence of a block is kept."""
+        """Record a violation in this block. Only the first violation of a block is kept."""
         self.violation_expires_s = now + VIOLATION_TTL_S
         if self.violation_payload_id != payload_id or not self.violation:
             self.violation, self.violation_payload_id = violation, payload_id
 
     def record_clean_block(self, payload_id: bytes) -> None:
-        """It did well in this whole block: forgives what happened in another."""
+        """Record a block without violations, which clears a violation from a different block."""
         if payload_id != self.violation_payload_id:
             self._clear_violation()
 
     def expire_violation(self, now: float) -> float | None:
-        """Forget an old offence; when to look again while there is one."""
+        """Clear an expired violation. Return the expiry time of a remaining one, or None."""
         if self.violation and now >= self.violation_expires_s:
             self._clear_violation()
         return self.violation_expires_s if self.violation else None
@@ -85,7 +86,10 @@ class PeerHealth:
 
     @property
     def unhealthy_reason(self) -> str:
-        """What is wrong with it, or an empty text.  A lifeline that never was (a foreign client) says nothing."""
+        """Why the client is unhealthy, or an empty string.
+
+        A lifeline that never opened (third-party client) is ignored.
+        """
         if self.connected is False:
             return "connection lost"
         return self.failure or self.violation or self.stale_reason
@@ -94,7 +98,7 @@ class PeerHealth:
 def compute_health(
     mode: ExecutionMode, fallback_el: PeerHealth, builder: PeerHealth, *, stream_idle: bool = False
 ) -> Health:
-    """The table: the execution client decides about 503, the builder, if it is used at all, about 206."""
+    """Return 503 if the fallback EL is unhealthy, 206 if the builder is in use and unhealthy, otherwise 200."""
     if fallback_el.unhealthy_reason:
         return Health(UNAVAILABLE, f"execution client: {fallback_el.unhealthy_reason}", stream_idle)
     if mode is ExecutionMode.DISABLED or not builder.unhealthy_reason:

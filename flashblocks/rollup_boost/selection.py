@@ -1,14 +1,14 @@
-"""Whom to ask for a block, and whose block to answer: small tables, every row with its reason."""
+"""Decision tables for which clients build a block and whose payload getPayload returns."""
 
 import enum
 
 import msgspec
 
-GAS_USED_POLICY_DIVISOR = 10  # the builder's block is left out when it used less than a tenth of the other's gas
+GAS_USED_POLICY_DIVISOR = 10  # the builder's payload is discarded if it uses less than a tenth of the fallback EL's gas
 
 
 class ExecutionMode(enum.Enum):
-    """What the builder is used for; the values are those of ``debug_setExecutionMode``."""
+    """How the builder is used. The values are those of `debug_setExecutionMode`."""
 
     ENABLED = "enabled"
     DRY_RUN = "dry_run"
@@ -21,19 +21,19 @@ class ExecutionMode(enum.Enum):
 
     @classmethod
     def parse(cls, text: str) -> "ExecutionMode":
-        """Read a mode as the command line (dry-run) and the debug API (dry_run) spell it; raises ValueError."""
+        """Parse a mode as written on the command line (dry-run) or in the debug API (dry_run). Raises ValueError."""
         return cls(text.strip().lower().replace("-", "_"))
 
 
 class BlockSelectionPolicy(enum.Enum):
-    """How to choose between two valid blocks of which nothing was promised."""
+    """How to choose between two valid payloads when no flashblock is committed."""
 
     BUILDER = "builder"
     GAS_USED = "gas-used"
 
 
 class PayloadSource(enum.Enum):
-    """Where the answered block comes from; the values label ``rpc.blocks_created`` and the log line."""
+    """The origin of the payload that getPayload returns. The values label `rpc.blocks_created` and the log line."""
 
     FLASHBLOCKS = "flashblocks"
     BUILDER = "builder"
@@ -41,7 +41,7 @@ class PayloadSource(enum.Enum):
 
 
 class PayloadCandidate(msgspec.Struct, frozen=True):
-    """A complete block on offer: its gas used, whether the execution client found it VALID, and its transactions."""
+    """Summary of a client's payload for selection: gas used, validity according to the fallback EL, transaction count."""
 
     gas_used: int
     valid: bool = True
@@ -49,17 +49,17 @@ class PayloadCandidate(msgspec.Struct, frozen=True):
 
 
 def should_send_to_builder(mode: ExecutionMode, no_tx_pool: bool, builder_ok: bool, ignore_unhealthy: bool) -> bool:
-    """Say whether attributes go to the builder as well."""
+    """Return whether payload attributes are also sent to the builder."""
     if mode is ExecutionMode.DISABLED:
-        return False  # the operator took the builder out
+        return False  # the operator has disabled the builder
     if no_tx_pool:
-        return False  # derived or recovery blocks have nothing to order
-    # By default a builder in disgrace still gets the attributes: that is how it shows that it has recovered.
+        return False  # derived and recovery blocks have no pool transactions to order
+    # By default an unhealthy builder still gets the attributes, so that it can show that it has recovered.
     return builder_ok or not ignore_unhealthy
 
 
 def allows_streaming(mode: ExecutionMode) -> bool:
-    """Say whether flashblocks may be promised to anyone: only if they will be the block."""
+    """Return whether flashblocks may be published in this mode, which requires that they become the block."""
     return mode is ExecutionMode.ENABLED
 
 
@@ -70,11 +70,12 @@ def select_payload_source(
     builder: PayloadCandidate | None,
     l2: PayloadCandidate | None,
 ) -> PayloadSource | None:
-    """Choose the block to answer; None when there is none."""
+    """Select the source of the getPayload response, or return None if no payload is available."""
     if committed:
-        return PayloadSource.FLASHBLOCKS  # somebody has seen them: no mode, policy or failure may replace this block
+        # Subscribers may have seen them, so no mode, policy or failure may replace this block.
+        return PayloadSource.FLASHBLOCKS
     if l2 is None:
-        return None  # as upstream: without the execution client there is no fallback and the call fails
+        return None  # as upstream: the call fails if the fallback EL has no payload
     if mode is not ExecutionMode.ENABLED:
         return PayloadSource.L2
     if builder is None or not builder.valid:

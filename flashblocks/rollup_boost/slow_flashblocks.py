@@ -1,24 +1,32 @@
-"""Waiting for a flashblock that takes longer, as one of its transactions does.
+"""Deadlines for a flashblock that is delayed by a long-running transaction.
 
-Who makes or judges it says so again and again while it works. So long the builder is not replaced, the payload that the
-op-node asks for is not closed without it, and the conductor knows why nothing is published.
+The client that builds or validates the flashblock sends heartbeats while it works. As long as they arrive, the fallback
+EL does not replace the builder, getPayload waits for the flashblock, and the conductor is told why nothing is being
+published.
 """
 
 from flashblocks.rollup_boost.block_state import BlockState, FlashblockStage
 from flashblocks.rollup_boost.context import CoreContext
 
 HEARTBEAT_GAP_S_MAX = 2.0
-"""Between two signs of work, which come every 200 ms, but not where many others compute. Who dies is not waited for."""
+"""Longest gap between heartbeats.
+
+They come every 200 ms, or later on a busy machine. A dead client is not waited for.
+"""
 SLOW_FLASHBLOCK_S_MAX = 60.0
-"""For one flashblock. What a transaction may do takes seconds, also where many others compute: this ends only what is
-stuck and says that it works."""
+"""Longest wait for one flashblock.
+
+A worst-case transaction takes seconds even on a busy machine, so this limit only catches a client that is stuck but
+still sends heartbeats.
+"""
 FIRST_POOL_FLASHBLOCK_WAIT_S_MAX = 0.3
-"""For the first flashblock with others' transactions of a block that is begun when it should be over, as those are that
-make up for a late one: without it none of them would take anybody's transaction."""
+"""How long getPayload waits for the first flashblock with pool transactions in a block that started after its
+timestamp. Without this wait, the blocks that catch up after a delay would include no user transactions.
+"""
 
 
 def record_heartbeat(context: CoreContext, block: BlockState | None, index: int, *, from_producer: bool) -> None:
-    """Somebody is at this flashblock and needs longer: its maker, or who judges it."""
+    """Record that flashblock `index` is slow and that its producer or its validator is still working on it."""
     if block is None or block.done or context.now >= block.last_flashblock_s + SLOW_FLASHBLOCK_S_MAX:
         return
     block.slow_index = index
@@ -28,13 +36,13 @@ def record_heartbeat(context: CoreContext, block: BlockState | None, index: int,
 
 
 def is_slow_flashblock_pending(context: CoreContext, block: BlockState) -> bool:
-    """Whether a flashblock that takes long is on its way into this block."""
+    """Return whether this block is waiting for a slow flashblock."""
     until_s = slow_flashblock_deadline_s(context, block)
     return until_s is not None and context.now < until_s
 
 
 def slow_flashblock_deadline_s(context: CoreContext, block: BlockState) -> float | None:
-    """When to give up waiting for such a flashblock as things stand; None: there is none."""
+    """Return the current deadline for the block's slow flashblock, or None if there is none to wait for."""
     if not block.slow_index >= 0 or not context.may_submit(block):
         return None
     end_s = block.last_flashblock_s + SLOW_FLASHBLOCK_S_MAX
@@ -46,7 +54,7 @@ def slow_flashblock_deadline_s(context: CoreContext, block: BlockState) -> float
 
 
 def get_payload_deadline_s(context: CoreContext, block: BlockState) -> float | None:
-    """Until when the op-node's question for the payload has to wait as things stand; None: it has not."""
+    """Return the time until which getPayload must currently wait, or None if it can proceed."""
     until_s = slow_flashblock_deadline_s(context, block)
     if until_s is None and _awaits_first_pool_flashblock(context, block):
         until_s = block.opened_s + FIRST_POOL_FLASHBLOCK_WAIT_S_MAX
@@ -54,7 +62,7 @@ def get_payload_deadline_s(context: CoreContext, block: BlockState) -> float | N
 
 
 def _awaits_first_pool_flashblock(context: CoreContext, block: BlockState) -> bool:
-    """Whether a block that is begun too late has no flashblock of the builder's choice yet, and one may come."""
+    """Return whether a block that started late still expects its first flashblock with pool transactions."""
     attributes = block.attributes
     if (
         attributes is None

@@ -1,7 +1,7 @@
-"""What a flashblock must fulfil before the execution client is asked: the checks that need no execution.
+"""Static validation of the builder's flashblocks, before the fallback EL executes them.
 
-Upstream looks at payload id, index and the presence of ``base`` only.  Here ``base`` must be what the forkchoice update
-asked for, the forced transactions must come first, and a flashblock once received cannot change.
+Upstream checks only the payload id, the index and the presence of `base`. Here `base` must also match the forkchoice
+update, the forced transactions must come first, and a flashblock cannot change once it is received.
 """
 
 import enum
@@ -18,7 +18,7 @@ INDEX_MAX = 1_000
 
 
 class ValidationOutcome(enum.Enum):
-    """What to do with a flashblock of the builder."""
+    """How to handle a flashblock from the builder."""
 
     ACCEPT = "accept"
     DUPLICATE = "duplicate"
@@ -28,7 +28,7 @@ class ValidationOutcome(enum.Enum):
 
 
 class ValidationResult(msgspec.Struct, frozen=True):
-    """A finding; ``reason`` is one of few short texts (it labels a counter), ``detail`` says more."""
+    """A validation outcome. `reason` is a low-cardinality metric label, and `detail` is free text for the log."""
 
     outcome: ValidationOutcome
     reason: str = ""
@@ -36,7 +36,7 @@ class ValidationResult(msgspec.Struct, frozen=True):
 
 
 def validate_flashblock(block: BlockState, frame: FlashblockFrame, flashblock: Flashblock) -> ValidationResult:
-    """Check a flashblock that carries this block's payload id."""
+    """Validate a flashblock that carries this block's payload id, without executing it."""
     if block.distrust_reason:
         return ValidationResult(ValidationOutcome.LATE, "distrusted", block.distrust_reason)
     if not 0 <= frame.index <= INDEX_MAX:
@@ -48,7 +48,7 @@ def validate_flashblock(block: BlockState, frame: FlashblockFrame, flashblock: F
         if block.entries[frame.index].frame.digest == frame.digest:
             return ValidationResult(ValidationOutcome.DUPLICATE, "duplicate")
         if not block.entries[frame.index].from_local_builder:
-            # A builder that has not yet heard of another leader's flashblock; it will be told and start behind it.
+            # The builder has not yet received another leader's flashblock. It will receive it and continue after it.
             return ValidationResult(
                 ValidationOutcome.LATE, "superseded", f"index {frame.index} is committed from elsewhere"
             )
@@ -72,7 +72,7 @@ def validate_flashblock(block: BlockState, frame: FlashblockFrame, flashblock: F
 
 
 def base_mismatch(base: FlashblockBase, parent_hash: bytes, attributes: PayloadAttributes) -> str:
-    """Name the first field of ``base`` that is not what the forkchoice update asked for; empty when all are."""
+    """Describe the first field of `base` that differs from the forkchoice update; return "" if all match."""
     expected = {
         "parent_hash": parent_hash,
         "timestamp": attributes.timestamp,
@@ -92,7 +92,7 @@ def _extra_data_mismatch(extra_data: bytes, attributes: PayloadAttributes) -> st
     expected_length = EXTRA_DATA_BYTES_JOVIAN if jovian else EXTRA_DATA_BYTES_HOLOCENE
     if len(extra_data) != expected_length or extra_data[0] != int(jovian):
         return "base.extra_data has not the form of the fork"
-    # Zero parameters ask for the chain's own constants, which only the execution client knows.
+    # Zero parameters select the chain's defaults, which only the execution client knows.
     if any(attributes.eip1559_params) and extra_data[1:9] != attributes.eip1559_params:
         return "base.extra_data differs from the forkchoice update"
     if jovian and int.from_bytes(extra_data[9:], "big") != attributes.min_base_fee:
@@ -101,7 +101,7 @@ def _extra_data_mismatch(extra_data: bytes, attributes: PayloadAttributes) -> st
 
 
 def _frame_mismatch(block: BlockState, frame: FlashblockFrame, flashblock: Flashblock) -> str:
-    """The fields beside the body must be those in it: the ledger and the proxies read only the former."""
+    """Describe a mismatch between frame and body, or return "". Conductors and proxies read only the frame's fields."""
     if (frame.number, frame.index, frame.payload_id) != (flashblock.number, flashblock.index, flashblock.payload_id):
         return "number, index or payload id beside the body differ from those in it"
     if frame.single_flashblock != flashblock.whole:

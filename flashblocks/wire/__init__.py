@@ -1,1 +1,1 @@
-"""The formats on every link: Engine API, flashblocks, internal frames, JSON-RPC, JWT; bytes in, frozen types out."""
+"""Wire formats and their codecs: Engine API, flashblocks, internal frames, JSON-RPC and JWT."""

@@ -1,4 +1,4 @@
-"""From the flashblocks of a block to the block itself, and from its first one back to the attributes that opened it."""
+"""Assemble a block from its flashblocks, and recover its payload attributes from the first flashblock."""
 
 from __future__ import annotations
 
@@ -18,9 +18,10 @@ EXTRA_DATA_BYTES_JOVIAN = 17
 
 
 def assemble(flashblocks: Sequence[Flashblock]) -> Envelope:
-    """Return the block that flashblocks 0..k of one payload make: base from the first, roots from the last.
+    """Build the block from flashblocks 0..k of one payload, with the base of the first and the roots of the last.
 
-    Raises WireError when the sequence is empty, has a gap, or mixes payloads.
+    Raises:
+        WireError: If the sequence is empty, has a gap or mixes payloads.
     """
     if not flashblocks or flashblocks[0].base is None:
         raise WireError("assembly: needs the flashblocks from index 0 on")
@@ -55,11 +56,14 @@ def assemble(flashblocks: Sequence[Flashblock]) -> Envelope:
 
 
 def attributes_from_flashblock(first: Flashblock) -> PayloadAttributes:
-    """Return the attributes that opened the block of this index-0 flashblock: same attributes, same payload id.
+    """Recover the payload attributes, and thus the payload id, of a block from its index-0 flashblock.
 
-    Index 0 holds the forced transactions only, so they are the attributes' own; where it is the whole block (one of
-    several to a second) they are the deposits before all others. extraData carries the EIP-1559
-    parameters (Holocene: 0x00, u32, u32; Jovian: 0x01, u32, u32, u64 minimum base fee). Raises WireError.
+    Index 0 contains only the forced transactions, which are those of the attributes. In a single-flashblock (200 ms)
+    block the forced transactions are the leading deposits. extraData carries the EIP-1559 parameters (Holocene: 0x00,
+    u32, u32; Jovian: 0x01, u32, u32, u64 minimum base fee).
+
+    Raises:
+        WireError: If the flashblock has no base, or its extraData has neither format.
     """
     base = first.base
     if base is None:
@@ -80,7 +84,7 @@ def attributes_from_flashblock(first: Flashblock) -> PayloadAttributes:
         min_base_fee=int.from_bytes(extra[9:17], "big") if jovian else None,
         era=payload_era(first.payload_id),
     )
-    # Zeros in the attributes leave the parameters to the chain's configuration, and extraData does not tell.
+    # Zero parameters mean "use the chain's configuration". extraData does not show that, but the payload id does.
     unset = msgspec.structs.replace(attributes, eip1559_params=bytes(8))
     return unset if payload_id(base.parent_hash, unset)[1:] == first.payload_id[1:] else attributes
 

@@ -1,7 +1,7 @@
-"""Blocks every 200 ms, several to a second: the deposit that tells a block its milliseconds, and when each one is due.
+"""200 ms blocks (Base's Denim upgrade): the deposit that carries a block's milliseconds, and the block schedule.
 
-A header has whole seconds only. The rest is in the second transaction, the same in every such block but for its source
-hash and its last two bytes. Rules, selectors and encoding are those of Base's Denim upgrade.
+A header timestamp has whole seconds only. The millisecond part is in the block's second transaction, which is identical
+in all such blocks except for its source hash and its last two bytes. Rules, selectors and encoding follow Denim.
 """
 
 from __future__ import annotations
@@ -15,11 +15,12 @@ from flashblocks.wire.keccak import keccak256
 
 BLOCK_TIME_MS: Final = 200
 BLOCKS_IN_TWO_SECONDS: Final = 10
-"""What is kept, or waited for, by the number of blocks means their time: of these blocks there are so many more."""
+"""Number of 200 ms blocks per 2 s block. Limits that are counted in blocks scale by it to cover the same time."""
 MILLIS_PARTS: Final = range(0, 1000, BLOCK_TIME_MS)
-"""What may follow the second."""
+"""Valid millisecond parts of a block timestamp."""
 GAS_LIMIT_DIVISOR: Final = 10
-"""The first of these blocks has a tenth of its parent's gas limit, and ten times its EIP-1559 denominator."""
+"""The first 200 ms block divides its parent's gas limit by this factor and multiplies the EIP-1559 denominator by it.
+"""
 
 BASE_TIME_PREDEPLOY: Final = bytes.fromhex("4200000000000000000000000000000000000030")
 SET_MILLIS_PART_SELECTOR: Final = bytes.fromhex("86bdf394")  # setTimestampMillisPart(uint16)
@@ -31,7 +32,7 @@ _DEPOSIT_TAIL: Final = b"".join(
     (
         bytes.fromhex("94deaddeaddeaddeaddeaddeaddeaddeaddead0001"),  # from
         b"\x94" + BASE_TIME_PREDEPLOY,
-        bytes.fromhex("8080830f424080"),  # no mint, no value, 1,000,000 gas, no system transaction
+        bytes.fromhex("8080830f424080"),  # mint 0, value 0, 1,000,000 gas, not a system transaction
         b"\xa4" + SET_MILLIS_PART_SELECTOR + bytes(30),
     )
 )
@@ -40,7 +41,7 @@ _DEPOSIT_LENGTH: Final = _SOURCE_HASH_END + len(_DEPOSIT_TAIL) + 2
 
 
 def encode_base_time(number: int, part_ms: int) -> bytes:
-    """The second transaction of block `number`, whose time is `part_ms` after a full second."""
+    """Encode the timestamp deposit (second transaction) of block `number`, due `part_ms` after a full second."""
     inner = keccak256(number.to_bytes(32, "big"))
     return (
         _DEPOSIT_HEAD
@@ -51,9 +52,9 @@ def encode_base_time(number: int, part_ms: int) -> bytes:
 
 
 def read_millis_part(transactions: Sequence[bytes]) -> int | None:
-    """The milliseconds that a block's transactions tell; None for a block of whole seconds.
+    """Return the millisecond part of a block's timestamp, or None if it is not a 200 ms block.
 
-    Whether they are those of this block's number and of the schedule is for whoever executes it to say.
+    The executor, not this function, checks that the deposit matches the block number and the schedule.
     """
     if len(transactions) < 2:
         return None
@@ -68,21 +69,25 @@ def read_millis_part(transactions: Sequence[bytes]) -> int | None:
 
 
 def block_timestamp_ms(timestamp: int, transactions: Sequence[bytes]) -> int:
-    """A block's time in milliseconds since 1970, from its header's second and its transactions."""
+    """Return a block's Unix time in milliseconds, from its header timestamp and its transactions."""
     return timestamp * 1000 + (read_millis_part(transactions) or 0)
 
 
 def is_muted_empty_block(number: int, transactions: Sequence[bytes]) -> bool:
-    """Whether logs and traces pass over this block: it holds nothing of users, and one in two seconds is told."""
+    """Return whether logs and traces skip this block.
+
+    Of the 200 ms blocks without user transactions, only one every two seconds is logged and traced.
+    """
     if not number % BLOCKS_IN_TWO_SECONDS or read_millis_part(transactions) is None:
         return False
     return all(raw[:1] == DEPOSIT_PREFIX for raw in transactions)
 
 
 class BlockSchedule(msgspec.Struct, frozen=True, kw_only=True):
-    """When every block of a chain is due; times in seconds since 1970, `denim_time` None for never.
+    """The time at which each block of a chain is due.
 
-    No slot is ever skipped, so a block's time follows from its number.
+    Fields are in Unix seconds; `denim_time` is None if Denim never activates. No slot is skipped, so a block's time
+    follows from its number.
     """
 
     genesis_time: int
@@ -92,13 +97,13 @@ class BlockSchedule(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def first_denim_number(self) -> int | None:
-        """The first block that is followed after 200 ms; genesis itself where it is one. None where there is none."""
+        """The first block whose successor follows after 200 ms (possibly genesis), or None without Denim."""
         if self.denim_time is None:
             return None
         return self.genesis_number + max(0, -((self.genesis_time - self.denim_time) // self.block_time_s))
 
     def time_ms(self, number: int) -> int:
-        """When block `number` is due, in milliseconds since 1970."""
+        """Return the Unix time in milliseconds at which block `number` is due."""
         first = self.first_denim_number
         last_full_second_number = number if first is None else min(number, first)
         start_ms = 1000 * (self.genesis_time + (last_full_second_number - self.genesis_number) * self.block_time_s)

@@ -1,6 +1,6 @@
-"""Engine API types with their OP-Stack fields (execution-apis engine spec; OP specs protocol/exec-engine).
+"""Engine API types with their OP Stack fields (execution-apis engine spec; OP specs, protocol/exec-engine).
 
-Hashes, roots and addresses are raw bytes, amounts are ints; hex exists only in `to_json` and `from_json`.
+Hashes, roots and addresses are raw bytes and amounts are ints. Hex appears only in `to_json` and `from_json`.
 """
 
 from __future__ import annotations
@@ -28,11 +28,13 @@ UNSUPPORTED_FORK = -38005
 
 
 class PayloadAttributes(msgspec.Struct, frozen=True, kw_only=True):
-    """What the op-node asks the execution client to build: PayloadAttributesV3 with the OP fields.
+    """PayloadAttributesV3 with the OP fields: the block that op-node asks the execution client to build.
 
-    `eip1559_params` is denominator u32 ++ elasticity u32 (Holocene); `min_base_fee` in wei (Jovian), None before.
-    `transactions` are the forced ones: the L1-attributes deposit first. `era` is ours, and others ignore it: see
-    `payload_id`.
+    Attributes:
+        transactions: The forced transactions, starting with the L1-attributes deposit.
+        eip1559_params: Denominator (u32) followed by elasticity (u32), since Holocene.
+        min_base_fee: Minimum base fee in wei; None before Jovian.
+        era: The rewind counter that goes into the payload id. Our extension; other clients ignore it.
     """
 
     timestamp: int
@@ -48,21 +50,21 @@ class PayloadAttributes(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def time_s(self) -> float:
-        """When the block is due, with the milliseconds that its second transaction tells."""
+        """The block's Unix time in seconds, including the milliseconds from its timestamp deposit."""
         return block_timestamp_ms(self.timestamp, self.transactions) / 1000
 
     @property
     def is_single_flashblock(self) -> bool:
-        """Whether the block is one of several to its second: built whole, without flashblocks."""
+        """Whether this is a 200 ms block, which is built as a single flashblock."""
         return read_millis_part(self.transactions) is not None
 
     @property
     def is_derived(self) -> bool:
-        """Whether L1 holds their block already: its transactions are forced, and not deposits alone."""
+        """Whether the block is derived from L1: the pool is excluded and not all forced transactions are deposits."""
         return self.no_tx_pool and not has_only_deposits(self.transactions)
 
     def to_json(self) -> dict[str, Any]:
-        """Spell the attributes as engine_forkchoiceUpdatedV3 takes them."""
+        """Serialize the attributes for engine_forkchoiceUpdatedV3."""
         obj: dict[str, Any] = {
             "timestamp": quantity(self.timestamp),
             "prevRandao": data(self.prev_randao),
@@ -75,14 +77,19 @@ class PayloadAttributes(msgspec.Struct, frozen=True, kw_only=True):
             "eip1559Params": data(self.eip1559_params),
         }
         if self.min_base_fee is not None:
-            obj["minBaseFee"] = self.min_base_fee  # the one plain number: op-geth and op-reth read no QUANTITY here
+            # A plain JSON number: op-geth and op-reth do not accept a QUANTITY here.
+            obj["minBaseFee"] = self.min_base_fee
         if self.era:
             obj["era"] = quantity(self.era)
         return obj
 
     @classmethod
     def from_json(cls, obj: Any) -> PayloadAttributes:
-        """Read the attributes; raises WireError naming the field. withdrawals must be empty, as on every OP chain."""
+        """Parse payload attributes. `withdrawals` must be empty, as on every OP chain.
+
+        Raises:
+            WireError: If a field is missing or invalid. The message names the field.
+        """
         fields = to_object(obj, "payloadAttributes")
         if fields.get("withdrawals"):
             raise WireError("withdrawals: must be empty on an OP chain")
@@ -107,7 +114,7 @@ class PayloadAttributes(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ExecutionPayload(msgspec.Struct, frozen=True, kw_only=True):
-    """A block as the Engine API carries it: ExecutionPayloadV3 and OP's withdrawalsRoot; withdrawals are []."""
+    """ExecutionPayloadV3 plus OP's withdrawalsRoot. The withdrawals list is always empty."""
 
     parent_hash: bytes
     fee_recipient: bytes
@@ -128,7 +135,7 @@ class ExecutionPayload(msgspec.Struct, frozen=True, kw_only=True):
     withdrawals_root: bytes | None = None
 
     def to_json(self) -> dict[str, Any]:
-        """Spell the payload as engine_newPayload takes it and engine_getPayload answers it."""
+        """Serialize the payload as used by engine_newPayload and engine_getPayload."""
         obj: dict[str, Any] = {
             "parentHash": data(self.parent_hash),
             "feeRecipient": data(self.fee_recipient),
@@ -154,7 +161,11 @@ class ExecutionPayload(msgspec.Struct, frozen=True, kw_only=True):
 
     @classmethod
     def from_json(cls, obj: Any) -> ExecutionPayload:
-        """Read a payload; raises WireError naming the field. Its hash is the executor's to check."""
+        """Parse a payload without verifying its block hash, which the executor does.
+
+        Raises:
+            WireError: If a field is missing or invalid. The message names the field.
+        """
         fields = to_object(obj, "executionPayload")
         if fields.get("withdrawals"):
             raise WireError("withdrawals: must be empty on an OP chain")
@@ -192,17 +203,17 @@ class Envelope(msgspec.Struct, frozen=True):
 
     parent_beacon_block_root: bytes
     payload: ExecutionPayload
-    block_value: int = 0  # wei of priority fees; engine_getPayload alone tells it
+    block_value: int = 0  # priority fees in wei; only engine_getPayload reports it
 
     def to_json(self) -> dict[str, Any]:
-        """Spell the envelope as conductor_commitUnsafePayload and admin_postUnsafePayload take it."""
+        """Serialize the envelope for conductor_commitUnsafePayload and admin_postUnsafePayload."""
         return {
             "parentBeaconBlockRoot": data(self.parent_beacon_block_root),
             "executionPayload": self.payload.to_json(),
         }
 
     def to_get_payload_response(self, version: int) -> dict[str, Any]:
-        """Spell the payload as this version of engine_getPayload answers it: on OP, everything else is empty."""
+        """Serialize the response of engine_getPayload in `version`. Blobs and requests are always empty on OP."""
         response: dict[str, Any] = {
             **self.to_json(),
             "blockValue": quantity(self.block_value),
@@ -215,7 +226,7 @@ class Envelope(msgspec.Struct, frozen=True):
 
     @classmethod
     def from_json(cls, obj: Any) -> Envelope:
-        """Read an envelope; an absent parentBeaconBlockRoot is the zero hash. Raises WireError."""
+        """Parse an envelope; a missing parentBeaconBlockRoot becomes the zero hash. Raises WireError if invalid."""
         fields = to_object(obj, "envelope")
         root = fields.get("parentBeaconBlockRoot")
         return cls(
@@ -232,7 +243,7 @@ class ForkchoiceState(msgspec.Struct, frozen=True):
     finalized: bytes
 
     def to_json(self) -> dict[str, Any]:
-        """Spell the state as engine_forkchoiceUpdated takes it."""
+        """Serialize the state for engine_forkchoiceUpdated."""
         return {
             "headBlockHash": data(self.head),
             "safeBlockHash": data(self.safe),
@@ -241,7 +252,7 @@ class ForkchoiceState(msgspec.Struct, frozen=True):
 
     @classmethod
     def from_json(cls, obj: Any) -> ForkchoiceState:
-        """Read the state; raises WireError naming the field."""
+        """Parse a forkchoice state. Raises WireError naming the invalid field."""
         fields = to_object(obj, "forkchoiceState")
         return cls(
             head=to_bytes(_required_field(fields, "headBlockHash"), 32, "headBlockHash"),
@@ -258,7 +269,7 @@ class PayloadStatus(msgspec.Struct, frozen=True):
     validation_error: str | None = None
 
     def to_json(self) -> dict[str, Any]:
-        """Spell the status as the engine answers it."""
+        """Serialize the status for an Engine API response."""
         return {
             "status": self.status,
             "latestValidHash": None if self.latest_valid_hash is None else data(self.latest_valid_hash),
@@ -267,7 +278,7 @@ class PayloadStatus(msgspec.Struct, frozen=True):
 
     @classmethod
     def from_json(cls, obj: Any) -> PayloadStatus:
-        """Read a status; raises WireError."""
+        """Parse a payload status. Raises WireError if invalid."""
         fields = to_object(obj, "payloadStatus")
         status = _required_field(fields, "status")
         if status not in (VALID, INVALID, SYNCING, ACCEPTED, "INVALID_BLOCK_HASH"):
@@ -281,23 +292,23 @@ class PayloadStatus(msgspec.Struct, frozen=True):
 
 
 def has_only_deposits(transactions: Sequence[bytes]) -> bool:
-    """Whether a block of these takes nothing from the pool, as the first of a fork: nobody streams such a one."""
+    """Return whether all transactions are deposits. Such a block, like a fork's first, is not streamed."""
     return all(raw[:1] == DEPOSIT_PREFIX for raw in transactions)
 
 
 def envelope_to_bytes(envelope: Envelope) -> bytes:
-    """Pack an envelope for the ledger: a MessagePack array, version first."""
+    """Encode an envelope for the Raft log as a MessagePack array that starts with the format version."""
     values = msgspec.structs.asdict(envelope.payload)
     values["base_fee_per_gas"] = envelope.payload.base_fee_per_gas.to_bytes(
         32, "big"
-    )  # u256: beyond MessagePack's ints
+    )  # a u256 does not fit in a MessagePack integer
     fields = list(values.values())
     packed: bytes = msgpack.packb([ENVELOPE_VERSION, envelope.parent_beacon_block_root, fields])
     return packed
 
 
 def envelope_from_bytes(raw: bytes) -> Envelope:
-    """Unpack what `envelope_to_bytes` made; raises WireError for anything else."""
+    """Decode the output of `envelope_to_bytes`. Raises WireError for any other input."""
     try:
         version, root, fields = msgpack.unpackb(raw, use_list=True)
         if version != ENVELOPE_VERSION:
@@ -309,7 +320,7 @@ def envelope_from_bytes(raw: bytes) -> Envelope:
         return Envelope(msgspec.convert(root, bytes), payload)
     except WireError:
         raise
-    except Exception as error:  # whatever msgpack or msgspec found, the peer's bytes are at fault
+    except Exception as error:  # any msgpack or msgspec error means that the peer sent invalid bytes
         raise WireError(f"envelope: {error}") from error
 
 

@@ -1,7 +1,7 @@
-"""Streams that are not ours: plain flashblock JSON, as text or binary, brotli-compressed or not, without an epoch.
+"""Decoder for third-party flashblock streams: JSON in text or binary messages, optionally brotli-compressed.
 
-A message is read only as far as somebody needs it. To pass it on, its place, its hashes and the name of its
-transactions do; the rest – receipts above all, most of its bytes – is opened when it is asked for.
+These streams have no leader epoch. Messages are decoded lazily: forwarding needs only the position, the hashes and a
+digest of the transactions. The rest, mostly receipts, which make up most of the bytes, is decoded on first access.
 """
 
 from __future__ import annotations
@@ -55,11 +55,13 @@ _partial_decoder = msgspec.json.Decoder(_PartialFlashblock)
 
 
 class ExternalFlashblock:
-    """A foreign flashblock: what a hop must know, the JSON text exactly as it came, and the rest on demand.
+    """A flashblock from a third-party stream: its routing fields and original JSON, with the rest decoded lazily.
 
-    `parent_hash` is `UNKNOWN_HASH` if index 0 was not seen, `block_hash` empty where the stream tells none that is a
-    block's. `digest` names the payload, the index and the transactions, whatever else the dialect tells. `gas_used` is
-    that of the block so far.
+    Attributes:
+        parent_hash: `UNKNOWN_HASH` if index 0 of the payload was not received.
+        block_hash: Empty if the stream carries no real block hash.
+        digest: Identifies payload id, index and transactions, independently of the stream dialect.
+        gas_used: Cumulative gas of the block so far.
     """
 
     def __init__(self, text: bytes, partial: _PartialFlashblock, parent_hash: bytes) -> None:
@@ -72,7 +74,7 @@ class ExternalFlashblock:
         self.gas_used = to_int(partial.diff.gas_used, "gas_used")
         post_exec_tx = partial.diff.post_exec_tx
         self.post_exec_tx = None if post_exec_tx is None else to_bytes(post_exec_tx, None, "post_exec_tx")
-        self._transactions = memoryview(partial.diff.transactions)  # of the text
+        self._transactions = memoryview(partial.diff.transactions)  # a view into the JSON text
         if self._transactions[0] != ord("["):
             raise WireError("diff transactions: expected an array")
         self.digest = sha256(b"%b%d:" % (self.payload_id, self.index) + self._transactions).digest()
@@ -80,24 +82,25 @@ class ExternalFlashblock:
 
     @cached_property
     def transactions(self) -> tuple[bytes, ...]:
-        """This flashblock's own, raw; raises WireError as `flashblock` does."""
+        """The raw transactions of this flashblock. Raises WireError if they are malformed."""
         return tuple(to_bytes(text, None, "transactions") for text in orjson.loads(self._transactions))
 
     @cached_property
     def flashblock(self) -> Flashblock:
-        """All of it; raises WireError where what was not looked at before is no part of a flashblock."""
+        """The fully decoded flashblock. Raises WireError if a lazily decoded field is malformed."""
         return _sort_receipts(decode_json(self.text))
 
     @cached_property
     def frame(self) -> FlashblockFrame:
-        """Our frame of it, of epoch 0; raises WireError as `flashblock` does."""
+        """The flashblock as an internal frame with epoch 0. Raises WireError if it is malformed."""
         return build_frame(self.flashblock, encode_body(self.flashblock), self.parent_hash)
 
 
 def decompress_message(message: str | bytes) -> bytes:
-    """Return the JSON text of a message; what does not begin with a brace is taken for brotli.
+    """Return the JSON text of a message. A binary message that does not start with a brace is treated as brotli.
 
-    Raises WireError for what is neither, and for a text that would grow beyond `JSON_BYTES_MAX`.
+    Raises:
+        WireError: If the message is neither JSON nor brotli, or expands beyond `JSON_BYTES_MAX`.
     """
     if isinstance(message, str):
         return message.encode()
@@ -115,13 +118,13 @@ def decompress_message(message: str | bytes) -> bytes:
 
 
 class ExternalStreamDecoder:
-    """Reads a stream's messages. It remembers the parents of the last payloads, because only index 0 names them."""
+    """Decodes the messages of one stream. Tracks the parent hash of recent payloads, which only index 0 carries."""
 
     def __init__(self) -> None:
         self._parents: OrderedDict[bytes, bytes] = OrderedDict()
 
     def read(self, message: str | bytes) -> ExternalFlashblock:
-        """Read what a hop must know; raises WireError for what is no flashblock."""
+        """Decode the routing fields of a message. Raises WireError if it is not a flashblock."""
         text = decompress_message(message)
         try:
             partial = _partial_decoder.decode(text)
@@ -140,10 +143,10 @@ class ExternalStreamDecoder:
 
 
 def _sort_receipts(flashblock: Flashblock) -> Flashblock:
-    """Put the receipts in the order of the transactions.
+    """Sort a flashblock's receipts into transaction order.
 
-    JSON maps have no order of their own, bodies do: without this the same flashblock from a stream of ours and from a
-    foreign one would have two digests.
+    JSON maps are unordered but encoded bodies are not. Without sorting, a flashblock would have one digest when
+    received from our stream and another when received from a third-party stream.
     """
     receipts = flashblock.metadata.receipts
     hashes = [keccak256(transaction) for transaction in flashblock.diff.transactions]

@@ -1,8 +1,8 @@
-"""Files as people save them: the text and the JSON in them, whatever an editor, a shell or another tool made of it.
+"""Lenient readers for user-supplied text and JSON files.
 
-A byte order mark, UTF-16, CRLF, gzip and zstd say nothing about the content. Comments and trailing commas are what
-editors and JavaScript tools leave in JSON; numbers have any size there. What is wrong is said with the file and the
-place, and never with the content: it may be a secret.
+Byte order marks, UTF-16, CRLF, gzip and zstd are handled transparently. JSON may contain the comments and trailing
+commas that editors and JavaScript tools leave, and integers of any size. Errors name the file and the position but
+never quote the content, which may be a secret.
 """
 
 from __future__ import annotations
@@ -17,15 +17,15 @@ from pathlib import Path
 from typing import Any, Final, NoReturn
 
 CONTENT_BYTES_MAX: Final = 1 << 30
-"""Of what a compressed file holds: the largest genesis files of public chains have a tenth of it."""
+"""Limit on the decompressed size: about ten times the largest genesis file of a public chain."""
 
 MILLISECONDS_THRESHOLD: Final = 10**11
-"""As seconds it is the year 5138."""
+"""Timestamps from this value on are assumed to be milliseconds; in seconds it is the year 5138."""
 BYTE_ORDER_MARKS: Final = (b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff")
 
 _COMPRESSION_MAGIC = {b"\x1f\x8b": "gzip", b"\x28\xb5\x2f\xfd": "zstd"}
 _UNSUPPORTED_MAGIC = {b"PK\x03\x04": "a zip archive", b"\xfd7zXZ": "xz", b"BZh": "bzip2"}
-# A string, which is kept, or what JSON does not have: a comment, or a comma with nothing behind it.
+# _JSON_EXTENSIONS matches a string (which is kept), a comment or a trailing comma.
 _WHITESPACE_OR_COMMENTS = r"(?:\s|//[^\n]*|/\*.*?\*/)*"
 _JSON_EXTENSIONS = re.compile(
     rf'("(?:[^"\\]|\\.)*")|//[^\n]*|/\*.*?\*/|,(?={_WHITESPACE_OR_COMMENTS}[}}\]])', re.DOTALL
@@ -34,23 +34,24 @@ _HEX, _DECIMAL = re.compile("0[xX][0-9a-fA-F]+"), re.compile("[0-9]+")
 
 
 class FileError(ValueError):
-    """A file that cannot be read as what it should be; the text names the file and the place."""
+    """A file has invalid content. The message names the file and the position."""
 
 
 def read_text(path: Path | str) -> str:
-    """The text of a file, its lines ended by a line feed alone. Raises FileError, OSError."""
+    """Read a text file and normalize its line endings to LF. Raises FileError or OSError."""
     return decode_text(Path(path).read_bytes(), str(path))
 
 
 def read_json(path: Path | str) -> Any:
-    """The JSON value in a file. Raises FileError, OSError."""
+    """Read the JSON value in a file. Raises FileError or OSError."""
     return parse_json(Path(path).read_bytes(), str(path))
 
 
 def decode_text(content: bytes, name: str) -> str:
-    """The text that *content* is, `name` is what an error calls it; raises FileError."""
+    """Decompress and decode `content` into text. Raises FileError, whose message starts with `name`."""
     raw = _decompress(content, name)
-    encoding = json.detect_encoding(raw)  # by the byte order mark, or the zeros that ASCII has in UTF-16 and UTF-32
+    # From the byte order mark, or from the zero bytes of ASCII in UTF-16 and UTF-32.
+    encoding = json.detect_encoding(raw)
     try:
         text = raw.decode(encoding)
     except UnicodeDecodeError as error:
@@ -61,7 +62,7 @@ def decode_text(content: bytes, name: str) -> str:
 
 
 def parse_json(content: bytes, name: str) -> Any:
-    """The JSON value that *content* is, whole numbers exact; raises FileError."""
+    """Parse `content` as JSON, keeping integers exact. Raises FileError, whose message starts with `name`."""
     text = decode_text(content, name)
     try:
         return _loads(text)
@@ -80,9 +81,15 @@ def parse_json(content: bytes, name: str) -> Any:
 
 
 def parse_uint(value: Any, name: str, bits: int = 256) -> int:
-    """A whole number that may be written as hexadecimal or decimal text, or plainly; raises ValueError.
+    """Parse an unsigned integer given as a JSON number, a decimal string or a hex string.
 
-    `name` is the place in the file. Nothing is added: a number above `bits` is refused, too.
+    Args:
+        value: The value from the file.
+        name: The field's path in the file, for error messages.
+        bits: The maximum width of the integer.
+
+    Raises:
+        ValueError: If the value is not an unsigned integer of at most `bits` bits.
     """
     found = -1
     if isinstance(value, str):
@@ -93,7 +100,7 @@ def parse_uint(value: Any, name: str, bits: int = 256) -> int:
             found = int(text)
     elif isinstance(value, int) and not isinstance(value, bool):
         found = value
-    elif isinstance(value, float) and value.is_integer() and abs(value) < 1 << 53:  # 901.0, as spreadsheets write it
+    elif isinstance(value, float) and value.is_integer() and abs(value) < 1 << 53:  # spreadsheets write 901.0
         found = int(value)
     if found < 0:
         raise ValueError(f"{name}: a whole number is needed, 26 or 0x1a say, not {_short_repr(value)}")
@@ -103,7 +110,7 @@ def parse_uint(value: Any, name: str, bits: int = 256) -> int:
 
 
 def parse_unix_seconds(value: Any, name: str) -> int:
-    """A time in seconds since 1970, written as `number_of` reads it; raises ValueError for milliseconds."""
+    """Parse a Unix time in seconds like `parse_uint`. Raises ValueError if it looks like milliseconds."""
     found = parse_uint(value, name)
     if found >= MILLISECONDS_THRESHOLD:
         raise ValueError(f"{name}: seconds are needed, {found} looks like milliseconds")
@@ -131,7 +138,7 @@ def _decompress(content: bytes, name: str) -> bytes:
 
 
 def _open_decompressor(kind: str, content: BytesIO) -> tuple[Any, tuple[type[Exception], ...]]:
-    """A file that unpacks the content, and what it raises for what is broken."""
+    """Return a decompressing reader for `content`, and the exception types that it raises for corrupt data."""
     if kind == "gzip":
         return gzip.GzipFile(fileobj=content), (OSError, EOFError, zlib.error)
     if sys.version_info >= (3, 14):
@@ -146,7 +153,7 @@ def _loads(text: str) -> Any:
 
 
 def _parse_exact_number(text: str) -> int | float:
-    """JavaScript writes large whole numbers as 1e+22."""
+    """Parse a JSON float, as an exact integer where possible: JavaScript writes large integers as 1e+22."""
     mantissa, _, exponent = text.lower().partition("e")
     whole, _, fraction = mantissa.partition(".")
     zeros = int(exponent or 0) - len(fraction)
@@ -158,6 +165,6 @@ def _reject_constant(text: str) -> NoReturn:
 
 
 def _blank_out(found: re.Match[str]) -> str:
-    """Spaces in the place of what is not JSON, so that an error still names the right place."""
+    """Replace a comment or trailing comma with spaces, so that error positions stay correct."""
     kept: str | None = found[1]
     return kept if kept is not None else re.sub(r"[^\n]", " ", found[0])

@@ -1,8 +1,8 @@
-"""A flashblock: the types, and the MessagePack body that travels between our processes and lies in the ledger.
+"""Flashblock types, and the MessagePack body that is sent between processes and stored in the Raft log.
 
-The body is encoded once, by the builder, and passed on as the same bytes; its digest names it. The public JSON text
-is made from it in `flashblock_json`. Fields and scopes: transactions and receipts are this flashblock's own, everything
-else is cumulative for the block so far.
+The builder encodes the body once. It is forwarded unchanged and identified by its digest. `flashblock_json` derives the
+public JSON from it. Transactions and receipts belong to one flashblock; all other fields are cumulative for the block
+so far.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ BODY_SIZE_BYTES_MAX = 8 * 1024 * 1024
 
 
 class FlashblockBase(msgspec.Struct, frozen=True):
-    """What holds for the whole block; present exactly at index 0."""
+    """Header fields that are fixed for the entire block. Present only at index 0."""
 
     parent_beacon_block_root: bytes
     parent_hash: bytes
@@ -33,10 +33,10 @@ class FlashblockBase(msgspec.Struct, frozen=True):
 
 
 class FlashblockDiff(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """Roots, bloom, gas and hash of the block so far; `transactions` are this flashblock's alone.
+    """Roots, bloom, gas used and hash of the block so far, plus the transactions that this flashblock adds.
 
-    `blob_gas_used` is None where the sender left it out; from Jovian on it is the DA footprint so far. `post_exec_tx`
-    ends the block so far, where gas is given back (Lagoon); the next flashblock has another one, or none.
+    `blob_gas_used` is None if the sender omitted it; since Jovian it is the DA footprint so far. `post_exec_tx` is the
+    gas refund transaction (Lagoon) that ends the block so far; the next flashblock replaces or drops it.
     """
 
     state_root: bytes
@@ -51,7 +51,7 @@ class FlashblockDiff(msgspec.Struct, frozen=True, array_like=True, forbid_unknow
 
 
 class FlashblockLog(msgspec.Struct, frozen=True, gc=False, array_like=True, forbid_unknown_fields=True):
-    """One event of a receipt."""
+    """One log entry of a receipt."""
 
     address: bytes
     topics: tuple[bytes, ...]
@@ -59,7 +59,7 @@ class FlashblockLog(msgspec.Struct, frozen=True, gc=False, array_like=True, forb
 
 
 class FlashblockReceipt(msgspec.Struct, frozen=True, gc=False, array_like=True, forbid_unknown_fields=True):
-    """A receipt as the stream carries it: no bloom, no gas used of its own; gas is cumulative for the block."""
+    """A receipt as streamed: it has the block's cumulative gas, but no bloom and no per-transaction gas."""
 
     type: int
     status: int
@@ -70,9 +70,9 @@ class FlashblockReceipt(msgspec.Struct, frozen=True, gc=False, array_like=True, 
 
 
 class FlashblockMetadata(msgspec.Struct, frozen=True):
-    """Block number, balances of every account the block touched so far (wei), receipts of this flashblock by hash.
+    """Block number, balances (wei) of all accounts that the block has touched so far, and this flashblock's receipts.
 
-    `receipts` keeps the order of the transactions.
+    `receipts` is keyed by transaction hash and is in transaction order.
     """
 
     block_number: int
@@ -81,7 +81,7 @@ class FlashblockMetadata(msgspec.Struct, frozen=True):
 
 
 class Flashblock(msgspec.Struct, frozen=True):
-    """One flashblock of the stream; `base` is there exactly when `index` is 0."""
+    """One flashblock of the stream. `base` is set if and only if `index` is 0."""
 
     payload_id: bytes
     index: int
@@ -91,12 +91,12 @@ class Flashblock(msgspec.Struct, frozen=True):
 
     @property
     def number(self) -> int:
-        """The number of the block it belongs to."""
+        """The number of the block that this flashblock belongs to."""
         return self.metadata.block_number
 
     @property
     def whole(self) -> bool:
-        """Whether it is all of its block: one of several to a second."""
+        """Whether this flashblock is an entire 200 ms block."""
         return self.index == 0 and read_millis_part(self.diff.transactions) is not None
 
 
@@ -106,12 +106,12 @@ _BODY_DECODER = msgspec.msgpack.Decoder(tuple[int, bytes, int, _PackedBase | Non
 
 
 def body_digest(body: bytes) -> bytes:
-    """Return the 32-byte name of a body: SHA-256 of its bytes."""
+    """Return the SHA-256 digest that identifies an encoded flashblock body."""
     return sha256(body).digest()
 
 
 def encode_body(flashblock: Flashblock) -> bytes:
-    """Pack a flashblock: nested MessagePack arrays of raw bytes, version first; u256 as big-endian bytes."""
+    """Encode a flashblock as nested MessagePack arrays, version first, with u256 values as big-endian bytes."""
     base, diff, metadata = flashblock.base, flashblock.diff, flashblock.metadata
     return msgspec.msgpack.encode(
         (
@@ -133,7 +133,7 @@ def encode_body(flashblock: Flashblock) -> bytes:
 
 
 def decode_body(body: bytes) -> Flashblock:
-    """Unpack a body and check its shape, lengths and the base-at-index-0 rule; raises WireError."""
+    """Decode a flashblock body and validate its shape. Raises WireError if it is invalid or too large."""
     if len(body) > BODY_SIZE_BYTES_MAX:
         raise WireError(f"flashblock body: {len(body)} bytes, at most {BODY_SIZE_BYTES_MAX}")
     try:
@@ -156,7 +156,7 @@ def decode_body(body: bytes) -> Flashblock:
 
 
 def is_single_flashblock_body(body: bytes) -> bool:
-    """Whether these bytes are all of a block; not so where they cannot be read."""
+    """Return whether the body is an entire 200 ms block. Return False if it cannot be decoded."""
     try:
         return decode_body(body).whole
     except WireError:
@@ -164,7 +164,7 @@ def is_single_flashblock_body(body: bytes) -> bool:
 
 
 def validate_shape(flashblock: Flashblock) -> None:
-    """Raise WireError unless lengths are right and `base` is present exactly at index 0."""
+    """Raise WireError unless all fields have the right length and `base` is present exactly at index 0."""
     diff, base = flashblock.diff, flashblock.base
     lengths: list[tuple[str, bytes, int]] = [
         ("payload_id", flashblock.payload_id, 8),

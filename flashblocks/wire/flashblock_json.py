@@ -1,6 +1,7 @@
-"""The public stream's JSON text of a flashblock, byte for byte as op-rbuilder writes it.
+"""JSON codec for the public flashblock stream, byte-compatible with op-rbuilder.
 
-Everything is a hex string but `index` and `metadata.block_number`; `base` and `blob_gas_used` are left out, never null.
+All values are hex strings except `index` and `metadata.block_number`. `base` and `blob_gas_used` are omitted when
+absent, never null.
 """
 
 from __future__ import annotations
@@ -27,10 +28,12 @@ RECEIPT_TYPES_BY_TAG = {"Legacy": 0, "Eip2930": 1, "Eip1559": 2, "Eip7702": 4, "
 
 
 def encode_json(flashblock: Flashblock, traceparent: str = "", previous: FlashblockPosition | None = None) -> bytes:
-    """Return the compact JSON text; maps sorted by key, so that equal flashblocks give equal bytes.
+    """Encode a flashblock as compact JSON. Maps are sorted by key, so equal flashblocks give equal bytes.
 
-    The metadata tells `previous`, the place of the flashblock before this one, as Base's does, and a W3C `traceparent`,
-    which nobody else's does; neither is there where it is not given.
+    Args:
+        flashblock: The flashblock to encode.
+        traceparent: W3C trace context for the metadata (our extension). Omitted if empty.
+        previous: Position of the preceding flashblock, as in Base's stream. Omitted if None.
     """
     base, diff, metadata = flashblock.base, flashblock.diff, flashblock.metadata
     obj: dict[str, Any] = {"payload_id": data(flashblock.payload_id), "index": flashblock.index}
@@ -73,11 +76,11 @@ def encode_json(flashblock: Flashblock, traceparent: str = "", previous: Flashbl
 
 
 def decode_json(text: bytes | str) -> Flashblock:
-    """Read a flashblock's JSON text; raises WireError.
+    """Decode a flashblock from JSON. Raises WireError if it is invalid.
 
-    Read besides today's form: externally tagged receipts, metadata with the block number alone, unknown extra keys,
-    hashes of zero (see `dialects`), a left-out blob_gas_used. Receipts come back in the order of the text, which need
-    not be that of the transactions.
+    Besides the current format, this accepts externally tagged receipts, metadata with only the block number, unknown
+    keys, zero hashes (see `dialects`) and a missing blob_gas_used. Receipts keep their order in the text, which may
+    differ from the transaction order.
     """
     try:
         obj = orjson.loads(text)
@@ -164,7 +167,7 @@ def _receipt_json(receipt: FlashblockReceipt) -> dict[str, Any]:
 
 def _parse_receipt(obj: Mapping[str, Any]) -> FlashblockReceipt:
     kind = obj.get("type")
-    if kind is None and len(obj) == 1:  # the older form: {"Eip1559": {…}}
+    if kind is None and len(obj) == 1:  # the legacy, externally tagged format: {"Eip1559": {…}}
         tag, inner = next(iter(obj.items()))
         if tag not in RECEIPT_TYPES_BY_TAG:
             raise WireError(f"receipt: unknown type {tag!r}")

@@ -1,6 +1,7 @@
-"""Whose request it is: the address that limits count, behind any number of proxies that are believed.
+"""Determine a request's client address, for rate limiting, behind any number of trusted proxies.
 
-`X-Forwarded-For` grows at its end: each hop adds whom it heard. So it is read from there, as far as the hops are known.
+Each proxy appends its peer's address to `X-Forwarded-For`, so the header is read from the end for as long as the hops
+are trusted.
 """
 
 from collections.abc import Callable, Container, Iterable
@@ -9,16 +10,17 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_add
 
 ANY_ADDRESS = "*"
 IPV6_PREFIX_BITS = 64
-"""What one customer has at least: its addresses count as one, or each of them would have a rate of its own."""
+"""The smallest prefix assigned to one customer. Its addresses share one rate limit instead of having one each."""
 PARSE_CACHE_SIZE = 4096
 UNTRUSTED_REPORTS_MAX = 8
 LOOKUP_CACHE_SIZE = 64
 
 
 class AddressAllowlist(Container[str]):
-    """Addresses and networks as an operator names them: `10.0.0.9`, `10.1.0.0/16`, `*`; raises ValueError.
+    """A set of addresses and networks configured by the operator: `10.0.0.9`, `10.1.0.0/16` or `*`.
 
-    `on_doubt` is told of an address, once, that says whom it speaks for and is none of them.
+    `on_untrusted` is called once for each address outside the set that sends `X-Forwarded-For`. The constructor raises
+    ValueError for an invalid entry.
     """
 
     def __init__(self, entries: Iterable[str], on_untrusted: Callable[[str], None] | None = None) -> None:
@@ -38,7 +40,7 @@ class AddressAllowlist(Container[str]):
         )
 
     def report_untrusted(self, address: str) -> None:
-        """This one says whom it speaks for, and is not believed."""
+        """Report, once per address, that an untrusted peer sent `X-Forwarded-For`."""
         if (
             self._on_untrusted is not None
             and address not in self._reported
@@ -49,7 +51,10 @@ class AddressAllowlist(Container[str]):
 
 
 def client_address(socket_address: str, forwarded_for: str, trusted: Container[str]) -> str:
-    """The last address that no trusted hop has; what is no address there is not believed, nor anything before it."""
+    """Return the rate-limit key of the last hop that is not a trusted proxy.
+
+    An entry of `forwarded_for` that is not an address is ignored, and so are all entries before it.
+    """
     if not forwarded_for:
         return rate_limit_key(socket_address)
     address = socket_address
@@ -65,7 +70,7 @@ def client_address(socket_address: str, forwarded_for: str, trusted: Container[s
 
 @lru_cache(PARSE_CACHE_SIZE)
 def rate_limit_key(address: str) -> str:
-    """The name under which an address is counted: that of its network for IPv6, in which everybody has many."""
+    """Return the key under which an address is rate-limited: the address for IPv4, its /64 network for IPv6."""
     found = _parse_address(address)
     if isinstance(found, IPv6Address) and not found.is_loopback:
         return str(IPv6Address(int(found) >> IPV6_PREFIX_BITS << IPV6_PREFIX_BITS))
@@ -74,14 +79,14 @@ def rate_limit_key(address: str) -> str:
 
 @lru_cache(PARSE_CACHE_SIZE)
 def is_loopback(address: str) -> bool:
-    """Whether only programs of this machine have that address, or name."""
+    """Return whether an address or host name is reachable only from this machine."""
     found = _parse_address(address)
     return address == "localhost" if found is None else found.is_loopback
 
 
 @lru_cache(PARSE_CACHE_SIZE)
 def _parse_address(text: str) -> IPv4Address | IPv6Address | None:
-    """An address; an IPv4 one in IPv6 clothes is IPv4."""
+    """Parse an IP address, or return None. An IPv4-mapped IPv6 address is returned as IPv4."""
     try:
         address = ip_address(text.partition("%")[0])
     except ValueError:

@@ -1,6 +1,6 @@
-"""Frames between our own processes: MessagePack arrays, kind first, on WebSockets with the sub-protocol below.
+"""Frames exchanged between our processes: MessagePack arrays with a leading tag, sent over WebSocket.
 
-A flashblock's body passes through unopened; what a hop must know stands beside it.
+A flashblock's body is forwarded without being decoded; the frame repeats the fields that a hop needs.
 """
 
 from __future__ import annotations
@@ -17,18 +17,24 @@ SUBPROTOCOL = "flashblocks.frame.v1"
 FRAME_SIZE_BYTES_MAX = 9 * 1024 * 1024
 REWINDS_KEPT_MAX = 32
 
-# on the Engine port of our execution clients: execute a flashblock frame; a payload as flashblock frames
+# Extra HTTP paths on the Engine port of our execution clients: execute a flashblock frame, fetch a payload as
+# flashblock frames, and build a flashblock in place of the builder.
 APPLY_PATH = "/flashblocks/v1/apply"
 PAYLOAD_PATH = "/flashblocks/v1/payload"
 FALLBACK_BUILD_PATH = "/flashblocks/v1/stand-in"
 
 
 class FlashblockFrame(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """A flashblock on its way; `epoch` is 0 until a leader's commit has given it one.
+    """An encoded flashblock with the fields needed to route it.
 
-    `digest` is SHA-256 of `body`; `block_hash` that of the block made of this prefix; `traceparent` W3C or empty.
-    `previous` is the place of the flashblock before an index 0 where the block in between has none, as a fork's first.
-    `whole`: it is all of its block, says who made it.
+    Attributes:
+        epoch: The leader epoch in which it was committed; 0 before the commit.
+        block_hash: Hash of the block that ends with this flashblock.
+        digest: SHA-256 of `body`.
+        traceparent: W3C trace context, or empty.
+        previous: Position of the preceding flashblock. Set at index 0 if the previous block had no flashblocks, like
+            the first block of a fork.
+        single_flashblock: Whether the producer declares this flashblock to be an entire block.
     """
 
     epoch: int
@@ -45,14 +51,14 @@ class FlashblockFrame(msgspec.Struct, frozen=True, array_like=True, forbid_unkno
 
     @property
     def key(self) -> tuple[int, int]:
-        """Its place in the stream: (block number, index)."""
+        """The flashblock's position in the stream: (block number, index)."""
         return self.number, self.index
 
 
 class CommittedFrame(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """Conductor to rollup-boost: a majority holds this flashblock; it is in the block for good.
+    """Conductor to rollup-boost: a quorum has stored this flashblock, so it is permanently part of the block.
 
-    Rollup-boost to its builder: the same, with what the group's judge has `found` in it.
+    rollup-boost sends the same frame to its builder, with the fallback EL's `execution_result` attached.
     """
 
     frame: FlashblockFrame
@@ -60,7 +66,7 @@ class CommittedFrame(msgspec.Struct, frozen=True, array_like=True, forbid_unknow
 
 
 class RejectedFrame(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """Conductor to rollup-boost: an offered flashblock was not committed; `reason` is the ledger's."""
+    """Conductor to rollup-boost: a submitted flashblock was not committed. `reason` comes from the state machine."""
 
     number: int
     index: int
@@ -69,23 +75,24 @@ class RejectedFrame(msgspec.Struct, frozen=True, array_like=True, forbid_unknown
 
 
 class SealedFrame(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """Conductor to rollup-boost: the block of this number is sealed with this hash."""
+    """Conductor to rollup-boost: block `number` is sealed with this hash."""
 
     number: int
     block_hash: bytes
 
 
 class LeadershipFrame(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """Conductor to rollup-boost: whether this group leads, and in which epoch."""
+    """Conductor to rollup-boost: whether this group is the leader, and the leader epoch."""
 
     epoch: int
     leading: bool
 
 
 class RewindFrame(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """A majority withdrew whatever came after this block: in this epoch the chain goes on upon it, in another era.
+    """A quorum rewound the chain to this block. The chain continues from it in this leader epoch, with a new era.
 
-    Every conductor says so when it hears of it, and again to whoever connects later; an epoch's counts once.
+    Every conductor sends the frame when it applies the rewind, and again to peers that connect later. Receivers apply
+    at most one rewind per epoch.
     """
 
     epoch: int
@@ -96,9 +103,10 @@ class RewindFrame(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
 
 
 class HealthFrame(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """Rollup-boost to conductor: 200 healthy, 206 no builder, 503 no execution client; as /healthz answers.
+    """rollup-boost to conductor: the /healthz status (200 healthy, 206 no builder, 503 no execution client).
 
-    `silent`: the block being built takes nothing from the pool, so nobody makes flashblocks of it.
+    `stream_idle` means that no flashblocks are expected at the moment, because the current block excludes the pool or
+    its next flashblock is slow.
     """
 
     status: int
@@ -107,7 +115,7 @@ class HealthFrame(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
 
 
 class AnnounceGapFrame(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """Proxy to subscribers: these indices of this block could not be had from any upstream; both ends inclusive."""
+    """Proxy to subscribers: no upstream could supply this range of flashblock indices (both ends inclusive)."""
 
     number: int
     index_from: int
@@ -137,13 +145,14 @@ FRAME_TYPES: dict[str, type[Frame]] = {
 }
 FRAME_TAGS = {kind: name for name, kind in FRAME_TYPES.items()}
 OPTIONAL_FIELD_COUNTS: dict[type[Frame], int] = {FlashblockFrame: 2, CommittedFrame: 1, HealthFrame: 1}
-"""How many of the last fields are seldom told."""
+"""Number of optional trailing fields per frame type. They are omitted from the encoding when unset."""
 
 
 def merge_rewind(rewinds: Sequence[RewindFrame], new: RewindFrame) -> tuple[RewindFrame, ...]:
-    """What to tell those who were away, with one rewind more: epochs and heights ascend.
+    """Add a rewind to the history that is replayed to reconnecting peers. Epochs and block numbers ascend.
 
-    An earlier one that went back no further says nothing more, and too many become fewer that go back further.
+    Earlier rewinds to the same or a higher block are redundant and are dropped. Beyond `REWINDS_KEPT_MAX`, the two
+    oldest are merged into one that goes back to the lower block.
     """
     kept = [*(each for each in rewinds if each.number < new.number), new]
     while len(kept) > REWINDS_KEPT_MAX:
@@ -154,7 +163,7 @@ def merge_rewind(rewinds: Sequence[RewindFrame], new: RewindFrame) -> tuple[Rewi
 def build_frame(
     flashblock: Flashblock, body: bytes, parent_hash: bytes, epoch: int = 0, traceparent: str = ""
 ) -> FlashblockFrame:
-    """Put the frame around a flashblock whose body was just encoded."""
+    """Wrap a flashblock and its encoded body in a frame."""
     return FlashblockFrame(
         epoch,
         flashblock.number,
@@ -170,7 +179,7 @@ def build_frame(
 
 
 def encode_frame(frame: Frame) -> bytes:
-    """Pack a frame: (kind, field, field, …)."""
+    """Encode a frame as the MessagePack array (tag, field, field, …)."""
     fields = _wire_fields(frame)
     if isinstance(frame, CommittedFrame):
         fields = (_wire_fields(frame.frame), *fields[1:])
@@ -179,7 +188,7 @@ def encode_frame(frame: Frame) -> bytes:
 
 
 def _wire_fields(frame: Frame) -> tuple[object, ...]:
-    """What is seldom told is left out, so that a process of an earlier version understands the rest."""
+    """Return a frame's fields without unset optional ones, so that older versions can still decode it."""
     fields: tuple[object, ...] = msgspec.structs.astuple(frame)
     for _ in range(OPTIONAL_FIELD_COUNTS.get(type(frame), 0)):
         if fields[-1]:
@@ -189,13 +198,13 @@ def _wire_fields(frame: Frame) -> tuple[object, ...]:
 
 
 def decode_frame(raw: bytes) -> Frame:
-    """Unpack a frame and check its types and its digest; raises WireError."""
+    """Decode a frame and verify its field types and body digest. Raises WireError if it is invalid."""
     if len(raw) > FRAME_SIZE_BYTES_MAX:
         raise WireError(f"frame: {len(raw)} bytes, at most {FRAME_SIZE_BYTES_MAX}")
     try:
         kind, *fields = msgpack.unpackb(raw, use_list=True)
         frame: Frame = msgspec.convert(fields, FRAME_TYPES[kind])
-    except Exception as error:  # whatever msgpack or msgspec found, the peer's bytes are at fault
+    except Exception as error:  # any msgpack or msgspec error means that the peer sent invalid bytes
         raise WireError(f"frame: {error!r}") from error
     flashblock = frame.frame if isinstance(frame, CommittedFrame) else frame
     if isinstance(flashblock, FlashblockFrame) and flashblock.digest != body_digest(flashblock.body):

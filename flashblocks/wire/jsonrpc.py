@@ -1,4 +1,4 @@
-"""JSON-RPC 2.0 (jsonrpc.org) with the error codes in use on Ethereum's links (EIP-1474)."""
+"""JSON-RPC 2.0 messages (jsonrpc.org) and Ethereum's error codes (EIP-1474)."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ EXECUTION_REVERTED = 3
 
 
 class RpcError(Exception):
-    """A protocol error that the peer is told: code, message, and data where the method defines some."""
+    """A JSON-RPC error to return to the caller: code, message and optional method-specific data."""
 
     def __init__(self, code: int, message: str, data: Any = None) -> None:
         super().__init__(message)
@@ -34,7 +34,7 @@ class RpcError(Exception):
 
 
 class Request(msgspec.Struct, frozen=True):
-    """One call; `id` is None for a notification, which gets no answer."""
+    """One JSON-RPC call. A notification has no `id` and gets no response."""
 
     method: str
     params: list[Any]
@@ -43,7 +43,7 @@ class Request(msgspec.Struct, frozen=True):
 
 
 def read_request(obj: Any) -> Request:
-    """Read one call out of parsed JSON; raises RpcError INVALID_REQUEST. Named parameters are refused."""
+    """Validate one request in parsed JSON. Raises RpcError if it is invalid or uses named parameters."""
     if not isinstance(obj, dict) or not isinstance(obj.get("method"), str):
         raise RpcError(INVALID_REQUEST, "invalid request")
     identifier = obj.get("id")

@@ -1,4 +1,4 @@
-"""The Engine API's bearer tokens (execution-apis, engine/authentication.md): HS256 and an `iat` within a minute."""
+"""Engine API bearer tokens (execution-apis, engine/authentication.md): HS256, with `iat` within one minute."""
 
 from __future__ import annotations
 
@@ -11,16 +11,16 @@ from jwt.types import Options
 
 SECRET_BYTES = 32
 IAT_TOLERANCE_S = 60
-TOKEN_REUSE_S = 5  # who asks many times a second signs, and has checked, one token in so long
+TOKEN_REUSE_S = 5  # a token is reused for this long, so that frequent calls sign and verify it only once
 TOKEN_CACHE_SIZE = 64
 
 
 class TokenError(ValueError):
-    """The token is missing, forged, stale or from the future; the text is what geth answers."""
+    """The token is missing, forged, stale or issued in the future. The message matches geth's."""
 
 
 def read_secret(text: str) -> bytes:
-    """Read a secret as its file holds it: 32 bytes in hex, with or without 0x; raises TokenError, without its text."""
+    """Parse a JWT secret: 32 bytes in hex, with or without 0x. Raises TokenError, which never quotes the secret."""
     digits = "".join(text.split()).strip("\"'").removeprefix("0x").removeprefix("0X")
     try:
         secret = bytes.fromhex(digits)
@@ -38,15 +38,15 @@ def create_token(secret: bytes, now: float) -> str:
 
 
 def derive_stream_secret(secret: bytes | None) -> bytes | None:
-    """The secret by which a stream knows the cluster's own: made of the JWT's, but its tokens command nobody.
+    """Derive from the JWT secret the key with which a cluster's components identify themselves to a stream.
 
-    So they may be shown to whatever stream is followed.
+    Its tokens authorize no commands, so they are safe to send to any upstream stream.
     """
     return None if secret is None else sha256(b"a place at a stream of flashblocks" + secret).digest()
 
 
 def has_valid_token(secret: bytes | None, header: str | None, now: float) -> bool:
-    """Whether an Authorization header has a token of this secret; nobody's has, where there is none."""
+    """Return whether an Authorization header has a valid token for `secret`. Always False without a secret."""
     try:
         if secret is not None:
             check_token(secret, header, now)
@@ -56,7 +56,7 @@ def has_valid_token(secret: bytes | None, header: str | None, now: float) -> boo
 
 
 def bearer_header(secret: bytes | None, now: float) -> dict[str, str]:
-    """The request header that shows a token issued at `now` or a moment before; none without a secret."""
+    """Return an Authorization header with a token issued at or shortly before `now`; empty without a secret."""
     return (
         {}
         if secret is None
@@ -65,7 +65,7 @@ def bearer_header(secret: bytes | None, now: float) -> dict[str, str]:
 
 
 def check_token(secret: bytes, header: str | None, now: float) -> None:
-    """Check an Authorization header; raises TokenError with geth's words. `exp` is honoured when present."""
+    """Verify an Authorization header, including `exp` if present. Raises TokenError with geth's message."""
     if not header or not header.startswith("Bearer "):
         raise TokenError("missing token")
     claims = _decode_claims(secret, header.removeprefix("Bearer ").strip())
@@ -83,8 +83,8 @@ def check_token(secret: bytes, header: str | None, now: float) -> None:
 
 @lru_cache(TOKEN_CACHE_SIZE)
 def _decode_claims(secret: bytes, token: str) -> dict[str, Any]:
-    """What a token of this secret says, whenever; raises TokenError."""
-    # the caller's clock decides, not the library's
+    """Verify a token's signature and return its claims, without checking times. Raises TokenError."""
+    # Times are checked against the caller's clock, not the library's.
     options: Options = {"verify_iat": False, "verify_exp": False, "verify_nbf": False, "verify_aud": False}
     try:
         return pyjwt.decode(token, secret, algorithms=["HS256"], options=options)

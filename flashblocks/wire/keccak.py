@@ -1,4 +1,4 @@
-"""Keccak-256 (the original padding, not SHA-3's), native: 0.3 µs for 32 bytes."""
+"""Native Keccak-256 (original padding, not SHA-3's). Hashing 32 bytes takes 0.3 µs."""
 
 from collections.abc import Callable
 from typing import cast

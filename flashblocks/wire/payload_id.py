@@ -1,4 +1,4 @@
-"""The payload id as op-geth and op-reth compute it, so that every client names one build alike."""
+"""Payload ids as computed by op-geth and op-reth, so that all clients use the same id for a build."""
 
 from __future__ import annotations
 
@@ -10,33 +10,33 @@ from flashblocks.wire.keccak import keccak256
 PAYLOAD_ID_VERSION = 4
 ERA_SHIFT = 3
 ERAS = 31
-"""Eras are counted 1 to 31 and then from 1 again; 0 is that of a chain that never went back."""
+"""Number of eras. An era counts rewinds from 1 to 31 and then wraps to 1; era 0 means never rewound."""
 RLP_EMPTY_LIST = b"\xc0"
 
 
 def era_for_rewind_count(rewinds: int) -> int:
-    """The era of a chain that went back so many times."""
+    """Return the era of a chain that has been rewound this many times."""
     return 1 + (rewinds - 1) % ERAS if rewinds else 0
 
 
 def payload_era(payload_id: bytes) -> int:
-    """The era in which a build began; 0 for the ids of other people's clients."""
+    """Return the era (rewind counter) encoded in a payload id. Ids from third-party clients give 0."""
     return payload_id[0] >> ERA_SHIFT
 
 
 def payload_id(parent_hash: bytes, attributes: PayloadAttributes, version: int = PAYLOAD_ID_VERSION) -> bytes:
-    """Return the 8 bytes that name the build of `attributes` on `parent_hash`; the first byte is version and era.
+    """Return the 8-byte id of the build of `attributes` on `parent_hash`. The first byte holds version and era.
 
-    SHA-256 over the fields of Ethereum's id and then OP's: forced transactions by hash, gas limit, EIP-1559
-    parameters and, from Jovian on, the minimum base fee. A chain that went back builds on the same parent with the same
-    attributes again: the era keeps what was withdrawn from being taken for it.
+    The id is a SHA-256 over Ethereum's fields followed by OP's: hashes of the forced transactions, gas limit, EIP-1559
+    parameters and, since Jovian, the minimum base fee. After a rewind the chain may build on the same parent with the
+    same attributes; the era distinguishes that build from the rewound one.
     """
     digest = sha256()
     digest.update(parent_hash)
     digest.update(attributes.timestamp.to_bytes(8, "big"))
     digest.update(attributes.prev_randao)
     digest.update(attributes.fee_recipient)
-    digest.update(RLP_EMPTY_LIST)  # withdrawals: Canyon made the list mandatory, OP keeps it empty
+    digest.update(RLP_EMPTY_LIST)  # withdrawals: mandatory since Canyon, always empty on OP
     digest.update(attributes.parent_beacon_block_root)
     if attributes.no_tx_pool or attributes.transactions:
         digest.update(bytes((attributes.no_tx_pool,)))

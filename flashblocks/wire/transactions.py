@@ -1,7 +1,8 @@
-"""What two of ours say on a kept link when one hands transactions over to the other: MessagePack, many at a time.
+"""Messages of the persistent link on which our components forward transactions, in MessagePack batches.
 
-The giver numbers its transactions; the taker answers each number once, in any order, in messages of any size. A claimed
-sender spares the taker the recovery; it is worth what the giver's credentials are worth, and the taker decides that.
+The sender numbers its transactions. The receiver responds to each number once, in any order and in batches of any size.
+A claimed sender address saves the receiver the signature recovery; the receiver decides from the peer's credentials
+whether to trust it.
 """
 
 from collections.abc import Sequence
@@ -14,7 +15,7 @@ from flashblocks.wire.hexadecimal import DECODE_ERRORS, WireError
 PATH = "/flashblocks/v1/transactions"
 MESSAGE_TRANSACTIONS_MAX = 512
 MESSAGE_BYTES_MAX = 16 * 1024 * 1024
-MESSAGE_BYTES_TARGET = 1024 * 1024  # a message takes no more when it has this much
+MESSAGE_BYTES_TARGET = 1024 * 1024  # a batch is closed once it reaches this size
 ADDRESS_BYTES = 20
 CODE_ACCEPTED = 0
 NOTIFICATION_NUMBER = 0
@@ -22,20 +23,21 @@ CODE_ACTIVE_BUILDER = 1
 
 
 class ForwardedTransaction(msgspec.Struct, frozen=True, array_like=True):
-    """One transaction: its number on the link, its bytes, and what the giver knows of it (empty where nothing)."""
+    """A forwarded transaction: its sequence number on the link, its raw bytes and optional hints (empty if unknown)."""
 
     number: int
     raw: bytes
-    sender: bytes = b""  # as recovered by the giver
-    client_address: str = ""  # the address of the wallet that sent it
-    traced: bool = False  # whether the giver records the root of its trace
+    sender: bytes = b""  # as recovered by the forwarding component
+    client_address: str = ""  # IP address of the client that submitted it
+    traced: bool = False  # whether the forwarding component records the root span of its trace
 
 
 class ForwardResult(msgspec.Struct, frozen=True, array_like=True):
-    """What became of a number: `code` is TAKEN, or that of a JSON-RPC error whose text is `message`.
+    """The result for one sequence number: `code` is CODE_ACCEPTED or a JSON-RPC error code with `message`.
 
-    Under the number NEWS the taker tells unasked: with the code BUILDS that it makes the chain's next block, else that
-    it has given up `hash`, which it had taken before.
+    A result with the number NOTIFICATION_NUMBER is unsolicited. With CODE_ACTIVE_BUILDER it announces that the receiver
+    builds the next block. With any other code it reports that the receiver dropped the previously accepted transaction
+    `hash`.
     """
 
     number: int
@@ -48,17 +50,17 @@ _encoder = msgspec.msgpack.Encoder()
 _forwarded_decoder = msgspec.msgpack.Decoder(
     Annotated[tuple[ForwardedTransaction, ...], msgspec.Meta(max_length=MESSAGE_TRANSACTIONS_MAX)]
 )
-"""The count is looked at before the first of them is read: megabytes of empty ones would take seconds."""
+"""The length limit is checked before any element is decoded: megabytes of empty elements would take seconds."""
 _results_decoder = msgspec.msgpack.Decoder(tuple[ForwardResult, ...])
 
 
 def encode(message: Sequence[ForwardedTransaction] | Sequence[ForwardResult]) -> bytes:
-    """The bytes of one message."""
+    """Encode one batch of transactions or results."""
     return _encoder.encode(message)
 
 
 def next_batch_size(queued: Sequence[ForwardedTransaction]) -> int:
-    """How many of these go as one message, from the first on."""
+    """Return how many transactions from the front of the queue fit into one message."""
     size_bytes = 0
     for count, each in enumerate(queued[:MESSAGE_TRANSACTIONS_MAX]):
         if size_bytes >= MESSAGE_BYTES_TARGET:
@@ -68,7 +70,7 @@ def next_batch_size(queued: Sequence[ForwardedTransaction]) -> int:
 
 
 def decode_forwarded(message: bytes) -> tuple[ForwardedTransaction, ...]:
-    """Read what was handed over; raises WireError."""
+    """Decode a batch of forwarded transactions. Raises WireError if it is malformed."""
     try:
         forwarded: tuple[ForwardedTransaction, ...] = _forwarded_decoder.decode(message)
     except DECODE_ERRORS as error:
@@ -79,7 +81,7 @@ def decode_forwarded(message: bytes) -> tuple[ForwardedTransaction, ...]:
 
 
 def decode_results(message: bytes) -> tuple[ForwardResult, ...]:
-    """Read the answers; raises WireError."""
+    """Decode a batch of results. Raises WireError if it is malformed."""
     try:
         return _results_decoder.decode(message)
     except DECODE_ERRORS as error:

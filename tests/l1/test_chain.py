@@ -1,4 +1,4 @@
-"""The simulated L1: everybody computes the same empty chain, and what is in a block shows in its header."""
+"""Tests for the simulated L1: all nodes compute the same empty chain, and headers commit to their block's content."""
 
 from collections.abc import Callable
 
@@ -53,9 +53,9 @@ def test_a_chain_is_the_same_after_a_restart() -> None:
     [
         (b"", 7, True),
         (DEPOSIT_SELECTOR + words(1, 2, 90_000, 0, 160, 3) + b"abc".ljust(32, b"\0"), 7, True),
-        (DEPOSIT_SELECTOR + words(1, 2, 90_000, 1, 160, 0), 0, False),  # a creation has no recipient
+        (DEPOSIT_SELECTOR + words(1, 2, 90_000, 1, 160, 0), 0, False),  # a contract creation must have no recipient
         (DEPOSIT_SELECTOR + words(1, 2, 90_000, 0, 160, 99), 0, False),
-        (DEPOSIT_SELECTOR + words(1, 2, 20_999, 0, 160, 0), 0, False),  # no L2 block could hold it
+        (DEPOSIT_SELECTOR + words(1, 2, 20_999, 0, 160, 0), 0, False),  # too little gas for L2 to include it
         (DEPOSIT_SELECTOR + words(1, 2, 1 << 63, 0, 160, 0), 0, False),
         (b"\1\2\3\4", 0, False),
     ],
@@ -77,7 +77,7 @@ def test_portal_limits_deposit_gas_to_l2_block_capacity() -> None:
 
 
 def test_block_is_limited_by_gas() -> None:
-    """Otherwise an op-node could not ask for it: no answer is as large as a thousand large transactions."""
+    """Without the limit, a block of a thousand large transactions would not fit into a response to op-node."""
     chain = L1Chain(GENESIS_TIME_S)
     for nonce in range(30):
         chain.submit(transaction(nonce, data=bytes([1]) * 120_000, gas_limit=5_000_000))

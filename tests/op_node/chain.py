@@ -1,4 +1,4 @@
-"""A small chain for the tests of this room: configuration, heads and payloads that fit together."""
+"""A small test chain for the op-node tests, with consistent configuration, heads and payloads."""
 
 from flashblocks.op_node.l1 import SimulatedL1
 from flashblocks.op_node.references import L2BlockRef
@@ -18,7 +18,7 @@ GENESIS = CONFIG.genesis
 
 
 def envelope(head: L2BlockRef, attributes: PayloadAttributes, extra: bytes = b"") -> Envelope:
-    """A payload on `head`; its hash is a name, as nothing is executed here."""
+    """Return a payload on `head` with a synthetic block hash, since nothing is executed."""
     number = head.number + 1
     payload = ExecutionPayload(
         parent_hash=head.hash,

@@ -43,13 +43,13 @@ NOW = float(GENESIS_TIME)
 
 
 def payload_on(head, extra=b""):
-    """The envelope of a block on `head`."""
+    """Return the envelope of a block on `head`."""
     origin = select_origin(CONFIG, L1, head, head.timestamp + CONFIG.block_time_s)
     return envelope(head, next_attributes(CONFIG, L1, head, origin), extra)
 
 
 def blocks(count, extra=b""):
-    """The envelopes of the first blocks of a chain."""
+    """Return the envelopes of the first `count` blocks of a chain."""
     built, head = [], GENESIS
     for _ in range(count):
         built.append(payload_on(head, extra))
@@ -58,7 +58,7 @@ def blocks(count, extra=b""):
 
 
 class CoreHarness:
-    """Tells a core facts; what it wants woken for is kept aside."""
+    """Dispatches events to a core. The scheduled tick is stored in `wake_at` instead of being returned."""
 
     def __init__(self, **options):
         self.core, self.now, self.wake_at = OpNodeCore(CONFIG, L1, **options), NOW, None
@@ -70,7 +70,7 @@ class CoreHarness:
         return [one for one in actions if not isinstance(one, ScheduleTickAction)]
 
     def complete_insert(self, request):
-        """The engine did what an Import or Insert wants."""
+        """Report that the engine completed an import or insert request."""
         inserted = request.received.envelope if isinstance(request, ImportPayloadAction) else request.envelope
         return self.dispatch(RequestSucceededEvent(request, block_ref_from_payload(inserted.payload)))
 
@@ -80,7 +80,7 @@ class CoreHarness:
 
 
 def following_harness(**options):
-    """A core that knows the engine's head."""
+    """Return a harness whose core knows the engine's head."""
     harness = CoreHarness(**options)
     (refresh,) = harness.dispatch(HeadInvalidatedEvent())
     assert harness.dispatch(RequestSucceededEvent(refresh, (GENESIS, None, None))) == []
@@ -88,7 +88,7 @@ def following_harness(**options):
 
 
 def sequencing_harness():
-    """One that was started, and the question for the open block."""
+    """Return a harness whose sequencer has started, and its open-block query."""
     harness = following_harness()
     (leader_check,) = harness.dispatch(StartRequestedEvent(1, GENESIS.hash))
     result, query = harness.dispatch(RequestSucceededEvent(leader_check, True))
@@ -97,7 +97,7 @@ def sequencing_harness():
 
 
 def committing_harness():
-    """One whose first payload is about to be committed."""
+    """Return a harness that is about to commit its first payload, and the commit action."""
     harness, query = sequencing_harness()
     (build,) = harness.dispatch(RequestSucceededEvent(query))
     assert harness.dispatch(RequestSucceededEvent(build, b"\4" * 8)) == []
@@ -235,7 +235,10 @@ def test_sequencer_starts_automatically_without_conductor():
 
 
 class OpNodeMachine(RuleBasedStateMachine):
-    """Random callers and outcomes: one hand on the engine, one step at a time, and every caller is answered once."""
+    """Random calls and outcomes.
+
+    At most one engine request and one step are in flight; each caller gets one response.
+    """
 
     CHAIN = blocks(6)
     FORK = blocks(3, b"x")
@@ -335,7 +338,7 @@ class OpNodeMachine(RuleBasedStateMachine):
         assert sum(hasattr(one, "job") for one in self.in_flight) <= 1
 
     def teardown(self):
-        """Whatever was asked is answered when every request comes to its end."""
+        """Check that every caller gets a response once all requests have finished."""
         for _ in range(200):
             if not self.waiting:
                 return

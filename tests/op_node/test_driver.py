@@ -317,9 +317,9 @@ def build_and_seal(driver: SequencerDriver, head, now: float) -> CommitPayloadAc
 
 
 class SequencerMachine(RuleBasedStateMachine):
-    """Random outcomes, stops and imports; the majority's chain is kept beside the driver.
+    """Random outcomes, stops and imports, checked against a model of the committed chain.
 
-    Never is a block inserted that was not committed, never are two blocks committed at one height.
+    No block is inserted without being committed, and no two blocks are committed at the same height.
     """
 
     def __init__(self) -> None:
@@ -393,7 +393,7 @@ class SequencerMachine(RuleBasedStateMachine):
 
     @rule()
     def conductor_pushes(self) -> None:
-        """What was committed comes back as a payload, as it does after a lost answer."""
+        """Deliver a committed block as a payload, as the conductor does after a lost commit response."""
         assert self.driver.head is not None
         newer = self.committed.get(self.driver.head.number + 1)
         if newer is not None:

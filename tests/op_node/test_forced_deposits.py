@@ -1,4 +1,4 @@
-"""Deposits that a developer forces: in the next block, and in one block only."""
+"""Tests that forced deposits are included in the next block, and only once."""
 
 import pytest
 
@@ -53,6 +53,6 @@ def deposit_with(**wrong: object) -> bytes:
     ],
 )
 def test_rejects_deposit_that_fits_no_block(wrong: bytes) -> None:
-    """The block would be asked for again and again, and never be there."""
+    """Such a deposit would make every attempt to build the next block fail."""
     with pytest.raises(DepositRejected):
         ForcedDeposits().add(wrong)

@@ -15,9 +15,9 @@ def head_at(timestamp: int, origin: int, sequence_number: int = 0):
     ("l2_time", "now", "origin", "sequence_number"),
     [
         (8, 10, 0, 6),  # L2 has not reached the next L1 block
-        (10, 10.1, 0, 6),  # it has, but the L1 block is not there yet
-        (10, 12.0, 1, 0),  # it has, and the block is there
-        (40, 50, 1, 0),  # late: one origin at a time
+        (10, 10.1, 0, 6),  # L2 has reached it, but the L1 block does not exist yet
+        (10, 12.0, 1, 0),  # L2 has reached it, and the L1 block exists
+        (40, 50, 1, 0),  # behind schedule: the origin advances one block at a time
     ],
 )
 def test_origin_advances_when_l2_time_reaches_it(l2_time, now, origin, sequence_number) -> None:

@@ -1,4 +1,4 @@
-"""Flashblocks made to order: well-formed in every field, executed by nobody."""
+"""Synthetic flashblocks for the core tests. They are well-formed but are never executed."""
 
 from hashlib import sha256
 from types import SimpleNamespace
@@ -80,5 +80,5 @@ def samples() -> SimpleNamespace:
 
 @pytest.fixture
 def harness(samples: SimpleNamespace) -> CoreHarness:
-    """A core that leads with a ledger, as the cluster has it."""
+    """A harness around a core that requires commits, as in a cluster."""
     return CoreHarness(samples)

@@ -1,4 +1,4 @@
-"""The core with a clock and a memory, and words for what happens to it."""
+"""Test harness for the rollup-boost core, with shortcuts for common events."""
 
 from types import SimpleNamespace
 from typing import Any, TypeVar
@@ -27,7 +27,7 @@ EL, BUILDER = EngineTarget.FALLBACK_EL, EngineTarget.BUILDER
 
 
 class CoreHarness:
-    """The core with a clock and a memory of everything it decided."""
+    """A rollup-boost core with a manual clock and a record of all its actions."""
 
     def __init__(self, samples: SimpleNamespace, **config: Any) -> None:
         self.core, self.samples, self.now = RollupBoostCore(CoreConfig(**config)), samples, T0

@@ -1,4 +1,4 @@
-"""An op-node that does not know of the open block, and sees another L1 than the last leader's, goes on with it."""
+"""Tests that the open block is resumed when op-node is unaware of it and sees a different L1 head."""
 
 from types import SimpleNamespace
 

@@ -169,7 +169,7 @@ def test_stale_head_degrades_health_after_limit(harness: CoreHarness) -> None:
 
 
 def test_follower_finishes_applying_a_sealed_block(harness: CoreHarness) -> None:
-    """A busy machine's judge is behind by a flashblock or two; handed the whole block, both would execute it again."""
+    """On a busy machine the clients lag by a flashblock or two. With newPayload both would re-execute the block."""
     for index in range(3):
         harness.commit(index)
     block_hash = harness.frame(2).block_hash

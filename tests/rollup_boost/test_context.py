@@ -16,11 +16,11 @@ ENABLED, DRY_RUN = ExecutionMode.ENABLED, ExecutionMode.DRY_RUN
     [
         (ENABLED, ENABLED, False, True, False, True, True),
         (DRY_RUN, ENABLED, False, True, False, True, False),  # the operator has stopped the stream
-        (ENABLED, DRY_RUN, False, True, False, True, False),  # the block began without one
-        (ENABLED, ENABLED, True, True, False, True, False),  # sealed, or overtaken
+        (ENABLED, DRY_RUN, False, True, False, True, False),  # the block started with streaming disabled
+        (ENABLED, ENABLED, True, True, False, True, False),  # sealed or superseded
         (ENABLED, ENABLED, False, False, False, True, False),  # another group leads
-        (ENABLED, ENABLED, False, True, True, True, False),  # the ledger has refused
-        (ENABLED, ENABLED, False, False, True, False, True),  # nobody is asked
+        (ENABLED, ENABLED, False, True, True, True, False),  # the conductor rejected a submission
+        (ENABLED, ENABLED, False, False, True, False, True),  # commits are not required
     ],
 )
 def test_conditions_for_submitting(

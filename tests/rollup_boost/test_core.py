@@ -56,7 +56,7 @@ def test_own_flashblocks_are_not_sent_back_to_the_builder_when_committed(harness
     assert [apply.target for apply in of_type(harness.actions, ApplyFlashblockAction)] == [EL] * 3
 
 
-# Leadership and the ledger
+# Leadership and commits
 
 
 def test_validated_flashblocks_are_submitted_only_while_leading(harness: CoreHarness) -> None:
@@ -187,7 +187,7 @@ def test_sealed_block_is_not_applied_again(harness: CoreHarness) -> None:
     )
 
 
-# Modes
+# Execution modes
 
 
 def test_dry_run_validates_but_does_not_submit(harness: CoreHarness) -> None:

@@ -1,4 +1,4 @@
-"""Whatever the builder, the clients, the ledger and the operator do, the promises hold."""
+"""Property test: the core's guarantees hold for any behaviour of builder, clients, conductor and operator."""
 
 from types import SimpleNamespace
 from typing import Any
@@ -43,7 +43,7 @@ SALTS = ("", "other")
 
 
 def build_state_machine(samples: SimpleNamespace, commit_required: bool) -> type[RuleBasedStateMachine]:
-    """One block, a ledger that commits at most one flashblock per index, and everything else at random."""
+    """Build a state machine for one block. At most one flashblock per index is committed; all else is random."""
 
     class Machine(RuleBasedStateMachine):
         def __init__(self) -> None:

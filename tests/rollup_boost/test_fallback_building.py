@@ -35,7 +35,7 @@ END_S = T0 + 2 - BUILD_CUTOFF_S  # the sample block's timestamp is T0 + 2
 
 
 def start_block(harness: CoreHarness, *, builder: bool = True, **changes: Any) -> bytes:
-    """A led block whose payload the execution client has begun; with or without a builder."""
+    """Start a block as the leader, with the fallback EL's payload started and the builder optionally connected."""
     harness.dispatch(ClientConnectionEvent(EL, True), ClientConnectionEvent(BUILDER, builder))
     identifier = harness.open_block(**changes)
     harness.dispatch(PayloadIdReceivedEvent(EL, identifier, identifier))
@@ -54,7 +54,7 @@ def deliver_fallback_flashblock(harness: CoreHarness, index: int, salt: str = "e
 
 
 def run_until_block_end(harness: CoreHarness, actions: list[Action]) -> list[float]:
-    """Answer and commit every StandIn, wake when asked, until the end of the block; when each was asked for."""
+    """Build and commit each requested fallback flashblock until the block ends. Return the request times."""
     times = []
     while True:
         wake = None
@@ -112,7 +112,7 @@ def test_fallback_waits_for_validation_in_progress(harness: CoreHarness) -> None
     start_block(harness)
     harness.receive_validate_commit(0)
     harness.receive(1)
-    harness.receive(0, salt="other")  # equivocation: the builder is out
+    harness.receive(0, salt="other")  # equivocation excludes the builder from this block
     assert requested_indices(harness.dispatch(TickEvent(), after=INTERVAL_S)) == []
     assert requested_indices(harness.validate(1)) == [2]
 
@@ -235,7 +235,7 @@ def test_unrequested_fallback_result_is_ignored(harness: CoreHarness) -> None:
 
 
 def test_fallback_continues_previous_leaders_flashblocks(harness: CoreHarness) -> None:
-    """The new leader's builder is dead: the execution client, which has followed, goes on."""
+    """The new leader's builder is dead, so its fallback EL, which has followed the block, continues it."""
     harness.dispatch(ClientConnectionEvent(EL, True), ClientConnectionEvent(BUILDER, False))
     for index in (0, 1):
         harness.commit(index, epoch=1)

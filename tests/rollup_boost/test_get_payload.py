@@ -47,7 +47,7 @@ def test_get_payload_returns_committed_prefix_after_timeout(harness: CoreHarness
     assert of_type(harness.dispatch(TickEvent(), after=COMMIT_WAIT_S_MAX), ReturnEnvelopeAction) == [
         ReturnEnvelopeAction(9, harness.envelope(""), 1)
     ]
-    # The ledger had taken it all the same: the conductor refuses the short block, the second call gets the long one.
+    # The commit succeeded after all. The conductor rejects the shorter block, and the second call returns the longer.
     harness.commit(1)
     assert of_type(harness.get_payload(10), ReturnEnvelopeAction) == [
         ReturnEnvelopeAction(10, harness.envelope("", ""), 2)
@@ -92,7 +92,7 @@ def test_returns_fallback_payload_when_nothing_is_committed(harness: CoreHarness
     ) == [ReturnClientPayloadAction(9, PayloadSource.L2)]
 
 
-# The execution client's own block, as flashblocks
+# The fallback EL's payload, committed as flashblocks
 
 
 def fallback_payload_event(harness: CoreHarness, *indices: int) -> ClientPayloadsEvent:

@@ -1,4 +1,4 @@
-"""Blocks that come whole, several to a second: one flashblock each, which getPayload waits for."""
+"""Tests for 200 ms blocks, which consist of one flashblock that getPayload waits for."""
 
 from types import SimpleNamespace
 from typing import Any
@@ -33,7 +33,7 @@ from tests.rollup_boost.core_harness import BUILDER, EL, T0, CoreHarness, counte
 
 @pytest.fixture
 def denim_harness(samples: SimpleNamespace) -> CoreHarness:
-    """A core that leads, and has begun the block that is due 200 ms from now."""
+    """A leading core that has started a block due in 200 ms."""
     forced = (samples.deposit, encode_base_time(100, 200))
     attributes = samples.attributes(timestamp=int(T0), transactions=forced)
     identifier = payload_id(samples.head, attributes)

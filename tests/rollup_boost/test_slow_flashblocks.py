@@ -1,4 +1,4 @@
-"""A flashblock that takes long is waited for, by everybody who would otherwise go on without it."""
+"""Tests that getPayload and fallback building both wait for a slow flashblock."""
 
 from types import SimpleNamespace
 
@@ -27,7 +27,7 @@ from tests.rollup_boost.core_harness import BUILDER, EL, CoreHarness, of_type
 
 @pytest.fixture
 def harness(samples: SimpleNamespace) -> CoreHarness:
-    """A led block with its opening committed, and both clients there."""
+    """A leading core with both clients connected and flashblock 0 committed."""
     harness = CoreHarness(samples)
     harness.dispatch(ClientConnectionEvent(EL, True), ClientConnectionEvent(BUILDER, True))
     identifier = harness.open_block()

@@ -1,4 +1,4 @@
-"""A real Jaeger for tests, where a binary is on the PATH: v1's `jaeger-all-in-one`, or v2's `jaeger`."""
+"""Runs a real Jaeger for tests if one is on the PATH: `jaeger-all-in-one` (v1) or `jaeger` (v2)."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ SKIP_REASON = f"no {ALL_IN_ONE} and no {JAEGER} on the PATH"
 
 
 def find_binary() -> str | None:
-    """The path of a Jaeger, or None."""
+    """Return the path of a Jaeger binary, or None."""
     return shutil.which(ALL_IN_ONE) or shutil.which(JAEGER)
 
 
 class Jaeger:
-    """One process with everything in memory: `otlp_url` (HTTP) and `grpc_url` take spans, `url` answers queries."""
+    """An in-memory Jaeger process. `otlp_url` (HTTP) and `grpc_url` receive spans, and `url` serves queries."""
 
     def __init__(self) -> None:
         path = find_binary()
@@ -45,12 +45,12 @@ class Jaeger:
             time.sleep(0.1)
 
     def close(self) -> None:
-        """End it."""
+        """Terminate the process and wait for it."""
         self._process.terminate()
         self._process.wait()
 
     def query(self, path: str) -> Any:
-        """The `data` of an answer of the query API; None where there is no such thing (404)."""
+        """Call the query API and return the `data` of its response, or None for a 404."""
         try:
             with urllib.request.urlopen(self.url + path, timeout=QUERY_S_MAX) as response:
                 return json.load(response)["data"]
@@ -104,5 +104,5 @@ def _v2_options(query: str, http: str, grpc: str, others: list[str]) -> list[str
         "receivers.jaeger.protocols.thrift_binary.endpoint": others[10],
         "receivers.jaeger.protocols.thrift_compact.endpoint": others[11],
     }
-    no_telemetry = "--set=service.telemetry.metrics.level=none"  # else it wants port 8888, which another one may have
+    no_telemetry = "--set=service.telemetry.metrics.level=none"  # otherwise Jaeger binds port 8888, which may be in use
     return [no_telemetry, *(f"--set={name}=127.0.0.1:{port}" for name, port in endpoints.items())]

@@ -1,4 +1,4 @@
-"""A real cluster sends its traces to a real OTLP receiver: whole trees, also when the leader dies in the middle."""
+"""Tests that a real cluster sends complete traces to an OTLP receiver, even if the leader dies mid-block."""
 
 import json
 import os
@@ -41,7 +41,7 @@ class _Server(ThreadingHTTPServer):
 
 
 class Receiver:
-    """An OTLP/HTTP receiver on a free port; passes on to another, where there is one."""
+    """An OTLP/HTTP receiver on a free port that optionally forwards to another receiver."""
 
     def __init__(self, forward_url: str | None = None) -> None:
         self.spans: list[Span] = []
@@ -130,7 +130,8 @@ def receiver(jaeger_server: jaeger.Jaeger | None) -> Iterator[Receiver]:
 
 @pytest.fixture(scope="module")
 def cluster(receiver: Receiver) -> Iterator[Cluster]:
-    directory = Path(f"/tmp/flashblocks-otlp-{os.getpid()}")  # short: Ray's socket paths end at 107 bytes
+    # A short path, because Ray's socket paths are limited to 107 bytes.
+    directory = Path(f"/tmp/flashblocks-otlp-{os.getpid()}")
     directory.mkdir(mode=0o700)
     instance = Cluster(directory)
     try:
@@ -138,7 +139,7 @@ def cluster(receiver: Receiver) -> Iterator[Cluster]:
         yield instance
     finally:
         instance.run("down")
-        if directory.exists():  # down removes it with the last cluster
+        if directory.exists():  # `down` removes it along with the last cluster
             directory.rmdir()
 
 
@@ -176,7 +177,10 @@ def test_every_transaction_has_one_complete_trace(cluster: Cluster, receiver: Re
     assert report["sealed"] == 20
 
     def missing(spans: list[Span]) -> set[str]:
-        """Of a block that the fallback made alone no stage is told; of a flashblock that it made, who judges it."""
+        """Return the services missing from a trace.
+
+        A fallback block has no flashblock stages, and a fallback flashblock has no builder or validation span.
+        """
         streamed = root_span(spans).attributes[names.OUTCOME] == "ok"  # type: ignore[union-attr]
         services = {span.service for span in spans}
         made_by = {"fallback-el"} if "fallback-el" in services else {"builder", "rollup-boost"}
@@ -258,7 +262,7 @@ def test_leader_kill_keeps_traces_complete_and_adds_failover_trace(cluster: Clus
     assert whole is not None
     assert own[0].start == whole.start
     assert own[-1].end == whole.end
-    time.sleep(3.0)  # what is on its way belongs to the trees too
+    time.sleep(3.0)  # wait for spans that are still being exported
     for spans in roots_named(receiver.traces(), names.SEND):
         check_tree(spans)
 
@@ -285,7 +289,7 @@ def test_jaeger_returns_the_same_spans(cluster: Cluster, receiver: Receiver, jae
 
 
 def metrics_in_query(expression: str) -> set[str]:
-    """The metrics a PromQL expression reads: what is a word outside selectors and is neither function nor label."""
+    """Return the metric names in a PromQL expression: words outside selectors that are not functions or labels."""
     bare = re.sub(r"\{[^}]*\}|\[[^\]]*\]|\bby \([^)]*\)", "", expression)
     return set(re.findall(r"[a-z_]+(?![a-z_]*\()\b", bare)) - {"sum", "max", "by", "and", "or", "up"}
 

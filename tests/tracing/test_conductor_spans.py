@@ -1,4 +1,4 @@
-"""The conductor's traces: fallback blocks, and failovers step by step."""
+"""Tests for the conductor's traces of fallback blocks and failovers."""
 
 from itertools import pairwise
 
@@ -73,7 +73,8 @@ def test_failover_trace_has_six_contiguous_steps():
 
 def test_transfer_and_first_election_have_distinct_causes():
     causes = []
-    for last_commit, noticed in ((10.0, None), (10.0, 2.0), (None, None)):  # the second: another one was lost before
+    # Second case: the disconnect belongs to an earlier leader.
+    for last_commit, noticed in ((10.0, None), (10.0, 2.0), (None, None)):
         harness = TracerHarness()
         failover = FailoverTrace(harness.stages, 901)
         if last_commit is not None:

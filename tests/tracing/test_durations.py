@@ -1,4 +1,4 @@
-"""The histogram of stages reads as prometheus-client's own."""
+"""Tests that the stage histogram is exported exactly like prometheus-client's."""
 
 import pytest
 from prometheus_client import CollectorRegistry, Histogram

@@ -1,4 +1,4 @@
-"""The OTEL_* variables: what each does, alone and together; and a real collector that speaks gRPC."""
+"""Tests for the OTEL_* variables, alone and combined, and for export to a real gRPC collector."""
 
 import json
 import subprocess

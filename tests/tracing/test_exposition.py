@@ -1,4 +1,4 @@
-"""Many expositions as one."""
+"""Tests for merging Prometheus expositions."""
 
 import pytest
 from prometheus_client import CollectorRegistry, Counter
@@ -53,7 +53,7 @@ def test_exemplars_are_kept_only_for_openmetrics():
     exemplars = {sample.labels["name"]: sample.exemplar.labels for sample in samples if sample.exemplar}
     assert exemplars == {"n0": {"trace_id": "n0ab"}, "n1": {"trace_id": "n1ab"}}
     assert {sample.labels["stage"] for sample in samples} == {"a # {b} c"}
-    assert len(families["things"].samples) == 4  # and when it was created
+    assert len(families["things"].samples) == 4  # a total and a creation time per component
     assert "trace_id" not in merge(parts)
 
 

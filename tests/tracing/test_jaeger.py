@@ -1,4 +1,4 @@
-"""A real Jaeger takes our spans over both protocols, and `flashblocks trace --jaeger` reads them back."""
+"""Tests that a real Jaeger accepts our spans over both protocols and that `flashblocks trace --jaeger` reads them."""
 
 import json
 import time
@@ -39,7 +39,7 @@ def server() -> Iterator[jaeger.Jaeger]:
 def record_block_and_failover(
     server: jaeger.Jaeger, group: str, payload: bytes, epoch: int, started: float, variables: dict[str, str]
 ) -> None:
-    """One block and the failover before it, as a conductor tells them."""
+    """Record one block and the preceding failover, as a conductor would."""
     tracer = create_tracer("conductor", group, None, variables)
     stages = StageRecorder(tracer)
     failover = FailoverTrace(stages, 901)
@@ -121,8 +121,8 @@ def test_jaeger_finds_traces_by_attributes(server, monkeypatch, capsys, protocol
 
 
 def test_jaeger_upload_accepts_trace_files(server, tmp_path):
-    """The UI's "JSON File" puts the lines of a file together, posts them to `/api/transform` and shows the answer."""
-    for _ in range(2):  # a batch each
+    """The UI's "JSON File" upload merges a file's lines, posts them to `/api/transform` and shows the response."""
+    for _ in range(2):  # one batch per iteration
         tracer = create_tracer("conductor", "sequencer-0", tmp_path, {})
         top = block_root(901, PAYLOAD)
         tracer.record_stage(top, names.SEAL, 10.0, 11.0, {})

@@ -1,4 +1,4 @@
-"""Structured logs: one JSON object per line with the same keys, a level, and a bound on the file."""
+"""Tests for structured logs: line format, levels and file rotation."""
 
 import asyncio
 import logging

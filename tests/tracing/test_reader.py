@@ -1,4 +1,4 @@
-"""What is computed from the spans of a trace, whoever kept them."""
+"""Tests for the summaries computed from a trace's spans, and for parsing Jaeger's responses."""
 
 from flashblocks.tracing import names
 from flashblocks.tracing.reader import (

@@ -1,4 +1,4 @@
-"""Stages, builds, sends and blocks: which spans they make, and that none is left without its root."""
+"""Tests for the spans of stages, builds, sends and blocks, and that every span has a root."""
 
 import random
 
@@ -300,7 +300,7 @@ def test_expired_transaction_is_recorded_as_error():
 @given(seed=st.integers(0, 2**32))
 @settings(max_examples=25, deadline=None)
 def test_no_orphan_spans_for_any_delivery_path(seed):
-    """The rpc-node and the ingress may hear of a flashblock with its text, without it, or only of the block."""
+    """The rpc-node and the ingress may receive a flashblock with or without its trace context, or only the block."""
     harness, rng = TracerHarness(), random.Random(seed)
     builder = BuildTrace(harness.stages, 901)
     node, ingress = SendTrace(harness.stages, names.SEND), SendTrace(harness.stages, names.ADMIT)

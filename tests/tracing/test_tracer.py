@@ -1,4 +1,4 @@
-"""Derived traces, the OTLP-JSON file, and a real OTLP receiver on a socket."""
+"""Tests for derived trace ids, the OTLP JSON file and export to a real OTLP receiver."""
 
 import asyncio
 import json
@@ -125,6 +125,6 @@ def test_unreachable_collector_only_loses_spans(tmp_path):
     tracer.close()
     tracer.close()
     assert list(tmp_path.iterdir()) == []
-    for ending in set(threading.enumerate()) - others:  # none is left behind to try again
+    for ending in set(threading.enumerate()) - others:  # no thread is left retrying the export
         ending.join(THREAD_EXIT_S_MAX)
         assert not ending.is_alive()

@@ -1,4 +1,4 @@
-"""What was accepted and given up is in its trace, with the reason."""
+"""Tests that a dropped transaction's trace records the reason."""
 
 from types import SimpleNamespace
 from typing import Any
@@ -10,7 +10,7 @@ HASH = b"\x07" * 32
 
 
 class FakeTracer:
-    """Keeps the roots that it is told."""
+    """A fake tracer that stores the root spans it receives."""
 
     enabled = samples_all = True
 
@@ -23,7 +23,7 @@ class FakeTracer:
         self.roots.append({"start": start, "end": end, "outcome": attributes[names.OUTCOME], "error": more["error"]})
 
     def span(self, *args: Any, **more: Any) -> None:
-        """Not looked at here."""
+        """Ignore child spans."""
 
 
 def test_dropped_transaction_records_reason_once() -> None:

@@ -1,4 +1,4 @@
-"""A tracer whose spans are kept, with the stages on it."""
+"""Test harness with a stage recorder whose spans are kept in memory."""
 
 from collections import defaultdict
 
@@ -21,7 +21,7 @@ class MemoryExporter:
 
 
 class TracerHarness:
-    """One tracer and what it recorded."""
+    """A tracer and a stage recorder, with access to the recorded spans."""
 
     def __init__(self, sample_ratio=1.0):
         self._exporter = MemoryExporter()
@@ -30,7 +30,7 @@ class TracerHarness:
         self.stages = StageRecorder(self.tracer, self.registry)
 
     def spans(self):
-        self.tracer.flush()  # whatever else the machine does: closing waits for a second only
+        self.tracer.flush()  # close() waits only one second, which may be too short on a busy machine
         self.tracer.close()
         return [span for line in self._exporter.lines for span in spans_from_otlp(line)]
 

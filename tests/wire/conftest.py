@@ -1,4 +1,4 @@
-"""The golden flashblocks of op-rbuilder's wire tests, as the public stream carries them."""
+"""Golden flashblocks from op-rbuilder's wire tests, in the JSON format of the public stream."""
 
 import pytest
 

@@ -10,7 +10,7 @@ from flashblocks.wire.base_time import (
 )
 from flashblocks.wire.keccak import keccak256
 
-# A recorded proof fixture of base/base, chain 999999999: block, part, source hash, transaction hash.
+# A recorded proof fixture from base/base, chain 999999999: block, millisecond part, source hash, transaction hash.
 OFFICIAL = [
     (2, 0, "002c6109309955fa0a804192573fbb620035638bfc135b9190bc5f3dd964498a",
      "353a200e0bd85632062ac2cbc476d37570e69dd7b0433e1eee74fd3a620eab4f"),

@@ -1,4 +1,4 @@
-"""What a stream does not tell is never taken for a value, and what it tells stays."""
+"""Tests for stream dialects: omitted hashes are filled in, and values that a stream does carry are preserved."""
 
 import msgspec
 import orjson
@@ -27,7 +27,7 @@ def diff_with(**hashes: bytes) -> FlashblockDiff:
         diff_with(state_root=OMITTED_HASH, block_hash=OMITTED_HASH, withdrawals_root=OMITTED_HASH),  # Subblocks
         diff_with(
             state_root=OMITTED_HASH, block_hash=b"\x99" * 32
-        ),  # Base, op-rbuilder without state roots: a header's, no block's
+        ),  # Base, or op-rbuilder without state roots: a header hash that belongs to no real block
         COMPUTED,
     ],
     ids=["subblocks", "no state root", "all told"],
@@ -39,7 +39,7 @@ def test_omitted_hashes_are_filled_from_local_execution(claimed: FlashblockDiff)
 @pytest.mark.parametrize(
     "lie",
     [
-        diff_with(withdrawals_root=OMITTED_HASH),  # who tells the state root tells this one too
+        diff_with(withdrawals_root=OMITTED_HASH),  # a stream with a state root must carry this root too
         diff_with(block_hash=OMITTED_HASH),
         diff_with(state_root=OMITTED_HASH, withdrawals_root=b"\x99" * 32),
         diff_with(state_root=OMITTED_HASH, receipts_root=b"\x99" * 32),
@@ -76,7 +76,7 @@ def test_prev_flashblock_id_parses_to_block_and_index(text: object, place: tuple
 def test_predecessor_crosses_block_boundary_for_tracked_blocks() -> None:
     known = PredecessorTracker()
     assert (known.predecessor(7, 0), known.predecessor(7, 3)) == (None, (7, 2))
-    for index in (0, 1, 0):  # a new leader repeats what was published
+    for index in (0, 1, 0):  # a new leader republishes earlier flashblocks
         known.record(7, index)
     assert known.predecessor(8, 0) == (7, 1)
     known.rewind_to(6)

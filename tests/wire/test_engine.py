@@ -1,4 +1,4 @@
-"""Engine API types, hex, JSON-RPC and tokens at their edges."""
+"""Edge cases of the Engine API types, hex encoding, JSON-RPC requests and JWT tokens."""
 
 import jwt as pyjwt
 import pytest
@@ -124,7 +124,7 @@ def test_accepts_fresh_token():
     [
         (None, "missing token"),
         ("Basic abc", "missing token"),
-        ("Bearer \udcff.a.b", "invalid token"),  # a header's byte that is no text
+        ("Bearer \udcff.a.b", "invalid token"),  # a header byte that is not valid UTF-8
         (f"Bearer {create_token(SECRET, NOW - 61)}", "stale token"),
         (f"Bearer {create_token(SECRET, NOW + 61)}", "future token"),
         (f"Bearer {create_token(SECRET[::-1], NOW)}", "invalid token"),

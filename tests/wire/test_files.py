@@ -1,4 +1,4 @@
-"""The same value out of a file, however it was saved; or one line that names the place, and not the content."""
+"""Tests for reading files: any encoding gives the same value, and errors name the position but not the content."""
 
 import gzip
 import json

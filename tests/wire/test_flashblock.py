@@ -1,4 +1,4 @@
-"""Bodies, JSON text, frames and assembly of flashblocks, against op-rbuilder's golden bytes."""
+"""Tests for flashblock bodies, JSON, frames and block assembly, against op-rbuilder's golden bytes."""
 
 import msgpack
 import msgspec

@@ -1,4 +1,4 @@
-"""Whose request it is, behind proxies that are believed and others that are not."""
+"""Tests for determining the client address behind trusted and untrusted proxies."""
 
 import pytest
 
@@ -13,14 +13,14 @@ TRUSTED = AddressAllowlist(("127.0.0.1", "10.1.0.0/16", "2001:db8:1::/48"))
         ("127.0.0.1", "", "127.0.0.1"),
         ("127.0.0.1", "8.8.8.8", "8.8.8.8"),
         ("::ffff:127.0.0.1", " 8.8.8.8 ", "8.8.8.8"),
-        ("127.0.0.1", "1.1.1.1, 8.8.8.8", "8.8.8.8"),  # the first was the stranger's own word
+        ("127.0.0.1", "1.1.1.1, 8.8.8.8", "8.8.8.8"),  # the first entry was supplied by the untrusted client
         ("127.0.0.1", "8.8.8.8, 10.1.2.3", "8.8.8.8"),  # a load balancer, then a proxy on this machine
         ("10.1.2.3", "::ffff:8.8.8.8", "8.8.8.8"),
-        ("10.2.0.1", "8.8.8.8", "10.2.0.1"),  # nobody we know says so
+        ("10.2.0.1", "8.8.8.8", "10.2.0.1"),  # the header comes from an untrusted peer
         ("127.0.0.1", "8.8.8.8, nonsense", "127.0.0.1"),
         ("127.0.0.1", "8.8.8.8,", "127.0.0.1"),
         ("127.0.0.1", "400.0.0.1", "127.0.0.1"),
-        ("2001:db8:1::7", "2001:DB8:2:3:4:5:6:7", "2001:db8:2:3::"),  # one customer has all of a /64
+        ("2001:db8:1::7", "2001:DB8:2:3:4:5:6:7", "2001:db8:2:3::"),  # one customer owns an entire /64
         ("", "8.8.8.8", ""),
     ],
 )

@@ -1,4 +1,4 @@
-"""The hash of everything: the native one agrees with another library's."""
+"""Tests that the native Keccak-256 matches an independent implementation."""
 
 from Crypto.Hash import keccak
 from hypothesis import given

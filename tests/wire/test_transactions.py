@@ -1,4 +1,4 @@
-"""The messages on the link between those who hand transactions over: their bytes, and what is refused."""
+"""Tests for the encoding and validation of messages on the transaction forwarding link."""
 
 import msgspec
 import pytest
@@ -41,7 +41,7 @@ def test_results_round_trip() -> None:
         msgspec.msgpack.encode({"number": 1}),
         msgspec.msgpack.encode([[1]]),
         msgspec.msgpack.encode([[1, b"raw", b"short"]]),
-        encode([ForwardedTransaction(1, b"", b"", "x")]).replace(b"\xa1x", b"\xa1\xff"),  # no UTF-8
+        encode([ForwardedTransaction(1, b"", b"", "x")]).replace(b"\xa1x", b"\xa1\xff"),  # invalid UTF-8
         encode([ForwardedTransaction(n, b"") for n in range(MESSAGE_TRANSACTIONS_MAX + 1)]),
     ],
 )

@@ -1,6 +1,6 @@
-"""A sequencer of one, for tests of what stands behind the stream: a real fallback EL, its pool, and a frame server.
+"""A single-node sequencer for testing stream consumers: a real fallback EL, its pool and a frame server.
 
-The test says when a flashblock comes and when a block is sealed; `run` does it by the clock.
+A test publishes flashblocks and seals blocks explicitly, or calls `run` to do so on a timer.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ LOG = structlog.get_logger()
 
 
 class SingleSequencer:
-    """Builds one block after the other out of the EL's pool and shows it flashblock by flashblock."""
+    """Builds consecutive blocks from the fallback EL's pool and publishes them as flashblocks."""
 
     def __init__(self, directory: Path, *, genesis_time: int | None = None, forge: BlockFactory | None = None) -> None:
         self.forge = forge or BlockFactory()
@@ -51,7 +51,7 @@ class SingleSequencer:
         self.proxy = FrameServer("127.0.0.1", 0, "/ws", greet=self._greet)
         self.epoch = 1
         self.frames: list[FlashblockFrame] = []
-        self.withheld: set[tuple[int, int]] = set()  # (block, index) that are not published, only resent
+        self.withheld: set[tuple[int, int]] = set()  # (block, index) pairs that are not published but can be resent
         self.resendable = True
         self._open_block: OpenBlock | None = None
         self._index = -1
@@ -90,7 +90,7 @@ class SingleSequencer:
         return head.header, head.state
 
     def start_block(self, *, randao: int = 7) -> FlashblockFrame:
-        """Open the next block and show its index 0."""
+        """Start the next block and publish its index 0."""
         header, state = self.parent()
         attributes = self.forge.attributes(header, randao=randao)
         self._payload_id = payload_id(header.hash, attributes)
@@ -99,7 +99,7 @@ class SingleSequencer:
         return self.publish_flashblock(*attributes.transactions, from_pool=False)
 
     def publish_flashblock(self, *raws: bytes, from_pool: bool = True) -> FlashblockFrame:
-        """Show the next flashblock with these transactions and, if wanted, all that the pool has ready."""
+        """Publish the next flashblock with these transactions and, with `from_pool`, all executable pool transactions."""
         block = self._open_block
         assert block is not None
         before = block.transaction_count
@@ -126,7 +126,7 @@ class SingleSequencer:
                 best.invalidate()
 
     async def seal(self) -> SealedBlock:
-        """The open block is the chain's next one; the EL has it."""
+        """Seal the open block and make it the fallback EL's head."""
         assert self._open_block is not None
         sealed = self._open_block.seal()
         self._open_block = None
@@ -134,7 +134,7 @@ class SingleSequencer:
         return sealed
 
     async def import_sealed(self, sealed: SealedBlock) -> None:
-        """This block is the chain's next one, whatever was shown."""
+        """Make this block the fallback EL's head, regardless of the flashblocks that were published."""
         self._open_block = None
         imported = await self.el.client.live.import_block(sealed.block)
         assert imported.status == "VALID", imported
@@ -142,10 +142,10 @@ class SingleSequencer:
         self.sealed_blocks.append(sealed)
         del self.sealed_blocks[:-8]
 
-    # By the clock
+    # Timer-driven operation
 
     async def run(self, *, flashblock_s: float = 0.2, per_block: int = 10) -> None:
-        """Index 0, `per_block` flashblocks, sealed; for ever."""
+        """Produce blocks until cancelled: index 0, then `per_block` flashblocks, then the seal."""
         while True:
             started = time.monotonic()
             self.start_block()
@@ -159,7 +159,7 @@ class SingleSequencer:
 async def following_rpc_node(
     sequencer: SingleSequencer, *, ingress_urls: list[str] | None = None, **changes: Any
 ) -> AsyncIterator[RpcNode]:
-    """An rpc-node that follows this sequencer, and is on its stream."""
+    """Run an rpc-node that is subscribed to this sequencer's stream."""
     settings = {
         "name": "rpc-0",
         "port": 0,

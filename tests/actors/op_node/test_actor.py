@@ -30,7 +30,7 @@ GENESIS_HASH = b"\xaa" * 32
 
 
 class ScriptedConductor:
-    """Says who leads and commits payloads; what it answers can be set."""
+    """A fake conductor with scripted responses to leader checks and commits."""
 
     def __init__(self) -> None:
         self.leads = True
@@ -242,7 +242,7 @@ async def test_the_open_block_is_resumed(tmp_path: Path) -> None:
         await harness.start_sequencer()
         builds = await until(
             lambda: list(harness.engine.builds.values()), "a build"
-        )  # perhaps the next one's is there, too
+        )  # the next block's build may have started too
         assert builds[0].attributes.gas_limit == 123, "the ledger's attributes are used, not our own"
 
 
@@ -275,7 +275,7 @@ async def test_log_level_can_be_changed(tmp_path: Path) -> None:
 async def test_set_recover_mode_accepts_only_booleans(tmp_path: Path) -> None:
     async with running_harness(tmp_path) as harness:
         with pytest.raises(RpcRejected, match="expected true or false"):
-            await harness.rpc.call("admin_setRecoverMode", "false")  # which was understood as true
+            await harness.rpc.call("admin_setRecoverMode", "false")  # a non-empty string must not count as true
         assert await harness.rpc.call("admin_setRecoverMode", False) is None
 
 
@@ -291,7 +291,7 @@ async def test_stop_is_bounded_when_the_commit_hangs(tmp_path: Path) -> None:
 
 
 async def payloads(directory: Path, count: int) -> list[Any]:
-    """Payloads of a chain that another op-node made."""
+    """Return `count` payloads built by another op-node, followed by the genesis time of their chain."""
     async with running_harness(directory, behind_s=30) as other:
         await other.start_sequencer()
         await until(lambda: len(other.conductor.committed) >= count, "payloads")
@@ -389,7 +389,7 @@ async def test_without_a_conductor_an_op_node_sequences_by_itself(tmp_path: Path
 async def test_an_injected_deposit_reaches_the_other_op_node_and_the_first_block_of_its_epoch(tmp_path: Path) -> None:
     ports = free_ports(2)
     peers = [f"http://127.0.0.1:{port}" for port in ports]
-    behind_s = L1_BLOCK_TIME_S - 5  # the next L1 block is five seconds away: just enough notice
+    behind_s = L1_BLOCK_TIME_S - 5  # the next L1 block is five seconds away, just over the deposit lead time
     async with running_harness(tmp_path, behind_s=behind_s, rpc_port=ports[0], peer_op_node_urls=peers[1:]) as harness:
         async with running_harness(
             tmp_path / "other", behind_s=behind_s, rpc_port=ports[1], peer_op_node_urls=peers[:1]

@@ -1,4 +1,4 @@
-"""The op-node's spans: each step in the trace of the block it is about, found again from the id alone."""
+"""Tests that op-node records each step in its block's trace, which is derived from the payload id."""
 
 from pathlib import Path
 
@@ -64,7 +64,7 @@ def test_the_steps_of_a_block_are_in_its_trace(tmp_path: Path) -> None:
 
 def test_an_import_is_in_the_trace_that_the_conductor_names(tmp_path: Path) -> None:
     trace = OpNodeTrace(901, create_stage_recorder("op-node", "sequencer-1", str(tmp_path), CollectorRegistry()))
-    trace.on_imported(ENVELOPE, 0.2, "next")  # nobody named one: only counted
+    trace.on_imported(ENVELOPE, 0.2, "next")  # without a traceparent, only the duration is recorded
     token = CALLER.set(Caller(traceparent=block_root(901, PAYLOAD).traceparent))
     trace.on_imported(ENVELOPE, 0.1, "next")
     CALLER.reset(token)

@@ -1,6 +1,6 @@
-"""A rollup-boost on real sockets between a real fallback EL and a builder, with a one-node ledger and a driver.
+"""Harness that runs rollup-boost on real sockets, with a real fallback EL, a builder and a fake conductor.
 
-The builder is the real one, or a client whose flashblocks are distorted by a script before they are streamed.
+The builder is either the real one or a client whose flashblocks a script modifies before they are streamed.
 """
 
 from __future__ import annotations
@@ -65,18 +65,18 @@ Script = Callable[[list[FlashblockFrame]], list[Frame]]
 
 
 def quiet_log() -> Any:
-    """A logger that says nothing; what matters is asserted."""
+    """Return a logger that discards its output."""
     return structlog.wrap_logger(structlog.ReturnLogger())
 
 
 def rebuild_frame(frame: FlashblockFrame, change: Callable[[Flashblock], Flashblock]) -> FlashblockFrame:
-    """The frame of a changed flashblock, consistent in itself."""
+    """Return a self-consistent frame for the flashblock after applying `change` to it."""
     changed = change(decode_body(frame.body))
     return build_frame(changed, encode_body(changed), frame.parent_hash)
 
 
 class FakeConductor:
-    """The conductor's end of rollup-boost's stream, with a ledger of one node: commits whatever comes next."""
+    """A single-node stub of the conductor on rollup-boost's stream. Commits every flashblock that is in order."""
 
     def __init__(self, url: str, secret: bytes) -> None:
         self.epoch, self.leading, self.auto_commit = 1, True, True
@@ -132,7 +132,7 @@ class FakeConductor:
 
 
 class ScriptedSource:
-    """Builds a block of real flashblocks at once, streams what the script makes of them, and answers getPayload."""
+    """Builds a block's real flashblocks at once, streams the script's version of them, and serves getPayload."""
 
     def __init__(self, live: LiveChain, stream: FrameServer) -> None:
         self.live, self.stream = live, stream
@@ -171,7 +171,7 @@ class ScriptedSource:
 
 
 class ScriptedBuilder:
-    """A builder that executes honestly and streams what its script says."""
+    """A builder that executes correctly but streams the frames that its script returns."""
 
     def __init__(self, files: ChainFiles) -> None:
         self.stream = FrameServer("127.0.0.1", 0, None)
@@ -211,7 +211,7 @@ class ScriptedBuilder:
 
 
 class ChainFiles:
-    """Genesis and secret of one test chain, whose first block is due about now."""
+    """Genesis file and JWT secret of a test chain whose first block is due about now."""
 
     def __init__(self, directory: Path, **forks: int) -> None:
         self.genesis, self.jwt = str(directory / "genesis.json"), str(directory / "jwt.hex")
@@ -222,7 +222,7 @@ class ChainFiles:
 
 
 class BoostHarness:
-    """Everything of one test, and the op-node's part of the work."""
+    """The components of one test, plus helpers that make op-node's calls."""
 
     def __init__(
         self, directory: Path, *, scripted: bool, files: ChainFiles | None, block_time_s: int, boost: dict[str, Any]
@@ -275,7 +275,7 @@ class BoostHarness:
         )
 
     async def restart_builder(self) -> None:
-        """End the real builder, and start it anew at the same addresses, without its memory."""
+        """Stop the real builder and start a new one, without its state, on the same ports."""
         ports = self.builder.client.engine_server.port, self.builder.stream.port
         await self.stop_component(self.builder)
         await until(lambda: self.boost.core.health.status == 206, "its end is noticed")
@@ -303,7 +303,7 @@ class BoostHarness:
         )
 
     async def restart_boost(self) -> None:
-        """End rollup-boost as a kill would, and start it anew at the same addresses, without its memory."""
+        """Stop rollup-boost as if killed and start a new one, without its state, on the same ports."""
         ports = {"engine_port": self.boost.engine_server.port, "ws_port": self.boost.stream.port}
         self._boost_settings = {**self._boost_settings, **ports}
         await self.stop_component(self.boost)
@@ -315,7 +315,7 @@ class BoostHarness:
         self._running[component] = asyncio.create_task(component.run())
 
     async def stop_component(self, component: Any) -> None:
-        """Close a component as its death would: its sockets close."""
+        """Stop a component and close its sockets, as if its process had died."""
         task = self._running.pop(component, None)
         if task is not None:
             task.cancel()
@@ -338,7 +338,7 @@ class BoostHarness:
             async for message in subscriber:
                 self.streamed.append(decode_json(message))
 
-    # What an op-node does
+    # Calls that op-node would make
 
     def attributes(self, **changes: Any) -> PayloadAttributes:
         deposit = encode_deposit(
@@ -363,7 +363,7 @@ class BoostHarness:
         return PayloadAttributes(**fields)
 
     def next_slot(self) -> None:
-        """The next block's timestamp: a whole block time from now, so that it is on time."""
+        """Advance the timestamp to one block time from now, so that the next block is on schedule."""
         self.timestamp = max(self.timestamp + self.block_time_s, int(time.time()) + self.block_time_s)
 
     async def open_block(self, **changes: Any) -> bytes:
@@ -375,7 +375,7 @@ class BoostHarness:
         )
 
     async def insert(self, envelope: Envelope) -> None:
-        """What op-node does once its conductor has the block."""
+        """Seal and insert a block, as op-node does after the conductor commits it."""
         self.conductor.seal(envelope)
         await self.engine.new_payload(envelope)
         await self.engine.set_head(ForkchoiceState(envelope.payload.block_hash, bytes(32), bytes(32)))
@@ -386,7 +386,7 @@ class BoostHarness:
         await asyncio.sleep(max(0.0, self.timestamp - 0.05 - time.time()))
 
     async def produce_block(self, *, flashblocks: int = 0) -> Envelope:
-        """One block from forkchoice to head, asked for when due and so many flashblocks are committed."""
+        """Produce one block, calling getPayload when it is due and `flashblocks` flashblocks are committed."""
         payload_id = await self.open_block()
         await self.wait_for_seal()
         await until(lambda: len(self.conductor.committed) >= flashblocks, f"{flashblocks} flashblocks are committed")
@@ -406,7 +406,7 @@ class BoostHarness:
         )
 
     async def send(self, account: int, nonce: int) -> bytes:
-        """Give a transfer to both pools, through rollup-boost as a wallet of old would."""
+        """Send a transfer to both pools through rollup-boost's eth_sendRawTransaction."""
         raw = self.transfer(account, nonce)
         await self.rpc.call("eth_sendRawTransaction", "0x" + raw.hex())
         return raw
@@ -424,7 +424,7 @@ async def running_harness(
     block_time_s: int = BLOCK_TIME_S,
     **boost: Any,
 ) -> AsyncIterator[BoostHarness]:
-    """Start everything, and end it all whatever happens; ``files`` of another rig put this one on the same chain."""
+    """Start all components and stop them on exit. Pass another harness's `files` to share its chain."""
     harness = BoostHarness(directory, scripted=scripted, files=files, block_time_s=block_time_s, boost=boost)
     await harness.start()
     try:

@@ -1,8 +1,8 @@
-"""A rollup-boost, builder and execution client in one object, without execution: for tests of op-node and conductor.
+"""A fake rollup-boost, builder and execution client in one object, for tests of op-node and the conductor.
 
-Blocks are real payloads whose hash is a digest of their fields; nothing is executed. While its conductor says that it
-leads, it makes index 0 and then a flashblock every interval, offers each, and goes on when it is committed. Committed
-flashblocks of other leaders are taken over, so that a build with the same payload id continues after them.
+Nothing is executed: a block is a real payload whose hash is a digest of its fields. While its conductor reports
+leadership, the fake submits index 0 and then one flashblock per interval, waiting for each commit. It also applies
+flashblocks committed by other leaders, so that a build with the same payload id continues after them.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ def fake_block_hash(parent_hash: bytes, timestamp: int, transactions: tuple[byte
 
 
 class Build:
-    """One payload id: what its flashblocks are so far; `made` runs ahead of `committed` by at most one."""
+    """The flashblocks committed so far for one payload id."""
 
     def __init__(self, number: int, parent_hash: bytes, attributes: PayloadAttributes) -> None:
         self.number, self.parent_hash, self.attributes = number, parent_hash, attributes
@@ -98,7 +98,7 @@ class Build:
 
 
 class ScriptedBoost:
-    """Engine API and frame stream of one group."""
+    """A fake of one group's Engine API and frame stream."""
 
     def __init__(
         self, genesis_hash: bytes, genesis_time: int, flashblock_time_s: float = 0.05, log: Any = None
@@ -229,7 +229,7 @@ class ScriptedBoost:
         }
 
     def chain(self) -> list[bytes]:
-        """Hashes from the head back to genesis."""
+        """Return the block hashes from the head back to genesis."""
         hashes, at = [], self.head
         while (envelope := self.blocks[at]) is not None:
             hashes.append(at)

@@ -1,4 +1,4 @@
-"""rollup-boost on real sockets, with the real fallback EL as the judge, against builders good and bad."""
+"""Tests of rollup-boost on real sockets, with the real fallback EL as the validator."""
 
 import asyncio
 import time
@@ -28,11 +28,11 @@ def prefix(frames: list[FlashblockFrame], count: int) -> Envelope:
 
 
 def prefixes(frames: list[FlashblockFrame], least: int) -> list[Envelope]:
-    """Every block that at least so many of them make: a commit may be on its way when the block is asked for."""
+    """Return the blocks for all prefixes of at least `least` frames, since a commit may race with getPayload."""
     return [prefix(frames, count) for count in range(least, len(frames) + 1)]
 
 
-# The good case: FCU → flashblocks → judged → offered → committed → getPayload → newPayload
+# Happy path: forkchoice update → flashblocks → validate → submit → commit → getPayload → newPayload
 
 
 async def test_builds_block_from_forkchoice_to_head(tmp_path: Path) -> None:
@@ -113,7 +113,8 @@ async def test_block_continues_from_committed_prefix_after_builder_exits(tmp_pat
 
 
 async def test_restarted_builder_continues_the_block(tmp_path: Path) -> None:
-    async with running_harness(tmp_path, block_time_s=6, flashblock_time_ms=60_000) as harness:  # nobody stands in
+    # Disables fallback building.
+    async with running_harness(tmp_path, block_time_s=6, flashblock_time_ms=60_000) as harness:
         payload_id = await harness.open_block()
         await until(lambda: len(harness.conductor.committed) >= 2, "two are committed")
         await harness.restart_builder()
@@ -135,7 +136,7 @@ async def test_fallback_el_exit_is_reported_and_prefix_is_still_returned(tmp_pat
 
 
 async def test_new_leader_resumes_open_block_after_committed_prefix(tmp_path: Path) -> None:
-    """The first group's leader dies mid-block; the second one followed, is asked for the same block, and goes on."""
+    """The first group's leader dies mid-block. The second group, which followed, resumes the same block."""
     async with (
         running_harness(tmp_path, block_time_s=4) as first,
         running_harness(tmp_path, files=first.files, block_time_s=4) as second,
@@ -222,7 +223,7 @@ async def test_restart_mid_block_continues_the_block(tmp_path: Path) -> None:
         await harness.insert(envelope)
 
 
-# The doors: JWT, routing, probes, debug API
+# Endpoints: JWT, routing, probes, debug API
 
 
 async def test_engine_port_requires_jwt(tmp_path: Path) -> None:
@@ -230,7 +231,7 @@ async def test_engine_port_requires_jwt(tmp_path: Path) -> None:
         url = harness.boost.engine_server.url
         call = {"jsonrpc": "2.0", "id": 1, "method": "engine_exchangeCapabilities", "params": [[]]}
         async with session.post(url, json=call | {"method": "eth_chainId", "params": []}) as response:
-            assert response.status == 200  # an op-conductor asks without
+            assert response.status == 200  # op-conductor calls this method without a token
         for headers, status in (
             ({}, 401),
             ({"Authorization": f"Bearer {create_token(b'x' * 32, time.time())}"}, 401),
@@ -317,7 +318,7 @@ async def test_fallback_el_with_full_disk_is_unhealthy(tmp_path: Path, monkeypat
 
 
 async def test_unforwardable_request_does_not_crash_the_process(tmp_path: Path) -> None:
-    """The builder is told in a task of its own; what could not be sent to it once ended the process."""
+    """The builder is called in a background task, where a request that cannot be encoded must not crash the actor."""
     async with running_harness(tmp_path) as harness:
         token = create_token(harness.files.secret, time.time()).encode()
         for params, traceparent in ((b"[" * 300 + b"]" * 300, b""), (b"[1]", b"\xff")):
@@ -370,7 +371,7 @@ async def test_no_tx_pool_block_is_built_by_fallback_el(tmp_path: Path) -> None:
 
 async def test_repeated_forkchoice_update_does_not_reset_block(tmp_path: Path) -> None:
     async with running_harness(tmp_path) as harness:
-        for _ in range(5):  # the first block opens late in its slot: the repeat may come after its last flashblock
+        for _ in range(5):  # the first block starts late in its slot, so the repeat may follow its last flashblock
             before = len(harness.streamed)
             payload_id = await harness.open_block()
             await until(lambda: len(harness.conductor.committed) >= 2, "two are committed")

@@ -1,4 +1,4 @@
-"""What a client is sent with a flashblock always fits into a frame."""
+"""Tests that a flashblock and its execution result always fit into one frame."""
 
 import msgpack
 import pytest
@@ -10,7 +10,7 @@ from flashblocks.wire.frames import FRAME_SIZE_BYTES_MAX, CommittedFrame, Flashb
 
 
 class RecordingClient:
-    """An execution client that notes what it is told and agrees."""
+    """A fake execution client that records the frame it receives and responds VALID."""
 
     async def post_binary(self, path, body):
         self.frame = decode_frame(body)

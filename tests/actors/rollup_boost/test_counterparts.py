@@ -1,4 +1,4 @@
-"""Builders and counterparts that misbehave or are not ours: each refused, counted, survived – or understood."""
+"""Tests of rollup-boost with misbehaving builders and with third-party builders and execution clients."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
@@ -62,7 +62,7 @@ def garbage_body(frames: list[FlashblockFrame]) -> Frame:
 
 
 ZERO_ROOT = b"\0" * 32
-NO_FALLBACK_MS = 60_000  # nobody takes a builder's place that is slow on a busy machine
+NO_FALLBACK_MS = 60_000  # prevents fallback building when the builder is slow on a busy machine
 
 
 @pytest.mark.parametrize(
@@ -82,7 +82,7 @@ NO_FALLBACK_MS = 60_000  # nobody takes a builder's place that is slow on a busy
 async def test_misbehaving_builder_is_rejected_and_counted(
     tmp_path: Path, script: Callable[[list[FlashblockFrame]], list[Frame]], good: int, reason: str, status: int
 ) -> None:
-    """What the core finds out by itself stands in tests/rollup_boost/test_core_offences.py."""
+    """Violations that need no execution are tested in tests/rollup_boost/test_core_violations.py."""
     async with running_harness(tmp_path, scripted=True) as harness:
         source = harness.builder.source
         source.script = script
@@ -100,7 +100,7 @@ async def test_misbehaving_builder_is_rejected_and_counted(
         await harness.insert(envelope)
         assert harness.boost.metrics.value("flashblocks_not_streamed", reason=reason) >= 1
         assert harness.boost.core.health.status == status
-        # A builder that behaves again is forgiven with its next block.
+        # The violation is cleared by the builder's next good block.
         source.script = list
         payload_id = await harness.open_block()
         await until(lambda: len(harness.conductor.committed) == FLASHBLOCKS_PER_BLOCK + 1, "the next block is whole")
@@ -112,7 +112,7 @@ async def test_misbehaving_builder_is_rejected_and_counted(
 async def test_fallback_el_continues_block_after_invalid_or_silent_builder(
     tmp_path: Path, lie: Callable[[list[FlashblockFrame]], list[Frame]]
 ) -> None:
-    """Transactions of after the failure are in the same block, streamed under hashes of valid blocks."""
+    """Transactions sent after the failure are in the same block, and each streamed hash is that of a valid block."""
     async with running_harness(tmp_path, scripted=True, block_time_s=6) as harness:
         harness.builder.source.script = lie
         first = await harness.send(0, 0)
@@ -180,7 +180,7 @@ async def test_missed_flashblock_is_recovered_by_reconnecting(tmp_path: Path) ->
 
 @pytest.mark.parametrize("message", [b"\x93garbage", '{"payload_id":"0x01"}'])
 async def test_malformed_message_is_counted_and_tolerated(tmp_path: Path, message: bytes | str) -> None:
-    """A builder that speaks neither frames nor flashblocks, on the raw socket."""
+    """The builder's socket sends messages that are neither frames nor flashblocks."""
 
     async def send_garbage(connection: ServerConnection) -> None:
         await connection.send(message)
@@ -218,7 +218,7 @@ async def test_accepts_json_stream_from_external_builder(tmp_path: Path) -> None
 
 
 async def test_hung_builder_does_not_delay_blocks(tmp_path: Path) -> None:
-    """Its ports accept and never answer: calls to it run into their time-out while blocks go on."""
+    """The builder accepts connections but never responds. Calls to it time out while blocks continue."""
     writers: list[asyncio.StreamWriter] = []
     silent = await asyncio.start_server(lambda reader, writer: writers.append(writer), "127.0.0.1", 0)
     port = silent.sockets[0].getsockname()[1]
@@ -240,7 +240,7 @@ async def test_hung_builder_does_not_delay_blocks(tmp_path: Path) -> None:
 async def test_builder_payload_is_returned_only_if_valid(
     tmp_path: Path, policy: str, honest: bool, expected: int
 ) -> None:
-    """Without commits and flashblocks rollup-boost is what it was before flashblocks."""
+    """Without commits and flashblocks, rollup-boost selects between complete payloads, as upstream does."""
     async with running_harness(
         tmp_path, scripted=True, commit_required=False, block_selection_policy=policy
     ) as harness:
@@ -261,7 +261,7 @@ async def test_builder_payload_is_returned_only_if_valid(
 
 @asynccontextmanager
 async def json_rpc_only_proxy(files: ChainFiles, target: list[str]) -> AsyncIterator[str]:
-    """What a foreign execution client looks like: JSON-RPC on POST /, and nothing else."""
+    """Run a proxy that imitates a third-party execution client: it serves only JSON-RPC on POST /."""
 
     async def forward(request: web.Request) -> web.Response:
         headers = {name: request.headers[name] for name in ("Authorization", "Content-Type")}

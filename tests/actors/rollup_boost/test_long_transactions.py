@@ -1,4 +1,4 @@
-"""What computes for longer than a flashblock is included, built and judged for real, and the block waits for it."""
+"""A transaction that runs longer than a flashblock interval is built, validated and included; its block waits for it."""
 
 from pathlib import Path
 
@@ -10,7 +10,8 @@ from flashblocks.wire.engine import Envelope
 from tests.actors.rollup_boost.boost_harness import CHAIN_ID, BoostHarness, running_harness
 
 BLOCKS_MAX = 30
-EXP_LOOP_CODE = "0x6123285b7f" + "ff" * 32 + "60030a50600190038060035700"  # 9,000 times EXP with 32 bytes
+# Runs EXP with a 32-byte exponent 9,000 times.
+EXP_LOOP_CODE = "0x6123285b7f" + "ff" * 32 + "60030a50600190038060035700"
 
 
 def long_transaction() -> bytes:
@@ -28,7 +29,7 @@ def long_transaction() -> bytes:
 
 
 async def produce_block(harness: BoostHarness) -> Envelope:
-    """One block as an op-node makes it: where it takes long, it asks again."""
+    """Produce one block, retrying getPayload after a timeout as op-node does."""
     payload_id = await harness.open_block()
     await harness.wait_for_seal()
     while True:
