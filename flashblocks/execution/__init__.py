@@ -1,1 +1,1 @@
-"""The rules of an OP-Stack chain: state, transactions, blocks and their receipts, exactly and without IO."""
+"""Execution rules of an OP Stack chain: state, transactions, blocks and receipts, without I/O."""

@@ -1,4 +1,4 @@
-"""The ten accounts of anvil's and hardhat's mnemonic ("test test … junk"): their keys are public, for tests only."""
+"""The ten accounts of the anvil and Hardhat mnemonic ("test test … junk"). The keys are public: for tests only."""
 
 from typing import NamedTuple
 

@@ -1,4 +1,4 @@
-"""Which rules hold when: the constants of one chain and the times of its forks."""
+"""A chain's constants and fork schedule, and the rules that are active at a given time."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -11,9 +11,9 @@ TRANSACTION_GAS_MAX = 1 << 24  # EIP-7825, Osaka
 
 
 class Rules(msgspec.Struct, frozen=True):
-    """The fork that holds in one block, with all that came before it. Ecotone is the oldest one supported.
+    """The forks that are active in one block. Ecotone is the oldest one supported.
 
-    `osaka` is Ethereum's EVM of that name, `karst` what OP adds to it: Base's Azul is the one without the other.
+    `osaka` is Ethereum's EVM upgrade and `karst` is OP's addition to it. Base's Azul is Osaka without Karst.
     """
 
     name: str
@@ -28,7 +28,7 @@ class Rules(msgspec.Struct, frozen=True):
 
     @property
     def transaction_gas_max(self) -> int | None:
-        """The highest gas limit of a transaction that is no deposit; None where only the block's counts."""
+        """The gas cap of a non-deposit transaction, or None if only the block gas limit applies."""
         return TRANSACTION_GAS_MAX if self.osaka else None
 
 
@@ -50,8 +50,8 @@ FORK_TIMES = (
 _SEPOLIA_FORK_TIMES = (1_708_534_800, 1_716_998_400, 1_723_478_400, 1_732_633_200, 1_744_905_600, 1_763_568_001)
 _MAINNET_FORK_TIMES = (1_710_374_401, 1_720_627_201, 1_726_070_401, 1_736_445_601, 1_746_806_401, 1_764_691_201)
 
-# When the forks began on chains of which real blocks are replayed (superchain-registry), in the order of FORK_TIMES:
-# Karst and Lagoon on OP's chains, Azul on Base's. Lagoon's time on OP Mainnet is subject to governance.
+# Fork activation times of the chains whose real blocks can be replayed (superchain-registry), in the order of
+# FORK_TIMES. OP's chains have Karst and Lagoon, Base's have Azul. Lagoon's time on OP Mainnet is subject to governance.
 KNOWN_FORK_TIMES: dict[int, tuple[int | None, ...]] = {
     11_155_420: (*_SEPOLIA_FORK_TIMES, None, 1_781_712_001, 1_796_918_401),
     84_532: (*_SEPOLIA_FORK_TIMES, 1_776_708_000, None, None),
@@ -62,7 +62,7 @@ KNOWN_DENIM_TIMES = {8_453: 1_793_901_600, 84_532: 1_792_605_600}
 
 
 class ChainSpec(msgspec.Struct, frozen=True, kw_only=True):
-    """One chain. Fork times are seconds since 1970; None means never. Karst brings Osaka along, with limits of OP's."""
+    """A chain's id and fork schedule, in Unix seconds; None means never. Karst implies Osaka plus OP's own limits."""
 
     chain_id: int
     ecotone_time: int | None = 0
@@ -75,39 +75,39 @@ class ChainSpec(msgspec.Struct, frozen=True, kw_only=True):
     karst_time: int | None = None
     lagoon_time: int | None = None
     denim_time: int | None = None
-    """Base's upgrade to whole blocks every 200 ms; the EVM and its rules stay as they are."""
+    """Activation of Base's upgrade to single-flashblock blocks every 200 ms. The EVM rules do not change."""
     skips_lost_time: bool = False
-    """A development chain that was taken back goes on at today's time; elsewhere no slot of 200 ms is ever skipped."""
+    """Whether a rewound development chain resumes at the current time. Other chains never skip a 200 ms slot."""
     eip1559_denominator: int = DEFAULT_EIP1559_DENOMINATOR
     eip1559_elasticity: int = DEFAULT_EIP1559_ELASTICITY
 
     def is_holocene(self, timestamp: int) -> bool:
-        """Whether Holocene holds in a block of this time."""
+        """Return whether Holocene is active at `timestamp`."""
         return self.holocene_time is not None and timestamp >= self.holocene_time
 
     def is_isthmus(self, timestamp: int) -> bool:
-        """Whether Isthmus holds in a block of this time."""
+        """Return whether Isthmus is active at `timestamp`."""
         return self.isthmus_time is not None and timestamp >= self.isthmus_time
 
     def is_jovian(self, timestamp: int) -> bool:
-        """Whether Jovian holds in a block of this time."""
+        """Return whether Jovian is active at `timestamp`."""
         return self.jovian_time is not None and timestamp >= self.jovian_time
 
     def is_denim(self, timestamp: int) -> bool:
-        """Whether a block of this time is one of several to its second, 200 ms after its parent."""
+        """Return whether Denim, with a block every 200 ms, is active at `timestamp`."""
         return self.denim_time is not None and timestamp >= self.denim_time
 
     def is_valid_child_timestamp(self, parent_timestamp: int, timestamp: int) -> bool:
-        """Whether a block of this second may be the child of one of that second."""
+        """Return whether a block at `timestamp` may follow its parent. Equal timestamps require Denim."""
         return timestamp > parent_timestamp or (timestamp == parent_timestamp and self.is_denim(timestamp))
 
     def is_deposits_only(self, parent_timestamp: int, timestamp: int) -> bool:
-        """Whether a block must: since Jovian it is invalid otherwise when it is the first of a fork of OP's."""
+        """Return whether the block may contain only deposits, as the first block of each OP fork since Jovian."""
         forks = (self.jovian_time, self.karst_time, self.lagoon_time)
         return any(activation is not None and parent_timestamp < activation <= timestamp for activation in forks)
 
     def rules(self, timestamp: int) -> Rules:
-        """The rules of a block of this time; raises ValueError for a block of before Ecotone."""
+        """Return the rules that are active at `timestamp`. Raises ValueError before Ecotone."""
         for rules, activation in (
             (LAGOON, self.lagoon_time),
             (KARST, self.karst_time),
@@ -125,7 +125,7 @@ class ChainSpec(msgspec.Struct, frozen=True, kw_only=True):
 
     @staticmethod
     def with_times(chain_id: int, times: Mapping[str, int | None], **constants: int) -> "ChainSpec":
-        """A chain whose fork times are those given, else those known of it, else never (see FORK_TIMES)."""
+        """Build a spec from the given fork times (keys of FORK_TIMES), defaulting to the chain's known times."""
         known = dict(zip(FORK_TIMES, KNOWN_FORK_TIMES.get(chain_id, ()), strict=False))
         known["denim_time"] = KNOWN_DENIM_TIMES.get(chain_id)
         names = (*FORK_TIMES, "denim_time")
@@ -134,7 +134,11 @@ class ChainSpec(msgspec.Struct, frozen=True, kw_only=True):
 
     @staticmethod
     def from_genesis(genesis: dict[str, Any]) -> "ChainSpec":
-        """Read a genesis file of op-geth or op-reth; raises ValueError for a chain older than Holocene."""
+        """Read the spec from an op-geth or op-reth genesis.
+
+        Raises:
+            ValueError: If the genesis predates Holocene or its fork times are inconsistent.
+        """
         config = genesis["config"]
         timestamp = _parse_int(genesis.get("timestamp", 0))
         holocene = config.get("holoceneTime")

@@ -1,16 +1,16 @@
-"""What can be wrong with input to the execution rules; anything else that is raised is our own bug."""
+"""Errors that invalid input causes in execution. Any other exception indicates a bug in this package."""
 
 
 class ExecutionError(Exception):
-    """The base of every refusal of this room; the text is what a client may be shown."""
+    """Base class of the errors that reject input to execution. The message is safe to show to a client."""
 
 
 class InvalidTransaction(ExecutionError):
-    """A transaction that cannot be included here and now; the texts are geth's where geth has one."""
+    """A transaction that cannot be included on the current state. Messages match geth's where geth has one."""
 
 
 class InvalidBlock(ExecutionError):
-    """A block that breaks a rule of the chain."""
+    """A block that violates a consensus rule."""
 
 
 class InvalidAttributes(ExecutionError):
@@ -22,11 +22,11 @@ class InvalidEncoding(ExecutionError):
 
 
 class MissingState(ExecutionError):
-    """A trie node or a contract code that this partial state (a witness) does not contain."""
+    """A partial state (a witness) lacks a required trie node or contract code."""
 
 
 class StateNotFetched(MissingState):
-    """A forked chain does not hold this account yet, or this slot of it: who can read it there may try again."""
+    """An account or slot has not been fetched from the forked chain yet. The caller may fetch it and retry."""
 
     def __init__(self, address: bytes, slot: int | None = None) -> None:
         place = "" if slot is None else f", slot {slot:#x}"
@@ -35,7 +35,7 @@ class StateNotFetched(MissingState):
 
 
 class CallReverted(ExecutionError):
-    """A gas estimate found that the call fails at any gas limit; `revert_data` is the contract's answer."""
+    """Gas estimation found that the call fails at every gas limit. `revert_data` is the contract's revert output."""
 
     def __init__(self, text: str, revert_data: bytes = b"") -> None:
         super().__init__(text)
@@ -43,15 +43,18 @@ class CallReverted(ExecutionError):
 
 
 class OutOfTime(ExecutionError):
-    """The caller's deadline passed while a transaction ran. Says nothing about the transaction's validity."""
+    """The caller's deadline passed while a transaction was executing. The transaction may still be valid."""
 
 
 class WasmTrap(Exception):
-    """The EVM's engine did what it may not: a fault of its own, not of what it ran. It is not to be used again."""
+    """The WebAssembly EVM trapped, through its own fault and not the contract's. The instance must not be reused."""
 
 
 class CallCannotStart(ExecutionError):
-    """The first call of a transaction cannot begin: the sender has less than it sends. Only a deposit gets that far."""
+    """The top-level call cannot start, for example because its value exceeds the balance.
+
+    Only deposits get this far.
+    """
 
 
 _ERROR_TEXTS = {
@@ -69,6 +72,6 @@ _ERROR_TEXTS = {
 
 
 def geth_error_text(error: Exception) -> str:
-    """geth's words for why an execution failed; whoever looked on has found more exact ones (`evm.failure`)."""
+    """Return geth's message for an EVM error, preferring the exact one set while tracing (`evm.opcode_failure`)."""
     exact: str | None = getattr(error, "exact_text", None)
     return exact or _ERROR_TEXTS.get(type(error).__name__, str(error))

@@ -1,7 +1,7 @@
-"""Replaying real blocks from a witness: parent header, payload attributes, the trie nodes they read, the expected hash.
+"""Replay real blocks from a witness: parent header, payload attributes, trie nodes and the expected block hash.
 
-The format is that of kona's executor fixtures (JSON, perhaps gzipped): `chain`, `parent_header`, `payload_attributes`,
-`witness` (hash → bytes), `rollup_config`, `expected_block_hash`.
+The format is that of kona's executor fixtures (JSON, optionally gzipped): `chain`, `parent_header`,
+`payload_attributes`, `witness` (hash → bytes), `rollup_config`, `expected_block_hash`.
 """
 
 from collections.abc import Callable
@@ -22,7 +22,7 @@ from flashblocks.wire.files import read_json
 
 
 class BlockFixture(msgspec.Struct, frozen=True):
-    """One real block to rebuild."""
+    """The inputs and expected hash of one real block to rebuild."""
 
     name: str
     spec: ChainSpec
@@ -33,7 +33,7 @@ class BlockFixture(msgspec.Struct, frozen=True):
 
 
 class ReplayResult(msgspec.Struct, frozen=True):
-    """What a replay found. `cpu_ms` is 0 where no clock was given."""
+    """The result of replaying one fixture file. `cpu_ms` is 0 if no clock was given."""
 
     file: str
     hash_match: bool
@@ -42,16 +42,16 @@ class ReplayResult(msgspec.Struct, frozen=True):
     mgas_per_s: float
     block_hash: bytes
     expected_hash: bytes
-    error: str | None = None  # why there is no block to compare
+    error: str | None = None  # why the block could not be rebuilt
 
     @staticmethod
     def failed(file: str, error: str) -> "ReplayResult":
-        """A file that could not be replayed."""
+        """Return the result for a file that could not be replayed."""
         return ReplayResult(file, False, 0, 0.0, 0.0, b"", b"", error)
 
 
 def load_fixture(path: str | Path) -> BlockFixture:
-    """Read a fixture file; raises OSError, or ValueError for one that is not a fixture."""
+    """Read a fixture file. Raises OSError, or ValueError if the file is malformed."""
     try:
         return parse_fixture(read_json(path), Path(path).name)
     except (KeyError, TypeError, AttributeError) as error:
@@ -59,7 +59,7 @@ def load_fixture(path: str | Path) -> BlockFixture:
 
 
 def parse_fixture(vector: dict[str, Any], name: str) -> BlockFixture:
-    """A fixture from its JSON object. Forks whose time `rollup_config` leaves out begin when they did on that chain."""
+    """Parse a fixture's JSON object. Fork times missing from `rollup_config` default to the chain's known times."""
     rollup = vector["rollup_config"]
     op_config = rollup.get("chain_op_config") or {}
     spec = ChainSpec.with_times(
@@ -91,7 +91,7 @@ def parse_fixture(vector: dict[str, Any], name: str) -> BlockFixture:
 
 
 def rebuild_block(fixture: BlockFixture, sub_blocks: int = 1) -> Header:
-    """Rebuild the block on our engine, sealing after each of `sub_blocks` pieces; gives the last seal's header."""
+    """Rebuild the block in `sub_blocks` pieces, sealing after each, and return the final header."""
     state = WorldState.from_witness(fixture.parent.state_root, fixture.witness)
     ancestors = WitnessBlockHashes(fixture.parent, fixture.witness)
     block = OpenBlock.start(fixture.spec, fixture.parent, state, fixture.attributes, block_hashes=ancestors)
@@ -107,19 +107,19 @@ def rebuild_block(fixture: BlockFixture, sub_blocks: int = 1) -> Header:
         try:
             sealed = block.seal()
         except MissingState:
-            # A witness is complete for the block as a whole. A slot that is emptied and filled again within it may
-            # need, for the root in between, a node that nobody else read.
+            # A witness covers only the complete block. If a slot is cleared and set again, an intermediate root may
+            # need a trie node that the witness lacks.
             if at == len(raws):
                 raise
     return sealed.header
 
 
 BlockRebuilder = Callable[[BlockFixture, int], Header]
-"""What rebuilds a fixture's block in so many pieces: `build`, or another engine to compare it with."""
+"""A function that rebuilds a fixture's block in N pieces: `rebuild_block`, or another engine for comparison."""
 
 
 class WitnessBlockHashes:
-    """BLOCKHASH from a witness that holds ancestor headers by their hash: follows parent hashes as far as it goes."""
+    """A BLOCKHASH lookup that follows parent hashes through the ancestor headers in a witness."""
 
     def __init__(self, parent: Header, witness: dict[bytes, bytes]) -> None:
         self._hashes = {parent.number: parent.hash, parent.number - 1: parent.parent_hash}
@@ -127,7 +127,7 @@ class WitnessBlockHashes:
         self._witness = witness
 
     def __call__(self, number: int) -> bytes | None:
-        """The hash of an ancestor, None where the witness does not reach."""
+        """Return an ancestor's hash, or None if the witness does not reach that far back."""
         while number < self._oldest:
             encoded = self._witness.get(self._hashes[self._oldest])
             if encoded is None:
@@ -143,7 +143,7 @@ def replay_file(
     clock: Callable[[], float] | None = None,
     build: BlockRebuilder = rebuild_block,
 ) -> ReplayResult:
-    """Rebuild the block of one fixture file and compare its hash; `clock` gives CPU seconds (`time.process_time`)."""
+    """Rebuild the block of a fixture file and compare its hash. `clock` returns CPU seconds (`time.process_time`)."""
     fixture = load_fixture(path)
     if sub_blocks < 1:
         raise ValueError("sub_blocks must be at least 1")

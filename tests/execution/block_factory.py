@@ -1,4 +1,4 @@
-"""A little sequencer for tests: it opens, fills and seals blocks and flashblocks on any parent, deterministically."""
+"""A deterministic test sequencer that builds blocks and flashblocks on any parent."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -20,7 +20,7 @@ from flashblocks.wire.payload_id import payload_id
 
 DEPOSITOR = bytes.fromhex("deaddeaddeaddeaddeaddeaddeaddeaddead0001")
 L1_BLOCK = bytes.fromhex("4200000000000000000000000000000000000015")
-# Hashes so many times, writes two slots, tells about it and leaves itself behind as a contract.
+# Initcode that hashes `times` times, writes two slots, emits a log and deploys a one-byte contract.
 LONG_RUNNING_CODE = (
     "{times} again: 32 push0 keccak256 pop 1 swap1 sub dup1 @again jumpi "
     "7 1 sstore 9 2 sstore 5 push0 push0 log1 0x5b push0 mstore8 1 push0 return"
@@ -30,18 +30,18 @@ EIP1559_PARAMS = (250).to_bytes(4, "big") + (6).to_bytes(4, "big")
 
 
 class BlockFactory:
-    """Makes blocks. Nothing in it knows the code under test but the block rules themselves."""
+    """Builds test blocks using only the block execution rules, independently of the code under test."""
 
     def __init__(self, genesis: dict[str, Any] | None = None) -> None:
         self.genesis = default_genesis() if genesis is None else genesis
         self.spec, self.block, self.state = load_genesis(self.genesis)
 
     def chain(self) -> Chain:
-        """A chain that holds the genesis block."""
+        """Return a chain that contains only the genesis block."""
         return Chain(self.spec, ChainBlock(self.block.header, (), (), self.state))
 
     def deposit(self, number: int) -> bytes:
-        """A deposit that differs from block to block, as the L1-attributes deposit does."""
+        """Return a deposit that differs from block to block, like the L1-attributes deposit."""
         return encode_deposit(
             source_hash=number.to_bytes(32, "big"),
             sender=DEPOSITOR,
@@ -53,13 +53,13 @@ class BlockFactory:
         )
 
     def attributes(self, parent: Header, *, seconds: int = 2, randao: int = 7) -> PayloadAttributes:
-        """What the op-node asks for after `parent`."""
+        """Return the payload attributes that op-node would send for the child of `parent`."""
         return self.attributes_at(parent.number + 1, parent.timestamp + seconds, randao=randao)
 
     def attributes_at(
         self, number: int, timestamp: int, *, randao: int = 7, no_tx_pool: bool = False
     ) -> PayloadAttributes:
-        """What the op-node asks for at this height and time."""
+        """Return the payload attributes that op-node would send for this block number and timestamp."""
         return PayloadAttributes(
             timestamp=timestamp,
             prev_randao=randao.to_bytes(32, "big"),
@@ -72,7 +72,7 @@ class BlockFactory:
         )
 
     def transfer(self, account: int, nonce: int, *, to: int = 9, value: int = 1, tip: int = 10**6) -> bytes:
-        """A signed transfer between two of the funded accounts."""
+        """Return a signed transfer between two of the funded accounts."""
         return sign_transaction(
             TEST_ACCOUNTS[account].private_key,
             chain_id=self.spec.chain_id,
@@ -84,7 +84,7 @@ class BlockFactory:
         )
 
     def long_transaction(self, account: int, nonce: int, *, gas: int = 1_000_000) -> bytes:
-        """A signed creation whose code uses a little more gas than that."""
+        """Return a signed contract creation that uses slightly more than `gas`."""
         return sign_transaction(
             TEST_ACCOUNTS[account].private_key,
             chain_id=self.spec.chain_id,
@@ -103,7 +103,7 @@ class BlockFactory:
         seconds: int = 2,
         randao: int = 7,
     ) -> SealedBlock:
-        """The block after `parent` with its deposit and these transactions."""
+        """Build the child of `parent` with its deposit and these transactions."""
         attributes = self.attributes(parent, seconds=seconds, randao=randao)
         working = OpenBlock.start(self.spec, parent, state, attributes)
         for raw in (*attributes.transactions, *transactions):
@@ -111,7 +111,7 @@ class BlockFactory:
         return working.seal()
 
     def blocks(self, count: int, *, randao: int = 7) -> list[Block]:
-        """A chain of blocks after genesis, one transfer in each."""
+        """Build `count` consecutive blocks after genesis, with one transfer in each."""
         header, state, built = self.block.header, self.state, []
         for number in range(count):
             sealed = self.seal(header, state, [self.transfer(0, number)], randao=randao)
@@ -122,7 +122,7 @@ class BlockFactory:
     def flashblocks(
         self, parent: Header, state: WorldState, pieces: Sequence[Sequence[bytes]], *, randao: int = 7
     ) -> list[Flashblock]:
-        """Index 0 with the deposit, then one flashblock per piece."""
+        """Build a block's flashblocks: index 0 with the deposit, then one for each piece."""
         attributes = self.attributes(parent, randao=randao)
         name = payload_id(parent.hash, attributes)
         working = OpenBlock.start(self.spec, parent, state, attributes)

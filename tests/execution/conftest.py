@@ -1,4 +1,4 @@
-"""A small chain to execute on: the default genesis, the ten funded accounts, signed transactions, attributes."""
+"""Fixtures for execution tests: a small chain with the default genesis, funded accounts and payload attributes."""
 
 import os
 from collections.abc import Iterable
@@ -28,7 +28,7 @@ GENESIS_TIME_S = 1_750_000_000
 
 @dataclass
 class Chain:
-    """A head to build on. `nonces` counts what `send` has signed."""
+    """A chain head to build blocks on. `nonces` tracks the transactions that `send` has signed."""
 
     spec: ChainSpec
     head: Header
@@ -82,7 +82,7 @@ class Chain:
         return encode_user_deposit(UserDeposit(sender=sender, to=to, **fields), b"\x0c" * 32, index)
 
     def open(self, **changes: Any) -> OpenBlock:
-        """A block with its attributes deposit appended."""
+        """Open the next block and append its L1-attributes deposit."""
         block = OpenBlock.start(self.spec, self.head, self.state, self.attributes(**changes))
         block.append(self.l1_deposit())
         return block
@@ -122,7 +122,7 @@ def wallets() -> list[bytes]:
 
 @pytest.fixture(scope="session")
 def block_vectors() -> list[Path]:
-    """Real blocks, where they are: beside the repository or under FLASHBLOCKS_VECTORS."""
+    """Return the real block fixtures under FLASHBLOCKS_VECTORS or next to the repository; skip if there are none."""
     default = Path(__file__).parents[2].parent / "shared" / "vectors"
     directory = Path(os.environ.get("FLASHBLOCKS_VECTORS", default))
     found = sorted(directory.glob("**/block-*.json.gz"))
@@ -133,7 +133,7 @@ def block_vectors() -> list[Path]:
 
 @pytest.fixture(params=["revm", "interpreter"])
 def each_engine(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The test runs with the wheel `wasmtime`, and as if it were not installed."""
+    """Run the test once on revm and once on the interpreter, as if `wasmtime` were not installed."""
     if request.param == "revm":
         pytest.importorskip("wasmtime")
     else:

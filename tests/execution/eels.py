@@ -1,4 +1,4 @@
-"""The specification's own execution (EELS): the oracle that ours is held against."""
+"""Access to EELS, Ethereum's executable specification, which is the oracle for differential tests."""
 
 import importlib
 import sys
@@ -10,7 +10,7 @@ RECURSION_LIMIT = 40_000  # more than EELS sets for itself
 
 
 def import_eels() -> None:
-    """Imports EELS; where it cannot be had, the module of tests that asks for it is skipped."""
+    """Import EELS, or skip the calling test module if it is unavailable."""
     if sys.version_info >= (3, 13):
         pytest.skip("EELS pins a coincurve without wheels from Python 3.13 on", allow_module_level=True)
     limit = sys.getrecursionlimit()
@@ -24,7 +24,7 @@ class EelsFork:
 
     def __init__(self, name: str) -> None:
         import_eels()
-        import flashblocks.execution.evm.frame  # noqa: F401  (changes the recursion limit: not within a test)
+        import flashblocks.execution.evm.frame  # noqa: F401  (import now: it changes the recursion limit)
 
         def module(path: str) -> Any:
             return importlib.import_module(f"ethereum.forks.{name}.{path}")

@@ -1,7 +1,7 @@
-"""The specification's own execution (EELS, Prague) of whole blocks of our chain, from genesis on.
+"""Execute whole blocks of a test chain from genesis on EELS (Prague), Ethereum's executable specification.
 
-What OP adds and EELS does not know is done by hand here: the deposit at the head of each block, which in these tests
-only bumps a nonce, and the base fee, which goes to a vault instead of being burnt.
+OP's additions are emulated here: the deposit at the start of each block, which in these tests only increments a nonce,
+and the base fee, which goes to a vault instead of being burnt.
 """
 
 from typing import Any
@@ -28,7 +28,7 @@ HISTORY = Address(bytes.fromhex("0000f90827f1c53a10cb7a02335b175320002935"))
 
 
 class EelsChain:
-    """A state that follows blocks whose deposits do nothing."""
+    """An EELS state that applies blocks whose deposits only increment a nonce."""
 
     def __init__(self, genesis: dict[str, Any], header: Header) -> None:
         self.chain_id = genesis["config"]["chainId"]
@@ -46,7 +46,7 @@ class EelsChain:
                 eels_state.set_storage(self.state, where, Bytes32(bytes.fromhex(slot[2:])), U256(int(word, 16)))
 
     def apply(self, block: Block) -> tuple[list[tuple[bool, int, list[Any]]], bytes]:
-        """(succeeded, gas used, logs) of each paid transaction, and the state root after the block."""
+        """Apply a block. Return (success, gas used, logs) for each signed transaction, and the new state root."""
         header = block.header
         environment = BlockEnvironment(
             chain_id=U64(self.chain_id),

@@ -1,8 +1,8 @@
-"""The reference engine: OP's rules on py-evm as it is, by subclassing only.
+"""The reference engine: OP's rules on unmodified py-evm, added only by subclassing.
 
-py-evm's own account database, tries, transaction types and executor do the work. Slow (7 Mgas/s on real blocks) and
-independent of our journal, trie, frames and transaction layer, which is its use: `flashblocks replay --engine stock`,
-differential tests, and the denominator of the benchmarks.
+It uses py-evm's own account database, tries, transaction types and executor. It is slow (7 Mgas/s on real blocks) but
+independent of our journal, trie, frames and transaction layer, so it serves as the oracle of differential tests and the
+baseline of the benchmarks.
 """
 
 from collections.abc import Iterable
@@ -56,7 +56,7 @@ from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.execution.replay import BlockFixture
 from flashblocks.wire.engine import PayloadAttributes
 
-eth_hash.auto.keccak.hasher = keccak256  # the same hash function as ours, so that the ratio is of the engines
+eth_hash.auto.keccak.hasher = keccak256  # use our hash function, so that benchmarks compare only the engines
 
 GAS_FLOOR_BASE = 21_000
 GAS_FLOOR_PER_TOKEN = 10
@@ -82,43 +82,43 @@ class StockDeposit(rlp.Serializable, SignedTransactionMethods, SignedTransaction
 
     @property
     def sender(self) -> bytes:
-        """Named in the transaction; nobody signed it."""
+        """The sender field of the deposit, which is not signed."""
         return self.from_  # type: ignore[no-any-return]
 
     def get_sender(self) -> bytes:
-        """See `sender`."""
+        """Return `sender`."""
         return self.from_  # type: ignore[no-any-return]
 
     def get_message_for_signing(self) -> bytes:
-        """There is none."""
+        """Raise ValidationError, because deposits are not signed."""
         raise ValidationError("deposits are not signed")
 
     def check_signature_validity(self) -> None:
-        """Always valid."""
+        """Do nothing, because a deposit has no signature."""
 
     def validate(self) -> None:
-        """Nothing to check."""
+        """Do nothing, because a deposit is always valid."""
 
     def get_intrinsic_gas(self) -> int:
-        """As any other transaction's."""
+        """Return the intrinsic gas, computed as for any other transaction."""
         return calculate_txn_intrinsic_gas_berlin(self)  # type: ignore[no-any-return]
 
     def encode(self) -> bytes:
-        """RLP without the type byte."""
+        """Return the RLP encoding without the type byte."""
         return rlp.encode(self)  # type: ignore[no-any-return]
 
     @property
     def hash(self) -> bytes:
-        """The typed wrapper hashes."""
+        """Not implemented: the typed transaction wrapper computes the hash."""
         raise NotImplementedError
 
     def make_receipt(self, status: bytes, gas_used: int, log_entries: Iterable[Any]) -> "StockDepositReceipt":
-        """A receipt whose deposit nonce the VM fills in."""
+        """Create the receipt. The VM fills in its deposit nonce."""
         return StockDepositReceipt(status, gas_used, [Log(a, t, d) for a, t, d in log_entries])
 
 
 class StockDepositReceipt(rlp.Serializable):  # type: ignore[misc]
-    """Canyon's receipt of a deposit: two more fields."""
+    """A deposit receipt, with the two fields that Canyon added."""
 
     fields: ClassVar = [
         ("state_root", binary),
@@ -152,7 +152,7 @@ class StockDepositReceipt(rlp.Serializable):  # type: ignore[misc]
         )
 
     def encode(self) -> bytes:
-        """RLP without the type byte."""
+        """Return the RLP encoding without the type byte."""
         return rlp.encode(self)  # type: ignore[no-any-return]
 
 
@@ -183,7 +183,7 @@ class _StockExecutor:
         return result
 
     def validate_transaction(self, tx: Any) -> None:
-        """What py-evm leaves out, the fees of OP, then py-evm's own checks."""
+        """Run the checks that py-evm omits, then check OP's fees, then run py-evm's own checks."""
         state = self.vm_state
         if tx.chain_id is not None and tx.chain_id != state.execution_context.chain_id:
             raise ValidationError("wrong chain id")
@@ -205,12 +205,12 @@ class _StockExecutor:
         state.validate_transaction(tx)
 
     def build_evm_message(self, tx: Any) -> Any:
-        """Charge the L1 fee and the most the operator fee can be."""
+        """Charge the L1 fee and the maximum operator fee."""
         self.vm_state.delta_balance(tx.sender, -(tx.op_l1_fee + tx.op_operator_limit))
         return super().build_evm_message(tx)  # type: ignore[misc]
 
     def finalize_computation(self, tx: Any, computation: Any) -> Any:
-        """Refunds, floor, vaults, and the removal of destroyed and empty accounts."""
+        """Apply refunds and the gas floor, pay the fee vaults, and remove destroyed and empty accounts."""
         state = self.vm_state
         rules = state.rules
         used = tx.gas - computation.get_gas_remaining()
@@ -238,7 +238,7 @@ class _StockExecutor:
         return computation
 
     def apply_deposit(self, tx: Any) -> Any:
-        """A deposit: minted first, never refused (specs, protocol/deposits.md)."""
+        """Apply a deposit, which mints first and is never rejected (specs, protocol/deposits.md)."""
         state = self.vm_state
         sender = tx.sender
         if tx._inner.mint:
@@ -281,13 +281,13 @@ class _StockState:
     _l1: L1Parameters | None = None
 
     def l1_parameters(self) -> L1Parameters:
-        """Read once per block, at its first paid transaction."""
+        """Return the L1 fee parameters, read once per block at its first non-deposit transaction."""
         if self._l1 is None:
             self._l1 = fees.read_l1_parameters(self, self.rules)  # type: ignore[arg-type]
         return self._l1
 
     def get_transaction_context(self, tx: Any) -> Any:
-        """A deposit's gas costs nothing."""
+        """Return the transaction context, with a gas price of 0 for deposits."""
         if tx.type_id == DEPOSIT_TYPE:
             return self.get_transaction_context_class()(gas_price=0, origin=tx.sender)  # type: ignore
         return super().get_transaction_context(tx)  # type: ignore[misc]
@@ -309,7 +309,7 @@ class _StockVM:
 
 
 def _vm_class(rules: Rules) -> Any:
-    """A py-evm VM with the rules of one OP fork."""
+    """Build a py-evm VM class with the rules of one OP fork."""
     prague = rules.isthmus
     state_base, executor_base = (
         (PragueState, PragueTransactionExecutor) if prague else (CancunState, CancunTransactionExecutor)
@@ -410,7 +410,7 @@ class StockBlock:
         return receipt
 
     def seal(self) -> Header:
-        """The header of the block so far."""
+        """Return the header of the block so far."""
         state = self.vm.state
         state_root = state.make_state_root()
         withdrawals_root = EMPTY_ROOT
@@ -459,6 +459,6 @@ def _build_stock(fixture: BlockFixture, sub_blocks: int) -> Header:
         try:
             header = block.seal()
         except MissingTrieNode:
-            if at == len(raws):  # the roots in between may need more than the witness of the whole block
+            if at == len(raws):  # intermediate roots may need nodes that the block's witness lacks
                 raise
     return header

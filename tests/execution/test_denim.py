@@ -1,4 +1,4 @@
-"""Denim: several blocks to a second, each with its milliseconds in its second transaction."""
+"""Denim: five blocks per second, each with its milliseconds in its second transaction."""
 
 import msgspec
 import pytest
@@ -17,7 +17,7 @@ from flashblocks.execution.primitives.transaction import encode_deposit
 from flashblocks.execution.rpc.calls import call
 from flashblocks.wire.base_time import BASE_TIME_PREDEPLOY, SET_MILLIS_PART_SELECTOR, encode_base_time
 
-# The second and third such block of Base mainnet, 53556128 and 53556129, as a third party read them from the chain.
+# The second and third Denim blocks of Base mainnet, 53556128 and 53556129, as read from the chain by a third party.
 SECOND_HEADER = (
     "f9027aa04d6e0365e731c8251893aa0ec6092c78c930475fd46d019832ef80b8c2622d4ca01dcc4de8dec75d7aab85b567b6ccd41ad3"
     "12451b948a7413f0a142fd40d49347944200000000000000000000000000000000000011a0db64b157f6e0f00502c861bd0643c3a14d"
@@ -76,7 +76,7 @@ def test_equal_timestamps_require_denim():
 
 
 class DenimChain:
-    """A chain whose blocks are executed, checked again as somebody else's, and appended."""
+    """A Denim test chain. Each block is built, validated again through block import, and appended."""
 
     def __init__(self, chain, **genesis):
         self.chain, self.time_ms = chain, chain.head.timestamp * 1000
@@ -128,7 +128,7 @@ def test_activates_on_running_chain(chain):
     assert not denim.chain.state.storage(BASE_TIME_PREDEPLOY, IMPLEMENTATION_SLOT)
     denim.add_block(2000, second=b"")
     with pytest.raises(InvalidTransaction, match="due at"):
-        denim.open_block(denim.time_ms + 2200)  # the first one begins with a full second
+        denim.open_block(denim.time_ms + 2200)  # the first Denim block must be on a whole second
     first = denim.add_block(2000)
     assert denim.chain.state.storage(BASE_TIME_PREDEPLOY, IMPLEMENTATION_SLOT) == int.from_bytes(IMPLEMENTATION, "big")
     assert first.receipts[1].status == 1

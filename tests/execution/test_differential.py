@@ -33,7 +33,7 @@ PRAGUE, OSAKA = EelsFork("prague"), EelsFork("osaka")
 
 
 def eels_p256(evm: Any) -> None:
-    """OP's own precompile, which Ethereum's Prague does not have, in EELS's form."""
+    """Run OP's P256VERIFY precompile, which Ethereum's Prague lacks, with EELS's interface."""
     PRAGUE.gas.charge_gas(evm, Uint(3_450))
     if p256_verify(bytes(evm.message.data)):
         evm.output = Bytes(bytes(31) + b"\1")
@@ -62,7 +62,7 @@ ATTRIBUTES = PayloadAttributes(
     gas_limit=100_000_000,
 )
 
-# Every opcode that is safe with random arguments; memory, storage, jumps and calls come with arguments of their own.
+# Opcodes that are safe with random arguments. Memory, storage, jump and call opcodes get tailored arguments.
 PLAIN_OPCODES = [
     *range(0x01, 0x0C),
     *range(0x10, 0x1F),
@@ -80,7 +80,7 @@ EDGE_VALUES = [0, 1, 2, 31, 32, 33, 64, 255, 256, 257, 2**255, 2**256 - 1, 2**25
 
 
 class ProgramGenerator:
-    """Random code that reaches deep: sane arguments where they matter, nonsense elsewhere."""
+    """Generates random bytecode that runs for long: plausible arguments where they matter, arbitrary ones elsewhere."""
 
     def __init__(self, rng: random.Random) -> None:
         self.rng = rng

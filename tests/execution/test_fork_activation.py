@@ -1,7 +1,7 @@
-"""Forks that begin inside a running chain: Holocene, then Isthmus, then Jovian, block by block.
+"""Fork activation on a running chain, block by block: Holocene, then Isthmus, then Jovian.
 
-The upgrade transactions of OP's own activation blocks are deposits like any other; what they deploy is the chain's
-business. The one that the protocol itself defines, the EIP-2935 contract, is deployed here as on real chains.
+The upgrade transactions in OP's activation blocks are ordinary deposits, and the contracts that they deploy are up to
+each chain. Only the EIP-2935 contract is defined by the protocol, and it is deployed here as on real chains.
 """
 
 from typing import Any
@@ -30,13 +30,13 @@ BLOCK_S = 2
 ISTHMUS_BLOCK, JOVIAN_BLOCK = 3, 5
 MIN_BASE_FEE_WEI = 5_000_000
 
-# EIP-2935: who deploys the contract, and with which code.
+# The deployer and initcode of the EIP-2935 contract.
 HISTORY_DEPLOYER = bytes.fromhex("3462413af4609098e1e27a490f554f260213d685")
 HISTORY_INITCODE = bytes.fromhex("60538060095f395ff3") + HISTORY_CODE
 
 
 def upgrade_deposit(sender: bytes, to: bytes | None, gas: int, data: bytes, intent: str) -> bytes:
-    """A network upgrade transaction (specs, protocol/deposits.md: source domain 2)."""
+    """Return a network upgrade transaction (specs, protocol/deposits.md: source domain 2)."""
     source = keccak256((2).to_bytes(32, "big") + keccak256(intent.encode()))
     return encode_deposit(source_hash=source, sender=sender, to=to, mint=0, value=0, gas_limit=gas, data=data)
 
@@ -56,7 +56,7 @@ def holocene_chain(new_chain: Any) -> Any:
 
 
 def attributes_deposit(chain: Any, number: int) -> bytes:
-    """A fork's first block still uses the setter of the fork before, as its contract is not upgraded yet."""
+    """Return the L1-attributes deposit. A fork's first block uses the old setter, as L1Block is not upgraded yet."""
     if number != JOVIAN_BLOCK:
         return chain.l1_deposit()  # type: ignore[no-any-return]
     as_before = msgspec.structs.replace(chain.spec, jovian_time=None)
@@ -84,7 +84,7 @@ def min_base_fee_at(chain: Any, timestamp: int) -> int | None:
 
 
 def build_block(chain: Any, raws: list[bytes], pieces: int) -> tuple[SealedBlock, list[SealedBlock]]:
-    """The block of `raws`, sealed after each of `pieces`."""
+    """Build a block of `raws` in `pieces` steps. Return the final seal and all seals."""
     attributes = chain.attributes(min_base_fee=min_base_fee_at(chain, chain.head.timestamp + BLOCK_S))
     block = OpenBlock.start(chain.spec, chain.head, chain.state, attributes)
     seals, at = [], 0
@@ -98,7 +98,7 @@ def build_block(chain: Any, raws: list[bytes], pieces: int) -> tuple[SealedBlock
 
 
 def assert_engines_agree(chain: Any, raws: list[bytes], sealed: SealedBlock) -> None:
-    """Ten pieces, the importer (of every piece) and stock py-evm."""
+    """Check that building in ten pieces, importing each piece, and stock py-evm all give the same block."""
     final, pieces = build_block(chain, raws, 10)
     assert final.header == sealed.header
     for piece in pieces:
@@ -129,10 +129,11 @@ def test_forks_activate_on_running_chain(holocene_chain: Any) -> None:
     assert forks == ["holocene"] * 3 + ["isthmus"] * 2 + ["jovian"] * 4
     assert [len(header.extra_data) for header in headers] == [9] * 5 + [17] * 4
     assert [header.requests_hash for header in headers] == [None] * 3 + [EMPTY_REQUESTS_HASH] * 6
-    # Data counts from the second Jovian block on: the first has only deposits. A fee looks at the parent alone.
+    # The DA footprint counts from the second Jovian block, as the first has only deposits. The base fee depends only on
+    # the parent.
     assert [header.blob_gas_used > 0 for header in headers] == [False] * 6 + [True] * 3
     assert [header.base_fee_per_gas == MIN_BASE_FEE_WEI for header in headers] == [False] * 6 + [True] * 3
-    assert headers[5].base_fee_per_gas < headers[4].base_fee_per_gas  # Isthmus's rule without a minimum, once more
+    assert headers[5].base_fee_per_gas < headers[4].base_fee_per_gas  # the parent is Isthmus, so no minimum applies yet
     assert [paid[number].operator_fee_scalar is not None for number in (2, 4, 6)] == [False, True, True]
     assert [paid[number].da_footprint_gas_scalar for number in (2, 4, 6)] == [None, None, 400]
 
@@ -160,7 +161,7 @@ def test_the_history_contract_appears_with_isthmus(holocene_chain: Any) -> None:
         holocene_chain.advance(sealed)
         code = holocene_chain.state.code(HISTORY_ADDRESS)
         assert code == (HISTORY_CODE if number >= ISTHMUS_BLOCK else b"")
-        # In its own first block the contract is not there yet when the block begins.
+        # In the block that deploys the contract, it does not exist yet when the system call runs.
         kept = holocene_chain.state.storage(HISTORY_ADDRESS, number - 1).to_bytes(32, "big")
         assert kept == (parent.hash if number > ISTHMUS_BLOCK else bytes(32))
     assert sealed.receipts[0].status == 1

@@ -1,4 +1,4 @@
-"""What real blocks contain, fork by fork, written as a fixture file and replayed on both engines."""
+"""For each fork, write a block with varied transactions as a fixture file and replay it on both engines."""
 
 import gzip
 import json
@@ -28,12 +28,12 @@ PROBER, CALLER, DESTROYER, BLOBS, STORE = (bytes([0x79 + n]) * 20 for n in range
 SLOTS = 24
 PRECOMPILES = [*range(0x01, 0x14), 0x100, 0x101]
 
-# What each address costs to look at: shows which are warm, that is, which are precompiles in this fork.
+# Measures the gas of accessing each address. The warm ones are this fork's precompiles.
 PROBER_CODE = assemble(
     " ".join(f"gas 0x{number:040x} balance pop gas swap1 sub {32 * n} mstore" for n, number in enumerate(PRECOMPILES))
     + f" {32 * len(PRECOMPILES)} push0 log0 stop"
 )
-# Calls each of them with its own calldata, 200,000 gas each; logs gas, success, and the output's size and hash.
+# Calls each address with the calldata and 200,000 gas. Logs the gas, the status, and the output's size and hash.
 CALLER_CODE = assemble(
     "calldatasize push0 push0 calldatacopy "
     + " ".join(
@@ -44,7 +44,7 @@ CALLER_CODE = assemble(
     )
     + " stop"
 )
-# Creates a contract that destroys itself at once, then itself, which it survives (EIP-6780).
+# Creates a contract that self-destructs immediately, then self-destructs itself, which it survives (EIP-6780).
 DESTROYER_CODE = assemble(
     "0x33ff push0 mstore 2 30 7 create dup1 extcodehash push0 sstore balance 1 sstore "
     f"callvalue 2 sstore 0x{RECIPIENT.hex()} selfdestruct"
@@ -52,14 +52,14 @@ DESTROYER_CODE = assemble(
 BLOBS_CODE = assemble(
     "blobbasefee push0 mstore push0 blobhash 32 mstore number 1 swap1 sub blockhash 64 mstore 96 push0 log0"
 )
-# Empties the slot named in the calldata, or fills it where it is empty.
+# Toggles the slot named in the calldata between 0 and 1.
 STORE_CODE = assemble("push0 calldataload dup1 sload iszero swap1 sstore stop")
 LARGE_RUNTIME = b"\x5b" * 24_576
 LARGE_INITCODE = assemble("24576 @end push0 codecopy 24576 push0 return end:")[:-1].ljust(24_576, b"\0") + LARGE_RUNTIME
 
 
 def chain_at_fork(new_chain: Any, fork: str) -> Any:
-    """A chain with the contracts above, the next block of which is one of `fork`."""
+    """Return a chain with the contracts above, whose next block follows the rules of `fork`."""
     slots = {hashed_slot(slot): 1 for slot in range(SLOTS)}
     chain = new_chain(
         {
@@ -75,7 +75,7 @@ def chain_at_fork(new_chain: Any, fork: str) -> Any:
 
 
 def precompile_inputs() -> list[bytes]:
-    """Calldata that is right for some precompile, and for none."""
+    """Return calldata samples: some valid for one precompile, some valid for none."""
     word = (7).to_bytes(32, "big")
     g1 = (1).to_bytes(32, "big") + (2).to_bytes(32, "big")
     modexp = b"".join(n.to_bytes(32, "big") for n in (32, 32, 32)) + word * 3
@@ -84,7 +84,7 @@ def precompile_inputs() -> list[bytes]:
 
 
 def mixed_transactions(chain: Any, fork: str) -> list[bytes]:
-    """Deposits of all kinds, creations, calls, failures, delegations."""
+    """Return all kinds of deposits, creations, calls, failures and delegations."""
     set_code = chain.spec.isthmus_time is not None
     wallet = TEST_ACCOUNTS[5].address
     raws = [
@@ -124,7 +124,7 @@ def mixed_transactions(chain: Any, fork: str) -> list[bytes]:
 
 
 def fixture_file(path: Path, chain: Any, raws: list[bytes], attributes: PayloadAttributes, expected: bytes) -> Path:
-    """A block of ours as kona's executor would have recorded it."""
+    """Write a block as a fixture file in the format of kona's executor."""
     pre_holocene = chain.spec.holocene_time is None
     rollup: dict[str, Any] = {"l2_chain_id": 901, "chain_op_config": {"eip1559DenominatorCanyon": 250}}
     rollup.update({name: getattr(chain.spec, name) for name in FORK_TIMES if getattr(chain.spec, name) is not None})
@@ -158,7 +158,7 @@ def header_json(header: Header) -> dict[str, Any]:
 
 @pytest.fixture(params=list(FORKS))
 def recorded_block(request: pytest.FixtureRequest, new_chain: Any, tmp_path: Path) -> tuple[Path, Any]:
-    """A fixture file of one fork, and our own block of it."""
+    """Return a fixture file for one fork, and the block that our engine built for it."""
     chain = chain_at_fork(new_chain, request.param)
     raws = mixed_transactions(chain, request.param)
     attributes = chain.attributes()
@@ -169,7 +169,7 @@ def recorded_block(request: pytest.FixtureRequest, new_chain: Any, tmp_path: Pat
     return fixture_file(tmp_path / "block.json.gz", chain, raws, attributes, sealed.header.hash), sealed
 
 
-@pytest.mark.filterwarnings("ignore:SELFDESTRUCT opcode:DeprecationWarning")  # of stock py-evm
+@pytest.mark.filterwarnings("ignore:SELFDESTRUCT opcode:DeprecationWarning")  # from stock py-evm
 def test_both_engines_agree_with_one_or_many_seals(recorded_block: tuple[Path, Any]) -> None:
     path, _ = recorded_block
     for engine, pieces in ((rebuild_block, 1), (rebuild_block, 10), (build_stock, 1)):
@@ -247,7 +247,7 @@ def test_fixture_fork_times_override_known_times() -> None:
 
 
 class RecordingWitness(dict[bytes, bytes]):
-    """A witness that remembers what was read of it."""
+    """A witness that records which nodes were read."""
 
     def __init__(self, nodes: dict[bytes, bytes]) -> None:
         super().__init__(nodes)
@@ -259,7 +259,7 @@ class RecordingWitness(dict[bytes, bytes]):
 
 
 def minimal_fixture(path: Path, chain: Any, raws: list[bytes]) -> Path:
-    """A fixture whose witness holds only what building the whole block reads."""
+    """Write a fixture whose witness holds only the nodes read while building the whole block."""
     attributes = chain.attributes()
     witness = RecordingWitness(trie_nodes(chain.state))
     state = WorldState.from_witness(chain.head.state_root, witness)
@@ -286,7 +286,7 @@ def test_block_witness_suffices_for_sub_blocks(new_chain: Any, tmp_path: Path, f
 def test_skips_intermediate_root_missing_from_witness(
     new_chain: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    # Slot 0 is emptied and filled again. In between the trie's other leaf moves up, which nobody has read.
+    # Slot 0 is cleared and set again. In between, the trie's other leaf moves up, and the witness lacks that leaf.
     two_slots = update(None, {hashed_slot(slot): 1 for slot in range(2)})
     chain = new_chain({STORE: Account(1, 0, Code.from_bytes(STORE_CODE), two_slots)})
     switch_to_fork(chain, "holocene")

@@ -1,4 +1,4 @@
-"""Karst: whole transactions before it and in it, with the figures that OP's own conformance test and the EIPs name."""
+"""Transactions before and under Karst, with the values from OP's conformance test and the EIPs."""
 
 from typing import Any
 
@@ -31,7 +31,7 @@ def karst(new_chain: Any) -> Any:
 
 
 def run(chain: Any, to: bytes | None, gas_limit: int, data: bytes = b"") -> tuple[int, int]:
-    """(status, gas used) of a transaction that is alone in its block."""
+    """Return (status, gas used) of a transaction executed alone in a block."""
     receipt = chain.open().append(chain.send(1, to, nonce=0, gas_limit=gas_limit, data=data))
     return receipt.status, receipt.gas_used
 

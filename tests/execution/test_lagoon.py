@@ -1,4 +1,4 @@
-"""Lagoon: blocks whose last transaction gives gas back, made here as a sequencer would, verified by the importers."""
+"""Lagoon: build blocks with a post-exec refund transaction as a sequencer would, and validate them on import."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -50,7 +50,7 @@ def lagoon(new_chain: Any) -> Any:
 def build_block(
     chain: Any, refunds: Mapping[int, int], raws: list[bytes], post_exec: bytes | None = None
 ) -> SealedBlock:
-    """A sequencer's block: the refunds are settled, and its last transaction says so, or says `said`."""
+    """Build a block with `refunds` applied. It ends with the matching post-exec transaction, or with `post_exec`."""
     block = OpenBlock.start(chain.spec, chain.head, chain.state, chain.attributes())
     block.expect_refunds(refunds)
     for raw in (chain.l1_deposit(), *raws):
@@ -78,11 +78,11 @@ def test_encoding_matches_specification(told: tuple[int, tuple[tuple[int, int], 
     "raw",
     [
         "7dc3012ac0",  # no refund
-        "7dc6022ac3c20307",  # another version
+        "7dc6022ac3c20307",  # unknown version
         "7dc6012ac3c20380",  # a refund of 0
         "7dca0163c7c30581c8c28064",  # out of order
-        "7dc9012ac6c20307c20307",  # twice
-        "7dc6012ac3c2030700",  # trailing
+        "7dc9012ac6c20307c20307",  # duplicate index
+        "7dc6012ac3c2030700",  # trailing byte
         "7dc7012ac4c3030700",
         "7dc5012a820307",
         "7d01",
@@ -147,10 +147,10 @@ def test_block_gas_limit_counts_gas_before_refunds(lagoon: Any) -> None:
 @pytest.mark.parametrize(
     ("refunds", "said"),
     [
-        ({2: 5}, encode_post_exec(9, {2: 5})),  # another block's
-        ({2: 5}, encode_post_exec(1, {2: 6})),  # not what was settled
-        ({}, encode_post_exec(1, {0: 5})),  # a deposit pays nothing
-        ({}, encode_post_exec(1, {4: 5})),  # itself
+        ({2: 5}, encode_post_exec(9, {2: 5})),  # wrong block number
+        ({2: 5}, encode_post_exec(1, {2: 6})),  # differs from the applied refund
+        ({}, encode_post_exec(1, {0: 5})),  # refunds a deposit
+        ({}, encode_post_exec(1, {4: 5})),  # refunds the post-exec transaction itself
         ({}, encode_post_exec(1, {2: GAS + 1})),  # more than was used
         ({}, encode_post_exec(1, {2: 5})),
     ],
@@ -184,7 +184,7 @@ def test_post_exec_must_be_last_unique_and_not_from_pool(lagoon: Any, new_chain:
 
 
 def test_block_followed_without_refunds_is_reexecuted(lagoon: Any) -> None:
-    """The stream may be ahead of what the sequencer gives back in the end."""
+    """Flashblocks may be published before the sequencer has decided the final refunds."""
     chain = Chain(lagoon.spec, ChainBlock(lagoon.head, (), (), lagoon.state))
     follower, raws = PayloadFollower(chain), three_transactions(lagoon)
     working = OpenBlock.start(lagoon.spec, lagoon.head, lagoon.state, lagoon.attributes())
@@ -244,7 +244,7 @@ def test_activates_after_karst_with_deposit_only_block() -> None:
 
 
 def test_subblocks_may_revise_earlier_refunds(lagoon: Any) -> None:
-    """Each may change the refunds of transactions that were shown before it; the last one's are the block's."""
+    """Each subblock may change the refunds of earlier transactions. The last subblock's refunds are final."""
     chain = Chain(lagoon.spec, ChainBlock(lagoon.head, (), (), lagoon.state))
     follower, (first, second, third) = PayloadFollower(chain, hashes_optional=True), three_transactions(lagoon)
     published: list[bytes] = []

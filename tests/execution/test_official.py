@@ -1,7 +1,7 @@
-"""Ethereum's own state tests, where they are at hand: ETHEREUM_TESTS names a folder with their JSON files.
+"""Ethereum's official state tests, run if ETHEREUM_TESTS names a folder with their JSON files.
 
-`ethereum/tests` has them under GeneralStateTests, `execution-spec-tests` in the fixtures of its releases. Ours must
-reach the same state root and the same logs. What only OP has is taken out before: our fee vaults' balances.
+They are under GeneralStateTests in `ethereum/tests`, and in the release fixtures of `execution-spec-tests`. The state
+root and logs must match, after removing the balances of OP's fee vaults.
 """
 
 import json
@@ -54,16 +54,16 @@ def test_post_state_matches_official_state_tests(path: Path) -> None:
 
 
 def cases(path: Path) -> Iterator[tuple[str, tuple[dict[str, Any], str, dict[str, Any]]]]:
-    """Name, and the test with one of its forks and transactions."""
+    """Yield (name, (test, fork, expected result)) for each case in a file."""
     for name, test in json.loads(path.read_text()).items():
         for fork in FORKS.keys() & test.get("post", {}).keys():
             for expected in test["post"][fork]:
-                if int(expected["txbytes"][:4], 16) != BLOB_TYPE:  # OP has none
+                if int(expected["txbytes"][:4], 16) != BLOB_TYPE:  # OP has no blob transactions
                     yield f"{name} {fork} {expected['indexes']}", (test, fork, expected)
 
 
 def find_mismatch(test: dict[str, Any], fork: str, expected: dict[str, Any]) -> str | None:
-    """What is not as expected; None where all is."""
+    """Run a case and describe how it differs from the expected result, or return None if it matches."""
     before = build_state(test["pre"])
     state = BlockState(before, environment(test["env"], FORKS[fork]))
     state.blob_base_fee = blob_base_fee(number(test["env"].get("currentExcessBlobGas", "0x0")), fork)
@@ -117,7 +117,7 @@ def build_state(accounts: dict[str, Any]) -> WorldState:
 
 
 def blob_base_fee(excess: int, fork: str) -> int:
-    """EIP-4844's exponential function."""
+    """Compute the blob base fee with EIP-4844's fake exponential."""
     total, term, step, denominator = 0, BLOB_GAS_DENOMINATOR[fork], 1, BLOB_GAS_DENOMINATOR[fork]
     while term > 0:
         total += term

@@ -1,6 +1,6 @@
-"""Chains made here whose every block op-geth (v1.101702.3, engine_newPayloadV4) found VALID: they stay valid here.
+"""Recorded chains that op-geth (v1.101702.3, engine_newPayloadV4) accepted as VALID still import here.
 
-So do their traces: `traces.json` has a digest of op-geth's debug_traceBlockByNumber for each block and tracer.
+Their traces must match too: `traces.json` has a digest of op-geth's debug_traceBlockByNumber for each block and tracer.
 """
 
 import gzip
@@ -33,8 +33,8 @@ TRACERS: list[dict[str, Any]] = [
     {"tracer": "prestateTracer"},
     {"tracer": "prestateTracer", "tracerConfig": {"diffMode": True}},
 ]
-# Of a deposit that cannot pay the value it sends, op-geth's struct logger says `failed: false`, though its receipt has
-# status 0, and its callTracer shows an empty call from nobody; here it is the deposit, failed.
+# For a deposit that cannot pay its value, op-geth's struct logger reports `failed: false` although the receipt has
+# status 0, and its callTracer shows an empty call without a sender. Our tracers show the failed deposit.
 KNOWN_OP_GETH_DIFFERENCES = {("isthmus-to-jovian", block, tracer) for block in (31, 67) for tracer in (0, 1)}
 
 

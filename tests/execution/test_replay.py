@@ -1,4 +1,4 @@
-"""Real OP-Sepolia blocks: the hash comes out exactly, whole and in ten sub-blocks."""
+"""Real OP Sepolia blocks reproduce their hashes, both in one piece and in ten sub-blocks."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""Our engine and OP's rules on unchanged py-evm build the same blocks, in every fork, seal by seal."""
+"""Our engine and the reference engine on unmodified py-evm build identical blocks, in every fork and at every seal."""
 
 import random
 from pathlib import Path
@@ -36,7 +36,7 @@ FORKS: dict[str, dict[str, Any]] = {
 
 
 def trie_nodes(state: WorldState) -> dict[bytes, bytes]:
-    """The state as a database of trie nodes and codes, built by py-trie."""
+    """Return the state as a database of trie nodes and contract code, built with py-trie."""
     nodes: dict[bytes, bytes] = {}
     accounts = HexaryTrie(nodes)
     for key, account in trie.items(state.node):
@@ -89,7 +89,7 @@ def random_transaction(chain: Any, rng: random.Random, index: int, set_code: boo
 
 
 def switch_to_fork(chain: Any, fork: str) -> None:
-    """Make the next block of `chain` one of `fork`."""
+    """Make the next block of `chain` follow the rules of `fork`."""
     extra = {"jovian": b"\1" + chain.head.extra_data[1:] + bytes(8)}.get(fork, chain.head.extra_data)
     if "holocene_time" in FORKS[fork]:
         extra = b""

@@ -1,4 +1,4 @@
-"""The exchange of the tests, compiled from the sources beside this file: token, pair, factory, router."""
+"""A test token exchange (token, pair, factory, router), compiled from the Vyper sources in `contracts/`."""
 
 import hashlib
 import json
@@ -15,7 +15,7 @@ SOURCES = Path(__file__).parent / "contracts"
 
 @cache
 def compiled(name: str) -> dict[str, Any]:
-    """ABI and byte codes of one contract, made once for all processes of the tests."""
+    """Return a contract's ABI and bytecode, cached on disk for all test processes."""
     source = (SOURCES / f"{name}.vy").read_text()
     key = hashlib.sha256((source + version("vyper")).encode()).hexdigest()[:16]
     cache_file = SOURCES / "__pycache__" / f"{name}-{key}.json"
@@ -24,7 +24,7 @@ def compiled(name: str) -> dict[str, Any]:
 
         found = vyper.compile_code(source, output_formats=["abi", "bytecode", "blueprint_bytecode"])
         cache_file.parent.mkdir(exist_ok=True)
-        temporary = cache_file.with_suffix(f".{os.getpid()}")  # another process may make it as well
+        temporary = cache_file.with_suffix(f".{os.getpid()}")  # another process may be compiling it too
         temporary.write_text(json.dumps(found))
         temporary.rename(cache_file)
     read: dict[str, Any] = json.loads(cache_file.read_text())
@@ -32,15 +32,15 @@ def compiled(name: str) -> dict[str, Any]:
 
 
 def interface(name: str, address: str | None = None) -> Any:
-    """web3's view of a contract: encodes calls, decodes events. Needs no connection."""
+    """Return a web3 contract object for encoding calls and decoding events. It needs no connection."""
     return Web3().eth.contract(address=address, abi=compiled(name)["abi"], bytecode=compiled(name)["bytecode"])
 
 
 def deployment(name: str, *arguments: Any) -> bytes:
-    """Initcode with its arguments."""
+    """Return a contract's initcode with its constructor arguments."""
     return bytes.fromhex(interface(name).constructor(*arguments).data_in_transaction[2:])
 
 
 def blueprint(name: str) -> bytes:
-    """Initcode that deploys the contract as an ERC-5202 blueprint."""
+    """Return initcode that deploys the contract as an ERC-5202 blueprint."""
     return bytes.fromhex(compiled(name)["blueprint_bytecode"].removeprefix("0x"))

@@ -1,1 +1,1 @@
-"""A transaction, a block, a payload: applied, checked, sealed; and the first of them."""
+"""Transaction execution, block building and import, payload conversion, and the genesis block."""

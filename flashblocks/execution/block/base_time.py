@@ -1,7 +1,7 @@
-"""The BaseTime contract, which knows a block's milliseconds, and what a block of 200 ms must do with it (Denim).
+"""The BaseTime contract, which stores a block's milliseconds, and the timing rules of 200 ms blocks (Denim).
 
-The contract is our own, after the interface and the storage of Base's: a proxy that lies in every genesis, and behind
-it what the first such block puts in place.
+The contract is written here to match the interface and storage layout of Base's. Every genesis contains the proxy; the
+first Denim block installs the implementation behind it.
 """
 
 from collections.abc import Sequence
@@ -37,7 +37,7 @@ MILLIS_PART_MASK: Final = 0xFFFF
 
 
 def proxy_code() -> bytes:
-    """What lies at the address: everything is the implementation's."""
+    """Return the bytecode of the BaseTime proxy, which delegates every call to the implementation."""
     return assemble(
         f"""
         calldatasize push0 push0 calldatacopy
@@ -52,7 +52,7 @@ def proxy_code() -> bytes:
 
 
 def implementation_code() -> bytes:
-    """The milliseconds after the second, for everybody to read and for the protocol alone to set."""
+    """Return the BaseTime implementation: public getters for the milliseconds, and a depositor-only setter."""
     functions = {
         "timestampMillisPart()": "part",
         "timestampMs()": "milliseconds",
@@ -81,12 +81,12 @@ def implementation_code() -> bytes:
 
 
 def read_millis_part(state: WorldState) -> int:
-    """The milliseconds of the block after which the state is this one; 0 for a block of whole seconds."""
+    """Return the millisecond part of the timestamp of the block that produced `state`; 0 before Denim."""
     return state.storage(BASE_TIME_PREDEPLOY, MILLIS_PART_SLOT) & MILLIS_PART_MASK
 
 
 class ExpectedBlockTime(msgspec.Struct, frozen=True):
-    """When a block has to be: `time_ms` since 1970, or later too where slots may be skipped."""
+    """The timestamp that a Denim block must have: `time_ms` (Unix time), or later if slots may be skipped."""
 
     number: int
     time_ms: int
@@ -94,17 +94,24 @@ class ExpectedBlockTime(msgspec.Struct, frozen=True):
 
     @staticmethod
     def for_child(spec: ChainSpec, parent: Header, state: WorldState, timestamp: int) -> "ExpectedBlockTime | None":
-        """Of the block of this second upon `parent`, whose state is `state`; None where whole seconds are all."""
+        """Return the expected time of the child of `parent`, or None if Denim is not active at `timestamp`.
+
+        Args:
+            spec: The chain's fork schedule.
+            parent: The parent block's header.
+            state: The state after the parent block.
+            timestamp: The child's timestamp, in Unix seconds.
+        """
         if not spec.is_denim(timestamp):
             return None
         if not spec.is_denim(parent.timestamp):
             return ExpectedBlockTime(parent.number + 1, timestamp * 1000, may_be_later=False)
         time_ms = parent.timestamp * 1000 + read_millis_part(state) + BLOCK_TIME_MS
-        # A genesis may lie years back: its child is of the day on which the chain began to move.
+        # The genesis timestamp may be years old, so block 1 may carry the time at which the chain was started.
         return ExpectedBlockTime(parent.number + 1, time_ms, may_be_later=spec.skips_lost_time or not parent.number)
 
     def find_error(self, timestamp: int, transactions: Sequence[bytes]) -> str | None:
-        """What is wrong with the second transaction of a block of this second; None when it is the right one."""
+        """Return why the block's second transaction is not the expected BaseTime deposit, or None if it is."""
         part_ms = part_ms_of(transactions[:2])
         if part_ms is None or part_ms not in MILLIS_PARTS:
             return "transactions[1] must be the BaseTime deposit"
@@ -117,7 +124,11 @@ class ExpectedBlockTime(msgspec.Struct, frozen=True):
 
 
 def install_implementation(state: BlockState) -> None:
-    """Give the proxy its implementation, in the first block of 200 ms; raises InvalidBlock where there is no proxy."""
+    """Install the implementation behind the BaseTime proxy, in the first Denim block.
+
+    Raises:
+        InvalidBlock: If the chain has no BaseTime proxy.
+    """
     if state.get_storage(BASE_TIME_PREDEPLOY, IMPLEMENTATION_SLOT):
         return
     if not state.get_code(BASE_TIME_PREDEPLOY) or state.get_storage(BASE_TIME_PREDEPLOY, ADMIN_SLOT) != int.from_bytes(
@@ -131,12 +142,12 @@ def install_implementation(state: BlockState) -> None:
 
 
 def is_base_time_deposit(tx: Transaction) -> bool:
-    """Whether a deposit sets the milliseconds, as the protocol alone may; a user's call is valid, and reverts."""
+    """Return whether the depositor account calls the BaseTime setter. A user's call is valid, but reverts."""
     return tx.to == BASE_TIME_PREDEPLOY and tx.sender == DEPOSITOR and tx.data[:4] == SET_MILLIS_PART_SELECTOR
 
 
 def check_millis_stored(state: BlockState, tx: Transaction, *, succeeded: bool) -> None:
-    """Raise InvalidTransaction unless the contract has the milliseconds that this deposit has just told it."""
+    """Raise InvalidTransaction unless BaseTime has stored the milliseconds that the deposit `tx` set."""
     if not succeeded or state.get_storage(BASE_TIME_PREDEPLOY, MILLIS_PART_SLOT) & MILLIS_PART_MASK != int.from_bytes(
         tx.data[-2:], "big"
     ):

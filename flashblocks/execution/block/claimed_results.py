@@ -1,4 +1,4 @@
-"""What a flashblock says of itself: made from an executed block, and compared with one."""
+"""Build a flashblock from an executed block, and validate a flashblock's claimed results against execution."""
 
 from collections.abc import Callable, Mapping
 
@@ -21,15 +21,16 @@ from flashblocks.wire.flashblock import (
 
 
 class RejectedFlashblock(ExecutionError):
-    """A flashblock claims what is not so."""
+    """A flashblock's claimed results differ from the results of executing it."""
 
 
 def build_flashblock(
     payload_id: bytes, index: int, sealed: SealedBlock, balances: Mapping[bytes, int], first_transaction: int
 ) -> Flashblock:
-    """The flashblock that brought a block to `sealed`; its transactions are those from `first_transaction` on.
+    """Build the flashblock that extends a block to `sealed`, with the transactions from `first_transaction` on.
 
-    `balances` are those of every account the block has written so far, in wei (`OpenBlock.new_account_balances`).
+    `balances` holds the balance, in wei, of every account that the block has written so far (see
+    `OpenBlock.new_account_balances`).
     """
     header = sealed.header
     transactions, receipts = sealed.transactions[first_transaction:], sealed.receipts[first_transaction:]
@@ -53,7 +54,7 @@ def build_flashblock(
 
 
 def flashblock_base(header: Header) -> FlashblockBase:
-    """What index 0 tells of the whole block."""
+    """Return the block-wide fields that the flashblock with index 0 carries."""
     return FlashblockBase(
         parent_beacon_block_root=header.parent_beacon_root,
         parent_hash=header.parent_hash,
@@ -68,7 +69,7 @@ def flashblock_base(header: Header) -> FlashblockBase:
 
 
 def wire_receipt(receipt: Receipt) -> FlashblockReceipt:
-    """A receipt as the stream carries it."""
+    """Convert a receipt to its form in the flashblock stream."""
     return FlashblockReceipt(
         receipt.type,
         receipt.status,
@@ -82,10 +83,19 @@ def wire_receipt(receipt: Receipt) -> FlashblockReceipt:
 def validate_claimed_results(
     claimed: Flashblock, computed: Flashblock, balance_of: Callable[[bytes], int], *, allow_missing_hashes: bool = False
 ) -> None:
-    """Compare what a flashblock says with what executing it gave; raises Refused naming the first difference.
+    """Compare a flashblock's claimed results with the results of executing it.
 
-    Receipts and balances may be left out whole (older streams do), and balances of untouched accounts may be added:
-    what is said must be true. With `untold`, so may the block's hashes.
+    Receipts and balances may be omitted entirely (older streams omit them), and balances of untouched accounts may be
+    added, but every value that is present must be correct.
+
+    Args:
+        claimed: The flashblock as received.
+        computed: The flashblock built from local execution.
+        balance_of: Returns an account's balance, in wei, after local execution.
+        allow_missing_hashes: Whether the block's hashes may be omitted too.
+
+    Raises:
+        RejectedFlashblock: On the first difference, naming the field.
     """
     if claimed.base != computed.base:
         _reject_first_mismatch("base", claimed.base, computed.base)

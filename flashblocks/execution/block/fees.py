@@ -1,4 +1,4 @@
-"""What a block and its transactions cost: base fee, L1 data fee, operator fee, DA footprint (specs, exec-engine.md)."""
+"""Fee formulas: base fee, L1 data fee, operator fee and DA footprint (OP Stack specs, exec-engine.md)."""
 
 from functools import lru_cache
 
@@ -11,7 +11,7 @@ from flashblocks.execution.state.journal import Journal
 
 
 def predeploy_address(number: int) -> bytes:
-    """The address 0x4200…00NN."""
+    """Return the predeploy address 0x4200…00NN."""
     return b"\x42" + number.to_bytes(19, "big")
 
 
@@ -41,7 +41,7 @@ JOVIAN_EXTRA_DATA_BYTES = 17
 
 
 class L1Parameters(msgspec.Struct, frozen=True):
-    """What the L1Block predeploy says once the block's first transaction has run. Fees are wei per L1 gas."""
+    """Fee parameters in the L1Block predeploy after the block's first transaction. Fees are in wei per L1 gas."""
 
     base_fee: int
     blob_base_fee: int
@@ -71,41 +71,41 @@ def read_l1_parameters(state: Journal, rules: Rules) -> L1Parameters:
 
 
 def estimated_l1_size(fastlz_size: int) -> int:
-    """Fjord's estimate of a transaction's share of an L1 batch, in millionths of a byte."""
+    """Return Fjord's estimate of a transaction's size in an L1 batch, in millionths of a byte."""
     size = L1_SIZE_COEFFICIENT * fastlz_size - L1_SIZE_INTERCEPT
     return size if size > L1_SIZE_MINIMUM else L1_SIZE_MINIMUM
 
 
 @lru_cache(L1_GAS_CACHE_ENTRIES)
 def l1_gas_used(fastlz_size: int) -> int:
-    """The receipt's l1GasUsed: the estimated size at 16 gas a byte."""
+    """Return the receipt's l1GasUsed: the estimated L1 size at 16 gas per byte."""
     return estimated_l1_size(fastlz_size) * 16 // MILLION
 
 
 def l1_fee(fastlz_size: int, parameters: L1Parameters) -> int:
-    """The fee for a transaction's data on L1, in wei (Fjord)."""
+    """Return the L1 data fee of a transaction in wei, by the Fjord formula."""
     return estimated_l1_size(fastlz_size) * _l1_price(parameters) // (MILLION * MILLION)
 
 
 def _l1_price(parameters: L1Parameters) -> int:
-    """Wei per sixteenth of a million calldata bytes."""
+    """Return the L1 price of one calldata byte, in millionths of a wei."""
     calldata = 16 * parameters.base_fee_scalar * parameters.base_fee
     return calldata + parameters.blob_base_fee_scalar * parameters.blob_base_fee
 
 
 def calldata_gas(raw: bytes) -> int:
-    """What a transaction's bytes would cost as calldata on L1: the measure of before Fjord."""
+    """Return the L1 calldata gas of a transaction's bytes, which was the size measure before Fjord."""
     zeros = raw.count(0)
     return GAS_ZERO_BYTE * zeros + GAS_NONZERO_BYTE * (len(raw) - zeros)
 
 
 def ecotone_l1_fee(raw: bytes, parameters: L1Parameters) -> int:
-    """The fee for a transaction's data on L1, in wei (Ecotone, before Fjord)."""
+    """Return the L1 data fee of a transaction in wei, by the Ecotone formula (before Fjord)."""
     return calldata_gas(raw) * _l1_price(parameters) // (16 * MILLION)
 
 
 def operator_fee(gas: int, parameters: L1Parameters, rules: Rules) -> int:
-    """The chain operator's fee for `gas`, in wei: scaled by a millionth in Isthmus, by a hundred in Jovian."""
+    """Return the operator fee for `gas`, in wei. The scalar counts in millionths in Isthmus, hundreds in Jovian."""
     if not rules.isthmus:
         return 0
     if rules.jovian:
@@ -116,12 +116,12 @@ def operator_fee(gas: int, parameters: L1Parameters, rules: Rules) -> int:
 
 
 def da_footprint(fastlz_size: int, parameters: L1Parameters) -> int:
-    """The gas that a transaction's data uses of the block's DA budget (Jovian); 0 before."""
+    """Return the gas that a transaction's data uses of the block's DA footprint limit; 0 before Jovian."""
     return estimated_l1_size(fastlz_size) // MILLION * parameters.da_footprint_gas_scalar
 
 
 def next_base_fee(spec: ChainSpec, parent: Header) -> int:
-    """The base fee of the block after `parent`, in wei (EIP-1559 with Holocene's parameters; Jovian's minimum)."""
+    """Return the base fee of the block after `parent`, in wei (EIP-1559, Holocene parameters, Jovian minimum)."""
     denominator, elasticity, minimum = decode_extra_data(spec, parent)
     target = parent.gas_limit // elasticity
     metered = parent.gas_used
@@ -136,9 +136,12 @@ def next_base_fee(spec: ChainSpec, parent: Header) -> int:
 
 
 def decode_extra_data(spec: ChainSpec, header: Header) -> tuple[int, int, int]:
-    """(denominator, elasticity, minimum base fee in wei) out of a header; raises InvalidBlock when they are none.
+    """Return (EIP-1559 denominator, elasticity, minimum base fee in wei) from a header's extra data.
 
-    Before Holocene they are the chain's constants, and the header carries nothing.
+    Before Holocene the extra data is empty and the chain's constants apply.
+
+    Raises:
+        InvalidBlock: If the extra data is malformed for the header's fork.
     """
     extra = header.extra_data
     if not spec.is_holocene(header.timestamp):
@@ -156,7 +159,11 @@ def decode_extra_data(spec: ChainSpec, header: Header) -> tuple[int, int, int]:
 
 
 def encode_extra_data(spec: ChainSpec, timestamp: int, eip1559_params: bytes, min_base_fee: int | None) -> bytes:
-    """The header's extra data for payload attributes; all-zero parameters mean the chain's constants."""
+    """Encode a header's extra data from payload attributes. All-zero parameters select the chain's constants.
+
+    Raises:
+        InvalidAttributes: If the parameters are malformed or do not match the fork at `timestamp`.
+    """
     if not spec.is_holocene(timestamp):
         if any(eip1559_params) or min_base_fee is not None:
             raise InvalidAttributes("eip1559Params and minBaseFee before their forks")

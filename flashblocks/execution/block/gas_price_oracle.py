@@ -1,7 +1,7 @@
-"""GasPriceOracle at 0x4200…0F: what wallets ask before they send, in assembly of our own after its interface.
+"""The GasPriceOracle predeploy (0x4200…0F), which wallets query for fees, written in EVM assembly.
 
-Its L1 fee is that of `fees.l1_fee`, which blocks charge, for a transaction that is not signed yet. So FastLZ is here
-once more, inside the EVM: `fastlz_size`, step by step.
+The contract quotes, for an unsigned transaction, the same L1 fee that blocks charge (`fees.l1_fee`). It therefore
+contains a step-by-step port of `fastlz_size` to the EVM.
 """
 
 from flashblocks.execution.block.fees import (
@@ -25,7 +25,7 @@ from flashblocks.execution.primitives.fastlz import (
 
 SIGNATURE_BYTES = 68
 
-# Memory: 0 is scratch, then variables, the table of FastLZ with four bytes per entry, and the transaction.
+# Memory layout: a scratch word at 0, the variables, the FastLZ hash table (four bytes per entry), the transaction.
 LENGTH, POSITION, ANCHOR, SIZE, MATCH_POSITION, TABLE = 0x20, 0x40, 0x60, 0x80, 0xA0, 0xC0
 DATA = TABLE + 4 * (HASH_MASK + 1) + 32
 
@@ -55,7 +55,7 @@ _L1_BLOCK_GETTERS = {
 
 
 def gas_price_oracle_code() -> bytes:
-    """GasPriceOracle 1.6.0 of a chain that began with Isthmus; with a footprint scalar in L1Block, Jovian has come."""
+    """Return GasPriceOracle 1.6.0 for a chain that starts at Isthmus. A DA footprint scalar in L1Block means Jovian."""
     getter_labels = {signature: f"ask{index}" for index, signature in enumerate(_L1_BLOCK_GETTERS)}
     source = [
         "callvalue @refuse jumpi",
@@ -77,7 +77,7 @@ def gas_price_oracle_code() -> bytes:
 
 
 def _call_l1_block(signature: str, label: str) -> str:
-    """What L1Block answers, on the stack; `label` is one of its own for each use."""
+    """Return assembly that calls an L1Block getter and pushes the result. `label` must be unique for each use."""
     return f"@{label} 0x{selector(signature).hex()} @ask jump {label}:"
 
 
@@ -127,7 +127,7 @@ _FEE_ASSEMBLY = f"""
         {_call_l1_block("operatorFeeConstant()", "operator_constant")} add @answer jump
 """
 
-_LITERAL_SIZE_ASSEMBLY = "dup1 31 add 5 shr add"  # bytes that no earlier ones match: one more for each 32
+_LITERAL_SIZE_ASSEMBLY = "dup1 31 add 5 shr add"  # size of unmatched bytes: one extra byte per run of 32
 
 _FASTLZ_ASSEMBLY = f"""
     compress:                               ; (return address) -> FastLZ size of the call's bytes

@@ -1,4 +1,4 @@
-"""The first block: a genesis file in the format of op-geth and op-reth, and the state it describes."""
+"""Create and load genesis files in the format of op-geth and op-reth."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -40,14 +40,14 @@ from flashblocks.wire.base_time import BASE_TIME_PREDEPLOY as BASE_TIME
 DEFAULT_CHAIN_ID = 901
 DEFAULT_GAS_LIMIT = 140_000_000
 DENIM_GAS_LIMIT = 20_000_000
-"""Of a block of 200 ms: enough for the largest transaction that there may be (EIP-7825)."""
+"""Gas limit of a 200 ms block: enough for the largest allowed transaction (EIP-7825)."""
 DENIM_EIP1559_DENOMINATOR = 2_500
-"""Ten times the usual: in the same time, ten times the blocks change the base fee by as much."""
+"""Ten times the usual denominator, so that ten times as many blocks move the base fee at the same rate."""
 DEFAULT_TIMESTAMP_S = 1_735_689_600
 DEFAULT_BASE_FEE_WEI = 1_000_000
 FUNDED_BY_DEFAULT = tuple([funded.address for funded in TEST_ACCOUNTS])
 PROXY_ADMIN_SLOT = f"0x{ADMIN_SLOT:064x}"
-"""EIP-1967. A real message passer is a proxy: where it has no storage, op-geth leaves the withdrawals root out."""
+"""EIP-1967. The real message passer is a proxy; if it has no storage, op-geth omits the withdrawals root."""
 FUNDED_BALANCE_WEI = 10_000 * 10**18
 
 _BLOCK_FORKS = (
@@ -71,11 +71,11 @@ def default_genesis(
     denim_time: int | None = None,
     min_base_fee: int = 0,
 ) -> dict[str, Any]:
-    """A genesis file for a chain of our own: Isthmus from the start, the others from these times (seconds) on.
+    """Create the genesis of a development chain: Isthmus from the start, later forks at the given Unix times.
 
-    Every `funded` address has 10,000 ether, and the zero address one: on every older chain ether was burnt there, and
-    `cast call --trace` pays an L1 fee from it. Installed are the predeploys that the protocol needs, and what tools
-    expect on every OP chain.
+    Every `funded` address gets 10,000 ether. The zero address gets one ether, because ether has been burnt there on
+    every established chain and `cast call --trace` pays an L1 fee from it. The genesis contains the predeploys that the
+    protocol needs and the preinstalls that tools expect on every OP chain.
     """
     config: dict[str, Any] = {"chainId": chain_id}
     config.update({f"{fork}Block": 0 for fork in _BLOCK_FORKS})
@@ -149,9 +149,11 @@ def _default_alloc(funded: Sequence[bytes], *, denim: bool) -> dict[str, dict[st
 
 
 def load_genesis(genesis: dict[str, Any]) -> tuple[ChainSpec, Block, WorldState]:
-    """The chain's rules, its block 0 and the state after it, from a genesis file (op-geth's or ours).
+    """Return the chain spec, the genesis block and its state from a parsed genesis file.
 
-    Raises ValueError or KeyError for a file that is not one.
+    Raises:
+        ValueError: If the genesis has an invalid value.
+        KeyError: If the genesis lacks a required field.
     """
     spec = ChainSpec.from_genesis(genesis)
     accounts = {
@@ -183,7 +185,7 @@ def load_genesis(genesis: dict[str, Any]) -> tuple[ChainSpec, Block, WorldState]
 
 
 def parse_alloc_account(entry: dict[str, Any], address: bytes = b"") -> Account:
-    """An account as a genesis file has it; where it is a `part` of a forked chain's, slots may be missing."""
+    """Parse an account of a genesis `alloc`. With the `part` flag (forked chains), slots may be unfetched."""
     slots = {
         hashed_slot(int.from_bytes(_parse_hex(slot), "big")): int.from_bytes(_parse_hex(value), "big")
         for slot, value in (entry.get("storage") or {}).items()

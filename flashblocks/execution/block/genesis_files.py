@@ -1,4 +1,4 @@
-"""A genesis and accounts of somebody's own: as op-deployer, geth, reth, Foundry and anvil write them."""
+"""Read user-supplied genesis and account files, as written by op-deployer, geth, reth, Foundry and anvil."""
 
 import re
 from collections.abc import Callable, Mapping
@@ -12,7 +12,7 @@ from flashblocks.wire.base_time import BASE_TIME_PREDEPLOY as BASE_TIME
 from flashblocks.wire.files import parse_json, parse_uint, parse_unix_seconds, read_json
 
 UPGRADES: Final = ("jovian", "karst", "lagoon", "denim")
-"""The rules that a running chain can still change to; one begins before the next, but a chain has Lagoon or Denim."""
+"""The forks that a running chain can still activate, in order. Lagoon and Denim exclude each other."""
 
 _CONFIG_NUMBER = re.compile("chainId|terminalTotalDifficulty|eip1559.*|(?!skipsLostTime).*(Block|Time)")
 _HEADER_NUMBERS = (
@@ -23,14 +23,14 @@ _HEADER_BYTES = {"extraData": None, "mixHash": 32, "parentHash": 32, "coinbase":
 
 
 class ChainStart(msgspec.Struct, frozen=True):
-    """A genesis that a chain can begin with, and the time from which its blocks are counted."""
+    """A genesis that is ready to start a chain, and the Unix time from which its blocks are scheduled."""
 
     genesis: dict[str, Any]
     begins_at: int
 
 
 def read_genesis(path: Path | str, *, with_state: bool = True) -> dict[str, Any]:
-    """The genesis in a file, as `check_genesis` has it; raises ValueError, OSError."""
+    """Read and normalize a genesis file (see `check_genesis`). Raises ValueError or OSError."""
     try:
         return check_genesis(read_json(path), with_state=with_state)
     except ValueError as error:
@@ -38,10 +38,12 @@ def read_genesis(path: Path | str, *, with_state: bool = True) -> dict[str, Any]
 
 
 def check_genesis(genesis: Any, *, with_state: bool = True) -> dict[str, Any]:
-    """The document, when it can be one, with every value spelled as geth spells it.
+    """Validate a parsed genesis and return it with every value in geth's notation.
 
-    Who executes no blocks does without its accounts (*with_state*).
-    Raises ValueError that names what is missing or wrong.
+    Components that execute no blocks pass `with_state=False`, which makes `alloc` optional.
+
+    Raises:
+        ValueError: Naming the missing or invalid field.
     """
     if not isinstance(genesis, dict):
         raise ValueError("a genesis file is one JSON object")
@@ -67,10 +69,12 @@ def check_genesis(genesis: Any, *, with_state: bool = True) -> dict[str, Any]:
 
 
 def read_alloc(document: Any) -> dict[str, dict[str, Any]]:
-    """Accounts by address out of Foundry's `vm.dumpState`, anvil's `--dump-state`, geth's dump or another genesis.
+    """Return accounts by address from Foundry's `vm.dumpState`, anvil's `--dump-state`, a geth dump or a genesis.
 
-    The answer of the RPC that dumps them will do, too: `anvil_dumpState` packs the same into hexadecimal text.
-    Raises ValueError for anything else.
+    The JSON-RPC response of a dump method is accepted too; `anvil_dumpState` returns the same data packed as hex.
+
+    Raises:
+        ValueError: If the document has none of these formats.
     """
     if isinstance(document, dict) and "result" in document:
         document = document["result"]
@@ -87,16 +91,16 @@ def read_alloc(document: Any) -> dict[str, dict[str, Any]]:
 
 
 def with_alloc(genesis: dict[str, Any], alloc: Mapping[str, dict[str, Any]]) -> dict[str, Any]:
-    """The genesis with these accounts too, each in the place of the one that was there."""
+    """Return the genesis with the accounts of `alloc` added, replacing any at the same address."""
     existing = {_normalize_address(address): account for address, account in genesis["alloc"].items()}
     return {**genesis, "alloc": {**existing, **alloc}}
 
 
 def plan_chain_start(genesis: dict[str, Any], now: int, block_time_s: int) -> ChainStart:
-    """How a chain begins whose genesis may lie years back: its first block is of today.
+    """Schedule a chain's first block near `now`, even if its genesis timestamp is years old.
 
-    What is older than Isthmus is brought there by that block, as `--override.isthmus` does; the genesis block, and its
-    hash, stay what they are.
+    A genesis from before Isthmus activates Isthmus in that first block, as `--override.isthmus` does. The genesis block
+    and its hash do not change.
     """
     genesis_time = _parse_int(genesis.get("timestamp") or 0)
     begins_at = genesis_time + max(0, now - genesis_time) // block_time_s * block_time_s
@@ -108,9 +112,10 @@ def plan_chain_start(genesis: dict[str, Any], now: int, block_time_s: int) -> Ch
 
 
 def with_upgrades(genesis: dict[str, Any], upgrades: Mapping[str, int]) -> dict[str, Any]:
-    """The genesis with `UPGRADES` at these times (seconds since 1970); its block and hash stay what they are.
+    """Return the genesis with forks from `UPGRADES` scheduled at the given Unix times. Its hash does not change.
 
-    Raises ValueError where one would begin before another that it stands on.
+    Raises:
+        ValueError: If a fork would activate before one that it depends on.
     """
     config = dict(genesis["config"])
     for fork, activation_s in upgrades.items():
@@ -127,21 +132,21 @@ def with_upgrades(genesis: dict[str, Any], upgrades: Mapping[str, int]) -> dict[
 
 
 def activation_time(genesis: Mapping[str, Any], fork: str) -> int | None:
-    """When a chain changes to one of `UPGRADES`, in seconds since 1970; None where it never does."""
+    """Return the Unix time at which a fork from `UPGRADES` activates, or None if it is not scheduled."""
     config = genesis["config"]
     found: int | None = (config.get("base") or {}).get("denim") if fork == "denim" else config.get(f"{fork}Time")
     return found
 
 
 def _check_base_time(genesis: Mapping[str, Any]) -> None:
-    """The protocol puts the contract behind a proxy that the chain must have had from its first block on."""
+    """Raise ValueError unless the genesis has the BaseTime proxy, behind which Denim installs its contract."""
     alloc = {_normalize_address(address): account for address, account in genesis["alloc"].items()}
     if not alloc.get("0x" + BASE_TIME.hex(), {}).get("code"):
         raise ValueError(f"Denim needs the proxy of BaseTime at 0x{BASE_TIME.hex()}, and the genesis has none")
 
 
 def _normalize_config(config: Any) -> dict[str, Any]:
-    """Its numbers as numbers: some tools write them as text."""
+    """Convert the numeric fields of a chain config to integers; some tools write them as strings."""
     if not isinstance(config, dict):
         raise ValueError("config: an object is needed")
     numbers: dict[str, Any] = {
@@ -188,14 +193,14 @@ def _normalize_storage(slots: Any, json_path: str) -> dict[str, str]:
 
 
 def _normalize_word(value: Any, json_path: str) -> str:
-    """A slot or what is in it: hexadecimal digits, where not a number."""
+    """Normalize a storage key or value: keep hex strings, and convert numbers to hex."""
     if isinstance(value, str) and re.fullmatch("(0x)?[0-9a-fA-F]{0,64}", value):
         return value
     return _normalize_quantity(value, json_path)
 
 
 def _normalize_quantity(value: Any, json_path: str) -> str:
-    """As it is where it is hexadecimal already."""
+    """Return a number as a hex quantity; a value that is already hex is unchanged."""
     number = parse_uint(value, json_path)
     return value if isinstance(value, str) and value[:2] == "0x" else hex(number)
 

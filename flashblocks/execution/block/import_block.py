@@ -1,4 +1,4 @@
-"""Executing somebody else's block: every field of it is computed again and compared."""
+"""Import a block built elsewhere: re-execute it and compare every header field."""
 
 from flashblocks.execution.block.fees import decode_extra_data, next_base_fee
 from flashblocks.execution.block.open_block import GAS_LIMIT_END, OpenBlock
@@ -23,7 +23,7 @@ COMPUTED_FIELDS = (
 
 
 def check_header(spec: ChainSpec, parent: Header, header: Header) -> None:
-    """Everything about a header that needs no execution; raises InvalidBlock."""
+    """Validate the header fields that need no execution. Raises InvalidBlock."""
     if header.parent_hash != parent.hash:
         raise InvalidBlock(f"parent hash 0x{header.parent_hash.hex()} is not 0x{parent.hash.hex()}")
     if header.number != parent.number + 1:
@@ -58,9 +58,12 @@ def execute_block(
     block_hashes: BlockHashes | None = None,
     decoded: tuple[Transaction, ...] | None = None,
 ) -> tuple[WorldState, tuple[Receipt, ...]]:
-    """Check and execute `block` on `parent`; gives the state after it and its receipts, or raises InvalidBlock.
+    """Validate and execute `block` on `parent`, and return the resulting state and receipts.
 
-    `decoded` may hold the same transactions already decoded, with their senders recovered.
+    `decoded` may supply the same transactions already decoded, with their senders recovered.
+
+    Raises:
+        InvalidBlock: If the header or a transaction is invalid, or a computed field differs.
     """
     header = block.header
     check_header(spec, parent, header)

@@ -1,4 +1,4 @@
-"""A block under construction: append transactions, seal the valid block of what is there so far, go on appending."""
+"""A block under construction, which can be sealed after any transaction and then extended further."""
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from copy import copy
@@ -41,7 +41,7 @@ NO_L1_PARAMETERS = L1Parameters(0, 0, 0, 0, 0, 0, 0)
 
 
 class SealedBlock(msgspec.Struct, frozen=True):
-    """The valid block of a prefix, with the state after it. `transactions` are the raw bytes."""
+    """A valid block of the transactions appended so far, with its post-state. `transactions` are raw bytes."""
 
     header: Header
     state: WorldState
@@ -50,12 +50,12 @@ class SealedBlock(msgspec.Struct, frozen=True):
 
     @property
     def block(self) -> Block:
-        """Header and transactions."""
+        """The header and transactions as a `Block`."""
         return Block(self.header, self.transactions)
 
 
 class BlockCheckpoint(msgspec.Struct, frozen=True):
-    """A place in an open block to which it can be rolled back. Good for that block only, and only backwards."""
+    """A point to which an open block can be rolled back. Valid only for that block, and only backwards."""
 
     _state: BlockState
     _undo_length: int
@@ -65,11 +65,11 @@ class BlockCheckpoint(msgspec.Struct, frozen=True):
 
 
 class _RunningTotals(msgspec.Struct):
-    """The sums that grow with every transaction."""
+    """Per-block totals that grow with each transaction."""
 
     gas_used: int = 0
-    gas_refunded: int = 0  # by the sequencer, Lagoon; the block's limit is one on the gas before refunds
-    closed: bool = False  # by a post-exec transaction
+    gas_refunded: int = 0  # sequencer refunds (Lagoon); the block gas limit applies to gas before refunds
+    closed: bool = False  # a post-exec transaction has been appended
     bloom: int = 0
     da_size: int = 0
     da_footprint: int = 0
@@ -77,9 +77,10 @@ class _RunningTotals(msgspec.Struct):
 
 
 class OpenBlock:
-    """A block being built on `parent`. Sub-blocks are appends with a seal between them; the last seal is the block.
+    """A block being built on a parent. Each flashblock appends transactions and seals; the last seal is the block.
 
-    Each seal hashes only what changed since the one before. Not thread-safe; two forks of one block are independent.
+    Each seal hashes only what changed since the previous one. Not thread-safe, but two forks of a block are
+    independent.
     """
 
     def __init__(
@@ -91,17 +92,20 @@ class OpenBlock:
         only_deposits: bool,
         expected_time: ExpectedBlockTime | None,
     ) -> None:
-        """For `start` and `on_header`, which open one."""
+        """Initialize the block. Use `start` or `from_header` instead of calling this directly."""
         self.spec = spec
         self.parent_hash, self.base_fee, self.number = header.parent_hash, header.base_fee_per_gas, header.number
         self.attributes: PayloadAttributes | None = None
         self.is_dry_run = False
-        """Nobody will see it: a deposit that lacks parts of a forked chain raises NeedsState, as others do."""
+        """Whether the block is never published.
+
+        A deposit that reads unfetched fork state then raises StateNotFetched, as other transactions do.
+        """
         self._header, self._state = header, state
-        self._expected_time = expected_time  # among several blocks of one second
+        self._expected_time = expected_time  # set only under Denim
         self._warm = precompile_addresses(state.environment.rules) | {header.fee_recipient}
         self._only_deposits = only_deposits
-        self._refunds: Mapping[int, int] = {}  # by index
+        self._refunds: Mapping[int, int] = {}  # gas by transaction index
         self._transactions: list[bytes] = []
         self._receipts: list[Receipt] = []
         self._totals = _RunningTotals()
@@ -116,10 +120,13 @@ class OpenBlock:
         *,
         block_hashes: BlockHashes | None = None,
     ) -> "OpenBlock":
-        """Open the block after `parent`, whose state is `state`, and do the protocol's own writes (EIP-4788, 2935).
+        """Open the child of `parent` on its post-state `state`, and run the system calls (EIP-4788, EIP-2935).
 
-        The transactions in `attributes` are not executed: append them first. `block_hashes` gives the hashes of older
-        ancestors to BLOCKHASH (see `BlockHashes`). Raises InvalidAttributes.
+        The transactions in `attributes` are not executed; the caller appends them first. `block_hashes` supplies older
+        ancestor hashes to BLOCKHASH (see `BlockHashes`).
+
+        Raises:
+            InvalidAttributes: If no valid block can be built from `attributes`.
         """
         if not spec.is_valid_child_timestamp(parent.timestamp, attributes.timestamp):
             raise InvalidAttributes(f"timestamp {attributes.timestamp} is not after the parent's {parent.timestamp}")
@@ -154,7 +161,7 @@ class OpenBlock:
         *,
         block_hashes: BlockHashes | None = None,
     ) -> "OpenBlock":
-        """Open the block with the environment of `header` (its roots and sums are ignored) on the parent's `state`."""
+        """Open a block with the environment of `header` on the parent's `state`; roots and totals are ignored."""
         working = BlockState(state, Environment.from_header(spec, header, block_hashes))
         run_system_calls(working, header.parent_hash, header.parent_beacon_root)
         expected_time = ExpectedBlockTime.for_child(spec, parent, state, header.timestamp)
@@ -165,7 +172,7 @@ class OpenBlock:
 
     @property
     def gas_used(self) -> int:
-        """Gas of all appended transactions."""
+        """Gas used by all appended transactions."""
         return self._totals.gas_used
 
     @property
@@ -175,7 +182,7 @@ class OpenBlock:
 
     @property
     def timestamp(self) -> int:
-        """The block's time in seconds since 1970."""
+        """The block's timestamp, in Unix seconds."""
         return self._header.timestamp
 
     @property
@@ -185,43 +192,46 @@ class OpenBlock:
 
     @property
     def receipts(self) -> tuple[Receipt, ...]:
-        """Their receipts."""
+        """The receipts of the transactions so far."""
         return tuple(self._receipts)
 
     @property
     def transaction_count(self) -> int:
-        """How many transactions there are so far."""
+        """The number of transactions so far."""
         return len(self._transactions)
 
     @property
     def needs_base_time_deposit(self) -> bool:
-        """Whether the transaction that tells the block's milliseconds is still to come."""
+        """Whether this is a Denim block whose BaseTime deposit has not been appended yet."""
         return self._expected_time is not None and len(self._transactions) < 2
 
     @property
     def da_size(self) -> int:
-        """Estimated size of the paid transactions in an L1 batch, in bytes."""
+        """Estimated size of the non-deposit transactions in an L1 batch, in bytes."""
         return self._totals.da_size
 
     @property
     def da_footprint(self) -> int:
-        """Gas of the block's DA budget used so far (Jovian; 0 before)."""
+        """DA footprint used so far, in gas; 0 before Jovian."""
         return self._totals.da_footprint
 
     @property
     def last_revm_result(self) -> bytes | None:
-        """What the engine answered to the last transaction's call; None where none ran, or the interpreter did."""
+        """Encoded revm result of the last transaction; None if it ran no code or ran on the interpreter."""
         return self._state.last_revm_result
 
     @property
     def state(self) -> BlockState:
-        """The journal of the block so far, for reading."""
+        """The block's current state. Callers must not write to it."""
         return self._state
 
     def expect_refunds(self, refunds: Mapping[int, int]) -> None:
-        """Settle these refunds (gas by index) within their transactions, as the post-exec transaction will say.
+        """Set the refunds (gas by transaction index) that the post-exec transaction will declare.
 
-        Raises InvalidTransaction when one of them has been executed with another refund, or without.
+        Each refund is applied within the transaction that it belongs to.
+
+        Raises:
+            InvalidTransaction: If a transaction has already been executed with a different refund, or with none.
         """
         if refunds or self._refunds:
             settled = [(index, receipt.gas_refund or 0) for index, receipt in enumerate(self._receipts)]
@@ -237,11 +247,18 @@ class OpenBlock:
         clock: Callable[[], float] | None = None,
         precomputed: bytes | None = None,
     ) -> Receipt:
-        """Execute one transaction at the end of the block.
+        """Execute one transaction at the end of the block and return its receipt.
 
-        Raises InvalidTransaction, leaving the block exactly as it was. With `deadline` (in the time of `clock`), a
-        transaction that still runs then is stopped: OutOfTime is raised, the block is as it was, and the transaction
-        may be tried again. `known` is what `ran` was where somebody else has executed it here: its code does not run.
+        Args:
+            transaction: The transaction, decoded or raw.
+            deadline: The time, as measured by `clock`, at which to abort execution.
+            clock: Returns the current time in seconds.
+            precomputed: `last_revm_result` from another node that executed this transaction at the same position. The
+                result is applied without running the code.
+
+        Raises:
+            InvalidTransaction: If the transaction cannot be included. The block is unchanged.
+            OutOfTime: If the deadline passed. The block is unchanged, and the transaction may be retried.
         """
         tx = transaction if isinstance(transaction, Transaction) else decode_transaction(transaction)
         state = self._state
@@ -286,20 +303,23 @@ class OpenBlock:
             state.revert(checkpoint)
             if self.is_dry_run or not (isinstance(error, StateNotFetched) and tx.is_deposit):
                 raise
-            # Everybody lacks the same parts. A deposit has to be in the block all the same, so it fails, whole.
+            # Every node lacks the same fork state. The deposit must still be included, so it fails entirely.
             outcome = TransactionOutcome(False, tx.gas_limit, (), b"", str(error), None, 0, 0, 0)
         state.end_transaction()
         return self._record_receipt(tx, outcome, l1, footprint)
 
     def _import_fork_state(self, tx: Transaction) -> Receipt:
-        """Parts of the forked chain's state: what comes after them may touch them."""
+        """Apply a deposit that imports fetched fork state, which later transactions may then access."""
         fetched = decode_import_deposit(tx)
         self._state = self._state.fork(lambda state: with_fetched_state(state, fetched))
         return self._record_receipt(tx, TransactionOutcome(True, 0, (), b"", None, None, 0, 0, 0), None, 0)
 
     def _check_base_time_deposit(self, tx: Transaction) -> bool:
-        """Whether this is the transaction that tells the milliseconds: the second one, where there are any, and no
-        other."""
+        """Return whether `tx` is the block's BaseTime deposit, which under Denim must be exactly the second
+        transaction.
+
+        Raises InvalidTransaction if that deposit is wrong or appears anywhere else.
+        """
         if self.is_dry_run:
             return False
         if self._expected_time is None or len(self._transactions) != 1:
@@ -312,7 +332,7 @@ class OpenBlock:
         return True
 
     def _append_post_exec(self, tx: Transaction) -> Receipt:
-        """End the block with what was given back in it; it must be what was settled."""
+        """Append the post-exec transaction, which ends the block. Its refunds must match those applied."""
         if not self._state.environment.rules.lagoon:
             raise InvalidTransaction("transaction type not supported")
         settled = {index: receipt.gas_refund for index, receipt in enumerate(self._receipts) if receipt.gas_refund}
@@ -363,7 +383,7 @@ class OpenBlock:
         return receipt
 
     def seal(self) -> SealedBlock:
-        """The valid block of everything appended so far, and the state after it. Appending may go on afterwards."""
+        """Return a valid block of all transactions so far, with its post-state. Appending may continue afterwards."""
         self._extend_tries()
         state = self._state.world_state()
         totals = self._totals
@@ -388,29 +408,29 @@ class OpenBlock:
         )
 
     def checkpoint(self) -> BlockCheckpoint:
-        """Remember this place; costs nothing."""
+        """Return a checkpoint for `rollback`, in constant time."""
         totals = copy(self._totals)
         return BlockCheckpoint(self._state, self._state.snapshot(), len(self._transactions), totals, self._tries)
 
     def rollback(self, checkpoint: BlockCheckpoint) -> None:
-        """Forget everything appended after `mark`; marks made after it are void."""
+        """Discard everything appended after `checkpoint`. Later checkpoints become invalid."""
         if checkpoint._transaction_count > len(self._transactions):
             raise ValueError("the mark lies ahead of the block")
-        self._state = checkpoint._state  # another one since parts of a forked chain came in
+        self._state = checkpoint._state  # importing fork state may have replaced the object
         self._state.revert(checkpoint._undo_length)
         self._totals = copy(checkpoint._totals)
         if self._tries[0].count > checkpoint._transaction_count:
-            # The tries hold more, and an index trie has no cheap truncation: those of then are taken up again.
+            # An ordered trie cannot be truncated cheaply, so restore the tries saved in the checkpoint.
             self._tries = checkpoint._tries
         del self._transactions[checkpoint._transaction_count :]
         del self._receipts[checkpoint._transaction_count :]
 
     def new_account_balances(self) -> dict[bytes, int]:
-        """Balance in wei of every account written since the block began, as it is now."""
+        """Return the current balance, in wei, of every account written since the block started."""
         return self._state.touched_balances()
 
     def fork(self) -> "OpenBlock":
-        """An independent continuation of the same prefix. Costs a seal of what is new since the last one."""
+        """Return an independent copy of the block. This costs a seal of the changes since the last seal."""
         self._extend_tries()
         other = copy(self)
         other._state = self._state.fork()
@@ -421,10 +441,12 @@ class OpenBlock:
     def resume_from(
         self, sealed: SealedBlock, transactions: Sequence[Transaction], touched: Iterable[bytes]
     ) -> "OpenBlock":
-        """This block, just opened, standing where another has sealed it: nothing is executed.
+        """Return a copy of this newly opened block advanced to `sealed`, without executing anything.
 
-        `transactions` are the ones in `sealed`, without a post-exec transaction; `touched` is every account that they
-        have written.
+        Args:
+            sealed: The same block, as sealed by another node.
+            transactions: The decoded transactions of `sealed`, without a post-exec transaction.
+            touched: Every account that those transactions wrote.
         """
         count = len(transactions)
         other = copy(self)
@@ -451,7 +473,7 @@ def build_receipt(
     footprint: int,
     environment: Environment,
 ) -> Receipt:
-    """The receipt with the fields of the block's fork (specs, exec-engine.md; op-geth core/types/receipt.go)."""
+    """Build the receipt with the fields of the block's fork (specs, exec-engine.md; op-geth core/types/receipt.go)."""
     if tx.is_deposit or l1 is None:
         return Receipt(
             type=tx.type,
@@ -466,7 +488,7 @@ def build_receipt(
             deposit_receipt_version=DEPOSIT_RECEIPT_VERSION,
         )
     rules = environment.rules
-    return Receipt(  # by position: so many names take longer than all the rest of a receipt
+    return Receipt(  # positional: this many keyword arguments would cost more than the rest of the function
         tx.type,
         int(outcome.success),
         cumulative_gas_used,
@@ -476,8 +498,8 @@ def build_receipt(
         tx.hash,
         outcome.contract_address,
         outcome.effective_gas_price,
-        None,  # a deposit's nonce
-        None,  # and version
+        None,  # deposit_nonce
+        None,  # deposit_receipt_version
         l1.base_fee,
         l1_gas_used(tx.fee_size) if rules.fjord else calldata_gas(tx.raw),
         outcome.l1_fee,

@@ -1,4 +1,4 @@
-"""Between the Engine API's payloads and blocks: the same fields under other names, and the roots that are left out."""
+"""Convert between Engine API payloads and blocks, computing the roots that payloads omit."""
 
 from collections.abc import Iterable
 
@@ -12,9 +12,10 @@ from flashblocks.wire.engine import Envelope, ExecutionPayload
 
 
 def block_from_envelope(spec: ChainSpec, envelope: Envelope, transactions_root: bytes | None = None) -> Block:
-    """The block that a payload describes; raises InvalidBlock when it does not hash to the payload's blockHash.
+    """Return the block that an Engine API payload describes. Pass `transactions_root` if it is already known.
 
-    `transactions_root` is that of its transactions, where it is known.
+    Raises:
+        InvalidBlock: If the block does not hash to the payload's blockHash, or withdrawalsRoot does not match the fork.
     """
     payload = envelope.payload
     isthmus = spec.is_isthmus(payload.timestamp)
@@ -46,7 +47,7 @@ def block_from_envelope(spec: ChainSpec, envelope: Envelope, transactions_root: 
 
 
 def block_value(header: Header, receipts: Iterable[Receipt]) -> int:
-    """What the fee recipient earns by a block, in wei: the priority fees of its paid transactions."""
+    """Return the fee recipient's earnings from a block, in wei: the sum of its priority fees."""
     return sum(
         (receipt.effective_gas_price - header.base_fee_per_gas) * receipt.gas_used
         for receipt in receipts
@@ -55,7 +56,7 @@ def block_value(header: Header, receipts: Iterable[Receipt]) -> int:
 
 
 def envelope_from_block(block: Block, receipts: Iterable[Receipt] = ()) -> Envelope:
-    """The payload of a block, with its parent beacon block root and, where the receipts are given, its value."""
+    """Return a block's Engine API envelope. The block value is computed only if `receipts` are given."""
     header = block.header
     payload = ExecutionPayload(
         parent_hash=header.parent_hash,

@@ -1,6 +1,6 @@
-"""The contracts that our genesis installs at 0x4200…, in assembly of our own after the interfaces of OP's contracts.
+"""The L1Block and L2ToL1MessagePasser predeploys, written in EVM assembly to match OP's interfaces.
 
-Only behaviour that the protocol and its clients rely on is there, without the upgrade proxies of the originals.
+Only the behaviour that the protocol and its clients rely on is implemented, without the originals' upgrade proxies.
 """
 
 from flashblocks.execution.evm.assembler import assemble, dispatch, return_string, selector
@@ -28,7 +28,7 @@ L1_BLOCK_GETTERS = {
     "daFootprintGasScalar()": (8, 96, 16),
 }
 
-# Its other ones: name → (label, source). The gas token is always ether here.
+# L1Block's constant functions: name → (label, source). The gas token is always ether.
 _L1_BLOCK_CONSTANTS = {
     "DEPOSITOR_ACCOUNT()": ("depositor", f"0x{DEPOSITOR.hex()} push0 mstore 32 push0 return"),
     "isCustomGasToken()": ("custom_gas_token", "32 push0 return"),
@@ -43,7 +43,7 @@ _L1_BLOCK_CONSTANTS = {
 
 
 def l1_block_code() -> bytes:
-    """L1Block: written by the L1-attributes deposit, read by everybody (storage layout of L1Block.json)."""
+    """Return the bytecode of L1Block, which the L1-attributes deposit writes (storage layout of L1Block.json)."""
     functions = {
         "setL1BlockValuesIsthmus()": "isthmus",
         "setL1BlockValuesJovian()": "jovian",
@@ -77,7 +77,7 @@ def l1_block_code() -> bytes:
 
 
 def require_depositor(label: str) -> str:
-    """Source that goes on only where the protocol itself calls; `label` makes its own one unique."""
+    """Return assembly that reverts unless the caller is the depositor account. `label` must be unique per use."""
     allowed = f"{label}_allowed"
     revert = f"0x{NOT_DEPOSITOR.hex()} 224 shl push0 mstore 4 push0 revert"
     return f"caller 0x{DEPOSITOR.hex()} eq @{allowed} jumpi {revert} {allowed}:"
@@ -92,10 +92,11 @@ MESSAGE_NONCE_SLOT = 1
 
 
 def message_passer_code() -> bytes:
-    """L2ToL1MessagePasser: records withdrawals, whose storage root every Isthmus header carries.
+    """Return the bytecode of L2ToL1MessagePasser, which records withdrawals.
 
-    sentMessages (mapping, slot 0) and msgNonce (slot 1) lie where the original has them, so that the original's proofs
-    apply. Plain ether sent to it is a withdrawal to the sender with 100,000 gas, as in the original.
+    Every header since Isthmus carries its storage root. sentMessages (mapping, slot 0) and msgNonce (slot 1) use the
+    original's slots, so the same proofs apply. As in the original, a plain ether transfer is a withdrawal to the sender
+    with 100,000 gas.
     """
     functions = {
         "initiateWithdrawal(address,uint256,bytes)": "initiate",

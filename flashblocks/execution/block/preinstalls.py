@@ -1,7 +1,7 @@
-"""What is installed on every OP chain and is no part of its protocol: contracts that tools expect at fixed addresses.
+"""Preinstalls: contracts outside the protocol that tools expect at fixed addresses on every OP chain.
 
-Multicall3 and Create2Deployer are assembly of our own after the interfaces of the originals. The deployment proxy is
-not ours to write: Foundry compares its code's hash before it uses it.
+Multicall3 and Create2Deployer are written here in EVM assembly to match the originals' interfaces. The deployment proxy
+uses the original bytecode, because Foundry checks its code hash before using it.
 """
 
 from flashblocks.execution.evm.assembler import assemble, dispatch, revert_with_reason
@@ -12,14 +12,14 @@ DEPLOYMENT_PROXY_CODE = bytes.fromhex(
     "7fffffffffffffffffffffffffffffffffffffffffffffffffffffffffffffffe0"
     "3601600081602082378035828234f58015156039578182fd5b8082525050506014600cf3"
 )
-"""Salt and init code in, the new address as 20 bytes out; both addresses have it on every chain."""
+"""Takes a salt and initcode, and returns the new address as 20 bytes. Both addresses above have this code."""
 
 MULTICALL = bytes.fromhex("ca11bde05977b3631167028862be2a173976ca11")
 CREATE2_DEPLOYER = bytes.fromhex("13b0d85ccb8bf860b6b79af3029fca081ae9bef2")
 
 
 def preinstalls() -> dict[bytes, bytes]:
-    """Their code by address."""
+    """Return the bytecode of each preinstall, by address."""
     return {
         DEPLOYMENT_PROXY: DEPLOYMENT_PROXY_CODE,
         SAFE_SINGLETON_FACTORY: DEPLOYMENT_PROXY_CODE,
@@ -49,15 +49,16 @@ _MULTICALL_GETTERS = {
     "getEthBalance(address)": "4 calldataload 96 shl 96 shr balance",
 }
 
-# Multicall3's memory: variables, then the answer. CALLS is where the calls' offsets begin in the calldata, OFFSETS
-# where those of the results do in the answer, END where the next result goes. A call is (address, [may fail, [value,]]
-# bytes): BYTES is where in it the place of its bytes stands. MAY_FAIL is for those that do not say it themselves.
+# Multicall3's memory holds variables, then the output. CALLS is the calldata position of the calls' offsets, OFFSETS
+# the output position of the results' offsets, and END the position of the next result. A call is (address,
+# [allowFailure, [value,]] bytes); BYTES is the position of the bytes' offset within that tuple. MAY_FAIL applies to
+# calls without their own allowFailure flag.
 _CALLS, _COUNT, _INDEX, _OFFSETS, _END, _BYTES, _MAY_FAIL, _ONLY_BYTES, _SPENT, _CALL = range(0, 320, 32)
 _OUTPUT_OFFSET = 320
 
 
 def multicall_code() -> bytes:
-    """Multicall3: many calls in one, each answered with whether it succeeded and what it returned."""
+    """Return the bytecode of Multicall3, which batches calls and returns each one's status and output."""
     getters = {signature: f"get{index}" for index, signature in enumerate(_MULTICALL_GETTERS)}
     getter_bodies = [
         f"get{index}: callvalue @refuse jumpi {value} push0 mstore 32 push0 return"
@@ -135,7 +136,7 @@ def multicall_code() -> bytes:
 
 
 def create2_deployer_code() -> bytes:
-    """Create2Deployer: deploys with CREATE2, and tells where that will be."""
+    """Return the bytecode of Create2Deployer, which deploys with CREATE2 and computes such addresses."""
     functions = {
         "deploy(uint256,bytes32,bytes)": "deploy",
         "computeAddress(bytes32,bytes32)": "own",

@@ -1,4 +1,4 @@
-"""What the protocol itself writes at the start of a block: beacon roots (EIP-4788) and parent hashes (EIP-2935)."""
+"""System calls at the start of a block, which store the beacon root (EIP-4788) and parent hash (EIP-2935)."""
 
 from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.execution.state.block_state import HISTORY_ADDRESS, HISTORY_RING, BlockState
@@ -23,7 +23,7 @@ _HISTORY_CODE_HASH = keccak256(HISTORY_CODE)
 
 
 def run_system_calls(state: BlockState, parent_hash: bytes, parent_beacon_root: bytes) -> None:
-    """Run the system calls of a block: both contracts are told, where they exist."""
+    """Store the parent beacon root and the parent hash in their system contracts, if these are deployed."""
     timestamp, number = state.timestamp, state.block_number
     code_hash = state.get_code_hash(BEACON_ROOTS_ADDRESS)
     if code_hash == _BEACON_ROOTS_CODE_HASH:
@@ -44,7 +44,7 @@ def run_system_calls(state: BlockState, parent_hash: bytes, parent_beacon_root: 
 
 
 def _call_system_contract(state: BlockState, address: bytes, data: bytes) -> None:
-    """The general form, for a chain whose contract is not the canonical one; no contract, no call."""
+    """Call a system contract in the EVM, for chains with non-canonical code. Do nothing if it has no code."""
     code = state.code_of(address)
     if not code.raw:
         return

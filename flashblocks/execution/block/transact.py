@@ -1,7 +1,8 @@
-"""One transaction applied to the state: validation, fees, execution, refunds – the whole transaction layer of OP.
+"""Apply one OP Stack transaction to the state: validation, fees, execution and refunds.
 
-py-evm's own layer has gaps (gas bought before the intrinsic check, EIP-7623 floor accepted above the gas limit, chain
-id, EIP-3607 and tip-above-cap unchecked, refund against floor); this one follows op-geth's order and texts.
+This module follows op-geth's order of checks and its error messages. It replaces py-evm's transaction layer, which buys
+gas before the intrinsic gas check, accepts an EIP-7623 floor above the gas limit, does not check the chain id, EIP-3607
+or a tip above the fee cap, and mishandles a refund that reaches the floor.
 """
 
 import msgspec
@@ -35,7 +36,7 @@ ZERO_ADDRESS = bytes(20)
 
 
 class TransactionOutcome(msgspec.Struct, gc=False):
-    """What a transaction did. Gas and wei."""
+    """The result of applying a transaction. Prices and fees are in wei."""
 
     success: bool
     gas_used: int
@@ -48,7 +49,7 @@ class TransactionOutcome(msgspec.Struct, gc=False):
     deposit_nonce: int | None
     gas_refund: int = 0
     max_gas_used: int = 0
-    """Before refunds: so much must be there while it runs."""
+    """Gas used before refunds, which is the amount that must be available during execution."""
 
 
 def apply_transaction(
@@ -61,10 +62,19 @@ def apply_transaction(
     gas_refund: int = 0,
     allow_contract_sender: bool = False,
 ) -> TransactionOutcome:
-    """Apply `tx`; raises InvalidTransaction, possibly with the state half written: the caller reverts to before it.
+    """Validate and execute `tx` on `state`.
 
-    `warm` are the addresses warm from the start, `gas_available` is what the block has left, `gas_refund` what the
-    sequencer gives back. With `contracts_send` the sender may have code, as nobody has signed (a simulation).
+    Args:
+        state: The block's state.
+        warm: Addresses that are warm from the start (EIP-2929).
+        tx: The transaction.
+        l1: The block's L1 fee parameters.
+        gas_available: Gas left in the block.
+        gas_refund: Gas that the sequencer refunds to this transaction (Lagoon).
+        allow_contract_sender: Whether the sender may have code, for unsigned transactions in simulations.
+
+    Raises:
+        InvalidTransaction: The state may then be partly written, and the caller must revert it.
     """
     if tx.is_deposit:
         if tx.gas_limit > gas_available:
@@ -80,7 +90,7 @@ def apply_transaction(
 
 
 def check_fee_cap(sender: bytes, max_fee_per_gas: int, base_fee: int) -> None:
-    """Raise InvalidTransaction for one that cannot pay the block's base fee."""
+    """Raise InvalidTransaction if the fee cap is below the block's base fee."""
     if max_fee_per_gas < base_fee:
         raise InvalidTransaction(
             f"max fee per gas less than block base fee: address 0x{sender.hex()}, "
@@ -91,7 +101,7 @@ def check_fee_cap(sender: bytes, max_fee_per_gas: int, base_fee: int) -> None:
 def _validate(
     state: BlockState, tx: Transaction, sender: bytes, gas_available: int, allow_contract_sender: bool
 ) -> None:
-    """All checks of a paid transaction but the balance (op-geth: preCheck, IntrinsicGas, FloorDataGas)."""
+    """Run all checks of a signed transaction except the balance (op-geth: preCheck, IntrinsicGas, FloorDataGas)."""
     environment = state.environment
     rules = environment.rules
     if tx.type == SET_CODE_TYPE and not rules.isthmus:
@@ -129,7 +139,7 @@ def _validate(
 
 
 def check_gas_cap(tx: Transaction, rules: Rules) -> None:
-    """Refuse a transaction whose gas limit is above the fork's cap (EIP-7825), which deposits are exempt from."""
+    """Reject a transaction whose gas limit exceeds the fork's cap (EIP-7825). Deposits are exempt from the cap."""
     cap = rules.transaction_gas_max
     if cap is not None and tx.gas_limit > cap:
         raise InvalidTransaction(f"transaction gas limit too high (cap: {cap}, tx: {tx.gas_limit})")
@@ -178,7 +188,7 @@ def _apply_signed(
 
 
 def _apply_deposit(state: BlockState, tx: Transaction) -> TransactionOutcome:
-    """A deposit: its mint is never taken back, it pays nothing, and it is included even when it cannot run."""
+    """Apply a deposit. It pays no fees, its mint is never reverted, and it is included even if it cannot run."""
     sender = tx.sender
     if tx.mint:
         state.delta_balance(sender, tx.mint)
@@ -204,7 +214,7 @@ def _apply_deposit(state: BlockState, tx: Transaction) -> TransactionOutcome:
 def apply_without_fees(
     state: BlockState, warm: frozenset[bytes], tx: Transaction, gas_price: int
 ) -> TransactionOutcome:
-    """Run `tx` without fees, nonce check or signature (eth_call); raises InvalidTransaction when it cannot start."""
+    """Run `tx` without fees, nonce check or signature (eth_call). Raises InvalidTransaction if it cannot start."""
     sender = tx.sender
     isthmus = state.environment.rules.isthmus
     min_gas = max(tx.intrinsic_gas, tx.floor_gas) if isthmus else tx.intrinsic_gas
@@ -231,7 +241,7 @@ def _created_address(tx: Transaction, nonce: int) -> bytes | None:
 
 
 def _execute(state: BlockState, tx: Transaction, sender: bytes, nonce: int, price: int) -> EvmResult:
-    """Run the call or creation of a transaction whose gas is bought and whose nonce is used."""
+    """Run the call or creation of a transaction, after its gas is bought and its nonce incremented."""
     warm = state.warm
     warm.add(sender)
     for address, slots in tx.access_list:
@@ -254,14 +264,14 @@ def _execute(state: BlockState, tx: Transaction, sender: bytes, nonce: int, pric
     return backend.run(state, EvmCall(gas, price, sender, to, tx.value, tx.data, code_at))
 
 
-# Precompiles lie at 0x01 to 0x11 and 0x100; a call to any other address without code is a plain transfer.
+# Precompiles are at 0x01 to 0x11 and 0x100. A call to any other address without code is a plain transfer.
 PRECOMPILE_ADDRESSES = frozenset(number.to_bytes(20, "big") for number in (*range(1, 0x12), 0x100))
 _ISTHMUS_PRECOMPILES = frozenset(number.to_bytes(20, "big") for number in range(0x0B, 0x12))
 _FJORD_PRECOMPILES = frozenset([(0x100).to_bytes(20, "big")])
 
 
 def precompile_addresses(rules: Rules) -> frozenset[bytes]:
-    """The precompiles of a fork, which are warm from the start of every transaction (EIP-2929)."""
+    """Return a fork's precompile addresses, which are warm from the start of every transaction (EIP-2929)."""
     if rules.isthmus:
         return PRECOMPILE_ADDRESSES
     return PRECOMPILE_ADDRESSES - _ISTHMUS_PRECOMPILES - (frozenset() if rules.fjord else _FJORD_PRECOMPILES)
@@ -272,7 +282,7 @@ def _transfer(state: BlockState, sender: bytes, to: bytes, value: int) -> None:
         state.touch_account(to)
         return
     available = state.get_balance(sender)
-    if available < value:  # only a deposit gets here: a paid transaction's balance was checked
+    if available < value:  # only a deposit gets here: a signed transaction's balance was checked
         raise CallCannotStart(f"{available} < {value}")
     state.delta_balance(sender, -value)
     state.delta_balance(to, value)
@@ -288,7 +298,7 @@ def _create(state: BlockState, tx: Transaction, nonce: int, price: int, gas: int
 
 
 def _apply_authorization(state: BlockState, authorization: Authorization) -> int:
-    """EIP-7702: install one delegation, or skip it where anything is wrong; gives the refund in gas."""
+    """Install one EIP-7702 delegation, or skip it if it is invalid. Return the gas refund."""
     if authorization.chain_id not in (0, state.environment.chain_id) or authorization.nonce >= UINT64_END - 1:
         return 0
     try:
@@ -307,7 +317,7 @@ def _apply_authorization(state: BlockState, authorization: Authorization) -> int
 
 
 def _charged_gas(tx: Transaction, result: EvmResult, refund: int, isthmus: bool) -> int:
-    """Gas used after refunds (EIP-3529), never below the floor of EIP-7623."""
+    """Return the gas used after refunds (EIP-3529), but at least the EIP-7623 floor."""
     used = tx.gas_limit - result.gas_left
     if refund or result.refund:
         used -= min(refund + result.refund, used // REFUND_DIVISOR)
@@ -315,7 +325,7 @@ def _charged_gas(tx: Transaction, result: EvmResult, refund: int, isthmus: bool)
 
 
 def _unrefunded_gas(tx: Transaction, result: EvmResult, isthmus: bool) -> int:
-    """Gas used before refunds, never below the floor either."""
+    """Return the gas used before refunds, but at least the EIP-7623 floor."""
     used = tx.gas_limit - result.gas_left
     return tx.floor_gas if isthmus and used < tx.floor_gas else used
 

@@ -1,6 +1,6 @@
-"""WETH at 0x4200…06: wrapped ether, in assembly of our own; its storage lies as Solidity lays it out.
+"""The WETH predeploy (0x4200…06), written in EVM assembly with Solidity's storage layout.
 
-Scripts that write balances by slot rely on that: balances are the mapping at slot 0, allowances the one at slot 1.
+Scripts that set balances by slot rely on the layout: balances are the mapping at slot 0, allowances at slot 1.
 """
 
 from flashblocks.execution.evm.assembler import assemble, dispatch, return_string
@@ -15,7 +15,7 @@ TRANSFER_TOPIC, APPROVAL_TOPIC, DEPOSIT_TOPIC, WITHDRAWAL_TOPIC = (
         "Withdrawal(address,uint256)",
     )
 )
-WITHDRAWAL_GAS = 2_300  # what Solidity's transfer gives the receiver
+WITHDRAWAL_GAS = 2_300  # the stipend of Solidity's transfer()
 
 _FUNCTIONS = {
     "name()": "name",
@@ -30,12 +30,13 @@ _FUNCTIONS = {
     "withdraw(uint256)": "withdraw",
 }
 
-_NONPAYABLE = "callvalue @refuse jumpi"  # of a function that takes no ether
-_ADDRESS_ARG_1, _ADDRESS_ARG_2 = (f"{at} calldataload 96 shl 96 shr" for at in (4, 36))  # addresses
+_NONPAYABLE = "callvalue @refuse jumpi"  # revert if the call carries ether
+# The first two arguments, as addresses.
+_ADDRESS_ARG_1, _ADDRESS_ARG_2 = (f"{at} calldataload 96 shl 96 shr" for at in (4, 36))
 
 
 def weth_code() -> bytes:
-    """Ether in, tokens out, and back. Whatever else is called, and plain ether, is a deposit."""
+    """Return the bytecode of WETH. A plain ether transfer or a call to an unknown function is a deposit."""
     return assemble(
         f"""
         {dispatch(_FUNCTIONS)}

@@ -1,1 +1,1 @@
-"""The machine: frames, precompiles, and the compiler of hot code."""
+"""The EVM: revm compiled to WebAssembly, a py-evm interpreter as the second engine, and the precompiles."""

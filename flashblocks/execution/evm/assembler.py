@@ -1,11 +1,11 @@
-"""A small EVM assembler, so that the contracts of our genesis are readable source instead of opaque hexadecimal."""
+"""A small EVM assembler, so that the genesis contracts are readable source instead of opaque hex."""
 
 from collections.abc import Mapping
 
 from flashblocks.execution.primitives.keccak import keccak256
 
 LABEL_BYTES = 2
-ERROR_SELECTOR = bytes.fromhex("08c379a0")  # Error(string), what Solidity's require reverts with
+ERROR_SELECTOR = bytes.fromhex("08c379a0")  # Error(string), the revert data of Solidity's require
 
 _MNEMONICS_BY_FIRST_OPCODE = {
     0x00: "stop add mul sub div sdiv mod smod addmod mulmod exp signextend",
@@ -31,21 +31,21 @@ OPCODES.update({f"log{n}": 0xA0 + n for n in range(5)})
 
 _GETH_OPCODE_NAMES = {opcode: name.upper() for name, opcode in OPCODES.items()}
 _GETH_OPCODE_NAMES |= {0x5F + size: f"PUSH{size}" for size in range(33)}
-_GETH_OPCODE_NAMES[OPCODES["prevrandao"]] = "DIFFICULTY"  # geth still calls it so
+_GETH_OPCODE_NAMES[OPCODES["prevrandao"]] = "DIFFICULTY"  # geth still uses the old name
 
 
 def opcode_name(opcode: int) -> str:
-    """As geth names it."""
+    """Return an opcode's name as geth prints it."""
     return _GETH_OPCODE_NAMES.get(opcode) or f"opcode {opcode:#x} not defined"
 
 
 def selector(signature: str) -> bytes:
-    """The first four bytes of a function signature's hash."""
+    """Return a function's selector: the first four bytes of the hash of its signature."""
     return keccak256(signature.encode())[:4]
 
 
 def dispatch(functions: Mapping[str, str]) -> str:
-    """Source that jumps to the label of the function that is called, and goes on for another selector.
+    """Return assembly that jumps to the called function's label, or falls through for an unknown selector.
 
     The selector stays at the bottom of the stack.
     """
@@ -54,12 +54,12 @@ def dispatch(functions: Mapping[str, str]) -> str:
 
 
 def return_string(text: str) -> str:
-    """Source that returns a string."""
+    """Return assembly that returns `text` as an ABI-encoded string."""
     return _exit_with_data("return", _abi_encode_string(text))
 
 
 def revert_with_reason(text: str) -> str:
-    """Source that reverts as `require(false, text)` does in Solidity."""
+    """Return assembly that reverts like Solidity's `require(false, text)`."""
     return _exit_with_data("revert", ERROR_SELECTOR + _abi_encode_string(text))
 
 
@@ -74,10 +74,13 @@ def _exit_with_data(mnemonic: str, data: bytes) -> str:
 
 
 def assemble(source: str) -> bytes:
-    """Machine code of `source`: one instruction or `label:` per line or separated by spaces; `;` starts a comment.
+    """Assemble `source` into bytecode.
 
-    `@label` pushes the label's position, `0x…` and decimal numbers push themselves in as few bytes as they need. A
-    label is a JUMPDEST. Raises ValueError for an unknown word or label.
+    Instructions and `label:` definitions are separated by whitespace, and `;` starts a comment. A label is a JUMPDEST,
+    and `@label` pushes its position. Hex and decimal numbers are pushed in as few bytes as they need.
+
+    Raises:
+        ValueError: If a mnemonic or label is unknown.
     """
     words = [word for line in source.splitlines() for word in line.split(";")[0].split()]
     code = bytearray()

@@ -1,6 +1,7 @@
-"""Who runs code: revm where the wheel `wasmtime` is installed, py-evm's interpreter elsewhere and for whoever looks on.
+"""Select the EVM backend: revm if `wasmtime` is installed, otherwise (and for most tracing) the interpreter.
 
-Machines are kept for the next transaction. Taking one from a list is safe in any thread, and it serves one at a time.
+Idle revm instances are kept for the next transaction. Popping one from the list is thread-safe, and each instance runs
+one transaction at a time.
 """
 
 import atexit
@@ -24,31 +25,31 @@ if TYPE_CHECKING:
 ENGINE_FILE = "engine.wasm.gz"
 
 revm_faults: "deque[str]" = deque(maxlen=16)
-"""What the engine could not execute, newest last: whoever runs the process takes them out and tells."""
+"""Messages of recent revm traps, newest last. The hosting process drains and logs them."""
 
 _idle_instances: "list[RevmInstance]" = []
 _selected_module: "list[Module | None]" = []
 
 
 def engine_code() -> bytes:
-    """The engine as WebAssembly."""
+    """Return the WebAssembly binary of revm."""
     return gzip.decompress((files(__package__) / ENGINE_FILE).read_bytes())
 
 
 def select_module(module: "Module | None") -> None:
-    """Run code by this module from now on, or, for None, by the interpreter alone."""
+    """Run code on this compiled module from now on, or only on the interpreter if `module` is None."""
     _selected_module[:] = [module]
     _idle_instances.clear()
     fastlz.native_fastlz_size = None if module is None else _fastlz_size
 
 
 def is_selected() -> bool:
-    """Whether it is settled who runs code in this process."""
+    """Return whether this process has already selected its EVM backend."""
     return bool(_selected_module)
 
 
 def warm_up() -> None:
-    """Load now what would otherwise be loaded inside a block."""
+    """Load the EVM backend now, so that it is not loaded while a block is executing."""
     import flashblocks.execution.evm.precompiles  # noqa: F401
 
     instance = _acquire_instance()
@@ -59,13 +60,14 @@ def warm_up() -> None:
 
 
 def load_interpreter() -> None:
-    """py-evm takes more than a second to import: for who will need it, and has time now."""
+    """Import py-evm ahead of its first use, because the import takes more than a second."""
     import flashblocks.execution.evm.frame  # noqa: F401
 
 
 def run(state: BlockState, call: EvmCall) -> EvmResult:
-    """Run a call on `state`, which has then what it wrote. Raises OutOfTime, CannotRun, and what
-    reading the state raises; then nothing was written, or the caller takes it back.
+    """Run a call on `state` and apply its writes.
+
+    Raises OutOfTime, CallCannotStart, or any error from reading the state. The caller must then revert any writes.
     """
     if state.precomputed_result is not None:
         return _apply_precomputed(state, call, state.precomputed_result)
@@ -86,7 +88,7 @@ def run(state: BlockState, call: EvmCall) -> EvmResult:
             return instance.run_traced(state, call, state.tracer) or _interpret(state, call)
         return instance.run(state, call)
     except WasmTrap as error:
-        # A fault of the engine's, of which the state has seen nothing: the transaction is executed all the same.
+        # revm itself failed and left the state untouched, so run the transaction on the interpreter instead.
         revm_faults.append(str(error))
         instance = None
         return _interpret(state, call)
@@ -101,7 +103,7 @@ def _check_value(state: BlockState, call: EvmCall) -> None:
 
 
 def _apply_precomputed(state: BlockState, call: EvmCall, precomputed: bytes) -> EvmResult:
-    """Have the call's result and writes as an engine elsewhere has answered; nothing runs."""
+    """Apply the result and writes that revm computed on another node, without running any code."""
     _check_value(state, call)
     try:
         return apply_result(state, precomputed, ran_on_this_state=False)
@@ -110,14 +112,14 @@ def _apply_precomputed(state: BlockState, call: EvmCall, precomputed: bytes) -> 
 
 
 def _traces_calls_only(state: BlockState) -> bool:
-    """Whether whoever looks on wants calls alone, and the fork's usual precompiles."""
+    """Return whether the tracer needs only call events and the fork's precompiles are not overridden."""
     from flashblocks.execution.evm.traced_frame import TRACED_FRAMES
 
     return state.frame_classes is TRACED_FRAMES and state.tracer.traces_calls_only
 
 
 def _fits_revm_integers(state: BlockState, call: EvmCall) -> bool:
-    """Whether the block's numbers have 64 bits, and the price 128, as on every chain; callers may pretend others."""
+    """Return whether block values fit in 64 bits and the gas price in 128. Only RPC overrides can exceed that."""
     block = state.environment
     widest = max(block.number, block.timestamp, block.gas_limit, block.base_fee, state.blob_base_fee, call.gas)
     return widest < 1 << 64 and call.gas_price < 1 << 128
@@ -140,7 +142,7 @@ def _acquire_instance() -> "RevmInstance | None":
 
     try:
         return RevmInstance(wasm_module)
-    except MemoryError:  # where a process may have few addresses
+    except MemoryError:  # the process's address space may be limited
         return None
 
 
@@ -150,7 +152,7 @@ def _release_instance(instance: "RevmInstance") -> None:
 
 
 def selected_module() -> "Module | None":
-    """Who runs code in this process; None for the interpreter."""
+    """Return the compiled revm module that this process uses, or None for the interpreter."""
     if not _selected_module:
         select_module(_compile_module())
     return _selected_module[0]
@@ -158,7 +160,7 @@ def selected_module() -> "Module | None":
 
 @atexit.register
 def _release_all() -> None:
-    """The wheel cannot free what is left when its own modules are gone."""
+    """Release all WebAssembly objects at exit; wasmtime cannot free them once its own modules are unloaded."""
     _selected_module[:] = [None]
     _idle_instances.clear()
     _compile_module.cache_clear()
@@ -166,7 +168,7 @@ def _release_all() -> None:
 
 @cache
 def _compile_module() -> "Module | None":
-    """Compiled in this process, where nobody has chosen a module: a third of a second."""
+    """Compile revm in this process (about 0.3 s), if no module was selected. Return None without wasmtime."""
     try:
         from flashblocks.execution.evm.wasm import Module
     except ImportError:

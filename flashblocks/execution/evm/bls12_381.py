@@ -1,7 +1,7 @@
-"""The curve BLS12-381 for precompiles 0x0a (EIP-4844) and 0x0b to 0x11 (EIP-2537) through the py-arkworks wheel.
+"""BLS12-381 operations for precompiles 0x0a (EIP-4844) and 0x0b to 0x11 (EIP-2537), using py-arkworks.
 
-Raises ImportError where there is no wheel. Points come as the precompiles' padded big-endian bytes; what is not a
-canonical point raises ValueError.
+Importing this module raises ImportError if the wheel is not installed. Points use the precompiles' padded big-endian
+encoding, and a non-canonical point raises ValueError.
 """
 
 from functools import cache
@@ -12,13 +12,13 @@ FIELD = 0x1A0111EA397FE69A4B1BA7B6434BACD764774B84F38512BF6730D2A0F6B0F6241EABFF
 
 ORDER = 0x73EDA753299D7D483339D80809A1D80553BDA402FFFE5BFEFFFFFFFF00000001
 
-# The second G2 point of the KZG ceremony's setup: the secret times the generator. Verifying a proof needs no other.
+# The second G2 point of the KZG trusted setup (the secret times the generator), the only one needed to verify.
 KZG_SETUP_G2 = bytes.fromhex(
     "b5bfd7dd8cdeb128843bc287230af38926187075cbfbefa81009a2ce615ac53d2914e5870cb452d2afaaab24f3499f72"
     "185cbfee53492714734429b7b38608e23926c911cceceac9a36851477ba4c60b087041de621000edc98edada20c1def2"
 )
 
-FIELD_BYTES = 64  # 48 bytes of number behind 16 of padding
+FIELD_BYTES = 64  # 16 bytes of padding, then a 48-byte number
 G1_BYTES = 128
 G2_BYTES = 256
 SCALAR_BYTES = 32
@@ -26,7 +26,7 @@ G1_PAIR_BYTES = G1_BYTES + SCALAR_BYTES
 G2_PAIR_BYTES = G2_BYTES + SCALAR_BYTES
 PAIRING_BYTES = G1_BYTES + G2_BYTES
 
-# What a sum of so many multiples costs, in thousandths of as many alone (EIP-2537); the last holds for more, too.
+# MSM gas discount by number of pairs, in thousandths (EIP-2537). The last entry also applies to larger counts.
 G1_DISCOUNTS = (
     1000, 949, 848, 797, 764, 750, 738, 728, 719, 712, 705, 698, 692, 687, 682, 677, 673, 669, 665, 661, 658, 654, 651,
     648, 645, 642, 640, 637, 635, 632, 630, 627, 625, 623, 621, 619, 617, 615, 613, 611, 609, 608, 606, 604, 603, 601,
@@ -46,7 +46,7 @@ G2_DISCOUNTS = (
 
 
 def _unpadded(data: bytes) -> bytes:
-    """The 48-byte numbers out of 64-byte fields."""
+    """Strip the padding from 64-byte field elements, leaving 48 bytes each."""
     parts = []
     for at in range(0, len(data), FIELD_BYTES):
         if int.from_bytes(data[at : at + FIELD_BYTES], "big") >= FIELD:
@@ -74,17 +74,17 @@ def _decode_g2(data: bytes, in_subgroup: bool) -> G2Point:
 
 
 def g1_add(data: bytes) -> bytes:
-    """The sum of two points (256 bytes); they need not be in the subgroup."""
+    """Add two G1 points (256 bytes of input). They need not be in the subgroup."""
     return _padded((_decode_g1(data[:G1_BYTES], False) + _decode_g1(data[G1_BYTES:], False)).to_xy_bytes_be())
 
 
 def g2_add(data: bytes) -> bytes:
-    """The sum of two points (512 bytes); they need not be in the subgroup."""
+    """Add two G2 points (512 bytes of input). They need not be in the subgroup."""
     return _padded((_decode_g2(data[:G2_BYTES], False) + _decode_g2(data[G2_BYTES:], False)).to_xy_bytes_be())
 
 
 def g1_msm(data: bytes) -> bytes:
-    """The sum of scalar multiples; `data` is (point, scalar) pairs of 160 bytes."""
+    """Compute a G1 multi-scalar multiplication over (point, scalar) pairs of 160 bytes each."""
     points, scalars = [], []
     for at in range(0, len(data), G1_PAIR_BYTES):
         points.append(_decode_g1(data[at : at + G1_BYTES], True))
@@ -93,7 +93,7 @@ def g1_msm(data: bytes) -> bytes:
 
 
 def g2_msm(data: bytes) -> bytes:
-    """The sum of scalar multiples; `data` is (point, scalar) pairs of 288 bytes."""
+    """Compute a G2 multi-scalar multiplication over (point, scalar) pairs of 288 bytes each."""
     points, scalars = [], []
     for at in range(0, len(data), G2_PAIR_BYTES):
         points.append(_decode_g2(data[at : at + G2_BYTES], True))
@@ -102,7 +102,7 @@ def g2_msm(data: bytes) -> bytes:
 
 
 def pairing_is_one(data: bytes) -> bool:
-    """Whether the product of the pairings of all (G1, G2) in `data` (384 bytes each) is one."""
+    """Return whether the product of the pairings of all (G1, G2) pairs in `data` (384 bytes each) is one."""
     left, right = [], []
     for at in range(0, len(data), PAIRING_BYTES):
         left.append(_decode_g1(data[at : at + G1_BYTES], True))
@@ -111,12 +111,12 @@ def pairing_is_one(data: bytes) -> bool:
 
 
 def map_to_g1(data: bytes) -> bytes:
-    """The point that a field element (64 bytes) maps to."""
+    """Map a field element (64 bytes) to a G1 point."""
     return _padded(G1Point.map_from_fp_be(_unpadded(data)).to_xy_bytes_be())
 
 
 def map_to_g2(data: bytes) -> bytes:
-    """The point that a pair of field elements (128 bytes) maps to."""
+    """Map a pair of field elements (128 bytes) to a G2 point."""
     return _padded(G2Point.map_from_fp2_be(_unpadded(data)).to_xy_bytes_be())
 
 
@@ -126,9 +126,9 @@ def _kzg_setup_point() -> G2Point:
 
 
 def verify_kzg_proof(commitment: bytes, z: bytes, y: bytes, proof: bytes) -> bool:
-    """Whether the polynomial behind `commitment` is `y` at `z` (EIP-4844, verify_kzg_proof).
+    """Return whether the polynomial behind `commitment` evaluates to `y` at `z` (EIP-4844).
 
-    Points are compressed (48 bytes), numbers are 32 bytes, big endian; what is not canonical raises ValueError.
+    Points are compressed (48 bytes) and numbers are 32 bytes, big-endian. Non-canonical input raises ValueError.
     """
     if int.from_bytes(z, "big") >= ORDER or int.from_bytes(y, "big") >= ORDER:
         raise ValueError("number is not a field element")

@@ -1,7 +1,7 @@
-"""The curve alt_bn128 for precompiles 0x06 to 0x08 (EIP-196, 197) through libmcl, which the mclbn256 wheel carries.
+"""alt_bn128 operations for precompiles 0x06 to 0x08 (EIP-196, EIP-197), using libmcl from the mclbn256 wheel.
 
-Importing this module loads the library (0.1 s, 20 MB); it raises ImportError where there is no wheel. Points come as
-the precompiles' big-endian bytes; a point or coordinate that is none raises ValueError.
+Importing this module loads the library (0.1 s, 20 MB), or raises ImportError if the wheel is not installed. Points use
+the precompiles' big-endian encoding, and an invalid point or coordinate raises ValueError.
 """
 
 import ctypes
@@ -15,7 +15,7 @@ G2_BYTES = 128
 PAIR_BYTES = G1_BYTES + G2_BYTES
 
 _BN_SNARK1 = 4  # libmcl's name for alt_bn128
-_COMPILED_TIME_VAR = 44  # units of a field element and of a scalar as the wheel was compiled
+_COMPILED_TIME_VAR = 44  # word counts of a field element and a scalar in the wheel's build
 
 
 class _G1(ctypes.Structure):
@@ -37,7 +37,7 @@ class _Scalar(ctypes.Structure):
 def _load_libmcl() -> Any:
     from mclbn256 import mclbn256
 
-    # The module keeps the library's file as two byte strings; they are of no use once it is loaded.
+    # The module keeps the library file in two byte strings, which are not needed once it is loaded.
     del mclbn256.mclbn256_bs, mclbn256.mcl_bs
     library = mclbn256.load_library("libmclbn256")
     if library.mclBn_init(_BN_SNARK1, _COMPILED_TIME_VAR) != 0:
@@ -57,9 +57,9 @@ def _load_libmcl() -> Any:
     return library
 
 
-_FIELD_STRIDE_BYTES = 32  # bytes of a field element inside a point
+_FIELD_STRIDE_BYTES = 32  # size of a field element inside a point struct
 _FIELD_SIZE = 32
-_FIELD_END = FIELD.to_bytes(32, "big")  # big-endian numbers of one length compare as bytes
+_FIELD_END = FIELD.to_bytes(32, "big")  # big-endian numbers of equal length compare correctly as bytes
 _ZERO = bytes(32)
 _ONE = (1).to_bytes(32, "big")
 
@@ -69,7 +69,7 @@ _mcl = _load_libmcl()
 
 
 def _set_field(pointer: int, value: bytes) -> None:
-    """Write a big-endian field element to the address `place`, in libmcl's own form."""
+    """Write a big-endian field element to the memory at `pointer`, in libmcl's representation."""
     if _mcl.mclBnFp_setBigEndianMod(pointer, value, _FIELD_SIZE):
         raise ValueError("coordinate is not a field element")
 
@@ -78,13 +78,13 @@ def _decode_g1(data: bytes) -> _G1:
     x, y = data[:32], data[32:64]
     if x >= _FIELD_END or y >= _FIELD_END:
         raise ValueError("coordinate is not a field element")
-    point = _G1()  # zeros are the point at infinity
+    point = _G1()  # all zeros is the point at infinity
     if x != _ZERO or y != _ZERO:
         pointer = _address(point)
         _set_field(pointer, x)
         _set_field(pointer + _FIELD_STRIDE_BYTES, y)
         _set_field(pointer + 2 * _FIELD_STRIDE_BYTES, _ONE)
-        # libmcl's own check also multiplies by the order, which every point of this curve has.
+        # libmcl's own check also multiplies by the group order, which is redundant on this curve (cofactor 1).
         number = int.from_bytes(x, "big")
         if (pow(int.from_bytes(y, "big"), 2, FIELD) - number * number * number - 3) % FIELD:
             raise ValueError("point is not on the curve")
@@ -119,7 +119,7 @@ def _encode_g1(point: _G1) -> bytes:
 
 
 def add(data: bytes) -> bytes:
-    """The sum of the two points in 128 bytes."""
+    """Add the two G1 points in 128 bytes of input."""
     a, b = _decode_g1(data[:64]), _decode_g1(data[64:])
     pointer = _address(a)
     _mcl.mclBnG1_add(pointer, pointer, _address(b))
@@ -127,7 +127,7 @@ def add(data: bytes) -> bytes:
 
 
 def multiply(data: bytes) -> bytes:
-    """The point in the first 64 of 96 bytes, times the scalar in the rest."""
+    """Multiply the G1 point in the first 64 bytes of input by the scalar in the next 32."""
     point = _decode_g1(data[:64])
     scalar = _Scalar()
     _mcl.mclBnFr_setBigEndianMod(_address(scalar), data[64:96], _FIELD_SIZE)
@@ -137,7 +137,7 @@ def multiply(data: bytes) -> bytes:
 
 
 def pairing_is_one(data: bytes) -> bool:
-    """Whether the product of the pairings of all (G1, G2) in `data` (192 bytes each) is one."""
+    """Return whether the product of the pairings of all (G1, G2) pairs in `data` (192 bytes each) is one."""
     count = len(data) // PAIR_BYTES
     if count == 0:
         return True

@@ -1,7 +1,7 @@
-"""The EVM: py-evm's opcodes, precompiles and fork tables, run in light frames over our own journal.
+"""The interpreter's call frames: py-evm's opcodes, precompiles and fork tables running on our own journal.
 
-Importing this module imports py-evm (0.4 s); everything else of the room does without it, so processes that never
-execute a block do not pay for it.
+Importing this module imports py-evm (0.4 s). The rest of the package does not, so processes that never use the
+interpreter avoid that cost.
 """
 
 import sys
@@ -56,12 +56,12 @@ CALL, CALLCODE, DELEGATECALL, STATICCALL = 0xF1, 0xF2, 0xF4, 0xFA
 CLZ, SELFDESTRUCT = 0x1E, 0xFF
 
 sys.setrecursionlimit(max(sys.getrecursionlimit(), RECURSION_LIMIT_FRAMES))
-# py-evm hashes through eth_hash, whose default back end takes ten times as long.
+# py-evm hashes through eth_hash, whose default backend is ten times slower.
 eth_hash.auto.keccak.hasher = keccak256
 
 
 class Message:
-    """One call or creation: py-evm's Message without its checks. `code` is a `Code`."""
+    """One call or creation: py-evm's Message without its validation. `code` is a `Code`, not bytes."""
 
     __slots__ = (
         "code",
@@ -111,12 +111,12 @@ class Message:
 
     @property
     def data_as_bytes(self) -> bytes:
-        """py-evm's name for the input as bytes."""
+        """The call data, under the name that py-evm expects."""
         return self.data
 
 
 class TransactionContext:
-    """What is the same in every frame of a transaction."""
+    """Values shared by all frames of a transaction."""
 
     __slots__ = ("gas_price", "origin")
 
@@ -128,7 +128,7 @@ class TransactionContext:
 
 
 class Frame(PragueComputation):  # type: ignore[misc]
-    """One EVM frame. Finished children are merged into their parent, so a transaction's memory is that of its depth."""
+    """One EVM call frame. Finished children are merged into the parent, so memory use depends only on call depth."""
 
     rules: Rules
 
@@ -146,7 +146,7 @@ class Frame(PragueComputation):  # type: ignore[misc]
 
     @property
     def code(self) -> AnalysedCodeStream:
-        """The instruction stream; made only when an opcode of py-evm needs it."""
+        """The code stream, created only when a py-evm opcode needs it."""
         stream = self.__dict__.get("_code_stream")
         if stream is None:
             stream = self.__dict__["_code_stream"] = AnalysedCodeStream(self.msg.code)
@@ -158,17 +158,17 @@ class Frame(PragueComputation):  # type: ignore[misc]
         return self._gas_meter.gas_refunded  # type: ignore[no-any-return]
 
     def add_log_entry(self, account: bytes, topics: tuple[int, ...], data: bytes) -> None:
-        """LOG0 to LOG4."""
+        """Record a log entry (LOG0 to LOG4)."""
         self._log_entries.append((account, topics, data))
 
     def log_transfer(self, sender: bytes, to: bytes, value: int) -> None:
-        """A movement of wei as if it were a token's, where the state shows them."""
+        """Record an ether transfer as an ERC-20 Transfer log (eth_simulateV1's traceTransfers)."""
         topics = TRANSFER_TOPIC, int.from_bytes(sender, "big"), int.from_bytes(to, "big")
         self._log_entries.append((TRANSFER_ADDRESS, topics, value.to_bytes(32, "big")))
 
     def fail(self, error: VMError) -> None:
         """End the frame with `error`."""
-        # The traceback holds the Python frames, and those hold this one: a cycle that only the collector could free.
+        # The traceback references Python frames that reference this object. Break the cycle so that no GC is needed.
         error.__traceback__ = error.__context__ = None
         self._error = error
         if error.burns_gas:
@@ -178,7 +178,7 @@ class Frame(PragueComputation):  # type: ignore[misc]
             self.return_data = b""
 
     def merge(self, child: "Frame") -> None:
-        """Take over what a successful child did."""
+        """Adopt the logs, self-destructs and refunds of a child frame if it succeeded."""
         if child._error is None:
             if child._log_entries:
                 self._log_entries += child._log_entries
@@ -187,7 +187,7 @@ class Frame(PragueComputation):  # type: ignore[misc]
             self._gas_meter.gas_refunded += child._gas_meter.gas_refunded
 
     def add_child_computation(self, child: "Frame") -> None:
-        """py-evm's CREATE and CREATE2 end here."""
+        """Merge a finished creation. Called by py-evm's CREATE and CREATE2."""
         self.merge(child)
         failed = child._error is not None
         # A creation leaves return data only when it reverted (EIP-211).
@@ -196,7 +196,7 @@ class Frame(PragueComputation):  # type: ignore[misc]
     def prepare_child_message(
         self, gas: int, to: bytes, value: int, data: bytes, code: bytes, create_address: bytes
     ) -> Message:
-        """Called by py-evm's CREATE and CREATE2; the CALL family goes through `call`."""
+        """Build the message for py-evm's CREATE and CREATE2. The CALL family uses `call` instead."""
         sender = self.msg.storage_address
         depth = self.msg.depth + 1
         return Message(gas, to, sender, value, data, Code.from_bytes(code), depth=depth, create_address=create_address)
@@ -205,7 +205,7 @@ class Frame(PragueComputation):  # type: ignore[misc]
     def apply_message(
         cls, state: BlockState, message: Message, context: TransactionContext, parent_computation: "Frame | None" = None
     ) -> "Frame":
-        """Move the value, run the code, take everything back when it fails."""
+        """Transfer the value and run the code; revert all changes if it fails."""
         checkpoint = len(state.undo)
         value = message.value
         if value and message.should_transfer_value:
@@ -244,7 +244,7 @@ class Frame(PragueComputation):  # type: ignore[misc]
     def apply_create_message(
         cls, state: BlockState, message: Message, context: TransactionContext, parent_computation: "Frame | None" = None
     ) -> "Frame":
-        """Run initcode and install what it returns (EIP-161, 170, 3541, 3860)."""
+        """Run initcode and deploy the code that it returns (EIP-161, 170, 3541, 3860)."""
         if len(message.code.raw) > INITCODE_SIZE_LIMIT_BYTES:
             raise OutOfGas("initcode above the EIP-3860 limit")
         checkpoint = len(state.undo)
@@ -269,13 +269,13 @@ class Frame(PragueComputation):  # type: ignore[misc]
         return frame
 
     def check_deadline(self) -> None:
-        """Stop the whole transaction when the caller's time is up."""
+        """Abort the whole transaction with OutOfTime if the caller's deadline has passed."""
         state = self.state
         if state.deadline is not None and state.clock is not None and state.clock() >= state.deadline:
             raise OutOfTime("execution deadline passed")
 
     def consume_gas_within_deadline(self, amount: int, reason: str = "") -> None:
-        """What a precompile charges before it works: only where the work will be done before the caller's deadline."""
+        """Charge a precompile's gas, and raise OutOfTime if its work would not finish before the deadline."""
         self._gas_meter.consume_gas(amount, reason)
         precompiles.check_deadline(self.state, self.msg.code_address, amount)
 
@@ -296,7 +296,10 @@ def call(
     output_at: int,
     output_size: int,
 ) -> tuple[int, int]:
-    """CALL, CALLCODE, DELEGATECALL and STATICCALL: (success, gas left). `gas` is what the frame has left."""
+    """Execute CALL, CALLCODE, DELEGATECALL or STATICCALL with the frame's remaining `gas`.
+
+    Return (success, gas left).
+    """
     message = frame.msg
     state = frame.state
     moves_value = value != 0 and kind in (CALL, CALLCODE)
@@ -330,8 +333,8 @@ def call(
         frame.return_data = b""
         return 0, gas + child_gas
     if code is NO_CODE and (delegate is not None or address not in frame._precompiles):
-        # Nothing runs there, so there is no frame: the value moves, and all gas comes back.
-        if kind == CALL and value:  # not to itself: that has code
+        # The target has no code, so no frame is needed: transfer the value and return all gas.
+        if kind == CALL and value:  # never a self-transfer, because the caller has code
             state.set_balance(contract, state.get_balance(contract) - value)
             state.delta_balance(address, value)
             if state.logs_transfers:
@@ -364,7 +367,7 @@ def call(
 
 
 def charge_account_access(gas: int, state: BlockState, address: bytes) -> int:
-    """EIP-2929: the gas left after touching an account."""
+    """Charge for a warm or cold account access (EIP-2929) and return the gas left."""
     if address in state.warm:
         gas -= GAS_WARM_ACCESS
     else:
@@ -376,7 +379,7 @@ def charge_account_access(gas: int, state: BlockState, address: bytes) -> int:
 
 
 class CallOpcode:
-    """The opcode that pops its arguments and calls; DELEGATECALL and STATICCALL have no value argument."""
+    """A CALL-family opcode, which pops its arguments and makes the call. DELEGATECALL and STATICCALL take no value."""
 
     gas_cost = 0
 
@@ -397,7 +400,7 @@ class CallOpcode:
 
 
 def _selfdestruct(frame: Frame) -> None:
-    """EIP-6780's; the balance that it moves is shown where transfers are."""
+    """Execute SELFDESTRUCT (EIP-6780), and log the moved balance if transfers are being logged."""
     contract = frame.msg.storage_address
     balance = frame.state.get_balance(contract) if frame.state.logs_transfers else 0
     try:
@@ -409,14 +412,14 @@ def _selfdestruct(frame: Frame) -> None:
 
 
 def _clz(frame: Frame) -> None:
-    """EIP-7939, which py-evm lacks."""
+    """Execute CLZ (EIP-7939), which py-evm lacks."""
     if not frame.rules.osaka:
         raise InvalidInstruction("invalid opcode: CLZ")
     frame.stack_push_int(256 - frame.stack_pop1_int().bit_length())
 
 
 def _build_opcode_table() -> dict[int, Any]:
-    """Cancun's table is Prague's too: Prague changed only the CALL family, which is ours. Osaka added CLZ."""
+    """Build the opcode table from Cancun's. Prague changed only the CALL family, replaced here; Osaka added CLZ."""
     table = dict(CANCUN_OPCODES)
     table[CLZ] = as_opcode(_clz, "CLZ", GAS_CLZ)
     # py-evm's entry warns of SELFDESTRUCT's deprecation each time it runs; this is the same opcode without the warning.
@@ -435,12 +438,12 @@ FRAME_CLASSES = {rules.name: _build_frame_class(rules) for rules in ALL_RULES}
 
 
 def frame_class(state: BlockState) -> type[Frame]:
-    """The frame class in which code runs on `state`."""
+    """Return the frame class that executes code on `state`."""
     return (state.frame_classes or FRAME_CLASSES)[state.environment.rules.name]  # type: ignore[no-any-return]
 
 
 def interpret(state: BlockState, call: EvmCall) -> EvmResult:
-    """Run a call in frames. Raises OutOfTime, CannotRun, and what reading the state raises."""
+    """Run a call on the interpreter. Raises OutOfTime, CallCannotStart, and any error from reading the state."""
     try:
         frame = _run_top_frame(state, call)
     except InsufficientFunds as failure:

@@ -1,4 +1,4 @@
-"""What py-evm makes anew for every frame, without what only costs time there: gas meter, stack, code stream."""
+"""Lightweight versions of the objects that py-evm creates for every frame: gas meter, stack and code stream."""
 
 from collections.abc import Callable
 
@@ -11,7 +11,7 @@ from flashblocks.execution.state.code import Code
 
 
 class LightGasMeter(GasMeter):  # type: ignore[misc]
-    """py-evm's gas meter without checks and log messages."""
+    """py-evm's gas meter without validation and logging."""
 
     def __init__(self, gas: int) -> None:
         self.start_gas = gas
@@ -19,13 +19,13 @@ class LightGasMeter(GasMeter):  # type: ignore[misc]
         self.gas_refunded = 0
 
     def consume_gas(self, amount: int, reason: str) -> None:
-        """Charge gas or run out of it."""
+        """Charge gas, or raise OutOfGas."""
         if amount > self.gas_remaining:
             raise OutOfGas(reason)
         self.gas_remaining -= amount
 
     def return_gas(self, amount: int) -> None:
-        """Give back what a child did not use."""
+        """Return the gas that a child call did not use."""
         self.gas_remaining += amount
 
     def refund_gas(self, amount: int) -> None:
@@ -34,7 +34,7 @@ class LightGasMeter(GasMeter):  # type: ignore[misc]
 
 
 class LightStack(Stack):  # type: ignore[misc]
-    """py-evm's stack without the methods it binds for every frame; most frames only use the list."""
+    """py-evm's stack without the methods that it binds per instance; most frames use only the list."""
 
     def __init__(self) -> None:
         self.values: list[int | bytes] = []
@@ -52,7 +52,7 @@ class LightStack(Stack):  # type: ignore[misc]
 
 
 class AnalysedCodeStream(CodeStream):  # type: ignore[misc]
-    """py-evm's code stream, with the jump destinations of the shared `Code` instead of a search per frame."""
+    """py-evm's code stream, using the jump destinations cached on `Code` instead of analysing the code per frame."""
 
     def __init__(self, code: Code) -> None:
         self.program_counter = 0
@@ -61,6 +61,6 @@ class AnalysedCodeStream(CodeStream):  # type: ignore[misc]
         self._code = code
 
     def is_valid_opcode(self, position: int) -> bool:
-        """Only asked of jump targets."""
+        """Return whether `position` is a valid jump destination. py-evm calls this only for jump targets."""
         valid = self._code.jump_destinations
         return position < len(valid) and valid[position] == 1

@@ -1,4 +1,4 @@
-"""What memory and storage cost, where py-evm's own instructions do not come in or do not say it."""
+"""Gas costs of memory and storage, for cases that py-evm's opcodes do not handle or do not report."""
 
 from typing import Any
 
@@ -21,7 +21,7 @@ MEMORY_LIMIT_WORDS = 1 << 26
 
 
 def expand_memory(gas: int, memory: bytearray, end: int) -> int:
-    """Extend memory to `end` bytes (yellow paper, C_mem)."""
+    """Expand memory to `end` bytes and return the gas left (yellow paper, C_mem)."""
     before = (len(memory) + 31) >> 5
     after = (end + 31) >> 5
     if after > MEMORY_LIMIT_WORDS:
@@ -34,7 +34,7 @@ def expand_memory(gas: int, memory: bytearray, end: int) -> int:
 
 
 def sstore(frame: Any, state: BlockState, address: bytes, gas: int, slot: int, new: int) -> int:
-    """SSTORE with net metering (EIP-2200, 2929, 3529)."""
+    """Execute SSTORE with net gas metering (EIP-2200, 2929, 3529) and return the gas left."""
     if frame.msg.is_static:
         raise WriteProtection("SSTORE in a static context")
     if gas <= GAS_SSTORE_SENTRY:
@@ -70,7 +70,7 @@ def sstore(frame: Any, state: BlockState, address: bytes, gas: int, slot: int, n
 
 
 def _refund_of_rewrite(original: int, current: int, new: int) -> int:
-    """EIP-2200's refund for a slot that this transaction has already changed."""
+    """Return the EIP-2200 refund for a slot that this transaction has already changed."""
     refund = 0
     if original:
         if current == 0:

@@ -1,7 +1,7 @@
-"""The interpreter: one instruction at a time.
+"""The interpreter's main loop, which executes one instruction at a time.
 
-Words are moved about, and jumps done, in place, which is most of all code; every other instruction is py-evm's own. The
-stack holds integers only.
+Stack operations and jumps, which make up most code, are handled inline; py-evm implements all other instructions. The
+stack holds only integers.
 """
 
 from collections.abc import Callable
@@ -35,14 +35,14 @@ def _stack_inputs(opcode: int) -> int:
 
 
 _KINDS = _opcode_table(_opcode_kind)
-_STACK_INPUTS = _opcode_table(_stack_inputs)  # how many words must be on the stack
+_STACK_INPUTS = _opcode_table(_stack_inputs)  # required stack height, by opcode
 _STATIC_GAS = _opcode_table(
     lambda opcode: {op.PUSH0: 2, op.POP: 2, op.JUMP: 8, op.JUMPI: 10, op.JUMPDEST: 1}.get(opcode, 3)
 )
 
 
 def run(frame: Any) -> None:
-    """Run a frame to its end; its errors are raised. `gas` is the meter's while words are moved about."""
+    """Run a frame to its end, raising its VM errors. The local `gas` replaces the meter for inline instructions."""
     meter, stack, code = frame._gas_meter, frame._stack.values, frame.msg.code.raw
     destinations, size = frame.msg.code.jump_destinations, len(code)
     gas = meter.gas_remaining
@@ -88,7 +88,7 @@ def run(frame: Any) -> None:
 
 
 def jump(stack: list[int], conditional: bool, destinations: bytes) -> int | None:
-    """JUMP and JUMPI: where to, or None where the condition does not hold."""
+    """Execute JUMP or JUMPI. Return the target, or None if the condition is false."""
     target = stack.pop()
     if conditional and not stack.pop():
         return None
@@ -98,11 +98,11 @@ def jump(stack: list[int], conditional: bool, destinations: bytes) -> int | None
 
 
 def run_py_evm_opcode(frame: Any, opcode: int, next_pc: int, stack: list[Any]) -> None:
-    """One of py-evm's own instructions, which finds the position after it in the code stream."""
+    """Execute one instruction through py-evm, which reads `next_pc` from the frame's code stream."""
     function = frame.opcodes.get(opcode)
     if function is None:
         raise InvalidInstruction(f"invalid opcode: {opcode_name(opcode)}")
     frame.code.program_counter = next_pc
     function(computation=frame)
     if stack and type(stack[-1]) is not int:
-        stack[-1] = int.from_bytes(stack[-1], "big")  # it pushes one word at most, perhaps as bytes
+        stack[-1] = int.from_bytes(stack[-1], "big")  # py-evm pushes at most one word, possibly as bytes

@@ -1,20 +1,20 @@
-"""What whoever runs code is given, and what it gives back: the seam between the rules of transactions and the EVM."""
+"""Input and output of an EVM backend: the interface between transaction processing and the EVM."""
 
 import msgspec
 
 from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.execution.primitives.receipt import Log
 
-# Whose logs show movements of wei, where a caller wants to see them (eth_simulateV1).
+# Address of the synthetic logs that record ether transfers (eth_simulateV1's traceTransfers).
 TRANSFER_ADDRESS = b"\xee" * 20
 TRANSFER_TOPIC = int.from_bytes(keccak256(b"Transfer(address,address,uint256)"), "big")
 
 
 class EvmCall(msgspec.Struct, gc=False):
-    """The call or creation of a transaction whose gas is bought and whose nonce is used. Gas and wei.
+    """The top-level call or creation of a transaction, after its gas is bought and its nonce incremented.
 
-    `to` is the contract, also one that is to be created; then `data` is its initcode. `code_at` is `to`, or the account
-    that it delegates to.
+    For a creation, `to` is the new contract's address and `data` its initcode. `code_address` is `to`, or the account
+    to which `to` delegates. Prices and values are in wei.
     """
 
     gas: int
@@ -28,7 +28,7 @@ class EvmCall(msgspec.Struct, gc=False):
 
 
 class EvmResult(msgspec.Struct, gc=False):
-    """What became of it; the state has what it wrote. `error` is geth's text, None for success."""
+    """The result of an `EvmCall`, whose writes are already in the state. `error` is geth's message, or None."""
 
     gas_left: int
     refund: int = 0
@@ -36,4 +36,4 @@ class EvmResult(msgspec.Struct, gc=False):
     output: bytes = b""
     logs: tuple[Log, ...] = ()
     destroyed: tuple[bytes, ...] = ()
-    """Contracts to remove once the fees are paid."""
+    """Self-destructed contracts, to be removed after the fees are paid."""

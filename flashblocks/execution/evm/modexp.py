@@ -1,6 +1,6 @@
-"""Modular exponentiation for precompile 0x05 (EIP-198, gas of EIP-2565, from Osaka on of EIP-7883).
+"""Modular exponentiation for precompile 0x05 (EIP-198; gas of EIP-2565, and of EIP-7883 since Osaka).
 
-py-evm's answers 0 for an empty base even where the exponent is 0, where the value is 1 mod m; this one does not.
+py-evm's version wrongly returns 0 for an empty base with exponent 0, where the result is 1 mod m.
 """
 
 from flashblocks.execution.evm.modular_power import mod_pow
@@ -11,19 +11,19 @@ HEAD_BYTES = 96
 GAS_MINIMUM = 200
 GAS_DIVISOR = 3
 OSAKA_GAS_MINIMUM = 500
-OSAKA_SMALL_BYTES = 32  # up to this size of base and modulus a multiplication has one price
+OSAKA_SMALL_BYTES = 32  # multiplication has a flat price up to this size of base and modulus
 OSAKA_SMALL_GAS = 16
-OSAKA_LENGTH_BYTES_MAX = 1_024  # EIP-7823, of base, exponent and modulus each
+OSAKA_LENGTH_BYTES_MAX = 1_024  # EIP-7823; applies to each of base, exponent and modulus
 
 
 def modexp_lengths(data: Bytes) -> tuple[int, int, int]:
-    """Lengths in bytes of base, exponent and modulus."""
+    """Return the lengths of base, exponent and modulus, in bytes."""
     head = bytes(data[:HEAD_BYTES]).ljust(HEAD_BYTES, b"\0")
     return int.from_bytes(head[:32], "big"), int.from_bytes(head[32:64], "big"), int.from_bytes(head[64:], "big")
 
 
 def modexp_gas(data: Bytes, osaka: bool = False) -> int:
-    """The price of a call with this input."""
+    """Return the gas cost of a MODEXP call with this input."""
     base_size, exponent_size, modulus_size = modexp_lengths(data)
     start = HEAD_BYTES + base_size
     first = bytes(data[start : start + min(exponent_size, 32)]).ljust(min(exponent_size, 32), b"\0")
@@ -39,7 +39,7 @@ def modexp_gas(data: Bytes, osaka: bool = False) -> int:
 
 
 def modexp(data: Bytes) -> bytes:
-    """base ** exponent mod modulus, as many bytes as the modulus has. Call it only once its gas is paid."""
+    """Return base ** exponent mod modulus, as long as the modulus. Call this only after charging the gas."""
     base_size, exponent_size, modulus_size = modexp_lengths(data)
     if modulus_size == 0:
         return b""
@@ -47,7 +47,7 @@ def modexp(data: Bytes) -> bytes:
     numbers = []
     for size in (base_size, exponent_size, modulus_size):
         piece = data[start : start + size]
-        # Bytes beyond the input are zeros: shifting puts them there without building them first.
+        # Bytes beyond the input count as zeros; shifting appends them without allocating the padding first.
         numbers.append(int.from_bytes(piece, "big") << 8 * (size - len(piece)))
         start += size
     base, exponent, modulus = numbers

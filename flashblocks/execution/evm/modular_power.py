@@ -1,23 +1,23 @@
-"""Powers of big numbers modulo a number: OpenSSL's where this Python is linked with it dynamically, else Python's own.
+"""Modular exponentiation through OpenSSL if Python links it dynamically, else through the built-in `pow`.
 
-Python divides by the modulus after every squaring, ten times slower than Montgomery's way. Precompile 0x05 is priced
-for the latter: 16,000 bytes of exponent over an 8-byte modulus cost 43,000 gas and would take 13 ms.
+`pow` divides by the modulus after every squaring, which is ten times slower than Montgomery multiplication. Precompile
+0x05 is priced for the latter: a 16,000-byte exponent with an 8-byte modulus costs 43,000 gas and would take 13 ms.
 """
 
 import ctypes
 from functools import cache
 from typing import Any
 
-# Below this many bits of exponent times words squared of modulus, a call into OpenSSL costs more than it saves.
+# Below this amount of work (exponent bits × modulus words²), calling OpenSSL costs more than it saves.
 OPENSSL_WORK_MIN = 2_000
 WORD_BITS = 64
-# An odd factor that makes a modulus of one word one of two, for which OpenSSL has a fast way. What comes out modulo the
-# product is right modulo the original.
+# An odd factor that widens a one-word modulus to two words, for which OpenSSL has a fast path. A result modulo the
+# product is also correct modulo the original.
 WIDENING_FACTOR = (1 << WORD_BITS) - 59
 
 
 def mod_pow(base: int, exponent: int, modulus: int) -> int:
-    """base ** exponent mod modulus, for a modulus above zero."""
+    """Return base ** exponent mod modulus. The modulus must be positive."""
     words = (modulus.bit_length() + WORD_BITS - 1) // WORD_BITS
     library = load_libcrypto()
     if library is None or exponent.bit_length() * words * words < OPENSSL_WORK_MIN:
@@ -27,14 +27,14 @@ def mod_pow(base: int, exponent: int, modulus: int) -> int:
     by_odd = _pow_mod_odd(library, base % odd, exponent, odd) if odd > 1 else 0
     if not twos:
         return by_odd
-    # Chinese remainders: x = by_odd (mod odd), x = by_twos (mod 2^twos).
+    # Chinese remainder theorem: x = by_odd (mod odd), x = by_twos (mod 2^twos).
     mask = (1 << twos) - 1
     by_twos = _pow_mod_power_of_two(base & mask, exponent, twos)
     return by_odd + odd * (((by_twos - by_odd) * pow(odd, -1, mask + 1)) & mask)
 
 
 def _pow_mod_power_of_two(base: int, exponent: int, bits: int) -> int:
-    """base ** exponent mod 2^bits. Odd numbers repeat after 2^(bits−2) multiplications; even ones vanish."""
+    """Return base ** exponent mod 2^bits. Powers of an odd base have period 2^(bits−2); an even base reaches 0."""
     if base & 1:
         return pow(base, exponent & ((1 << bits) - 1), 1 << bits)
     return 0 if exponent >= bits else pow(base, exponent, 1 << bits)
@@ -43,7 +43,7 @@ def _pow_mod_power_of_two(base: int, exponent: int, bits: int) -> int:
 def _pow_mod_odd(library: Any, base: int, exponent: int, modulus: int) -> int:
     if modulus.bit_length() <= WORD_BITS:
         wide = modulus * WIDENING_FACTOR
-        # The base must be wide too: it has other representatives.
+        # The base must be wide too, so use a larger representative of its residue class.
         return _openssl_mod_pow(library, base + modulus * (WIDENING_FACTOR - 1), exponent, wide) % modulus
     return _openssl_mod_pow(library, base, exponent, modulus)
 
@@ -56,7 +56,7 @@ def _openssl_mod_pow(library: Any, base: int, exponent: int, modulus: int) -> in
         output = ctypes.create_string_buffer(size)
         done = library.BN_mod_exp(result, *numbers, context) == 1
         if not done or library.BN_bn2binpad(result, output, size) != size:
-            return pow(base, exponent, modulus)  # it was out of memory
+            return pow(base, exponent, modulus)  # OpenSSL ran out of memory
         return int.from_bytes(output.raw, "big")
     finally:
         for number in (*numbers, result):
@@ -71,7 +71,7 @@ def _to_bignum(library: Any, value: int) -> Any:
 
 @cache
 def load_libcrypto() -> Any:
-    """The libcrypto that Python's own hashlib is linked with, or None where it cannot be reached (static builds)."""
+    """Return the libcrypto that hashlib is linked with, or None if it is inaccessible (static builds)."""
     pointer, size = ctypes.c_void_p, ctypes.c_int
     signatures = {
         "BN_CTX_new": (pointer, []),

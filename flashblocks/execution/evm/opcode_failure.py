@@ -1,7 +1,7 @@
-"""What geth says of an instruction that failed: why, and what it costs as far as geth had counted by then.
+"""Reconstruct the error message and gas cost that geth reports in traces for a failed instruction.
 
-Geth counts before it acts: the words on the stack, a constant price, the size of the memory, then the rest. Our frames
-know only that gas ran out, and where; this is asked once for a frame that fails, when somebody looks on.
+Geth checks before it executes: stack height, constant gas, memory size, then dynamic gas. The interpreter's frames know
+only that gas ran out, and where. This code runs once per failing frame, and only while tracing.
 """
 
 from typing import Any, NamedTuple
@@ -13,7 +13,7 @@ from flashblocks.execution.evm import opcodes as op
 from flashblocks.execution.evm.assembler import opcode_name
 
 UINT64_END = 1 << 64
-MEMORY_END_BYTES = 0x1FFFFFFFE0  # where geth's arithmetic ends
+MEMORY_END_BYTES = 0x1FFFFFFFE0  # above this, geth's memory gas calculation overflows
 GAS_COLD_ACCOUNT_SURCHARGE = gas_costs.GAS_COLD_ACCOUNT - gas_costs.GAS_WARM
 INITCODE_SIZE_LIMIT_BYTES = 49_152  # EIP-3860
 OUT_OF_GAS = "out of gas"
@@ -22,7 +22,7 @@ WRITE_PROTECTION_ERROR, REENTRANCY_SENTRY_ERROR = (
     "out of gas: not enough gas for reentrancy sentry",
 )
 
-# What geth calls an instruction's constant price, where it differs from py-evm's.
+# Geth's constant gas for the opcodes where it differs from py-evm's.
 _CONSTANT_GAS = {
     **dict.fromkeys(
         (op.BALANCE, op.EXTCODESIZE, op.EXTCODEHASH, op.EXTCODECOPY, *op.CALL_ARGUMENTS), gas_costs.GAS_WARM
@@ -41,7 +41,7 @@ _STACK_INPUTS = {
     **{op.SWAP1 + number: number + 2 for number in range(16)},
     **{op.LOG0 + number: number + 2 for number in range(5)},
 }
-# Where on the stack, from its top, an instruction's places in memory are: (offset, size).
+# Stack positions, from the top, of the (offset, size) arguments of each memory range that an opcode accesses.
 _MEMORY_RANGE_ARGUMENTS = {
     **dict.fromkeys((op.KECCAK256, op.RETURN, op.REVERT, *range(op.LOG0, op.LOG4 + 1)), ((0, 1),)),
     **dict.fromkeys((op.CALLDATACOPY, op.CODECOPY, op.RETURNDATACOPY), ((0, 2),)),
@@ -52,7 +52,7 @@ _MEMORY_RANGE_ARGUMENTS = {
     op.EXTCODECOPY: ((1, 3),),
 }
 _FIXED_MEMORY_ACCESS_BYTES = {op.MLOAD: 32, op.MSTORE: 32, op.MSTORE8: 1}
-# Gas for each 32 bytes: (where their number is on the stack, price).
+# Opcodes charged per 32-byte word: (stack position of the size argument, gas per word).
 _PER_WORD_GAS = {
     op.KECCAK256: (1, 6),
     **dict.fromkeys((op.CALLDATACOPY, op.CODECOPY, op.RETURNDATACOPY, op.MCOPY), (2, 3)),
@@ -63,7 +63,7 @@ _PER_WORD_GAS = {
 
 
 class PreStepState(NamedTuple):
-    """What there was before the instruction; `words` are the uppermost of the stack, its top last."""
+    """A frame's state before an instruction. `stack_words` holds the topmost words, with the top last."""
 
     gas: int
     stack_height: int
@@ -73,7 +73,7 @@ class PreStepState(NamedTuple):
 
 
 class OpcodeFailure(NamedTuple):
-    """`began` is False when the instruction did nothing at all: then geth shows the error at its step."""
+    """Cost and error of a failed instruction. If it never `started`, geth reports the error on that step."""
 
     cost: int
     text: str
@@ -81,7 +81,7 @@ class OpcodeFailure(NamedTuple):
 
 
 def explain_failure(frame: Any, opcode: int, before: PreStepState, error: VMError) -> OpcodeFailure | None:
-    """Geth's view of a failure; None where cost and error are as the frame has them."""
+    """Return geth's cost and error for a failed instruction, or None if the frame's own values already match."""
     kind, required = type(error).__name__, _STACK_INPUTS.get(opcode, 0)
     definition = frame.opcodes.get(opcode)
     constant = _CONSTANT_GAS.get(opcode, definition.gas_cost if definition else 0)
@@ -133,7 +133,7 @@ def _memory_gas(size: int, end: int) -> int:
 
 
 def _dynamic_gas(frame: Any, opcode: int, before: PreStepState) -> int:
-    """What is neither constant nor for memory."""
+    """Return an instruction's gas other than its constant cost and memory expansion."""
     words, state, contract = before.stack_words, frame.state, frame.msg.storage_address
     if opcode in _PER_WORD_GAS:
         at, price = _PER_WORD_GAS[opcode]
@@ -148,7 +148,7 @@ def _dynamic_gas(frame: Any, opcode: int, before: PreStepState) -> int:
     if opcode == op.SLOAD:
         return gas_costs.GAS_COLD_SLOT if _was_cold(state, before, (contract, words[-1])) else gas_costs.GAS_WARM
     if opcode == op.SSTORE:
-        state.revert(before.undo_length)  # the frame fails in any case: it may try again with more gas
+        state.revert(before.undo_length)  # the frame fails anyway, so it is safe to retry with unlimited gas
         return UINT64_END - gas_costs.sstore(frame, state, contract, UINT64_END, words[-1], words[-2])
     if opcode == op.SELFDESTRUCT:
         beneficiary = _address(words[-1])

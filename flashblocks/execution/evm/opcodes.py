@@ -1,4 +1,4 @@
-"""Opcodes by name, and how many words the calls take."""
+"""Opcode constants, and the number of stack arguments of each call opcode."""
 
 ADD, MUL, SUB, DIV, SDIV, MOD, SMOD, ADDMOD, MULMOD, EXP, SIGNEXTEND = range(0x01, 0x0C)
 LT, GT, SLT, SGT, EQ, ISZERO, AND, OR, XOR, NOT, BYTE, SHL, SHR, SAR, CLZ = range(0x10, 0x1F)

@@ -7,7 +7,7 @@ INPUT_BYTES = 160
 
 
 def p256_verify(data: bytes) -> bool:
-    """Whether `data` = digest, r, s, x, y (32 bytes each) is a valid signature; wrong lengths and points are not."""
+    """Verify `data` = digest, r, s, x, y (32 bytes each). A wrong length or an invalid point gives False."""
     from cryptography.exceptions import InvalidSignature
     from cryptography.hazmat.primitives import hashes
     from cryptography.hazmat.primitives.asymmetric import ec, utils

@@ -1,6 +1,6 @@
-"""The precompiled contracts of each fork: native implementations, OP's additions and limits, py-evm's for the rest.
+"""The precompiles of each fork: native implementations, OP's additions and input limits, py-evm for the rest.
 
-py-evm is imported only for its own frames (`table`) and where a wheel is missing, as that takes a second.
+Importing py-evm takes a second, so it is imported only for the interpreter (`table`) or if a native wheel is missing.
 """
 
 import hashlib
@@ -48,19 +48,19 @@ P256_OSAKA_GAS = 6_900  # EIP-7951
 P256_BYTES = 160
 BLAKE2F_BYTES = 213
 
-# Input limits in bytes; a longer input fails and takes all gas (specs: exec-engine.md of each fork).
+# Input limits in bytes. A longer input fails and consumes all gas (specs: exec-engine.md of each fork).
 GRANITE_LIMITS_BYTES = {BN254_PAIRING: 112_687}
 ISTHMUS_LIMITS_BYTES = {BLS_G1_MSM: 513_760, BLS_G2_MSM: 488_448, BLS_PAIRING: 235_008}
 JOVIAN_LIMITS_BYTES = {BN254_PAIRING: 81_984, BLS_G1_MSM: 288_960, BLS_G2_MSM: 278_784, BLS_PAIRING: 156_672}
 KARST_LIMITS_BYTES = {BN254_PAIRING: 57_600}
 LAGOON_LIMITS_BYTES = {BLS_G1_MSM: 130_720, BLS_G2_MSM: 130_752, BLS_PAIRING: 130_560}
 
-# Nothing can stop a precompile that runs. A call of more gas than this is begun only when there is time for it, at a
-# speed that is a third below what was measured for the slowest input found.
+# A running precompile cannot be interrupted. A call that costs more gas than this starts only if it can finish before
+# the deadline. The assumed speeds are a third below those measured for the slowest known inputs.
 LONG_CALL_GAS = 200_000
 GAS_PER_S = {BLAKE2F: 50e6, BN254_PAIRING: 70e6, BLS_G1_MSM: 60e6, BLS_G2_MSM: 50e6, BLS_PAIRING: 50e6}
-GAS_PER_S_DEFAULT = 100e6  # hashes and copies, at most what memory allows
-# MODEXP by fork: before Osaka and since, when the same work costs more.
+GAS_PER_S_DEFAULT = 100e6  # hashes and copies, which memory size bounds
+# MODEXP speed, keyed by whether Osaka is active; Osaka charges more gas for the same work.
 MODEXP_GAS_PER_S = {False: 15e6, True: 130e6}
 MODEXP_GAS_PER_S_WITHOUT_OPENSSL = {False: 1.5e6, True: 20e6}
 
@@ -69,20 +69,20 @@ FALSE_WORD = bytes(32)
 
 
 def address(number: int) -> bytes:
-    """The address of a precompile."""
+    """Return the 20-byte address of a precompile number."""
     return number.to_bytes(20, "big")
 
 
 class PrecompileError(Exception):
-    """The call fails and takes all its gas."""
+    """The precompile call fails and consumes all its gas."""
 
 
 class PrecompileOutOfGas(PrecompileError):
-    """It cannot be paid, or its input is longer than the fork allows."""
+    """The precompile call lacks gas, or its input exceeds the fork's size limit."""
 
 
 def table(rules: Rules, native: bool = True) -> dict[bytes, Precompile]:
-    """For frames of py-evm's, which this imports; without `native`, its own functions wherever it has one."""
+    """Return the interpreter's precompiles by address; this imports py-evm. With `native=False`, prefer py-evm's."""
     from eth.vm.forks.cancun.computation import CANCUN_PRECOMPILES
     from eth.vm.forks.prague.computation import PRAGUE_PRECOMPILES
 
@@ -105,7 +105,7 @@ def _adapt_to_py_evm(run: Precompile) -> Precompile:
 
 
 def _py_evm_replacements(rules: Rules) -> dict[int, Precompile]:
-    """Where py-evm has none, or is wrong, or may fail."""
+    """Return the precompiles that py-evm lacks, implements incorrectly, or may fail to load."""
     found: dict[int, Precompile] = {MODEXP: run_modexp_osaka if rules.osaka else run_modexp, RIPEMD160: run_ripemd160}
     if rules.fjord:
         found[P256_VERIFY] = run_p256_osaka if rules.osaka else run_p256
@@ -127,14 +127,14 @@ def _with_input_limits(found: dict[int, Precompile], rules: Rules) -> dict[int, 
 
 @cache
 def gas_throughput(osaka: bool) -> dict[bytes, float]:
-    """Gas per second by address, for precompiles that one call can keep busy for long."""
+    """Return the assumed gas per second, by address, of the precompiles in which one call can run for long."""
     found = {address(number): gas_per_s for number, gas_per_s in GAS_PER_S.items()}
     found[address(MODEXP)] = (MODEXP_GAS_PER_S if load_libcrypto() else MODEXP_GAS_PER_S_WITHOUT_OPENSSL)[osaka]
     return found
 
 
 class PrecompileCall:
-    """As much of a frame as a precompile needs: called by who has no frames of py-evm's."""
+    """The minimal py-evm computation interface that a precompile needs, for calls that come from revm."""
 
     def __init__(self, state: BlockState, number: int, gas: int, data: memoryview) -> None:
         self.state, self.number, self.gas_left, self.data = state, number, gas, data
@@ -142,16 +142,16 @@ class PrecompileCall:
 
     @property
     def msg(self) -> "PrecompileCall":
-        """What py-evm asks for its input. No attribute: that would be a circle, which only the collector frees."""
+        """This object, through which py-evm reads the input. A property, because an attribute would be a cycle."""
         return self
 
     @property
     def data_as_bytes(self) -> bytes:
-        """py-evm's name for the input as bytes."""
+        """The call data, under the name that py-evm expects."""
         return bytes(self.data)
 
     def consume_gas(self, amount: int, reason: str = "") -> None:
-        """Charge gas before the work, which is begun only when there is time for it."""
+        """Charge gas before the work, and raise OutOfTime if the work would not finish before the deadline."""
         if amount > self.gas_left:
             raise PrecompileOutOfGas(reason)
         self.gas_left -= amount
@@ -168,7 +168,7 @@ class PrecompileCall:
 
 @cache
 def _host_precompiles(rules: Rules) -> dict[int, Precompile]:
-    """What the engine has not itself."""
+    """Return the precompiles that Python runs for revm, because the WebAssembly module does not contain them."""
     slow = {number: _lazy_py_evm_precompile(number) for number in (BN254_MULTIPLY, BN254_PAIRING, POINT_EVALUATION)}
     if rules.isthmus:
         slow |= {number: _lazy_py_evm_precompile(number) for number in range(BLS_G1_ADD, BLS_MAP_G2 + 1)}
@@ -176,7 +176,7 @@ def _host_precompiles(rules: Rules) -> dict[int, Precompile]:
 
 
 def _lazy_py_evm_precompile(number: int) -> Precompile:
-    """py-evm's own, imported when it is first called."""
+    """Return a wrapper for py-evm's precompile that imports py-evm on the first call."""
 
     def precompile(computation: Any) -> None:
         from eth.exceptions import OutOfGas, VMError
@@ -191,7 +191,10 @@ def _lazy_py_evm_precompile(number: int) -> Precompile:
 
 
 def run_without_frame(state: BlockState, number: int, gas: int, data: memoryview) -> PrecompileCall | None:
-    """Run a precompile of the state's rules on lent memory; None where it fails and takes all gas. Raises OutOfTime."""
+    """Run a precompile on a borrowed view of revm's memory. Return None if it fails and consumes all gas.
+
+    Raises OutOfTime if the call would not finish before the state's deadline.
+    """
     call = PrecompileCall(state, number, gas, data)
     try:
         _host_precompiles(state.environment.rules)[number](call)
@@ -201,7 +204,7 @@ def run_without_frame(state: BlockState, number: int, gas: int, data: memoryview
 
 
 def check_deadline(state: BlockState, precompile: bytes, gas: int) -> None:
-    """Raise OutOfTime where a long call would not be done before the caller's deadline: nothing can stop it."""
+    """Raise OutOfTime if a long precompile call, which cannot be interrupted, would overrun the deadline."""
     if gas <= LONG_CALL_GAS or state.deadline is None or state.clock is None:
         return
     speed = gas_throughput(state.environment.rules.osaka).get(precompile, GAS_PER_S_DEFAULT)
@@ -210,7 +213,7 @@ def check_deadline(state: BlockState, precompile: bytes, gas: int) -> None:
 
 
 def _native_precompiles(rules: Rules) -> dict[int, Precompile]:
-    """What the installed wheels can do faster; else py-evm's own stays."""
+    """Return the precompiles for which an installed native wheel is faster than py-evm."""
     found: dict[int, Precompile] = {ECRECOVER: run_ecrecover, **_bn254()}
     try:
         from flashblocks.execution.evm import bls12_381
@@ -223,7 +226,7 @@ def _native_precompiles(rules: Rules) -> dict[int, Precompile]:
 
 
 def _point_evaluation(curve: Any) -> Precompile:
-    """py-evm's loads the whole trusted setup in every call, a second for 50,000 gas; this one needs a point of it."""
+    """Build the KZG precompile. py-evm's loads the whole trusted setup per call (1 s); this one needs one point."""
     output = FIELD_ELEMENTS_PER_BLOB.to_bytes(32, "big") + curve.ORDER.to_bytes(32, "big")
 
     def point_evaluation(computation: Any) -> None:
@@ -243,7 +246,7 @@ def _point_evaluation(curve: Any) -> Precompile:
 
 @cache
 def bn254_library() -> Any:
-    """The native curve, loaded on first use (0.1 s, 20 MB, which most processes never need); None without the wheel."""
+    """Load the native bn254 module on first use (0.1 s, 20 MB, rarely needed). Return None without the wheel."""
     try:
         from flashblocks.execution.evm import bn254
     except ImportError:
@@ -252,7 +255,7 @@ def bn254_library() -> Any:
 
 
 def warm_up() -> None:
-    """Load now what would otherwise be loaded inside a block."""
+    """Load the native libraries now, so that they are not loaded while a block is executing."""
     bn254_library()
 
 
@@ -332,7 +335,7 @@ def _bls12(curve: Any) -> dict[int, Precompile]:
 
 
 def run_curve_operation(run: Callable[[bytes], Any], data: bytes) -> Any:
-    """Run curve arithmetic; input that is not a point fails the call."""
+    """Run a curve operation, converting the ValueError for an invalid point into PrecompileError."""
     try:
         return run(data)
     except ValueError as error:
@@ -340,19 +343,19 @@ def run_curve_operation(run: Callable[[bytes], Any], data: bytes) -> Any:
 
 
 def padded_input(computation: Any, size: int) -> bytes:
-    """The beginning of the input, zeros where it ends before."""
+    """Return the first `size` bytes of the call's input, padded with zeros."""
     return bytes(computation.msg.data[:size]).ljust(size, b"\0")
 
 
 def run_blake2f(computation: Any) -> None:
-    """BLAKE2F (EIP-152): py-evm's, which finds its wheel itself, but copies the input before it looks at its size."""
+    """Run py-evm's BLAKE2F (EIP-152), which finds its own wheel. Check the size first, as py-evm copies the input."""
     if len(computation.msg.data) != BLAKE2F_BYTES:
         raise PrecompileError("blake2f: input must be 213 bytes")
     _lazy_py_evm_precompile(BLAKE2F)(computation)
 
 
 def with_input_limit(run: Precompile, limit_bytes: int) -> Precompile:
-    """The same precompile, failing for an input above `limit_bytes`."""
+    """Wrap a precompile so that it fails for an input longer than `limit_bytes`."""
 
     def run_limited(computation: Any) -> Any:
         if len(computation.msg.data) > limit_bytes:
@@ -363,7 +366,7 @@ def with_input_limit(run: Precompile, limit_bytes: int) -> Precompile:
 
 
 def run_ecrecover(computation: Any) -> None:
-    """ECRECOVER: the signer's address as a word, nothing where the signature is none."""
+    """Run ECRECOVER: output the signer's address as a word, or nothing for an invalid signature."""
     computation.consume_gas(ECRECOVER_GAS, "ecRecover")
     data = padded_input(computation, 128)
     v, r, s = (int.from_bytes(data[at : at + 32], "big") for at in (32, 64, 96))
@@ -377,14 +380,14 @@ def run_ecrecover(computation: Any) -> None:
 
 
 def run_modexp(computation: Any) -> None:
-    """MODEXP (EIP-198, 2565)."""
+    """Run MODEXP (EIP-198, EIP-2565)."""
     data = computation.msg.data
     computation.consume_gas(modexp_gas(data), "modexp")
     computation._output = modexp(data)
 
 
 def run_modexp_osaka(computation: Any) -> None:
-    """MODEXP since Osaka (EIP-7823, 7883): too long an input fails, whatever else is in it."""
+    """Run MODEXP with Osaka's rules (EIP-7823, EIP-7883): any length above the limit fails the call."""
     data = computation.msg.data
     if max(modexp_lengths(data)) > OSAKA_LENGTH_BYTES_MAX:
         raise PrecompileOutOfGas(f"modexp: a length above {OSAKA_LENGTH_BYTES_MAX} bytes")
@@ -393,7 +396,7 @@ def run_modexp_osaka(computation: Any) -> None:
 
 
 def _ripemd160(data: bytes) -> bytes:
-    """OpenSSL 3 may be built without RIPEMD-160; py-evm brings pycryptodome, which has it."""
+    """Hash with RIPEMD-160. OpenSSL 3 may lack it, so fall back to pycryptodome, a dependency of py-evm."""
     try:
         return hashlib.new("ripemd160", data).digest()
     except ValueError:
@@ -403,19 +406,19 @@ def _ripemd160(data: bytes) -> bytes:
 
 
 def run_ripemd160(computation: Any) -> None:
-    """RIPEMD160, as a word."""
+    """Run RIPEMD160 and output the digest padded to a word."""
     words = (len(computation.msg.data) + 31) // 32
     computation.consume_gas(RIPEMD160_GAS + RIPEMD160_WORD_GAS * words, "ripemd160")
     computation._output = bytes(12) + _ripemd160(computation.msg.data_as_bytes)
 
 
 def run_p256(computation: Any, gas: int = P256_GAS) -> Any:
-    """P256VERIFY (RIP-7212): a word of 1 for a valid signature, nothing for any other input."""
+    """Run P256VERIFY (RIP-7212): output the word 1 for a valid signature, and nothing for any other input."""
     computation.consume_gas(gas, "P256VERIFY")
     if len(computation.msg.data) == P256_BYTES and p256_verify(computation.msg.data_as_bytes):
         computation._output = TRUE_WORD
 
 
 def run_p256_osaka(computation: Any) -> None:
-    """P256VERIFY at Osaka's price (EIP-7951)."""
+    """Run P256VERIFY at Osaka's gas cost (EIP-7951)."""
     run_p256(computation, P256_OSAKA_GAS)

@@ -1,4 +1,4 @@
-"""The calls of a transaction as revm tells them (`engine/src/calls.rs`), passed on to a tracer that hears no more."""
+"""Decode the call trace that revm records (`engine/src/calls.rs`) and replay it to a calls-only tracer."""
 
 from struct import Struct
 from typing import TYPE_CHECKING
@@ -14,7 +14,7 @@ _ENTER_RECORD, _LEAVE_RECORD, _LOG_RECORD = Struct("<B20s20sQ32sI"), Struct("<BQ
 
 
 def replay_call_trace(trace: bytes, tracer: "Tracer") -> None:
-    """As the interpreter's frames would have."""
+    """Invoke the tracer's hooks for each event in `trace`, as the interpreter's frames would."""
     from eth.exceptions import Revert
 
     at, end = 0, len(trace)

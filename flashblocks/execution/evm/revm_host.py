@@ -1,7 +1,7 @@
-"""The code of a transaction on revm: our state goes in as a message and as answers, what was written comes back.
+"""The Python host of revm: encodes a call, serves revm's state queries, and applies the resulting writes.
 
-The crate in `engine/` says what the bytes mean. A machine serves one transaction at a time and is then free for the
-next one; whoever finds none free makes another.
+The Rust crate in `engine/` defines the byte formats. An instance runs one transaction at a time and is then reused; a
+caller that finds no idle instance creates another.
 """
 
 from collections.abc import Callable
@@ -27,10 +27,10 @@ LAST_PRECOMPILE_BEFORE_ISTHMUS, LAST_PRECOMPILE_SINCE_ISTHMUS, P256_VERIFY = (
     0x0A,
     0x11,
     0x100,
-)  # precompiles: the last of Ethereum's, and OP's
-# An instance never gives memory back: one that a hostile transaction blew up is not used again. 64 KiB each.
+)  # last Ethereum precompile; OP's P256VERIFY
+# WebAssembly memory never shrinks, so an instance that grew beyond this many 64 KiB pages is discarded.
 MEMORY_PAGES_MAX = 1_024
-MESSAGE_BUFFER_BYTES = 16_384  # nearly all are shorter; for longer ones there is made room once
+MESSAGE_BUFFER_BYTES = 16_384  # enough for nearly all messages; the buffer grows once for a longer one
 
 ACCOUNT_EXISTS, STORAGE_EMPTY, CREATE_COLLIDES = 1, 2, 4
 STATUS_ABORT = 1
@@ -46,7 +46,7 @@ _SLOT = Struct("x20s32s")
 
 
 class RevmInstance:
-    """An instance of the engine, and what it is told while it runs."""
+    """A WebAssembly instance of revm, with the host callbacks that it invokes during execution."""
 
     def __init__(self, module: Module) -> None:
         callbacks = (
@@ -75,19 +75,22 @@ class RevmInstance:
 
     @property
     def exceeds_memory_limit(self) -> bool:
-        """Whether a transaction has used so much memory that the machine should go."""
+        """Whether a transaction has grown the memory so much that the instance should be discarded."""
         return self._pages > MEMORY_PAGES_MAX
 
     def run(self, state: BlockState, call: EvmCall) -> EvmResult:
-        """Run a call on `state` and write there what it wrote.
+        """Run a call on `state` and apply its writes.
 
-        Raises what reading the state raises, and OutOfTime; then nothing was written.
+        Raises OutOfTime or any error from reading the state; nothing has been written in that case.
         """
         state.last_revm_result = result = self._execute(state, call, 0)
         return apply_result(state, result)
 
     def run_traced(self, state: BlockState, call: EvmCall, tracer: "Tracer") -> EvmResult | None:
-        """The same, telling `tracer` of the calls. None, and nothing written, where there is more to be told."""
+        """Run a call and report its sub-calls to `tracer`.
+
+        Return None, writing nothing, if it needs the interpreter.
+        """
         result = self._execute(state, call, FLAG_TRACE_CALLS)
         at = SIZE_BYTES + _SIZE.unpack_from(result)[0]
         if at == SIZE_BYTES:
@@ -114,7 +117,7 @@ class RevmInstance:
         return result
 
     def fastlz_size(self, data: bytes) -> int:
-        """As `primitives.fastlz.fastlz_size`."""
+        """Return the FastLZ-compressed size of `data`, like `primitives.fastlz.fastlz_size`."""
         return self._fastlz_size(self._engine, self._write(data)) & 0xFFFFFFFF
 
     def _read(self, location: int) -> bytes:
@@ -130,7 +133,7 @@ class RevmInstance:
         return size
 
     def _account_info(self, address: bytes) -> tuple[int, int, bytes, bytes]:
-        """Flags, nonce, balance and code hash as the engine wants them."""
+        """Return an account's flags, nonce, balance and code hash in the form that revm expects."""
         state = self._state
         record = state.record(address)
         if record is None:
@@ -142,10 +145,11 @@ class RevmInstance:
             flags |= CREATE_COLLIDES
         return flags, nonce, balance.to_bytes(32, "big"), code.hash
 
-    # What the engine asks while it runs: the question lies on the desk, the answer is laid over it
+    # Host callbacks. Each reads its request from the exchange buffer and overwrites it with the response. Their names,
+    # without the underscore, are the names of the module's imports.
 
     def _guarded(self, callback: Callable[[], None]) -> Callable[[], None]:
-        """An exception ends the transaction and is raised again when the engine has returned."""
+        """Wrap a callback so that an exception aborts the transaction and is re-raised after revm returns."""
 
         def guarded() -> None:
             try:
@@ -179,7 +183,7 @@ class RevmInstance:
 
     def _precompile(self) -> None:
         number, gas, at, size = _PRECOMPILE_REQUEST.unpack_from(self._memory, self._exchange_buffer + 1)
-        self._check_deadline()  # one instruction for the engine, but perhaps milliseconds
+        self._check_deadline()  # revm counts a precompile as one instruction, but it may take milliseconds
         found = run_without_frame(self._state, number, gas, self._memory[at : at + size])
         if found is None:
             self._memory[self._exchange_buffer : self._exchange_buffer + 2] = b"\0\0"
@@ -235,7 +239,7 @@ def _encode_message(state: BlockState, call: EvmCall, account_info: AccountInfoL
         len(prefetched) + call.is_create,
     )
     accounts = [_PREFETCHED_ACCOUNT.pack(address, *account_info(address)) for address in prefetched]
-    if call.is_create:  # revm counts the nonce up itself
+    if call.is_create:  # revm increments the nonce itself
         flags, nonce, balance, code_hash = account_info(sender)
         accounts.append(_PREFETCHED_ACCOUNT.pack(sender, flags, nonce - 1, balance, code_hash))
     return b"".join((block, head, *accounts, _encode_warm_set(state, prefetched), call.data))
@@ -243,7 +247,7 @@ def _encode_message(state: BlockState, call: EvmCall, account_info: AccountInfoL
 
 @cache
 def _fork_parameters(rules: Rules) -> tuple[int, int]:
-    """Which of Ethereum's forks the rules have, and which precompiles."""
+    """Return the Ethereum fork and the set of precompiles for `rules`, encoded for revm."""
     precompiles = (LAST_PRECOMPILE_SINCE_ISTHMUS if rules.isthmus else LAST_PRECOMPILE_BEFORE_ISTHMUS) | (
         P256_VERIFY if rules.fjord else 0
     )
@@ -251,7 +255,7 @@ def _fork_parameters(rules: Rules) -> tuple[int, int]:
 
 
 def _encode_warm_set(state: BlockState, prefetched: set[bytes]) -> bytes:
-    """Addresses with slots that are warm besides precompiles, fee recipient and those of the call itself."""
+    """Encode the warm addresses and slots other than precompiles, the fee recipient and the call's own accounts."""
     extra = state.warm - state.warm_from_start
     if len(extra) <= len(prefetched) and extra <= prefetched:
         return b"\0\0\0\0"

@@ -1,6 +1,6 @@
-"""What the engine answers to a call: the result, and what it wrote. `engine/src/message.rs` says what the bytes mean.
+"""Decode revm's result of a call and apply its state writes. `engine/src/message.rs` defines the format.
 
-The bytes stand for the call: whoever has them from elsewhere gets the same without running it.
+The encoded result describes the call completely, so a node that receives it can apply it without running the code.
 """
 
 from struct import Struct
@@ -21,7 +21,7 @@ _SLOT = Struct("32s32s")
 _TOPICS = tuple(Struct("32s" * count) for count in range(5))
 _number = int.from_bytes
 
-# How the call ended, in geth's words.
+# Status codes of a call, and geth's error message for each.
 _UNKNOWN_OPCODE = 10
 _ERRORS = (
     None,
@@ -38,19 +38,22 @@ _ERRORS = (
 
 
 def _trace_size_bytes(result: bytes) -> int:
-    """Before the result stands what a tracer was told."""
+    """Return the size of the call trace that precedes the result."""
     return SIZE_BYTES + int(_SIZE.unpack_from(result)[0])
 
 
 def memory_pages(result: bytes) -> int:
-    """How much memory the engine had in the end, in pages of 64 KiB."""
+    """Return the size of revm's memory after the call, in 64 KiB pages."""
     return int(_RESULT.unpack_from(result, _trace_size_bytes(result))[4])
 
 
 def apply_result(
     state: BlockState, result: bytes, at: int = SIZE_BYTES, *, ran_on_this_state: bool = True
 ) -> EvmResult:
-    """Read the result and write what it says; where it is not `is_fresh`, the call ran on another copy of `state`."""
+    """Decode the result at offset `at` and apply its writes to `state`.
+
+    Pass `ran_on_this_state=False` if the call was executed on another copy of the state.
+    """
     status, opcode, gas_left, refund, _, size = _RESULT.unpack_from(result, at)
     at += _RESULT.size + size
     output = result[at - size : at]
@@ -69,7 +72,7 @@ def apply_result(
 
 
 def _apply_account_writes(state: BlockState, result: bytes, at: int, ran_on_this_state: bool) -> tuple[bytes, ...]:
-    """Write the accounts that were written; gives those to destroy."""
+    """Apply the account writes of a result, and return the addresses that self-destructed."""
     (count,) = _SIZE.unpack_from(result, at)
     at += 4
     destroyed: tuple[bytes, ...] = ()
@@ -90,7 +93,7 @@ def _apply_account_writes(state: BlockState, result: bytes, at: int, ran_on_this
         if slots:
             end = at + 64 * slots
             words = _decode_slots(result[at:end])
-            if not ran_on_this_state:  # what can be taken back has been read
+            if not ran_on_this_state:  # read the old values first, which the undo log needs
                 for slot, _ in words:
                     state.get_storage(address, slot)
             state.write_slots(address, words)

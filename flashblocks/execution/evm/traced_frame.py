@@ -1,7 +1,7 @@
-"""Frames that are watched: one instruction at a time, each told to a tracer before and after it has run.
+"""Interpreter frames that report each instruction to a tracer, before and after it executes.
 
-Whoever wants to watch gives its state these classes (`BlockState.frames`); nobody else's frames know of it. The order
-and the moments are those of geth's hooks, so that what is made of them comes out as geth's.
+Tracing is enabled per state by setting `BlockState.frame_classes`, so other frames are unaffected. The hooks fire in
+the same order and at the same points as geth's, so the resulting traces match geth's.
 """
 
 from typing import Any
@@ -19,50 +19,50 @@ from flashblocks.execution.state.block_state import BlockState
 
 
 class Tracer:
-    """Whom a transaction is told to while it runs. This one listens to nothing; others take up what they need.
+    """Base class of tracers, which receive events while a transaction executes. Every hook is a no-op here.
 
     `kind` is the opcode of a call or creation; the transaction itself is a CALL or a CREATE.
     """
 
     traces_calls_only = False
-    """Not instructions: then revm may run the transaction."""
+    """Whether the tracer needs no per-instruction events, which allows revm to run the transaction."""
 
     def on_tx_start(self, state: BlockState, tx: Transaction) -> None:
-        """The transaction is about to run on `state`."""
+        """Handle the start of the transaction, before it runs on `state`."""
 
     def on_enter(self, kind: int, sender: bytes, to: bytes, data: bytes, gas: int, value: int | None) -> None:
-        """A call begins, or what would be one if something ran there."""
+        """Handle the start of a call or creation, even if the target has no code."""
 
     def on_exit(self, gas_used: int, output: bytes, error: VMError | None) -> None:
-        """The call entered last ends."""
+        """Handle the end of the most recently entered call."""
 
     def on_step(self, frame: "TracedFrame", pc: int, opcode: int) -> None:
-        """An instruction is about to run."""
+        """Handle an instruction that is about to execute."""
 
     def on_step_end(self, frame: "TracedFrame", opcode: int, cost: int, failure: OpcodeFailure | None) -> None:
-        """It has run, its calls included, or failed. `cost` has the gas that it handed on, not what came back."""
+        """Handle a finished or failed instruction, after its sub-calls. `cost` includes all gas passed to them."""
 
     def on_log(self, address: bytes, topics: tuple[int, ...], data: bytes) -> None:
-        """A contract has written a log."""
+        """Handle a log that a contract emitted."""
 
     def on_tx_end(self, gas_used: int, success: bool) -> None:
-        """The transaction is done, its fees included."""
+        """Handle the end of the transaction, after its fees are paid."""
 
     def result(self) -> Any:
-        """What the caller is told: JSON."""
+        """Return the trace as a JSON-serializable value."""
         return {}
 
 
 class TracedFrame(Frame):
-    """A frame that tells the tracer of its state what it does."""
+    """A frame that reports its execution to the tracer of its state."""
 
     tracer: Tracer
     opcode = op.CALL
     callee = b""
     child_gas: tuple[int, int] | None = None
-    """Of the call that the present instruction made: the gas it got, and what it left."""
+    """(gas given, gas left) of the call that the current instruction made."""
     last_gas_charge = 0
-    """What py-evm's own instructions charged last."""
+    """The amount that a py-evm opcode charged most recently."""
 
     def __init__(self, state: BlockState, message: Message, context: TransactionContext) -> None:
         super().__init__(state, message, context)
@@ -72,7 +72,7 @@ class TracedFrame(Frame):
     def apply_message(
         cls, state: BlockState, message: Message, context: TransactionContext, parent_computation: Any = None
     ) -> "Frame":
-        """As the frames that nobody watches; a creation is told where it is wholly done."""
+        """Apply a message and trace the call. Creations are traced by `apply_create_message` instead."""
         if message.is_create:
             return super().apply_message(state, message, context, parent_computation)
         kind, sender, to = op.CALL, message.sender, message.to
@@ -90,7 +90,7 @@ class TracedFrame(Frame):
     def apply_create_message(
         cls, state: BlockState, message: Message, context: TransactionContext, parent_computation: Any = None
     ) -> "Frame":
-        """As the frames that nobody watches."""
+        """Apply a creation and trace it."""
         kind = op.CREATE if parent_computation is None else parent_computation.opcode
         if len(message.code.raw) <= evm.INITCODE_SIZE_LIMIT_BYTES:
             state.tracer.on_enter(
@@ -102,11 +102,11 @@ class TracedFrame(Frame):
 
     @property
     def stack_words(self) -> list[int]:
-        """The stack, its top last; while code runs here it holds integers only."""
+        """The stack, with its top last. It holds only integers while this frame runs."""
         return self._stack.values  # type: ignore[return-value]
 
     def consume_gas(self, amount: int, reason: str = "") -> None:
-        """As every frame; what a creation would have got is seen nowhere else when it does not begin."""
+        """Charge gas and record the amount, which is the only record of the gas given to an aborted creation."""
         self.last_gas_charge = amount
         self._gas_meter.consume_gas(amount, reason)
 
@@ -164,7 +164,7 @@ class TracedFrame(Frame):
             self._trace_aborted_create(opcode, *arguments)
 
     def _trace_aborted_create(self, opcode: int, size: int, at: int, value: int) -> None:
-        """Tell of a creation that ended before it began."""
+        """Trace a creation that failed before its initcode started."""
         gas, contract = self._gas_meter.gas_remaining, self.msg.storage_address
         error: VMError
         if self.state.get_balance(contract) < value:
@@ -189,7 +189,7 @@ def _trace_exit(parent: Any, child: Frame) -> Frame:
 def _traced_call(
     frame: TracedFrame, gas: int, kind: int, requested: int, target: int, value: int, *memory_ranges: int
 ) -> tuple[int, int]:
-    """`evm.frame.call`, which makes no frame where nothing runs: that is told here."""
+    """Run `evm.frame.call`, and trace the calls for which it creates no frame because no code runs."""
     frame.callee = (target & ((1 << 160) - 1)).to_bytes(20, "big")
     success, left = evm.call(frame, gas, kind, requested, target, value, *memory_ranges)
     if frame.child_gas is None:

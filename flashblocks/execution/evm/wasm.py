@@ -1,8 +1,8 @@
-"""WebAssembly by the wheel `wasmtime`: a compiled module, and instances that are called with next to nothing between.
+"""A low-overhead wrapper of `wasmtime`: compiled modules, instances, and calls into them.
 
-The wheel's own calls check and convert every value, 65 µs each time. Its ctypes layer (`wasmtime._ffi`) takes 4; what
-is used of it is named here alone. The interpreter's lock is held throughout, as by any Python code: a thread that let
-go of it at every call would wait for its turn at every answer. Others have theirs when the module asks something.
+wasmtime's public calls validate and convert every value, which takes 65 µs per call. Its ctypes layer (`wasmtime._ffi`)
+takes 4 µs, and only this module uses it. The GIL is held throughout, because a thread that released it on every call
+would wait to reacquire it in every callback. Other threads run during the callbacks.
 """
 
 import ctypes
@@ -22,38 +22,41 @@ VERSION = version("wasmtime")
 MEMORY_END_BYTES = 1 << 32
 ARGUMENTS_MAX = 2
 
-_library: Any = ctypes.PyDLL(ffi.dll._name, handle=ffi.dll._handle)  # the same functions, called with the lock held
+_library: Any = ctypes.PyDLL(ffi.dll._name, handle=ffi.dll._handle)  # the same library, called with the GIL held
 _call = _library.wasmtime_func_call_unchecked
-_call.restype = ctypes.c_void_p  # without `argtypes`, which converts at each call: arguments have their C types
+_call.restype = ctypes.c_void_p  # no `argtypes`, which would convert on every call; callers pass C types
 _new_function = _library.wasmtime_func_new_unchecked
 _new_function.argtypes = [ctypes.c_void_p] * 6
 _new_function.restype = None
-_Import = ctypes.PYFUNCTYPE(ctypes.c_size_t)  # it is called with four arguments, which would be converted for nothing
+_Import = ctypes.PYFUNCTYPE(ctypes.c_size_t)  # wasmtime passes four arguments, omitted here to avoid converting them
 
 
 class Module:
-    """Machine code of one module, for as many instances as are wanted."""
+    """A compiled WebAssembly module, from which any number of instances can be created."""
 
     def __init__(self, engine: wasmtime.Engine, module: wasmtime.Module) -> None:
         self.engine, self.module = engine, module
 
     @staticmethod
     def compile(raw: bytes) -> "Module":
-        """Compile WebAssembly, on one thread: processes may be forked off later."""
+        """Compile WebAssembly on a single thread, because the process may fork later."""
         engine = _engine()
         return Module(engine, wasmtime.Module(engine, raw))
 
     @staticmethod
     def load(path: str) -> "Module":
-        """Map a file of what `machine_code` gave, which all processes then share.
+        """Memory-map a file written from `machine_code`, so that all processes share its pages.
 
-        It is run as it is: it must be this user's own. Raises WasmtimeError for that of another version or processor.
+        The file is executed without validation, so it must belong to the current user.
+
+        Raises:
+            WasmtimeError: If the file was compiled for another wasmtime version or processor.
         """
         engine = _engine()
         return Module(engine, wasmtime.Module.deserialize_file(engine, path))
 
     def machine_code(self) -> bytes:
-        """For `load`."""
+        """Serialize the compiled code for `load`."""
         return bytes(self.module.serialize())
 
 
@@ -66,9 +69,10 @@ def _engine() -> wasmtime.Engine:
 
 
 class Instance:
-    """One instance with its memory, which live as long as this object does.
+    """A module instance and its linear memory, which stay valid as long as this object lives.
 
-    `imports` are functions without arguments; they must not raise. Raises MemoryError where there is no room for it.
+    `imports` are functions without arguments that must not raise. Raises MemoryError if the instance cannot be
+    allocated.
     """
 
     def __init__(self, module: Module, imports: Mapping[str, Callable[[], None]]) -> None:
@@ -85,7 +89,7 @@ class Instance:
         memory = self._exports["memory"]
         assert isinstance(memory, wasmtime.Memory)
         base = ctypes.addressof(memory.data_ptr(self._store).contents)
-        # All that it may ever grow to: it does not move, and nobody reads where nothing is yet.
+        # Map the maximum size: the memory never moves, and callers do not read beyond its current size.
         self.memory = memoryview((ctypes.c_ubyte * MEMORY_END_BYTES).from_address(base)).cast("B")
 
     def _create_import(self, kind: Any, run: Callable[[], None]) -> wasmtime.Func:
@@ -101,10 +105,10 @@ class Instance:
         return wasmtime.Func._from_raw(function)
 
     def function(self, name: str) -> Callable[..., int]:
-        """An export that takes two whole numbers at most and gives one; raises Trapped."""
+        """Return an exported function that takes up to two integers and returns one. Calling it may raise WasmTrap."""
         export = self._exports[name]
         assert isinstance(export, wasmtime.Func)
-        raw = (ctypes.c_uint64 * (2 * ARGUMENTS_MAX))()  # 16 bytes for a value
+        raw = (ctypes.c_uint64 * (2 * ARGUMENTS_MAX))()  # 16 bytes per value
         trap, count = ctypes.c_void_p(), ctypes.c_size_t(ARGUMENTS_MAX)
         context, function, values, trapped = (
             self._context,

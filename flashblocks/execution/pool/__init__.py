@@ -1,1 +1,1 @@
-"""Transactions that wait for a block."""
+"""The transaction pool: validation, ordering, eviction and load shedding."""

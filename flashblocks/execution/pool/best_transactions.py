@@ -1,4 +1,4 @@
-"""Waiting transactions in the order in which they pay, each sender's by nonce."""
+"""Iterate over pooled transactions by effective tip, keeping each sender's in nonce order."""
 
 from collections.abc import Callable, Iterator
 from heapq import heapify, heappop, heappush
@@ -9,27 +9,27 @@ from flashblocks.execution.primitives.transaction import Transaction
 
 
 class PooledTransaction(msgspec.Struct, frozen=True):
-    """A transaction in the pool. `order` numbers arrivals: who came first goes first at the same price."""
+    """A transaction in the pool. `arrival_index` breaks ties: at equal tips, the earlier arrival goes first."""
 
     tx: Transaction
-    cost: int  # wei, at most, when it came
-    arrived_at_s: float  # seconds
+    cost: int  # maximum cost in wei, computed on arrival
+    arrived_at_s: float
     arrival_index: int
     authorities: tuple[bytes, ...] = ()  # accounts whose code it sets (EIP-7702)
 
 
-SenderQueue = dict[int, PooledTransaction]  # one sender's, by nonce
+SenderQueue = dict[int, PooledTransaction]  # one sender's transactions, by nonce
 
 
 class BestTransactions:
-    """An iterator over a pool in the order of effective tips; tell it what did not work and it passes over the rest."""
+    """An iterator over a pool by descending effective tip. `invalidate` skips a sender's remaining transactions."""
 
     def __init__(self, queues: dict[bytes, SenderQueue], base_fee: int, nonce_of: Callable[[bytes], int]) -> None:
         self._queues = queues
         self._base_fee = base_fee
         self._heap: list[tuple[int, int, PooledTransaction]] = []
         self._nonce_of = nonce_of
-        self._nonce_checked: set[bytes] = set()  # senders whose entry in the heap is known to have the right nonce
+        self._nonce_checked: set[bytes] = set()  # senders whose heap entry is known to have the next nonce
         for queue in queues.values():
             pooled = queue[min(queue)]
             if (tip := effective_tip(pooled.tx, base_fee)) >= 0:
@@ -42,7 +42,7 @@ class BestTransactions:
         return self
 
     def __next__(self) -> Transaction:
-        """The next transaction; the one before it counts as included unless its sender was invalidated."""
+        """Return the next transaction. The previous one counts as included unless its sender was invalidated."""
         last, self._last = self._last, None
         if last is not None:
             self._push(last.tx.sender, last.tx.nonce + 1)
@@ -68,10 +68,10 @@ class BestTransactions:
             heappush(self._heap, (-tip, pooled.arrival_index, pooled))
 
     def invalidate(self, sender: bytes) -> None:
-        """A transaction of this sender was not included: leave out everything of the sender that comes after it."""
+        """Skip the sender's remaining transactions, because one of its transactions was not included."""
         self._invalid_senders.add(sender)
 
 
 def effective_tip(tx: Transaction, base_fee: int) -> int:
-    """What the fee recipient earns per unit of gas, in wei; negative when the transaction cannot pay the base fee."""
+    """Return the fee recipient's earnings per gas, in wei; negative if the fee cap is below the base fee."""
     return min(tx.max_priority_fee_per_gas, tx.max_fee_per_gas - base_fee)

@@ -1,56 +1,56 @@
-"""When more comes than the chain takes, the rest is refused at the door, so that what was taken in is not late.
+"""Load shedding: reject transactions that exceed the chain's throughput, so that accepted ones are not delayed.
 
-The naive way, a bound on how many may wait, knows no machine: what one clears in a moment keeps another busy for a
-minute. Here those who get through tell how long it takes: at an ingress the transactions that a flashblock shows, at an
-rpc-node those that an ingress has answered. Where that is long and stays so, only as many come in as get through, until
-nobody has to be refused any more. A moment without any, as when a leader dies, is no overload.
+A fixed queue limit cannot suit every machine: a backlog that one clears in a moment takes another a minute. The shedder
+instead measures the wait of completed transactions: at an ingress those that appear in a flashblock, at an rpc-node
+those to which an ingress has responded. If the wait stays long, admissions are limited to the completion rate until no
+more rejections are needed. A brief period without completions, as during a failover, is not overload.
 
-A refused transaction keeps its sender's later ones from running. So a few senders are refused, for a while, and the
-others not at all: room may be overdrawn a little, and who was refused once comes in when there is some again.
+A rejected transaction blocks its sender's later nonces, so it is better to reject a few senders for a while and the
+others not at all. The token bucket may therefore be overdrawn slightly, but a sender that was rejected is admitted
+again only when the balance is positive.
 """
 
 from collections import deque
 from collections.abc import Sequence
 
 BACKLOG_S_MAX = 0.8
-"""With as many as wait now."""
+"""The longest acceptable time to clear the current backlog at the measured completion rate."""
 TARGET_WAIT_S = 0.4
-"""What waiting is brought down to, and held at. Who pays little may wait longer: only where everybody waits for so long
-is it too much."""
+"""The wait that shedding aims for. It is compared with the shortest wait, as low-tip transactions may wait longer."""
 SHED_AFTER_S = 1.0
-RECOVER_AFTER_S = 2.0  # without a refusal: everybody is taken in again
+RECOVER_AFTER_S = 2.0  # shedding stops after this long without a rejection
 BURST_TRANSACTIONS_MAX = 1_024
-"""So many may wait in any case, a whole batch of calls: they come once, and are soon over."""
+"""A backlog up to this size, such as one full JSON-RPC batch, does not trigger shedding immediately."""
 ADMISSION_RATIO_MAX = 1.3
-"""How many come in for each one that gets through: the fewer, the longer it has waited."""
+"""The most admissions per completed transaction. The ratio falls as the wait grows."""
 OVERDRAFT_S = 0.2
-"""Room may be overdrawn by what gets through in this time, and as much of it is kept."""
+"""The token bucket may be overdrawn by this many seconds of throughput, and saves up at most as much."""
 ADMITTED_PER_S_MIN = 30.0
-"""So many come in anyhow: where few get through because few came in, it becomes more again."""
+"""The minimum admission rate, so that throughput recovers when it is low only because little was admitted."""
 NEW_SENDER_RESERVE = 16.0
-"""Room for those who have nothing waiting yet: one sender's flood keeps nobody else out."""
+"""Extra tokens for senders with nothing queued, so that one sender's flood cannot block the others."""
 MEASUREMENT_AGE_S_MAX = 5.0
-"""After so long without anybody who got through, nothing is known of waiting."""
+"""After this long without a completed transaction the wait is unknown, and shedding is suspended."""
 RATE_WINDOW_S = 1.0
 REJECTED_SENDERS_MAX = 10_000
-REJECTION_TTL_S = 10.0  # what is sent again may take another way
+REJECTION_TTL_S = 10.0  # a resent transaction may arrive through another node
 BUSY_MESSAGE = "the chain is busy: more comes than it takes; try again"
 
 
 class LoadShedder:
-    """Whether there is room for one more. Times in seconds of one clock."""
+    """A token bucket that limits admissions to the measured throughput under overload. Times are in seconds."""
 
     def __init__(self) -> None:
-        self._completions: deque[tuple[float, int]] = deque()  # when, and how many
+        self._completions: deque[tuple[float, int]] = deque()  # (time, number of transactions)
         self._late_since_s: float | None = None
         self._last_rejection_s = float("-inf")
         self._shedding = False
         self._tokens, self._last_refill_s, self._overdraft = 0.0, 0.0, 0.0
-        self._rejected_nonces: dict[bytes, int] = {}  # sender → the nonce that it has to send again
+        self._rejected_nonces: dict[bytes, int] = {}  # sender → lowest rejected nonce, which it must resend
         self._rejections_reset_s = float("-inf")
 
     def record_completed(self, now: float, waited_s: Sequence[float], waiting: int) -> None:
-        """Transactions got through that came so long ago; so many others wait."""
+        """Record the waits of transactions that just completed; `waiting` is the number still queued."""
         if not waited_s:
             return
         shortest_wait_s, count = min(waited_s), len(waited_s)
@@ -73,14 +73,14 @@ class LoadShedder:
         self._tokens = min(self._tokens, self._overdraft) + earned_tokens
 
     def is_shedding(self, now: float) -> bool:
-        """Whether there is too much to take everybody in."""
+        """Return whether admissions are currently limited."""
         return self._shedding and now < self._completions[-1][0] + MEASUREMENT_AGE_S_MAX
 
     def try_admit(self, now: float, sender: bytes, nonce: int, highest_nonce: int | None) -> bool:
-        """Whether one more may come in now; it counts as having done so.
+        """Return whether a transaction is admitted, and consume a token if it is.
 
-        `highest_nonce` is that of the sender's transactions that wait. One that they wait for is always let in, and one
-        that would only wait for another, which was refused, is not.
+        `highest_nonce` is the highest nonce among the sender's queued transactions, or None. A transaction that queued
+        ones depend on is always admitted. One that would only wait behind a rejected nonce is not.
         """
         if not self.is_shedding(now):
             return True

@@ -1,7 +1,7 @@
-"""The transaction pool: what clients sent and no block holds yet, ready in the order in which it pays.
+"""The transaction pool: submitted transactions that no block includes yet, served in order of their tips.
 
-One queue by nonce per sender. Nothing is executed here: a transaction that cannot run is found by the builder, which
-then passes over its sender. All bounds are in `PoolLimits`; a full pool gives up what pays least.
+Each sender has one queue, ordered by nonce. The pool executes nothing: the builder discovers a transaction that cannot
+run, and skips its sender. All limits are in `PoolLimits`, and a full pool evicts the transactions that pay least.
 """
 
 from collections import Counter
@@ -30,11 +30,11 @@ DROP_REASONS_MAX = 4_096
 OVERRUNS_TRACKED_MAX = 1_024
 BACKOFF_DOUBLINGS_MAX = 6
 LONG_RUNNING_GAS_MIN = 4_000_000
-"""What may use this much may need longer than a flashblock has; what may not is hardly ever stopped but by bad luck."""
+"""From this gas limit on, a transaction may outlast a flashblock. A smaller one overruns only by bad luck."""
 
 
 class PoolLimits(msgspec.Struct, frozen=True, kw_only=True):
-    """The bounds of a pool."""
+    """Capacity and price limits of a transaction pool."""
 
     transactions_max: int = 20_000
     transactions_per_sender_max: int = 1_024
@@ -43,11 +43,11 @@ class PoolLimits(msgspec.Struct, frozen=True, kw_only=True):
     transaction_size_bytes_max: int = TRANSACTION_SIZE_BYTES_MAX
     replacement_bump_percent: int = 10
     tip_wei_min: int = 0
-    waiting_s_max: float = 3 * 3600.0  # for a transaction behind a nonce that never comes
+    waiting_s_max: float = 3 * 3600.0  # lifetime of a transaction behind a nonce gap
 
 
 class PoolCounts(msgspec.Struct, frozen=True):
-    """How much is in the pool: executable transactions, and those behind a nonce gap."""
+    """Pool size: `pending` transactions are executable, and `queued` ones are behind a nonce gap."""
 
     pending: int
     queued: int
@@ -55,33 +55,33 @@ class PoolCounts(msgspec.Struct, frozen=True):
 
 
 class TransactionPool:
-    """The pool of one execution client. `revision` grows with every change that can matter to a builder."""
+    """The pool of one execution client. `revision` increases with every change that can affect a builder."""
 
     def __init__(self, spec: ChainSpec, head: PoolHead, limits: PoolLimits | None = None) -> None:
         self.head = head
         self.limits = limits or PoolLimits()
         self.revision = 0
         self.pending_state: Callable[[], WorldState | None] = lambda: None
-        """The state after the flashblocks on top of the head, where somebody follows them."""
+        """Returns the state after the flashblocks on top of the head, or None if none are being followed."""
         self.operator_dropped: set[bytes] = set()
-        """What was dropped for the operator since the head moved: a block that grows leaves it out again."""
+        """Hashes that the operator dropped since the last new head. The builder removes them from the open block."""
         self.on_dropped: Callable[[bytes, str], None] = lambda tx_hash, reason: None
-        """Hears of what can never be included, and what whoever sends it again is answered."""
-        self._drop_reasons: dict[bytes, str] = {}  # the answer, by hash
+        """Called with the hash and rejection message of each transaction that can never be included."""
+        self._drop_reasons: dict[bytes, str] = {}  # rejection message by hash
         self._long_run_backoff: dict[
             bytes, tuple[int, int]
-        ] = {}  # how often it had its time, and after how many heads again
-        self._overruns: dict[bytes, bool] = {}  # stopped for lack of time, and whether it is known to need more
+        ] = {}  # hash → (long runs so far, head count of the next allowed one)
+        self._overruns: dict[bytes, bool] = {}  # timed-out transactions: hash → known to be long-running
         self._spec = spec
         self._by_hash: dict[bytes, PooledTransaction] = {}
         self._queues: dict[bytes, SenderQueue] = {}
-        self._costs: dict[bytes, int] = {}  # by sender, as the next
+        self._costs: dict[bytes, int] = {}  # totals per sender, as is `_sizes`
         self._sizes: dict[bytes, int] = {}
-        self._authorities: Counter[bytes] = Counter()  # how many transactions here set an account's code
+        self._authorities: Counter[bytes] = Counter()  # number of pooled EIP-7702 authorizations per account
         self._size_bytes = 0
         self._next_arrival_index = 0
         self._heads_seen = 0
-        self._eviction_heap: list[tuple[int, int, int, bytes]] | None = None  # made when first full; see `_note_tail`
+        self._eviction_heap: list[tuple[int, int, int, bytes]] | None = None  # built when the pool first fills
 
     def __len__(self) -> int:
         return len(self._by_hash)
@@ -90,28 +90,28 @@ class TransactionPool:
         return tx_hash in self._by_hash
 
     def get(self, tx_hash: bytes) -> Transaction | None:
-        """The transaction, or None."""
+        """Return the transaction with this hash, or None."""
         pooled = self._by_hash.get(tx_hash)
         return pooled.tx if pooled else None
 
     def transactions(self) -> Iterator[Transaction]:
-        """Everything, in no particular order."""
+        """Iterate over all pooled transactions, in no particular order."""
         return (pooled.tx for pooled in self._by_hash.values())
 
     def queue(self, sender: bytes) -> list[Transaction]:
-        """One sender's transactions by nonce."""
+        """Return one sender's transactions in nonce order."""
         queue = self._queues.get(sender, {})
         return [queue[nonce].tx for nonce in sorted(queue)]
 
     def next_nonce(self, sender: bytes, from_nonce: int) -> int:
-        """The first nonce at or after `from_nonce` that the pool does not hold: the account's pending nonce."""
+        """Return the account's pending nonce: the first one from `from_nonce` on that is not in the pool."""
         queue = self._queues.get(sender, {})
         while from_nonce in queue:
             from_nonce += 1
         return from_nonce
 
     def counts(self) -> PoolCounts:
-        """Count what is executable at the head, and what waits for a missing nonce."""
+        """Count the transactions that are executable at the head, and those behind a nonce gap."""
         pending = 0
         for sender, queue in self._queues.items():
             nonce = self.head.state.nonce(sender)
@@ -119,9 +119,12 @@ class TransactionPool:
         return PoolCounts(pending, len(self._by_hash) - pending, self._size_bytes)
 
     def add(self, tx: Transaction, now: float) -> None:
-        """Take a transaction in; raises InvalidTransaction with geth's words and changes nothing.
+        """Validate a transaction and add it to the pool.
 
-        Recovers the sender if nobody has: do that elsewhere first where time matters.
+        This recovers the sender if necessary; latency-sensitive callers should recover it beforehand.
+
+        Raises:
+            InvalidTransaction: With geth's error message. The pool is unchanged.
         """
         limits = self.limits
         self.reject_known(tx.hash)
@@ -154,18 +157,19 @@ class TransactionPool:
         self.operator_dropped.discard(tx.hash)
 
     def best(self, base_fee: int, nonce_of: Callable[[bytes], int]) -> BestTransactions:
-        """What pays most first, at `base_fee` (wei), each sender's by nonce from `nonce_of(sender)` on.
+        """Iterate by descending tip at `base_fee` (wei), each sender's transactions from `nonce_of(sender)` on.
 
-        A picture of this moment: what arrives while it is read is in the next one. Nonces are asked for only of
-        senders that come up, so a sender whose first transaction is already in the block comes up at that one's tip.
+        The iterator is a snapshot; transactions that arrive meanwhile appear in the next one. `nonce_of` is called only
+        when a sender comes up, so a sender whose first transaction is already in the block is ranked by that
+        transaction's tip.
         """
         return BestTransactions(self._queues, base_fee, nonce_of)
 
     def set_head(self, head: PoolHead, now: float, senders: Iterable[bytes] = ()) -> list[Transaction]:
-        """Move to a new head; drops and returns what can never be included there any more.
+        """Move to a new head, and drop and return the transactions that can no longer be included.
 
-        `senders` are those whose nonces the new blocks have raised; others go stale rarely (a call took their money,
-        a reorg), the builder passes over them, and a sweep over all finds them now and then.
+        `senders` are the accounts whose nonces the new blocks raised. Other senders' transactions rarely become stale
+        (a call drained the balance, or a reorg); the builder skips those, and a periodic sweep drops them.
         """
         dropped = self._drop_invalid_after_fork(head) if head.rules != self.head.rules else []
         self.head = head
@@ -179,7 +183,7 @@ class TransactionPool:
         return dropped
 
     def reinject(self, transactions: Iterable[Transaction], now: float) -> list[Transaction]:
-        """Take back what a reorg removed from the chain; returns those that were taken."""
+        """Re-add transactions that a reorg removed from the chain, and return those that were accepted."""
         accepted = []
         for tx in transactions:
             if not tx.is_signed:
@@ -187,12 +191,12 @@ class TransactionPool:
             try:
                 self.add(tx, now)
             except InvalidTransaction:
-                continue  # the new branch holds it, or made it impossible
+                continue  # the new branch includes it or has made it invalid
             accepted.append(tx)
         return accepted
 
     def remove(self, tx_hash: bytes) -> Transaction | None:
-        """Drop one transaction, whatever it pays; None when it was not there."""
+        """Remove one transaction and return it, or return None if it is not in the pool."""
         pooled = self._by_hash.get(tx_hash)
         if pooled is None:
             return None
@@ -200,13 +204,13 @@ class TransactionPool:
         return pooled.tx
 
     def drop_by_operator(self, hashes: Iterable[bytes]) -> list[Transaction]:
-        """Drop these because the operator wants them gone; returns those that were there."""
+        """Drop transactions at the operator's request, and return those that were in the pool."""
         dropped = [tx for tx_hash in hashes if (tx := self.remove(tx_hash)) is not None]
         self.operator_dropped.update(tx.hash for tx in dropped)
         return dropped
 
     def drop_permanently(self, tx_hash: bytes, reason: str) -> None:
-        """Drop what turned out to be impossible to include; whoever sends it again is told why, and nothing is run."""
+        """Drop a transaction that can never be included. A resend is rejected with `reason`, without execution."""
         if self.remove(tx_hash) is not None:
             self._drop_reasons[tx_hash] = DROPPED_PREFIX + reason
             if len(self._drop_reasons) > DROP_REASONS_MAX:
@@ -215,27 +219,28 @@ class TransactionPool:
 
     @property
     def drop_reasons(self) -> Mapping[bytes, str]:
-        """What was given up, and the answer to whoever sends it again."""
+        """Rejection messages of permanently dropped transactions, by hash."""
         return self._drop_reasons
 
     def record_overrun(self, tx: Transaction) -> None:
-        """It was stopped because a flashblock was due. That says nothing about whether it can be included.
+        """Record that a transaction was aborted because a flashblock was due. It may still be valid.
 
-        One that may use little gas was unlucky, and is tried again like all others; one that may use much, or was
-        stopped before, is not begun again before it can have all the time it needs.
+        A transaction with a low gas limit is retried normally. One with a high gas limit, or one that overran before,
+        is marked long-running and is not started again until it can run without a deadline.
         """
         self._overruns[tx.hash] = tx.gas_limit >= LONG_RUNNING_GAS_MIN or tx.hash in self._overruns
         if len(self._overruns) > OVERRUNS_TRACKED_MAX:
             del self._overruns[next(iter(self._overruns))]
 
     def is_long_running(self, tx_hash: bytes) -> bool:
-        """Whether it was found to take longer than a flashblock has."""
+        """Return whether a transaction is known to take longer than a flashblock interval."""
         return self._overruns.get(tx_hash, False)
 
     def record_long_run(self, tx_hash: bytes) -> None:
-        """It has all the time it needs now. Where that is in vain, as the leader dies, say, others have theirs first.
+        """Record that a long-running transaction is starting without a deadline.
 
-        Each time it waits for twice as many blocks.
+        If the attempt is wasted, for example because the leader fails, other transactions go first: each attempt
+        doubles the number of blocks before the next.
         """
         tries = self._long_run_backoff.pop(tx_hash, (0, 0))[0] + 1
         self._long_run_backoff[tx_hash] = tries, self._heads_seen + (1 << min(tries, BACKOFF_DOUBLINGS_MAX))
@@ -243,22 +248,22 @@ class TransactionPool:
             del self._long_run_backoff[next(iter(self._long_run_backoff))]
 
     def may_start_long_run(self, tx_hash: bytes) -> bool:
-        """Whether it is its turn to have all the time it needs."""
+        """Return whether a long-running transaction's backoff has elapsed."""
         return self._heads_seen >= self._long_run_backoff.get(tx_hash, (0, 0))[1]
 
     def long_running_hashes(self) -> list[bytes]:
-        """All that were found to; bundles, which are not here, among them."""
+        """Return the hashes of all long-running transactions, including bundles, which are not in the pool."""
         return [tx_hash for tx_hash, long in self._overruns.items() if long]
 
     def reject_known(self, tx_hash: bytes) -> None:
-        """Refuse what needs no decoding: a transaction that is here, or was given up; raises InvalidTransaction."""
+        """Raise InvalidTransaction if the hash is already pooled or was permanently dropped. Needs no decoding."""
         if tx_hash in self._by_hash:
             raise InvalidTransaction("already known")
         if (reason := self._drop_reasons.get(tx_hash)) is not None:
             raise InvalidTransaction(reason)
 
     def check_invariants(self) -> None:
-        """Assert what must hold after every step (for tests and simulators)."""
+        """Assert the pool's internal invariants (for tests and simulators)."""
         queued = {pooled.tx.hash: pooled for queue in self._queues.values() for pooled in queue.values()}
         assert queued == self._by_hash
         assert self._size_bytes == sum(len(pooled.tx.raw) for pooled in queued.values())
@@ -276,7 +281,7 @@ class TransactionPool:
         assert self._size_bytes <= self.limits.size_bytes_max
 
     def _outbids(self, tx: Transaction, old: Transaction) -> bool:
-        """Whether both caps are higher by the bump (geth: PriceBump)."""
+        """Return whether `tx` raises both fee caps of `old` by the replacement bump (geth: PriceBump)."""
         factor = 100 + self.limits.replacement_bump_percent
         return (
             tx.max_fee_per_gas > old.max_fee_per_gas
@@ -286,14 +291,14 @@ class TransactionPool:
         )
 
     def _count_in_flight(self, sender: bytes, state: WorldState) -> int:
-        """How many of a sender's transactions `state` does not have yet."""
+        """Count the sender's pooled transactions whose nonces `state` has not consumed yet."""
         nonce = state.nonce(sender)
         return sum(each >= nonce for each in self._queues.get(sender, ()))
 
     def _check_sender_limits(self, tx: Transaction, queue: SenderQueue, state: WorldState) -> None:
         account = state.account(tx.sender)
         if (account is not None and account.code.delegate is not None) or tx.sender in self._authorities:
-            # A delegated account's balance can be swept by anyone's call, so only one transaction may count on it.
+            # Any call can drain a delegated account's balance, so only one transaction may rely on it.
             if self._count_in_flight(tx.sender, state):
                 raise InvalidTransaction("in-flight transaction limit reached for delegated accounts")
             if tx.nonce != (account.nonce if account else 0):
@@ -335,7 +340,7 @@ class TransactionPool:
             self._push_eviction_candidate(sender)
 
     def _drop_invalid_after_fork(self, head: PoolHead) -> list[Transaction]:
-        """A fork began: give up, with the reason, what its rules allow no more: too much gas, or too little, say."""
+        """Permanently drop the transactions that a newly active fork forbids, such as those above its gas cap."""
         dropped = []
         for tx in list(self.transactions()):
             try:
@@ -371,7 +376,7 @@ class TransactionPool:
         return [pooled.tx for pooled in stale]
 
     def _evict_for(self, tx: Transaction, replaced: PooledTransaction | None) -> None:
-        """Evict what pays least until `tx` fits; raises InvalidTransaction, with nothing evicted, if `tx` is that."""
+        """Evict the cheapest transactions until `tx` fits. If `tx` is the cheapest, evict none and reject it."""
         limits = self.limits
         count = len(self._by_hash) + (0 if replaced else 1) - limits.transactions_max
         size = self._size_bytes + len(tx.raw) - (len(replaced.tx.raw) if replaced else 0) - limits.size_bytes_max
@@ -401,9 +406,9 @@ class TransactionPool:
         return int(tx.nonce <= reachable), min([effective_tip(tx, self.head.base_fee), *tips])
 
     def _push_eviction_candidate(self, sender: bytes) -> None:
-        """Offer a sender's last transaction for eviction: the last, so that no eviction opens a nonce gap.
+        """Make a sender's last transaction an eviction candidate; evicting only the last never opens a nonce gap.
 
-        It is worth what can be earned on the way to it: nothing behind a gap, else the least tip of the queue.
+        Its priority is lowest if it is behind a nonce gap, and otherwise the smallest tip in the sender's queue.
         """
         if self._eviction_heap is None:
             return
@@ -427,12 +432,12 @@ class TransactionPool:
 
 
 class _EvictionCandidate(NamedTuple):
-    priority: tuple[int, int]  # whether it is executable, and the tip on the way to it
+    priority: tuple[int, int]  # (whether it is executable, smallest tip in its sender's queue)
     pooled: PooledTransaction
 
 
 def authorities_of(tx: Transaction) -> tuple[bytes, ...]:
-    """The accounts whose code the transaction sets; an authorization whose signature is none sets nothing."""
+    """Return the accounts whose code the transaction sets (EIP-7702), skipping invalid signatures."""
     found = []
     for authorization in tx.authorization_list:
         try:

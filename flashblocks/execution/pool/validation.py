@@ -1,4 +1,4 @@
-"""What the transaction pool refuses, in the words of go-ethereum's core/txpool/validation.go and core/error.go."""
+"""Transaction pool validation, with the error messages of geth's core/txpool/validation.go and core/error.go."""
 
 import msgspec
 
@@ -21,14 +21,17 @@ from flashblocks.execution.state.world import WorldState
 TRANSACTION_SIZE_BYTES_MAX = 128 * 1024  # geth: txMaxSize, four slots of 32 KiB
 INITCODE_SIZE_BYTES_MAX = 49_152  # EIP-3860
 DEVELOPMENT_CHAIN_IDS = frozenset({901, 1337, 31337})
-"""Ours, geth's and anvil's. There a transaction may be valid on every chain, as those are that install CreateX and
-others at the same address everywhere."""
+"""This project's, geth's and anvil's development chains.
+
+They accept transactions without replay protection, such as those that deploy CreateX at the same address on every
+chain.
+"""
 NONCE_END = (1 << 64) - 1  # EIP-2681
-DROPPED_PREFIX = "transaction dropped: "  # before the reason why something executable can never be included
+DROPPED_PREFIX = "transaction dropped: "  # followed by the reason why the transaction can never be included
 
 
 class PoolHead(msgspec.Struct, frozen=True):
-    """What the pool needs of the chain's head: the state after it, and what the next block will demand."""
+    """The pool's view of the chain head: its post-state, and the rules and fees for the next block."""
 
     header: Header
     state: WorldState
@@ -38,14 +41,14 @@ class PoolHead(msgspec.Struct, frozen=True):
 
     @staticmethod
     def from_header(spec: ChainSpec, header: Header, state: WorldState) -> "PoolHead":
-        """Derive it from the head block and the state after it."""
+        """Build the view from the head block's header and post-state."""
         rules = spec.rules(header.timestamp)
         return PoolHead(header, state, rules, next_base_fee(spec, header), read_l1_parameters(Journal(state), rules))
 
     def cost(self, tx: Transaction) -> int:
-        """The most the transaction can take from its sender, in wei: gas, value, L1 data fee and operator fee.
+        """Return the most that a transaction can cost its sender, in wei: gas, value, L1 data fee and operator fee.
 
-        A large one counts as if it could not be compressed, which only its execution finds out.
+        A large transaction is treated as incompressible; its compressed size is computed only on execution.
         """
         rollup = operator_fee(tx.gas_limit, self.l1, self.rules)
         if self.l1.base_fee or self.l1.blob_base_fee:
@@ -54,13 +57,13 @@ class PoolHead(msgspec.Struct, frozen=True):
 
 
 def validate_size(raw: bytes, size_bytes_max: int) -> None:
-    """Refuse what is too large, before anything else is done with it; raises InvalidTransaction."""
+    """Raise InvalidTransaction if the raw transaction is too large. Call this before any other processing."""
     if len(raw) > size_bytes_max:
         raise InvalidTransaction(f"oversized data: transaction size {len(raw)}, limit {size_bytes_max}")
 
 
 def decode_for_pool(raw: bytes, size_bytes_max: int = TRANSACTION_SIZE_BYTES_MAX) -> Transaction:
-    """Decode what a client sent; raises InvalidTransaction. Sizes are refused before anything is parsed."""
+    """Decode a submitted transaction, checking its size before parsing. Raises InvalidTransaction."""
     validate_size(raw, size_bytes_max)
     tx = decode_transaction(raw)
     if not tx.is_signed or tx.type == BLOB_TYPE:
@@ -69,7 +72,7 @@ def decode_for_pool(raw: bytes, size_bytes_max: int = TRANSACTION_SIZE_BYTES_MAX
 
 
 def validate_stateless(tx: Transaction, chain_id: int, head: PoolHead, tip_wei_min: int) -> None:
-    """Refuse what no sender's account could make right; raises InvalidTransaction."""
+    """Run the checks that do not depend on the sender's account. Raises InvalidTransaction."""
     if not tx.is_signed:
         raise InvalidTransaction("transaction type not supported")
     if tx.to is None and len(tx.data) > INITCODE_SIZE_BYTES_MAX:
@@ -106,16 +109,22 @@ def validate_stateless(tx: Transaction, chain_id: int, head: PoolHead, tip_wei_m
 
 
 def validate_sender(tx: Transaction, head: PoolHead, pending: WorldState | None, queued_cost: int) -> int:
-    """Refuse what the sender's account does not allow; raises InvalidTransaction. Returns `PoolHead.cost`.
+    """Validate a transaction against its sender's account, and return its maximum cost in wei.
 
-    `pending` is the state after the flashblocks on top of the head, where there are any: what came in there can be
-    spent, what was sent there cannot be sent again. `queued_cost` (wei) is what the sender's other transactions in the
-    pool may take, the replaced one left out.
+    Args:
+        tx: The transaction.
+        head: The current chain head.
+        pending: The state after the flashblocks on top of the head, if any. Funds received there can be spent, and
+            nonces used there cannot be reused.
+        queued_cost: Maximum cost, in wei, of the sender's other pooled transactions, excluding one being replaced.
+
+    Raises:
+        InvalidTransaction: If the sender is a contract, the nonce is too low or the balance is insufficient.
     """
     account = head.state.account(tx.sender)
     nonce, balance = (account.nonce, account.balance) if account else (0, 0)
     if pending is not None and (later := pending.account(tx.sender)) is not None:
-        # The pool still holds what the flashblocks have included, so their cost counts against the larger balance.
+        # The pool still holds the preconfirmed transactions, so their cost counts against the larger balance.
         nonce, balance = max(nonce, later.nonce), max(balance, later.balance)
     if account is not None and account.code.raw and account.code.delegate is None:
         raise InvalidTransaction(f"sender not an eoa: address 0x{tx.sender.hex()}, len(code): {len(account.code.raw)}")

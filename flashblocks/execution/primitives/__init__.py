@@ -1,1 +1,1 @@
-"""What a chain is written in: RLP, headers, transactions, receipts, signatures."""
+"""Basic chain data types and encodings: RLP, headers, transactions, receipts and signatures."""

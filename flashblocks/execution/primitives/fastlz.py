@@ -1,7 +1,7 @@
-"""The size a transaction would have after FastLZ compression: the Fjord rules' estimate of its size on L1.
+"""The FastLZ-compressed size of a transaction, from which Fjord estimates its size on L1.
 
-The search for matches is a loop over every byte, so what can be had for all positions at once is made before it: the
-three bytes from each position on, and their hashes as one multiplication of a long number.
+The match search loops over every byte, so its inputs are precomputed for all positions at once: the three bytes at each
+position, and their hashes as a single big-integer multiplication.
 """
 
 from collections.abc import Callable
@@ -13,21 +13,21 @@ WINDOW_BYTES = 0x1FFF
 INPUT_MARGIN_BYTES = 13
 MAX_MATCH_BYTES = 262
 LITERAL_RUN_BYTES = 32
-LANE_BYTES = 8  # a hash before it is cut has 56 bits
+LANE_BYTES = 8  # a hash has 56 bits before it is truncated
 COMPARE_CHUNK_BYTES = 64
 
 
 native_fastlz_size: Callable[[bytes], int] | None = None
-"""The same as machine code, where the EVM's engine is loaded."""
+"""The WebAssembly implementation of `fastlz_size`, set when revm is loaded."""
 
 
 def fastlz_size(data: bytes) -> int:
-    """Length in bytes of FlzCompressLen(data) (op-geth core/types/rollup_cost.go; LZ77 with an 8192-entry table)."""
+    """Return FlzCompressLen(data) in bytes (op-geth core/types/rollup_cost.go; LZ77 with an 8192-entry table)."""
     return python_fastlz_size(data) if native_fastlz_size is None else native_fastlz_size(data)
 
 
 def python_fastlz_size(data: bytes) -> int:
-    """The same in Python."""
+    """Compute `fastlz_size` in pure Python."""
     limit = len(data) - INPUT_MARGIN_BYTES
     size = anchor = 0
     at = 2
@@ -36,8 +36,8 @@ def python_fastlz_size(data: bytes) -> int:
     triples, buckets = _triples_and_buckets(data)
     table = [0] * (HASH_MASK + 1)
     while True:
-        # Look for an earlier occurrence of the next three bytes; one that is found at the very end does not count.
-        for at in range(at, limit - 1):  # noqa: B020 – it goes on where it is
+        # Look for an earlier occurrence of the next three bytes. A match at the very end does not count.
+        for at in range(at, limit - 1):  # noqa: B020 – resumes at the current position
             bucket = buckets[at]
             earlier = table[bucket]
             table[bucket] = at
@@ -57,7 +57,7 @@ def python_fastlz_size(data: bytes) -> int:
 
 
 def _triples_and_buckets(data: bytes) -> tuple[list[int], list[int]]:
-    """For each position the next three bytes as a number, and the place of that number in the table."""
+    """Return, for each position, the next three bytes as an integer and that integer's hash table index."""
     count = len(data) - 2
     lanes = bytearray(count * LANE_BYTES)
     for offset in range(3):
@@ -69,7 +69,7 @@ def _triples_and_buckets(data: bytes) -> tuple[list[int], list[int]]:
 
 
 def _match_length(data: bytes, earlier: int, at: int, end: int) -> int:
-    """Equal bytes from both positions on; the first mismatch ends the count but is counted."""
+    """Count equal bytes from both positions on, including the first mismatching byte."""
     length, longest = 0, end - at
     while (
         length + COMPARE_CHUNK_BYTES <= longest

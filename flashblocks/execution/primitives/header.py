@@ -18,7 +18,7 @@ DEPOSIT_TYPE = 0x7E
 
 
 class Header(msgspec.Struct, frozen=True, kw_only=True, dict=True):
-    """A block header. Amounts are wei, times seconds since 1970, gas is gas; hashes, roots and addresses are bytes."""
+    """A block header. Amounts are in wei and times in Unix seconds; hashes, roots and addresses are bytes."""
 
     parent_hash: bytes
     uncles_hash: bytes = EMPTY_UNCLES_HASH
@@ -43,7 +43,7 @@ class Header(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     requests_hash: bytes | None = EMPTY_REQUESTS_HASH  # None before Isthmus
 
     def rlp(self) -> bytes:
-        """The encoding that is hashed."""
+        """Return the RLP encoding, whose hash is the block hash."""
         parts = [
             encode_bytes(self.parent_hash),
             encode_bytes(self.uncles_hash),
@@ -77,7 +77,7 @@ class Header(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     @staticmethod
     def from_rlp(encoded: bytes) -> "Header":
-        """Read `rlp()`; raises InvalidBlock for anything that is not a header of a supported fork."""
+        """Decode a header from RLP. Raises InvalidBlock unless it is a header of a supported fork."""
         return _decode_header(_decode_list(encoded))
 
 
@@ -93,14 +93,14 @@ class Block(msgspec.Struct, frozen=True):
         return self.header.hash
 
     def rlp(self) -> bytes:
-        """[header, transactions, uncles, withdrawals], as `debug_getRawBlock` answers it."""
+        """Encode [header, transactions, uncles, withdrawals], as `debug_getRawBlock` returns it."""
         # A legacy transaction is a list inside the list; a typed one is a byte string (EIP-2718).
         body = b"".join([raw if raw[0] >= 0xC0 else encode_bytes(raw) for raw in self.transactions])
         return wrap_list(self.header.rlp() + wrap_list(body) + b"\xc0\xc0")
 
     @staticmethod
     def from_rlp(encoded: bytes) -> "Block":
-        """Read `rlp()`; raises InvalidBlock. The transactions are not decoded here."""
+        """Decode a block from RLP, leaving its transactions raw. Raises InvalidBlock."""
         parts = _decode_list(encoded)
         if len(parts) != 4 or parts[2] != [] or parts[3] != []:
             raise InvalidBlock("block must be [header, transactions, no uncles, no withdrawals]")

@@ -1,4 +1,4 @@
-"""Keccak-256 where the execution room wants it: the empty hash, and the hashed keys of the tries."""
+"""Keccak-256 helpers for execution: the hash of the empty string, and cached trie keys."""
 
 from functools import lru_cache
 
@@ -13,11 +13,11 @@ EMPTY_HASH = keccak256(b"")
 
 @lru_cache(maxsize=HASHED_KEY_CACHE_ENTRIES)
 def hashed_address(address: bytes) -> str:
-    """The path of an account in the state trie: 64 hexadecimal digits."""
+    """Return an account's key in the state trie, as 64 hex digits."""
     return keccak256(address).hex()
 
 
 @lru_cache(maxsize=HASHED_KEY_CACHE_ENTRIES)
 def hashed_slot(slot: int) -> str:
-    """The path of a storage slot in its account's storage trie: 64 hexadecimal digits."""
+    """Return a slot's key in its account's storage trie, as 64 hex digits."""
     return keccak256(slot.to_bytes(32, "big")).hex()

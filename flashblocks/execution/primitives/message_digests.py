@@ -1,4 +1,4 @@
-"""What a wallet signs that is no transaction: a text (EIP-191), and typed data (EIP-712)."""
+"""Digests of the messages that wallets sign: text (EIP-191) and typed data (EIP-712)."""
 
 import re
 from collections.abc import Mapping
@@ -18,7 +18,7 @@ DOMAIN_FIELDS = {
 NESTING_DEPTH_MAX = 64
 TYPES_MAX = 256
 TYPES_TEXT_MAX = 64 * 1024
-"""Characters of all their fields: each struct type that is used is hashed with all it refers to."""
+"""Limit on the characters in all type definitions, because each struct type is hashed with all that it references."""
 
 _ARRAY = re.compile(r"(.+)\[([0-9]{0,9})\]")
 _NUMBER = re.compile(r"(u?int)([1-9][0-9]{0,2})?")
@@ -28,12 +28,12 @@ Fields = list[tuple[str, str]]  # (name, type)
 
 
 def text_digest(message: bytes) -> bytes:
-    """What personal_sign and eth_sign sign of a message."""
+    """Return the digest that personal_sign and eth_sign sign for a message."""
     return keccak256(b"\x19Ethereum Signed Message:\n" + str(len(message)).encode() + message)
 
 
 def typed_data_digest(value: Any) -> bytes:
-    """What eth_signTypedData_v4 signs of {types, primaryType, domain, message}; raises WireError."""
+    """Return the digest that eth_signTypedData_v4 signs for {types, primaryType, domain, message}. Raises WireError."""
     request = to_object(value, "typed data")
     domain = to_object(request.get("domain"), "domain")
     types = {name: _parse_fields(name, listed) for name, listed in to_object(request.get("types"), "types").items()}
@@ -52,7 +52,7 @@ def typed_data_digest(value: Any) -> bytes:
 
 
 class _Types(dict[str, Fields]):
-    """The types of one request, and the hash of each that was needed."""
+    """The struct types of one request, with a cache of their type hashes."""
 
     def __init__(self, types: Mapping[str, Fields]) -> None:
         super().__init__(types)
@@ -85,7 +85,7 @@ def _hash_struct(types: _Types, name: str, value: Any, depth: int) -> bytes:
 
 
 def _encode_type(types: Mapping[str, Fields], name: str) -> bytes:
-    """The struct's signature, and after it those that it refers to, by name."""
+    """Return EIP-712's encodeType: the struct's signature, then those of the referenced structs, sorted by name."""
     found, unseen = {name}, [name]
     while unseen:
         for _, kind in types[unseen.pop()]:
@@ -98,7 +98,7 @@ def _encode_type(types: Mapping[str, Fields], name: str) -> bytes:
 
 
 def _encode_value(types: _Types, kind: str, value: Any, name: str, depth: int) -> bytes:
-    """The 32 bytes by which a value of this type counts."""
+    """Encode a value as its 32-byte word in EIP-712's encodeData."""
     if depth > NESTING_DEPTH_MAX:
         raise WireError(f"{name}: nested too deeply")
     if kind in types:
@@ -123,7 +123,7 @@ def _encode_value(types: _Types, kind: str, value: Any, name: str, depth: int) -
 
 
 def _encode_integer(value: Any, signed: bool, bits: int, name: str) -> bytes:
-    """Numbers come as JSON numbers, in decimal or as a quantity."""
+    """Encode an integer given as a JSON number, a decimal string or a hex quantity."""
     if isinstance(value, str) and re.fullmatch(r"-?[0-9]{1,78}", value):
         value = int(value)
     number = value if isinstance(value, int) and not isinstance(value, bool) else to_int(value, name)

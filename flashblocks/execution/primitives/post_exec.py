@@ -1,7 +1,7 @@
-"""The post-exec transaction (type 0x7d, Lagoon): the last of a block, in which the sequencer gives gas back.
+"""The post-exec transaction (type 0x7d, Lagoon): a block's last transaction, which lists sequencer gas refunds.
 
-Nobody signs it and it is not executed. Each refund is settled within the transaction it names, before the next one
-runs: whoever executes the block reads it first (specs, lagoon/post-exec.md and sdm.md).
+It is neither signed nor executed. Each refund is applied within the transaction that it names, before the next one
+runs, so an importer must decode the post-exec transaction first (specs, lagoon/post-exec.md and sdm.md).
 """
 
 from collections.abc import Mapping, Sequence
@@ -15,20 +15,20 @@ POST_EXEC_VERSION = 1
 
 
 class PostExec(NamedTuple):
-    """What it says: in block `number`, so much gas is given back to the transaction of each index."""
+    """A decoded post-exec transaction: the block number, and the refunded gas by transaction index."""
 
     number: int
     refunds: Mapping[int, int]
 
 
 def encode_post_exec(number: int, refunds: Mapping[int, int]) -> bytes:
-    """The transaction's bytes."""
+    """Encode the post-exec transaction of block `number`; `refunds` is gas by transaction index."""
     entries: list[RlpItem] = [[minimal_bytes(index), minimal_bytes(gas)] for index, gas in sorted(refunds.items())]
     return bytes((POST_EXEC_TYPE,)) + encode([minimal_bytes(POST_EXEC_VERSION), minimal_bytes(number), entries])
 
 
 def decode_post_exec(raw: bytes) -> PostExec:
-    """Read it; raises InvalidTransaction for what no block may hold, whatever else is in the block."""
+    """Decode a post-exec transaction. Raises InvalidTransaction if it would be invalid in every block."""
     try:
         version, number, entries = decode_list(raw[1:])
         if not isinstance(entries, list):
@@ -46,7 +46,7 @@ def decode_post_exec(raw: bytes) -> PostExec:
 
 
 def block_refunds(transactions: Sequence[bytes]) -> Mapping[int, int]:
-    """The refunds of a whole block, by index; raises InvalidTransaction."""
+    """Return a complete block's gas refunds by transaction index. Raises InvalidTransaction."""
     if not transactions or transactions[-1][:1] != bytes((POST_EXEC_TYPE,)):
         return {}
     return decode_post_exec(transactions[-1]).refunds

@@ -1,4 +1,4 @@
-"""Receipts: what a transaction did, and the encoding of it that the receipts root commits to."""
+"""Transaction receipts, their consensus encoding and their storage encoding."""
 
 from collections.abc import Iterable
 from functools import lru_cache
@@ -10,7 +10,7 @@ from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.execution.primitives.rlp import encode_bytes, encode_uint, wrap_list
 
 DEPOSIT_RECEIPT_VERSION = 1  # Canyon
-BLOOM_CACHE_ENTRIES = 1_024  # contracts and the signatures of their events come again and again
+BLOOM_CACHE_ENTRIES = 1_024  # contract addresses and event signatures repeat often
 
 
 class Log(msgspec.Struct, frozen=True, gc=False):
@@ -21,13 +21,13 @@ class Log(msgspec.Struct, frozen=True, gc=False):
     data: bytes
 
     def rlp(self) -> bytes:
-        """[address, topics, data]."""
+        """Encode the log as RLP: [address, topics, data]."""
         topics = b"\xa0".join((b"", *self.topics))
         return wrap_list(b"\x94" + self.address + wrap_list(topics) + encode_bytes(self.data))
 
 
 class Receipt(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
-    """The result of a transaction. Gas is gas, fees and prices are wei; fields of rules that do not apply are None."""
+    """A transaction receipt. Fees and prices are in wei; fields that do not apply in the block's fork are None."""
 
     type: int
     status: int  # 1 success, 0 failure
@@ -50,10 +50,10 @@ class Receipt(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     operator_fee_constant: int | None = None
     da_footprint_gas_scalar: int | None = None
     blob_gas_used: int | None = None  # Jovian: this transaction's DA footprint
-    gas_refund: int | None = None  # Lagoon: what the sequencer gave back; gas_used is without it
+    gas_refund: int | None = None  # Lagoon: the sequencer's refund, already subtracted from gas_used
 
     def consensus_rlp(self) -> bytes:
-        """The leaf of the receipts trie: type byte, [status, cumulative gas, bloom, logs], the deposit's fields."""
+        """Encode the leaf of the receipts trie: type byte, [status, cumulative gas, bloom, logs, deposit fields]."""
         payload = (
             (b"\x01" if self.status else b"\x80")
             + encode_uint(self.cumulative_gas_used)
@@ -67,7 +67,7 @@ class Receipt(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
 
 
 def bloom_bits(logs: tuple[Log, ...]) -> int:
-    """The 2048-bit bloom filter of `logs` as an integer (yellow paper §4.3.1)."""
+    """Return the 2048-bit bloom filter of `logs` as an integer (yellow paper §4.3.1)."""
     bits = 0
     for log in logs:
         bits |= _entry_bloom_bits(log.address)
@@ -83,22 +83,23 @@ def _entry_bloom_bits(entry: bytes) -> int:
 
 
 def pack_receipt(receipt: Receipt) -> bytes:
-    """All of a receipt, for a disk or a wire, but what its transaction and its logs say.
+    """Serialize a receipt for storage or transfer, without the derivable bloom and transaction hash.
 
-    JSON, because amounts of wei exceed MessagePack's 64 bits. Earlier releases kept the transaction's hash, too.
+    The format is JSON, because wei amounts exceed MessagePack's 64 bits. Receipts stored by earlier releases also
+    contain the transaction hash.
     """
     return msgspec.json.encode(msgspec.structs.replace(receipt, bloom=b"", tx_hash=b""))
 
 
 def unpack_receipt(packed: bytes, tx_hash: bytes) -> Receipt:
-    """Read `pack_receipt`; raises ValueError for anything else."""
+    """Deserialize the output of `pack_receipt`. Raises ValueError for malformed input."""
     receipt = _unpack(packed)
     bloom = bloom_bits(receipt.logs).to_bytes(256, "big") if receipt.logs else ZERO_BLOOM
     return msgspec.structs.replace(receipt, bloom=bloom, tx_hash=tx_hash)
 
 
 def log_addresses(packed: Iterable[bytes]) -> set[bytes]:
-    """The contracts that have logs in these packed receipts; raises ValueError where one is none."""
+    """Return the addresses that emitted logs in these packed receipts. Raises ValueError for malformed input."""
     return {log.address for receipt in map(_unpack, packed) for log in receipt.logs}
 
 

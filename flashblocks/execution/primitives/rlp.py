@@ -1,15 +1,15 @@
-"""RLP (yellow paper, appendix B): encoding from ready pieces, and a strict decoder for hostile bytes."""
+"""RLP (yellow paper, appendix B): encoders that compose encoded items, and a strict decoder for untrusted input."""
 
 from flashblocks.execution.errors import InvalidEncoding
 
 RlpItem = bytes | list["RlpItem"]
 
-NESTING_LIMIT_LEVELS = 8  # the deepest thing we read is a block: block > transactions > access list > entry > keys
-PREFIX_TABLE_SIZE = 600  # a full branch of a trie has 529
+NESTING_LIMIT_LEVELS = 8  # the deepest structure is a block: block > transactions > access list > entry > keys
+PREFIX_TABLE_SIZE = 600  # covers a full trie branch node, which has 529 bytes
 
 
 def encode_bytes(value: bytes) -> bytes:
-    """The encoding of a byte string."""
+    """Encode a byte string."""
     size = len(value)
     if size >= PREFIX_TABLE_SIZE:
         return _length_prefix(128, size) + value
@@ -17,32 +17,32 @@ def encode_bytes(value: bytes) -> bytes:
 
 
 def encode_uint(value: int) -> bytes:
-    """The encoding of a non-negative integer: big endian without leading zeros."""
+    """Encode a non-negative integer: big-endian, without leading zeros."""
     if value < 128:
         return value.to_bytes() if value else b"\x80"
     return encode_bytes(value.to_bytes((value.bit_length() + 7) >> 3))
 
 
 def wrap_list(payload: bytes) -> bytes:
-    """The encoding of a list whose items are already encoded and joined in `payload`."""
+    """Encode a list whose items are already encoded and concatenated in `payload`."""
     size = len(payload)
     return (_LIST_PREFIXES[size] if size < PREFIX_TABLE_SIZE else _length_prefix(192, size)) + payload
 
 
 def encode(item: RlpItem) -> bytes:
-    """The encoding of nested lists of byte strings."""
+    """Encode nested lists of byte strings."""
     if isinstance(item, list):
         return wrap_list(b"".join([encode(child) for child in item]))
     return encode_bytes(item)
 
 
 def minimal_bytes(value: int) -> bytes:
-    """A non-negative integer as big-endian bytes without leading zeros (zero is the empty string)."""
+    """Return a non-negative integer as big-endian bytes without leading zeros; zero is the empty string."""
     return value.to_bytes((value.bit_length() + 7) >> 3, "big")
 
 
 def _length_prefix(kind: int, size: int) -> bytes:
-    """What stands before so many bytes of a string (`kind` 128) or a list (192)."""
+    """Return the RLP prefix for `size` bytes of a string (`kind` 128) or a list (`kind` 192)."""
     length = minimal_bytes(size)
     return bytes((kind + size,)) if size < 56 else bytes((kind + 55 + len(length),)) + length
 
@@ -52,7 +52,7 @@ _LIST_PREFIXES = tuple(_length_prefix(192, size) for size in range(PREFIX_TABLE_
 
 
 def decode(encoded: bytes) -> RlpItem:
-    """The item that `encoded` is, wholly; raises InvalidEncoding for anything that is not canonical."""
+    """Decode exactly one item. Raises InvalidEncoding for non-canonical input or trailing bytes."""
     item, end = _decode_item_at(encoded, 0, len(encoded), 0)
     if end != len(encoded):
         raise InvalidEncoding("rlp: trailing bytes")
@@ -60,7 +60,7 @@ def decode(encoded: bytes) -> RlpItem:
 
 
 def decode_list(encoded: bytes) -> list[RlpItem]:
-    """Like `decode`, for an encoding that must be a list."""
+    """Decode exactly one item, which must be a list. Raises InvalidEncoding."""
     item = decode(encoded)
     if not isinstance(item, list):
         raise InvalidEncoding("rlp: expected a list")
@@ -87,10 +87,10 @@ def _decode_item_at(data: bytes, at: int, limit: int, depth: int) -> tuple[RlpIt
         if head < 128:
             items.append(data[start : start + 1])
             start += 1
-        elif head < 184 and head != 129 and start + head - 127 <= end:  # a short string: most items are
+        elif head < 184 and head != 129 and start + head - 127 <= end:  # fast path: most items are short strings
             items.append(data[start + 1 : start + head - 127])
             start += head - 127
-        elif head == 192:  # an empty list, of access most often
+        elif head == 192:  # an empty list, usually an access list
             items.append([])
             start += 1
         else:
@@ -100,7 +100,7 @@ def _decode_item_at(data: bytes, at: int, limit: int, depth: int) -> tuple[RlpIt
 
 
 def _payload_range(data: bytes, at: int, limit: int, size: int) -> tuple[int, int]:
-    """Where the payload of the item at `at` lies; `size` is its head byte without the type bits."""
+    """Return the payload's start and end for the item at `at`; `size` is its prefix byte minus the type offset."""
     start = at + 1
     if size > 55:
         width = size - 55
@@ -118,8 +118,8 @@ _FULL_BRANCH_OFFSETS = range(3, 3 + 17 * 33, 33)
 
 
 def split_list(encoded: bytes) -> list[bytes]:
-    """The items of a trusted list (a trie node), still encoded."""
-    if encoded[3::33] == _FULL_BRANCH_PREFIXES:  # most nodes that are read: sixteen hashes and no value
+    """Split a trusted RLP list (a trie node) into its items, which stay encoded."""
+    if encoded[3::33] == _FULL_BRANCH_PREFIXES:  # fast path: most nodes have sixteen hashes and no value
         return [encoded[at : at + 33] for at in _FULL_BRANCH_OFFSETS]
     head = encoded[0]
     at = 1 if head < 248 else 1 + head - 247
@@ -144,7 +144,7 @@ def split_list(encoded: bytes) -> list[bytes]:
 
 
 def string_payload(encoded: bytes) -> bytes:
-    """The bytes of one trusted, encoded byte string."""
+    """Return the payload of a trusted, RLP-encoded byte string."""
     head = encoded[0]
     if head < 128:
         return encoded

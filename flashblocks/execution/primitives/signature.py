@@ -1,4 +1,4 @@
-"""Who signed: the address from a signature."""
+"""Recover the signer's address from an ECDSA signature."""
 
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.primitives.keccak import keccak256
@@ -9,7 +9,7 @@ HALF_CURVE_ORDER = CURVE_ORDER // 2
 
 
 def recover_allowing_high_s(digest: bytes, r: int, s: int, parity: int) -> bytes:
-    """The address whose key signed `digest`, whatever half s lies in; raises InvalidTransaction when none can have."""
+    """Recover the signer's address without the low-s check of EIP-2. Raises InvalidTransaction on failure."""
     signature = r.to_bytes(32, "big") + s.to_bytes(32, "big") + bytes((parity,))
     try:
         return keccak256(recover(digest, signature))[12:]
@@ -18,7 +18,7 @@ def recover_allowing_high_s(digest: bytes, r: int, s: int, parity: int) -> bytes
 
 
 def recover_address(digest: bytes, r: int, s: int, parity: int) -> bytes:
-    """The signer's address; raises InvalidTransaction when there can be none (EIP-2: s must be in the lower half)."""
+    """Recover the signer's address, requiring a low s (EIP-2). Raises InvalidTransaction for an invalid signature."""
     if not 0 < r < CURVE_ORDER or not 0 < s <= HALF_CURVE_ORDER or parity not in (0, 1):
         raise InvalidTransaction("invalid transaction v, r, s values")
     return recover_allowing_high_s(digest, r, s, parity)

@@ -1,4 +1,4 @@
-"""Signed transactions made from a private key: for wallets of our own (load, drills, benchmarks, tests)."""
+"""Sign transactions with a private key, for the load generator, drills, benchmarks and tests."""
 
 from collections.abc import Sequence
 
@@ -17,18 +17,18 @@ from flashblocks.execution.primitives.transaction import (
 
 
 def sign_digest(digest: bytes, private_key: bytes) -> tuple[int, int, int]:
-    """(r, s, parity) over a 32-byte digest; s is in the lower half."""
+    """Sign a 32-byte digest and return (r, s, parity), with s in the lower half of the curve order."""
     signature = sign(digest, private_key)
     return int.from_bytes(signature[:32], "big"), int.from_bytes(signature[32:64], "big"), signature[64]
 
 
 def address_of(private_key: bytes) -> bytes:
-    """The account that a private key controls."""
+    """Return the address that a private key controls."""
     return keccak256(public_key(private_key))[12:]
 
 
 def sign_authorization(private_key: bytes, chain_id: int, address: bytes, nonce: int) -> Authorization:
-    """EIP-7702: the key's account asks to run the code of `address`."""
+    """Sign an EIP-7702 authorization that delegates the key's account to the code at `address`."""
     message = encode([minimal_bytes(chain_id), address, minimal_bytes(nonce)])
     r, s, parity = sign_digest(keccak256(AUTHORIZATION_MAGIC + message), private_key)
     return Authorization(chain_id, address, nonce, parity, r, s)
@@ -49,9 +49,9 @@ def sign_transaction(
     authorization_list: Sequence[Authorization] = (),
     kind: int = DYNAMIC_FEE_TYPE,
 ) -> bytes:
-    """The EIP-2718 bytes of a signed transaction. Amounts in wei; types 0 and 1 use `max_fee_per_gas` as gas price.
+    """Sign a transaction and return its EIP-2718 bytes.
 
-    Without a key it is not signed: r and s are zero.
+    Amounts are in wei. Types 0 and 1 use `max_fee_per_gas` as the gas price. Without a key, r and s are zero.
     """
     fee, tip = minimal_bytes(max_fee_per_gas), minimal_bytes(max_priority_fee_per_gas)
     tail: list[RlpItem] = [minimal_bytes(gas_limit), to or b"", minimal_bytes(value), data]

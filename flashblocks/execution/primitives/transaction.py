@@ -1,7 +1,7 @@
-"""Transactions as they arrive: EIP-2718 bytes decoded strictly, with sender and sizes made when first asked for.
+"""Strict decoding of EIP-2718 transactions. The sender and compressed size are computed on first use.
 
-Types: legacy, 2930 (0x01), 1559 (0x02), 7702 (0x04), OP's deposits (0x7e) and post-exec transactions (0x7d). Blob
-transactions do not exist on OP.
+Supported types: legacy, EIP-2930 (0x01), EIP-1559 (0x02), EIP-7702 (0x04), OP deposits (0x7e) and post-exec
+transactions (0x7d). OP chains have no blob transactions.
 """
 
 import re
@@ -43,14 +43,14 @@ GAS_AUTHORIZATION = 25_000  # EIP-7702, PER_EMPTY_ACCOUNT_COST
 GAS_INITCODE_WORD = 2  # EIP-3860
 
 UINT64_END = 1 << 64
-# Compressed data is at most 33/32 of its length, and only from 171 compressed bytes on the L1 fee exceeds its minimum.
+# Compressed data is at most 33/32 of its length, and the L1 fee exceeds its minimum only from 171 compressed bytes.
 MINIMUM_FEE_UP_TO_BYTES = 164
 EAGER_COMPRESSION_BYTES_MAX = 4_096
 AUTHORIZATION_MAGIC = b"\x05"
 
 
 class Authorization(NamedTuple):
-    """EIP-7702: an account's signed wish to run the code of `address`."""
+    """An EIP-7702 authorization, by which an account delegates to the code at `address`."""
 
     chain_id: int
     address: bytes
@@ -60,7 +60,7 @@ class Authorization(NamedTuple):
     s: int
 
     def authority(self) -> bytes:
-        """The account that signed; raises InvalidTransaction where the signature is none."""
+        """Recover the account that signed. Raises InvalidTransaction if the signature is invalid."""
         message = encode([minimal_bytes(self.chain_id), self.address, minimal_bytes(self.nonce)])
         return recover_address(keccak256(AUTHORIZATION_MAGIC + message), self.r, self.s, self.y_parity)
 
@@ -87,7 +87,7 @@ class Transaction(msgspec.Struct, eq=False, gc=False):
     data: bytes = b""
     access_list: AccessList = ()
     authorization_list: tuple[Authorization, ...] = ()
-    is_deposit: bool = False  # L1 forced it (type 0x7e)
+    is_deposit: bool = False  # type 0x7e, derived from L1
     mint: int = 0  # deposits: wei created for the sender
     source_hash: bytes = b""  # deposits
     is_system: bool = False  # deposits
@@ -99,17 +99,17 @@ class Transaction(msgspec.Struct, eq=False, gc=False):
 
     @property
     def is_signed(self) -> bool:
-        """Whether an account sent it; the protocol itself writes the others."""
+        """Whether an account signed the transaction; deposits and post-exec transactions come from the protocol."""
         return self.type not in (DEPOSIT_TYPE, POST_EXEC_TYPE)
 
     @property
     def sender(self) -> bytes:
-        """The account that pays; raises InvalidTransaction when the signature is none."""
+        """The sending account, recovered on first use. Raises InvalidTransaction if the signature is invalid."""
         return self._sender or recover_sender(self)
 
     @property
     def sender_unknown(self) -> bool:
-        """Whether nobody has recovered the sender yet."""
+        """Whether the sender has not been recovered yet."""
         return self._sender is None
 
     @property
@@ -121,17 +121,17 @@ class Transaction(msgspec.Struct, eq=False, gc=False):
 
     @property
     def fee_size_max(self) -> int:
-        """`fee_size`, or for a large transaction more than it can be: to compress that takes milliseconds."""
+        """An upper bound on `fee_size`, which avoids the milliseconds that compressing a large transaction takes."""
         size = len(self.raw)
         return self.fee_size if size <= EAGER_COMPRESSION_BYTES_MAX else size + size // 32 + 1
 
     @property
     def fee_size(self) -> int:
-        """What the fee formulas need of `fastlz_size`: 0, uncompressed, where any value gives the minimum."""
+        """`fastlz_size` for the fee formulas, or 0 without compressing if the minimum fee applies anyway."""
         return 0 if len(self.raw) <= MINIMUM_FEE_UP_TO_BYTES else self._fastlz_size or self.fastlz_size
 
     def effective_gas_price(self, base_fee: int) -> int:
-        """What a unit of gas costs the sender, in wei."""
+        """Return the price per gas that the sender pays, in wei."""
         return min(self.max_fee_per_gas, base_fee + self.max_priority_fee_per_gas)
 
     def __repr__(self) -> str:
@@ -139,18 +139,18 @@ class Transaction(msgspec.Struct, eq=False, gc=False):
 
 
 def recover_sender(transaction: Transaction) -> bytes:
-    """Recover and remember the sender; takes 30 µs."""
+    """Recover and cache the sender, which takes about 30 µs."""
     signature = transaction._signature  # read first: another thread may be recovering it
     if transaction._sender is None:
         assert signature is not None
         preimage, r, s, parity = signature
         transaction._sender = recover_address(keccak256(preimage), r, s, parity)
-    transaction._signature = None  # as long as the transaction itself
+    transaction._signature = None  # free the preimage, which is as large as the transaction
     return transaction._sender
 
 
 def set_trusted_sender(transaction: Transaction, sender: bytes) -> None:
-    """Take the word of somebody trusted for who signed; nothing is recovered then."""
+    """Set the sender as reported by a trusted source, which skips signature recovery."""
     if transaction._sender is None:
         transaction._sender = sender
         transaction._signature = None
@@ -186,7 +186,7 @@ def decode_transaction(raw: bytes) -> Transaction:
 
 
 def _uint_pattern(size_max: int) -> bytes:
-    """The pattern of a canonical integer of so many bytes at most."""
+    """Return a regular expression for a canonical RLP integer of at most `size_max` bytes."""
     longer = b"".join(rb"|%c[^\0].{%d}" % (128 + size, size - 1) for size in range(2, size_max + 1))
     return rb"([\x01-\x80]|\x81[\x80-\xff]%s)" % longer
 
@@ -199,7 +199,7 @@ _FAST_PATH_END_BYTES = 68
 
 
 def _decode_fast_path(raw: bytes) -> Transaction | None:
-    """What most wallets send, read at one go: EIP-1559, a call, no access list. None for all else, good or bad."""
+    """Decode the most common form, an EIP-1559 call without an access list. Return None for any other input."""
     end_at = len(raw) - _FAST_PATH_END_BYTES
     start, end = _FAST_PATH_START.match(raw), _FAST_PATH_END.match(raw, end_at)
     if start is None or end is None or start.end() >= end_at:
@@ -209,7 +209,7 @@ def _decode_fast_path(raw: bytes) -> Transaction | None:
     if encode_bytes(data) != encoded_data or wrap_list(payload) != raw[1:]:
         return None
     chain, nonce, tip, fee, gas, to, value = start.groups()
-    number = int.from_bytes  # of what follows a length; else it is its own byte, or 0x80 for zero
+    number = int.from_bytes  # a value follows its length prefix, or is a single byte (0x80 for zero)
     tx = Transaction(raw, DYNAMIC_FEE_TYPE)
     tx.chain_id = number(chain[1:]) or chain[0] & 127
     tx.nonce = number(nonce[1:]) or nonce[0] & 127
@@ -242,7 +242,7 @@ def _decode_legacy(raw: bytes, fields: list[RlpItem]) -> Transaction:
 
 
 def _decode_typed(raw: bytes, kind: int, fields: list[RlpItem], signed: int) -> Transaction:
-    """What every signed typed transaction has: chain id first, y parity, r and s after the `signed` first fields."""
+    """Decode the fields common to typed transactions: chain id, nonce, and the signature after `signed` fields."""
     _expect_field_count(fields, signed + 3)
     tx = Transaction(raw, kind)
     tx.chain_id, tx.nonce = _uint(fields[0]), _uint64(fields[1])
@@ -323,7 +323,7 @@ def encode_deposit(
     data: bytes,
     is_system: bool = False,
 ) -> bytes:
-    """The bytes of a deposit transaction (specs, protocol/deposits.md). Amounts in wei; without `to` it creates."""
+    """Encode a deposit transaction (specs, protocol/deposits.md). Amounts are in wei; `to=None` creates a contract."""
     flag = b"\x01" if is_system else b""
     fields: list[RlpItem] = [source_hash, sender, to or b"", minimal_bytes(mint), minimal_bytes(value)]
     return bytes((DEPOSIT_TYPE,)) + encode([*fields, minimal_bytes(gas_limit), flag, data])
@@ -332,7 +332,7 @@ def encode_deposit(
 def intrinsic_and_floor_gas(
     data: bytes, creates: bool, access_list: AccessList, authorizations: int
 ) -> tuple[int, int]:
-    """Gas paid before anything runs (EIP-2028, 2930, 3860, 7702), and the least that is paid at all (7623)."""
+    """Return a transaction's intrinsic gas (EIP-2028, 2930, 3860, 7702) and its calldata floor (EIP-7623)."""
     zeros = data.count(0)
     nonzeros = len(data) - zeros
     gas = GAS_TRANSACTION + GAS_ZERO_BYTE * zeros + GAS_NONZERO_BYTE * nonzeros + GAS_AUTHORIZATION * authorizations
@@ -353,7 +353,7 @@ def unsigned_transaction(
     access_list: AccessList,
     authorizations: tuple[Authorization, ...],
 ) -> Transaction:
-    """What eth_call executes: a transaction that nobody signed and that no block will contain."""
+    """Build an unsigned transaction for eth_call and similar methods. It is never included in a block."""
     tx = Transaction(b"", DYNAMIC_FEE_TYPE, EMPTY_HASH)
     tx.gas_limit, tx.to, tx.value, tx.data = gas_limit, to, value, data
     tx.access_list, tx.authorization_list, tx._sender = access_list, authorizations, sender

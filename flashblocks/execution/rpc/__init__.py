@@ -1,1 +1,1 @@
-"""What is asked of a chain without a transaction, and the shapes of the answers."""
+"""Read-only Ethereum JSON-RPC logic: argument parsing, calls, proofs, tracers and response serialization."""

@@ -1,4 +1,4 @@
-"""Which accounts and slots a message touches: what eth_createAccessList answers (EIP-2930)."""
+"""eth_createAccessList: find the accounts and slots that a call accesses (EIP-2930)."""
 
 from collections.abc import Callable
 from typing import Any
@@ -15,11 +15,11 @@ from flashblocks.execution.rpc.calls import Overrides, call
 from flashblocks.execution.state.block_state import BlockHashes, BlockState, Environment
 from flashblocks.execution.state.world import WorldState
 
-ROUNDS_MAX = 16  # a list changes what the message costs, so a message that looks at its gas may touch other things
+ROUNDS_MAX = 16  # a list changes gas costs, so a call that inspects its gas may then access other state
 
 
 class CreatedAccessList(msgspec.Struct, frozen=True):
-    """The list, the gas the message uses with it, and why the message failed, if it did."""
+    """The access list, the gas that the call uses with it, and the call's error, if any."""
 
     access_list: AccessList
     gas_used: int
@@ -27,7 +27,7 @@ class CreatedAccessList(msgspec.Struct, frozen=True):
 
 
 class _RecordingWarmSet(set[Any]):
-    """A warm set that remembers in order what was ever added, also by frames that were undone."""
+    """A warm set that records every entry ever added, in order, including those of reverted frames."""
 
     def __init__(self, initial: frozenset[bytes]) -> None:
         super().__init__(initial)
@@ -38,17 +38,17 @@ class _RecordingWarmSet(set[Any]):
         self.touched[entry] = None
 
     def __setitem__(self, entry: Any, _: None) -> None:
-        """How the journal undoes a write to what is not a plain set."""
+        """Remove an entry. The journal undoes writes by item assignment unless the container is a plain set."""
         self.discard(entry)
 
 
 class _AccessRecordingState(BlockState):
-    """A block state that keeps such a set."""
+    """A block state that records all accessed addresses and slots."""
 
     def begin_transaction(self, warm: frozenset[bytes]) -> None:
         super().begin_transaction(warm)
         self.warm = self.recorded = _RecordingWarmSet(warm)
-        self.force_interpreter = True  # whose instructions tell this set what they touch
+        self.force_interpreter = True  # only the interpreter reports accesses to this set
 
 
 def create_access_list(
@@ -65,10 +65,10 @@ def create_access_list(
     clock: Callable[[], float] | None = None,
     **message: Any,
 ) -> CreatedAccessList:
-    """Run a message (arguments as for `calls.call`) until the list of what it touches does not change any more.
+    """Run a call (arguments as for `calls.call`) repeatedly until its access list stops changing.
 
-    As in geth, sender, callee and precompiles are named only with slots, as they are warm anyway. Raises what `call`
-    raises.
+    As in geth, the sender, recipient and precompiles are listed only if their slots are accessed, because they are warm
+    anyway. Raises the same errors as `call`.
     """
     recipient = to if to is not None else _creation_address(sender, state)
     excluded = precompile_addresses(spec.rules(header.timestamp)) | {sender, recipient}
@@ -103,7 +103,7 @@ def create_access_list(
 
 
 def _to_access_list(touched: dict[Any, None], excluded: frozenset[bytes]) -> AccessList:
-    """Addresses in the order of their bytes, each with its slots in order."""
+    """Group the accessed entries into an access list, sorted by address and by slot."""
     slots: dict[bytes, list[int]] = {}
     for entry in touched:
         if isinstance(entry, tuple):

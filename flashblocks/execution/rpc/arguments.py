@@ -1,4 +1,4 @@
-"""What callers of Ethereum JSON-RPC pass in, read strictly: block names, call objects, state overrides, log filters."""
+"""Strict parsers for Ethereum JSON-RPC arguments: block identifiers, call objects, overrides and log filters."""
 
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -15,13 +15,13 @@ from flashblocks.wire.hexadecimal import WireError, to_bytes, to_int
 ADDRESSES_PER_FILTER_MAX = 1_000
 TOPICS_PER_POSITION_MAX = 1_000
 TOPIC_POSITIONS = 4
-AUTHORIZATIONS_MAX = 256  # each recovers a signature
+AUTHORIZATIONS_MAX = 256  # each one costs a signature recovery
 
 TAGS = ("latest", "pending", "safe", "finalized", "earliest")
 
 
 class BlockId(msgspec.Struct, frozen=True):
-    """How a caller names a block: exactly one of the fields is set."""
+    """A block identifier in a request: a tag, a number or a hash. Exactly one field is set."""
 
     tag: str | None = None
     number: int | None = None
@@ -33,7 +33,7 @@ PENDING = BlockId("pending")
 
 
 def parse_block_id(value: Any, default: BlockId = LATEST) -> BlockId:
-    """Read a tag, a number, a hash, or EIP-1898's object; None is `default`. Raises WireError."""
+    """Parse a tag, number, hash or EIP-1898 object; None gives `default`. Raises WireError."""
     if value is None:
         return default
     if isinstance(value, dict):
@@ -48,36 +48,36 @@ def parse_block_id(value: Any, default: BlockId = LATEST) -> BlockId:
 
 
 def parse_address(value: Any, name: str = "address") -> bytes:
-    """Read 20 bytes; raises WireError."""
+    """Parse a 20-byte hex address. Raises WireError."""
     return to_bytes(value, 20, name)
 
 
 def parse_slot(value: Any) -> int:
-    """Read a storage position: up to 32 bytes of hex, short forms included. Raises WireError."""
+    """Parse a storage key of up to 32 bytes of hex, including short forms. Raises WireError."""
     if not isinstance(value, str) or not value.startswith("0x") or len(value) > 66:
         raise WireError("storage slot: expected up to 32 bytes of hex")
     return to_int(value, "storage slot") if len(value) > 2 else 0
 
 
 def parse_slots(value: Any) -> list[int]:
-    """Read an array of storage positions; raises WireError."""
+    """Parse an array of storage keys. Raises WireError."""
     if not isinstance(value, list):
         raise WireError("storage keys: expected an array")
     return [parse_slot(key) for key in value]
 
 
 def parse_proof_keys(value: Any) -> list[tuple[str, int]]:
-    """Read eth_getProof's storage keys: each as it is spelled in the answer, and its position. Raises WireError."""
+    """Parse eth_getProof's storage keys into (key as echoed in the response, slot) pairs. Raises WireError."""
     value = [] if value is None else value
     positions = parse_slots(value)
     if len(positions) > STORAGE_KEYS_MAX:
         raise WireError(f"too many storage keys: have {len(positions)}, at most {STORAGE_KEYS_MAX}")
-    # geth answers a full word as it came, and anything shorter as a number.
+    # geth echoes a full 32-byte key as given, and a shorter one as a quantity.
     return [(key.lower() if len(key) == 66 else hex(at), at) for key, at in zip(value, positions, strict=True)]
 
 
 def parse_call_arguments(value: Any) -> dict[str, Any]:
-    """The keyword arguments of `calls.call` in a call object (`from`, `to`, `data` or `input`, …). Raises WireError."""
+    """Parse a call object (`from`, `to`, `data`, …) into keyword arguments for `calls.call`. Raises WireError."""
     if not isinstance(value, dict):
         raise WireError("call: expected an object")
     arguments: dict[str, Any] = {}
@@ -105,9 +105,9 @@ def parse_call_arguments(value: Any) -> dict[str, Any]:
 
 
 def _parse_fees(value: dict[str, Any]) -> dict[str, int]:
-    """`gas_price` is the most that is paid; `tip` what of it the fee recipient gets at most, where that is not all.
+    """Parse the fee fields into `gas_price` (the fee cap) and, for EIP-1559 fees, `tip` (the priority fee cap).
 
-    A transaction as it is shown has both kinds of fees, with the same maximum; viem hands it back so.
+    gasPrice may accompany an equal maxFeePerGas, because serialized transactions have both and viem sends them back.
     """
     price, max_fee, tip = (value.get(name) for name in ("gasPrice", "maxFeePerGas", "maxPriorityFeePerGas"))
     price = None if price == max_fee else price
@@ -154,7 +154,7 @@ def _parse_access_list(value: Any) -> AccessList:
 
 
 def parse_state_overrides(value: Any) -> dict[bytes, AccountOverride] | None:
-    """The state override set of eth_call, by address. Raises WireError."""
+    """Parse the state override set of eth_call, by address. Raises WireError."""
     if value is None:
         return None
     if not isinstance(value, dict):
@@ -192,14 +192,14 @@ def _parse_storage_override(value: Any) -> dict[int, int] | None:
 
 
 class BlockOverride(msgspec.Struct, frozen=True):
-    """What a call pretends about its block: fields of a `Header`, and what is none of them."""
+    """Overrides of a call's block environment: `Header` fields by name, and the blob base fee."""
 
     header: dict[str, Any]
     blob_base_fee: int | None = None
 
 
 _BLOCK_FIELDS: dict[str, tuple[tuple[str, ...], Callable[[Any], Any]]] = {
-    # By the specification's name, then alloy's and Erigon's.
+    # The specification's name, then the alias that alloy or Erigon uses.
     "number": (("number", "blockNumber"), to_int),
     "timestamp": (("time", "timestamp"), to_int),
     "gas_limit": (("gasLimit",), to_int),
@@ -212,9 +212,9 @@ _BLOCK_FIELDS: dict[str, tuple[tuple[str, ...], Callable[[Any], Any]]] = {
 
 
 def parse_block_override(value: Any) -> BlockOverride:
-    """The block overrides of eth_call, eth_simulateV1 and their like; raises WireError.
+    """Parse the block overrides of eth_call, eth_simulateV1 and similar methods. Raises WireError.
 
-    A difficulty is read, as geth reads it, and has no effect: no block has one since proof of stake.
+    As in geth, `difficulty` is accepted but has no effect, because proof-of-stake blocks have none.
     """
     if value is None:
         return BlockOverride({})
@@ -244,7 +244,7 @@ class LogFilter(msgspec.Struct, frozen=True):
     topics: tuple[frozenset[bytes] | None, ...] = ()
 
     def matches(self, log: Log) -> bool:
-        """Whether the event passes."""
+        """Return whether a log matches the filter's addresses and topics."""
         if self.addresses and log.address not in self.addresses:
             return False
         if len(self.topics) > len(log.topics):
@@ -252,14 +252,14 @@ class LogFilter(msgspec.Struct, frozen=True):
         return all(wanted is None or topic in wanted for wanted, topic in zip(self.topics, log.topics, strict=False))
 
     def covers(self, number: int, block_hash: bytes) -> bool:
-        """Whether a new block of this height is in the range. Names of blocks that are no numbers leave it open."""
+        """Return whether a new block is within the filter's range. A bound given as a tag is open."""
         if self.block_hash is not None:
             return self.block_hash == block_hash
         first, last = self.from_block.number, self.to_block.number
         return (first is None or first <= number) and (last is None or number <= last)
 
     def check_range(self) -> None:
-        """Raise WireError where no new block can be in the range, in geth's words."""
+        """Raise WireError with geth's message if no new block can be within the range."""
         first, last = self.from_block, self.to_block
         if last.number is not None:
             fits = first.tag == "earliest" or (first.number is not None and first.number <= last.number)
@@ -269,7 +269,7 @@ class LogFilter(msgspec.Struct, frozen=True):
             raise WireError("invalid block range params")
 
     def may_match(self, bloom: bytes) -> bool:
-        """Whether a block with this logs bloom can hold an event that passes."""
+        """Return whether a block with this logs bloom may contain a matching log."""
         bits = int.from_bytes(bloom, "big")
         groups: list[frozenset[bytes] | None] = [self.addresses or None, *self.topics]
         return bits != 0 and all(group is None or any(_in_bloom(bits, entry) for entry in group) for group in groups)
@@ -282,7 +282,7 @@ def _in_bloom(bits: int, entry: bytes) -> bool:
 
 
 def parse_log_filter(value: Any) -> LogFilter:
-    """Read a filter object; raises WireError."""
+    """Parse a log filter object. Raises WireError."""
     if value is None:
         return LogFilter()
     if not isinstance(value, dict):

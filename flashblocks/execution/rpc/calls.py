@@ -1,4 +1,4 @@
-"""Execution without a block: what eth_call and eth_estimateGas run on the environment of a header."""
+"""eth_call and eth_estimateGas: execute a message in a header's environment without building a block."""
 
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
@@ -23,12 +23,12 @@ from flashblocks.execution.state.journal import EMPTY_RECORD
 from flashblocks.execution.state.world import WorldState
 
 GAS_CAP_DEFAULT = 50_000_000  # geth's --rpc.gascap
-ESTIMATE_ERROR_RATIO = 0.015  # geth's: stop when the bounds are this close
+ESTIMATE_ERROR_RATIO = 0.015  # as in geth: stop bisecting when the bounds are this close
 CALL_STIPEND_GAS = 2_300
 
 
 class AccountOverride(msgspec.Struct, frozen=True):
-    """What a call pretends about one account. `state` replaces the whole storage, `state_diff` single slots."""
+    """Overrides of one account for a call. `state` replaces the whole storage; `state_diff` sets single slots."""
 
     balance: int | None = None
     nonce: int | None = None
@@ -46,7 +46,7 @@ class CallResult(msgspec.Struct, frozen=True):
 
     output: bytes
     gas_used: int
-    error: str | None  # geth's words, None for success
+    error: str | None  # geth's error message, or None on success
     revert_data: bytes
     logs: tuple[Log, ...]
 
@@ -72,12 +72,16 @@ def call(
     clock: Callable[[], float] | None = None,
     journal: Callable[[WorldState, Environment], BlockState] = BlockState,
 ) -> CallResult:
-    """Run a message on `state` as if in the block of `header`; nothing is kept. `to` None runs `data` as initcode.
+    """Run a message on `state` as if in the block of `header`, and discard its writes.
 
-    The sender needs no nonce, no key and no fee; with a `gas_price` it must be able to pay that for `gas`. With a `tip`
-    that is a maximum, and GASPRICE the base fee with the tip on it. As in geth, the base fee reads as 0 while the gas
-    price is 0. Raises InvalidTransaction when the message cannot start at all, and
-    OutOfTime when it still runs at `deadline` (in the time of `clock`). `journal` makes what the message runs on.
+    With `to=None`, `data` is initcode. The sender needs no nonce or key and pays no fee, but if `gas_price` is set, its
+    balance must cover `gas` at that price. With a `tip`, `gas_price` is the fee cap and GASPRICE is the base fee plus
+    the tip. As in geth, the base fee reads as 0 while the gas price is 0. `journal` creates the state object on which
+    the message runs.
+
+    Raises:
+        InvalidTransaction: If the message cannot start.
+        OutOfTime: If the message is still running at `deadline`, as measured by `clock`.
     """
     environment = Environment.from_header(spec, header, block_hashes)
     price = effective_price(sender, gas_price, tip, environment.base_fee)
@@ -117,9 +121,9 @@ def call(
 
 
 def effective_price(sender: bytes, max_fee: int, tip: int | None, base_fee: int) -> int:
-    """What is paid per gas, in wei; raises InvalidTransaction for fees that no transaction may have, in geth's words.
+    """Return the price per gas, in wei. Raises InvalidTransaction with geth's message for invalid fees.
 
-    `tip` None is a legacy price: all of it. Without any fee nothing is checked, and nothing paid.
+    With `tip=None`, `max_fee` is a legacy gas price and is paid in full. Without any fee, nothing is checked or paid.
     """
     if not max_fee and not tip:
         return 0
@@ -133,7 +137,7 @@ def effective_price(sender: bytes, max_fee: int, tip: int | None, base_fee: int)
 
 
 def as_transaction(arguments: Mapping[str, Any], gas: int) -> Transaction:
-    """What `call` with these arguments runs, as a transaction that nobody signed."""
+    """Return the unsigned transaction that `call` would run for these arguments."""
     return unsigned_transaction(
         sender=arguments.get("sender", bytes(20)),
         to=arguments.get("to"),
@@ -165,10 +169,12 @@ def estimate_gas(
     deadline: float | None = None,
     clock: Callable[[], float] | None = None,
 ) -> int:
-    """The gas limit with which the message succeeds, found by bisection as geth finds it (within 1.5 %).
+    """Find a gas limit at which the message succeeds, using geth's bisection (accurate to 1.5 %).
 
-    Raises CallReverted when it fails at any limit (with the revert data), InvalidTransaction when it cannot start,
-    OutOfTime when all attempts together take longer than until `deadline`.
+    Raises:
+        CallReverted: If the message fails at every limit. The exception carries the revert data.
+        InvalidTransaction: If the message cannot start.
+        OutOfTime: If the attempts do not all finish before `deadline`.
     """
     highest = min(header.gas_limit, GAS_CAP_DEFAULT) if gas is None else min(gas, header.gas_limit)
     highest = min(highest, spec.rules(header.timestamp).transaction_gas_max or highest)
@@ -210,7 +216,7 @@ def estimate_gas(
             raise CallReverted(f"gas required exceeds allowance ({highest})")
         raise CallReverted(first.error, first.revert_data)
     lowest = max(min_gas, first.gas_used) - 1
-    # Most calls need just what they use, or little more: a sixty-fourth held back by EIP-150, a stipend.
+    # Most calls need exactly the gas that they use, or that plus a stipend and the 1/64 retained by EIP-150.
     if lowest + 1 < highest and attempt(lowest + 1).error is None:
         return lowest + 1
     guess = (first.gas_used + CALL_STIPEND_GAS) * 64 // 63
@@ -231,7 +237,7 @@ def estimate_gas(
 
 
 def apply_overrides(state: BlockState, overrides: Overrides) -> None:
-    """Write `overrides` over the state (the argument of the same name of eth_call); raises InvalidTransaction."""
+    """Apply eth_call's state overrides to `state`. Raises InvalidTransaction."""
     _override_precompiles(state, overrides)
     for address, override in overrides.items():
         nonce, balance, code = state.record(address) or EMPTY_RECORD
@@ -250,11 +256,11 @@ def apply_overrides(state: BlockState, overrides: Overrides) -> None:
 
 
 def _override_precompiles(state: BlockState, overrides: Overrides) -> None:
-    """What is overridden is no precompile any more, but it may be moved: as in geth."""
+    """Disable the precompiles at overridden addresses and apply movePrecompileToAddress, as geth does."""
     standard = precompile_addresses(state.environment.rules)
     if not any(address in standard or override.move_precompile_to for address, override in overrides.items()):
         return
-    from flashblocks.execution.evm.frame import frame_class  # imports py-evm, which not every reader of calls needs
+    from flashblocks.execution.evm.frame import frame_class  # imports py-evm, which most calls do not need
 
     frames = frame_class(state)
     table = {address: run for address, run in frames._precompiles.items() if address not in overrides}

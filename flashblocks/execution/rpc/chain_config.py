@@ -1,7 +1,7 @@
-"""What eth_config answers (EIP-7910): the rules that hold at the head, and those that are planned.
+"""eth_config (EIP-7910): the fork configuration that is active at the head, and the scheduled ones.
 
-On OP there are no blobs, so their schedule is zeros, as on Base. How OP's forks enter `forkId` is written nowhere; here
-each counts by its time, as EIP-6122 has it for Ethereum's.
+OP chains have no blobs, so the blob schedule is all zeros, as on Base. No specification defines how OP forks enter
+`forkId`; here each contributes its activation time, as EIP-6122 specifies for Ethereum's forks.
 """
 
 import zlib
@@ -21,12 +21,12 @@ PRECOMPILE_NAMES = (
     "KZG_POINT_EVALUATION", "BLS12_G1ADD", "BLS12_G1MSM", "BLS12_G2ADD", "BLS12_G2MSM", "BLS12_PAIRING_CHECK",
     "BLS12_MAP_FP_TO_G1", "BLS12_MAP_FP2_TO_G2",
 )  # fmt: skip
-"""From address 0x01 on."""
+"""EIP-7910 names of the precompiles, in address order from 0x01."""
 P256_VERIFY = 0x100
 
 
 def chain_config(spec: ChainSpec, genesis: Header, timestamp: int) -> dict[str, Any]:
-    """`current` at this time, `next` and `last` after it; null where nothing is planned."""
+    """Return the `current`, `next` and `last` configurations at `timestamp`; null if no fork is scheduled."""
     times = set(msgspec.structs.asdict(spec)[name] for name in FORK_TIMES) - {None}
     later = sorted(time for time in times if time > timestamp)
     current = max(time for time in times if time <= timestamp)

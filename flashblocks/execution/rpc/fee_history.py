@@ -1,4 +1,4 @@
-"""What a transaction should offer: eth_feeHistory, and the tip that gets it into the next block."""
+"""Fee suggestions: eth_feeHistory, and the priority fee needed for inclusion in the next block."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -15,7 +15,7 @@ TIP_WEI_MAX = 500 * 10**9
 
 
 def read_percentiles(value: Any) -> list[float]:
-    """The rewardPercentiles of eth_feeHistory; raises WireError."""
+    """Parse the rewardPercentiles argument of eth_feeHistory. Raises WireError."""
     if value is None:
         return []
     if not isinstance(value, list) or len(value) > PERCENTILES_MAX:
@@ -31,7 +31,10 @@ def read_percentiles(value: Any) -> list[float]:
 
 
 def fee_history(spec: ChainSpec, blocks: Sequence[RpcBlock], percentiles: Sequence[float]) -> dict[str, Any]:
-    """The answer for consecutive `blocks`, oldest first, at least one; the last base fee is the next block's."""
+    """Build the eth_feeHistory result for one or more consecutive `blocks`, oldest first.
+
+    The last base fee in the result is that of the block after them.
+    """
     response: dict[str, Any] = {
         "oldestBlock": quantity(blocks[0].number),
         "baseFeePerGas": [
@@ -48,7 +51,7 @@ def fee_history(spec: ChainSpec, blocks: Sequence[RpcBlock], percentiles: Sequen
 
 
 def _rewards(block: RpcBlock, percentiles: Sequence[float]) -> list[int]:
-    """The tip at each percentile of the block's gas, cheapest first (deposits pay none and are left out)."""
+    """Return the tip at each percentile of the block's gas, cheapest first. Deposits pay none and are excluded."""
     base_fee = block.header.base_fee_per_gas
     paid = sorted(
         (tx.effective_gas_price(base_fee) - base_fee, receipt.gas_used)
@@ -69,10 +72,10 @@ def _rewards(block: RpcBlock, percentiles: Sequence[float]) -> list[int]:
 
 
 def suggested_tip(block: RpcBlock) -> int:
-    """The tip in wei that a transaction should offer after this block, as op-geth suggests it.
+    """Suggest a priority fee, in wei, for a transaction after this block, using op-geth's rule.
 
-    The minimum, while there is room for another transaction as large as the block's largest: the one builder takes
-    whatever pays. Else a tenth more than the median paid.
+    If another transaction as large as the block's largest would have fitted, return the minimum, because the single
+    builder includes anything that pays. Otherwise return the median tip plus 10 %.
     """
     header, receipts = block.header, block.receipts
     largest = max((receipt.gas_used for receipt in receipts), default=0)

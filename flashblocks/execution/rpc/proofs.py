@@ -1,4 +1,4 @@
-"""Merkle proofs of an account and of its storage, as eth_getProof answers them (EIP-1186)."""
+"""Merkle proofs of an account and its storage, in the format of eth_getProof (EIP-1186)."""
 
 from typing import Any
 
@@ -8,11 +8,11 @@ from flashblocks.execution.state.code import NO_CODE
 from flashblocks.execution.state.world import WorldState
 from flashblocks.wire.hexadecimal import data, quantity
 
-STORAGE_KEYS_MAX = 1_024  # geth's
+STORAGE_KEYS_MAX = 1_024  # geth's limit
 
 
 def account_proof(state: WorldState, address: bytes, keys: list[tuple[str, int]]) -> dict[str, Any]:
-    """The account at `address` and the slots of `keys` (how the caller spelled them, position) with their proofs."""
+    """Build the eth_getProof result for `address`. `keys` are (key as given by the caller, slot) pairs."""
     account = state.account(address)
     storage = account.storage if account else None
     return {

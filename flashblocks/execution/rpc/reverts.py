@@ -1,4 +1,4 @@
-"""Failed calls as JSON-RPC errors in geth's words: code 3 with the contract's data, and its reason if it gave one."""
+"""Convert failed calls to geth's JSON-RPC errors: code 3 with the revert data and the decoded reason, if any."""
 
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import EXECUTION_REVERTED, SERVER_ERROR, RpcError
@@ -21,7 +21,7 @@ PANICS = {
 
 
 def revert_error(text: str, revert_data: bytes) -> RpcError:
-    """The error for a call that failed with `text`; only a REVERT has data and code 3."""
+    """Return the JSON-RPC error for a call that failed with `text`. Only a REVERT has data and code 3."""
     if text != "execution reverted":
         return RpcError(SERVER_ERROR, text)
     reason = revert_reason(revert_data)
@@ -29,7 +29,7 @@ def revert_error(text: str, revert_data: bytes) -> RpcError:
 
 
 def revert_reason(revert_data: bytes) -> str | None:
-    """What Error(string) or Panic(uint256) says, or None."""
+    """Decode the message of Error(string) or Panic(uint256) revert data; return None for other data."""
     selector, arguments = revert_data[:4], revert_data[4:]
     if selector == PANIC_SELECTOR and len(arguments) == 32:
         code = int.from_bytes(arguments, "big")

@@ -1,9 +1,8 @@
-"""Blocks, transactions, receipts and logs as Ethereum JSON-RPC spells them, with the fields that op-geth adds.
+"""Serialize blocks, transactions, receipts and logs for Ethereum JSON-RPC, with op-geth's extra fields.
 
-Hexadecimal appears here and nowhere before. An execution client and the Flashblocks-aware node answer through these.
-
-An open block has the number it will have and, as the deployed node does, a hash of zeros: its hash changes with every
-flashblock, and no client may take it for a block it can ask for later.
+Values become hex only here. Both the execution client and the Flashblocks-aware RPC node use these functions. As on
+deployed Flashblocks nodes, an open block has its final number and an all-zero hash: its real hash changes with every
+flashblock, and clients must not expect to look it up later.
 """
 
 from typing import Any, Protocol
@@ -29,43 +28,43 @@ Json = dict[str, Any]
 
 
 class RpcBlock(Protocol):
-    """A block as it is shown: sealed, or open with a `hash` of zeros. `state` is None once it is too old."""
+    """A block to serialize: sealed, or open with an all-zero `hash`. `state` is None once it has been pruned."""
 
     @property
     def hash(self) -> bytes:
-        """The block hash, zeros while it is open."""
+        """The block hash, or all zeros while the block is open."""
 
     @property
     def number(self) -> int:
-        """The height."""
+        """The block number."""
 
     @property
     def header(self) -> Header:
-        """The header; of an open block, that of its valid prefix."""
+        """The header. For an open block, the header of the flashblocks so far."""
 
     @property
     def transactions(self) -> tuple[Transaction, ...]:
-        """In order."""
+        """The transactions, in block order."""
 
     @property
     def receipts(self) -> tuple[Receipt, ...]:
-        """One for each."""
+        """One receipt per transaction."""
 
     @property
     def transaction_count(self) -> int:
-        """How many transactions it has."""
+        """The number of transactions."""
 
     @property
     def listing(self) -> BlockSummary:
-        """What can be told without its transactions."""
+        """Transaction hashes, size and milliseconds, available without loading the transactions."""
 
     @property
     def state(self) -> WorldState | None:
-        """After the block."""
+        """The state after the block."""
 
 
 def block_time_ms(block: RpcBlock) -> int | None:
-    """When the block was due, in milliseconds since 1970; None where whole seconds are all that there is."""
+    """Return a Denim block's timestamp in Unix milliseconds, or None for a block without milliseconds."""
     return _time_ms(block.header, read_millis_part([tx.raw for tx in block.transactions[:2]]))
 
 
@@ -74,15 +73,16 @@ def _time_ms(header: Header, part_ms: int | None) -> int | None:
 
 
 def _timestamp_fields(timestamp: int, time_ms: int | None) -> Json:
-    """The time of its block, in what is in one."""
+    """Return the block timestamp fields of a transaction or log object."""
     timestamps: Json = {"blockTimestamp": quantity(timestamp)}
     return timestamps if time_ms is None else timestamps | {"blockTimestampMs": quantity(time_ms)}
 
 
 def header_json(header: Header, block_hash: bytes | None = None, time_ms: int | None = None) -> Json:
-    """A header as eth_subscribe("newHeads") sends it; `block_hash` overrides the computed hash (pending: zero).
+    """Serialize a header as eth_subscribe("newHeads") sends it.
 
-    `time_ms`: the block's time in milliseconds, where it is one of several to its second.
+    `block_hash` overrides the computed hash (all zeros for the pending block). `time_ms` is a Denim block's timestamp
+    in Unix milliseconds.
     """
     obj: Json = {
         "number": quantity(header.number),
@@ -115,7 +115,7 @@ def header_json(header: Header, block_hash: bytes | None = None, time_ms: int | 
 
 
 def block_json(block: RpcBlock, *, full: bool) -> Json:
-    """A block with hashes of transactions or, when `full`, whole ones."""
+    """Serialize a block with transaction hashes or, if `full`, with transaction objects."""
     hashes, size_bytes, part_ms = block.listing
     listed: list[Any] = []
     if full:
@@ -132,12 +132,12 @@ def block_json(block: RpcBlock, *, full: bool) -> Json:
 
 
 def raw_block(block: RpcBlock) -> bytes:
-    """The block's RLP."""
+    """Return the block's RLP encoding."""
     return Block(block.header, tuple(tx.raw for tx in block.transactions)).rlp()
 
 
 def included_transaction_json(block: RpcBlock, index: int) -> Json:
-    """A transaction of a block; in an open one its block hash is zeros, as in its receipt."""
+    """Serialize a block's transaction at `index`. In an open block the block hash is zeros, as in the receipt."""
     return transaction_json(
         block.transactions[index],
         block.receipts[index],
@@ -167,7 +167,7 @@ def transaction_json(
     timestamp: int | None = None,
     time_ms: int | None = None,
 ) -> Json:
-    """A transaction in a block, or (with nothing else given) one that waits in a pool."""
+    """Serialize a transaction in a block or, if only `tx` is given, a pending one from the pool."""
     included = number is not None and base_fee is not None
     price = tx.effective_gas_price(base_fee) if included and base_fee is not None else tx.max_fee_per_gas
     obj: Json = {
@@ -185,7 +185,7 @@ def transaction_json(
         "gasPrice": quantity(price),
         "input": data(tx.data),
     }
-    if tx.type == POST_EXEC_TYPE:  # it has nothing else, and what it has not is left out
+    if tx.type == POST_EXEC_TYPE:  # omit the fields that a post-exec transaction lacks
         return {name: value for name, value in obj.items() if name in _POST_EXEC_FIELDS}
     if tx.is_deposit:
         _add_deposit_fields(obj, tx, receipt)
@@ -196,7 +196,7 @@ def transaction_json(
 
 def _add_deposit_fields(obj: Json, tx: Transaction, receipt: Receipt | None) -> None:
     obj |= {"gasPrice": "0x0", "sourceHash": data(tx.source_hash)}
-    if tx.is_system:  # as op-geth: never since Regolith; op-alloy's parser wants it absent or a quantity
+    if tx.is_system:  # as in op-geth: never set since Regolith; op-alloy's parser needs it absent or a quantity
         obj["isSystemTx"] = True
     obj |= {"v": "0x0", "r": "0x0", "s": "0x0"}
     if tx.mint:
@@ -224,7 +224,7 @@ def _add_signed_fields(obj: Json, tx: Transaction) -> None:
 
 
 def access_list_json(access_list: AccessList) -> list[Json]:
-    """An EIP-2930 access list."""
+    """Serialize an EIP-2930 access list."""
     return [
         {"address": data(address), "storageKeys": [data(slot.to_bytes(32, "big")) for slot in slots]}
         for address, slots in access_list
@@ -242,7 +242,7 @@ def _authorization_json(entry: Authorization) -> Json:
     }
 
 
-# Fields of op-geth's receipts: our name, JSON name. Those that do not apply to a block's fork are left out.
+# op-geth's extra receipt fields as (attribute, JSON name). Those that do not apply in a block's fork are omitted.
 _L1_FIELDS = (
     ("l1_gas_price", "l1GasPrice"),
     ("l1_gas_used", "l1GasUsed"),
@@ -268,7 +268,7 @@ def _receipt_json(
     first_log_index: int,
     timestamps: Json,
 ) -> Json:
-    """One receipt; `first_log_index` counts the logs of the transactions before it in the block."""
+    """Serialize one receipt. `first_log_index` is the number of logs emitted earlier in the block."""
     obj: Json = {
         "transactionHash": data(tx.hash),
         "transactionIndex": quantity(index),
@@ -307,7 +307,10 @@ def _receipt_json(
 
 
 def receipts_json(block: RpcBlock, first: int = 0, *, only: int | None = None) -> list[Json]:
-    """The receipts of a block from `first` on, or `only` that one; the log indices count through the whole block."""
+    """Serialize a block's receipts from index `first` on, or `only` the one at that index.
+
+    Log indices are block-wide.
+    """
     receipts, logs_before = [], 0
     timestamps = _timestamp_fields(block.header.timestamp, block_time_ms(block))
     for index, (tx, receipt) in enumerate(zip(block.transactions, block.receipts, strict=True)):
@@ -328,12 +331,12 @@ def receipts_json(block: RpcBlock, first: int = 0, *, only: int | None = None) -
 
 
 def receipt_json(block: RpcBlock, index: int) -> Json:
-    """One receipt of a block."""
+    """Serialize the receipt of a block's transaction at `index`."""
     return receipts_json(block, only=index)[0]
 
 
 def logs_json(block: RpcBlock, log_filter: LogFilter, first: int = 0, end: int | None = None) -> list[Json]:
-    """The wanted logs of a block, of its transactions at `first` and after, before `end`."""
+    """Serialize the logs that match `log_filter` in the block's transactions from `first` up to, not including, `end`."""
     if not log_filter.may_match(block.header.logs_bloom):
         return []
     found, log_index = [], 0
@@ -359,7 +362,7 @@ def logs_json(block: RpcBlock, log_filter: LogFilter, first: int = 0, end: int |
 def _log_json(
     log: Log, *, block_hash: bytes, number: int, timestamps: Json, tx_hash: bytes, index: int, log_index: int
 ) -> Json:
-    """One event."""
+    """Serialize one log."""
     return {
         "address": data(log.address),
         "topics": [data(topic) for topic in log.topics],

@@ -1,1 +1,1 @@
-"""Accounts and storage: tries, and the undo journal of an open block."""
+"""Account and storage state: tries, and the undo journal of an open block."""

@@ -1,4 +1,4 @@
-"""The state of an open block together with the block's own environment: all that an opcode can ask for."""
+"""An open block's state together with its block environment: everything that an opcode can read."""
 
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
@@ -16,14 +16,14 @@ HISTORY_RING = 8_191
 BLOB_BASE_FEE = 1  # wei; OP blocks carry no blobs, so the excess blob gas is always 0 (EIP-4844)
 
 BlockHashes = Callable[[int], bytes | None] | Mapping[int, bytes]
-"""The hashes that BLOCKHASH can see: number → hash, as a mapping or a function (None: unknown, BLOCKHASH gives zero).
+"""The hashes available to BLOCKHASH by block number, as a mapping or function. For None, BLOCKHASH gives zero.
 
-The parent is always known from its header. Whoever executes blocks passes the other 255 ancestors.
+The parent hash always comes from the header. A caller that executes blocks supplies the other 255 ancestors.
 """
 
 
 class Environment(msgspec.Struct, frozen=True):
-    """What a contract can learn about the block it runs in."""
+    """The block values that a contract can read."""
 
     chain_id: int
     number: int
@@ -37,7 +37,7 @@ class Environment(msgspec.Struct, frozen=True):
 
     @staticmethod
     def from_header(spec: ChainSpec, header: Header, block_hashes: BlockHashes | None) -> "Environment":
-        """The environment of the block that `header` describes."""
+        """Return the environment of the block that `header` describes."""
         return Environment(
             spec.chain_id,
             header.number,
@@ -52,7 +52,7 @@ class Environment(msgspec.Struct, frozen=True):
 
 
 def ancestor_lookup(number: int, parent_hash: bytes, hashes: BlockHashes | None) -> Callable[[int], bytes | None]:
-    """The function behind BLOCKHASH in block `number`: only the 256 blocks before it, the parent always."""
+    """Return the BLOCKHASH lookup for block `number`. It covers only the 256 preceding blocks, always the parent."""
     known = (lambda wanted: None) if hashes is None else hashes if callable(hashes) else hashes.get
 
     def block_hash(wanted: int) -> bytes | None:
@@ -64,7 +64,7 @@ def ancestor_lookup(number: int, parent_hash: bytes, hashes: BlockHashes | None)
 
 
 class BlockState(Journal):
-    """A journal with the names under which py-evm's opcodes read the block's environment."""
+    """A journal that also exposes the block environment, under the attribute names that py-evm's opcodes read."""
 
     def __init__(self, base: WorldState, environment: Environment) -> None:
         super().__init__(base)
@@ -79,21 +79,19 @@ class BlockState(Journal):
         self.blob_base_fee = BLOB_BASE_FEE
         self.deadline: float | None = None
         self.clock: Callable[[], float] | None = None
-        self.force_interpreter = False  # by py-evm's instructions, whatever else there is
-        self.logs_transfers = False  # as logs of an address that nobody has (eth_simulateV1)
-        self.frame_classes: Mapping[str, Any] | None = (
-            None  # by fork: the classes that run code, where others than usual
-        )
-        self.tracer: Any = None  # whom such frames tell what they do
-        self.last_revm_result: bytes | None = None  # what the engine answered to the last call
-        self.precomputed_result: bytes | None = None  # what an engine elsewhere has answered to the next one
+        self.force_interpreter = False  # use py-evm even if revm is available
+        self.logs_transfers = False  # record ether transfers as synthetic logs (eth_simulateV1)
+        self.frame_classes: Mapping[str, Any] | None = None  # frame classes by fork name, to override the defaults
+        self.tracer: Any = None  # receives the events of traced frames
+        self.last_revm_result: bytes | None = None  # encoded result of the last call
+        self.precomputed_result: bytes | None = None  # another node's encoded revm result for the next call
 
     def get_ancestor_hash(self, number: int) -> bytes:
-        """BLOCKHASH: empty for what is out of reach (py-evm pushes it as zero)."""
+        """Return a block hash for BLOCKHASH, or empty bytes if it is unavailable (py-evm pushes zero)."""
         found = self.environment.block_hash(number)
         oldest = max(0, self.block_number - BLOCK_HASH_WINDOW_BLOCKS)
         if found is None and self.base.is_forked and oldest <= number < self.block_number:
-            # A block of before the fork: the chain itself remembers its hash (EIP-2935).
+            # The block precedes the fork point, so read its hash from the EIP-2935 history contract.
             stored = self.get_storage(HISTORY_ADDRESS, number % HISTORY_RING)
             return stored.to_bytes(32, "big") if stored else b""
         return found or b""
@@ -101,9 +99,9 @@ class BlockState(Journal):
     def fork(
         self, change: Callable[[WorldState], WorldState] = lambda state: state, touched: Iterable[bytes] = ()
     ) -> "BlockState":
-        """An independent continuation of the same prefix, on what `change` makes of the state after it.
+        """Return an independent copy of this state, transformed by `change`.
 
-        It counts the accounts `touched` as written, too.
+        The accounts in `touched` also count as written in the copy.
         """
         other = BlockState(change(self.world_state()), self.environment)
         other._touched_before = frozenset(self.touched_addresses().union(touched))

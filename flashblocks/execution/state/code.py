@@ -1,4 +1,4 @@
-"""Contract code as one shared object per distinct byte string, which carries what is derived from it."""
+"""Interned contract code: one shared object per distinct bytecode, with its cached analysis."""
 
 from collections.abc import Callable
 from weakref import WeakValueDictionary
@@ -14,10 +14,10 @@ PUSH32 = 0x7F
 
 
 class Code:
-    """Immutable contract code with its jump destinations, found when first asked for.
+    """Immutable contract code, whose jump destinations are computed on first use.
 
-    Equal code is one object (`Code.of`, `Code.deferred`), so the analysis is shared by every account, every block and
-    every fork, and freed with the last of them.
+    `Code.from_bytes` and `Code.deferred` return one object for equal code, so all accounts, blocks and forks share the
+    analysis. It is freed with the last reference.
     """
 
     __slots__ = ("__weakref__", "_fetch", "_jump_destinations", "_raw", "hash")
@@ -30,7 +30,7 @@ class Code:
 
     @staticmethod
     def from_bytes(raw: bytes) -> "Code":
-        """The one object for this byte string."""
+        """Return the interned object for this bytecode."""
         if not raw:
             return NO_CODE
         code_hash = keccak256(raw)
@@ -41,7 +41,7 @@ class Code:
 
     @staticmethod
     def deferred(code_hash: bytes, fetch: Callable[[bytes], bytes]) -> "Code":
-        """Code of which only the hash is known; the bytes are fetched when they are first run or read."""
+        """Return the interned object for a code hash. `fetch` loads the bytes when they are first run or read."""
         if code_hash == EMPTY_HASH:
             return NO_CODE
         code = _interned.get(code_hash)
@@ -51,7 +51,7 @@ class Code:
 
     @property
     def raw(self) -> bytes:
-        """The code itself."""
+        """The bytecode."""
         if self._raw is None:
             assert self._fetch is not None
             self._raw = self._fetch(self.hash)
@@ -59,26 +59,26 @@ class Code:
 
     @property
     def delegate(self) -> bytes | None:
-        """EIP-7702: the address whose code runs in place of this, if this is a delegation."""
+        """The address to which this code delegates (EIP-7702), or None if it is not a delegation."""
         raw = self.raw
         return raw[3:] if len(raw) == DELEGATION_SIZE_BYTES and raw[:3] == DELEGATION_PREFIX else None
 
     @property
     def jump_destinations(self) -> bytes:
-        """For each position whether a jump may lead there: 1 for a JUMPDEST that is not data of a PUSH, else 0."""
+        """One byte per code position: 1 for a JUMPDEST outside PUSH data, else 0."""
         if self._jump_destinations is None:
             self._jump_destinations = _find_jump_destinations(self.raw)
         return self._jump_destinations
 
 
 def _find_jump_destinations(raw: bytes) -> bytes:
-    # A byte per position, and not a set of positions: 24 KiB of JUMPDESTs would make a set of two megabytes.
-    found = bytearray(raw.translate(_ONLY_JUMPDESTS)) + bytes(PUSH32 - PUSH0)  # room for data cut off by the end
+    # Use a byte per position, because a set would take two megabytes for 24 KiB of JUMPDESTs.
+    found = bytearray(raw.translate(_ONLY_JUMPDESTS)) + bytes(PUSH32 - PUSH0)  # padding for a truncated final PUSH
     at, size = 0, len(raw)
     while at < size:
         op = raw[at]
         at += 1
-        if op == PUSH1:  # every other push is one of these
+        if op == PUSH1:  # fast path: half of all pushes are PUSH1
             found[at] = 0
             at += 1
         elif PUSH1 < op <= PUSH32:

@@ -1,4 +1,4 @@
-"""Several state diffs, one after the other, put together into one."""
+"""Merge a sequence of state diffs into one."""
 
 from dataclasses import dataclass, field
 
@@ -9,14 +9,14 @@ from flashblocks.execution.state.world import AccountDiff, StateDiff
 
 @dataclass(slots=True)
 class DiffAccumulator:
-    """What several blocks, or parts of one, have changed."""
+    """The combined state changes of several consecutive blocks or flashblocks."""
 
-    _accounts: dict[bytes, AccountDiff] = field(default_factory=dict)  # the last word on each, but for its storage
+    _accounts: dict[bytes, AccountDiff] = field(default_factory=dict)  # latest diff per account, except storage
     _storage: dict[bytes, dict[bytes, bytes]] = field(default_factory=dict)
     _codes: dict[bytes, bytes] = field(default_factory=dict)
 
     def add(self, diff: StateDiff) -> None:
-        """The next one's."""
+        """Merge in the next diff."""
         self._codes.update(diff.codes)
         for change in diff.accounts:
             self._accounts[change.key] = change
@@ -24,7 +24,7 @@ class DiffAccumulator:
                 self._storage.setdefault(change.key, {}).update(change.storage)
 
     def to_diff(self, parent_root: bytes, root: bytes) -> StateDiff:
-        """All of it as one diff, which leads from the first root to the second."""
+        """Return the accumulated changes as one diff from `parent_root` to `root`."""
         accounts = self._accounts.copy()
         for key, storage in self._storage.items():
             accounts[key] = msgspec.structs.replace(accounts[key], storage=storage)

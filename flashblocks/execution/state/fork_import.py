@@ -1,7 +1,7 @@
-"""Parts of the forked chain's state on their way into ours: what was read there, and the deposit that brings it in.
+"""State fetched from the forked chain, and the deposit transaction that imports it into the local state.
 
-What an account or a slot held in the forked block never changes, so it does not matter who read it, when, or how
-often: what is here already stays as it is.
+Values at the fork block never change, so it does not matter which node fetched them, when, or how often. An import
+never overwrites state that is already present.
 """
 
 from __future__ import annotations
@@ -20,24 +20,24 @@ from flashblocks.execution.state.world import ABSENT_ACCOUNT, Account, WorldStat
 
 
 class FetchedAccount(msgspec.Struct, frozen=True, array_like=True):
-    """An account of the forked chain; the balance in wei, big endian without leading zeros."""
+    """An account fetched from the forked chain. `balance` is in wei, big-endian without leading zeros."""
 
     nonce: int
     balance: bytes
     code: bytes
 
     def to_account(self, address: bytes) -> Account | None:
-        """As our state has it, with no slot read yet; None for nobody."""
+        """Convert to a local account with no slots fetched yet. Return None if the account does not exist."""
         if not (self.nonce or self.balance or self.code):
             return None
-        # Who never sent anything and has no code has no storage (EIP-161, EIP-7702).
+        # An account with no nonce and no code has no storage (EIP-161, EIP-7702).
         storage = unfetched_storage(address) if self.nonce or self.code else None
         code = Code.from_bytes(self.code) if self.code else NO_CODE
         return Account(self.nonce, int.from_bytes(self.balance, "big"), code, storage)
 
 
 class FetchedState(msgspec.Struct, frozen=True, array_like=True):
-    """Accounts by address, and slots by account: 32 bytes → their value without leading zeros."""
+    """Fetched accounts by address, and slots by address and 32-byte key. Values have no leading zeros."""
 
     accounts: dict[bytes, FetchedAccount] = {}
     slots: dict[bytes, dict[bytes, bytes]] = {}
@@ -46,7 +46,7 @@ class FetchedState(msgspec.Struct, frozen=True, array_like=True):
         return bool(self.accounts or self.slots)
 
     def missing_in(self, state: WorldState) -> FetchedState:
-        """Those that the state has room for, and not yet."""
+        """Return the accounts and slots that `state` can import and does not have yet."""
         accounts = {
             address: fetched_account
             for address, fetched_account in self.accounts.items()
@@ -61,7 +61,7 @@ class FetchedState(msgspec.Struct, frozen=True, array_like=True):
         return FetchedState(accounts, slots)
 
     def split(self, bytes_max: int) -> Iterator[FetchedState]:
-        """The same in pieces of about so many bytes at most, an account before its slots; one account stays whole."""
+        """Split into pieces of about `bytes_max` at most. An account precedes its slots and is never divided."""
         accounts: dict[bytes, FetchedAccount] = {}
         slots: dict[bytes, dict[bytes, bytes]] = {}
         size = 0
@@ -84,11 +84,11 @@ class FetchedState(msgspec.Struct, frozen=True, array_like=True):
             yield FetchedState(accounts, slots)
 
 
-ACCOUNT_BYTES, SLOT_BYTES = 64, 70  # in the deposit, about
+ACCOUNT_BYTES, SLOT_BYTES = 64, 70  # approximate encoded sizes in the deposit
 
 
 def with_fetched_state(state: WorldState, fetched: FetchedState) -> WorldState:
-    """The state of a forked chain that has these parts too; what it has already is not changed."""
+    """Return a forked chain's state with `fetched` added. Values that are already present do not change."""
     accounts: dict[str, Account | None] = {}
     for address, fetched_account in fetched.accounts.items():
         if state.stored_account(address) is None:
@@ -97,7 +97,7 @@ def with_fetched_state(state: WorldState, fetched: FetchedState) -> WorldState:
         key = hashed_address(address)
         account = accounts.get(key) or state.stored_account(address)
         if account is None or not state.has_slot(account, PARTIAL_STORAGE_KEY):
-            continue  # it is unknown itself, or all of its slots are here
+            continue  # the account has not been fetched, or its storage is complete
         fresh: dict[str, trie.Value | None] = {
             _slot_key(slot): int.from_bytes(value, "big") or ZERO_LEAF
             for slot, value in values.items()
@@ -108,12 +108,12 @@ def with_fetched_state(state: WorldState, fetched: FetchedState) -> WorldState:
 
 
 def is_import_deposit(transaction: Transaction) -> bool:
-    """Whether it is the deposit that brings parts in, where the chain is a forked one."""
+    """Return whether a transaction is a deposit that imports fetched state. Meaningful only on a forked chain."""
     return transaction.is_deposit and transaction.sender == FORK_ADDRESS
 
 
 def encode_import_deposit(fetched: FetchedState, salt: bytes) -> bytes:
-    """The deposit that brings these parts in; `salt` tells it from others. It runs no code and uses no gas."""
+    """Encode the deposit that imports `fetched`; `salt` makes its hash unique. It runs no code and uses no gas."""
     data = msgspec.msgpack.encode(fetched)
     gas = max(intrinsic_and_floor_gas(data, False, (), 0))
     return encode_deposit(
@@ -128,7 +128,7 @@ def encode_import_deposit(fetched: FetchedState, salt: bytes) -> bytes:
 
 
 def decode_import_deposit(transaction: Transaction) -> FetchedState:
-    """What such a deposit brings; raises InvalidTransaction."""
+    """Decode the fetched state that an import deposit carries. Raises InvalidTransaction."""
     try:
         fetched = msgspec.msgpack.decode(transaction.data, type=FetchedState)
     except msgspec.DecodeError as error:

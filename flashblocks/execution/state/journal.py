@@ -1,8 +1,8 @@
-"""The state of a block under construction: what its transactions wrote over a `WorldState`, with an undo journal.
+"""The state of a block under construction: its writes on top of a `WorldState`, with an undo log.
 
-Method names and arguments are those that py-evm's opcodes call on their `computation.state`, so this object stands in
-for py-evm's own state and account database. One list of (container, key, old value) undoes everything – accounts,
-storage (its container is the address), transient storage, warm sets – so a checkpoint is the length of that list.
+Method names and arguments are those that py-evm's opcodes call on `computation.state`, so this object replaces py-evm's
+state and account database. A single list of (container, key, old value) entries undoes accounts, storage (whose
+container is the address), transient storage and warm sets, so a checkpoint is just the length of that list.
 """
 
 from collections.abc import Iterable
@@ -24,7 +24,7 @@ COMPACT_ABOVE_ENTRIES = 256
 
 
 class Journal:
-    """Everything written since the block began, readable at once and undoable back to any checkpoint."""
+    """All writes since the block started. They are readable immediately and can be reverted to any checkpoint."""
 
     def __init__(self, base: WorldState) -> None:
         self.base = base
@@ -37,12 +37,12 @@ class Journal:
         self.original: dict[tuple[bytes, int], int] = {}  # storage as it was before this transaction: EIP-2200
         self._base_accounts: dict[bytes, Account | None] = {}
         self._transaction_start = 0
-        self._has_transaction_scoped_undo = False  # whether the undo list may have entries of `warm` or `transient`
+        self._has_transaction_scoped_undo = False  # whether `undo` may have entries for `warm` or `transient`
         self._may_have_empty_accounts = False  # whether an empty account may have been written
-        self._touched_before: frozenset[bytes] = frozenset()  # by the blocks that this one was forked from
+        self._touched_before: frozenset[bytes] = frozenset()  # accounts written before this journal was forked
         self._touched: set[bytes] = set()
-        self._touched_upto = 0  # how much of the undo list `_touched` covers
-        # The trie as of the last `world()`, and what was written since.
+        self._touched_upto = 0  # length of the prefix of `undo` that `_touched` covers
+        # The state as of the last `world_state()`, and the writes since.
         self._sealed = base
         self._dirty_accounts: set[bytes] = set()
         self._dirty_slots: dict[bytes, set[int]] = {}
@@ -51,7 +51,7 @@ class Journal:
     # Transactions
 
     def begin_transaction(self, warm: frozenset[bytes]) -> None:
-        """Forget what belongs to one transaction only; `warm` are the addresses that are warm from the start."""
+        """Reset the per-transaction state. `warm` are the addresses that are warm from the start."""
         self.end_transaction()
         self.warm_from_start = warm
         self.warm = set(warm)
@@ -59,7 +59,7 @@ class Journal:
         self.transient = {}
 
     def end_transaction(self) -> None:
-        """Keep of the finished transaction's undo entries what is needed to take back whole transactions."""
+        """Trim the finished transaction's undo entries to those needed to revert it as a whole."""
         start = self._transaction_start
         undo = self.undo
         compact = len(undo) - start > COMPACT_ABOVE_ENTRIES
@@ -82,7 +82,7 @@ class Journal:
         self._transaction_start = len(undo)
 
     def written_accounts(self) -> set[bytes]:
-        """Addresses whose record was written by the current transaction and not undone."""
+        """Return the addresses whose record the current transaction wrote and did not revert."""
         accounts = self.accounts
         return {key for container, key, _ in self.undo[self._transaction_start :] if container is accounts}
 
@@ -94,13 +94,13 @@ class Journal:
                     self.delete_account(address)
 
     def snapshot(self) -> int:
-        """A checkpoint inside the current transaction, or between transactions."""
+        """Return a checkpoint for `revert`, either inside a transaction or between two."""
         return len(self.undo)
 
     def revert(self, checkpoint: int) -> None:
-        """Take back everything written since `checkpoint`.
+        """Undo all writes since `checkpoint`.
 
-        What is restored counts as written: the value taken back may already be in the sealed trie.
+        Restored values are marked dirty, because the reverted value may already be in the sealed trie.
         """
         undo = self.undo
         while len(undo) > checkpoint:
@@ -123,12 +123,12 @@ class Journal:
             self.original = {}
 
     def commit(self, checkpoint: int) -> None:
-        """Nothing: what is not reverted stays."""
+        """Do nothing: writes stay unless they are reverted. py-evm requires this method."""
 
     # Accounts
 
     def record(self, address: bytes) -> AccountRecord | None:
-        """Nonce, balance and code, or None where there is no account."""
+        """Return an account's nonce, balance and code, or None if it does not exist."""
         found = self.accounts.get(address, _UNREAD)
         if found is _UNREAD:
             account = self._base_account(address)
@@ -151,7 +151,7 @@ class Journal:
         self._dirty_accounts.add(address)
 
     def get_balance(self, address: bytes) -> int:
-        """Wei."""
+        """Return an account's balance in wei."""
         record = self.record(address)
         return record[1] if record else 0
 
@@ -161,8 +161,8 @@ class Journal:
         self.write(address, (nonce, balance, code))
 
     def delta_balance(self, address: bytes, delta: int) -> None:
-        """Add wei (or take them: negative)."""
-        accounts = self.accounts  # as `write`: fees and value make six of these for a plain transfer
+        """Add `delta` wei, which may be negative, to an account's balance."""
+        accounts = self.accounts  # `write` inlined, because a plain transfer calls this six times
         old = accounts.get(address) or self.record(address)
         nonce, balance, code = old or EMPTY_RECORD
         balance += delta
@@ -173,14 +173,14 @@ class Journal:
         self._dirty_accounts.add(address)
 
     def credit(self, address: bytes, amount: int) -> None:
-        """Add wei; adding none only touches the account (EIP-161)."""
+        """Add wei to an account's balance. A zero amount only touches the account (EIP-161)."""
         if amount:
             self.delta_balance(address, amount)
         else:
             self.touch_account(address)
 
     def get_nonce(self, address: bytes) -> int:
-        """The next nonce."""
+        """Return an account's next nonce."""
         record = self.record(address)
         return record[0] if record else 0
 
@@ -190,39 +190,39 @@ class Journal:
         self.write(address, (nonce, balance, code))
 
     def increment_nonce(self, address: bytes) -> None:
-        """Use up one nonce."""
+        """Increment an account's nonce."""
         nonce, balance, code = self.record(address) or EMPTY_RECORD
         self.write(address, (nonce + 1, balance, code))
 
     def code_of(self, address: bytes) -> Code:
-        """The code object (empty where there is no account)."""
+        """Return an account's `Code` object, which is empty if the account does not exist."""
         record = self.record(address)
         return record[2] if record else NO_CODE
 
     def get_code(self, address: bytes) -> bytes:
-        """The code bytes."""
+        """Return an account's bytecode."""
         return self.code_of(address).raw
 
     def get_code_hash(self, address: bytes) -> bytes:
-        """The hash of the code."""
+        """Return the hash of an account's code."""
         return self.code_of(address).hash
 
     def set_code(self, address: bytes, code: bytes) -> None:
-        """Install code."""
+        """Set an account's code."""
         nonce, balance, _ = self.record(address) or EMPTY_RECORD
         self.write(address, (nonce, balance, Code.from_bytes(code)))
 
     def account_exists(self, address: bytes) -> bool:
-        """Whether there is a record at all (an empty one counts)."""
+        """Return whether the account has a record, even an empty one."""
         return self.record(address) is not None
 
     def account_is_empty(self, address: bytes) -> bool:
-        """EIP-161: no nonce, no balance, no code."""
+        """Return whether the account has no nonce, balance or code (EIP-161)."""
         record = self.record(address)
         return record is None or record == EMPTY_RECORD
 
     def has_code_or_nonce(self, address: bytes) -> bool:
-        """Whether a contract cannot be created here (EIP-684, EIP-7610: storage counts too)."""
+        """Return whether creating a contract here would collide (EIP-684). Storage counts too (EIP-7610)."""
         record = self.record(address)
         if record is None:
             return False
@@ -232,7 +232,7 @@ class Journal:
         return account is not None and account.storage is not None
 
     def touch_account(self, address: bytes) -> None:
-        """EIP-161: an existing empty account that is touched is removed when the transaction ends."""
+        """Touch an account, so that it is removed at the end of the transaction if it is empty (EIP-161)."""
         record = self.record(address)
         if record is not None and record == EMPTY_RECORD:
             self.write(address, record)
@@ -245,7 +245,7 @@ class Journal:
     # Storage
 
     def get_storage(self, address: bytes, slot: int, from_journal: bool = True) -> int:
-        """A storage word; with `from_journal=False`, as it was before this transaction (EIP-2200)."""
+        """Return a storage value or, with `from_journal=False`, its value before this transaction (EIP-2200)."""
         if not from_journal:
             original = self.original.get((address, slot))
             if original is not None:
@@ -271,13 +271,13 @@ class Journal:
         self._mark_slot_dirty(address, slot)
 
     def overwrite_storage(self, address: bytes, slot: int, value: int) -> None:
-        """Write a storage word whatever was there, which nobody can ask for any more: see `NeedsState`."""
+        """Write a slot without fetching its old value from a forked chain, which could raise `StateNotFetched`."""
         if self.base.is_forked:
             self.storage.setdefault(address, {}).setdefault(slot, 0)
         self.set_storage(address, slot, value)
 
     def write_slots(self, address: bytes, words: Iterable[tuple[int, int]]) -> None:
-        """Write slots of which each has been read, or holds nothing: `words` are (slot, value)."""
+        """Write (slot, value) pairs. Each slot must have been read before, or be empty."""
         slots = self.storage.get(address)
         if slots is None:
             slots = self.storage[address] = {}
@@ -288,7 +288,7 @@ class Journal:
             dirty.add(slot)
 
     def has_empty_storage(self, address: bytes) -> bool:
-        """Whether none of the account's slots holds anything, as far as can be said without reading them."""
+        """Return whether the account's storage is known to be empty, without reading any slot."""
         account = self._base_account(address)
         if account is not None and account.storage is not None:
             return False
@@ -303,7 +303,10 @@ class Journal:
             dirty.add(slot)
 
     def replace_storage(self, address: bytes, slots: dict[int, int]) -> None:
-        """Pretend that the account's storage is exactly `slots`. Cannot be undone: for throw-away states only."""
+        """Replace the account's whole storage with `slots`.
+
+        This cannot be undone, so use it only on temporary states.
+        """
         account = self._base_account(address)
         if account is not None:
             self._base_accounts[address] = account._replace(storage=None)
@@ -312,21 +315,21 @@ class Journal:
             self.set_storage(address, slot, value)
 
     def delete_storage(self, address: bytes) -> None:
-        """Clear what this transaction wrote.
+        """Clear the storage that this transaction wrote to an account.
 
-        Only accounts created in the current transaction get here, and an address with older storage is never created
-        on (`has_code_or_nonce`), so there is nothing underneath.
+        This is called only for accounts created in the current transaction. A contract is never created at an address
+        with existing storage (`has_code_or_nonce`), so there are no older slots.
         """
         for slot, value in list(self.storage.get(address, {}).items()):
             if value:
                 self.set_storage(address, slot, 0)
 
     def get_transient_storage(self, address: bytes, slot: int) -> bytes:
-        """EIP-1153."""
+        """Return a transient storage value (EIP-1153)."""
         return self.transient.get((address, slot), b"")
 
     def set_transient_storage(self, address: bytes, slot: int, value: bytes) -> None:
-        """EIP-1153."""
+        """Set a transient storage value (EIP-1153)."""
         slot_key = (address, slot)
         self.undo.append((self.transient, slot_key, self.transient.get(slot_key, b"")))
         self._has_transaction_scoped_undo = True
@@ -335,32 +338,32 @@ class Journal:
     # Warm sets (EIP-2929)
 
     def is_address_warm(self, address: bytes) -> bool:
-        """Whether the address was used before in this transaction."""
+        """Return whether this transaction has already accessed the address."""
         return address in self.warm
 
     def mark_address_warm(self, address: bytes) -> None:
-        """From now on the address is warm."""
+        """Mark an address as warm."""
         if address not in self.warm:
             self.warm.add(address)
             self.undo.append((self.warm, address, None))
             self._has_transaction_scoped_undo = True
 
     def is_storage_warm(self, address: bytes, slot: int) -> bool:
-        """Whether the slot was used before in this transaction."""
+        """Return whether this transaction has already accessed the slot."""
         return (address, slot) in self.warm
 
     def mark_storage_warm(self, address: bytes, slot: int) -> None:
-        """From now on the slot is warm."""
+        """Mark a storage slot as warm."""
         slot_key = (address, slot)
         if slot_key not in self.warm:
             self.warm.add(slot_key)
             self.undo.append((self.warm, slot_key, None))
             self._has_transaction_scoped_undo = True
 
-    # The state after what has been written so far
+    # The resulting state
 
     def world_state(self) -> WorldState:
-        """The state of the prefix so far. Only what changed since the last call is hashed again."""
+        """Return the state after all writes so far. Only changes since the last call are hashed."""
         if not self._dirty_accounts and not self._dirty_slots:
             return self._sealed
         for address, slots in self._dirty_slots.items():
@@ -387,7 +390,7 @@ class Journal:
         return account.storage if account else None
 
     def touched_balances(self) -> dict[bytes, int]:
-        """The balances of `touched_addresses` in wei, in their order."""
+        """Return the balance, in wei, of each of the `touched_addresses`, sorted by address."""
         accounts, found = self.accounts, {}
         for address in sorted(self.touched_addresses()):
             record = accounts[address] if address in accounts else self.record(address)
@@ -395,7 +398,7 @@ class Journal:
         return found
 
     def touched_addresses(self) -> set[bytes]:
-        """Every account that the block has written or whose storage it has written, so far (between transactions)."""
+        """Return every account whose record or storage the block has written. Call this only between transactions."""
         self.end_transaction()
         accounts, touched = self.accounts, self._touched
         for container, key, _ in self.undo[self._touched_upto :]:

@@ -1,7 +1,7 @@
-"""The trie rlp(index) → value, in which a header holds transactions and receipts; it only grows at its end.
+"""The append-only trie rlp(index) → value, used for a block's transactions root and receipts root.
 
-Its shape follows from the count alone, so no key is spelled and no node is kept: what `trie.update` does for any keys
-takes several times as long. The keys are 80 for index 0, then 01 to 7f, 8180 to 81ff, 820100 to 82ffff, and so on.
+Its shape depends only on the number of values, so no keys are encoded and no nodes are kept; the general `trie.update`
+is several times slower. The keys are 80 for index 0, then 01 to 7f, 8180 to 81ff, 820100 to 82ffff, and so on.
 """
 
 from collections.abc import Sequence
@@ -12,23 +12,23 @@ from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.execution.primitives.rlp import encode_bytes, wrap_list
 from flashblocks.execution.state.trie import INLINE_NODE_LIMIT_BYTES, NO_CHILD, Extension, Leaf, reference_to, root_hash
 
-SINGLE_BYTE_INDEX_END = 128  # smaller indexes are their own encoding
+SINGLE_BYTE_INDEX_END = 128  # indexes from 1 up to this encode as one byte, their own value
 LEAF_PREFIX_CACHE_ENTRIES = 1_024
 
 
 class OrderedTrie:
-    """The root of `count` values. It never changes: `plus` gives another one, and hashes only what is new."""
+    """An immutable trie over `count` values. `extended` returns a new trie and hashes only the new nodes."""
 
     __slots__ = ("_branches", "_first", "_last", "_leaves", "count", "root")
 
     def __init__(self) -> None:
         self.count, self.root = 0, EMPTY_ROOT
-        self._leaves: list[bytes] = []  # the reference of each where nothing of its key is left
-        self._first = self._last = b""  # only these two can stand higher
-        self._branches: dict[tuple[int, int], bytes] = {}  # references, by the range of indexes below
+        self._leaves: list[bytes] = []  # each value's reference as a leaf with an empty path
+        self._first = self._last = b""  # only these two values can be leaves with a non-empty path
+        self._branches: dict[tuple[int, int], bytes] = {}  # branch references, by the index range that they cover
 
     def extended(self, values: Sequence[bytes]) -> "OrderedTrie":
-        """With these at its end."""
+        """Return a new trie with `values` appended."""
         if not values:
             return self
         grown = OrderedTrie()
@@ -56,7 +56,7 @@ class OrderedTrie:
         return _branch([*short, _branch([self._leaves[0], *longer])])
 
     def _subtree_reference(self, first: int, end: int, digits: int) -> bytes:
-        """The reference of what there is from index `first` to before `end`, of whose keys so many digits are left."""
+        """Return the reference of the subtree for indexes `first` to `end` (exclusive), with `digits` key nibbles left."""
         if first >= self.count:
             return NO_CHILD
         end, path = min(end, self.count), ""
@@ -80,7 +80,7 @@ class OrderedTrie:
 
 
 def ordered_root(values: Sequence[bytes]) -> bytes:
-    """The root of these values."""
+    """Return the root hash of the trie that maps rlp(index) to each value."""
     return OrderedTrie().extended(values).root
 
 
@@ -90,5 +90,5 @@ def _branch(children: list[bytes]) -> bytes:
 
 @lru_cache(LEAF_PREFIX_CACHE_ENTRIES)
 def _leaf_prefix(size: int) -> bytes:
-    """What stands before a value of this size in a leaf without a path."""
+    """Return the RLP bytes that precede a value of this size in a leaf with an empty path."""
     return wrap_list(b"\x20" + encode_bytes(bytes(size)))[:-size]

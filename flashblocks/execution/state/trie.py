@@ -1,11 +1,11 @@
-"""A functional Merkle-Patricia trie (yellow paper, appendix D): an update returns a new root, old roots stay valid.
+"""A persistent Merkle-Patricia trie (yellow paper, appendix D): an update returns a new root, old roots stay valid.
 
-Nodes never change once built, so a sub-block, a fork or a reorg is a pointer to another root, and the memory of a
-state that nobody points to any more is freed. Paths are strings of hexadecimal digits, so that slicing and prefix
-tests run in C. A batch of changes visits, encodes and hashes each touched node once.
+Nodes are immutable, so a flashblock, a fork or a reorg is just a pointer to another root, and an unreferenced state is
+freed. Paths are strings of hex digits, so that slicing and prefix tests run in C. A batch of changes visits, encodes
+and hashes each affected node once.
 
-A child may also be a reference (`bytes`) to a node that is not in memory: it is read through `load(hash) -> rlp` when
-it is first needed. States that live wholly in memory never meet one.
+A child may also be a reference (`bytes`) to a node that is not in memory, which `load(hash) -> rlp` reads on demand. A
+fully in-memory state contains no such references.
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -25,10 +25,10 @@ _DIGIT_VALUE = {digit: value for value, digit in enumerate(_DIGITS)}
 
 
 class Encodable(Protocol):
-    """A leaf value that knows its own RLP."""
+    """A leaf value that can encode itself as RLP."""
 
     def rlp(self) -> bytes:
-        """The bytes that are stored in the leaf."""
+        """Return the bytes stored in the leaf."""
 
 
 Value = bytes | int | Encodable
@@ -37,12 +37,12 @@ Change = tuple[str, Value | None]
 
 
 def no_load(reference: bytes) -> bytes:
-    """The loader of a state that is wholly in memory."""
+    """Raise MissingState. This is the loader of a state that is entirely in memory."""
     raise MissingState(f"trie node {reference.hex()} is not in memory")
 
 
 class Leaf:
-    """The end of a path; `key` is the whole path from the root, so that a leaf can move without being read again."""
+    """A leaf node. `key` is the full path from the root, so that the leaf can move without being reloaded."""
 
     __slots__ = ("key", "ref", "value")
 
@@ -55,7 +55,7 @@ class Leaf:
 
 
 class Extension:
-    """A stretch of path without a branch; its child is always a branch."""
+    """An extension node: a shared path segment whose child is always a branch."""
 
     __slots__ = ("child", "path", "ref")
 
@@ -67,7 +67,7 @@ class Extension:
 
 
 class Branch:
-    """Sixteen possible next digits; keys have one length in every trie here, so a branch has no value of its own."""
+    """A branch node with sixteen children. No key here is a prefix of another, so a branch never has a value."""
 
     __slots__ = ("children", "ref")
 
@@ -87,7 +87,7 @@ def _compact(path: str, even: str, odd: str) -> bytes:
 
 
 def _common_digits(a: str, b: str) -> int:
-    """How many leading digits two paths share."""
+    """Return the number of leading digits that two paths share."""
     if a == b:
         return len(a)
     shared = 0
@@ -99,13 +99,13 @@ def _common_digits(a: str, b: str) -> int:
 
 
 def reference_to(payload: bytes) -> bytes:
-    """What a parent stores for a node: the node itself when it is shorter than a hash, else its encoded hash."""
+    """Return a node's reference in its parent: the node's RLP if it is shorter than a hash, else the encoded hash."""
     encoded = wrap_list(payload)
     return encoded if len(encoded) < INLINE_NODE_LIMIT_BYTES else b"\xa0" + keccak256(encoded)
 
 
 def root_hash(root: Node | None) -> bytes:
-    """The 32-byte root of a trie."""
+    """Return the 32-byte root hash of a trie."""
     if root is None:
         return EMPTY_ROOT
     ref = root if isinstance(root, bytes) else root.ref
@@ -113,12 +113,12 @@ def root_hash(root: Node | None) -> bytes:
 
 
 def root_reference(hashed: bytes) -> Node | None:
-    """An unread root, from its hash."""
+    """Return a reference to a root node that is not loaded yet, given its hash."""
     return None if hashed == EMPTY_ROOT else b"\xa0" + hashed
 
 
 def get(root: Node | None, key: str, load: NodeLoader = no_load) -> Value | None:
-    """The value at `key`; a value that came through `load` is still RLP (bytes)."""
+    """Return the value at `key`, or None. A value read through `load` is still RLP-encoded bytes."""
     node = root
     depth = 0
     while node is not None:
@@ -139,9 +139,9 @@ def get(root: Node | None, key: str, load: NodeLoader = no_load) -> Value | None
 
 
 def proof(root: Node | None, key: str, load: NodeLoader = no_load) -> list[bytes]:
-    """The encoded nodes from the root towards `key`, as far as the trie goes: they prove its value, or its absence.
+    """Return the encoded nodes on the path to `key`, which prove its value or its absence (EIP-1186).
 
-    Nodes shorter than a hash lie inside their parents and are not listed, but for the root (eth_getProof, EIP-1186).
+    Nodes shorter than a hash are embedded in their parents and are not listed, except for the root.
     """
     found: list[bytes] = []
     below, depth = root, 0
@@ -161,7 +161,7 @@ def proof(root: Node | None, key: str, load: NodeLoader = no_load) -> list[bytes
 
 
 def _encode_node(node: Leaf | Extension | Branch, depth: int) -> bytes:
-    """The RLP of a node that stands at `depth`."""
+    """Return the RLP encoding of a node at `depth`."""
     if isinstance(node, Leaf):
         value = node.value
         payload = value if isinstance(value, bytes) else encode_uint(value) if isinstance(value, int) else value.rlp()
@@ -176,14 +176,14 @@ def _reference_of(node: Node) -> bytes:
 
 
 def update(root: Node | None, changes: Mapping[str, Value | None], load: NodeLoader = no_load) -> Node | None:
-    """The root after writing `changes`; None deletes a key, and so does the integer zero (an empty storage slot)."""
+    """Return the root after applying `changes`. None deletes a key, as does the integer 0 (an empty storage slot)."""
     if not changes:
         return root
     return _updated(root, 0, [(key, None if value == 0 else value) for key, value in changes.items()], load)
 
 
 def items(root: Node | None, load: NodeLoader = no_load) -> Iterator[tuple[str, Value]]:
-    """Every (key, value) in the order of the keys."""
+    """Iterate over all (key, value) pairs in key order."""
     yield from _items(root, "", load)
 
 
@@ -204,7 +204,7 @@ Differences = dict[str, tuple[Value | None, Value | None]]  # key → (old, new)
 
 
 def difference(old: Node | None, new: Node | None, load: NodeLoader = no_load) -> Differences:
-    """Keys whose value differs, with (old, new); parts that the two tries share are not visited."""
+    """Return (old, new) for each key whose value differs. Subtrees that both tries share are skipped."""
     found: Differences = {}
     _compare(old, new, "", load, found)
     return found
@@ -230,7 +230,7 @@ def _compare(
     if isinstance(old, Extension) and isinstance(new, Extension) and old.path == new.path:
         _compare(old.child, new.child, prefix + old.path, load, found)
         return
-    # The shapes differ: a branch appeared or vanished here. Both sides are read; one of them is small.
+    # The shapes differ, because a branch was added or removed here. Read both sides; one of them is small.
     left = dict(_items(old, prefix, load))
     for key, value in _items(new, prefix, load):
         was = left.pop(key, None)
@@ -245,11 +245,11 @@ def _same_reference(old: Node | None, new: Node | None) -> bool:
         return False
     a = old if isinstance(old, bytes) else old.ref
     b = new if isinstance(new, bytes) else new.ref
-    return a == b and len(a) == 33  # a short inline node may stand at another depth with another meaning
+    return a == b and len(a) == 33  # an inline node may mean something else at another depth
 
 
 def _resolve(reference: bytes, prefix: str, load: NodeLoader) -> Node:
-    """Read the node behind a reference; a short node is inside the reference itself."""
+    """Load the node behind a reference. A short node is embedded in the reference itself."""
     hashed = len(reference) == 33 and reference[0] == HASH_REFERENCE_PREFIX
     parts = split_list(load(reference[1:]) if hashed else reference)
     if len(parts) == 17:
@@ -273,7 +273,7 @@ def _resolve(reference: bytes, prefix: str, load: NodeLoader) -> Node:
 
 
 def _build(entries: list[tuple[str, Value]], depth: int) -> Node:
-    """A new subtree of distinct keys that share their first `depth` digits."""
+    """Build a subtree from distinct keys that share their first `depth` digits."""
     if len(entries) == 1:
         return Leaf(entries[0][0], entries[0][1], depth)
     keys = [key for key, _ in entries]
@@ -366,14 +366,14 @@ def _update_extension(node: Extension, depth: int, changes: list[Change], load: 
         return None if child is None else _prepend(path, child, prefix, depth, load)
     if child is None:
         return _build_without_deletions(outside, depth)
-    # The extension splits where the first of the outside keys leaves it.
+    # Split the extension where the first of the outside keys diverges from it.
     fork = min(_common_digits(change[0][depth:end], path) for change in outside)
     rest = path[fork + 1 :]
     children: list[Node | None] = [None] * 16
     if not rest:
         below = child
     elif isinstance(child, bytes):
-        below = Extension(rest, child)  # an unread child of an extension is a branch: there is nothing to swallow
+        below = Extension(rest, child)  # an extension's unloaded child is a branch, so no paths need merging
     else:
         below = _prepend(rest, child, prefix + path[: fork + 1], depth + fork + 1, load)
     children[_DIGIT_VALUE[path[fork]]] = below
@@ -388,7 +388,7 @@ def _update_extension(node: Extension, depth: int, changes: list[Change], load: 
 
 
 def _prepend(path: str, child: Node, prefix: str, depth: int, load: NodeLoader) -> Node:
-    """The node at `depth` from which `path` leads to `child`; leaves and extensions swallow the path."""
+    """Return the node at `depth` that reaches `child` through `path`, merging the path into a leaf or extension."""
     if isinstance(child, bytes):
         child = _resolve(child, prefix + path, load)
     if isinstance(child, Leaf):

@@ -1,7 +1,7 @@
-"""The state of the chain after a block: an immutable handle on functional tries.
+"""The state of the chain after a block: an immutable handle on persistent tries.
 
-A `WorldState` is two words: the root of the account trie and, for a partial state, a loader. Blocks, sub-blocks, forks
-and reorgs are different handles that share every unchanged node; dropping a handle frees what only it used.
+A `WorldState` holds the root of the account trie and, for a partial state, a loader. Blocks, flashblocks, forks and
+reorgs are different handles that share all unchanged nodes. Dropping a handle frees the nodes that only it used.
 """
 
 from collections.abc import Callable, Mapping
@@ -27,7 +27,7 @@ class Account(NamedTuple):
     storage: trie.Node | None
 
     def rlp(self) -> bytes:
-        """The account as a leaf of the state trie (yellow paper §4.1)."""
+        """Encode the account as a leaf of the state trie (yellow paper §4.1)."""
         return wrap_list(
             encode_uint(self.nonce)
             + encode_uint(self.balance)
@@ -39,21 +39,21 @@ class Account(NamedTuple):
 
 
 ABSENT_ACCOUNT = Account(0, 0, NO_CODE, None)
-"""On a forked chain: an account that is known not to exist."""
+"""Marks an account that is known not to exist on a forked chain."""
 
 
 class ForkStateSource(Protocol):
-    """What is known of a forked chain beyond what its blocks have brought in. For looking, never for making blocks."""
+    """Fetched state of a forked chain that no block has imported yet. For reads only, never for building blocks."""
 
     def account(self, address: bytes) -> Account | None:
-        """The account as it was when the chain was forked; raises NeedsState."""
+        """Return an account as of the fork block. Raises StateNotFetched."""
 
     def slot(self, address: bytes, slot: int) -> int:
-        """A storage word of then; raises NeedsState."""
+        """Return a storage value as of the fork block. Raises StateNotFetched."""
 
 
 class AccountDiff(msgspec.Struct, frozen=True, array_like=True):
-    """One changed account, named by the hash of its address; `storage` is changed slots only (hash of slot → value)."""
+    """One changed account, keyed by its hashed address. `storage` holds only changed slots (hashed slot → value)."""
 
     key: bytes
     exists: bool
@@ -64,20 +64,20 @@ class AccountDiff(msgspec.Struct, frozen=True, array_like=True):
 
 
 class StateDiff(msgspec.Struct, frozen=True, array_like=True):
-    """What leads from one state to another; small, and enough to rebuild the second from the first."""
+    """The changes between two states, sufficient to rebuild the second from the first."""
 
     parent_root: bytes
     root: bytes
     accounts: tuple[AccountDiff, ...]
-    codes: dict[bytes, bytes]  # code hash → code, for every code that a changed account has and its parent had not
+    codes: dict[bytes, bytes]  # code hash → code, for each account whose code changed
 
     def to_bytes(self) -> bytes:
-        """The form for a disk or a wire (MessagePack)."""
+        """Serialize the diff as MessagePack, for storage or transfer."""
         return msgspec.msgpack.encode(self)
 
     @staticmethod
     def from_bytes(encoded: bytes) -> "StateDiff":
-        """Read `to_bytes`; raises ExecutionError for anything else."""
+        """Deserialize the output of `to_bytes`. Raises ExecutionError for malformed input."""
         try:
             return msgspec.msgpack.decode(encoded, type=StateDiff)
         except msgspec.DecodeError as error:
@@ -85,7 +85,7 @@ class StateDiff(msgspec.Struct, frozen=True, array_like=True):
 
 
 class WorldState:
-    """All accounts at one moment. Never changes; build the next one with a block or with `apply_diff`."""
+    """An immutable snapshot of all accounts. Derive the next one by executing a block or with `apply_diff`."""
 
     __slots__ = ("_codes", "_fork_source", "_load", "is_forked", "node")
 
@@ -101,14 +101,14 @@ class WorldState:
         self.node = node
         self._load = load
         self._codes = codes
-        self.is_forked = is_forked  # what is not here may be there: see `state.parts`
+        self.is_forked = is_forked  # absent state may exist on the forked chain; see `state.fork_markers`
         self._fork_source = fork_source
 
     @staticmethod
     def from_witness(root: bytes, nodes: Mapping[bytes, bytes]) -> "WorldState":
-        """A partial state: `nodes` maps a hash to the trie node or the contract code behind it.
+        """Build a partial state from `nodes`, which maps hashes to trie nodes and contract code.
 
-        Reading what the witness does not contain raises MissingState.
+        Reading anything that the witness lacks raises MissingState.
         """
 
         def load(hashed: bytes) -> bytes:
@@ -131,23 +131,23 @@ class WorldState:
 
     @property
     def load(self) -> trie.NodeLoader:
-        """How nodes that are not in memory are read."""
+        """The function that loads trie nodes that are not in memory."""
         return self._load
 
     def with_fork_source(self, fork_source: ForkStateSource) -> "WorldState":
-        """The same state of a forked chain, with what is known beyond it."""
+        """Return this forked state with `fork_source` as the fallback for state that was not imported."""
         return WorldState(self.node, self._load, self._codes, is_forked=self.is_forked, fork_source=fork_source)
 
     def stored_account(self, address: bytes) -> Account | None:
-        """What a forked chain has of an account: NOBODY where it is known not to exist, None where it was not read."""
+        """Return the account as stored in the trie. On a fork, None means unfetched and ABSENT_ACCOUNT nonexistent."""
         return self._account_at(hashed_address(address))
 
     def has_slot(self, account: Account | None, key: str) -> bool:
-        """Whether a slot, by its hash, was read or written."""
+        """Return whether the account's storage trie contains the hashed slot, that is, it was fetched or written."""
         return account is not None and trie.get(account.storage, key, self._load) is not None
 
     def account(self, address: bytes) -> Account | None:
-        """The account, or None where there is none. Raises NeedsState where a forked chain does not have it yet."""
+        """Return the account, or None if it does not exist. Raises StateNotFetched if a fork has not fetched it."""
         found = self.stored_account(address)
         if not self.is_forked:
             return found
@@ -179,27 +179,27 @@ class WorldState:
         )
 
     def balance(self, address: bytes) -> int:
-        """Wei."""
+        """Return an account's balance in wei."""
         account = self.account(address)
         return account.balance if account else 0
 
     def nonce(self, address: bytes) -> int:
-        """The next nonce of the account."""
+        """Return an account's next nonce."""
         account = self.account(address)
         return account.nonce if account else 0
 
     def code(self, address: bytes) -> bytes:
-        """The contract code, empty where there is none."""
+        """Return an account's bytecode, which is empty if it has none."""
         account = self.account(address)
         return account.code.raw if account else b""
 
     def storage(self, address: bytes, slot: int) -> int:
-        """A storage word as an integer."""
+        """Return a storage value as an integer."""
         account = self.account(address)
         return self.read_slot(account, slot) if account else 0
 
     def read_slot(self, account: Account, slot: int) -> int:
-        """A storage word of an account that was already read. Raises NeedsState as `account` does."""
+        """Return a storage value of an already loaded account. Raises StateNotFetched if a fork has not fetched it."""
         storage = account.storage
         if storage is None:
             return 0
@@ -216,26 +216,26 @@ class WorldState:
         return slot_value(value)
 
     def write_slots(self, storage: trie.Node | None, values: dict[str, int]) -> trie.Node | None:
-        """An account's storage after writing `values`, by hashed slot."""
+        """Return an account's storage trie after writing `values`, keyed by hashed slot."""
         return write_slots(storage, values, forked=self.is_forked, load=self._load)
 
     def storage_root(self, address: bytes) -> bytes:
-        """The root of the account's storage trie."""
+        """Return the root hash of an account's storage trie."""
         account = self.account(address)
         return trie.root_hash(account.storage) if account else EMPTY_ROOT
 
     def with_accounts(self, changes: Mapping[str, Account | None]) -> "WorldState":
-        """The state after writing whole accounts, by hashed address (64 hexadecimal digits)."""
+        """Return the state after replacing whole accounts, keyed by hashed address (64 hex digits)."""
         is_forked = self.is_forked or FORK_KEY in changes
-        if is_forked:  # what was there is known to be gone
+        if is_forked:  # record deletions explicitly, so that they do not look unfetched
             changes = {key: ABSENT_ACCOUNT if account is None else account for key, account in changes.items()}
         node = trie.update(self.node, changes, self._load)
         return WorldState(node, self._load, self._codes, is_forked=is_forked, fork_source=self._fork_source)
 
     def diff(self, parent: "WorldState") -> StateDiff:
-        """What leads from `parent` to this state. Costs time in proportion to the change, not to the state.
+        """Return the changes from `parent` to this state, in time proportional to the size of the change.
 
-        `diff(WorldState())` is a whole snapshot.
+        `diff(WorldState())` is a complete snapshot.
         """
         accounts = []
         codes: dict[bytes, bytes] = {}
@@ -248,7 +248,7 @@ class WorldState:
         return StateDiff(parent.root, self.root, tuple(accounts), codes)
 
     def apply_diff(self, diff: StateDiff) -> "WorldState":
-        """The state that `diff` leads to; raises ExecutionError when it does not start here or does not arrive."""
+        """Return the state after `diff`. Raises ExecutionError if its parent root or resulting root does not match."""
         if diff.parent_root != self.root:
             raise ExecutionError(f"state diff starts at {diff.parent_root.hex()}, this state is {self.root.hex()}")
         codes = {keccak256(raw): raw for raw in diff.codes.values()}
@@ -277,7 +277,7 @@ class WorldState:
 
 
 def slot_value(value: trie.Value | None) -> int:
-    """A leaf of a storage trie as an integer, whether it was written here or loaded."""
+    """Return a storage leaf as an integer, whether it was written in memory or loaded as RLP."""
     if value is None:
         return 0
     if isinstance(value, int):

@@ -1,4 +1,4 @@
-"""Fees and their forks: base fee, extra data, operator fee, DA footprint, at and around the activation of Jovian."""
+"""Base fee, extra data, operator fee and DA footprint, before, at and after the activation of Jovian."""
 
 import random
 from typing import Any
@@ -41,9 +41,9 @@ def parent_header(**fields: Any) -> Header:
         (20_000_000, 1_000_000, 1_004_000),
         (60_000_000, 1_000_000, 1_020_000),
         (0, 1_000_000, 996_000),
-        (10_000_001, 1_000_000, 1_000_001),  # at least one wei more
+        (10_000_001, 1_000_000, 1_000_001),  # the increase is at least one wei
         (0, 1, 1),
-        (5_000_000, 270, 270),  # less than one wei of change rounds to none
+        (5_000_000, 270, 270),  # a decrease of less than one wei rounds to zero
     ],
 )
 def test_base_fee_update(gas_used: int, base_fee: int, expected: int) -> None:
@@ -142,7 +142,7 @@ def test_jovian_activates_by_time(new_chain: Any) -> None:
     costs = []
     for number in range(4):
         block = chain.open()
-        if number != 1:  # a fork's first block holds deposits only
+        if number != 1:  # a fork's first block may contain only deposits
             costs.append(block.append(chain.send(1, RECIPIENT, value=1)))
         sealed = block.seal()
         execute_block(chain.spec, chain.head, chain.state, sealed.block)

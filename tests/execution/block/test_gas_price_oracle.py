@@ -1,4 +1,4 @@
-"""GasPriceOracle answers what the original does (golden values of its 1.6.0), and what blocks then charge."""
+"""GasPriceOracle matches golden values of the upstream contract (1.6.0) and the fees that blocks charge."""
 
 import random
 from typing import Any
@@ -58,7 +58,7 @@ def test_getters_and_deprecated_functions(chain: Any) -> None:
 
 @pytest.mark.parametrize("seed", range(12))
 def test_fastlz_size_matches_block_execution(chain: Any, seed: int) -> None:
-    """Random text of few and of many letters, with repetitions near, far and longer than one match can be."""
+    """Use random data from small and large alphabets, with near, far and over-long repetitions."""
     rng = random.Random(seed)
     letters = bytes(rng.randrange(256) for _ in range(rng.choice((1, 2, 5, 40, 256))))
     data = bytes(rng.choice(letters) for _ in range(rng.randrange(900)))

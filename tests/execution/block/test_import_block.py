@@ -1,4 +1,4 @@
-"""The importer refuses a block with any field changed."""
+"""Block import rejects a block in which any field was changed."""
 
 from typing import Any
 
@@ -23,7 +23,7 @@ WRONG_HEADER_VALUES = {
     "gas_used": 1,
     "timestamp": 1,
     "extra_data": b"",
-    "prev_randao": None,  # free: any value is a valid block with another hash
+    "prev_randao": None,  # unconstrained: any value gives a valid block with another hash
     "nonce": b"\1" * 8,
     "base_fee_per_gas": 1,
     "withdrawals_root": b"\1" * 32,

@@ -1,4 +1,4 @@
-"""Building blocks: deposits, fees, sub-blocks, roll-back, forks – and an importer that agrees every time."""
+"""Block building: deposits, fees, incremental seals, rollback and forks, each checked against block import."""
 
 import random
 from typing import Any
@@ -28,7 +28,7 @@ COUNTER_INITCODE = assemble(f"{len(COUNTER)} dup1 11 push0 codecopy push0 return
 
 
 def mixed_transactions(chain: Any, wallets: list[bytes], count: int, seed: int) -> list[bytes]:
-    """Transfers, creations, calls, reverts, out of gas, access lists, data-heavy calls, deposits of every fate."""
+    """Return transfers, creations, reverts, out-of-gas calls, access lists, large calldata and varied deposits."""
     rng = random.Random(seed)
     raws = []
     for index in range(count):

@@ -1,4 +1,4 @@
-"""The genesis contracts do what their OP originals do, as far as the protocol and its clients look."""
+"""The predeploys behave like the OP originals wherever the protocol and its clients depend on them."""
 
 from typing import Any
 

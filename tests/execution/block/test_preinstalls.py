@@ -1,4 +1,4 @@
-"""Multicall3, the deployment proxy and Create2Deployer behave as those of every other chain."""
+"""Multicall3, the deployment proxy and Create2Deployer behave as they do on other chains."""
 
 from typing import Any
 
@@ -120,7 +120,7 @@ def test_getters(chain: Any) -> None:
 
 
 def test_deployment_proxy_deploys_at_create2_address(chain: Any) -> None:
-    """Foundry compares the hash of its code, and reads the address from twenty bytes."""
+    """Foundry checks the proxy's code hash and reads the new address from 20 bytes of output."""
     code = preinstalls()[DEPLOYMENT_PROXY]
     assert keccak256(code).hex() == "2fa86add0aed31f33a762c9d88e807c475bd51d0f52bd0955754b2608f7e4989"
     salt, init = b"\x07" * 32, assemble("0x5ffd push0 mstore 2 30 return")
@@ -160,7 +160,7 @@ def test_create2_deployer(chain: Any) -> None:
 
 
 def test_message_passer_has_proxy_admin_storage(chain: Any) -> None:
-    """op-geth and op-node take an empty one for a chain of before Isthmus."""
+    """op-geth and op-node treat a message passer with empty storage as a sign of a pre-Isthmus chain."""
     slot = int.from_bytes(keccak256(b"eip1967.proxy.admin"), "big") - 1
     assert chain.state.storage(MESSAGE_PASSER, slot) == 0x4200000000000000000000000000000000000018
     assert chain.head.withdrawals_root == chain.state.storage_root(MESSAGE_PASSER)

@@ -1,4 +1,4 @@
-"""The transaction layer: the six holes of py-evm's own are closed, with geth's words; EIP-7702; EIP-7623; EIP-161."""
+"""Transaction processing: the six checks that py-evm gets wrong, geth's messages, EIP-7702, EIP-7623, EIP-161."""
 
 from typing import Any
 
@@ -25,7 +25,7 @@ def rejection_message(block: Any, raw: bytes) -> str:
     return str(caught.value)
 
 
-# The six holes
+# The six checks that py-evm's transaction layer gets wrong
 
 
 def test_rejects_gas_below_intrinsic_before_buying_gas(chain: Any) -> None:
@@ -69,7 +69,7 @@ def test_rejects_tip_above_fee_cap(chain: Any) -> None:
     assert rejection_message(chain.open(), raw).startswith("max priority fee per gas higher than max fee per gas")
 
 
-# The other refusals
+# Other rejections
 
 
 def test_rejection_messages_match_geth(chain: Any) -> None:
@@ -148,7 +148,7 @@ def test_selfdestruct_in_the_creating_transaction_removes_the_account(chain: Any
 
 
 def test_nested_calls_to_the_depth_limit(new_chain: Any) -> None:
-    # Calls itself with all gas until the 63/64 rule or the depth ends it; every frame counts in slot 0.
+    # The contract calls itself until the 63/64 rule or the depth limit stops it. Each frame increments slot 0.
     code = assemble("push0 sload 1 add push0 sstore push0 push0 push0 push0 push0 address gas call pop stop")
     creator = assemble("push0 push0 push0 push0 push0 address gas call pop push0 push0 push0 create pop stop")
     chain = new_chain(
@@ -209,7 +209,7 @@ def test_existing_authority_earns_gas_refund(chain: Any) -> None:
     block = chain.open()
     existing = sign_authorization(TEST_ACCOUNTS[2].private_key, 901, RECIPIENT, 0)
     fresh = sign_authorization(b"\x99" * 32, 901, RECIPIENT, 0)
-    # 21,000 + 25,000 each; 12,500 back for an account that exists, at most a fifth of what was used.
+    # Each costs 21,000 + 25,000 gas. An existing account earns a 12,500 refund, capped at a fifth of the gas used.
     assert block.append(set_code_transaction(chain, [existing])).gas_used == 46_000 - 46_000 // 5
     assert block.append(set_code_transaction(chain, [fresh])).gas_used == 46_000
 
@@ -236,5 +236,5 @@ def test_create_from_a_delegated_origin_pays_for_initcode_once(new_chain: Any, w
         auth = sign_authorization(TEST_ACCOUNTS[1].private_key, 901, RECIPIENT, 1)
         gas.append(block.append(set_code_transaction(chain, [auth], to=wallets[1])).gas_used)
     memory = 3 * 100 + 100 * 100 // 512
-    expected = memory + 2 * 100 + 3 - 2  # expansion, initcode words, PUSH2 instead of PUSH0 - and STOPs run for nothing
+    expected = memory + 2 * 100 + 3 - 2  # expansion, initcode words, PUSH2 instead of PUSH0; STOP is free
     assert (gas[1] - gas[0]) == expected - expected // 5 or gas[1] - gas[0] == expected

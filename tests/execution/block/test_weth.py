@@ -1,4 +1,4 @@
-"""WETH on a chain: ether in, moved, allowed, out."""
+"""The WETH predeploy: deposits, transfers, allowances and withdrawals."""
 
 from typing import Any
 
@@ -19,7 +19,7 @@ def call_data(signature: str, *values: Any) -> bytes:
 
 
 class WethClient:
-    """One open block with WETH in it; calls by account number."""
+    """Calls WETH in one open block; senders are identified by their test account index."""
 
     def __init__(self, chain: Any) -> None:
         self.chain, self.block = chain, chain.open()

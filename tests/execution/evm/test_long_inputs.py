@@ -1,4 +1,4 @@
-"""Long inputs of calls: read across their ends, copied in pieces, passed on; against stock py-evm."""
+"""Long calldata that is read past its end, copied in pieces and forwarded gives the same results as stock py-evm."""
 
 from typing import Any
 
@@ -13,7 +13,7 @@ from tests.execution.test_stock_py_evm import trie_nodes
 
 CALLER, READER, INNER_CALLEE = (bytes([0x91 + n]) * 20 for n in range(3))
 
-# Reads words at, across and beyond the end of its input, copies pieces of it, and passes it on.
+# Reads words at, across and beyond the end of its calldata, copies pieces of it, and forwards it.
 READER_CODE = assemble(
     f"""
     push0 calldataload calldatasize 32 swap1 sub calldataload add
@@ -32,7 +32,7 @@ INNER_CALLEE_CODE = assemble(
 
 
 def caller_code(size: int) -> bytes:
-    """Calls the reader in every way with `size` bytes, then lets its own memory grow."""
+    """Return code that calls the reader through each call opcode with `size` bytes, then expands its own memory."""
     calls = " ".join(
         f"32 push0 {size} 7 {value} 0x{READER.hex()} 5000000 {kind} pop"
         for kind, value in (("call", "push0"), ("callcode", "push0"), ("delegatecall", ""), ("staticcall", ""))

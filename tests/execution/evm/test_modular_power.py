@@ -1,4 +1,4 @@
-"""Powers modulo numbers: OpenSSL's way gives what Python's gives, for every kind of modulus."""
+"""Modular exponentiation through OpenSSL matches the built-in `pow` for every kind of modulus."""
 
 import random
 

@@ -1,4 +1,4 @@
-"""What Osaka made of the EVM: CLZ, and the new prices and limits of precompiles, with the figures of their EIPs."""
+"""Osaka's EVM changes: CLZ and the new precompile prices and limits, checked against the values in the EIPs."""
 
 from typing import Any
 
@@ -22,7 +22,7 @@ CLZ = [(0, 256), (1, 255), (2**200, 55), (2**254, 1), (2**255 - 1, 1), (2**255, 
 
 @pytest.mark.usefixtures("each_engine")
 def test_clz(new_chain: Any) -> None:
-    # The lookup costs more than the data's floor (EIP-7623), which would hide the price.
+    # The SLOAD lifts the gas above the calldata floor (EIP-7623), which would otherwise hide the cost of CLZ.
     code = assemble("9 sload pop push0 calldataload") + b"\x1e" + assemble("push0 mstore 32 push0 return")
     plain = assemble("9 sload pop push0 calldataload push0 mstore 32 push0 return")
     account, other = Account(1, 0, Code.from_bytes(code), None), Account(1, 0, Code.from_bytes(plain), None)

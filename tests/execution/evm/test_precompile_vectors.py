@@ -1,4 +1,4 @@
-"""Precompiles against the vectors of their proposals, and without any native wheel."""
+"""Precompiles against the test vectors of their EIPs, with and without native wheels."""
 
 import hashlib
 import json
@@ -28,7 +28,7 @@ from tests.execution.evm.test_precompiles import (
     word,
 )
 
-GAS = 200_000  # more would let a damaged blake2f run for hours in EELS
+GAS = 200_000  # more would let a mutated blake2f input run for hours in EELS
 NATIVE = precompiles.table(ISTHMUS)
 
 # EIP-152: state, message "abc", offset and flag after the four bytes of the number of rounds; then the output.
@@ -58,7 +58,7 @@ P256_VALID_INPUT = bytes.fromhex(
 
 
 class GasLimitedComputation(Computation):
-    """One that has GAS and no more."""
+    """A computation that runs out of gas above `GAS`."""
 
     def consume_gas(self, amount: int, reason: str) -> None:
         super().consume_gas(amount, reason)
@@ -67,7 +67,7 @@ class GasLimitedComputation(Computation):
 
 
 def run_ours(number: int, data: bytes) -> tuple[bytes, int] | None:
-    """Output and gas, or None where it fails."""
+    """Run our precompile and return (output, gas), or None if it fails."""
     computation = GasLimitedComputation(data)
     try:
         NATIVE[precompiles.address(number)](computation)
@@ -77,7 +77,7 @@ def run_ours(number: int, data: bytes) -> tuple[bytes, int] | None:
 
 
 def valid_inputs(rng: random.Random) -> dict[int, list[bytes]]:
-    """Input that each precompile accepts."""
+    """Return valid inputs for each precompile, by number."""
     a, b = rng.randrange(1, BN_ORDER), rng.randrange(1, BLS_ORDER)
     g1, g2, bn1, bn2 = bls_g1(b), bls_g2(b + 1), bn_g1(a), bn_g2(a + 1)
     modexp = word(3) + word(2) + word(33) + rng.randbytes(38)
@@ -103,7 +103,7 @@ def valid_inputs(rng: random.Random) -> dict[int, list[bytes]]:
 
 
 def mutated(rng: random.Random, data: bytes) -> bytes:
-    """The same with a little damage."""
+    """Return `data` extended, truncated or with one bit flipped."""
     kind = rng.randrange(4)
     if kind == 0 or not data:
         return data + rng.randbytes(rng.choice([1, 32]))
@@ -172,7 +172,7 @@ def test_gas_is_charged_before_the_work() -> None:
         def consume_gas(self, amount: int, reason: str) -> None:
             raise VMError(f"cannot pay {amount} for {reason}")
 
-    costly = bytes.fromhex("ffffffff" + BLAKE2_STATE + BLAKE2_REST + "01")  # four thousand million rounds
+    costly = bytes.fromhex("ffffffff" + BLAKE2_STATE + BLAKE2_REST + "01")  # four billion rounds
     for number, inputs in {**valid_inputs(random.Random(3)), 0x09: [costly]}.items():
         with pytest.raises(VMError, match="cannot pay"):
             NATIVE[precompiles.address(number)](OutOfGasComputation(inputs[0]))

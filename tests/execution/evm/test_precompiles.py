@@ -1,4 +1,4 @@
-"""Native precompiles against py-evm's pure Python, input by input, with gas; OP's limits."""
+"""Native precompiles match py-evm's pure-Python ones in output and gas, and enforce OP's input limits."""
 
 import functools
 import hashlib
@@ -27,7 +27,7 @@ class Message:
 
 
 class Computation:
-    """As much of a frame as a precompile sees."""
+    """The minimal computation interface that a precompile uses."""
 
     def __init__(self, data: bytes) -> None:
         self.msg = Message(data)
@@ -158,7 +158,7 @@ def bls_g2(k: int) -> bytes:
 
 
 def bls_g1_outside_subgroup() -> bytes:
-    """A point of the curve that is not in the subgroup."""
+    """Return a point that is on the curve but not in the subgroup."""
     p = 0x1A0111EA397FE69A4B1BA7B6434BACD764774B84F38512BF6730D2A0F6B0F6241EABFFFEB153FFFFB9FEFFFFFFFFAAAB
     x = 4
     while True:
@@ -272,7 +272,8 @@ def test_ecrecover_agrees_with_py_evm() -> None:
 
 
 def test_ripemd160_with_and_without_openssl(monkeypatch: pytest.MonkeyPatch) -> None:
-    expected = bytes(12) + bytes.fromhex("8eb208f7e05d987a9b044a8e98c6b087f15a0bfc")  # of "abc", from its authors
+    # The authors' test vector for "abc".
+    expected = bytes(12) + bytes.fromhex("8eb208f7e05d987a9b044a8e98c6b087f15a0bfc")
     assert run(NATIVE, precompiles.RIPEMD160, b"abc") == (expected, 720)
 
     def missing(*_: Any) -> None:
@@ -334,7 +335,7 @@ def test_input_limits(rules: Any, number: int, limit: int) -> None:
     table = precompiles.table(rules)
     with pytest.raises(OutOfGas, match="above"):
         table[precompiles.address(number)](Computation(bytes(limit + 1)))
-    try:  # at the limit something else may be wrong with the input, but not its size
+    try:  # at the limit the input may be invalid for other reasons, but not for its size
         table[precompiles.address(number)](Computation(bytes(limit)))
     except VMError as error:
         assert "above" not in str(error)

@@ -1,4 +1,4 @@
-"""Precompiles against the specification's own (EELS): output, gas, and what fails."""
+"""Precompiles match EELS, Ethereum's executable specification, in output, gas and failures."""
 
 import random
 from typing import Any
@@ -35,7 +35,7 @@ OSAKA = EelsFork("osaka")
 
 
 class EelsEvm:
-    """As much of EELS's frame as a precompile sees."""
+    """The minimal EELS frame interface that a precompile uses."""
 
     def __init__(self, data: bytes) -> None:
         self.message = type("Message", (), {"data": Bytes(data)})()
@@ -44,7 +44,7 @@ class EelsEvm:
 
 
 def run_eels(number: int, data: bytes) -> tuple[bytes, int] | None:
-    """Output and gas, or None where it fails."""
+    """Run EELS's precompile and return (output, gas), or None if it fails."""
     evm = EelsEvm(data)
     function: Any = PRE_COMPILED_CONTRACTS[Address(precompiles.address(number))]
     try:
@@ -88,7 +88,7 @@ def test_p256_agrees_with_eels() -> None:
 
 
 def random_modexp(rng: random.Random) -> bytes:
-    """Lengths about the places where Osaka's price changes, numbers with leading zeros, input that ends too early."""
+    """Return a MODEXP input with lengths near Osaka's price boundaries, leading zeros, and sometimes truncated."""
     edges = (0, 1, 8, 31, 32, 33, 40, 64, 100, 256, 1_023, 1_024, 1_025)
     sizes = [rng.choice(edges) if rng.random() < 0.7 else rng.randrange(70) for _ in range(3)]
     numbers = b"".join(bytes(zeros := rng.randrange(size + 1)) + rng.randbytes(size - zeros) for size in sizes)
@@ -97,7 +97,7 @@ def random_modexp(rng: random.Random) -> bytes:
 
 
 def compare_osaka(seed: int) -> None:
-    """MODEXP and P256VERIFY since Osaka."""
+    """Compare MODEXP and P256VERIFY with EELS under Osaka's rules."""
     rng = random.Random(seed)
     for number, data in (
         (precompiles.MODEXP, random_modexp(rng)),

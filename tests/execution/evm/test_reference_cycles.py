@@ -1,4 +1,4 @@
-"""Executing transactions leaves no cycles behind, so the collector may wait."""
+"""Executing transactions creates no reference cycles, so garbage collection can be deferred."""
 
 import gc
 from collections.abc import Iterator
@@ -32,11 +32,11 @@ def test_failing_calls_create_no_reference_cycles(new_chain: Any) -> None:
     }
     chain = new_chain(accounts)
     block = chain.open()
-    block.append(chain.send(1, CALLER, gas_limit=300_000))  # first use: imports and traces
+    block.append(chain.send(1, CALLER, gas_limit=300_000))  # warm up lazy imports and caches
     gc.collect()
     for _ in range(5):
         block.append(chain.send(1, CALLER, gas_limit=300_000))
         with pytest.raises(InvalidTransaction):
             block.append(chain.send(1, CALLER, nonce=99, gas_limit=300_000))
         block.seal()
-    assert gc.collect() < 100  # the exceptions of pytest.raises
+    assert gc.collect() < 100  # allow for the exceptions that pytest.raises holds

@@ -1,4 +1,4 @@
-"""revm as our state's machine: what only it has – own precompiles, its ways to the host – beside the interpreter."""
+"""The revm backend, including its built-in precompiles and host callbacks, compared with the interpreter."""
 
 import gzip
 import random
@@ -31,7 +31,7 @@ RETURN_CALL_RESULT = (
 
 
 def call_on_both_engines(chain: Any, **message: Any) -> list[tuple[Any, ...]]:
-    """What a message comes to on revm and on the interpreter."""
+    """Run a call on revm and on the interpreter, and return both results."""
     from flashblocks.execution.state.block_state import BlockState
 
     def interpreted(*arguments: Any) -> BlockState:
@@ -90,9 +90,9 @@ def test_builtin_precompiles_match_interpreter(chain: Any, number: int) -> None:
         "x: push0 @x jump",
         "push0 0xef push0 mstore8 1 push0 push0 create push0 mstore 32 push0 return",
         "5 1 sstore 1 sload push0 mstore 32 push0 return",
-        "100 push0 push0 push0 push0 address gas call pop",  # to itself, with value
+        "100 push0 push0 push0 push0 address gas call pop",  # a self-call with value
         "push0 " + "iszero " * 5_000 + "push0 mstore 32 push0 return",
-        "push0 " * 1_024 + "push0",  # one too many
+        "push0 " * 1_024 + "push0",  # one word above the stack limit
         "again: push0 @again jump",  # a stack that overflows in a loop
         "again: @again",
         "0x" + "ff" * 32 + " dup1 mstore",
@@ -120,7 +120,7 @@ def test_invalid_opcode_error_matches_interpreter(chain: Any, opcode: int) -> No
 
 @pytest.mark.parametrize("slots", [{}, {1: 1}], ids=["free", "taken"])
 def test_creation_collides_with_existing_storage(chain: Any, slots: dict[int, int]) -> None:
-    """EIP-7610: without a nonce and without code, too."""
+    """EIP-7610: storage causes a collision even if the account has no nonce and no code."""
     created_address = keccak256(b"\xff" + TARGET + bytes(32) + keccak256(b""))[12:]
     code = assemble("push0 push0 push0 push0 create2 push0 mstore gas 32 mstore 64 push0 return")
     storage = trie.update(None, {hashed_slot(slot): value for slot, value in slots.items()})

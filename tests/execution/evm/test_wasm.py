@@ -1,4 +1,4 @@
-"""What we use of the wheel `wasmtime`, its ctypes layer most of all: a version that changes it fails here first."""
+"""The `wasmtime` features that we use, especially its ctypes layer. An incompatible version fails here first."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""More than the chain takes: a queue in front of a chain that shows so many transactions per flashblock."""
+"""Load shedding, simulated with a queue in front of a chain that includes a fixed number of transactions per second."""
 
 from collections import deque
 
@@ -13,7 +13,7 @@ SENDER, OTHER = bytes(20), bytes([1] * 20)
 def simulate_waits(
     offered_per_s: int, included_per_s: int, seconds: int, stall_s: tuple[float, float] = (0, 0)
 ) -> list[list[float]]:
-    """How long what each flashblock shows has waited; `silent_s`: from when to when there are none."""
+    """Return the waits of the transactions in each flashblock. No flashblocks appear in the interval `stall_s`."""
     shedder, queue, found = LoadShedder(), deque[float](), list[list[float]]()
     for step in range(round(seconds / FLASHBLOCK_S)):
         now = step * FLASHBLOCK_S
@@ -32,9 +32,9 @@ def simulate_waits(
 
 
 def simulate_retrying_senders(senders: int, offered_per_s: int, included_per_s: int, seconds: int) -> list[float]:
-    """How long each one waited that was shown, where each sender has many on their way at once.
+    """Return the wait of each included transaction when every sender has many transactions in flight.
 
-    What is refused comes back to its sender after a moment, who then signs another one with its nonce.
+    A sender learns of a rejection after a short delay and then sends another transaction with that nonce.
     """
     shedder, retry_delay_s, found = LoadShedder(), 0.3, list[float]()
     waiting: list[dict[int, float]] = [{} for _ in range(senders)]
@@ -67,7 +67,7 @@ def simulate_retrying_senders(senders: int, offered_per_s: int, included_per_s: 
 
 
 def active_shedder(included: int = 50) -> LoadShedder:
-    """One that takes no longer everybody in, at second 3.8."""
+    """Return a load shedder that is shedding at time 3.8 s."""
     shedder = LoadShedder()
     for step in range(20):
         shedder.record_completed(step * 0.2, [5.0] * included, 2_000)

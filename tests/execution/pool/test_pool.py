@@ -1,4 +1,4 @@
-"""The transaction pool: its refusals in geth's words, its order, its bounds."""
+"""The transaction pool: rejections with geth's messages, ordering and limits."""
 
 import random
 from functools import lru_cache
@@ -131,7 +131,7 @@ def test_unprotected_legacy_is_accepted_only_on_development_chains() -> None:
 
 
 def test_accepts_keyless_create2_proxy_deployment() -> None:
-    """Nobody has its key: its signature was made up, and the sender found out from it."""
+    """The sender has no known key: the signature is made up, and the address is recovered from it."""
     init = bytes.fromhex("604580600e600039806000f350fe") + DEPLOYMENT_PROXY_CODE
     fields = [b"", *map(minimal_bytes, (100 * GWEI, 100_000)), b"", b"", init, b"\x1b", b"\x22" * 32, b"\x22" * 32]
     tx = decode_for_pool(encode(fields))
@@ -210,7 +210,7 @@ def test_balance_must_cover_all_queued_transactions() -> None:
     pool.add(signed(value=ETHER // 2), 0.0)
     with pytest.raises(InvalidTransaction, match="queued cost"):
         pool.add(signed(nonce=1, value=ETHER // 2), 0.0)
-    pool.add(signed(value=1, tip=2 * GWEI, cap=200 * GWEI), 0.0)  # the replacement frees the money
+    pool.add(signed(value=1, tip=2 * GWEI, cap=200 * GWEI), 0.0)  # the replacement frees the funds
     pool.add(signed(nonce=1, value=ETHER // 2), 0.0)
     pool.check_invariants()
 
@@ -231,7 +231,7 @@ def test_orders_by_tip_then_arrival_within_nonce_order() -> None:
     pool = build_pool()
     cheap_first = [signed(0, 0, tip=1), signed(0, 1, tip=9 * GWEI)]
     middle = [signed(1, 0, tip=5 * GWEI), signed(2, 0, tip=5 * GWEI)]
-    capped = signed(3, 0, tip=4 * GWEI, cap=4 * GWEI)  # pays 3 gwei at a base fee of one
+    capped = signed(3, 0, tip=4 * GWEI, cap=4 * GWEI)  # its tip is 3 gwei at a base fee of 1 gwei
     for tx in (*cheap_first, *middle, capped):
         pool.add(tx, 0.0)
     assert list(best(pool)) == [*middle, capped, *cheap_first]
@@ -275,14 +275,14 @@ def test_best_starts_at_nonce_of_open_block() -> None:
 def test_full_pool_evicts_cheapest_transaction() -> None:
     pool = build_pool(transactions_max=3)
     pool.add(signed(0, 0, tip=5), 0.0)
-    pool.add(signed(0, 1, tip=100), 0.0)  # worth 5: the way to it leads over the first
+    pool.add(signed(0, 1, tip=100), 0.0)  # priority 5, because it depends on nonce 0
     pool.add(signed(1, 0, tip=7), 0.0)
     with pytest.raises(InvalidTransaction, match="transaction underpriced"):
         pool.add(signed(2, 0, tip=5), 0.0)
     pool.add(signed(2, 0, tip=6), 0.0)
     assert signed(0, 1, tip=100).hash not in pool and signed(0, 0, tip=5).hash in pool
     with pytest.raises(InvalidTransaction, match="transaction underpriced"):
-        pool.add(signed(3, 5, tip=90), 0.0)  # behind a gap: worth nothing yet
+        pool.add(signed(3, 5, tip=90), 0.0)  # behind a nonce gap, so it has the lowest priority
     pool.check_invariants()
 
 
@@ -300,7 +300,7 @@ def test_rejected_transaction_evicts_nothing() -> None:
     for key, tip in [(0, 1), (1, 2), (2, 9), (3, 9)]:
         pool.add(signed(key, tip=tip), 0.0)
     before = sorted(tx.hash for tx in pool.transactions())
-    wide = signed(4, tip=5, data=b"\0" * 300, gas=100_000)  # the two cheap ones do not make enough room
+    wide = signed(4, tip=5, data=b"\0" * 300, gas=100_000)  # evicting the two cheap ones frees too little space
     with pytest.raises(InvalidTransaction, match="transaction underpriced"):
         pool.add(wide, 0.0)
     assert sorted(tx.hash for tx in pool.transactions()) == before
@@ -433,7 +433,7 @@ def test_limits_bytes_per_sender() -> None:
 
 
 def test_validation_does_not_compress_large_transaction(monkeypatch: pytest.MonkeyPatch) -> None:
-    """130 ms of an execution client's loop, for something that waits for a nonce or has no money."""
+    """Compression would block the event loop for 130 ms, even for a gapped or unfunded transaction."""
     monkeypatch.setattr(transaction, "fastlz_size", lambda data: pytest.fail("compressed"))
     l1 = L1Parameters(GWEI, GWEI, 10**6, 10**6, 0, 0, 0)
     pool = TransactionPool(SPEC, build_head(build_state(balance=6 * ETHER // 10), l1=l1))

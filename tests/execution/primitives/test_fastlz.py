@@ -1,4 +1,4 @@
-"""FastLZ sizes: figures of op-geth's and the specification's tests, and edges."""
+"""FastLZ sizes: values from the tests of op-geth and the specification, and edge cases."""
 
 import pytest
 from hypothesis import given

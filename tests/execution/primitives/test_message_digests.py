@@ -1,4 +1,4 @@
-"""Digests of texts and typed data, against eth-account's."""
+"""Digests of text and typed data match those of eth-account."""
 
 from typing import Any
 

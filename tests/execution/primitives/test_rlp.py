@@ -1,4 +1,4 @@
-"""RLP: every value has one encoding, and every other byte string is refused."""
+"""RLP: every value has exactly one encoding, and all other byte strings are rejected."""
 
 import pytest
 import rlp as oracle

@@ -1,4 +1,4 @@
-"""Signatures: what libsecp256k1 says and what eth-keys' pure Python says are the same."""
+"""Signing and recovery through libsecp256k1 match the pure-Python implementation of eth-keys."""
 
 import pytest
 from eth_keys.backends.native.ecdsa import ecdsa_raw_recover, ecdsa_raw_sign, private_key_to_public_key
@@ -19,7 +19,7 @@ KEYS = st.integers(1, CURVE_ORDER - 1).map(lambda number: number.to_bytes(32, "b
 DIGESTS = st.binary(min_size=32, max_size=32)
 
 
-@settings(max_examples=30, deadline=None)  # some 10 ms each in Python
+@settings(max_examples=30, deadline=None)  # each example takes about 10 ms in Python
 @given(KEYS, DIGESTS)
 def test_native_and_pure_python_agree(key: bytes, digest: bytes) -> None:
     r, s, parity = sign_digest(digest, key)
@@ -30,10 +30,10 @@ def test_native_and_pure_python_agree(key: bytes, digest: bytes) -> None:
 @settings(max_examples=60, deadline=None)
 @given(DIGESTS, st.integers(1, 2**256 - 1), st.integers(1, CURVE_ORDER - 1), st.integers(0, 1))
 def test_recovery_from_arbitrary_values_matches_pure_python(digest: bytes, r: int, s: int, parity: int) -> None:
-    """A precompile may be asked about any numbers, with s in either half; every second r is no point."""
+    """ECRECOVER may receive any values, including a high s. Half of all r values are not on the curve."""
     try:
         expected = keccak256(ecdsa_raw_recover(digest, (parity, r, s)))[12:] if r < CURVE_ORDER else None
-    except Exception:  # its own, for "no such point"
+    except Exception:  # eth-keys raises its own exception for an invalid point
         expected = None
     if expected is None:
         with pytest.raises(InvalidTransaction):

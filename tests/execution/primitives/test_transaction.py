@@ -1,4 +1,4 @@
-"""Decoding: other libraries' transactions come out right, and hostile bytes are refused with nothing but our error."""
+"""Transactions from other libraries decode correctly, and malformed bytes raise only InvalidTransaction."""
 
 from typing import Any
 
@@ -118,7 +118,7 @@ def test_mutated_transaction_is_invalid_or_has_another_sender(raw: bytes, at: in
     changed = raw[:at] if cut else raw[:at] + bytes([value]) + raw[at + 1 :]
     try:
         tx = decode_transaction(changed)
-        tx.sender  # noqa: B018 - recovery may refuse too
+        tx.sender  # noqa: B018 - recovery may raise too
     except InvalidTransaction:
         return
     assert tx.hash == keccak256(changed)

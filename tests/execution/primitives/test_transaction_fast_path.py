@@ -1,4 +1,4 @@
-"""The short way to read what most wallets send gives what the general one gives, for good and for bad bytes."""
+"""The fast path for common transactions gives the same results as the general decoder, for valid and invalid input."""
 
 import random
 from unittest.mock import patch

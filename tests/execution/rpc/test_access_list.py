@@ -1,4 +1,4 @@
-"""eth_createAccessList: what a message touches, however deep, and that the list is worth having."""
+"""eth_createAccessList lists the accesses at every call depth and reports the gas used with the list."""
 
 from typing import Any
 
@@ -30,7 +30,7 @@ def chain_with_code(new_chain: Any, code: bytes) -> Any:
 def test_lists_all_accesses_including_reverted_frames(new_chain: Any) -> None:
     chain = chain_with_code(new_chain, OUTER_CODE)
     result = create_access_list(chain.spec, chain.head, chain.state, sender=SENDER, to=OUTER)
-    # The callee is warm anyway and is named for its slots alone; the precompile is not named at all.
+    # The recipient is warm anyway and is listed only for its slots. The precompile is not listed.
     assert result.access_list == ((OUTER, (1,)), (INNER, (5, 6)), (READER, ()))
     assert result.error is None
     again = call(chain.spec, chain.head, chain.state, sender=SENDER, to=OUTER, access_list=result.access_list)
@@ -45,7 +45,7 @@ def test_failing_call_returns_error_and_access_list(new_chain: Any) -> None:
 
 
 def test_iterates_until_access_list_is_stable(new_chain: Any) -> None:
-    # Slot 9 is read only when slot 1 is warm: without a list reading it costs 2,100.
+    # Slot 9 is read only if slot 1 is warm. Without an access list, reading slot 1 costs 2,100 gas.
     code = assemble("gas 1 sload pop gas swap1 sub 1000 lt @end jumpi 9 sload pop end: stop")
     chain = chain_with_code(new_chain, code)
     result = create_access_list(chain.spec, chain.head, chain.state, sender=SENDER, to=OUTER)

@@ -1,4 +1,4 @@
-"""Arguments of JSON-RPC: every spelling that callers use, and a clear refusal of everything else."""
+"""JSON-RPC argument parsing accepts every notation that clients use and rejects everything else."""
 
 from typing import Any
 
@@ -247,7 +247,7 @@ def test_rejects_invalid_block_override(value: Any) -> None:
 
 
 def test_log_filter_block_range() -> None:
-    """Which new blocks are in it, and which are no ranges of new blocks at all."""
+    """Check which new blocks a range covers, and reject ranges that cannot cover any new block."""
     one, other = b"\1" * 32, b"\2" * 32
     within = parse_log_filter({"fromBlock": "0x2", "toBlock": "0x3"})
     assert [within.covers(number, one) for number in (1, 2, 3, 4)] == [False, True, True, False]

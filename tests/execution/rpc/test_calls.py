@@ -1,4 +1,4 @@
-"""eth_call and eth_estimateGas: results, reverts, overrides, block environment, and estimates that suffice."""
+"""eth_call and eth_estimateGas: results, reverts, overrides, the block environment and estimate accuracy."""
 
 from functools import partial
 from itertools import count
@@ -86,7 +86,7 @@ def test_rejects_gas_price_below_base_fee(chain: Any, wallets: list[bytes]) -> N
 
 
 def test_gas_price_is_base_fee_plus_tip(new_chain: Any, wallets: list[bytes]) -> None:
-    """GASPRICE - BASEFEE, as geth and reth answer it; without any fee both read as 0."""
+    """GASPRICE - BASEFEE matches geth and reth. Without any fee, both read as 0."""
     chain = chain_with_code(new_chain, "basefee gasprice sub push0 mstore 32 push0 return")
     fee = chain.head.base_fee_per_gas
 
@@ -145,7 +145,7 @@ def test_a_call_stops_at_its_deadline(new_chain: Any) -> None:
 
 
 def test_long_precompile_respects_deadline(new_chain: Any) -> None:
-    """A round of BLAKE2F costs one gas, and a call may have millions."""
+    """One BLAKE2F round costs one gas, so a single call may run millions of rounds."""
     chain = chain_with_code(
         new_chain, "calldatasize push0 push0 calldatacopy 64 push0 calldatasize push0 9 gas staticcall"
     )

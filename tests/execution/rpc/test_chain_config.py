@@ -1,4 +1,4 @@
-"""eth_config: EIP-7910's shape, before, between and after forks."""
+"""eth_config follows the format of EIP-7910 before, between and after forks."""
 
 import zlib
 from typing import Any

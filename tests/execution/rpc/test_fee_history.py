@@ -46,7 +46,7 @@ def test_percentiles_are_weighted_by_gas(block_factory: Any) -> None:
 
 
 def test_suggested_tip_rises_only_when_block_is_full(block_factory: Any) -> None:
-    """op-geth's rule: where all pay 1, 1.1 is suggested, and of 1, 10 and 100 a tenth more than 10."""
+    """op-geth's rule for full blocks: suggest the median tip plus 10 %."""
     unit = 10**8
     one, other = blocks_with_tips(block_factory, [[unit, unit], [10 * unit, unit, 100 * unit]])
     assert suggested_tip(one) == suggested_tip(other) == TIP_WEI_DEFAULT == 1_000_000, "there is plenty of room"

@@ -1,4 +1,4 @@
-"""eth_getProof: what it proves is checked with py-trie, which knows nothing of our tries."""
+"""eth_getProof results verify with py-trie, an independent trie implementation."""
 
 import random
 
@@ -27,7 +27,7 @@ def random_state(accounts: int, slots: int) -> WorldState:
 
 
 def verify_proof(root: bytes, key: bytes, proof: list[str]) -> bytes:
-    """What a stranger concludes from the root and the proof; raises BadTrieProof."""
+    """Verify a proof against the root with py-trie and return the proven value. Raises BadTrieProof."""
     nodes = [rlp.decode(bytes.fromhex(node[2:])) for node in proof]
     return bytes(HexaryTrie.get_from_proof(root, keccak256(key), nodes)) if nodes else b""
 

@@ -1,4 +1,4 @@
-"""Failed calls in geth's words."""
+"""Failed calls produce geth's revert reasons and JSON-RPC errors."""
 
 import pytest
 

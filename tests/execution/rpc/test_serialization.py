@@ -1,4 +1,4 @@
-"""JSON shapes: what a client needs to hash a block and a transaction again is all there."""
+"""JSON-RPC serialization includes every field that a client needs to recompute block and transaction hashes."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""Tracers against what geth 1.17.2 answers to the same `debug_traceCall`: gas as on every chain since Cancun."""
+"""Tracers match geth 1.17.2's responses to the same `debug_traceCall`, with the gas costs in force since Cancun."""
 
 import json
 from typing import Any
@@ -97,7 +97,7 @@ def test_call_tracer_matches_geth() -> None:
 
 
 def test_flat_call_tracer_matches_geth() -> None:
-    """As geth's flatCallTracer has it, with Parity's words for errors."""
+    """The output matches geth's flatCallTracer, with Parity's error messages."""
     action = {"callType": "call", "from": CALLER, "to": CONTRACT, "gas": "0x186a0", "input": "0x", "value": "0x1"}
     below = {"callType": "call", "from": CONTRACT, "to": OTHER, "gas": "0xcdce", "input": "0x", "value": "0x0"}
     assert run_trace(lambda budget, _: FlatCallTracer(budget)) == [
@@ -142,7 +142,7 @@ def test_call_tracer_handles_maximum_call_depth() -> None:
 def test_failing_instruction_cost_and_error_match_geth(
     source: str, gas: int, step: dict[str, Any], error: str | None
 ) -> None:
-    """As op-geth has it: what it would have cost, and why it did not happen."""
+    """Like op-geth, report what the instruction would have cost and why it failed."""
     code = "0x" + assemble(source).hex()
     last = run_trace(code=code, gas=gas)["structLogs"][-1]
     assert {name: last[name] for name in ("gasCost", "error") if name in last} == step
@@ -170,7 +170,7 @@ def test_prestate_tracer_matches_geth() -> None:
 
 
 def test_trace_size_budget_limits_memory() -> None:
-    """A megabyte of input in every call: gas would pay for gigabytes of traces."""
+    """Each call has a megabyte of input, so the gas would pay for gigabytes of trace."""
     code = assemble("again: push0 push0 0x100000 push0 push0 0xbb gas call pop @again jump")
     for config in ({"tracer": "callTracer"}, {"enableMemory": True}):
         with pytest.raises(TraceTooLarge, match="trace too large: more than 10000000 bytes"):
@@ -183,7 +183,7 @@ def test_trace_size_budget_limits_memory() -> None:
         {"tracer": "{step: function() {}}"},
         {"timeout": "soon"},
         {"timeout": 5},
-        {"timeout": "9" * 1_000_000},  # refused at once: reading it takes hours
+        {"timeout": "9" * 1_000_000},  # must be rejected by length: parsing it would take hours
         {"tracer": {"a": 1}},
         {"tracerConfig": []},
         {"disableStack": "yes"},

@@ -1,4 +1,4 @@
-"""Jump destinations: what a jump may lead to, and what they cost in memory."""
+"""Jump destination analysis: correctness and memory use."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -9,7 +9,7 @@ INTERESTING = st.sampled_from([0x5B, 0x5B, 0x5F, 0x60, 0x61, 0x62, 0x7F, 0x00, 0
 
 
 def reference_jump_destinations(raw: bytes) -> set[int]:
-    """The yellow paper's definition (9.4.3), step by step."""
+    """Compute the jump destinations exactly as the yellow paper defines them (9.4.3)."""
     found, at = set(), 0
     while at < len(raw):
         if raw[at] == 0x5B:

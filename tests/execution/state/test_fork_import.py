@@ -1,4 +1,4 @@
-"""A state that is read from another chain part by part gives the same results as that chain's own."""
+"""A state that is imported lazily from a forked chain gives the same results as that chain's full state."""
 
 from pathlib import Path
 from typing import Any
@@ -39,7 +39,7 @@ def empty_fork_state() -> WorldState:
 
 
 def fetch_from(state: WorldState, *missing: StateNotFetched) -> FetchedState:
-    """What a live chain in `state` says of these."""
+    """Fetch the missing accounts and slots from `state`, which plays the live chain."""
     accounts, slots = {}, {}
     for need in missing:
         if need.slot is None:
@@ -56,9 +56,9 @@ def fetch_from(state: WorldState, *missing: StateNotFetched) -> FetchedState:
 
 
 def execute_with_lazy_import(live: WorldState, start, transactions):
-    """Append them to a block that begins with nothing; whatever is missing is brought in, as often as that happens."""
+    """Execute transactions on an empty fork state, importing missing state from `live` whenever it is needed."""
     state = empty_fork_state()
-    while True:  # the protocol's own writes come first
+    while True:  # the system calls need their state first
         try:
             block = start(state)
             break
@@ -79,7 +79,7 @@ def execute_with_lazy_import(live: WorldState, start, transactions):
 
 
 def test_recorded_blocks_give_same_results_with_lazy_import(block_vectors: list[Path]):
-    """Their own transactions, on a state that knows nothing at first: status, gas, logs and every value written."""
+    """Replay real transactions on an empty fork state, and compare status, gas, logs and every written value."""
     for path in block_vectors[:2]:
         fixture = load_fixture(path)
         live = WorldState.from_witness(fixture.parent.state_root, fixture.witness)
@@ -107,7 +107,7 @@ def test_recorded_blocks_give_same_results_with_lazy_import(block_vectors: list[
 
 
 def test_lazy_import_handles_history_delegations_and_cleared_slots(new_chain: Any):
-    """A contract that asks for old blocks, one that is delegated to, and one that empties what it had."""
+    """Cover a contract that reads old block hashes, a delegation target, and a contract that clears its slots."""
     history = assemble("""
         number 3 swap1 sub blockhash push0 sstore
         number 2 swap1 sub push0 mstore 32 32 32 push0 0x0000f90827f1c53a10cb7a02335b175320002935 gas staticcall pop
@@ -159,7 +159,7 @@ def test_unfetched_state_raises_and_absent_state_is_remembered():
     assert (need.value.address, need.value.slot) == (CONTRACT, 5)
     state = with_fetched_state(state, FetchedState({}, {CONTRACT: {word(5): b"", word(6): b"\x09"}}))
     assert [state.storage(CONTRACT, slot) for slot in (5, 6)] == [0, 9]
-    # What was read once stays as it is, whatever is said later.
+    # A later import never overwrites a value that was already imported.
     again = with_fetched_state(
         state, FetchedState({CONTRACT: FetchedAccount(9, b"", b"")}, {CONTRACT: {word(6): b"\x01"}})
     )
@@ -168,7 +168,7 @@ def test_unfetched_state_raises_and_absent_state_is_remembered():
 
 
 def test_forked_block_replays_from_witness(new_chain: Any):
-    """Parts that come in, somebody who does not exist, and a contract that empties a slot: the same root."""
+    """Imported state, a nonexistent account and a cleared slot all give the same root from a witness."""
     chain = new_chain(
         {
             CONTRACT: Account(

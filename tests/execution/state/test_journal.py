@@ -115,7 +115,7 @@ class JournalMachine(RuleBasedStateMachine):
         assert isinstance(self.journal, BlockState)
         original = self.journal
         self.journal = original.fork()
-        original.delta_balance(b"\x09" * 20, 1)  # what the original does is nothing to the fork
+        original.delta_balance(b"\x09" * 20, 1)  # must not affect the fork
         self.marks.clear()
         self.journal.begin_transaction(frozenset())
 

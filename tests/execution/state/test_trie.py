@@ -1,4 +1,4 @@
-"""The functional trie against py-trie, with old roots kept, nodes loaded late, and differences taken."""
+"""The persistent trie against py-trie: roots, old versions, lazily loaded nodes and diffs."""
 
 import random
 

@@ -1,4 +1,4 @@
-"""State handles: old ones stay, differences rebuild the next, snapshots rebuild everything, dropped ones are freed."""
+"""WorldState: old handles stay valid, diffs and snapshots rebuild states, and dropped states are freed."""
 
 import gc
 import itertools

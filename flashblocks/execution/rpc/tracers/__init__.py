@@ -1,1 +1,1 @@
-"""What happened inside a transaction, told as geth's `debug_trace…` methods tell it: one file per tracer."""
+"""Tracers for geth's `debug_trace…` methods, one module per tracer."""

@@ -1,4 +1,4 @@
-"""geth's callTracer: the tree of calls, creations and self-destructions, with the logs of each if wanted."""
+"""geth's callTracer: the tree of calls, creations and self-destructs, optionally with their logs."""
 
 from typing import Any
 
@@ -14,7 +14,7 @@ from flashblocks.execution.rpc.tracers.size_budget import TraceSizeBudget
 from flashblocks.execution.state.block_state import BlockState
 from flashblocks.wire.hexadecimal import data, quantity
 
-CALL_SIZE_BYTES = 650  # in memory, without input and output; as JSON it is half
+CALL_SIZE_BYTES = 650  # memory per call, excluding input and output; its JSON is half as large
 
 _KINDS = {
     op.CALL: "CALL",
@@ -28,7 +28,7 @@ _KINDS = {
 
 
 class CallTracer(Tracer):
-    """`first_log_index` is how many logs the block had before the transaction."""
+    """A tracer that builds the call tree. `first_log_index` is the number of logs emitted earlier in the block."""
 
     traces_calls_only = True
 
@@ -43,13 +43,13 @@ class CallTracer(Tracer):
         self._top_call: dict[str, Any] = {}
 
     def on_tx_start(self, state: BlockState, tx: Transaction) -> None:
-        """What is told of a transaction whose execution makes no call at all: a transfer."""
+        """Create a default top-level call, which is the result if execution enters no frame, as in a transfer."""
         self._tx = tx
         kind, to = (op.CREATE, b"") if tx.to is None else (op.CALL, tx.to)
         self._top_call = self._new_call(kind, tx.sender, to, tx.data, tx.gas_limit, tx.value)
 
     def on_enter(self, kind: int, sender: bytes, to: bytes, data: bytes, gas: int, value: int | None) -> None:
-        """Open a branch."""
+        """Push a new call onto the call stack."""
         self._depth += 1
         if self._depth == 1:
             self._top_call = self._new_call(kind, sender, to, data, self._tx.gas_limit, value)
@@ -73,7 +73,7 @@ class CallTracer(Tracer):
         return call if value is None else {**call, "value": quantity(value)}
 
     def on_exit(self, gas_used: int, output: bytes, error: VMError | None) -> None:
-        """Close it: what failed has no logs, nor has anything below it."""
+        """Pop the current call. If it failed, discard its logs and those of its descendants."""
         self._depth -= 1
         before = self._logs_before.pop()
         if error is not None:
@@ -101,7 +101,7 @@ class CallTracer(Tracer):
         _clear_logs(call)
 
     def on_log(self, address: bytes, topics: tuple[int, ...], data_: bytes) -> None:
-        """Write it down where it was written, with how many calls went before it there."""
+        """Attach a log to the current call, with the number of sub-calls that preceded it."""
         index, self._log_index = self._log_index, self._log_index + 1
         if not self._with_log or (self._only_top_call and self._depth > 1):
             return
@@ -118,20 +118,20 @@ class CallTracer(Tracer):
         )
 
     def on_tx_end(self, gas_used: int, success: bool) -> None:
-        """The whole transaction's gas is the outermost call's."""
+        """Report the whole transaction's gas as that of the top-level call."""
         self._top_call["gasUsed"] = quantity(gas_used)
-        if not success and "error" not in self._top_call:  # it ended before anything ran
+        if not success and "error" not in self._top_call:  # the transaction failed before any code ran
             self._top_call["error"] = (
                 "failed deposit transaction" if self._tx.is_deposit else "contract address collision"
             )
 
     def result(self) -> orjson.Fragment:
-        """The outermost call."""
+        """Return the top-level call as encoded JSON."""
         return orjson.Fragment(_encode_call_tree(self._top_call))
 
 
 def _encode_call_tree(top: dict[str, Any]) -> bytes:
-    """The tree as JSON; it may be a thousand calls deep, which is more than encoders take."""
+    """Encode the call tree as JSON without recursion; a depth of 1024 exceeds the limits of JSON encoders."""
     written: list[bytes] = []
     stack: list[dict[str, Any] | bytes] = [top]
     while stack:
@@ -151,7 +151,7 @@ def _encode_call_tree(top: dict[str, Any]) -> bytes:
 
 
 def _clear_logs(call: dict[str, Any]) -> None:
-    """Take the logs away from a failed call and all below it that were not taken away before."""
+    """Remove the logs of a failed call and its descendants, skipping failed subtrees, which are already cleared."""
     stack = [call]
     while stack:
         node = stack.pop()

@@ -1,20 +1,20 @@
-"""Parity's form of the tree of calls, as `trace_transaction` answers it: a list, each with its way from the top."""
+"""Parity-style call traces, as `trace_transaction` returns them: a flat list with a traceAddress for each call."""
 
 from typing import Any
 
 from flashblocks.execution.rpc.tracers.call_tree import CallTracer
 
-TRACE_ADDRESS_ITEM_BYTES = 8  # of each of its steps, in memory
+TRACE_ADDRESS_ITEM_BYTES = 8  # memory per element of a traceAddress
 
 _PRECOMPILES = {*range(1, 0x12), 0x100}
 _ERRORS = {"execution reverted": "Reverted", "out of gas": "Out of gas"}
 
 
 class FlatCallTracer(CallTracer):
-    """The same calls; those of precompiles are left out, as everywhere in this form."""
+    """A call tracer with Parity's flat output, which by convention omits calls to precompiles."""
 
     def result(self) -> list[dict[str, Any]]:  # type: ignore[override]
-        """Parents before their children."""
+        """Return the calls in depth-first order, parents before their children."""
         flat = []
         stack: list[tuple[dict[str, Any], list[int]]] = [(self._top_call, [])]
         while stack:

@@ -1,6 +1,6 @@
-"""What a caller of `debug_trace…` wishes: which tracer, how it is set, and how long it may take. Read strictly.
+"""Strictly parse the options of `debug_trace…`: the tracer, its configuration and the timeout.
 
-The tracers themselves bring py-evm along, so they are imported when one is made.
+The tracers import py-evm, so each is imported only when it is created.
 """
 
 from collections.abc import Callable, Mapping
@@ -16,18 +16,18 @@ if TYPE_CHECKING:
     from flashblocks.execution.evm.traced_frame import Tracer
 
 TracerFactory = Callable[[TraceSizeBudget, int], "Tracer"]
-"""A new tracer for one transaction, before which its block has so many logs."""
+"""Creates the tracer for one transaction, given the size budget and the number of earlier logs in its block."""
 
 
 class TraceOptions(msgspec.Struct, frozen=True):
-    """`timeout_s` is None where the caller names none."""
+    """Parsed trace options. `timeout_s` is None if the request sets no timeout."""
 
     create_tracer: TracerFactory
     timeout_s: float | None
 
 
 def parse_trace_options(value: Any) -> TraceOptions:
-    """Read the configuration object, or its absence; raises WireError."""
+    """Parse the optional trace configuration object. Raises WireError."""
     config: Mapping[str, Any] = {} if value is None else to_object(value, "trace config")
     name = config.get("tracer") or ""
     given = config.get("tracerConfig")
@@ -114,7 +114,7 @@ def _parse_limit(value: Any) -> int:
 
 
 def _parse_timeout(value: Any) -> float | None:
-    """Seconds from Go's notation."""
+    """Parse a Go duration such as "1m30s" into seconds."""
     try:
         return None if value is None else to_seconds(value if isinstance(value, str) else short_repr(value))
     except ValueError as error:

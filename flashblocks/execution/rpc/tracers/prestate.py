@@ -1,4 +1,4 @@
-"""geth's prestateTracer: the accounts and slots that a transaction looked at, as they were, or what it changed."""
+"""geth's prestateTracer: the original values of the accounts and slots that a transaction accessed, or its diff."""
 
 from typing import Any
 
@@ -18,7 +18,7 @@ from flashblocks.execution.state.code import NO_CODE, Code
 from flashblocks.execution.state.journal import EMPTY_RECORD, AccountRecord
 from flashblocks.wire.hexadecimal import data, quantity
 
-ACCOUNT_SIZE_BYTES = 250  # as JSON, without its code
+ACCOUNT_SIZE_BYTES = 250  # JSON size of an account, excluding its code
 SLOT_SIZE_BYTES = 140
 
 _ADDRESS_ON_TOP_OPCODES = frozenset({op.EXTCODECOPY, op.EXTCODEHASH, op.EXTCODESIZE, op.BALANCE, op.SELFDESTRUCT})
@@ -26,7 +26,7 @@ _CALLS = frozenset({op.CALL, op.CALLCODE, op.DELEGATECALL, op.STATICCALL})
 
 
 class PrestateConfig(msgspec.Struct, frozen=True):
-    """What is told of each account."""
+    """Which fields the prestate tracer reports, and whether it reports a diff."""
 
     diff: bool = False
     code: bool = True
@@ -35,7 +35,7 @@ class PrestateConfig(msgspec.Struct, frozen=True):
 
 
 class PrestateTracer(Tracer):
-    """Each place is read when the transaction first looks at it: until then it is as it was before."""
+    """A tracer that records each account and slot on first access, when it still has its original value."""
 
     def __init__(self, config: PrestateConfig, budget: TraceSizeBudget) -> None:
         self._config, self._budget = config, budget
@@ -46,7 +46,7 @@ class PrestateTracer(Tracer):
         self._recorded_in_step: list[tuple[dict[Any, Any], Any]] = []
 
     def on_tx_start(self, state: BlockState, tx: Transaction) -> None:
-        """Who takes part in any case: sender, receiver, who gets the fees (op-geth: two of them), who authorizes."""
+        """Record the accounts that are always involved: sender, recipient, op-geth's two fee recipients, authorities."""
         self._state = state
         to = tx.to
         if to is None:
@@ -59,7 +59,7 @@ class PrestateTracer(Tracer):
             try:
                 self._record_account(authorization.authority())
             except InvalidTransaction:
-                pass  # it authorizes nothing
+                pass  # an invalid authorization has no effect
 
     def _record_account(self, account: bytes) -> None:
         if account in self._accounts:
@@ -70,13 +70,13 @@ class PrestateTracer(Tracer):
         self._recorded_in_step.append((self._accounts, account))
 
     def _record_delegate(self, account: bytes) -> None:
-        """At the account whose code runs in its place, if there is one (EIP-7702)."""
+        """Record the account to which `account` delegates its code, if any (EIP-7702)."""
         delegate = self._state.code_of(account).delegate if self._state.environment.rules.isthmus else None
         if delegate is not None:
             self._record_account(delegate)
 
     def on_enter(self, kind: int, sender: bytes, to: bytes, data: bytes, gas: int, value: int | None) -> None:
-        """What is created is empty by now, but for ether that was sent there before."""
+        """Track creations and self-destructs. A new contract is still empty here, except for any prior balance."""
         if kind in (op.CREATE, op.CREATE2) and to:
             self._record_account(to)
             self._created.add(to)
@@ -84,7 +84,7 @@ class PrestateTracer(Tracer):
             self._destroyed.add(sender)
 
     def on_step(self, frame: TracedFrame, pc: int, opcode: int) -> None:
-        """What the instruction will look at."""
+        """Record the account or slot that the instruction is about to access."""
         self._recorded_in_step.clear()
         stack = frame.stack_words
         if not stack:
@@ -105,14 +105,14 @@ class PrestateTracer(Tracer):
             self._recorded_in_step.append((slots, slot))
 
     def on_step_end(self, frame: TracedFrame, opcode: int, cost: int, failure: OpcodeFailure | None) -> None:
-        """An instruction that never began has looked at nothing."""
+        """Discard what was recorded for an instruction that failed before it started."""
         if failure is not None and not failure.started:
             for container, key in self._recorded_in_step:
                 del container[key]
             self._recorded_in_step.clear()
 
     def result(self) -> dict[str, Any]:
-        """By address; with `diff` before and after."""
+        """Return the prestate by address or, in diff mode, `pre` and `post`."""
         if self._config.diff:
             return self._diff_json()
         return {

@@ -1,4 +1,4 @@
-"""Running transactions of a block again, and messages that are none, with a tracer looking on."""
+"""Re-execute a block's transactions, or run a call, with a tracer attached."""
 
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -25,9 +25,9 @@ def trace_block(
     deadline: float,
     clock: Callable[[], float],
 ) -> list[Any]:
-    """What the tracers say of `transactions` from `first` on; those before it run as ever.
+    """Trace `transactions` from index `first` on; the earlier ones run untraced.
 
-    `block` is the one that holds them, as it was before the first. Raises OutOfTime, TraceTooLarge.
+    `block` must be the block that contains them, freshly opened. Raises OutOfTime or TraceTooLarge.
     """
     traces, logs = [], 0
     for position, tx in enumerate(transactions):
@@ -58,7 +58,7 @@ def trace_call(
     clock: Callable[[], float] | None = None,
     **message: Any,
 ) -> Any:
-    """What a tracer says of a message (arguments as for `calls.call`). Raises what that raises, and TraceTooLarge."""
+    """Trace a call (arguments as for `calls.call`). Raises TraceTooLarge and the same errors as `call`."""
     tracer = create_tracer(budget, 0)
     tx = as_transaction(message, gas)
     result = call(
@@ -79,13 +79,13 @@ def trace_call(
 
 
 class _TracedState(BlockState):
-    """A state whose one message is told to a tracer, from the moment at which the caller's overrides are in it."""
+    """A block state that traces its single call, starting after the caller's overrides are applied."""
 
     def __init__(self, base: WorldState, environment: Environment, tracer: Tracer, tx: Transaction) -> None:
         super().__init__(base, environment)
         self.frame_classes, self.tracer, self._tx = TRACED_FRAMES, tracer, tx
 
     def begin_transaction(self, warm: frozenset[bytes]) -> None:
-        """As every state."""
+        """Begin the transaction and notify the tracer."""
         super().begin_transaction(warm)
         self.tracer.on_tx_start(self, self._tx)

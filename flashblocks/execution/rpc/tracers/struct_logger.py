@@ -1,4 +1,4 @@
-"""The struct logger: every instruction with its gas and stack, as `debug_trace…` answers where no tracer is named."""
+"""geth's struct logger, the default of `debug_trace…`: every instruction with its gas and stack."""
 
 from typing import Any
 
@@ -15,7 +15,7 @@ from flashblocks.wire.hexadecimal import data
 
 
 class StructLoggerConfig(msgspec.Struct, frozen=True):
-    """What is written down of each instruction; `limit` bounds their number, 0 does not."""
+    """Which fields the struct logger records. `limit` caps the number of instructions; 0 means no limit."""
 
     memory: bool = False
     stack: bool = True
@@ -25,7 +25,7 @@ class StructLoggerConfig(msgspec.Struct, frozen=True):
 
 
 class StructLogger(Tracer):
-    """Writes each instruction down as JSON at once, which takes a tenth of the memory that objects would."""
+    """A tracer that encodes each instruction as JSON immediately, which needs a tenth of the memory of objects."""
 
     def __init__(self, config: StructLoggerConfig, budget: TraceSizeBudget) -> None:
         self._config, self._budget = config, budget
@@ -37,16 +37,16 @@ class StructLogger(Tracer):
         self._output, self._gas_used, self._failed = b"", 0, False
 
     def on_enter(self, *_: Any) -> None:
-        """Only the outermost call matters: its output is the transaction's."""
+        """Track the call depth."""
         self._depth += 1
 
     def on_exit(self, gas_used: int, output: bytes, error: VMError | None) -> None:
-        """As above."""
+        """Keep the call's output; the last call to exit is the top-level one, whose output is the transaction's."""
         self._depth -= 1
         self._output = output
 
     def on_step(self, frame: TracedFrame, pc: int, opcode: int) -> None:
-        """Everything but the cost is known before the instruction runs."""
+        """Record everything about an instruction except its cost, which is known only afterwards."""
         config = self._config
         if config.limit and len(self._encoded_steps) >= config.limit:
             self._open_steps.append(None)
@@ -78,26 +78,26 @@ class StructLogger(Tracer):
         self._encoded_steps.append(b"")
 
     def on_step_end(self, frame: TracedFrame, opcode: int, cost: int, failure: OpcodeFailure | None) -> None:
-        """Add the cost, and the error where the instruction could not even begin."""
+        """Add the instruction's cost, and its error if it failed before starting."""
         running = self._open_steps.pop()
         if running is None:
             return
         at, entry = running
         entry["gasCost"] = cost
-        if opcode == op.SSTORE:  # its refund is counted with its price, before it runs
+        if opcode == op.SSTORE:  # geth counts the refund with the gas cost, before execution
             self._set_refund(entry, frame)
         if failure is not None and not failure.started:
             entry["error"] = failure.text
-        # A copy, as orjson cuts its answer off a buffer many times as large, and the rest of that is lost between them.
+        # Copy the result: orjson trims it from a much larger buffer, which would leave the heap fragmented.
         self._encoded_steps[at] = written = bytes(memoryview(orjson.dumps(entry)))
         self._budget.consume(len(written) + 1)
 
     def on_tx_end(self, gas_used: int, success: bool) -> None:
-        """What the transaction cost, and whether it failed."""
+        """Record the transaction's gas used and whether it failed."""
         self._gas_used, self._failed = gas_used, not success
 
     def result(self) -> dict[str, Any]:
-        """`{gas, failed, returnValue, structLogs}`."""
+        """Return `{gas, failed, returnValue, structLogs}`."""
         return {
             "gas": self._gas_used,
             "failed": self._failed,
@@ -106,7 +106,7 @@ class StructLogger(Tracer):
         }
 
     def _set_refund(self, entry: dict[str, Any], frame: TracedFrame) -> None:
-        """The refund counter of the transaction, where it is not 0; a frame knows its own part."""
+        """Set the entry's transaction-wide refund counter, unless it is 0. Each frame holds only its own share."""
         depth, frames = frame.msg.depth, self._frames
         if len(frames) != depth + 1 or frames[-1] is not frame:
             frames[depth:] = [frame]
