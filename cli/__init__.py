@@ -1,1 +1,1 @@
-"""The ``flashblocks`` command: one module per sub-command, imported only when it is used."""
+"""The ``flashblocks`` command. Each subcommand is a module that is imported only when it runs."""

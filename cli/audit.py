@@ -1,4 +1,4 @@
-"""``flashblocks audit``: follow any network's preconfirmations and say which of them held."""
+"""``flashblocks audit``: check any network's preconfirmations against its sealed blocks."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ REPORT_INTERVAL_S = 30.0
 
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
-    """Add the options."""
+    """Add the options of ``flashblocks audit`` to *parser*."""
     parser.add_argument("--stream", required=True, metavar="WSS", help="a stream of Flashblocks or Subblocks")
     parser.add_argument(
         "--rpc", required=True, metavar="HTTPS", help="a node of the same network, for its sealed blocks"
@@ -33,7 +33,7 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Follow until the time is over; 0 when nothing was found, 1 when something was, 2 when nothing was seen."""
+    """Run the audit. Exit with 0 if there were no violations, 1 if there were, 2 if nothing was checked."""
     from flashblocks.chaos.audit.auditor import Audit
 
     if options.duration is not None and options.duration <= 0:
@@ -56,7 +56,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 async def _run_audit(audit: Any, options: argparse.Namespace) -> None:
-    """Tell what is new, live where somebody looks; renew the page."""
+    """Collect and check flashblocks, updating the terminal output and the HTML report."""
     from rich.live import Live
 
     from flashblocks.chaos.audit.collector import collect
@@ -71,7 +71,7 @@ async def _run_audit(audit: Any, options: argparse.Namespace) -> None:
             ending = following.done()
             results = audit.evaluate(now, final=ending)
             if screen is not None:
-                # narrower than the terminal: the ^C that it echoes at the end must not begin a line
+                # Leave room for the echoed ^C, which would otherwise wrap onto a new line.
                 screen.update(live_panel(audit, now, screen.console.width - 3), refresh=True)
             else:
                 _print_results(results, options.json)
@@ -82,11 +82,11 @@ async def _run_audit(audit: Any, options: argparse.Namespace) -> None:
                 break
             await _pause(following, audit.started_at, options.duration)
     with suppress(asyncio.CancelledError):
-        await following  # what ended it before the time was a bug of ours
+        await following  # re-raise any exception that stopped the collector early
 
 
 async def _pause(following: asyncio.Task[None], started_at: float, duration_s: float | None) -> None:
-    """Wait a moment; when the time is over, or Ctrl-C was pressed, end what is being followed."""
+    """Wait one step. Cancel *following* if the duration has elapsed or Ctrl-C was pressed."""
     try:
         await asyncio.wait([following], timeout=STEP_S)
     except asyncio.CancelledError:
@@ -109,7 +109,7 @@ def _print_results(results: list[Any], as_json: bool) -> None:
 
 
 def _write_report(audit: Any, options: argparse.Namespace, now: float) -> None:
-    """Write the page, whole or not at all."""
+    """Write the HTML report atomically."""
     from flashblocks.chaos.audit.html_report import render_audit_report
 
     temporary = options.report.with_name(options.report.name + ".new")

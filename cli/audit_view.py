@@ -1,4 +1,4 @@
-"""What ``flashblocks audit`` shows in a terminal."""
+"""Terminal rendering for ``flashblocks audit``."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ VIOLATIONS_SHOWN_MAX = 8
 
 
 def live_panel(audit: Audit, now: float, width: int) -> RenderableType:
-    """How it stands, and the last findings."""
+    """Render the audit's current position, statistics and latest violations."""
     figures, last = audit.stats(now), audit.last
     where = "waiting for a flashblock" if last is None else f"block {last.number}, index {last.index}"
     if last is not None and now - last.at > 1:
@@ -43,7 +43,7 @@ def live_panel(audit: Audit, now: float, width: int) -> RenderableType:
 
 
 def statistics_table(figures: AuditStats) -> Table:
-    """The figures, one a line."""
+    """Render the audit statistics, one per row."""
     interval, sealed = figures.interval, figures.until_sealed
     broken = figures.not_in_block + figures.moved
     rows = [

@@ -1,4 +1,4 @@
-"""Finds the running cluster a command means, and reads where its components are."""
+"""Finds the running cluster that a command refers to, and loads its endpoints and secret."""
 
 from __future__ import annotations
 
@@ -19,14 +19,15 @@ CONTROLLER_S_MAX = 2.0
 
 
 def add_name_option(parser: argparse.ArgumentParser) -> None:
-    """The ``--name`` option of every command that talks to a running cluster."""
+    """Add the ``--name`` option shared by all commands that act on a running cluster."""
     parser.add_argument("--name", default=None, help="which cluster, when more than one is running")
 
 
 def find_cluster(name: str | None) -> RunDirectory:
-    """The running cluster called *name*; without a name the default one, else the only one.
+    """Return the running cluster *name*. Without a name, return the default cluster or the only one.
 
-    Raises `CommandError` when there is none or the choice is not clear.
+    Raises:
+        CommandError: If there is no such cluster, or the choice is ambiguous.
     """
     running = running_clusters()
     if name is None:
@@ -42,7 +43,7 @@ def find_cluster(name: str | None) -> RunDirectory:
 
 
 def load_endpoints(run: RunDirectory) -> dict[str, Any]:
-    """The content of the cluster's ``endpoints.json``; raises `CommandError` while it is still starting."""
+    """Return the cluster's ``endpoints.json``. Raise `CommandError` if the cluster is still starting."""
     found = _fetch_from_controller(run) or read_endpoints(run)
     if found is None:
         raise CommandError(f"the cluster {run.name!r} is still starting; try again in a moment")
@@ -50,7 +51,10 @@ def load_endpoints(run: RunDirectory) -> dict[str, Any]:
 
 
 def _fetch_from_controller(run: RunDirectory) -> dict[str, Any] | None:
-    """On many hosts: what the keeper says now, None when nobody answers; kept as a file for those who read that."""
+    """Fetch ``endpoints.json`` from a multi-host cluster's controller and update the local copy.
+
+    Return None for a single-machine cluster, or if the controller does not respond.
+    """
     state = run.read_state()
     if state is None or not state.keeper_urls:
         return None
@@ -66,7 +70,7 @@ def _fetch_from_controller(run: RunDirectory) -> dict[str, Any] | None:
 
 
 def read_endpoints(run: RunDirectory) -> dict[str, Any] | None:
-    """The content of ``endpoints.json``, None as long as it is not written."""
+    """Return the local ``endpoints.json``, or None if it has not been written yet."""
     try:
         found: dict[str, Any] = orjson.loads(run.endpoints.read_bytes())
     except (OSError, orjson.JSONDecodeError):
@@ -75,7 +79,7 @@ def read_endpoints(run: RunDirectory) -> dict[str, Any] | None:
 
 
 def read_cluster_secret(directory: RunDirectory, found: dict[str, Any], path: str | None) -> bytes:
-    """The cluster's secret, which operators' methods ask for; `named` is where the user says it is."""
+    """Return the cluster's JWT secret, which admin methods require. *path* overrides its default location."""
     from flashblocks.chaos.target import find_secret
 
     secret = find_secret(found, directory.endpoints, Path(path) if path else None)

@@ -1,4 +1,4 @@
-"""``flashblocks down``: ends a cluster and waits until nothing of it is left."""
+"""``flashblocks down``: stop a cluster and wait until its processes and temporary files are gone."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from flashblocks.cli.output import CommandError, print_line, print_notice
 
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
-    """Add the options."""
+    """Add the options of ``flashblocks down`` to *parser*."""
     parser.add_argument("--name", default=None, help="which cluster (default: the default one, else the only one)")
     parser.add_argument(
         "--address", metavar="RAY", default=None, help="end a cluster on many hosts whose files this host does not have"
@@ -22,7 +22,7 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """End the cluster; 0 also when nothing was running, because then it is down."""
+    """Stop the selected clusters. Exit with 0 even if none was running."""
     if options.address is not None:
         directory = RunDirectory(options.name or DEFAULT_NAME)
         return _tear_down(directory, options.address)
@@ -62,7 +62,7 @@ def _tear_down(directory: RunDirectory, address: str = "") -> int:
 
 
 def format_teardown(directory: RunDirectory, result: TeardownResult) -> list[str]:
-    """What was ended on many hosts, and what could not be."""
+    """Return output lines that summarize a multi-host teardown, including hosts that need manual cleanup."""
     name = directory.name
     if result.error:
         return [f"{name}: Ray does not answer ({result.error}); only this host's files were removed"]

@@ -1,4 +1,4 @@
-"""``flashblocks drop``: a transaction that is stuck leaves every pool, and is sent no more."""
+"""``flashblocks drop``: remove stuck transactions from every pool and stop the ingresses resending them."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ ALL = "all"
 
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
-    """Add the options."""
+    """Add the options of ``flashblocks drop`` to *parser*."""
     parser.add_argument("what", help="a transaction's hash, an account (all that it sent), or: all")
     parser.add_argument("--jwt-secret", metavar="FILE", help="the cluster's secret (default: in its data directory)")
     add_name_option(parser)
@@ -24,7 +24,7 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Drop it everywhere; 1 when it waited nowhere, or somebody did not answer."""
+    """Drop the transactions everywhere. Exit with 1 if none was pending or a node did not respond."""
     call, run_directory = _rpc_call_for(options.what), find_cluster(options.name)
     found = load_endpoints(run_directory)
     secret = read_cluster_secret(run_directory, found, options.jwt_secret)
@@ -38,7 +38,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _rpc_call_for(subject: str) -> tuple[str, ...]:
-    """The method and its parameters; raises CommandError."""
+    """Return the RPC method and parameters that drop *subject*. Raise `CommandError` if it is invalid."""
     if subject == ALL:
         return ("admin_clearTxpool",)
     if subject.startswith("0x") and len(subject) == HASH_CHARACTERS:
@@ -49,7 +49,10 @@ def _rpc_call_for(subject: str) -> tuple[str, ...]:
 
 
 async def _call_all(found: Mapping[str, Any], secret: bytes, call: tuple[str, ...]) -> list[Any]:
-    """One rpc-node after the other: each reaches every ingress and pool, and forgets what was sent through it."""
+    """Call every rpc-node in turn, or every ingress if there is no rpc-node.
+
+    Each rpc-node reaches all ingresses and pools, but also tracks the transactions that were sent through it.
+    """
     from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 
     responses, failed = [], []
@@ -67,6 +70,6 @@ async def _call_all(found: Mapping[str, Any], secret: bytes, call: tuple[str, ..
 
 
 def _count_dropped(responses: list[Any]) -> int:
-    """Different transactions in answers of true or false, of hashes, or of numbers."""
+    """Count the distinct dropped transactions in *responses*, which are booleans, hash lists or counts."""
     hashes = {tx_hash for response in responses if isinstance(response, list) for tx_hash in response}
     return len(hashes) or max((int(response) for response in responses if isinstance(response, int)), default=0)

@@ -1,4 +1,4 @@
-"""``flashblocks up --fork``: its options, the fork itself, and what is said about it."""
+"""``flashblocks up --fork``: parses the fork options, forks the live chain and prints a summary."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ HASH_DIGITS, NUMBER_DIGITS_MAX = 64, 16
 
 
 class ForkSetup(NamedTuple):
-    """What `up` starts with: a chain that was forked just now, or new endpoints for one that is there already."""
+    """The fork to start with: a newly forked chain, or new endpoints for an existing fork."""
 
     chain_id: int
     forked: Any = None
@@ -32,7 +32,7 @@ class ForkSetup(NamedTuple):
     calls_per_s: float = 0.0
 
     def install(self, data_dir: Path) -> None:
-        """Put it into the cluster's data directory. Raises OSError, ChainMismatch."""
+        """Write the fork or its new endpoints into *data_dir*. Raise OSError or `ChainMismatch` on failure."""
         from flashblocks.actors.cluster.forked_chain import install_fork, set_fork_endpoints
 
         if self.forked is None:
@@ -42,7 +42,7 @@ class ForkSetup(NamedTuple):
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Add the options."""
+    """Add the fork options to *parser*."""
     group = parser.add_argument_group("a fork of a live chain")
     group.add_argument(
         "--fork",
@@ -71,7 +71,11 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def prepare_fork(options: argparse.Namespace) -> ForkSetup | None:
-    """Fork as the options say; None where they say nothing of it. Raises CommandError."""
+    """Fork the live chain named in *options*; return None if no fork is requested.
+
+    Raises:
+        CommandError: If the options conflict or the chain cannot be forked.
+    """
     if not options.fork and not options.fork_offline:
         if options.fork_block:
             raise CommandError("--fork-block: of which chain? Say --fork URL too")
@@ -109,12 +113,13 @@ def prepare_fork(options: argparse.Namespace) -> ForkSetup | None:
         raise CommandError(f"--fork: {error}") from None
     except OSError as error:
         raise CommandError(f"--fork: {wanted.directory}: {error.strerror}") from None
-    accounts = generated if len(forked.usable_accounts) < len(generated) else ()  # strangers have put code on anvil's
+    # Some of anvil's accounts have code on the live chain.
+    accounts = generated if len(forked.usable_accounts) < len(generated) else ()
     return ForkSetup(int(forked.genesis["config"]["chainId"]), forked, accounts)
 
 
 def format_fork_summary(endpoints: Mapping[str, Any]) -> list[str]:
-    """What was forked, and what to know about it; nothing for other chains."""
+    """Return output lines that describe the fork, or none if the chain is not a fork."""
     forked = endpoints.get("forked")
     if forked is None:
         return []
@@ -146,9 +151,9 @@ def _check_conflicting_options(options: argparse.Namespace) -> None:
 
 
 def _parse_url(text: str) -> str:
-    """As people write it: with the quotes of an .env file, or without a scheme.
+    """Parse an endpoint URL, tolerating the quotes of an .env file and a missing scheme.
 
-    What is refused is not repeated: it may hold a key.
+    Error messages do not echo the URL, because it may contain an API key.
     """
     text = text.strip().strip("\"'").strip()
     if not text:
@@ -164,16 +169,16 @@ def _parse_url(text: str) -> str:
 
 
 def _scheme_and_host(url: str) -> tuple[str, str]:
-    """Scheme and host, the host empty where there is none."""
+    """Return the scheme and host of *url*. The host is empty if it is missing or the URL is malformed."""
     try:
         parts = urlsplit(url)
         return parts.scheme.lower(), "" if parts.port == 0 else parts.hostname or ""
-    except ValueError:  # a bracket is open, or the port is none
+    except ValueError:  # unclosed bracket or invalid port
         return "", ""
 
 
 def _is_ip_or_localhost(host: str) -> bool:
-    """Whether it is named as nobody names a provider: by its address, or as this machine."""
+    """Return whether *host* is an IP address or localhost, and so probably not a hosted provider."""
     try:
         ip_address(host)
     except ValueError:

@@ -1,4 +1,4 @@
-"""``flashblocks genesis``: the genesis of the development chain, in op-geth's format."""
+"""``flashblocks genesis``: print the development chain's genesis in op-geth's format."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from flashblocks.cli.output import CommandError, print_json
 
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
-    """Add the options."""
+    """Add the options of ``flashblocks genesis`` to *parser*."""
     parser.add_argument("--chain-id", type=int, default=ClusterOptions().chain_id, help="chain id")
     parser.add_argument("--timestamp", type=int, default=None, help="time of block 0 in seconds (default: now)")
     parser.add_argument("--jovian-time", type=int, default=0, help="when Jovian begins, in seconds (default: at once)")

@@ -1,7 +1,7 @@
-"""``flashblocks ray``: Ray on this host of many – start it, stop it, its token, its ports.
+"""``flashblocks ray``: start and stop Ray on one host of a multi-host cluster, and manage its token.
 
-``flashblocks ray start`` is ``ray start`` with everything this system wants of it, and it is what ``cluster.yaml`` runs
-on every host.  A guard stays behind and starts Ray again when it ended unasked.
+``flashblocks ray start`` is ``ray start`` with this project's settings, and ``cluster.yaml`` runs it on every host. It
+leaves a watchdog running, which restarts Ray after an unexpected exit.
 """
 
 from __future__ import annotations
@@ -30,14 +30,14 @@ from flashblocks.actors.hosts.ray_options import (
 from flashblocks.actors.hosts.ray_watchdog import WatchdogConfig, WatchdogFiles, launch, run_in_foreground
 from flashblocks.cli.output import CommandError, print_json, print_line, print_notice
 
-STARTED_S_MAX = 150.0  # three tries of the guard on a busy machine: Ray itself gives up after 30 s
+STARTED_S_MAX = 150.0  # three attempts by the watchdog on a busy machine; Ray times out after 30 s
 STOPPED_S_MAX = 30.0
 POLL_S = 0.2
 LOG_TAIL_BYTES = 3000
 REDIS_PASSWORD_VARIABLE = "RAY_REDIS_PASSWORD"
 OVERRIDE_VARIABLE = "RAY_OVERRIDE_RESOURCES"
 PROBE_ADDRESS = "192.0.2.1"
-PROBE_PORT = 9  # discard: nothing is sent, the kernel only says which of our addresses it would use
+PROBE_PORT = 9  # the discard port; nothing is sent, the kernel only selects a source address
 
 
 def app(arguments: Sequence[str]) -> int:
@@ -47,7 +47,7 @@ def app(arguments: Sequence[str]) -> int:
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """The words ``flashblocks ray`` takes."""
+    """Build the argument parser of ``flashblocks ray``."""
     parser = argparse.ArgumentParser(prog="flashblocks ray", description="Ray on this host of many")
     verbs = parser.add_subparsers(dest="verb", required=True, metavar="VERB")
     _add_start_options(verbs.add_parser("start", help="start Ray here and keep it running; does nothing where it runs"))
@@ -95,7 +95,8 @@ def _start(options: argparse.Namespace) -> int:
     try:
         config = WatchdogConfig(
             command=ray_start_command(wanted, _ray_program()),
-            environment=ray_start_environment(wanted) | _launcher_environment(),  # kept with the order, for a restart
+            # Stored in the config, so that a restart has it too.
+            environment=ray_start_environment(wanted) | _launcher_environment(),
             again=not wanted.head or bool(wanted.gcs_storage),
         )
     except RayOptionsError as error:
@@ -118,7 +119,7 @@ def _start(options: argparse.Namespace) -> int:
 
 
 def _launcher_environment() -> dict[str, str]:
-    """What a cloud's worker is for, as Ray's launcher says it."""
+    """Return the variable with which Ray's cluster launcher assigns a cloud worker its resources, if set."""
     return {OVERRIDE_VARIABLE: os.environ[OVERRIDE_VARIABLE]} if os.environ.get(OVERRIDE_VARIABLE) else {}
 
 
@@ -154,7 +155,7 @@ def _ray_options(options: argparse.Namespace) -> RayOptions:
         except (ValueError, AttributeError, TypeError):
             raise CommandError(f'--resources {options.resources}: expected JSON like {{"edge": 1}}', 2) from None
     elif options.head or os.environ.get(OVERRIDE_VARIABLE):
-        resources = {}  # of a cloud's workers the launcher says itself what they are for
+        resources = {}  # for cloud workers, the launcher sets the resources
     else:
         resources = dict(host_resources([address], [each.strip() for each in options.edge.split(",")]))
     return RayOptions(
@@ -171,7 +172,11 @@ def _ray_options(options: argparse.Namespace) -> RayOptions:
 
 
 def own_address(destination: str = "") -> str:
-    """This host's address on the way to *facing*, or to anywhere; raises `CommandError` when there is no way."""
+    """Return this host's source address for the route to *destination*, or for the default route.
+
+    Raises:
+        CommandError: If the address cannot be determined.
+    """
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         try:
             probe.connect((destination or PROBE_ADDRESS, PROBE_PORT))
@@ -184,7 +189,7 @@ def own_address(destination: str = "") -> str:
 
 
 def _only_address() -> str:
-    """The address of a host without a default route."""
+    """Return the single address of a host that has no default route."""
     found = local_addresses(Path("/proc/net/fib_trie").read_text())
     if len(found) != 1:
         raise CommandError(f"this host has {len(found)} addresses ({', '.join(found)}); say --node-address")
@@ -192,7 +197,7 @@ def _only_address() -> str:
 
 
 def local_addresses(fib_trie: str) -> list[str]:
-    """This host's IPv4 addresses beyond loopback, out of the kernel's routing table."""
+    """Return this host's non-loopback IPv4 addresses from the content of /proc/net/fib_trie."""
     found, address = [], ""
     for line in fib_trie.splitlines():
         words = line.split()
@@ -204,7 +209,7 @@ def local_addresses(fib_trie: str) -> list[str]:
 
 
 def token_path() -> Path:
-    """Where Ray looks for its token."""
+    """Return the path at which Ray looks for its authentication token."""
     return Path(os.environ.get("RAY_AUTH_TOKEN_PATH") or TOKEN_PATH_DEFAULT).expanduser()
 
 

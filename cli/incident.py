@@ -1,4 +1,4 @@
-"""``flashblocks incident``: what every conductor took in and decided around the last change of leader."""
+"""``flashblocks incident``: show each conductor's events and actions around the last leader change."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ RESPONSE_S_MAX = 20.0
 SUFFIX = ".story.jsonl"
 STORY_ADDRESS_KEYS = {"op-node": "rpc", "rollup-boost": "debug"}
 COMPONENT_SEPARATOR = "."
-"""Between a name and the component that is no conductor: `sequencer-0.op-node`."""
+"""Separator in the story names of components other than the conductor: `sequencer-0.op-node`."""
 
 Stories = dict[str, Sequence[str]]
 
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
-    """Add the options."""
+    """Add the options of ``flashblocks incident`` to *parser*."""
     parser.description = (
         "Each conductor keeps its last few thousand facts and decisions in memory, about a minute and a half. One that "
         "was killed has lost its own; the others tell what they saw of it. What op-nodes, rollup-boosts and "
@@ -40,7 +40,7 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Ask, keep and show."""
+    """Fetch or load the stories, save them if requested, and print the timeline."""
     from flashblocks.conductor.transcript import format_transcript, last_claim_time, transcript_lines
     from flashblocks.story import read_story
 
@@ -79,7 +79,8 @@ async def _fetch_stories(options: argparse.Namespace) -> Stories:
     secret = read_cluster_secret(directory, cluster, options.jwt_secret)
 
     async def fetch(name: str, url: str, path: str = "") -> tuple[str, Sequence[str]] | None:
-        credential = derive_stream_secret(secret) if path else secret  # a proxy knows the cluster's own by their places
+        # Proxies authenticate cluster members with a derived secret.
+        credential = derive_stream_secret(secret) if path else secret
         client = RpcClient(url, jwt_secret=credential, timeout_s=RESPONSE_S_MAX)
         try:
             if not path:

@@ -1,4 +1,4 @@
-"""Jaeger's query service, old and new: `/api/v3` speaks OTLP since Jaeger 2.12, `/api/traces` goes after 2.20."""
+"""Client for Jaeger's query APIs: `/api/v3` (OTLP, since Jaeger 2.12) and `/api/traces` (until 2.20)."""
 
 from __future__ import annotations
 
@@ -22,38 +22,38 @@ LOOK_BACK_S = 2 * 24 * 3600
 
 
 class _NoSuchPath(Exception):
-    """The server has no such page, or shows that of a browser in its place."""
+    """The server does not have this API path, or returns the web UI for it."""
 
 
 class Jaeger:
-    """Traces by id, and by what is said of one of their spans."""
+    """Looks up traces in Jaeger by id, or by the tags of one of their spans."""
 
     def __init__(self, url: str) -> None:
         self._url = url.rstrip("/")
         self.location = f"at {url}"
 
     def by_id(self, trace_id: str) -> Sequence[Span]:
-        """All spans of a trace."""
+        """Return all spans of a trace."""
         return self._first_supported(
             lambda: self._get_spans(f"/api/v3/traces/{trace_id}", _spans_of_v3),
             lambda: self._get_spans(f"/api/traces/{trace_id}", spans_from_jaeger),
         )
 
     def find_root_candidates(self, operation: str, tag: str, value: str) -> Sequence[Span]:
-        """Spans of the traces in which one of this operation has this tag; of this run, where it is known."""
+        """Return the spans of traces that have an *operation* span with this tag, limited to this run if known."""
         run, tags = run_name().hex(), {tag: value} if tag else {}
         return self._search("conductor", operation, tags | ({names.RUN: run} if run else {}))
 
     def find_send_span(self, tx_hash: str) -> Span | None:
-        """The root of a transaction's trace, by what it says: of whatever run."""
+        """Return the root span of a transaction's newest trace in any run, found by its hash tag."""
         tags = {names.TX_HASH: tx_hash}
         return newest_root(
             self._search("rpc-node", names.SEND, tags) or self._search("ingress", names.SEND, tags), names.SEND
         )
 
     def _search(self, service: str, operation: str, tags: Mapping[str, str]) -> Sequence[Span]:
-        """Spans of the newest traces in which one span of this service and operation has these tags."""
-        # The old search first: the new one is there for longer than it has known tags.
+        """Return the spans of the newest traces that have a span with this service, operation and tags."""
+        # Try the legacy API first: early versions of the v3 API do not support filtering by tag.
         return self._first_supported(
             lambda: self._get_spans(_legacy_search_path(service, operation, tags), spans_from_jaeger),
             lambda: self._get_spans(_v3_search_path(service, operation, tags), _spans_of_v3),
@@ -81,7 +81,7 @@ class Jaeger:
             with error:
                 body = error.read()
             if error.code == 404 and body.lstrip().startswith(b"{"):
-                return []  # the words of the query service: there is no such trace
+                return []  # a JSON 404 comes from the query service and means that there is no such trace
             if error.code in (404, 405):
                 raise _NoSuchPath from None
             raise CommandError(f"Jaeger at {self._url}: {error}: {body[:200].decode(errors='replace')}") from None

@@ -1,4 +1,4 @@
-"""``flashblocks leader``: who leads, handing the lead over, and – for tests of one's own – its sudden death."""
+"""``flashblocks leader``: show the leader, transfer leadership, or kill the leader to test failover."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ POLL_S = 0.05
 
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
-    """Add the options."""
+    """Add the subcommands and options of ``flashblocks leader`` to *parser*."""
     verbs = parser.add_subparsers(dest="verb", required=True, metavar="show|transfer|kill")
     show = verbs.add_parser("show", help="the leading group and its epoch")
     transfer = verbs.add_parser("transfer", help="hand the lead to another group")
@@ -31,7 +31,7 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Show, transfer or kill."""
+    """Run the chosen subcommand and print the resulting leader."""
     directory = find_cluster(options.name)
     groups = load_endpoints(directory)["groups"]
     if options.verb == "show":

@@ -1,4 +1,4 @@
-"""``flashblocks load``: transactions at a fixed rate, and how long each took to be seen and sealed."""
+"""``flashblocks load``: send transactions at a fixed rate and report preconfirmation and seal latency."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ LOST_STATUS = 1
 
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
-    """Add the options."""
+    """Add the options of ``flashblocks load`` to *parser*."""
     add_name_option(parser)
     parser.add_argument("--tps", type=float, help="transactions per second")
     parser.add_argument("--duration", type=float, help="seconds")
@@ -23,7 +23,7 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Send, wait, report; 0 when all that was accepted is sealed."""
+    """Send the load and print the report. Exit with 0 if every accepted transaction was sealed."""
     import msgspec
 
     from flashblocks.chaos.load import LoadError, LoadGenerator, LoadOptions
@@ -45,7 +45,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _rate_and_duration(options: argparse.Namespace) -> tuple[float, float]:
-    """Transactions per second, and for how many seconds."""
+    """Return the rate in transactions per second and the duration in seconds."""
     if options.burst is not None:
         if options.tps is not None or options.duration is not None:
             raise CommandError("--burst is instead of --tps and --duration")

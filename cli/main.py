@@ -1,7 +1,7 @@
-"""``flashblocks``: finds the sub-command and runs it.
+"""Entry point of the ``flashblocks`` command, which dispatches to a subcommand.
 
-The table below is all that ``--help`` needs, so it answers in well under 200 ms; a sub-command's module – and what it
-imports – is loaded only when it runs.
+``--help`` needs only the `COMMANDS` table, so it finishes in well under 200 ms. A subcommand's module and its imports
+are loaded only when it runs.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from flashblocks.cli.output import CommandError, discard_stdout
 
 INTERRUPTED_STATUS = 130
 OPTION_FILE_DEPTH_MAX = 8
-# What is quoted, which is kept, or a comment.
+# Matches quoted or escaped text (group 1, which is kept) or a comment.
 _QUOTED_OR_COMMENT = re.compile(r"""('[^']*'|"(?:\\.|[^"\\])*"|\\.)|(?<!\S)#[^\n]*""", re.DOTALL)
 
 COMMANDS = {
@@ -50,7 +50,7 @@ COMMANDS = {
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the command line *arguments* (default: the process's own); returns the exit status."""
+    """Run the command line *arguments* (default: `sys.argv`) and return the exit status."""
     words = list(sys.argv[1:] if arguments is None else arguments)
     if not words or words[0] in ("-h", "--help", "help"):
         print(overview())
@@ -68,13 +68,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return error.status
     except KeyboardInterrupt:
         return INTERRUPTED_STATUS
-    except BrokenPipeError:  # the reader of our output (head, say) has seen enough
+    except BrokenPipeError:  # the reader of stdout, such as `head`, has exited
         discard_stdout()
         return 0
 
 
 def overview() -> str:
-    """What ``flashblocks --help`` prints."""
+    """Return the text of ``flashblocks --help``."""
     width = max(len(name) for name in COMMANDS)
     lines = [f"  {name:<{width}}  {text}" for name, (_, text) in COMMANDS.items()]
     return "\n".join(
@@ -91,7 +91,7 @@ def overview() -> str:
 
 
 def _expand_option_files(words: Sequence[str], depth: int = OPTION_FILE_DEPTH_MAX) -> list[str]:
-    """The words, with those of a file in the place of `@FILE`: written as in a shell, on as many lines as one likes."""
+    """Replace each `@FILE` argument with the arguments in that file, which uses shell syntax on any number of lines."""
     found: list[str] = []
     for word in words:
         if word[:1] != "@" or not word[1:] or not depth:
@@ -112,7 +112,7 @@ def _expand_option_files(words: Sequence[str], depth: int = OPTION_FILE_DEPTH_MA
 def _run(command: str, arguments: list[str]) -> int:
     module_name, summary = COMMANDS[command]
     module = importlib.import_module(module_name)
-    if hasattr(module, "app"):  # a room with sub-commands of its own
+    if hasattr(module, "app"):  # the module parses its own subcommands
         return int(module.app(arguments) or 0)
     parser = argparse.ArgumentParser(prog=f"flashblocks {command}", description=summary, formatter_class=HelpFormatter)
     module.configure(parser, arguments)

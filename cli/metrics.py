@@ -1,4 +1,4 @@
-"""``flashblocks metrics``: every component's metrics as one text, and the targets for Prometheus' HTTP discovery."""
+"""``flashblocks metrics``: merge all components' metrics, or list targets for Prometheus HTTP discovery."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ TEXT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 OPENMETRICS = "application/openmetrics-text"
 OPENMETRICS_TYPE = f"{OPENMETRICS}; version=1.0.0; charset=utf-8"
 METRICS_ADDRESS_KEYS = ("metrics", "rpc", "engine", "http", "ws")
-"""Where a component answers /metrics: its first address of these kinds."""
+"""Address keys in ``endpoints.json``. A component serves /metrics at the first of these that it has."""
 
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
-    """Add the options."""
+    """Add the options of ``flashblocks metrics`` to *parser*."""
     add_name_option(parser)
     parser.add_argument("--targets", action="store_true", help="print the targets as Prometheus' HTTP discovery wants")
     parser.add_argument(
@@ -30,7 +30,7 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Print or serve."""
+    """Print the metrics or the targets, or serve both over HTTP."""
     found = load_endpoints(find_cluster(options.name))
     if options.serve:
         return _serve(options.serve, lambda: load_endpoints(find_cluster(options.name)))
@@ -42,7 +42,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 def scrape_addresses(found: Mapping[str, Any]) -> Iterator[tuple[str, dict[str, str]]]:
-    """(host:port, labels) of every component in ``endpoints.json``."""
+    """Yield (host:port, labels) for every component in ``endpoints.json``."""
     for group in found["groups"]:
         for component, entry in group["actors"].items():
             yield _scrape_address(entry), {"component": component, "name": group["name"]}
@@ -57,7 +57,7 @@ def _scrape_address(entry: Mapping[str, Any]) -> str:
 
 
 def discovery_targets(found: Mapping[str, Any]) -> list[dict[str, Any]]:
-    """The answer of Prometheus' HTTP service discovery (`http_sd_config`)."""
+    """Return the response for Prometheus HTTP service discovery (`http_sd_config`)."""
     return [
         {"targets": [address], "labels": {**labels, "cluster": found["name"]}}
         for address, labels in scrape_addresses(found)
@@ -65,9 +65,10 @@ def discovery_targets(found: Mapping[str, Any]) -> list[dict[str, Any]]:
 
 
 async def collect(found: Mapping[str, Any], *, openmetrics: bool = False) -> str:
-    """Every component's metrics, labelled; who does not answer is left out and counted in `flashblocks_scrape_up`.
+    """Scrape all components and merge their metrics into one labelled exposition.
 
-    As OpenMetrics they have trace ids as exemplars.
+    A component that does not respond has only `flashblocks_scrape_up 0`. With *openmetrics*, trace ids are included as
+    exemplars.
     """
     import aiohttp
 
@@ -96,7 +97,7 @@ def _serve(address: str, find_endpoints: Callable[[], Mapping[str, Any]]) -> int
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
-            """Answer a scrape or a discovery."""
+            """Serve /metrics or /targets."""
             if self.path == "/metrics":
                 openmetrics = OPENMETRICS in self.headers.get("Accept", "")
                 text = asyncio.run(collect(find_endpoints(), openmetrics=openmetrics))
@@ -114,7 +115,7 @@ def _serve(address: str, find_endpoints: Callable[[], Mapping[str, Any]]) -> int
             self.wfile.write(body)
 
         def log_message(self, *_: Any) -> None:
-            """Say nothing of each request."""
+            """Suppress per-request logging."""
 
     host, _, port = address.rpartition(":")
     try:

@@ -1,4 +1,4 @@
-"""What commands print and how they fail."""
+"""Output helpers and the error type shared by all commands."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any
 
 
 class CommandError(Exception):
-    """The command cannot do what was asked; the text says why and what to do about it."""
+    """A command failed. The message gives the reason and a remedy; `status` is the exit status."""
 
     def __init__(self, text: str, status: int = 1) -> None:
         super().__init__(text)
@@ -16,12 +16,12 @@ class CommandError(Exception):
 
 
 def print_line(text: str = "") -> None:
-    """One line for people, at once even into a pipe. Raises BrokenPipeError when the reader (head, say) has left."""
+    """Print a line to stdout and flush. Raise BrokenPipeError if the reader, such as `head`, has exited."""
     print(text, flush=True)
 
 
 def print_or_discard(text: str = "") -> None:
-    """The same for a command that has work to finish, whoever listens."""
+    """Print a line like `print_line`, but discard it if the reader has exited, so that the command continues."""
     try:
         print_line(text)
     except BrokenPipeError:
@@ -29,17 +29,17 @@ def print_or_discard(text: str = "") -> None:
 
 
 def discard_stdout() -> None:
-    """Nobody reads our output any more: it goes nowhere from now on."""
+    """Redirect stdout to /dev/null, after its reader has exited."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
 def print_notice(text: str) -> None:
-    """One line about what is going on, beside the output proper."""
+    """Print a progress message or warning to stderr."""
     print(text, file=sys.stderr, flush=True)
 
 
 def print_json(value: Any, *, indented: bool = True) -> None:
-    """A JSON value on stdout; one line unless *indented*."""
+    """Print *value* as JSON to stdout, on a single line unless *indented*."""
     import orjson
 
     option = orjson.OPT_NON_STR_KEYS | (orjson.OPT_INDENT_2 if indented else 0)

@@ -1,7 +1,7 @@
-"""A pytest plugin for suites of users: a chain with leaders that can die, started once, the same for every test.
+"""A pytest plugin that gives users' test suites a shared chain whose leader can be killed.
 
-Fixtures: `flashblocks`, the running chain, and `flashblocks_clean`, the same one taken back after the test. How it is
-started says `flashblocks_up` in the ini file: options of ``flashblocks up``.
+The fixture `flashblocks` is the running chain, started once per session. `flashblocks_clean` is the same chain, rewound
+after each test. The ini option `flashblocks_up` holds the options for ``flashblocks up``.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ LEADER_S_MAX = 60.0
 
 
 class Account(NamedTuple):
-    """A funded account of the chain; everybody knows its key."""
+    """A funded development account. Its private key is publicly known."""
 
     address: str
     private_key: str
 
 
 class Chain:
-    """A running chain, as tests need it."""
+    """A running chain: its URLs, chain id and funded accounts, with helpers for tests."""
 
     def __init__(self, name: str, endpoints: dict[str, Any]) -> None:
         self.name, self.endpoints = name, endpoints
@@ -44,7 +44,7 @@ class Chain:
         self.accounts = [Account(each["address"], each["private_key"]) for each in endpoints["accounts"]]
 
     def call(self, method: str, *params: Any) -> Any:
-        """One JSON-RPC call; raises RuntimeError with the node's words."""
+        """Make a JSON-RPC call and return its result. Raise RuntimeError with the node's message on error."""
         body = json.dumps({"jsonrpc": "2.0", "id": 1, "method": method, "params": params}).encode()
         request = urllib.request.Request(self.url, body, {"content-type": "application/json"})
         with urllib.request.urlopen(request, timeout=CALL_S_MAX) as response:
@@ -54,7 +54,11 @@ class Chain:
         return reply["result"]
 
     def kill_leader(self) -> dict[str, Any]:
-        """SIGKILL the leader now; returns who leads after it: `{group, epoch, took_ms, …}`."""
+        """SIGKILL the leader and return the new one as `{group, epoch, took_ms, …}`.
+
+        Raises:
+            RuntimeError: If there is no leader, or no new one is elected in time.
+        """
         command = [*_COMMAND, "leader", "kill", "--name", self.name, "--json"]
         done = subprocess.run(command, capture_output=True, text=True, timeout=LEADER_S_MAX, check=False)
         if done.returncode:
@@ -67,13 +71,13 @@ _COMMAND = (str(Path(sys.executable).with_name("flashblocks")),)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """The one setting."""
+    """Register the ini option `flashblocks_up`."""
     parser.addini("flashblocks_up", "options of `flashblocks up` for the chain of the tests", default=UP_DEFAULT)
 
 
 @pytest.fixture(scope="session")
 def flashblocks(request: pytest.FixtureRequest) -> Iterator[Chain]:
-    """A chain of this session's own, on free ports; it ends with the session, also when that is killed."""
+    """A chain for this test session, on free ports. It stops with the session, even if pytest is killed."""
     name = f"test-{os.getpid()}"
     command = [*_COMMAND, "up", "--name", name, "--json", *shlex.split(request.config.getini("flashblocks_up"))]
     with (
@@ -89,14 +93,14 @@ def flashblocks(request: pytest.FixtureRequest) -> Iterator[Chain]:
 
 @pytest.fixture
 def flashblocks_clean(flashblocks: Chain) -> Iterator[Chain]:
-    """The same chain; what the test does to it is taken back afterwards."""
+    """The session's chain, rewound after the test to its state before the test."""
     snapshot = flashblocks.call("evm_snapshot")
     yield flashblocks
     flashblocks.call("evm_revert", snapshot)
 
 
 def _read_endpoints(up: subprocess.Popen[str], stderr: TextIO) -> dict[str, Any]:
-    """`endpoints.json`, printed when the chain runs."""
+    """Read the `endpoints.json` that ``flashblocks up --json`` prints once the chain is running."""
     assert up.stdout is not None
     text = ""
     for line in up.stdout:

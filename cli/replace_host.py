@@ -1,4 +1,4 @@
-"""``flashblocks replace-host``: another host takes the place of one that will not come back."""
+"""``flashblocks replace-host``: move the components of a permanently lost host to another host."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from flashblocks.cli.output import CommandError, print_line
 
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
-    """Add the options."""
+    """Add the options of ``flashblocks replace-host`` to *parser*."""
     add_name_option(parser)
     parser.add_argument(
         "--address",
@@ -27,7 +27,7 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Replace it and show how far it is; ends when everything has its new settings."""
+    """Replace the host, printing progress until all components have their new settings."""
     name, address = options.name or DEFAULT_NAME, options.address
     if address is None:
         name, address = _local_cluster(options.name)
@@ -41,7 +41,7 @@ def run(options: argparse.Namespace) -> int:
     with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE) as process:
         assert process.stdout is not None
         for line in process.stdout:
-            if not line.startswith(b"{"):  # Ray has something to say about its nodes
+            if not line.startswith(b"{"):  # skip Ray's own log lines
                 continue
             event = orjson.loads(line)
             if event["event"] == "failed":
@@ -55,7 +55,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _local_cluster(name: str | None) -> tuple[str, str]:
-    """Name and Ray address of the cluster whose files this host has."""
+    """Return the name and Ray address of the multi-host cluster whose run directory is on this host."""
     directory = find_cluster(name)
     state = directory.read_state()
     if state is None or not state.ray_address:
@@ -64,7 +64,7 @@ def _local_cluster(name: str | None) -> tuple[str, str]:
 
 
 def format_event(event: dict[str, object]) -> str:
-    """One line for an event, none for those that say little here."""
+    """Return the output line for a controller event, or "" if the event is not shown."""
     match event["event"]:
         case "ordered":
             return f"order {event['version']} is with {event['hosts']} hosts"

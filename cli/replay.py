@@ -1,4 +1,4 @@
-"""``flashblocks replay``: rebuild recorded real blocks from their witnesses and compare every hash."""
+"""``flashblocks replay``: re-execute recorded blocks from their witnesses and compare the block hashes."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ MISMATCH_STATUS = 1
 
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
-    """Add the options."""
+    """Add the options of ``flashblocks replay`` to *parser*."""
     parser.add_argument("files", nargs="+", metavar="FILE", help="a block with its witness: JSON, perhaps gzipped")
     parser.add_argument("--sub-blocks", type=int, default=1, help="build the block in this many flashblocks")
     parser.add_argument(
@@ -22,12 +22,13 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
         type=Path,
         help="no effect; it was for code that contracts were compiled to",
     )
-    parser.add_argument("--engine", choices=("fast", "stock"), help=argparse.SUPPRESS)  # of an earlier release
+    # Accepted for compatibility with earlier releases.
+    parser.add_argument("--engine", choices=("fast", "stock"), help=argparse.SUPPRESS)
     parser.add_argument("--json", action="store_true", help="machine-readable")
 
 
 def run(options: argparse.Namespace) -> int:
-    """Replay each file; 0 when every hash matches, 1 when one does not or cannot be replayed."""
+    """Replay each file. Exit with 0 if all hashes match, or 1 after a mismatch or a failed replay."""
     from flashblocks.actors.execution.engine_cache import load_engine
     from flashblocks.actors.execution.garbage_collection import ManualCollector
     from flashblocks.execution.replay import ReplayResult
@@ -40,7 +41,7 @@ def run(options: argparse.Namespace) -> int:
         print_notice("--trace-cache has no effect any more: nothing is compiled from contracts")
     load_engine()
     results: list[ReplayResult] = []
-    with ManualCollector() as collector:  # as in the components: no collector runs within a block
+    with ManualCollector() as collector:  # as in the components, garbage collection runs only between blocks
         for file in options.files:
             results.append(_replay(file, options))
             if not options.json:

@@ -1,4 +1,4 @@
-"""``flashblocks rewind``: a majority takes back whatever came after a block, because an operator says so."""
+"""``flashblocks rewind``: make an earlier block the head, discarding all later blocks."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ UNCONFIRMED_STATUS = 1
 
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
-    """Add the options."""
+    """Add the options of ``flashblocks rewind`` to *parser*."""
     parser.add_argument("block", type=int, help="the last block that stays")
     parser.add_argument("--reason", required=True, help="why: everybody who listens is told")
     parser.add_argument("--yes", action="store_true", help="do it; without this, only what would be withdrawn is shown")
@@ -28,7 +28,7 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Say what is withdrawn and, with --yes, have it withdrawn."""
+    """Request the rewind if --yes is given. Otherwise print what it would discard and exit with 1."""
     run_directory = find_cluster(options.name)
     found = load_endpoints(run_directory)
     secret = read_cluster_secret(run_directory, found, options.jwt_secret)
@@ -83,7 +83,10 @@ async def _status(client: Any) -> Mapping[str, Any] | None:
 
 
 async def _request_rewind(clients: Sequence[Any], block: int, reason: str) -> int:
-    """One after the other: on a chain that stands still the lead changes often."""
+    """Try each conductor in turn until the leader accepts, and return the new leader epoch.
+
+    Leadership changes often while the chain is stalled.
+    """
     from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
     from flashblocks.conductor.proposals import NOT_LEADER
 

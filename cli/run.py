@@ -1,7 +1,7 @@
-"""``flashblocks run COMPONENT``: one component as a plain process, for operators and for taking parts apart.
+"""``flashblocks run COMPONENT``: run one component as a plain process, without Ray.
 
-Its flags are the fields of the component's Settings and the flag names of the component it stands for; the
-environment names of both are read too.
+The flags are the fields of the component's Settings, plus the flags of the upstream program that it implements. The
+corresponding environment variables of both are read too.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ NO_SETTINGS = ("component", "command")
 
 
 def configure(parser: argparse.ArgumentParser, arguments: list[str]) -> None:
-    """Add the component and, when it is named, a flag for each of its settings."""
+    """Add the COMPONENT argument and, if *arguments* names a component, a flag for each of its settings."""
     parser.formatter_class = argparse.HelpFormatter
-    parser.allow_abbrev = False  # the settings of a component may begin alike
+    parser.allow_abbrev = False  # settings may share a prefix
     parser.add_argument(
         "component", choices=sorted(COMPONENTS), metavar="COMPONENT", help=", ".join(sorted(COMPONENTS))
     )
@@ -44,7 +44,7 @@ def _add_flags(parser: argparse.ArgumentParser, component: str) -> None:
         upstream.setdefault(alias.field, []).append(flag)
     for field in msgspec.structs.fields(settings_type(component)):
         own = flag_name(field.name)
-        # A switch is set by naming it, as in the originals.
+        # As upstream, a boolean flag without a value means true.
         bare: dict[str, Any] = {"nargs": "?", "const": "true"} if isinstance(field.default, bool) else {}
         parser.add_argument(own, dest=field.name, default=None, metavar="VALUE", help=_help(field), **bare)
         for flag in upstream.get(field.name, []):
@@ -79,7 +79,7 @@ def _format_default(value: object) -> str:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Run the component until it is told to end."""
+    """Run the component until it receives a stop signal."""
     from flashblocks.actors.component.process import run_component, settings_type
     from flashblocks.actors.component.settings import SettingsError, from_environment
 
@@ -107,7 +107,7 @@ def run(options: argparse.Namespace) -> int:
         return run_component(component, values)
     except SettingsError as error:
         raise CommandError(str(error), status=2) from None
-    except (OSError, ValueError) as error:  # a file that is missing, or is something else
+    except (OSError, ValueError) as error:  # a file is missing or has invalid content
         raise CommandError(f"{component} cannot be set up: {error}", status=2) from None
     except LookupError as error:
         raise CommandError(f"{component} cannot be set up: {error!r}", status=2) from None

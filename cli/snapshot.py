@@ -1,4 +1,4 @@
-"""One look at a whole cluster: what every component says of itself, asked over HTTP at the same time."""
+"""A snapshot of a cluster: the status of every component, queried concurrently over HTTP."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any
 from flashblocks.chaos.target import ClusterClient, select_leader
 
 MULTI_HOST_KEYS = ("hosts", "keeper", "listens", "remarks", "ray_address")
-# Where each component of a group answers `flashblocks_status` (rollup-boost: its engine port wants a JWT).
+# The address at which each group member serves `flashblocks_status`. rollup-boost's engine port requires a JWT.
 STATUS_ADDRESS_KEYS = {
     "op-node": "rpc",
     "conductor": "rpc",
@@ -26,7 +26,7 @@ _HEALTH_VALUES = {
 
 
 async def take_snapshot(target: ClusterClient, endpoints: Mapping[str, Any]) -> dict[str, Any]:
-    """The endpoints with a ``status`` beside every component (None where it does not answer), and the leader."""
+    """Return the endpoints with the leader and each component's ``status`` (None if it does not respond)."""
     statuses = await asyncio.gather(
         *(target.status(url, component) for _, component, _, url in iter_components(endpoints))
     )
@@ -55,7 +55,7 @@ async def take_snapshot(target: ClusterClient, endpoints: Mapping[str, Any]) -> 
 
 
 async def take_snapshot_and_close(target: ClusterClient, endpoints: Mapping[str, Any]) -> dict[str, Any]:
-    """One look, after which *target* is closed."""
+    """Take one snapshot, then close *target*."""
     try:
         return await take_snapshot(target, endpoints)
     finally:
@@ -63,10 +63,10 @@ async def take_snapshot_and_close(target: ClusterClient, endpoints: Mapping[str,
 
 
 def iter_components(endpoints: Mapping[str, Any]) -> Iterator[tuple[str, str, Mapping[str, Any], str]]:
-    """Every component as (instance, component, entry, url of its status), groups first, in a fixed order."""
+    """Yield (instance, component, entry, status URL) for every component, in a fixed order with groups first."""
     for group in endpoints["groups"]:
         for component, entry in group["actors"].items():
-            # On many hosts rollup-boost's own doors are on its host's loopback; there it has one for looking only.
+            # In a multi-host cluster, only rollup-boost's read-only metrics port is reachable from other hosts.
             yield group["name"], component, entry, entry.get("metrics") or entry[STATUS_ADDRESS_KEYS[component]]
     kinds = {"proxies": "websocket-proxy", "rpc_nodes": "rpc-node", "ingress": "ingress"}
     for key, component in kinds.items():
@@ -75,12 +75,12 @@ def iter_components(endpoints: Mapping[str, Any]) -> Iterator[tuple[str, str, Ma
 
 
 def leader_of(groups: list[dict[str, Any]]) -> dict[str, Any] | None:
-    """The leader among *groups* that have their statuses, None while there is none."""
+    """Return the leader among *groups*, whose entries include statuses, or None if there is no leader."""
     return leader_entry(select_leader((group, group["actors"].get("conductor", {}).get("status")) for group in groups))
 
 
 def leader_entry(found: tuple[dict[str, Any], dict[str, Any]] | None) -> dict[str, Any] | None:
-    """``{group, epoch, active}`` of a leading group and its conductor's status."""
+    """Convert a (group, conductor status) pair to ``{group, epoch, active}``. None stays None."""
     if found is None:
         return None
     group, status = found
@@ -88,7 +88,7 @@ def leader_entry(found: tuple[dict[str, Any], dict[str, Any]] | None) -> dict[st
 
 
 def describe_upgrades(snapshot: Mapping[str, Any], now: float) -> str:
-    """Which rules the chain changes to, by its leader, and in how long, or did in the last hour; else empty."""
+    """Describe the network upgrades that the leader reports as upcoming or activated in the last hour."""
     leader = (snapshot["leader"] or {}).get("group")
     conductors = [group["actors"].get("conductor") or {} for group in snapshot["groups"] if group["name"] == leader]
     schedule = "".join((each["status"] or {}).get("forks", "") for each in conductors if "status" in each)
@@ -101,12 +101,12 @@ def describe_upgrades(snapshot: Mapping[str, Any], now: float) -> str:
 
 
 def role(status: Mapping[str, Any]) -> str:
-    """What a component says it is at the moment: leader, follower, sequencer; empty for most."""
+    """Return a component's reported role (leader, follower, sequencer), or "" if it has none."""
     return str(status.get("role") or "")
 
 
 def health(status: Mapping[str, Any]) -> str:
-    """How it says it is, in its own word."""
+    """Return a component's health as it reports it, or "" if it reports none."""
     if "health" in status:
         return str(status["health"])
     for key, good, bad in (("healthy", "healthy", "unhealthy"), ("ready", "ready", "not ready")):
@@ -116,6 +116,6 @@ def health(status: Mapping[str, Any]) -> str:
 
 
 def health_grade(status: Mapping[str, Any]) -> str:
-    """What is to be thought of that word: `GOOD`, `MIDDLING` or `BAD`."""
+    """Classify a component's health as `GOOD`, `DEGRADED` or `BAD`."""
     word = health(status).lower()
     return next((each for each, words in _HEALTH_VALUES.items() if word in words), BAD)

@@ -1,4 +1,4 @@
-"""What ``flashblocks up`` prints once the chain runs: addresses, accounts, and snippets that can be pasted."""
+"""The summary that ``flashblocks up`` prints after startup: addresses, accounts and code snippets."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ WELL_KNOWN_ADDRESSES = frozenset("0x" + account.address.hex() for account in TES
 
 
 def introduction(endpoints: Mapping[str, Any]) -> str:
-    """Addresses, chain id, the funded accounts with their keys, and what to tell which tool."""
+    """Return the full startup summary: addresses, funded accounts with their keys, and tool setup."""
     if not endpoints["accounts"]:
         return addresses_section(endpoints) + "\n\nThe genesis funds none of the development accounts."
     parts = [addresses_section(endpoints), accounts_section(endpoints)]
@@ -22,7 +22,7 @@ def introduction(endpoints: Mapping[str, Any]) -> str:
 
 
 def addresses_section(endpoints: Mapping[str, Any]) -> str:
-    """Where everything is."""
+    """Return the section that lists the chain id, genesis hash, URLs and log directory."""
     rpc = endpoints["rpc"]
     lines = [
         *([f"  live page    {endpoints['page']}"] if endpoints.get("page") else []),
@@ -37,7 +37,7 @@ def addresses_section(endpoints: Mapping[str, Any]) -> str:
 
 
 def accounts_section(endpoints: Mapping[str, Any]) -> str:
-    """The funded accounts; their keys are public and for development only."""
+    """Return the section that lists the funded development accounts and their private keys."""
     lines = [f"  {account['address']}  {account['private_key']}" for account in endpoints["accounts"]]
     if endpoints["accounts"][0]["address"].lower() not in WELL_KNOWN_ADDRESSES:
         return "\n".join(["Accounts (10,000 ETH each, here alone; these keys were made for this chain)", *lines])
@@ -46,7 +46,7 @@ def accounts_section(endpoints: Mapping[str, Any]) -> str:
 
 
 def tools_section(endpoints: Mapping[str, Any]) -> str:
-    """What each tool has to be told."""
+    """Return the section with setup instructions for Foundry, Hardhat and MetaMask."""
     url, first, second = endpoints["rpc"]["http"], endpoints["accounts"][0], endpoints["accounts"][1]
     return f"""Tools
   Foundry   export FOUNDRY_NETWORK=optimism
@@ -56,7 +56,7 @@ def tools_section(endpoints: Mapping[str, Any]) -> str:
 
 
 def web3_py_snippet(endpoints: Mapping[str, Any]) -> str:
-    """A transfer whose receipt arrives with the next flashblock."""
+    """Return a web3.py snippet that sends a transfer and gets its receipt with the next flashblock."""
     url, first, second = endpoints["rpc"]["http"], endpoints["accounts"][0], endpoints["accounts"][1]
     return f"""web3.py – a transfer, preconfirmed with the next flashblock
   from web3 import Web3
@@ -70,7 +70,7 @@ def web3_py_snippet(endpoints: Mapping[str, Any]) -> str:
 
 
 def viem_snippet(endpoints: Mapping[str, Any]) -> str:
-    """The same in TypeScript."""
+    """Return a viem (TypeScript) snippet that sends a transfer and waits for its receipt."""
     url, first, second = endpoints["rpc"]["http"], endpoints["accounts"][0], endpoints["accounts"][1]
     return f"""viem – the same
   import {{ createWalletClient, defineChain, http, parseEther, publicActions }} from 'viem'

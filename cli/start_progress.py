@@ -1,4 +1,4 @@
-"""Follows a starting cluster through the events its supervisor writes."""
+"""Reads a starting cluster's progress events and formats them for the terminal."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ PROGRESS_POLL_S = 0.05
 
 
 REPLAY_WINDOW_S = 0.5
-"""What an earlier run left comes within this time."""
+"""Flashblocks of the previous run are replayed within this time after subscribing."""
 
 
 class StartProgress:
-    """Turns the supervisor's events into lines."""
+    """Formats progress events as output lines."""
 
     def __init__(self, show: Callable[[str], None]) -> None:
         self._show = show
@@ -27,7 +27,7 @@ class StartProgress:
         self._up: set[str] = set()
 
     def add(self, event: Mapping[str, Any]) -> None:
-        """Show one event."""
+        """Print the line for one event. Unknown events are ignored."""
         kind, after = event["event"], f"{event['after_s']:6.1f} s"
         if kind == "starting":
             self._total = event["components"]
@@ -65,12 +65,12 @@ class StartProgress:
             self._show(f"{after}  Ray's {event['process']} ended: {event['remark']}")
 
     def summary(self) -> str:
-        """How far it came."""
+        """Return how many components are serving, as text."""
         return f"{len(self._up)} of {self._total} components serve"
 
 
 async def progress_events(cluster: LocalClusterHandle | MultiHostClusterHandle) -> AsyncIterator[Mapping[str, Any]]:
-    """The supervisor's events as they are written; raises `CommandError` when it ends."""
+    """Yield the cluster's progress events as they are written. Raise `CommandError` when the cluster exits."""
     while True:
         ended = cluster.has_exited()
         for event in cluster.progress.read_new():
@@ -81,14 +81,17 @@ async def progress_events(cluster: LocalClusterHandle | MultiHostClusterHandle) 
 
 
 class FirstFlashblockDetector:
-    """Finds the first flashblock of this start; a chain that goes on shows at once where it had stopped."""
+    """Detects this run's first flashblock. A resumed chain first replays flashblocks of the previous run."""
 
     def __init__(self, resumed: bool) -> None:
         self._resumed = resumed
         self._first_by_epoch: dict[int, float] = {}
 
     def on_flashblock(self, epoch: int, at: float) -> float | None:
-        """One was seen; the time of the first, as soon as it is known. A new run has a new epoch."""
+        """Record a flashblock. Return the arrival time of this run's first one, or None if not yet known.
+
+        A new run is recognized by its new leader epoch.
+        """
         first = self._first_by_epoch.setdefault(epoch, at)
         is_new = not self._resumed or len(self._first_by_epoch) > 1 or at - first > REPLAY_WINDOW_S
         return first if is_new else None

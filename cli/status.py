@@ -1,4 +1,4 @@
-"""``flashblocks status``: every component's own words, gathered once."""
+"""``flashblocks status``: query every component's status once and print it."""
 
 from __future__ import annotations
 
@@ -12,17 +12,17 @@ from flashblocks.cli.discovery import add_name_option, find_cluster, load_endpoi
 from flashblocks.cli.output import print_json, print_notice
 
 UNHEALTHY_STATUS = 3
-PIPED_WIDTH = 140  # nobody's terminal is asked when the output goes into a pipe
+PIPED_WIDTH = 140  # table width when stdout is not a terminal
 
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
-    """Add the options."""
+    """Add the options of ``flashblocks status`` to *parser*."""
     add_name_option(parser)
     parser.add_argument("--json", action="store_true", help="machine-readable, complete")
 
 
 def run(options: argparse.Namespace) -> int:
-    """Print the status; 0 when there is an active leader and everything answers, else 3."""
+    """Print the status. Exit with 0 if there is an active leader and all components respond, else with 3."""
     from flashblocks.chaos.target import ClusterClient
     from flashblocks.cli.snapshot import describe_upgrades, iter_components, take_snapshot_and_close
 

@@ -1,4 +1,8 @@
-"""Follows a public stream: ours as frames, which carry the epoch and announced gaps, any other as the JSON it is."""
+"""Subscribes to a public flashblock stream and summarizes its messages.
+
+This project's streams are read as binary frames, which include the leader epoch and announced gaps. Third-party streams
+are read as JSON.
+"""
 
 from __future__ import annotations
 
@@ -17,23 +21,23 @@ from flashblocks.wire.hexadecimal import WireError, data
 
 
 class SeenFlashblock(msgspec.Struct, frozen=True):
-    """One flashblock as a subscriber sees it; *at* is the time of arrival in seconds since the epoch."""
+    """A summary of one received flashblock. *at* is the arrival time in Unix seconds."""
 
     at: float
-    epoch: int  # 0 in a stream that is not ours
+    epoch: int  # 0 in a third-party stream
     number: int
     index: int
     transactions: int
-    gas_used: int  # of the block up to and with this flashblock
+    gas_used: int  # cumulative for the block, including this flashblock
     size_bytes: int
-    block_hash: str  # empty where the stream tells none
+    block_hash: str  # empty if the stream omits it
     payload_id: str
-    users: int  # of the transactions, those that are not the protocol's own
-    whole: bool = False  # all of its block
+    users: int  # number of transactions that are not deposits
+    whole: bool = False  # whether this is a single-flashblock block
 
 
 class SeenGap(msgspec.Struct, frozen=True):
-    """The proxy says that it cannot provide these flashblocks of a block."""
+    """A range of flashblocks in one block that the proxy cannot provide."""
 
     at: float
     number: int
@@ -42,7 +46,7 @@ class SeenGap(msgspec.Struct, frozen=True):
 
 
 class SeenRewind(msgspec.Struct, frozen=True):
-    """A majority withdrew whatever came after this block."""
+    """An announcement that the chain was rewound to block *number*."""
 
     at: float
     number: int
@@ -53,13 +57,13 @@ SeenEvent = SeenFlashblock | SeenGap | SeenRewind
 
 
 async def follow_stream(urls: Sequence[str]) -> AsyncGenerator[SeenEvent, None]:
-    """Every flashblock from now on, from the first proxy that answers, for ever; reconnects and changes proxies."""
+    """Yield stream events indefinitely from the first proxy that responds, reconnecting as needed."""
     async with aclosing(stream_messages(urls)) as messages:
         async for message in messages:
             if isinstance(message, FlashblockFrame | ExternalFlashblock):
                 try:
                     yield summarize_flashblock(message, time.time())
-                except WireError:  # not to be had, to whoever reads it
+                except WireError:  # an undecodable flashblock is a gap for the subscriber
                     yield SeenGap(time.time(), message.number, message.index, message.index)
             elif isinstance(message, AnnounceGapFrame):
                 yield SeenGap(time.time(), message.number, message.index_from, message.index_to)
@@ -68,7 +72,7 @@ async def follow_stream(urls: Sequence[str]) -> AsyncGenerator[SeenEvent, None]:
 
 
 def summarize_flashblock(message: FlashblockFrame | ExternalFlashblock, at: float) -> SeenFlashblock:
-    """What a flashblock that arrived *at* says."""
+    """Summarize a flashblock message that arrived at Unix time *at*."""
     whole = False
     if isinstance(message, ExternalFlashblock):
         epoch, transactions, gas_used, size_bytes = 0, message.transactions, message.gas_used, len(message.text)

@@ -1,4 +1,4 @@
-"""``flashblocks trace``: one transaction's, block's or failover's trace as a waterfall, and where its time went."""
+"""``flashblocks trace``: show the trace of a transaction, block or failover as a waterfall with stage totals."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ NO_FAILOVER_HINT = "no group has taken over from another so far; to see it happe
 
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
-    """Add the options."""
+    """Add the options of ``flashblocks trace`` to *parser*."""
     parser.add_argument("what", metavar=f"TXHASH|BLOCK|{LAST_FAILOVER}", help="transaction hash, block number or hash")
     add_name_option(parser)
     parser.add_argument("--data-dir", type=Path, help="read the trace files below this directory instead")
@@ -38,7 +38,7 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Find the trace and show it; 1 when it is not there."""
+    """Find the trace and print it. Exit with 1 if it is not found."""
     source = _jaeger_source(options) if options.jaeger else _TraceFiles(_data_directory(options))
     spans = find_trace(source, options.what)
     if not spans:
@@ -55,7 +55,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _jaeger_source(options: argparse.Namespace) -> Jaeger:
-    """Where the traces of the cluster that is meant are; of any cluster, if there is none by now."""
+    """Return a Jaeger client limited to the selected cluster's run, or to no run if no cluster is running."""
     from flashblocks.cli.jaeger import Jaeger
     from flashblocks.tracing.context import set_run_name
 
@@ -94,7 +94,7 @@ def _save(path: Path, spans: Sequence[Any]) -> None:
 
 
 class _TraceFiles:
-    """The OTLP-JSON files of a cluster."""
+    """Looks up traces in a cluster's OTLP JSON files."""
 
     def __init__(self, directory: Path) -> None:
         from flashblocks.tracing.reader import TRACE_FILES
@@ -105,25 +105,26 @@ class _TraceFiles:
         self.location = f"in the files below {directory}" + ("" if any(directory.glob(TRACE_FILES)) else collector)
 
     def by_id(self, trace_id: str) -> Sequence[Any]:
-        """All spans of a trace."""
+        """Return all spans of a trace."""
         from flashblocks.tracing.reader import read_files
 
         return read_files(self._directory, trace_id)
 
     def find_send_span(self, tx_hash: str) -> Any:
-        """Nothing: a transaction's trace is found by its id."""
+        """Return None: in files, a transaction's trace is always found by its id."""
 
     def find_root_candidates(self, operation: str, tag: str, value: str) -> Sequence[Any]:
-        """Spans that may be the root looked for."""
+        """Return candidate root spans: those in the trace files that mention *value*."""
         from flashblocks.tracing.reader import read_files
 
         return read_files(self._directory, value)
 
 
 def find_trace(source: _TraceFiles | Jaeger, subject: str) -> list[Any]:
-    """The spans of the trace that is meant, root first; empty when there is none.
+    """Return the spans of the trace for *subject*, root first, or an empty list if there is none.
 
-    Raises `CommandError` for a word that names nothing.
+    Raises:
+        CommandError: If *subject* is not a hash, a block number or ``last-failover``.
     """
     from flashblocks.tracing import names, reader
     from flashblocks.tracing.context import transaction_root
@@ -156,13 +157,17 @@ def _find_block_span(source: _TraceFiles | Jaeger, attribute: str, value: str) -
 
 
 def read_trace(directory: Path, subject: str) -> dict[str, Any] | None:
-    """What ``--json`` prints of a cluster's trace files, None where there is no such trace; raises `CommandError`."""
+    """Return the ``--json`` form of a trace in the files under *directory*, or None if there is none.
+
+    Raises:
+        CommandError: If *subject* is not a hash, a block number or ``last-failover``.
+    """
     spans = find_trace(_TraceFiles(directory), subject)
     return as_json(spans, None) if spans else None
 
 
 def as_json(spans: Sequence[Any], link: str | None) -> dict[str, Any]:
-    """What ``--json`` prints: times in milliseconds from the root's start."""
+    """Return the ``--json`` form of a trace. Times are in milliseconds from the start of the root span."""
     from flashblocks.tracing import reader
 
     zero = spans[0].start
@@ -207,7 +212,7 @@ def _ms(seconds: float) -> float:
     return round(1000 * seconds, 3)
 
 
-# The picture
+# Rendering
 
 
 def _print_trace(spans: Sequence[Any], link: str | None) -> None:
@@ -219,7 +224,7 @@ def _print_trace(spans: Sequence[Any], link: str | None) -> None:
 
 
 def render_trace(spans: Sequence[Any], link: str | None, width: int) -> list[Any]:
-    """What is printed, for a terminal of this many columns."""
+    """Return the Rich renderables that show a trace on a terminal *width* columns wide."""
     from flashblocks.tracing import reader
 
     parts: list[Any] = [_title(spans), waterfall(spans, width), stage_table(spans)]
@@ -249,7 +254,7 @@ def _title(spans: Sequence[Any]) -> str:
 
 
 def waterfall(spans: Sequence[Any], width: int) -> Any:
-    """One row per span: what, where, a bar at its place in time, when it began and how long it took."""
+    """Render one row per span: name, service, timeline bar, start time and duration."""
     from rich.table import Table
     from rich.text import Text
 
@@ -260,7 +265,7 @@ def waterfall(spans: Sequence[Any], width: int) -> Any:
     labels = [_span_label(span, depths[span.span_id]) for span in spans]
     services = [f"{span.service} {span.instance}".strip() for span in spans]
     times = [(f"{_ms(span.start - zero):.1f}", f"{_ms(span.seconds):.1f}") for span in spans]
-    # What is narrow takes from the words and the bars, and never from a number.
+    # On a narrow terminal, shrink the labels and bars but never the numbers.
     numbers = [max(map(len, column)) for column in zip(TIME_HEADINGS, *times, strict=True)]
     free = width - sum(numbers) - len(TIME_HEADINGS) - 3 - BAR_CELLS_MIN
     service_cells = min(max(map(len, services)), max(SERVICE_CELLS_MIN, 2 * free // 5))
@@ -278,7 +283,7 @@ def waterfall(spans: Sequence[Any], width: int) -> Any:
 
 
 def _span_label(span: Any, depth: int) -> Any:
-    """What it is called, with the flashblock it is about and what went wrong."""
+    """Return a span's label: its stage, flashblock index and error, indented by *depth*."""
     from rich.text import Text
 
     from flashblocks.tracing import names
@@ -304,7 +309,7 @@ def _bar(span: Any, zero: float, last: float, cells: int, style: str) -> Any:
 
 
 def stage_table(spans: Sequence[Any]) -> Any:
-    """The stages of a trace, each with what it took in total, at most, and of the whole."""
+    """Render each stage's total time, count, longest time and share of the trace."""
     from rich.table import Table
 
     from flashblocks.tracing import reader

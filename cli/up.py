@@ -1,4 +1,4 @@
-"""``flashblocks up``: starts a cluster, shows its start, then shows it live until Ctrl-C."""
+"""``flashblocks up``: start a cluster, print its progress, then show a live view until Ctrl-C."""
 
 from __future__ import annotations
 
@@ -52,13 +52,13 @@ EXTERNAL_BINARY_HELP = {
     "batcher": "your op-batcher, which posts the chain to L1; with your own op-nodes",
 }
 START_ERRORS = (OptionsError, AlreadyRunning, DirectoryInUse, NoFreePorts, MissingRayToken, ChainMismatch, OSError)
-"""Why nothing was started."""
+"""Exceptions that prevent a start and are reported as a one-line error."""
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGHUP)
 OTLP_VARIABLE = "OTEL_EXPORTER_OTLP_ENDPOINT"
 
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
-    """Add the options; their defaults are those of `ClusterOptions`."""
+    """Add the options of ``flashblocks up`` to *parser*, with the defaults of `ClusterOptions`."""
     defaults = ClusterOptions()
     parser.add_argument("--name", default=defaults.name, help="name of the cluster; several can run side by side")
     parser.add_argument("--groups", type=int, default=defaults.groups, help="sequencer groups")
@@ -165,13 +165,14 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
         action="store_true",
         help="for development: evm_snapshot, evm_revert and anvil_reset may take the chain back",
     )
-    parser.add_argument("--raft-fsync", action="store_true", help=argparse.SUPPRESS)  # of an earlier release
+    # Accepted for compatibility with earlier releases.
+    parser.add_argument("--raft-fsync", action="store_true", help=argparse.SUPPRESS)
     parser.add_argument("--no-page", action="store_true", help="without the live page")
     parser.add_argument("--json", action="store_true", help="print endpoints.json when the chain runs, nothing else")
 
 
 def _parse_upgrade(text: str) -> tuple[str, int]:
-    """`karst@+1m30s`: the fork and its time, in seconds since 1970."""
+    """Parse a value such as `karst@+1m30s` into the upgrade name and its Unix activation time."""
     fork, _, after = text.partition("@+")
     if fork not in UPGRADES:
         raise argparse.ArgumentTypeError(f"expected {UPGRADES[0]}@+60s say, got {text!r}")
@@ -190,12 +191,12 @@ def _parse_log_level(text: str) -> str:
 
 def _parse_addresses(text: str) -> tuple[str, ...]:
     named = tuple(part.strip() for part in text.split(",") if part.strip())
-    AddressAllowlist(named)  # raises ValueError
+    AddressAllowlist(named)  # validates the addresses; raises ValueError
     return named
 
 
 def run(options: argparse.Namespace) -> int:
-    """Start, show, and – unless detached – end the cluster."""
+    """Start the cluster and show it. Stop it on exit unless it was detached."""
     command_at = _process_started_at()
     if options.raft_fsync:
         print_notice(f"--raft-fsync has no effect: {RAFT_ALWAYS_SYNCS}")
@@ -271,7 +272,7 @@ def _start(
 
 
 def _chain_id(options: argparse.Namespace, custom: CustomGenesis | None) -> int:
-    """The one that was asked for, else that of the chain there is, else ours."""
+    """Return the chain id from --chain-id, else from the custom or stored genesis, else the default."""
     if options.chain_id is not None:
         return int(options.chain_id)
     from_genesis = parse_chain_id(custom.genesis) if custom is not None and custom.genesis is not None else 0
@@ -284,9 +285,9 @@ def _interrupt(*_: Any) -> None:
 
 
 async def cancel_on_signal(work: Coroutine[Any, Any, int]) -> int:
-    """Do this work until a signal cancels it.
+    """Await *work*, cancelling it when one of `STOP_SIGNALS` arrives.
 
-    A handler that raises does not do: where the signal meets a destructor, Python drops the exception.
+    Raising from a signal handler is not enough: Python discards the exception if the signal interrupts a destructor.
     """
     task = asyncio.current_task()
     assert task is not None
@@ -296,7 +297,7 @@ async def cancel_on_signal(work: Coroutine[Any, Any, int]) -> int:
 
 
 def _process_started_at() -> float:
-    """When this process began, so that our own imports count as part of the start."""
+    """Return the Unix time at which this process started, so that imports count toward the startup time."""
     with open("/proc/self/stat", "rb") as file:
         ticks = int(file.read().rpartition(b")")[2].split()[19])
     with open("/proc/uptime", "rb") as file:
@@ -344,7 +345,7 @@ async def _run_cluster(
 async def _wait_for_first_flashblock(
     cluster: LocalClusterHandle | MultiHostClusterHandle, stream: Any, show: Any, wait_s: int, resumed: bool
 ) -> float:
-    """Show the progress until every component serves and a flashblock was seen; returns when that was."""
+    """Print progress until all components are serving, then return the first flashblock's arrival time."""
     from flashblocks.cli.stream import SeenFlashblock, follow_stream
 
     directory = cluster.directory
@@ -379,7 +380,8 @@ async def _wait_for_first_flashblock(
             return await first
     except TimeoutError:
         if is_ready and isinstance(cluster, MultiHostClusterHandle):
-            cluster.detach()  # whole as its own hosts see it: what this one cannot reach is no reason to end it
+            # The cluster is healthy on its own hosts, so keep it running even though this host cannot reach it.
+            cluster.detach()
             raise CommandError(format_unreachable_stream(directory.name, _stream_urls(directory))) from None
         text = f"no flashblock in time; {progress.summary()}; logs: {_log_dir(directory)}"
         raise CommandError(with_host_problems(text, _log_dir(directory))) from None
@@ -402,7 +404,7 @@ def _log_dir(directory: RunDirectory) -> str:
 
 
 def _log_tail(directory: RunDirectory) -> str:
-    """The end of what the supervisor and Ray wrote, without what Ray always writes."""
+    """Return the end of the supervisor's log, without the warning that Ray always prints."""
     try:
         lines = directory.supervisor_log.read_text(errors="replace")[-LOG_TAIL_BYTES:].splitlines()
     except OSError:
@@ -411,7 +413,7 @@ def _log_tail(directory: RunDirectory) -> str:
 
 
 def format_unreachable_stream(name: str, urls: list[str]) -> str:
-    """What to say where every component of a system on many hosts serves, and no flashblock has come to this one."""
+    """Return the error message for a serving multi-host cluster whose stream this host cannot reach."""
     return (
         f"every component serves, but within {FIRST_FLASHBLOCK_S_MAX:.0f} s no flashblock came to this host from "
         f"{' or '.join(urls)}: does a firewall hold them back? The system goes on; look at it on one of its hosts: "
@@ -420,7 +422,7 @@ def format_unreachable_stream(name: str, urls: list[str]) -> str:
 
 
 def format_hosts(endpoints: Mapping[str, Any]) -> list[str]:
-    """On many hosts: what runs where, and what of it other hosts can reach."""
+    """Return one line per host of a multi-host cluster, listing its instances and exposed ports."""
     lines = []
     for host in endpoints.get("hosts", ()):
         reached = sorted({str(each["port"]) for each in endpoints["listens"] if each["address"] == host["address"]})
@@ -430,7 +432,7 @@ def format_hosts(endpoints: Mapping[str, Any]) -> list[str]:
 
 
 def format_exposed_ports(host: str, endpoints: Mapping[str, Any]) -> list[str]:
-    """On one machine with a ``--host`` of its own: what others can reach there, and what that means."""
+    """Return a warning that lists the exposed ports of a single-machine cluster with a non-loopback ``--host``."""
     if is_loopback(host) or endpoints.get("hosts"):
         return []
     services = {"RPC": endpoints["rpc_nodes"], "stream": endpoints["proxies"], "ingress": endpoints["ingress"]}
@@ -453,7 +455,7 @@ async def _feed_stream_view(events: AsyncIterator[Any], stream: Any) -> None:
 async def _show_until_exit(
     cluster: LocalClusterHandle | MultiHostClusterHandle, stream: Any, command_at: float, *, plain_output: bool
 ) -> int:
-    """The live view on a terminal, a line now and then elsewhere; returns when the cluster has ended by itself."""
+    """Show the live view, or periodic status lines without a terminal, until the cluster exits."""
     from flashblocks.chaos.target import ClusterClient
     from flashblocks.cli.snapshot import take_snapshot
     from flashblocks.cli.view import live_panel, status_line

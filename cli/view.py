@@ -1,4 +1,4 @@
-"""Tables and the live view: who leads, what the chain does, how each component of each group is."""
+"""Terminal tables and the live view: the leader, chain progress and each component's health."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _STYLES = {GOOD: "green", DEGRADED: "yellow", BAD: "red"}
 
 
 class StreamView:
-    """What the stream has shown so far, for the first line of the live view."""
+    """Running totals of the flashblock stream, for the headline of the live view."""
 
     def __init__(self) -> None:
         self.last: SeenFlashblock | None = None
@@ -33,7 +33,7 @@ class StreamView:
         self._recent: deque[tuple[float, int]] = deque(maxlen=SEEN_MAX)
 
     def add(self, event: SeenEvent) -> None:
-        """Count one event; the protocol's own transactions do not count."""
+        """Count one stream event. Deposits are not counted as transactions."""
         if isinstance(event, SeenGap):
             self.gaps += 1
         if not isinstance(event, SeenFlashblock):
@@ -44,16 +44,16 @@ class StreamView:
         self._recent.append((event.at, event.users))
 
     def rate_tps(self, now: float) -> float:
-        """User transactions per second over the last `RATE_WINDOW_S`."""
+        """Return user transactions per second over the last `RATE_WINDOW_S`."""
         return sum(users for at, users in self._recent if now - at <= RATE_WINDOW_S) / RATE_WINDOW_S
 
 
 def live_panel(
     snapshot: Mapping[str, Any] | None, stream: StreamView, started_at: float, now: float, width: int = 160
 ) -> RenderableType:
-    """The whole live view, for a terminal of this many columns.
+    """Render the live view for a terminal *width* columns wide.
 
-    What must not be missed stands at the top: a terminal that is too low cuts the rest off.
+    The most important information comes first, because a short terminal cuts off the bottom.
     """
     narrow = width < NARROW_BELOW_COLUMNS
     parts: list[RenderableType] = [_headline(snapshot, stream, now, narrow=narrow)]
@@ -100,7 +100,7 @@ def _format_silence(age_s: float | None) -> str:
 
 
 def status_line(snapshot: Mapping[str, Any] | None, stream: StreamView, now: float) -> str:
-    """The live view in one line, for output that is no terminal."""
+    """Return a one-line version of the live view, for output that is not a terminal."""
     leader = snapshot["leader"] if snapshot else None
     last = stream.last
     at = f"block {last.number} index {last.index} epoch {last.epoch}" if last else "no flashblock yet"
@@ -114,10 +114,11 @@ def status_line(snapshot: Mapping[str, Any] | None, stream: StreamView, now: flo
 
 
 def groups_table(snapshot: Mapping[str, Any], *, fixed_widths: bool = False, narrow: bool = False) -> Table:
-    """A row per sequencer group, a column per component: role, health and height.
+    """Render one row per sequencer group and one column per component, with role, health and height.
 
-    *steady* gives columns fixed shares of the width: a live table that jumps about cannot be read. *narrow* leaves out
-    the words of what is well.
+    Args:
+        fixed_widths: Give each column a fixed share of the width, so that a live table stays readable.
+        narrow: Omit roles, and the health of healthy components.
     """
     leader = snapshot["leader"]["group"] if snapshot["leader"] else None
     table = Table(expand=True, box=None, padding=(0, 1, 0, 0) if narrow else (0, 1), header_style="dim")
@@ -135,7 +136,7 @@ def groups_table(snapshot: Mapping[str, Any], *, fixed_widths: bool = False, nar
 
 
 def others_table(snapshot: Mapping[str, Any], *, fixed_widths: bool = False, narrow: bool = False) -> Table:
-    """Proxies, rpc-nodes and ingresses in one row each; *steady* and *narrow* as for groups."""
+    """Render one row per proxy, rpc-node and ingress. The arguments are those of `groups_table`."""
     table = Table(expand=True, box=None, padding=(0, 1), header_style="dim")
     for column in ("component", "state", "address"):
         table.add_column(column, ratio=1 if fixed_widths else None, no_wrap=narrow)
@@ -152,7 +153,7 @@ def _entries(snapshot: Mapping[str, Any]) -> list[Mapping[str, Any]]:
 
 
 def _cell(entry: Mapping[str, Any] | None, *, short: bool = False) -> Text:
-    """What one component says of itself, short."""
+    """Render one component's status as a table cell."""
     if entry is None:
         return Text("–", style="dim")
     status = entry.get("status")

@@ -1,4 +1,4 @@
-"""``flashblocks watch``: the public stream, a line per flashblock."""
+"""``flashblocks watch``: print the public stream, one line per flashblock."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ KINDS = {SeenFlashblock: "flashblock", SeenGap: "gap", SeenRewind: "rewind"}
 
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
-    """Add the options."""
+    """Add the options of ``flashblocks watch`` to *parser*."""
     add_name_option(parser)
     parser.add_argument("--url", action="append", help="a stream to watch instead of the running cluster's")
     parser.add_argument("--count", type=int, default=0, help="end after this many flashblocks (0: never)")
@@ -25,7 +25,7 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Print flashblocks until interrupted or *count* is reached."""
+    """Print flashblocks until interrupted or ``--count`` is reached."""
     urls = options.url or load_endpoints(find_cluster(options.name))["stream"]
     asyncio.run(_watch(urls, options.count, options.json))
     return 0
@@ -53,7 +53,7 @@ def _as_dict(event: SeenEvent) -> dict[str, object]:
 
 
 def format_event(event: SeenEvent, last_at: float | None) -> str:
-    """One line of text; *last_at* is when the flashblock before arrived."""
+    """Format a stream event as one line. *last_at* is the arrival time of the previous flashblock."""
     clock = time.strftime("%H:%M:%S", time.localtime(event.at)) + f".{int(event.at * 1000) % 1000:03d}"
     if isinstance(event, SeenGap):
         return f"{clock}  block {event.number:>7}  GAP: {event.index_from}…{event.index_to} cannot be provided"

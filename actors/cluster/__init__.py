@@ -1,1 +1,1 @@
-"""A cluster on one machine: its plan, ports and files, who starts and watches it, and Ray."""
+"""Single-machine clusters: the component plan, ports, files, supervisor and local Ray instance."""

@@ -1,4 +1,4 @@
-"""What a cluster keeps on disk beyond one run: the genesis, the secrets, the logs, each component's own directory."""
+"""A cluster's persistent data directory: genesis, secrets, logs and one subdirectory per component."""
 
 from __future__ import annotations
 
@@ -41,18 +41,22 @@ PRIVATE_MODE = 0o600
 
 
 class CustomGenesis(msgspec.Struct, frozen=True):
-    """What the operator brings: a whole genesis, and accounts to put into it or into ours."""
+    """Genesis input supplied by the operator: a complete genesis, accounts to add to the genesis, or both."""
 
     genesis: dict[str, Any] | None = None
     alloc: dict[str, dict[str, Any]] | None = None
 
 
 class ChainMismatch(Exception):
-    """The data directory holds another chain than the options ask for."""
+    """The data directory holds a different chain from the one that the options describe."""
 
 
 def read_custom_genesis(genesis: Path | None, alloc: Path | None) -> CustomGenesis | None:
-    """The files of `--genesis` and `--alloc`; None without any. Raises `OptionsError` for one that is none."""
+    """Read the files given with `--genesis` and `--alloc`; return None if neither is given.
+
+    Raises:
+        OptionsError: If a file is unreadable or invalid.
+    """
     if genesis is None and alloc is None:
         return None
     return CustomGenesis(
@@ -74,12 +78,18 @@ def _read_option_file(option: str, path: Path | None, check: Callable[[Any], dic
 def prepare_data_directory(
     data_dir: Path, options: ClusterOptions, now: int, custom: CustomGenesis | None = None
 ) -> dict[str, Any]:
-    """Fill *data_dir* with what it lacks; returns what ``chain.json`` says of its chain: id, genesis hash, ….
+    """Create the files missing from *data_dir* and return the content of ``chain.json``.
 
-    The genesis is the one that lies there, else the operator's *own*, else one made with the time *now* (whole
-    seconds). Its block stays as it is afterwards. What an earlier release did not write yet is added.
-    Raises `ChainMismatch` when the directory holds another chain, `OptionsError` for a genesis that is none; then
-    nothing was written.
+    An existing genesis is reused, and its genesis block never changes. Files that an earlier release did not write are
+    added. Nothing is written if an error is raised.
+
+    Args:
+        now: Current Unix time in whole seconds; the timestamp of a newly generated genesis.
+        custom: The operator's genesis and accounts, used if the directory has no genesis yet.
+
+    Raises:
+        ChainMismatch: If the directory holds a different chain.
+        OptionsError: If the genesis is invalid.
     """
     chain, files = _existing_chain(data_dir, options, now, custom) or _new_chain(data_dir, options, now, custom)
     (data_dir / LOG_DIRECTORY).mkdir(parents=True, exist_ok=True)
@@ -90,9 +100,12 @@ def prepare_data_directory(
 
 
 def check_chain(data_dir: Path, options: ClusterOptions) -> bool:
-    """Whether *data_dir* holds a chain that `prepare` takes as it is; quick, nothing is written.
+    """Return whether *data_dir* can be left to the supervisor's `prepare_data_directory` call.
 
-    Raises `ChainMismatch` where it is one of another id or block time.
+    That is the case if it holds no genesis, or a fully prepared chain. The check is quick and writes nothing.
+
+    Raises:
+        ChainMismatch: If the stored chain has a different chain id or block time.
     """
     path = data_dir / CHAIN_FILE
     if not path.exists():
@@ -105,13 +118,13 @@ def check_chain(data_dir: Path, options: ClusterOptions) -> bool:
 
 
 _ChainFiles = tuple[dict[str, Any], dict[str, Any]]
-"""What chain.json says, and the files to write, chain.json last: name → JSON value."""
+"""The content of chain.json, and the files to write (name → JSON value, with chain.json last)."""
 
 
 def _existing_chain(
     data_dir: Path, options: ClusterOptions, now: int, custom: CustomGenesis | None
 ) -> _ChainFiles | None:
-    """The chain that the directory holds, which may only get a day for newer rules; None where it holds none."""
+    """Load the chain in *data_dir*, applying newly scheduled upgrades; return None if there is no chain."""
     if not (data_dir / CHAIN_FILE).exists():
         return None
     check_chain(data_dir, options)
@@ -123,14 +136,14 @@ def _existing_chain(
     files = (
         {GENESIS_FILE: changed, ROLLUP_FILE: build_rollup_config(changed, block_time_s)} if changed != genesis else {}
     )
-    if not (data_dir / ROLLUP_FILE).exists():  # an earlier release did not write it
+    if not (data_dir / ROLLUP_FILE).exists():  # missing from data directories of earlier releases
         files |= _external_config_files(changed, block_time_s)
     return read_json(data_dir / CHAIN_FILE), files
 
 
 def _new_chain(data_dir: Path, options: ClusterOptions, now: int, custom: CustomGenesis | None) -> _ChainFiles:
     path = data_dir / GENESIS_FILE
-    existing = read_genesis(path) if path.exists() else None  # the operator's own
+    existing = read_genesis(path) if path.exists() else None  # placed there by the operator
     if existing is None:
         genesis = _requested_genesis(custom or CustomGenesis(), options, now)
     else:
@@ -150,7 +163,7 @@ def _new_chain(data_dir: Path, options: ClusterOptions, now: int, custom: Custom
         "block_time_s": options.block_time_s,
         "begins_at": first.begins_at,
         "genesis_hash": "0x" + block.header.hash.hex(),
-        "run": secrets.token_hex(RUN_ID_BYTES),  # the same genesis may begin two chains
+        "run": secrets.token_hex(RUN_ID_BYTES),  # distinguishes two chains that start from the same genesis
         **({"genesis_number": block.header.number} if block.header.number else {}),
         "funded": [
             "0x" + account.address.hex() for account in accounts if _is_funded_eoa(state.account(account.address))
@@ -162,7 +175,7 @@ def _new_chain(data_dir: Path, options: ClusterOptions, now: int, custom: Custom
 
 
 def _fork_metadata(path: Path, genesis: dict[str, Any]) -> dict[str, Any]:
-    """Which block the chain goes on from, and where what was read of it is kept."""
+    """Return the `forked` entry of chain.json: the fork block, endpoints and cache directory, if any."""
     if "forked" not in genesis:
         return {}
     from flashblocks.actors.fork.endpoints import display_names
@@ -175,12 +188,18 @@ def _fork_metadata(path: Path, genesis: dict[str, Any]) -> dict[str, Any]:
 
 
 def _is_funded_eoa(account: Account | None) -> bool:
-    """Whether it has money, and does what its key says: on a live chain strangers may have put code on it."""
+    """Return whether the account has a balance and no code.
+
+    On a live chain, anyone who knows a development key may have put code on its account.
+    """
     return account is not None and account.balance > 0 and not account.code.raw
 
 
 def _development_genesis(options: ClusterOptions, timestamp: int) -> dict[str, Any]:
-    """One whose blocks can hold the largest transaction, also after they have become ten times as many."""
+    """Build the default genesis, with a gas limit that still fits the largest transaction after Denim.
+
+    Denim produces ten times as many blocks, each with a tenth of the gas.
+    """
     from flashblocks.execution.block.genesis import DENIM_GAS_LIMIT, default_genesis
     from flashblocks.wire.base_time import GAS_LIMIT_DIVISOR
 
@@ -196,9 +215,13 @@ def _development_genesis(options: ClusterOptions, timestamp: int) -> dict[str, A
 
 
 def schedule_upgrades(data_dir: Path, upgrades: Mapping[str, int], block_time_s: int, now: int) -> None:
-    """Have the chain there change its rules at these times; what is started from now on knows of it.
+    """Schedule network upgrades for the chain in *data_dir*; components started afterwards use them.
 
-    Raises `ChainMismatch` where that was decided before, and the chain has changed already.
+    Args:
+        upgrades: Activation times by upgrade name, in Unix seconds.
+
+    Raises:
+        ChainMismatch: If an upgrade has already activated at a different time.
     """
     genesis = read_genesis(data_dir / GENESIS_FILE)
     changed = _with_rescheduled_upgrades(data_dir, genesis, upgrades, now)
@@ -225,12 +248,15 @@ def _with_upgrades(genesis: dict[str, Any], upgrades: Mapping[str, int]) -> dict
 
 
 def _with_rewind_config(genesis: dict[str, Any], options: ClusterOptions) -> dict[str, Any]:
-    """A chain that is taken back goes on at today's time; where blocks share a second, everybody has to know that."""
+    """Set `skipsLostTime` in the genesis of a rewindable chain.
+
+    After a rewind the chain resumes at the current time. When several blocks share a second, every node must know that.
+    """
     return {**genesis, "config": {**genesis["config"], "skipsLostTime": True}} if options.rewindable else genesis
 
 
 def _requested_genesis(custom: CustomGenesis, options: ClusterOptions, timestamp: int) -> dict[str, Any]:
-    """The genesis that the options describe."""
+    """Return the genesis that *custom* and *options* describe."""
     genesis = custom.genesis or _development_genesis(options, timestamp)
     return genesis if custom.alloc is None else with_alloc(genesis, custom.alloc)
 
@@ -251,7 +277,7 @@ def _check_same_genesis(data_dir: Path, existing: dict[str, Any], wanted: dict[s
 
 
 def _external_config_files(genesis: dict[str, Any], block_time_s: int) -> dict[str, Any]:
-    """What programs that are not ours want to be told of the chain."""
+    """Return the chain configuration files that external binaries need, by file name."""
     return {L1_CHAIN_FILE: chain_config(), ROLLUP_FILE: build_rollup_config(genesis, block_time_s)}
 
 
@@ -261,7 +287,7 @@ def _write_json_files(data_dir: Path, files: Mapping[str, Any]) -> None:
 
 
 def build_rollup_config(genesis: dict[str, Any], block_time_s: int) -> dict[str, Any]:
-    """The chain's rollup.json: what an op-node that is not ours wants to be told of it."""
+    """Build the chain's rollup.json, which an external op-node needs."""
     from flashblocks.execution.block.genesis import load_genesis
     from flashblocks.l1.headers import SEED
     from flashblocks.op_node.l1 import SimulatedL1, read_origin
@@ -273,7 +299,7 @@ def build_rollup_config(genesis: dict[str, Any], block_time_s: int) -> dict[str,
 
 
 def write_secret(path: Path) -> None:
-    """A file of fresh random hex digits that only its owner can read, unless it exists."""
+    """Write a random hex secret that only its owner can read, unless *path* already exists."""
     try:
         descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, PRIVATE_MODE)
     except FileExistsError:
@@ -283,14 +309,14 @@ def write_secret(path: Path) -> None:
 
 
 def write_atomically(path: Path, content: bytes) -> None:
-    """Readers see the old file or the new one, never half of either."""
+    """Replace *path* atomically: readers see the old content or the new, never a partial file."""
     temporary = path.with_name(f".{path.name}.{os.getpid()}")
     temporary.write_bytes(content)
     os.replace(temporary, path)
 
 
 def write_private(path: Path, content: bytes) -> None:
-    """Put *content* at *path* at once, never readable by anybody else."""
+    """Replace *path* atomically with a file that is never readable by other users."""
     temporary = path.with_name(f".{path.name}.{os.getpid()}.{secrets.token_hex(4)}")
     descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, PRIVATE_MODE)
     with os.fdopen(descriptor, "wb") as file:

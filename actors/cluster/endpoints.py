@@ -1,4 +1,4 @@
-"""``endpoints.json``: where everything of a cluster is, for programs."""
+"""Builds ``endpoints.json``, the machine-readable list of a cluster's addresses and processes."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from flashblocks.execution.accounts import TEST_ACCOUNTS, FundedAccount
 from flashblocks.wire.keccak import keccak256
 
 ACCOUNTS_FILE = "accounts.json"
-"""Keys made for this chain alone, where anvil's are of no use."""
+"""Accounts generated for a forked chain on which anvil's default accounts are unusable."""
 GROUP_COMPONENTS = ("op-node", "conductor", "rollup-boost", "builder", "fallback-el")
 
 
@@ -26,7 +26,7 @@ def describe_endpoints(
     data_dir: Path,
     chain: Mapping[str, Any],
 ) -> dict[str, Any]:
-    """The content of ``endpoints.json``; *pids* and *restarts* are by actor name."""
+    """Return the content of ``endpoints.json``. *pids* and *restarts* are keyed by actor name."""
     entries = {each.actor_name: _component_entry(each, pids, restarts) for each in plan}
     by_component = {
         component: [entries[each.actor_name] for each in plan if each.component == component]
@@ -75,7 +75,7 @@ def describe_endpoints(
 
 
 def read_generated_accounts(data_dir: Path) -> tuple[FundedAccount, ...]:
-    """Those whose keys were made for the chain in this directory."""
+    """Return the accounts that were generated for the chain in *data_dir*, if any."""
     try:
         found = orjson.loads((data_dir / ACCOUNTS_FILE).read_bytes())
     except FileNotFoundError:
@@ -91,7 +91,7 @@ def _component_entry(plan: ComponentPlan, pids: Mapping[str, int], restarts: Map
 
 
 def checksum_address(address: bytes) -> str:
-    """The mixed-case form of a 20-byte address (EIP-55), which web3.py insists on."""
+    """Return the EIP-55 mixed-case form of a 20-byte address, which web3.py requires."""
     digits = address.hex()
     mask = keccak256(digits.encode()).hex()
     return "0x" + "".join(

@@ -1,12 +1,14 @@
-"""Stands in for the interpreter that Ray starts its Python programs with.
+"""Replacement for the Python interpreter with which Ray starts its workers and agents.
 
-A worker: asks `fork_server.py` for a copy, and is gone; one that nobody forks for us in time is started the ordinary
-way. Ray's two agents are of no use on one machine, and take 2 s of processor time each. But without them Ray ends
-itself, so we take their places: we say that there are no such ports, as Ray's own agent does where its packages are
-missing, and live as long as Ray.
+For a worker, this program requests a fork from `fork_server.py` and exits. If no fork arrives in time, it starts the
+worker normally.
 
-Run with ``-I -S`` once per worker, so it imports next to nothing: the `socket` module alone takes as long as the bare
-interpreter.
+Ray's two agents are unused on one machine and cost 2 s of CPU time each, but Ray shuts down without them. This program
+therefore acts as a stub for them: it reports that they have no ports, as Ray's own agent does when its packages are
+missing, and runs as long as Ray does.
+
+It runs with ``-I -S`` once per worker and imports almost nothing: importing `socket` alone takes as long as starting
+the bare interpreter.
 """
 
 import _socket
@@ -15,13 +17,13 @@ import sys
 
 SOCKET_VARIABLE = "FLASHBLOCKS_FORK_SOCKET"
 FULL_RAY_VARIABLE = "FLASHBLOCKS_WHOLE_RAY"
-"""Set where Ray gets its helpers after all."""
+"""When this variable is set, Ray's real agents run instead of the stubs."""
 WORKER_PROGRAM = "default_worker.py"
 AGENTS = {
     "/dashboard/agent.py": ("metrics_agent_port", "metrics_export_port", "dashboard_agent_listen_port"),
     "/runtime_env/agent/main.py": ("runtime_env_agent_port",),
 }
-"""Ray's agents, and the ports that each of them tells Ray by a file."""
+"""Ray's agent programs, and the ports that each reports to Ray through a file."""
 NO_PORT = "-1"
 PARENT_POLL_S = 1.0
 RESPONSE_S_MAX = 20.0
@@ -31,7 +33,7 @@ FORKED = b"f"
 
 
 def main(python: str, arguments: list[str]) -> None:
-    """Have *arguments* run by a copy of the fork server, else by *python*; or take its place where nobody needs it."""
+    """Run *arguments* in a fork of the fork server, as an agent stub, or else with the interpreter *python*."""
     path = os.environ.get(SOCKET_VARIABLE)
     if path and arguments and os.path.basename(arguments[0]) == WORKER_PROGRAM and _request_fork(path, arguments):
         return
@@ -44,7 +46,7 @@ def main(python: str, arguments: list[str]) -> None:
 
 
 def _run_agent_stub(ports: tuple[str, ...], arguments: list[str]) -> None:
-    """Tell Ray that this agent serves nothing, and live until Ray's raylet, our parent, has ended."""
+    """Report to Ray that this agent has no ports, then wait until the parent process (the raylet) exits."""
     import time
 
     parent = os.getppid()
@@ -59,7 +61,11 @@ def _run_agent_stub(ports: tuple[str, ...], arguments: list[str]) -> None:
 
 
 def _request_fork(path: str, arguments: list[str]) -> bool:
-    """Have a worker forked. The request: its length; directory, number of arguments, these, and the environment."""
+    """Request a forked worker from the server at *path* and return whether it was forked.
+
+    The request is a length prefix, then the working directory, argument count, arguments and environment, separated by
+    NUL.
+    """
     parts = [os.getcwd(), str(len(arguments)), *arguments, *(f"{name}={value}" for name, value in os.environ.items())]
     content = os.fsencode("\0".join(parts))
     head = len(content).to_bytes(LENGTH_BYTES, "big")

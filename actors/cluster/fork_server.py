@@ -1,15 +1,15 @@
-"""One warmed-up interpreter from which Ray's workers are forked.
+"""A preloaded interpreter from which Ray's workers are forked.
 
-Starting 29 Python workers one by one costs 0.9 s of processor time each – importing Ray, the web server, the EVM –,
-which is 13 s on two cores.  This process imports all of it once; whenever Ray starts a worker, `fork_client`
-hands over its arguments, environment and descriptors, and a copy of this process goes on as that worker: 0.06 s, and
-the imported code is shared memory.  A killed actor is back sooner for the same reason.
+Starting 29 Python workers separately costs 0.9 s of CPU time each (importing Ray, the web server and the EVM), or 13 s
+on two cores. This process imports everything once. When Ray starts a worker, `fork_client` sends its arguments,
+environment and descriptors, and a fork of this process continues as that worker. That takes 0.06 s, and the imported
+code is shared memory. A killed actor restarts sooner for the same reason.
 
     python -P -m flashblocks.actors.cluster.fork_server SOCKET MODULE[:FUNCTION] …
 
-Ray itself is imported at the first request, with that request's environment: it reads RAY_… names once, when it is
-imported.  A later request whose RAY_… environment says something else is declined; the client then starts a worker
-the ordinary way, as it does when this process is gone.
+Ray reads its RAY_… variables once, at import, so it is imported on the first request with that request's environment. A
+later request with different RAY_… variables is rejected. The client then starts the worker normally, as it does when
+this process is not running.
 """
 
 from __future__ import annotations
@@ -41,11 +41,11 @@ FORKED = b"f"
 PYTHON_GAP_SIZES, C_GAP_SIZES = range(16, 513, 16), (4_000, 1_000, 520, 200, 100, 40, 24)  # bytes
 GAP_BYTES_EACH = 128 * 1024
 
-# A worker that is started ahead of any job carries the nil job and is given one later; ours are all of one job.
+# A prestarted worker has the nil job id and is assigned a job later. All of our workers belong to one job.
 RAY_NAMES_THAT_MAY_DIFFER = frozenset({"RAY_JOB_ID"})
 
 RAY_DEPENDENCIES = ("google.protobuf.json_format", "filelock", "jsonschema", "requests", "yaml")
-"""What Ray imports of others: a good half of the time that its own import would take at the first request."""
+"""Ray's third-party imports. Preloading them saves over half of the time of importing Ray on the first request."""
 RAY_MODULES = (
     "ray",
     "ray.actor",
@@ -58,7 +58,7 @@ RAY_MODULES = (
 
 
 class ForkRequest(msgspec.Struct, frozen=True):
-    """What a worker's process would have been started with."""
+    """The arguments, environment and working directory with which Ray wants to start a worker."""
 
     arguments: list[str]
     environment: dict[str, str]
@@ -66,7 +66,7 @@ class ForkRequest(msgspec.Struct, frozen=True):
 
 
 class ForkServer:
-    """Accepts requests one after another; `serve` returns in the forked child only."""
+    """Server that forks one worker per request, one request at a time. `serve` returns only in the child."""
 
     def __init__(self, path: Path) -> None:
         self._programs: dict[str, CodeType] = {}
@@ -76,8 +76,8 @@ class ForkServer:
         self._listener.listen(WAITING_CLIENTS_MAX)
 
     def serve(self) -> Sequence[str]:
-        """Fork for every request; returns the worker's arguments in the child."""
-        signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # the kernel collects the dead
+        """Fork for each request. Return the worker's arguments in the child; never return in the parent."""
+        signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # the kernel reaps exited children
         while True:
             client, _ = self._listener.accept()
             with client:
@@ -96,13 +96,13 @@ class ForkServer:
                     os.close(descriptor)
 
     def compiled_program(self, path: str) -> CodeType:
-        """Ray's worker program, compiled before its first copy is made."""
+        """Return Ray's worker program, compiled once before the first fork."""
         if path not in self._programs:
             self._programs[path] = compile(Path(path).read_bytes(), path, "exec")
         return self._programs[path]
 
     def _accepts_environment(self, environment: Mapping[str, str]) -> bool:
-        """Whether a worker with this environment can be a copy of us; the first one decides what Ray reads."""
+        """Return whether a worker with *environment* can be forked. The first request fixes Ray's variables."""
         wanted = {
             name: value
             for name, value in environment.items()
@@ -117,7 +117,7 @@ class ForkServer:
 
 
 def _receive_request(client: socket.socket) -> tuple[ForkRequest, list[int]]:
-    """One request and its descriptors; raises OSError or ValueError for a client that is cut off or not ours."""
+    """Read one request and its descriptors. Raise OSError or ValueError if it is truncated or malformed."""
     head, ancillary, _, _ = client.recvmsg(LENGTH_BYTES, socket.CMSG_SPACE(DESCRIPTORS * array.array("i").itemsize))
     descriptors = array.array("i")
     for level, kind, content in ancillary:
@@ -136,14 +136,14 @@ def _receive_request(client: socket.socket) -> tuple[ForkRequest, list[int]]:
 
 
 def _parse_request(content: bytes) -> ForkRequest:
-    """The request as `fork_client` writes it; raises ValueError for what is none."""
+    """Parse a request in the format of `fork_client`. Raise ValueError if it is malformed."""
     directory, number, *rest = os.fsdecode(content).split("\0")
     environment = dict(each.split("=", 1) for each in rest[int(number) :])
     return ForkRequest(rest[: int(number)], environment, directory)
 
 
 def _is_waiting(client: socket.socket) -> bool:
-    """Whether the client still waits: one that gave up has started its worker by itself."""
+    """Return whether the client is still connected. A client that timed out starts its worker itself."""
     client.setblocking(False)
     try:
         return client.recv(1, socket.MSG_PEEK) != b""
@@ -156,7 +156,7 @@ def _is_waiting(client: socket.socket) -> bool:
 
 
 def _become_worker(request: ForkRequest, descriptors: Sequence[int]) -> None:
-    """In the child: take the place of the process Ray started."""
+    """In the child, adopt the descriptors, environment and directory of the process that Ray started."""
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     for target, descriptor in enumerate(descriptors):
         os.dup2(descriptor, target)
@@ -167,7 +167,7 @@ def _become_worker(request: ForkRequest, descriptors: Sequence[int]) -> None:
 
 
 def _preload(name: str) -> None:
-    """Import ``module``, or call ``module:function``."""
+    """Import ``module``, or import and call ``module:function``."""
     module, _, function = name.partition(":")
     imported = importlib.import_module(module)
     if function:
@@ -175,7 +175,7 @@ def _preload(name: str) -> None:
 
 
 def _import_ray() -> None:
-    """What Ray's default worker imports before it has connected."""
+    """Import the modules that Ray's default worker imports before it connects."""
     for name in RAY_MODULES:
         importlib.import_module(name)
     disable_serialization_addons()
@@ -184,15 +184,16 @@ def _import_ray() -> None:
 
 
 def _freeze_gc() -> None:
-    """Put all that exists out of the collector's reach, so that collections in children do not copy its pages."""
+    """Exclude all existing objects from garbage collection, so that children do not copy their pages."""
     gc.collect()
     gc.freeze()
 
 
 def _fill_heap_gaps() -> None:
-    """Use up the small gaps that the imports left in the heaps, for good.
+    """Permanently fill the small holes that the imports left in the Python and C heaps.
 
-    A child would put its first objects there, and copy a whole shared page for each: 1 MB in each of thirty.
+    A child would allocate its first objects there and copy a whole shared page for each: 1 MB in each of thirty
+    workers.
     """
     for allocate, sizes in (
         (ctypes.pythonapi.PyObject_Malloc, PYTHON_GAP_SIZES),
@@ -204,10 +205,10 @@ def _fill_heap_gaps() -> None:
 
 
 def main(arguments: Sequence[str]) -> None:
-    """Import, serve, and – in a child – run the worker's program."""
+    """Preload modules, serve fork requests, and run the worker program in each child."""
     path, modules = Path(arguments[0]), arguments[1:]
     skip_unneeded_imports()
-    server = ForkServer(path)  # clients may come while we import: they wait
+    server = ForkServer(path)  # listen first: clients that connect during the imports wait in the backlog
     for name in modules:
         _preload(name)
     with suppress(ImportError):
@@ -219,7 +220,7 @@ def main(arguments: Sequence[str]) -> None:
     sys.path.insert(0, os.path.dirname(worker[0]))  # as the interpreter does for a script
     module = sys.modules["__main__"] = ModuleType("__main__")
     module.__file__ = worker[0]
-    exec(server.compiled_program(worker[0]), module.__dict__)  # as `runpy` does, but compiled once for all
+    exec(server.compiled_program(worker[0]), module.__dict__)  # like `runpy`, but compiled once for all workers
 
 
 if __name__ == "__main__":

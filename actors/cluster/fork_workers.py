@@ -1,4 +1,4 @@
-"""Sets up the forking of Ray's workers: starts the fork server and writes the stand-in for the interpreter."""
+"""Sets up forking of Ray's workers: starts the fork server and writes the interpreter launcher script."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ SOCKET_FILE = "f"
 LAUNCHER_FILE = "python"
 STARTED_FILE = "started"
 RESTART_DELAY_S = 0.3
-"""How long after a death its successor begins: by then another group leads."""
+"""Delay before a restarted worker starts, by which time another group has become the leader."""
 EVM_COMPONENTS = frozenset({"builder", "fallback-el", "rpc-node"})
 WARM_UP = "flashblocks.actors.execution.warm_up:warm_up_process"
 OTLP_EXPORTER = "flashblocks.tracing.exporter_config:import_exporter"
@@ -26,7 +26,7 @@ OTLP_VARIABLES = frozenset({"OTEL_EXPORTER_OTLP_ENDPOINT", "OTEL_EXPORTER_OTLP_T
 
 
 class ForkedWorkers:
-    """The fork server of one cluster and the launcher that asks it."""
+    """A cluster's fork server and the launcher script that sends requests to it."""
 
     def __init__(self, directory: Path, plan: Sequence[ComponentPlan]) -> None:
         self._socket = directory / SOCKET_FILE
@@ -53,7 +53,11 @@ class ForkedWorkers:
 
     @contextlib.contextmanager
     def as_interpreter(self, *, full_ray: bool) -> Iterator[None]:
-        """While Ray starts: the interpreter it will start its workers with, and its helpers, is our launcher."""
+        """Make Ray start its workers and agents through the launcher script, by replacing `sys.executable`.
+
+        Args:
+            full_ray: Whether to run Ray's real agents instead of stubs.
+        """
         original = sys.executable
         if full_ray:
             os.environ[fork_client.FULL_RAY_VARIABLE] = "1"
@@ -65,14 +69,14 @@ class ForkedWorkers:
             sys.executable = original
 
     def mark_started(self) -> None:
-        """Whoever is asked for from now on takes a dead one's place, and waits a moment before any Python starts.
+        """Mark startup as complete, so that later workers (restarts) first wait for `RESTART_DELAY_S`.
 
-        Another group takes over just then, and five new processes would take 0.5 s of the processor from it.
+        A restart usually coincides with a failover, from which five new processes would take 0.5 s of CPU time.
         """
         self._started.touch()
 
     def stop(self) -> None:
-        """Stop forking; workers that live go on."""
+        """Stop the fork server. Running workers are not affected."""
         self._process.kill()
         self._process.wait()
         self._socket.unlink(missing_ok=True)

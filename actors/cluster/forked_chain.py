@@ -1,4 +1,4 @@
-"""A forked chain in a data directory: its genesis, how more of it is read, and keys that nobody knows."""
+"""Files of a forked chain in the data directory: genesis, upstream endpoints and generated accounts."""
 
 from __future__ import annotations
 
@@ -23,19 +23,19 @@ ACCOUNT_COUNT: Final = 10
 
 
 def generate_accounts() -> tuple[FundedAccount, ...]:
-    """Ten accounts that nobody has used: their keys are made here."""
+    """Generate ten accounts with new random keys."""
     keys = [token_bytes(32) for _ in range(ACCOUNT_COUNT)]
     return tuple(FundedAccount(keccak256(public_key(key))[12:], key) for key in keys)
 
 
 def read_existing_genesis(data_dir: Path | None) -> dict[str, Any] | None:
-    """The genesis of the chain in this directory; None where there is none."""
+    """Return the genesis stored in *data_dir*, or None if there is none."""
     path = None if data_dir is None else data_dir / GENESIS_FILE
     return None if path is None or not path.exists() else orjson.loads(path.read_bytes())
 
 
 def install_fork(data_dir: Path, forked: PreparedFork, generated: tuple[FundedAccount, ...]) -> None:
-    """Put a forked chain into an empty *data_dir*. `fresh` accounts are shown in the place of anvil's."""
+    """Write a forked chain into an empty *data_dir*. Any *generated* accounts replace anvil's defaults."""
     data_dir.mkdir(parents=True, exist_ok=True)
     write_private(data_dir / FORK_FILE, msgspec.json.encode(forked.file))
     if generated:
@@ -45,7 +45,11 @@ def install_fork(data_dir: Path, forked: PreparedFork, generated: tuple[FundedAc
 
 
 def set_fork_endpoints(data_dir: Path, urls: tuple[str, ...], calls_per_s: float) -> None:
-    """Read the chain that is there from these endpoints from now on; none: from the disk alone."""
+    """Set the endpoints from which the fork in *data_dir* reads state; with no *urls*, it uses only its cache.
+
+    Raises:
+        ChainMismatch: If the chain in *data_dir* is not a fork.
+    """
     path = data_dir / FORK_FILE
     try:
         file = msgspec.json.decode(path.read_bytes(), type=ForkFile)

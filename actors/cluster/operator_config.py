@@ -1,7 +1,7 @@
-"""``op-conductor-ops.toml``: the cluster as the operator tool op-conductor-ops wants it described.
+"""Builds ``op-conductor-ops.toml``, the cluster description for the op-conductor-ops tool.
 
-The file's shape is that tool's: ``[networks.NAME] sequencers = […]`` and one ``[sequencers.ID]`` each. The ids are the
-members' Raft ids, so that ``transfer-leader NAME ID`` names what ``conductor_clusterMembership`` answers.
+The format is that tool's: ``[networks.NAME] sequencers = […]`` and one ``[sequencers.ID]`` table per sequencer. The ids
+are the Raft ids, so ``transfer-leader NAME ID`` accepts the ids that ``conductor_clusterMembership`` returns.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ OPERATOR_CONFIG_FILE = "op-conductor-ops.toml"
 
 
 def operator_config(endpoints: Mapping[str, Any]) -> str:
-    """The content, from what ``endpoints.json`` says; TOML."""
+    """Return the TOML text for the cluster that *endpoints* (``endpoints.json``) describes."""
     groups = endpoints["groups"]
     names = [group["name"] for group in groups]
     return "\n".join(
@@ -44,5 +44,5 @@ def _toml_table(name: str, values: Mapping[str, Any]) -> str:
 
 
 def _toml_value(value: Any) -> str:
-    """A TOML value; strings, booleans and lists of strings are spelled as in JSON."""
+    """Encode a string, boolean or list of strings as TOML, whose syntax for these matches JSON."""
     return orjson.dumps(value).decode()

@@ -1,8 +1,9 @@
-"""Which host of a Ray cluster runs what: one sequencer group per sequencer host, the doors for users on edge hosts.
+"""Assigns components to hosts: one group per sequencer host, user-facing services on edge hosts.
 
-A pure function of the hosts and the options.  A host says what it is for by Ray's custom resources ``sequencer`` and
-``edge``; a host that says neither – Ray's head, as a rule – gets nothing of ours.  Groups are spread, the members of
-one group stay together.  With fewer hosts than groups they are packed evenly, and the remarks say what that costs.
+Placement is a pure function of the hosts and the options. A host declares its role with the Ray custom resources
+``sequencer`` and ``edge``. A host with neither (usually the Ray head) runs no components. Groups are spread over hosts,
+and the members of a group stay together. With fewer hosts than groups, the groups are packed evenly and
+`Placement.remarks` warns of the consequences.
 """
 
 from __future__ import annotations
@@ -22,11 +23,11 @@ ANY_ADDRESS = ("0.0.0.0", "::")
 
 
 class PlacementError(ValueError):
-    """The hosts cannot carry the cluster; the text says what is missing and how to provide it."""
+    """The hosts cannot run the cluster. The message says what is missing and how to provide it."""
 
 
 class Host(msgspec.Struct, frozen=True, kw_only=True):
-    """One living node of the Ray cluster."""
+    """A live node of the Ray cluster."""
 
     address: str
     sequencer: bool = False
@@ -35,7 +36,7 @@ class Host(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def sort_key(self) -> tuple[int, str]:
-        """By number where the address is one, so that .9 comes before .10."""
+        """Sort key that orders IP addresses numerically, so that .9 comes before .10."""
         try:
             return int(ipaddress.ip_address(self.address)), self.address
         except ValueError:
@@ -43,25 +44,29 @@ class Host(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Placement(msgspec.Struct, frozen=True, kw_only=True):
-    """The address of the host of every group and instance, by index; and what the operator should know about it."""
+    """The host address of every group and instance, by index, with warnings for the operator."""
 
     groups: tuple[str, ...]
     proxies: tuple[str, ...]
     rpc_nodes: tuple[str, ...]
     ingresses: tuple[str, ...]
     keepers: tuple[str, ...] = ()
-    """The hosts on which the keeper may live, all of one kind."""
+    """The hosts on which the controller may run. All have the role `keeper_kind`."""
     keeper_kind: str = EDGE
     inner: str = LOOPBACK
-    """The address of what only members of one group talk to."""
+    """The bind address of servers that only members of the same group connect to."""
     remarks: tuple[str, ...] = ()
 
     def hosts(self) -> tuple[str, ...]:
-        """Every host that has something of ours, sequencers first, each once."""
+        """Return the distinct hosts that the cluster uses, sequencer hosts first."""
         return tuple(dict.fromkeys((*self.groups, *self.proxies, *self.rpc_nodes, *self.ingresses, *self.keepers)))
 
     def with_host_replaced(self, old: str, new: str) -> Placement:
-        """The same placement with the host *new* in the place of *old*; raises `PlacementError`."""
+        """Return this placement with host *old* replaced by *new*.
+
+        Raises:
+            PlacementError: If *old* is not in the cluster, or *new* already is.
+        """
         if old not in self.hosts():
             raise PlacementError(f"{old} has nothing of this cluster; its hosts: {', '.join(self.hosts())}")
         if new in self.hosts():
@@ -81,7 +86,7 @@ class Placement(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def local_placement(host: str, *, groups: int, proxies: int, rpc_nodes: int, ingresses: int) -> Placement:
-    """The doors for users on *host*; the groups, which no user needs, on loopback."""
+    """Return a single-machine placement: user-facing services on *host*, sequencer groups on loopback."""
     return Placement(
         groups=(LOOPBACK,) * groups,
         proxies=(host,) * proxies,
@@ -91,7 +96,7 @@ def local_placement(host: str, *, groups: int, proxies: int, rpc_nodes: int, ing
 
 
 def read_hosts(nodes: Iterable[Mapping[str, object]]) -> list[Host]:
-    """The living hosts out of what ``ray.nodes()`` returns, in the order of their addresses."""
+    """Return the live hosts in the result of ``ray.nodes()``, sorted by address."""
     found = []
     for node in nodes:
         resources = node["Resources"]
@@ -108,7 +113,7 @@ def read_hosts(nodes: Iterable[Mapping[str, object]]) -> list[Host]:
 
 
 def place_components(hosts: Sequence[Host], *, groups: int, proxies: int, rpc_nodes: int, ingresses: int) -> Placement:
-    """Lay the cluster out over *hosts*; raises `PlacementError` when none of them is for sequencers."""
+    """Assign the components to *hosts*. Raise `PlacementError` if there is no sequencer host."""
     sequencers = [host.address for host in hosts if host.sequencer]
     edges = [host.address for host in hosts if host.edge]
     if not sequencers:
@@ -116,7 +121,7 @@ def place_components(hosts: Sequence[Host], *, groups: int, proxies: int, rpc_no
             f"none of the {len(hosts)} hosts of this Ray cluster is for sequencers; start Ray on them with: "
             "flashblocks ray start --head-address HEAD  (or ray start --resources '{\"sequencer\": 1}')"
         )
-    # Without an edge host the doors start on the hosts that carry the fewest groups: the last ones.
+    # Without an edge host, user-facing services go to the hosts with the fewest groups, which are the last ones.
     edge_addresses = edges or list(reversed(sequencers))
     placed = Placement(
         groups=_round_robin(sequencers, groups),
@@ -131,7 +136,7 @@ def place_components(hosts: Sequence[Host], *, groups: int, proxies: int, rpc_no
 
 
 def describe_missing_hosts(hosts: Sequence[Host], *, groups: int) -> str:
-    """Which hosts a cluster still lacks to have one per group and one for the edge; empty when it lacks none."""
+    """Describe the hosts still needed for one per group plus an edge host; return "" if none are."""
     sequencers = sum(1 for host in hosts if host.sequencer)
     lacking = [f"{groups - sequencers} sequencer hosts"] if sequencers < groups else []
     if not any(host.edge for host in hosts):
@@ -161,7 +166,7 @@ def _placement_warnings(placed: Placement, hosts: Sequence[Host], edges: Sequenc
 
 
 def port_slots(addresses: Sequence[str]) -> tuple[int, ...]:
-    """For each address how often it occurred before: the k-th of a kind on a host takes the k-th ports."""
+    """Return, for each address, how often it occurred before. The k-th instance on a host uses the k-th ports."""
     seen: Counter[str] = Counter()
     found = []
     for address in addresses:
@@ -171,17 +176,17 @@ def port_slots(addresses: Sequence[str]) -> tuple[int, ...]:
 
 
 def http_url(host: str, port: int) -> str:
-    """Where a component that listens there is called."""
+    """Return the HTTP URL of a server that listens on *host* and *port*."""
     return f"http://{_connect_address(host)}:{port}"
 
 
 def ws_url(host: str, port: int, path: str = "") -> str:
-    """Where its stream is."""
+    """Return the WebSocket URL of a server that listens on *host* and *port*."""
     return f"ws://{_connect_address(host)}:{port}{path}"
 
 
 def _connect_address(host: str) -> str:
-    """Where this machine finds a server that listens on *host*, which may be all of its addresses."""
+    """Return the URL host for a server bound to *host*; a wildcard address becomes loopback."""
     if host in ANY_ADDRESS:
         return LOOPBACK
     return f"[{host}]" if ":" in host else host

@@ -1,8 +1,8 @@
-"""The cluster table: which components a cluster has and with which settings each one starts.
+"""The component plan: which components a cluster has, and the settings of each.
 
-`build_plan` is a pure function of the options and the ports, so the whole wiring – who connects to whom – can be read
-and tested without starting anything.  The order of the plan is the order of creation: what the first flashblock needs
-comes first.
+`build_plan` is a pure function of the options and the ports, so all connections between components can be read and
+tested without starting anything. Components are created in plan order, starting with those that the first flashblock
+needs.
 """
 
 from __future__ import annotations
@@ -36,13 +36,13 @@ from flashblocks.actors.external.programs import (
 from flashblocks.l1.headers import BATCHER
 from flashblocks.wire.forwarded_for import is_loopback
 
-NAME_LENGTH_MAX = 16  # Ray's socket paths hold the name and end at 107 bytes
+NAME_LENGTH_MAX = 16  # the name is part of Ray's socket paths, which are limited to 107 bytes
 NAME_PATTERN = re.compile(rf"[a-z0-9][a-z0-9-]{{0,{NAME_LENGTH_MAX - 1}}}")
 PROXY_CONNECTIONS_MAX = 2_000
 SINGLE_FLASHBLOCK_BLOCK_TIME_S = 0.2
 SLOW_BLOCK_TIME_S = 2
 PROXY_CONNECTIONS_PER_IP_MAX = 500
-"""More than for others: on a development machine, and for a drill on an edge host, every subscriber has one address."""
+"""Higher than the proxy's default: on a development machine or in a drill, all subscribers share one address."""
 
 GENESIS_FILE = "genesis.json"
 JWT_FILE = "jwt.hex"
@@ -51,16 +51,19 @@ LOG_DIRECTORY = "logs"
 
 
 def parse_block_time(text: str) -> int | float:
-    """The option as it is said: `2`, `0.2`. Raises ValueError."""
+    """Parse a `--block-time` value such as `2` or `0.2`. Raise ValueError if it is not a number."""
     return int(text) if text.isdecimal() else float(text)
 
 
 class OptionsError(ValueError):
-    """The options of a cluster contradict each other or leave their range; the text says which and how."""
+    """Cluster options conflict or are out of range. The message names the option."""
 
 
 class ClusterOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """What a user may choose about a cluster; every default of ``flashblocks up`` is named here."""
+    """The user's options for a cluster, with the defaults of ``flashblocks up``.
+
+    Field names are stored in ``options.json`` and ``order.json``.
+    """
 
     name: str = "default"
     groups: int = 5
@@ -68,7 +71,7 @@ class ClusterOptions(msgspec.Struct, frozen=True, kw_only=True):
     rpc_nodes: int = 1
     ingresses: int = 1
     block_time_s: int | float = 2
-    """Whole seconds, or 0.2: then every block comes whole, without flashblocks."""
+    """Whole seconds, or 0.2 for single-flashblock blocks every 200 ms."""
     flashblock_time_ms: int = 200
     round_trip_ms: int = 0
     host: str = "127.0.0.1"
@@ -77,18 +80,18 @@ class ClusterOptions(msgspec.Struct, frozen=True, kw_only=True):
     chain_id: int = 901
     log_level: str = "info"
     rewindable: bool = False
-    """Whether `evm_revert` and `anvil_reset` may take the chain back: for development alone."""
+    """Whether `evm_revert` and `anvil_reset` may rewind the chain. For development only."""
     upgrades: dict[str, int] = {}
-    """Rules that the chain changes to, and when, in seconds since 1970: `{"karst": 1782000000}`."""
+    """Network upgrades and their activation times in Unix seconds: `{"karst": 1782000000}`."""
     seats: dict[str, list[str]] = {}
-    """Programs that sit in the place of a component: `PROGRAM`, or `0,2=PROGRAM` for some groups."""
+    """External binaries that replace a component, by component: `PROGRAM`, or `0,2=PROGRAM` for some groups."""
     l1: str = ""
-    """Of the op-nodes that are not ours; empty: a simulated one of our own, where there are such op-nodes."""
+    """L1 RPC URL for external op-nodes. If empty, a cluster with external op-nodes runs a simulated L1."""
     page: bool = True
-    """Whether the live page is served; only where everything is on one machine."""
+    """Whether to serve the live page. Applies only to single-machine clusters."""
 
     def check(self) -> None:
-        """Raise `OptionsError` for the first option out of range."""
+        """Raise `OptionsError` for the first invalid option."""
         if not NAME_PATTERN.fullmatch(self.name):
             raise OptionsError(
                 f"--name {self.name!r}: use 1 to {NAME_LENGTH_MAX} of a–z, 0–9 and '-', starting with a letter or digit"
@@ -131,12 +134,12 @@ class ClusterOptions(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def single_flashblock_blocks(self) -> bool:
-        """Whether the chain has no flashblocks from its first block on, but whole blocks every 200 ms."""
+        """Whether the chain produces a single-flashblock block every 200 ms from genesis."""
         return self.block_time_s == SINGLE_FLASHBLOCK_BLOCK_TIME_S
 
     @property
     def slow_block_time_s(self) -> int:
-        """The time of a block that is made of flashblocks."""
+        """The block time, in whole seconds, while blocks consist of several flashblocks."""
         return SLOW_BLOCK_TIME_S if self.single_flashblock_blocks else int(self.block_time_s)
 
     def _is_external_in_all_groups(self, component: str) -> bool:
@@ -144,33 +147,33 @@ class ClusterOptions(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ComponentPlan(msgspec.Struct, frozen=True, kw_only=True):
-    """One component of the cluster: what it is, how it is configured, where others reach it."""
+    """One component of the cluster: its type, settings and addresses."""
 
-    component: str  # "op-node", "conductor", …: a key of flashblocks.actors.component.components.COMPONENTS, or a seat
+    component: str  # "op-node", "conductor", …: a key of `COMPONENTS`, or the name of an external binary's role
     instance: str  # "sequencer-0", "proxy-1", …
-    group: int  # the sequencer group, or the index among its kind
+    group: int  # the sequencer group, or the index among instances of this component
     settings: dict[str, Any]
     addresses: dict[str, str]  # as written to endpoints.json: {"rpc": "http://…"}
-    host: str = ""  # the address of the host it is placed on; empty: this machine
+    host: str = ""  # address of the assigned host; empty on a single machine
 
     @property
     def actor_name(self) -> str:
-        """The unique name of the actor, ``sequencer-0/conductor``."""
+        """The actor's unique name, such as ``sequencer-0/conductor``."""
         return f"{self.instance}/{self.component}"
 
     @property
     def pid_file_name(self) -> str:
-        """The file name of the actor's note in the run directory."""
+        """The name of the actor's pid file in the run directory."""
         return f"{self.instance}.{self.component}"
 
 
 def build_plan(
     options: ClusterOptions, ports: ClusterPorts, data_dir: Path, placement: Placement | None = None
 ) -> list[ComponentPlan]:
-    """Every component of the cluster with its complete settings, in the order of creation.
+    """Return every component of the cluster with its complete settings, in creation order.
 
-    With a *placement* each component gets its host, listens there on the host's own address with what other hosts
-    must reach, and on loopback with the rest.
+    With a *placement*, each component is assigned a host. Servers that other hosts must reach bind to that host's
+    address, and all others to loopback.
     """
     planner = _PlanBuilder(options, ports, data_dir, placement)
     groups = range(options.groups)
@@ -180,8 +183,8 @@ def build_plan(
         [planner.fallback_el(group), planner.builder(group), planner.rollup_boost(group), planner.op_node(group)]
         for group in groups
     ]
-    # The first block needs every conductor (raft/rejoining.py), one whole group, a second op-node (without a peer the
-    # first one counts as sick), and a proxy that shows it; the rest follows.
+    # The first block needs every conductor (a new Raft log waits for all members), one complete group, a second op-node
+    # (an op-node without a peer is unhealthy), and a proxy to stream it. The rest starts afterwards.
     second = [group.pop() for group in others[1:2]]
     page = [planner.page()] if options.page and placement is None else []
     l1 = [planner.l1()] if options.seats.get("op-node") and not options.l1 else []
@@ -202,12 +205,12 @@ def build_plan(
 
 
 def count_needed_for_first_block(plan: Sequence[ComponentPlan]) -> int:
-    """How many of a plan's components, from its beginning, make a block and show it; all where there is no proxy."""
+    """Return how many leading components of *plan* produce and stream a block; all if there is no proxy."""
     return next((i for i in range(len(plan), 0, -1) if plan[i - 1].component == "websocket-proxy"), len(plan))
 
 
 class _PlanBuilder:
-    """Turns ports into the URLs and settings of each component (names: the components' own Settings)."""
+    """Builds each component's URLs and settings from the ports. Keys are fields of the component's Settings."""
 
     def __init__(
         self, options: ClusterOptions, ports: ClusterPorts, data_dir: Path, placement: Placement | None
@@ -226,7 +229,7 @@ class _PlanBuilder:
 
     @property
     def _has_external_conductors(self) -> bool:
-        """Upstream's op-conductor commits blocks, not flashblocks, and leaves it to the op-nodes to hand them on."""
+        """Whether upstream's op-conductor is used. It commits blocks, not flashblocks, and op-nodes gossip them."""
         return bool(self.options.seats.get("conductor"))
 
     def _execution_urls(self, *, without_group: int | None = None) -> list[str]:
@@ -278,7 +281,7 @@ class _PlanBuilder:
         return {**self._jwt_settings(), "operator_addresses": list(self.options.operator_addresses)}
 
     def _trusted_proxy_settings(self, *others: str) -> dict[str, Any]:
-        """Whose word counts for who a user is: this machine's, the operator's load balancers', and *others*."""
+        """Trust client IP headers from this machine, the operator's load balancers and *others*."""
         own = {"127.0.0.1", "::1", *others} - set(ANY_ADDRESS)
         return {"trusted_proxy_addresses": sorted({*own, *self.options.trusted_proxy_addresses})}
 
@@ -329,7 +332,7 @@ class _PlanBuilder:
             "rollup_boost_ws_url": ws_url(self.placement.inner, own.rollup_boost_ws),
             "execution_url": http_url(host, own.fallback_el_rpc),
             "peer_execution_urls": self._execution_urls(without_group=group),
-            "reorg_recovery_enabled": "op-node" in self.options.seats,  # ours do not derive from L1
+            "reorg_recovery_enabled": "op-node" in self.options.seats,  # the built-in op-node does not derive from L1
             "round_trip_ms": self.options.round_trip_ms,
             "block_time_s": self.options.slow_block_time_s,
             "flashblock_time_ms": self.options.flashblock_time_ms,
@@ -364,7 +367,7 @@ class _PlanBuilder:
             "health": f"{engine}/healthz",
             "ws": ws_url(inner, own.rollup_boost_ws),
         }
-        if self.is_placed:  # none of the above is for other hosts, but they may look at it
+        if self.is_placed:  # the servers above are on loopback, so other hosts need a read-only port
             settings |= {"metrics_host": host, "metrics_port": own.rollup_boost_metrics}
             addresses["metrics"] = http_url(host, own.rollup_boost_metrics)
         return self._plan("rollup-boost", instance, group, host, addresses, settings)
@@ -463,7 +466,8 @@ class _PlanBuilder:
             "target_urls": self._execution_urls(),
             "stream_urls": self._stream_urls(),
             "execution_urls": self._execution_urls(),
-            **self._trusted_proxy_settings(*self.placement.rpc_nodes),  # they say which wallet a transaction is from
+            # rpc-nodes forward the address of the wallet that sent a transaction
+            **self._trusted_proxy_settings(*self.placement.rpc_nodes),
         }
         return self._plan("ingress", f"ingress-{index}", index, host, {"http": http_url(host, port)}, settings)
 
@@ -473,7 +477,7 @@ class _PlanBuilder:
         return self._plan("l1", "l1", 0, host, {"http": http_url(host, port)}, settings)
 
     def batcher(self) -> ComponentPlan:
-        """Only ever somebody else's: ours take for granted that the chain is on L1."""
+        """Plan the batcher, which is always external: built-in components assume that the chain is on L1."""
         host, port = self.placement.proxies[0], self.ports.batcher
         groups = list(zip(self.placement.groups, self.ports.groups, strict=True))
         settings = {
@@ -485,7 +489,7 @@ class _PlanBuilder:
         return self._plan("batcher", "batcher", 0, host, {"rpc": http_url(host, port)}, settings)
 
     def with_external_binary(self, plan: ComponentPlan) -> ComponentPlan:
-        """The same component, or whose program sits in its place."""
+        """Return *plan* with the settings of its external binary, or unchanged if none is configured."""
         choice = spec_for_group(self.options.seats.get(plan.component, []), plan.group)
         if not choice:
             return plan

@@ -1,7 +1,7 @@
-"""Which port every server of a cluster listens on, and how a free block of ports is chosen.
+"""Port numbers of every server in a cluster, and selection of a free block of ports.
 
-One cluster on one machine uses the ports the field knows; group g adds ``GROUP_STEP * g`` and a further cluster
-adds its *offset* to all of them.  Nobody else computes a port.
+The first cluster on a machine uses the standard OP Stack ports. Group g adds ``GROUP_STEP * g``, and each further
+cluster adds its *offset* to all ports. No other module computes ports.
 """
 
 from __future__ import annotations
@@ -20,30 +20,30 @@ PROXIES_MAX = 9
 RPC_NODES_MAX = 9
 INGRESSES_MAX = 9
 OFFSET_STEP = 1000
-OFFSET_MAX = 21_000  # above it ports would enter Linux's ephemeral range (32768…): see RAFT_PORT
+OFFSET_MAX = 21_000  # a larger offset would reach Linux's ephemeral range (from 32768); see RAFT_PORT
 CONTROLLER_PORT = 8070
 PAGE_PORT = 8090
 L1_PORT = 8500
 BATCHER_PORT = 8501
-RAFT_PORT = 5050  # not upstream's 50050: an outgoing connection of any process may sit on that one when we bind
+RAFT_PORT = 5050  # upstream's 50050 is in the ephemeral range, where any outgoing connection may hold it
 
 
 class NoFreePorts(Exception):
-    """No offset leaves every port of the cluster free."""
+    """There is no offset at which all ports of the cluster are free."""
 
 
 class GroupPorts(msgspec.Struct, frozen=True, kw_only=True):
     """The ports of one sequencer group."""
 
     op_node_rpc: int
-    op_node_p2p: int  # bound only by upstream's op-nodes
+    op_node_p2p: int  # bound only by external op-nodes
     conductor_rpc: int
     conductor_ws: int
     conductor_raft: int
     rollup_boost_engine: int
     rollup_boost_debug: int
     rollup_boost_ws: int
-    rollup_boost_metrics: int  # bound only where other hosts look at it
+    rollup_boost_metrics: int  # bound only in multi-host clusters
     builder_engine: int
     builder_rpc: int
     builder_ws: int
@@ -64,13 +64,13 @@ class ClusterPorts(msgspec.Struct, frozen=True, kw_only=True):
     batcher: int
 
     def all_ports(self) -> tuple[int, ...]:
-        """All ports of the cluster, in no promised order."""
+        """Return all ports of the cluster, in no particular order."""
         of_groups = [port for group in self.groups for port in msgspec.structs.astuple(group)]
         return (*of_groups, *self.rpc_nodes, *self.proxies, *self.ingresses, self.page, self.l1, self.batcher)
 
 
 def cluster_ports(*, groups: int, proxies: int, rpc_nodes: int, ingresses: int, offset: int = 0) -> ClusterPorts:
-    """The ports of a cluster of the given shape, all moved up by *offset*."""
+    """Return the ports of a single-machine cluster of the given size, each increased by *offset*."""
     return ClusterPorts(
         offset=offset,
         groups=tuple(_group_ports(offset + GROUP_STEP * index) for index in range(groups)),
@@ -84,7 +84,7 @@ def cluster_ports(*, groups: int, proxies: int, rpc_nodes: int, ingresses: int, 
 
 
 def placed_ports(placement: Placement, offset: int = 0) -> ClusterPorts:
-    """The ports on many hosts: the k-th group or instance on a host takes the k-th ports, so hosts look alike."""
+    """Return the ports of a multi-host cluster. The k-th group or instance on each host uses the k-th ports."""
     return ClusterPorts(
         offset=offset,
         groups=tuple(_group_ports(offset + GROUP_STEP * slot) for slot in port_slots(placement.groups)),
@@ -126,11 +126,15 @@ def choose_ports(
     reserved: Collection[int],
     is_free: Callable[[int], bool],
 ) -> ClusterPorts:
-    """The first block of ports that is free as a whole.
+    """Return the first block of ports that is entirely free.
 
-    *usual_first* tries the field's own ports (offset 0) before the others; a cluster with a name of its own leaves
-    them to the default one.  *taken* are ports promised to clusters that may still be binding them.
-    Raises `NoFreePorts`.
+    Args:
+        standard_first: Whether to try the standard ports (offset 0). Named clusters leave them to the default one.
+        reserved: Ports reserved by other clusters, which may not have bound them yet.
+        is_free: Returns whether a port can be bound.
+
+    Raises:
+        NoFreePorts: If no block is free.
     """
     for offset in range(0 if standard_first else OFFSET_STEP, OFFSET_MAX + 1, OFFSET_STEP):
         ports = cluster_ports(groups=groups, proxies=proxies, rpc_nodes=rpc_nodes, ingresses=ingresses, offset=offset)
@@ -140,7 +144,7 @@ def choose_ports(
 
 
 def can_listen(host: str, port: int) -> bool:
-    """Whether a server could bind *host*:*port* now, asked of the kernel."""
+    """Return whether a server could bind *host*:*port* now, by trying to bind it."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     with socket.socket(family, socket.SOCK_STREAM) as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

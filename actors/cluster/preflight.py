@@ -1,4 +1,4 @@
-"""What can be wrong with a start and is seen before it: a directory in use, no room on the disk, a missing program."""
+"""Checks that run before a cluster starts: data directory lock, disk space, binaries and host address."""
 
 from __future__ import annotations
 
@@ -13,18 +13,24 @@ from flashblocks.actors.cluster.run_directory import running_clusters
 from flashblocks.actors.external.programs import executable_in_spec
 
 FREE_BYTES_MIN = 500 * 1000 * 1000
-"""Five groups take half of it in their first minutes."""
+"""Minimum free disk space. Five groups use half of it in their first minutes."""
 
 
 class DirectoryInUse(Exception):
-    """Another cluster keeps its chain in the data directory."""
+    """Another running cluster has locked the data directory."""
 
 
 def lock_data_directory(data_dir: Path) -> int | None:
-    """A descriptor that makes the directory its holder's until it is closed; None where there is no directory yet.
+    """Lock *data_dir* for exclusive use by one cluster.
 
-    The lock is on the directory itself: no file is written, and no crash outlives it. Raises `DirectoryInUse`,
-    `OptionsError` for what is no directory of ours.
+    The lock (flock) is on the directory itself, so no file is written and a crash releases it.
+
+    Returns:
+        A descriptor that holds the lock until it is closed, or None if the directory does not exist yet.
+
+    Raises:
+        DirectoryInUse: If another cluster holds the lock.
+        OptionsError: If the path is not a writable directory.
     """
     try:
         descriptor = os.open(data_dir, os.O_RDONLY | os.O_DIRECTORY)
@@ -37,7 +43,7 @@ def lock_data_directory(data_dir: Path) -> int | None:
     except BlockingIOError:
         os.close(descriptor)
         raise DirectoryInUse(f"{data_dir} is in use by {_describe_lock_holder(data_dir)}") from None
-    except OSError:  # a file system without locks
+    except OSError:  # the file system does not support locks
         pass
     if not os.access(data_dir, os.W_OK | os.X_OK):
         os.close(descriptor)
@@ -54,7 +60,7 @@ def _describe_lock_holder(data_dir: Path) -> str:
 
 
 def check_disk_space(*directories: Path) -> None:
-    """Raise `OptionsError` where a disk that the cluster writes to is all but full."""
+    """Raise `OptionsError` if any of *directories* is on a disk with less than `FREE_BYTES_MIN` free."""
     for directory in directories:
         existing = next(path for path in (directory, *directory.absolute().parents) if path.exists())
         free = shutil.disk_usage(existing).free
@@ -64,7 +70,7 @@ def check_disk_space(*directories: Path) -> None:
 
 
 def check_external_binaries(options: ClusterOptions) -> None:
-    """Raise `OptionsError` for a program that is to sit here and is not there, or may not be run."""
+    """Raise `OptionsError` if an external binary named in *options* is missing or not executable."""
     for component, choices in options.seats.items():
         for program in map(executable_in_spec, choices):
             if program and shutil.which(program) is None:
@@ -72,6 +78,6 @@ def check_external_binaries(options: ClusterOptions) -> None:
 
 
 def check_host(host: str) -> None:
-    """Raise `OptionsError` for an address that this machine does not have."""
+    """Raise `OptionsError` if *host* is not an address of this machine."""
     if not can_listen(host, 0):
         raise OptionsError(f"--host {host}: this machine has no such address")

@@ -1,4 +1,4 @@
-"""The events of a start and of a life, written for whoever shows them."""
+"""The progress file: cluster lifecycle events, written by the supervisor and read by the CLI."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ READ_BYTES = 1 << 16
 
 
 class ProgressWriter:
-    """A file of one JSON object per line, seconds counted from the user's command."""
+    """Appends events to a JSON-lines file, timed in seconds since the user's command started."""
 
     def __init__(self, path: Path, command_at: float) -> None:
-        self._file: BinaryIO = open(path, "ab", buffering=0)  # noqa: SIM115 – open as long as the process
+        self._file: BinaryIO = open(path, "ab", buffering=0)  # noqa: SIM115 – stays open for the life of the process
         self._command_at = command_at
 
     def emit(self, event: str, **details: Any) -> None:
@@ -26,12 +26,12 @@ class ProgressWriter:
         self.forward({"event": event, "after_s": after_s, **details})
 
     def forward(self, event: Mapping[str, Any]) -> None:
-        """Append an event that somebody else told."""
+        """Append an event that another process emitted, unchanged."""
         self._file.write(orjson.dumps(event) + b"\n")
 
 
 class ProgressReader:
-    """The events in such a file, as they are written; those that are there can be read also once the file is gone."""
+    """Reads a progress file incrementally. Events remain readable after the file is removed."""
 
     def __init__(self, path: Path) -> None:
         path.touch()
@@ -42,7 +42,7 @@ class ProgressReader:
         os.close(self._file)
 
     def read_new(self) -> list[dict[str, Any]]:
-        """What was told since the last call."""
+        """Return the events written since the last call."""
         while part := os.read(self._file, READ_BYTES):
             self._buffer += part
         *lines, self._buffer = self._buffer.split(b"\n")

@@ -1,12 +1,12 @@
-"""The one Ray actor class: a worker process that hosts one component in a thread of its own.
+"""The Ray actor that hosts one component, on its own thread in a worker process.
 
-Ray starts, places and restarts it; the component's sockets, timers and tasks live on the thread's own event loop and
-never wait for Ray.  When the component fails, the process exits loudly and Ray starts it again.  A small file, the
-actor's note, tells the supervisor the pid and whether the component serves.
+Ray starts, places and restarts the actor. The component's sockets, timers and tasks run on the thread's own event loop
+and never wait for Ray. If the component fails, the process logs the error and exits, and Ray restarts it. The actor's
+pid file tells the supervisor its pid and whether the component is serving.
 
-While nothing occupies a worker's main thread, Ray wakes it 100 times a second: of all that a cluster at rest does, that
-was a sixth.  So on one machine the main thread waits in `stay`.  Ray can then call nothing else, and a pipe beside the
-notes tells the components when to end (`EndPipe`).
+Ray wakes an idle worker's main thread 100 times a second, which would be a sixth of an idle cluster's CPU time. On a
+single machine the main thread therefore waits in `block_until_stopped`. Ray cannot call any other method meanwhile, so
+a named pipe next to the pid files signals shutdown (`ShutdownPipe`).
 """
 
 from __future__ import annotations
@@ -24,18 +24,19 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-PROGRAM = "program"  # in the settings of a seat
+PROGRAM = "program"  # the settings key that marks an external binary
 STATUS_S_MAX = 1.0
 STOP_S_MAX = 5.0
 DELIVERY_POLL_S = 0.1
-SHUTDOWN_PIPE = "end"  # beside the notes
-RESTART_PAUSE_S = 1.0  # a component that cannot even start is not tried more often than this
+SHUTDOWN_PIPE = "end"  # file name, in the directory of the pid files
+RESTART_PAUSE_S = 1.0  # minimum interval between attempts to start a component that fails at startup
 
 
 class ComponentActor:
-    """Hosts one component; made a Ray actor by `flashblocks.actors.cluster.ray_cluster`.
+    """Hosts one component. `flashblocks.actors.cluster.ray_cluster` makes this class a Ray actor.
 
-    The constructor returns at once and never raises: Ray gives an actor whose constructor failed up for good.
+    The constructor returns immediately and never raises, because Ray does not restart an actor whose constructor
+    failed.
     """
 
     def __init__(
@@ -58,12 +59,12 @@ class ComponentActor:
         self._component: Any = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._stopping: asyncio.Event | None = None
-        if PROGRAM not in settings:  # a seat's process is its program's: it is noted when there is one
+        if PROGRAM not in settings:  # for an external binary, the pid file is written once its process exists
             self._write_pid_file()
         threading.Thread(target=self._run_thread, name=component, daemon=True).start()
 
     def info(self) -> dict[str, Any]:
-        """``{pid, serving, settings, status}``: settings as a digest, status None where there is none (yet)."""
+        """Return ``{pid, serving, settings, status}``. `settings` is a digest; `status` is None if unavailable."""
         return {
             "pid": os.getpid(),
             "serving": self._started.is_set(),
@@ -72,17 +73,17 @@ class ComponentActor:
         }
 
     def stop(self) -> bool:
-        """End the component cleanly; whether it ended in time."""
+        """Stop the component gracefully and return whether it stopped within `STOP_S_MAX`."""
         if self._loop is not None and self._stopping is not None:
             self._loop.call_soon_threadsafe(self._stopping.set)
         return self._stopped.wait(STOP_S_MAX)
 
     def block_until_stopped(self) -> None:
-        """Occupy the calling thread until the component has ended."""
+        """Block the calling thread until the component has stopped."""
         self._stopped.wait()
 
     def _write_pid_file(self) -> None:
-        """Tell the supervisor who we are; it learns it two seconds sooner than by a call after a restart."""
+        """Publish the pid and serving state. After a restart this is two seconds faster than a Ray call."""
         pid = getattr(self._component, "pid", None) or os.getpid()
         self._write_atomically(self._pid_file, format_pid_file(pid, self._started.is_set()))
 
@@ -92,7 +93,7 @@ class ComponentActor:
             temporary.write_text(text)
             os.replace(temporary, path)
         except OSError:
-            pass  # the run directory is being removed: so are we
+            pass  # the run directory is being removed, so the cluster is shutting down
 
     def _status(self) -> dict[str, Any] | None:
         if not self._started.is_set() or self._loop is None:
@@ -103,7 +104,7 @@ class ComponentActor:
             return None
 
     def _run_thread(self) -> None:
-        # On a host that is back its files may have to be delivered again, and Ray may be quicker.
+        # After a host reboots, Ray may restart the actor before the host's files have been delivered again.
         while self._wait_for and not os.path.exists(self._wait_for):
             time.sleep(DELIVERY_POLL_S)
         skip_unneeded_imports()
@@ -144,7 +145,7 @@ class ComponentActor:
         return self._component, self._stopping
 
     def _on_started(self, log: Any) -> None:
-        # What is alive now (modules, Ray) stays: without this every full collection would walk it again.
+        # Modules and Ray's objects live forever. Freezing them keeps every full collection from scanning them.
         gc.collect()
         gc.freeze()
         self._started.set()
@@ -152,7 +153,7 @@ class ComponentActor:
         log.info("serving", pid=os.getpid(), cpu_s=round(time.process_time(), 3))
 
 
-# Coroutines stand outside of the class: one method that is one, and Ray calls all of them on a loop of its own.
+# These coroutines are not methods: Ray would make a class with any coroutine method an asyncio actor.
 
 
 async def _host_component(
@@ -171,16 +172,17 @@ async def _status_of(component: Any) -> dict[str, Any]:
 
 
 class ShutdownPipe:
-    """Held open by the supervisor: when it closes it, every component that `told_of_the_end` watches ends cleanly."""
+    """A named pipe that the supervisor holds open. Closing it stops every component gracefully."""
 
     def __init__(self, pid_dir: Path) -> None:
         path = pid_dir / SHUTDOWN_PIPE
-        path.unlink(missing_ok=True)  # an earlier try's
+        path.unlink(missing_ok=True)  # left by an earlier attempt
         os.mkfifo(path, 0o600)
-        self._descriptor: int | None = os.open(path, os.O_RDWR)  # for writing only it would wait for a reader
+        # Opening write-only would block until there is a reader.
+        self._descriptor: int | None = os.open(path, os.O_RDWR)
 
     def close(self) -> None:
-        """Have the components end; idempotent."""
+        """Signal the components to stop. Idempotent."""
         if self._descriptor is not None:
             os.close(self._descriptor)
             self._descriptor = None
@@ -188,7 +190,7 @@ class ShutdownPipe:
 
 @contextlib.contextmanager
 def watch_shutdown_pipe(pipe: Path, on_shutdown: Callable[[], None]) -> Iterator[None]:
-    """Call *on_end*, on the running loop, when the other end of *pipe* is closed; without a pipe never."""
+    """Call *on_shutdown* on the running loop when the writer closes *pipe*; do nothing if it does not exist."""
     if not pipe.exists():
         yield
         return
@@ -208,22 +210,22 @@ def watch_shutdown_pipe(pipe: Path, on_shutdown: Callable[[], None]) -> Iterator
 
 
 def settings_digest(settings: dict[str, Any]) -> str:
-    """Tells whether a running actor has the settings it should have."""
+    """Return a hash of *settings*, used to detect actors that run with outdated settings."""
     return hashlib.sha256(json.dumps(settings, sort_keys=True, default=str).encode()).hexdigest()
 
 
 def format_pid_file(pid: int, serving: bool) -> str:
-    """What an actor notes about itself: its pid, and whether its component serves."""
+    """Return the content of an actor's pid file: the pid, and whether the component is serving."""
     return f"{pid} {'serving' if serving else 'starting'}"
 
 
 def start_error_path(pid_file: Path) -> Path:
-    """Where an actor says why its component cannot start."""
+    """Return the path of the file in which an actor records why its component failed to start."""
     return pid_file.with_name(f"{pid_file.name}.why")
 
 
 def read_pid_file(path: Path) -> tuple[int, bool] | None:
-    """The (pid, serving) an actor noted, None when there is no note yet."""
+    """Return (pid, serving) from an actor's pid file, or None if the file is missing or malformed."""
     try:
         pid, state = path.read_text().split()
     except (OSError, ValueError):
@@ -232,5 +234,5 @@ def read_pid_file(path: Path) -> tuple[int, bool] | None:
 
 
 def skip_unneeded_imports() -> None:
-    """Keep structlog from importing rich for coloured tracebacks nobody sees here: 0.1 s in each of 29 workers."""
+    """Stop structlog from importing rich for unused coloured tracebacks; saves 0.1 s in each of 29 workers."""
     sys.modules.setdefault("rich", None)  # type: ignore[arg-type]

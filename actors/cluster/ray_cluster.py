@@ -1,4 +1,4 @@
-"""Every call to Ray: start it on this machine, create the actors, end their components, end it."""
+"""All Ray calls of a single-machine cluster: start Ray, create the actors, stop them, shut Ray down."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ from flashblocks.actors.cluster.ray_environment import OBJECT_STORE_BYTES, disab
 NAMESPACE = "flashblocks"
 UNLIMITED = -1
 CREATE_CONCURRENCY = 8
-REGISTER_S_MAX = 30.0  # as long as Ray waits
+REGISTER_S_MAX = 30.0  # matches Ray's own timeout
 REGISTER_POLL_S = 0.01
 
 
 class LocalRayCluster:
-    """A Ray of our own on this machine, and the components that live in it."""
+    """A private Ray instance on this machine, and the component actors that run in it."""
 
     def __init__(self, temp_dir: Path, pid_dir: Path, data_dir: Path, log_level: str) -> None:
         self._temp_dir = temp_dir
@@ -33,16 +33,20 @@ class LocalRayCluster:
         self._log_level = log_level
         self._shutdown_pipe: ShutdownPipe | None = None
         self._actor_class: Any = ray.remote(ComponentActor)
-        self._actors: list[Any] = []  # Ray ends an actor that nobody refers to
+        self._actors: list[Any] = []  # Ray kills an actor once no handle refers to it
         self._blocking_calls: list[Any] = []
 
     def start(self, workers: int, *, full_ray: bool) -> None:
-        """Start Ray (blocking, 1–2 s); its processes share this process's fate.
+        """Start Ray (blocks for 1–2 s). Ray's processes exit when this process does.
 
-        May be tried again when it raised; what it had started by then is the caller's to end.
+        After a failure the call may be retried, but the caller must first kill the processes that it started.
+
+        Args:
+            workers: Number of worker processes to prestart.
+            full_ray: Whether to start unpatched Ray, with all of its auxiliary processes.
         """
         disable_serialization_addons()
-        ray.shutdown()  # what an earlier try left in this process
+        ray.shutdown()  # clear any state that an earlier attempt left in this process
         if full_ray:
             return self._init(workers)
         with _patch_ray_startup():
@@ -63,7 +67,7 @@ class LocalRayCluster:
         )
 
     def create_actors(self, plan: Sequence[ComponentPlan]) -> None:
-        """Ask for these actors at once; Ray restarts each of them for ever."""
+        """Create the actors of *plan* concurrently. Ray restarts each one without limit."""
         self._shutdown_pipe = self._shutdown_pipe or ShutdownPipe(self._pid_dir)
 
         def create_one(each: ComponentPlan) -> None:
@@ -71,7 +75,7 @@ class LocalRayCluster:
                 name=each.actor_name,
                 num_cpus=0,
                 max_restarts=UNLIMITED,
-                max_task_retries=UNLIMITED,  # so that `stay` occupies every successor as well
+                max_task_retries=UNLIMITED,  # so that `block_until_stopped` runs again after every restart
             ).remote(
                 each.component,
                 each.settings,
@@ -84,12 +88,12 @@ class LocalRayCluster:
 
         others = list(plan)
         if not self._actors:
-            create_one(others.pop(0))  # with it Ray exports the class
-        with ThreadPoolExecutor(CREATE_CONCURRENCY) as pool:  # a named actor takes two calls to Ray's GCS
+            create_one(others.pop(0))  # the first actor makes Ray export the class
+        with ThreadPoolExecutor(CREATE_CONCURRENCY) as pool:  # creating a named actor takes two calls to Ray's GCS
             list(pool.map(create_one, others))
 
     async def stop_components(self, timeout_s: float) -> int:
-        """Have every component end cleanly; how many did in time."""
+        """Stop all components gracefully and return how many stopped within *timeout_s*."""
         if self._shutdown_pipe is None:
             return 0
         self._shutdown_pipe.close()
@@ -99,25 +103,25 @@ class LocalRayCluster:
         return sum(1 for each in done if each.exception() is None)
 
     def stop_polling_gcs(self) -> None:
-        """Ray's GCS is dead: stop the thread that asks it for errors and never pauses (half a core and more)."""
+        """Stop Ray's error-polling thread, which busy-loops (half a core or more) once the GCS has died."""
         ray._private.worker.global_worker.threads_stopped.set()
 
     def shutdown(self) -> None:
-        """End Ray (blocking, about 1.5 s)."""
+        """Shut Ray down (blocks for about 1.5 s)."""
         ray.shutdown()
 
 
 @contextmanager
 def _patch_ray_startup() -> Iterator[None]:
-    """Ray's start without what nobody uses on one machine, and without its longest pause; it has no options for it.
+    """Patch Ray's startup to skip unused processes and its longest sleep. Ray has no options for this.
 
-    Its autoscaler, dashboard and log monitor take 2 s of processor time each.
+    The autoscaler, dashboard and log monitor each cost 2 s of CPU time.
     """
     node, services, state = ray._private.node.Node, ray._private.services, ray._private.state.GlobalState
     get_node = state.get_node
 
     def get_node_when_registered(self: Any, node_id: str) -> Any:
-        # Ray's own function asks once, and then again after a second.
+        # Ray's own function retries only after a full second.
         deadline = time.monotonic() + REGISTER_S_MAX
         while time.monotonic() < deadline and all(each["NodeID"] != node_id for each in self.node_table()):
             time.sleep(REGISTER_POLL_S)

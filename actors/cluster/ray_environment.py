@@ -1,4 +1,4 @@
-"""What we want of any Ray, without importing it: what it reads from the environment, its processes, its sizes."""
+"""Ray's environment variables, process names and sizes, usable without importing Ray."""
 
 from __future__ import annotations
 
@@ -8,58 +8,59 @@ from pathlib import Path
 from typing import Any
 
 HEAD_ABSENT_S_MAX = 7 * 24 * 3600
-OBJECT_STORE_BYTES = 80 * 1024 * 1024  # Ray's own minimum: no data of ours goes through it
-TOKEN_PATH_DEFAULT = "~/.ray/auth_token"  # Ray's own
+OBJECT_STORE_BYTES = 80 * 1024 * 1024  # Ray's minimum; no application data goes through the object store
+TOKEN_PATH_DEFAULT = "~/.ray/auth_token"  # Ray's default
 GCS = "gcs_server"
 RAY_PROCESSES = ("raylet", GCS)
-"""The programs without which Ray does not work."""
+"""The processes without which Ray does not work."""
 
 CLIENT_ENVIRONMENT = {"RAY_AUTH_MODE": "token", "RAY_USAGE_STATS_ENABLED": "0"}
-"""Only holders of the token may speak to Ray, and it tells nobody about us."""
+"""Require token authentication and disable Ray's usage reporting."""
 SERVER_ENVIRONMENT = {
     **CLIENT_ENVIRONMENT,
-    # For so long actors go on without Ray's head, which is not on the data path; Ray's own 60 s would end them all.
+    # Actors survive this long without the Ray head, which is not on the data path. Ray's default is only 60 s.
     "RAY_gcs_rpc_server_reconnect_timeout_s": str(HEAD_ABSENT_S_MAX),
-    # Ray runs workers at nice 15; a sequencer that yields to every other process misses its slots.
+    # Ray runs workers at nice 15 by default; a sequencer that yields to every other process misses its slots.
     "RAY_worker_niceness": "0",
     "RAY_DEDUP_LOGS": "0",
 }
 
-# Hosts and pods differ in the last number of their Python (3.11.2, 3.11.9); Ray would refuse them for that.
+# Hosts and pods may differ in their Python patch version (3.11.2, 3.11.9), which Ray rejects by default.
 PYTHON_MATCH_ENVIRONMENT = {"RAY_DEFAULT_PYTHON_VERSION_MATCH_LEVEL": "minor"}
 
 
 def driver_environment(environment: Mapping[str, str]) -> dict[str, str]:
-    """The environment of a program that joins a running Ray: what is set, and token authentication unless refused."""
+    """Return *environment* with the defaults for connecting to Ray, including token authentication."""
     return {**CLIENT_ENVIRONMENT, **PYTHON_MATCH_ENVIRONMENT, **environment}
 
 
 def local_ray_environment(workers: int, token_path: Path) -> dict[str, str]:
-    """The environment for a Ray on this machine alone, for the supervisor's process.
+    """Return the supervisor's environment variables for a single-machine Ray instance.
 
-    Workers are started as soon as they are asked for, all at once; the first ones before (`ray.init`).
+    They let Ray start all *workers* concurrently, and prestart the first ones during `ray.init`.
     """
     return {
         **SERVER_ENVIRONMENT,
         "RAY_AUTH_TOKEN_PATH": str(token_path),
         "RAY_worker_maximum_startup_concurrency": str(workers),
         "RAY_enable_worker_prestart": "1",
-        "RAY_gcs_server_port_wait_time_s": "90",  # a busy machine is no reason to give up
-        # Ray's raylet dials itself before it listens, and would then sleep for a second; ten seconds in all, as usual.
+        "RAY_gcs_server_port_wait_time_s": "90",  # tolerate a busy machine
+        # The raylet connects to itself before it listens, then sleeps for 1 s. Retry sooner, for the same 10 s total.
         "RAY_raylet_client_connect_timeout_milliseconds": "20",
         "RAY_raylet_client_num_connect_attempts": "500",
-        # Fewer threads in each worker; nobody asks Ray what its tasks do.
+        # Run fewer threads in each worker; task events are unused.
         "RAY_worker_num_grpc_internal_threads": "1",
         "RAY_task_events_report_interval_ms": "0",
-        # Behind `uv run` Ray would pack the current directory and start each worker by uv again.
+        # Under `uv run`, Ray would package the current directory and start each worker through uv.
         "RAY_ENABLE_UV_RUN_RUNTIME_ENV": "0",
     }
 
 
 def disable_serialization_addons() -> None:
-    """Where Ray is imported already: keep it from loading pydantic and arrow in every process.
+    """Stop Ray from loading pydantic and arrow in every process. Call this after importing Ray.
 
-    It would only be to send their objects, of which we have none: 0.15 s of processor time and 15 MB each.
+    Ray loads them only to serialize their objects, which are never sent here. They cost 0.15 s of CPU time and 15 MB
+    per process.
     """
     addons: Any = importlib.import_module("ray.util.serialization_addons")
     addons.apply = lambda context: None

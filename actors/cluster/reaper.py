@@ -1,9 +1,9 @@
-"""The last process of a cluster: it starts the supervisor, outlives it, and leaves nothing behind.
+"""The root process of a cluster: starts the supervisor and cleans up after it exits.
 
-The reaper is the parent of the supervisor and, by PR_SET_CHILD_SUBREAPER, adopts every process of the cluster whose
-own parent dies.  When the supervisor ends – cleanly, by SIGKILL, out of memory – it kills whatever is still below it
-and removes the cluster's temporary files.  It does nothing else, imports only the standard library, and is started by
-its file name without site-packages, so that it costs about ten megabytes and cannot be broken by what it watches.
+As a subreaper (PR_SET_CHILD_SUBREAPER), it adopts every orphaned process of the cluster. When the supervisor exits,
+whether cleanly, by SIGKILL or out of memory, the reaper kills all remaining descendants and removes the cluster's
+temporary files. It imports only the standard library and is started by file name without site-packages, so it uses
+about 10 MB and cannot be broken by the code that it supervises.
 
     python -I -S reaper.py --lock FD --alive FD --remove PATH … -- COMMAND …
 """
@@ -28,7 +28,7 @@ libc = ctypes.CDLL(None, use_errno=True)
 
 
 def main(arguments: list[str]) -> int:
-    """Run the supervisor's command, then clean up after it; returns the supervisor's exit status."""
+    """Run the supervisor's command, clean up after it, and return its exit status."""
     split = arguments.index("--")
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--lock", type=int, required=True, help="descriptor of the locked file")
@@ -41,7 +41,7 @@ def main(arguments: list[str]) -> int:
     supervisor = subprocess.Popen(
         arguments[split + 1 :],
         pass_fds=(options.lock, options.alive),
-        preexec_fn=_prepare_supervisor,  # noqa: PLW1509 – this process has one thread
+        preexec_fn=_prepare_supervisor,  # noqa: PLW1509 – this process is single-threaded
     )
     os.close(options.alive)
     status = _wait_for(supervisor.pid)
@@ -52,14 +52,14 @@ def main(arguments: list[str]) -> int:
 
 
 def _prepare_supervisor() -> None:
-    """In the supervisor, before its program starts: signals mean something again, and our death is a SIGTERM to it."""
+    """Before the supervisor's exec, restore default signal handling and request SIGTERM if the reaper dies."""
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.SIG_DFL)
     libc.prctl(PR_SET_PDEATHSIG, signal.SIGTERM, 0, 0, 0)
 
 
 def _wait_for(pid: int) -> int:
-    """Wait for *pid*, collecting adopted orphans meanwhile; returns its exit status (128 + signal if killed)."""
+    """Wait for *pid* while reaping adopted orphans. Return its exit status (128 + signal if killed)."""
     while True:
         ended, raw = os.waitpid(-1, 0)
         if ended == pid:
@@ -68,9 +68,9 @@ def _wait_for(pid: int) -> int:
 
 
 def kill_descendants() -> None:
-    """SIGKILL every process below this one until there is none.
+    """SIGKILL all descendants of this process, repeating until none is left.
 
-    A killed process hands its children to us (we are the subreaper), so the walk ends; it is bounded all the same.
+    The children of a killed process are reparented to this subreaper, so the loop terminates. It is bounded anyway.
     """
     for _ in range(KILL_ROUNDS_MAX):
         for pid in descendants(os.getpid()):
@@ -81,7 +81,7 @@ def kill_descendants() -> None:
 
 
 def _reap_children() -> bool:
-    """Reap the dead; whether any child is left."""
+    """Reap exited children and return whether any child remains."""
     while True:
         try:
             pid, _ = os.waitpid(-1, os.WNOHANG)
@@ -92,7 +92,7 @@ def _reap_children() -> bool:
 
 
 def descendants(root: int) -> list[int]:
-    """Every process below *root*, from /proc."""
+    """Return the pids of all descendants of *root*, read from /proc."""
     children: dict[int, list[int]] = {}
     for pid in _all_pids():
         try:
@@ -111,7 +111,7 @@ def descendants(root: int) -> list[int]:
 
 
 def find_descendants_by_name(root: int, names: tuple[str, ...]) -> dict[int, str]:
-    """The processes below *root* that run one of the programs *names*: which, by pid."""
+    """Return the descendants of *root* whose program name is in *names*, as pid → name."""
     found = {}
     for pid in descendants(root):
         try:
@@ -125,7 +125,7 @@ def find_descendants_by_name(root: int, names: tuple[str, ...]) -> dict[int, str
 
 
 def marked_processes(marker: str) -> list[int]:
-    """The processes of this user that were started with *marker* (``NAME=value``) in their environment."""
+    """Return this user's other processes that were started with *marker* (``NAME=value``) in their environment."""
     wanted = marker.encode()
     found = []
     for pid in _all_pids():
@@ -139,7 +139,7 @@ def marked_processes(marker: str) -> list[int]:
 
 
 def kill_marked_processes(marker: str) -> int:
-    """SIGKILL what still carries *marker*: for a cluster whose reaper died too.  Returns how many were ended."""
+    """SIGKILL all processes with *marker* and return their number. Used when a cluster's reaper has died."""
     ended: set[int] = set()
     for _ in range(KILL_ROUNDS_MAX):
         left = marked_processes(marker)
@@ -153,9 +153,9 @@ def kill_marked_processes(marker: str) -> int:
 
 
 def remove_path(path: str) -> None:
-    """Remove a file, or a directory tree together with its parent if that is empty then (the root of all runs).
+    """Remove a file, or a directory tree and then its parent (the run root) if that is empty.
 
-    A directory is renamed first: whoever creates it anew while we delete must not lose its fresh files to us.
+    A directory is renamed first, so that a process recreating it concurrently does not lose its new files.
     """
     if not os.path.isdir(path) or os.path.islink(path):
         try:

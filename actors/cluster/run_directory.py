@@ -1,8 +1,8 @@
-"""Where a running cluster keeps its temporary files, and who owns them.
+"""The run directory, which holds a running cluster's temporary files and its lock.
 
-``/tmp/flashblocks-<uid>/<name>/`` (mode 0700) exists while the cluster runs.  Its ``lock`` file is held (flock) by the
-supervisor and its reaper for as long as either lives, so the kernel itself says whether a cluster is alive: a
-directory whose lock is free is what a crash or a power loss left behind.
+``/tmp/flashblocks-<uid>/<name>/`` (mode 0700) exists while the cluster runs. The supervisor and its reaper hold an
+flock on its ``lock`` file as long as either is alive. A directory whose lock is free was left by a crash or a power
+loss.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ import msgspec
 from flashblocks.actors.cluster.reaper import kill_marked_processes, remove_path
 
 ROOT_VARIABLE = "FLASHBLOCKS_RUN_ROOT"  # for tests, and for machines without /tmp
-MARKER_VARIABLE = "FLASHBLOCKS_RUN"  # in the environment of every process of a cluster
+MARKER_VARIABLE = "FLASHBLOCKS_RUN"  # set in the environment of every process of a cluster
 STATE_FILE = "state.json"
 ENDPOINTS_FILE = "endpoints.json"
 PID_FILES_DIRECTORY = "notes"
@@ -32,21 +32,21 @@ CLAIM_PAUSE_S = 0.05
 
 
 class RunState(msgspec.Struct, frozen=True, kw_only=True):
-    """What a cluster's supervisor says about itself (``state.json``)."""
+    """Identity and process information of a running cluster (``state.json``)."""
 
     name: str
     marker: str
     supervisor_pid: int
-    started_at: float  # seconds since the epoch
+    started_at: float  # Unix time in seconds
     data_dir: str
     temporary_data: bool
     ports: tuple[int, ...]
-    ray_address: str = ""  # of the Ray cluster it lives in; empty: a Ray of its own on this machine
-    keeper_urls: tuple[str, ...] = ()  # on many hosts: where to ask for endpoints.json
+    ray_address: str = ""  # the Ray cluster that was joined; empty for a single-machine cluster
+    keeper_urls: tuple[str, ...] = ()  # multi-host only: controller URLs that may serve endpoints.json
 
 
 class AlreadyRunning(Exception):
-    """A cluster of this name is alive."""
+    """A cluster with this name is already running."""
 
     def __init__(self, name: str) -> None:
         super().__init__(f"a cluster named {name!r} is running; stop it with: flashblocks down --name {name}")
@@ -69,33 +69,33 @@ class RunDirectory:
         self.temporary_data = self.path / "data"
 
     def read_state(self) -> RunState | None:
-        """The supervisor's own words, or None when there are none (yet)."""
+        """Return the content of ``state.json``, or None if it is missing or incomplete."""
         try:
             return msgspec.json.decode(self.state.read_bytes(), type=RunState)
         except (OSError, msgspec.DecodeError):
             return None
 
     def is_multi_host(self) -> bool:
-        """Whether the cluster lives on many hosts, in a Ray that is not its own."""
+        """Return whether the cluster runs on the hosts of an existing Ray cluster."""
         state = self.read_state()
         return state is not None and bool(state.ray_address)
 
     def is_running(self) -> bool:
-        """Whether a supervisor or its reaper is alive, asked of the kernel.
+        """Return whether the cluster's supervisor or reaper is alive, according to the lock file.
 
-        A cluster on many hosts runs until it is ended by command: no process of this machine stands for it.
+        A multi-host cluster has no local process, so it counts as running until ``flashblocks down``.
         """
         if self.is_multi_host():
             return True
         return is_locked(self.lock)
 
     def remove(self) -> None:
-        """Remove the directory, and the root with it when this was the last cluster."""
+        """Remove the directory, and the run root too if this was the last cluster."""
         remove_path(str(self.path))
 
 
 def is_locked(path: Path) -> bool:
-    """Whether a living process holds this lock file: the kernel's word, which no crash outlives."""
+    """Return whether a live process holds the lock file. The kernel releases the lock after a crash."""
     try:
         descriptor = os.open(path, os.O_RDWR)
     except OSError:
@@ -110,7 +110,7 @@ def is_locked(path: Path) -> bool:
 
 
 class NameClaim:
-    """The right to run a cluster of one name: an open, locked file that is handed to the supervisor."""
+    """Exclusive use of a cluster name, held as a locked file descriptor that the supervisor inherits."""
 
     def __init__(self, directory: RunDirectory, descriptor: int) -> None:
         self.directory = directory
@@ -118,19 +118,21 @@ class NameClaim:
         self.marker = secrets.token_hex(8)
 
     def release(self) -> None:
-        """Give our copy of the lock up; the supervisor's keeps the claim."""
+        """Close this process's descriptor. The supervisor's copy keeps the lock."""
         os.close(self.descriptor)
 
 
 def run_root() -> Path:
-    """The directory of all run directories of this user."""
+    """Return the directory that contains all run directories of this user."""
     return Path(os.environ.get(ROOT_VARIABLE) or f"/tmp/flashblocks-{os.getuid()}")
 
 
 def claim_name(name: str) -> NameClaim:
-    """Take the name for a new cluster, cleaning up after one that crashed.
+    """Claim *name* for a new cluster, first cleaning up after a crashed cluster of that name.
 
-    Raises `AlreadyRunning`, and `PermissionError` when the root directory is somebody else's.
+    Raises:
+        AlreadyRunning: If a cluster with that name is running.
+        PermissionError: If the run root is not private to this user, or its path is too long for sockets.
     """
     directory = RunDirectory(name)
     _check_socket_paths(directory)
@@ -139,7 +141,7 @@ def claim_name(name: str) -> NameClaim:
             _make_private(directory.path.parent)
             _make_private(directory.path)
             descriptor = _try_lock(directory.lock)
-        except FileNotFoundError:  # the last cluster's reaper is removing the root just now
+        except FileNotFoundError:  # the last cluster's reaper is removing the root right now
             continue
         if descriptor is not None:
             if directory.is_multi_host():
@@ -148,19 +150,19 @@ def claim_name(name: str) -> NameClaim:
             _kill_processes(directory)
             _clear_directory(directory)
             return NameClaim(directory, descriptor)
-        time.sleep(CLAIM_PAUSE_S)  # it may only be ending, or somebody only asks whether it runs
+        time.sleep(CLAIM_PAUSE_S)  # the holder may be shutting down, or only probing the lock
     raise AlreadyRunning(name)
 
 
 def _try_lock(path: Path) -> int | None:
-    """An exclusively locked descriptor of *path*, or None when it is held or was just removed."""
+    """Return an exclusively locked descriptor of *path*, or None if it is locked or was just removed."""
     try:
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
     except FileNotFoundError:
         return None
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        # The reaper removes the file while holding it: a lock on a removed file protects nothing.
+        # The reaper removes the file while holding the lock, and a lock on a removed file protects nothing.
         if os.stat(path).st_ino == os.fstat(descriptor).st_ino:
             return descriptor
     except OSError:
@@ -170,9 +172,10 @@ def _try_lock(path: Path) -> int | None:
 
 
 def clean_after_crash(directory: RunDirectory) -> int:
-    """End the processes and remove the files a dead cluster left; does nothing to a living one.
+    """Kill the processes and remove the files of a crashed cluster. Do nothing if the cluster is running.
 
-    Returns how many processes were ended.
+    Returns:
+        The number of processes killed.
     """
     descriptor = _try_lock(directory.lock) if directory.path.is_dir() and not directory.is_multi_host() else None
     if descriptor is None:
@@ -202,7 +205,7 @@ def _clear_directory(directory: RunDirectory) -> None:
 
 
 def all_runs() -> Iterator[RunDirectory]:
-    """The run directories of this user, alive or not, by name."""
+    """Yield all run directories of this user, including those of crashed clusters, sorted by name."""
     try:
         names = sorted(entry.name for entry in run_root().iterdir() if entry.is_dir())
     except OSError:
@@ -212,12 +215,12 @@ def all_runs() -> Iterator[RunDirectory]:
 
 
 def running_clusters() -> dict[str, RunDirectory]:
-    """Those of them that are alive."""
+    """Return the run directories of this user's running clusters, by name."""
     return {run.name: run for run in all_runs() if run.is_running()}
 
 
 def ports_of_running_clusters() -> frozenset[int]:
-    """The ports promised to clusters that are alive, bound or not yet."""
+    """Return the ports reserved by running clusters, whether or not they are bound yet."""
     states = [run.read_state() for run in running_clusters().values()]
     return frozenset(port for state in states if state is not None for port in state.ports)
 

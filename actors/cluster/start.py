@@ -1,8 +1,8 @@
-"""Starts a cluster in the background: claims its name, chooses its ports, and launches reaper and supervisor.
+"""Starts a cluster in the background: claims its name, reserves ports, launches reaper and supervisor.
 
-The starter (the ``flashblocks`` command) stays light: it imports neither Ray nor the EVM.  What it decided is handed
-to the supervisor as files in the run directory.  The supervisor reads the starter's life from a pipe: end of file
-without the word ``detach`` means that the starter died, and ends the cluster.
+The starter (the ``flashblocks`` command) imports neither Ray nor the EVM. It passes its plan to the supervisor as files
+in the run directory. The supervisor monitors the starter through a liveness pipe: end of file without the message
+``detach`` means that the starter died, and stops the cluster.
 """
 
 from __future__ import annotations
@@ -52,17 +52,17 @@ RAY_TOKEN_FILE = "ray-token"
 
 
 class LaunchSpec(msgspec.Struct, frozen=True, kw_only=True):
-    """Everything the supervisor needs to know (``options.json``)."""
+    """The supervisor's input (``options.json``)."""
 
     options: ClusterOptions
     plan: list[ComponentPlan]
     data_dir: str
-    command_at: float  # when the user's command began, seconds since the epoch
+    command_at: float  # Unix time in seconds at which the user's command started
     prepare_chain: bool = True
 
 
 class LocalClusterHandle:
-    """A launched cluster, seen from its starter."""
+    """The starter's handle on a launched single-machine cluster."""
 
     def __init__(self, directory: RunDirectory, process: subprocess.Popen[bytes], alive: int) -> None:
         self.directory = directory
@@ -72,11 +72,11 @@ class LocalClusterHandle:
 
     @property
     def detached(self) -> bool:
-        """Whether the cluster was told to live on without us."""
+        """Whether `detach` has been called."""
         return self._liveness_pipe is None
 
     def detach(self) -> None:
-        """Let the cluster live on after us."""
+        """Let the cluster keep running after this process exits."""
         if self._liveness_pipe is not None:
             os.write(self._liveness_pipe, DETACH_MESSAGE)
             os.close(self._liveness_pipe)
@@ -84,20 +84,20 @@ class LocalClusterHandle:
 
     @property
     def pid(self) -> int:
-        """The reaper's process number."""
+        """The reaper's pid."""
         return self._process.pid
 
     def wait(self, timeout_s: float) -> int:
-        """Wait for the end; returns the supervisor's exit status."""
+        """Wait up to *timeout_s* for the cluster to exit and return the supervisor's exit status."""
         return self._process.wait(timeout_s)
 
     def has_exited(self) -> bool:
-        """Whether supervisor and reaper are gone and everything is cleaned up."""
+        """Return whether the supervisor and reaper have exited and cleanup is complete."""
         return self._process.poll() is not None
 
     def stop(self) -> None:
-        """End the cluster and wait until nothing of it is left."""
-        if self.has_exited():  # another cluster may have the name by now
+        """Stop the cluster and wait until its processes and temporary files are gone."""
+        if self.has_exited():  # another cluster may be using the name by now
             return
         stop(self.directory)
         self._process.wait(KILL_S_MAX)
@@ -110,11 +110,18 @@ def start(
     custom: CustomGenesis | None = None,
     install_chain: Callable[[Path], None] | None = None,
 ) -> LocalClusterHandle:
-    """Launch a cluster and return at once; its progress is in ``RunDirectory.progress``.
+    """Launch a cluster and return immediately. Progress events go to ``RunDirectory.progress``.
 
-    What can be wrong is looked for first: nothing is written to *data_dir* before. `bring` puts another kind of chain
-    into it. Raises `OptionsError`, `AlreadyRunning`, `DirectoryInUse`, `NoFreePorts`, `OSError`, and what
-    `data_directory.prepare` does.
+    All checks run before anything is written to *data_dir*.
+
+    Args:
+        data_dir: Persistent data directory, or None for a temporary one.
+        command_at: Unix time in seconds at which the user's command started.
+        custom: The operator's genesis and accounts.
+        install_chain: Called with the data directory to write a prebuilt chain, such as a fork, into it.
+
+    Raises:
+        OptionsError, AlreadyRunning, DirectoryInUse, NoFreePorts, ChainMismatch, OSError: If the cluster cannot start.
     """
     options.check()
     check_host(options.host)
@@ -148,7 +155,7 @@ def start(
 
 
 def _reserve_ports(claim: NameClaim, options: ClusterOptions, data_dir: Path, temporary: bool) -> ClusterPorts:
-    """Choose free ports and write them down before another starter can choose the same."""
+    """Choose free ports and record them in ``state.json`` before another starter can choose the same."""
     with _ports_lock():
         ports = choose_ports(
             groups=options.groups,
@@ -164,7 +171,7 @@ def _reserve_ports(claim: NameClaim, options: ClusterOptions, data_dir: Path, te
 
 
 def write_state(claim: NameClaim, data_dir: Path, temporary: bool, ports: Sequence[int]) -> None:
-    """Write the run's first ``state.json``; the supervisor adds its pid."""
+    """Write the initial ``state.json``. The supervisor adds its pid later."""
     state = RunState(
         name=claim.directory.name,
         marker=claim.marker,
@@ -180,9 +187,11 @@ def write_state(claim: NameClaim, data_dir: Path, temporary: bool, ports: Sequen
 def launch(
     claim: NameClaim, spec: LaunchSpec, remove_at_exit: Sequence[Path] = (), data_lock: int | None = None
 ) -> LocalClusterHandle:
-    """Start the reaper, which starts the supervisor, for a claimed name whose state is written.
+    """Start the reaper, which starts the supervisor. ``state.json`` must already be written.
 
-    The reaper keeps *held* open, the descriptor that makes the data directory the cluster's.
+    Args:
+        remove_at_exit: Paths that the reaper removes in addition to the run directory.
+        data_lock: Descriptor of the data directory's lock, which the reaper keeps open.
     """
     directory = claim.directory
     directory.options.write_bytes(msgspec.json.encode(spec))
@@ -216,9 +225,10 @@ def launch(
 
 
 def stop(directory: RunDirectory) -> bool:
-    """End the cluster of *directory* and wait until nothing of it is left; False when none was running.
+    """Stop the cluster of *directory* and wait until nothing is left. Return False if it was not running.
 
-    First asks (SIGTERM), then kills the supervisor, whose reaper ends the rest; what a dead reaper left is ended here.
+    The supervisor gets SIGTERM, then SIGKILL, and its reaper kills the rest. If the reaper is dead, this function
+    cleans up instead.
     """
     if not directory.is_running():
         clean_after_crash(directory)
@@ -234,16 +244,16 @@ def stop(directory: RunDirectory) -> bool:
     clean_after_crash(directory)
     deadline = time.monotonic() + KILL_S_MAX
     while marker and reaper.marked_processes(marker) and time.monotonic() < deadline:
-        time.sleep(STOP_POLL_S)  # the reaper is on its last lines
+        time.sleep(STOP_POLL_S)  # the reaper is about to exit
     return True
 
 
 def _signal_supervisor(directory: RunDirectory, number: signal.Signals) -> bool:
-    """Send *number* to the supervisor; False while its pid is not known yet."""
+    """Send signal *number* to the supervisor. Return False if its pid is not known yet."""
     state = directory.read_state()
     if state is None or state.supervisor_pid == 0:
         return False
-    # Never signal a stranger that was given the number since: the process must carry the run's marker.
+    # The pid may have been reused, so signal the process only if it has this run's marker.
     if state.supervisor_pid in reaper.marked_processes(f"{MARKER_VARIABLE}={state.marker}"):
         os.kill(state.supervisor_pid, number)
     return True
@@ -251,7 +261,7 @@ def _signal_supervisor(directory: RunDirectory, number: signal.Signals) -> bool:
 
 @contextmanager
 def _ports_lock() -> Iterator[None]:
-    """One starter at a time chooses ports; the lock is on the root directory itself, so no file is left."""
+    """Serialize port selection across starters. The lock is on the run root itself, so no file is left."""
     descriptor = os.open(run_root(), os.O_RDONLY | os.O_DIRECTORY)
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX)

@@ -1,10 +1,10 @@
-"""Holds Ray and the actors of one cluster: starts them, watches them, tells where they are, ends them.
+"""The supervisor process of a single-machine cluster: starts, monitors and stops Ray and the actors.
 
     python -m flashblocks.actors.cluster.supervisor NAME LOCK_FD ALIVE_FD
 
-Started by `start` through `reaper`.  It writes, in the run directory, ``progress.jsonl`` (one event
-per line, for whoever shows the start) and ``endpoints.json`` (the addresses and pids of everything, rewritten
-atomically whenever a pid changes).  It ends on SIGTERM, and when its starter dies without having detached.
+`start` launches it through `reaper`. In the run directory it writes ``progress.jsonl`` (one event per line, for the
+CLI) and ``endpoints.json`` (all addresses and pids, replaced atomically whenever a pid changes). It exits on SIGTERM,
+or when its starter dies without detaching.
 """
 
 from __future__ import annotations
@@ -42,14 +42,17 @@ START_S_MAX = 180.0
 PID_FILE_POLL_S = 0.05
 EXIT_POLL_S = 0.1
 FIRST_BATCH_S_MAX = 2.0
-"""So long the others wait for what the first block needs; a program that its operator starts may take for ever."""
+"""How long the remaining components wait for those that the first block needs.
+
+The wait is bounded because an external binary that the operator starts by hand may take indefinitely.
+"""
 START_TRIES_MAX = 3
 RAY_TRIES_MAX = 3
 NEED_GENESIS_HASH = ("conductor", "op-node")
 
 
 class Supervisor:
-    """One cluster's life, from the order to start it to its clean end."""
+    """Runs one single-machine cluster from launch to shutdown."""
 
     def __init__(self, directory: RunDirectory, spec: LaunchSpec, alive: int) -> None:
         self._directory = directory
@@ -60,7 +63,7 @@ class Supervisor:
         self._stopping = asyncio.Event()
         self._stop_reason = ""
         self._failed = False
-        # Ray's processes die with the thread that started them, so one thread does it and lives to the end.
+        # Ray's processes die with the thread that started them, so a single long-lived thread makes all Ray calls.
         self._ray_thread = ThreadPoolExecutor(1, thread_name_prefix="ray")
         self._cluster: Any = None
         self._forked: ForkedWorkers | None = None
@@ -72,7 +75,7 @@ class Supervisor:
         self._watchers: set[asyncio.Task[None]] = set()
 
     async def run(self) -> int:
-        """Run the cluster until it is told to stop; returns the exit status."""
+        """Run the cluster until it is stopped or fails, and return the exit status."""
         self._record_own_pid()
         self._install_stop_handlers()
         starting = asyncio.create_task(self._start())
@@ -90,7 +93,7 @@ class Supervisor:
         return 1 if self._failed else 0
 
     def _describe_failure(self, error: Exception) -> str:
-        """The reason of a failed start, for a person."""
+        """Return a human-readable reason for a failed start."""
         if not isinstance(error, TimeoutError):
             return str(error) or type(error).__name__
         silent = [each.actor_name for each in self._spec.plan if each.actor_name not in self._serving]
@@ -110,7 +113,7 @@ class Supervisor:
         loop.add_reader(self._liveness_pipe, self._on_liveness_pipe)
 
     def _on_liveness_pipe(self) -> None:
-        """The starter's pipe: it detaches, or it is dead."""
+        """Read the liveness pipe, and stop the cluster if the starter died without detaching."""
         message = os.read(self._liveness_pipe, len(DETACH_MESSAGE))
         asyncio.get_running_loop().remove_reader(self._liveness_pipe)
         if message != DETACH_MESSAGE:
@@ -121,12 +124,12 @@ class Supervisor:
         self._stopping.set()
 
     async def _start(self) -> None:
-        """Start Ray while the chain is prepared, then all actors at once; returns when every component serves."""
+        """Start Ray and prepare the chain concurrently, then create the actors and wait until all are serving."""
         self._progress.emit("starting", components=len(self._spec.plan))
         async with asyncio.timeout(START_S_MAX):
             _, plan = await asyncio.gather(self._start_ray(), self._prepare_chain())
             for pid, process in find_descendants_by_name(os.getpid(), RAY_PROCESSES).items():
-                if _is_alive(pid):  # an earlier try's are dead, and nobody has asked for their exit status
+                if _is_alive(pid):  # skip zombies of an earlier attempt
                     self._start_watcher(self._watch_ray(process, pid))
             first = count_needed_for_first_block(plan)
             first_batch = await self._create_actors(plan[:first])
@@ -138,7 +141,7 @@ class Supervisor:
         self._progress.emit("ready")
 
     async def _create_actors(self, plan: Sequence[ComponentPlan]) -> asyncio.Future[Any]:
-        """Have Ray start these components; the future is done when they serve."""
+        """Create the actors of *plan*. Return a future that completes when all of them are serving."""
         if plan:
             await self._in_ray_thread(lambda: self._cluster.create_actors(plan))
         serving = [asyncio.Event() for _ in plan]
@@ -147,9 +150,9 @@ class Supervisor:
         return asyncio.gather(*(event.wait() for event in serving))
 
     async def _start_ray(self) -> None:
-        """Start Ray; on a machine so busy that Ray gives itself up (30 s, fixed), try again.
+        """Start Ray, retrying because its fixed 30 s startup timeout can expire on a busy machine.
 
-        The last try is with all of Ray's helpers: a later Ray may not do without them.
+        The last attempt uses unpatched Ray, in case a newer version needs its auxiliary processes.
         """
         self._directory.pid_dir.mkdir()
         for tries_left in reversed(range(RAY_TRIES_MAX)):
@@ -181,7 +184,7 @@ class Supervisor:
             self._cluster.start(count_needed_for_first_block(self._spec.plan), full_ray=full_ray)
 
     async def _prepare_chain(self) -> list[ComponentPlan]:
-        """The plan with what is only known once the chain exists."""
+        """Prepare the data directory and return the plan with the genesis hash filled in."""
         if not self._spec.prepare_chain:
             return self._spec.plan
         now = int(time.time())
@@ -198,7 +201,7 @@ class Supervisor:
         await asyncio.get_running_loop().run_in_executor(self._ray_thread, call)
 
     async def _watch_actor(self, plan: ComponentPlan, serving: asyncio.Event) -> None:
-        """Keep the pid of one actor right: wait for its death on its pidfd, then for its successor's note."""
+        """Track one actor's pid across restarts: wait for the process to exit, then for a new pid file."""
         name, pid_file = plan.actor_name, self._directory.pid_dir / plan.pid_file_name
         while True:
             pid = await self._wait_for_new_pid(pid_file, self._pids.get(name))
@@ -216,7 +219,7 @@ class Supervisor:
                 raise RuntimeError(f"{name} cannot start: {reason}")
 
     async def _wait_for_new_pid(self, pid_file: Path, last: int | None) -> int:
-        """The pid of the actor's new process."""
+        """Wait until the pid file holds a pid other than *last*, and return it."""
         while (found := read_pid_file(pid_file)) is None or found[0] == last:
             if last is None and start_error_path(pid_file).exists():
                 raise RuntimeError(f"{pid_file.name}: {start_error_path(pid_file).read_text()}")
@@ -231,7 +234,11 @@ class Supervisor:
         self._progress.emit("component-up", component=name, pid=pid)
 
     async def _watch_ray(self, process: str, pid: int) -> None:
-        """Without its raylet no worker lives: end. Without its GCS what lives goes on; nothing is started again."""
+        """Handle the exit of an essential Ray process.
+
+        No worker survives the raylet, so its exit fails the cluster. Without the GCS, running actors continue but are
+        no longer restarted.
+        """
         await wait_for_exit(pid)
         if process != GCS or self._cluster is None:
             raise RuntimeError(f"Ray's {process} (pid {pid}) ended")
@@ -270,7 +277,7 @@ class Supervisor:
         data_directory.write_atomically(self._data_dir / OPERATOR_CONFIG_FILE, operator_config(found).encode())
 
     async def _shut_down(self) -> None:
-        """End components, then Ray; the reaper does the rest when we exit."""
+        """Stop the components, then Ray. The reaper cleans up the rest after this process exits."""
         self._progress.emit("stopping", reason=self._stop_reason)
         for task in list(self._watchers):
             task.cancel()
@@ -282,7 +289,7 @@ class Supervisor:
         self._progress.emit("ended")
 
     async def _run_shutdown_step(self, step: Awaitable[Any]) -> None:
-        """One step of the end: its failure must not keep the next from happening."""
+        """Run one shutdown step with a timeout, logging any failure so that the next step still runs."""
         try:
             async with asyncio.timeout(2 * STOP_COMPONENTS_S_MAX):
                 await step
@@ -304,12 +311,12 @@ def _read_or_empty(path: Path) -> str:
 
 
 async def wait_for_exit(pid: int) -> None:
-    """Wait until the process *pid* has ended: told by the kernel, or asked where Python or the kernel has no pidfd."""
+    """Wait until process *pid* has exited, using a pidfd if available and polling otherwise."""
     try:
         descriptor = os.pidfd_open(pid)
     except ProcessLookupError:
         return
-    except (AttributeError, OSError):  # a Python built for older kernels, as conda-forge's; a kernel before 5.3
+    except (AttributeError, OSError):  # Python built for older kernels (such as conda-forge's), or a kernel before 5.3
         while _is_alive(pid):  # noqa: ASYNC110
             await asyncio.sleep(EXIT_POLL_S)
         return
@@ -324,7 +331,7 @@ async def wait_for_exit(pid: int) -> None:
 
 
 def _is_alive(pid: int) -> bool:
-    """Whether the process is there, and not only its exit status."""
+    """Return whether the process exists and is not a zombie."""
     try:
         with open(f"/proc/{pid}/stat", "rb") as file:
             return file.read().rpartition(b")")[2].split()[0] not in (b"Z", b"X")
@@ -333,7 +340,7 @@ def _is_alive(pid: int) -> bool:
 
 
 def main(arguments: list[str]) -> int:
-    """Run the supervisor of the cluster NAME; see the module."""
+    """Run the supervisor. *arguments* are NAME, LOCK_FD and ALIVE_FD."""
     name, lock, alive = arguments[0], int(arguments[1]), int(arguments[2])
     for descriptor in (lock, alive):
         os.set_inheritable(descriptor, False)
@@ -342,10 +349,10 @@ def main(arguments: list[str]) -> int:
     reaper_pid = os.getppid()
     status = asyncio.run(Supervisor(directory, spec, alive).run())
     if os.getppid() != reaper_pid:
-        os.close(lock)  # our reaper died: clean up in its place
+        os.close(lock)  # the reaper died, so clean up here
         clean_after_crash(directory)
     sys.stdout.flush()
-    os._exit(status)  # not waiting for any thread of Ray
+    os._exit(status)  # do not wait for Ray's threads
 
 
 if __name__ == "__main__":

@@ -1,1 +1,1 @@
-"""A cluster on many hosts: joining them, keeping it as it was ordered, replacing one."""
+"""Multi-host clusters: deploying to an existing Ray cluster, reconciling it with its spec, replacing hosts."""

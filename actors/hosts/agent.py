@@ -1,8 +1,8 @@
-"""One host of a cluster on many hosts: its files, the notes of its actors, its processes.
+"""The per-host agent of a multi-host cluster, which manages the host's files and reports its processes.
 
-A Ray actor without a component, pinned to its host.  The keeper delivers through it what the host needs – genesis,
-secrets, the order – and learns from it what runs there.  The order lies beside the chain too, so a host that was booted
-has everything it needs without asking anybody.  It decides nothing.
+The agent is a Ray actor pinned to its host. The controller uses it to deliver the genesis, secrets and cluster spec,
+and to learn what runs there. The spec is also stored in the data directory, so a rebooted host can recover on its own.
+The agent makes no decisions.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ PRIVATE_DIRECTORY_MODE = 0o700
 
 
 class HostAgent:
-    """The agent of one host; made a Ray actor by `flashblocks.actors.hosts.ray_cluster`."""
+    """The agent of one host. `flashblocks.actors.hosts.ray_cluster` makes this class a Ray actor."""
 
     def __init__(self, run_dir: str, data_dir: str, marker: str) -> None:
         self._run_dir = Path(run_dir)
@@ -46,9 +46,9 @@ class HostAgent:
         self._restore()
 
     def prepare(self) -> str:
-        """Make room for this run of the cluster; returns why that cannot be, or nothing.
+        """Create the run and data directories. Return an error message, or "" on success.
 
-        What an earlier run of that name left is removed; the data of one with a data directory of its own stay.
+        The run directory of an earlier cluster with the same name is removed. Persistent data directories are kept.
         """
         try:
             state = self._read_state()
@@ -61,14 +61,15 @@ class HostAgent:
                 path.mkdir(parents=True, exist_ok=True)
                 if path.lstat().st_uid != os.getuid() or not stat.S_ISDIR(path.lstat().st_mode):
                     return f"{path} must be a directory of user {os.getuid()}"
-                path.chmod(PRIVATE_DIRECTORY_MODE)  # a log may have been here first, and have made it readable
+                # A logger may have created the directory first, with wider permissions.
+                path.chmod(PRIVATE_DIRECTORY_MODE)
             (self._data_dir / LOG_DIRECTORY).mkdir(exist_ok=True)
         except OSError as error:
             return str(error)
         return ""
 
     def fetch(self) -> dict[str, bytes]:
-        """What the host has of the files every host needs, by name."""
+        """Return the genesis, secrets, fork files and spec that this host has, by file name."""
         found = {}
         for name in (*DATA_FILES, *FORK_FILES):
             try:
@@ -80,9 +81,10 @@ class HostAgent:
         return found
 
     def deliver(self, files: Mapping[str, bytes]) -> None:
-        """Write the files, readable by their owner only, and say that they are there.
+        """Write *files* with owner-only permissions and mark the host as delivered.
 
-        Raises `RuntimeError` where that cannot be; a chain that lies here is never replaced by another one.
+        Raises:
+            RuntimeError: If the directories are unusable, or the host already stores a different chain.
         """
         reason = self.prepare() or self._chain_conflict(files)
         if reason:
@@ -90,21 +92,25 @@ class HostAgent:
         for name, content in files.items():
             write_private((self._run_dir if name in RUN_FILES else self._data_dir) / name, content)
         if SPEC_FILE in files:
-            # A boot empties /tmp: whoever has the chain shall know what to run, even when no other host comes back.
+            # A reboot clears /tmp. With this copy, the host can recover even if no other host comes back.
             write_private(self._data_dir / SPEC_FILE, files[SPEC_FILE])
             self._spec = self._read_spec()
         self._delivered_path.touch()
 
     def write_endpoints(self, content: bytes) -> None:
-        """The newest ``endpoints.json``, so that commands work on every host of the cluster."""
+        """Write the latest ``endpoints.json``, so that CLI commands work on every host of the cluster."""
         write_private(self._run_dir / ENDPOINTS_FILE, content)
 
     def busy_addresses(self, addresses: Sequence[tuple[str, int]]) -> list[str]:
-        """Those of *addresses* on which nobody can listen any more."""
+        """Return those of *addresses* that cannot be bound, as ``host:port``."""
         return [f"{host}:{port}" for host, port in addresses if not can_listen(host, port)]
 
     async def poll_report(self, known: str, timeout_s: float) -> tuple[str, bytes]:
-        """The digest and the `HostReport` (JSON) as soon as it differs from *known*; at the latest after a while."""
+        """Long-poll for the host's report: wait until its digest differs from *known*, or for *timeout_s*.
+
+        Returns:
+            The digest and the JSON-encoded `HostReport`.
+        """
         deadline = time.monotonic() + timeout_s
         while True:
             report = self._report()
@@ -114,14 +120,14 @@ class HostAgent:
             await asyncio.sleep(PID_FILES_POLL_S)
 
     def send_signal(self, pid: int, number: int) -> bool:
-        """Send a signal to the process of one of our actors; False when *pid* is none of them (any more)."""
+        """Send signal *number* to *pid*. Return False, sending nothing, if *pid* is not a live actor's process."""
         if pid not in {found for found, _ in self._report().actors.values()}:
             return False
         os.kill(pid, signal.Signals(number))
         return True
 
     def remove(self) -> None:
-        """Remove everything of this run; data in a directory of their own, and its logs, stay."""
+        """Remove this run's files. A persistent data directory and its logs are kept."""
         state = self._read_state()
         if state is not None and state.marker == self._marker:
             if not state.temporary_data:
@@ -156,18 +162,18 @@ class HostAgent:
         return ""
 
     def _restore(self) -> None:
-        """After a boot: the run directory again, out of what lies beside the chain; nothing where that is not whole.
+        """After a reboot, rebuild the run directory from the data directory, if that is complete.
 
-        So the groups of a host go on when its agent does, be the keeper's own host back or not.
+        This lets the host's groups resume with its agent, even while the controller's host is still down.
         """
         spec = self._spec
-        with contextlib.suppress(OSError, RuntimeError):  # then the keeper delivers, and says what is wrong
+        with contextlib.suppress(OSError, RuntimeError):  # the controller then delivers the files and reports any error
             is_complete = all((self._data_dir / name).exists() for name in (GENESIS_FILE, CHAIN_FILE, JWT_FILE))
             if spec is not None and is_complete and not self._delivered_path.exists():
                 self.deliver({SPEC_FILE: msgspec.json.encode(spec), STATE_FILE: msgspec.json.encode(spec.run_state())})
 
     def _read_spec(self) -> ClusterSpec | None:
-        """The newest version of the order of this run that this host holds."""
+        """Return the newest spec of this run that is stored on this host, if any."""
         found = []
         for directory in (self._run_dir, self._data_dir):
             try:
@@ -184,17 +190,17 @@ class HostAgent:
 
 
 def report_digest(report: HostReport) -> str:
-    """Changes with whatever is reported."""
+    """Return a hash that changes whenever the report does."""
     return hashlib.sha256(msgspec.json.encode(report, order="sorted")).hexdigest()
 
 
 def delivered_file_name(marker: str) -> str:
-    """The file in the run directory for which the actors of a host wait."""
+    """Return the name of the file that marks delivery as complete. A host's actors wait for it."""
     return DELIVERED_PREFIX + marker
 
 
 def is_alive(pid: int) -> bool:
-    """Whether *pid* is a process that has not ended; a zombie has."""
+    """Return whether process *pid* exists and is not a zombie."""
     try:
         with open(f"/proc/{pid}/stat", "rb") as file:
             return file.read().rpartition(b")")[2].split()[0] not in (b"Z", b"X")

@@ -1,8 +1,11 @@
-"""The supervisor of a cluster on many hosts: a component of its own, on an edge host, started again by Ray like others.
+"""The controller of a multi-host cluster, which reconciles the hosts with the cluster spec.
 
-It keeps the hosts as the order wants them: every host has an agent and its files, every component an actor with the
-settings of the newest order.  It tells where everything is (``endpoints.json``, over HTTP and as a file on every host).
-Ray starts actors again without it, and no flashblock waits for it: while it is away only the news are late.
+The controller runs on an edge host, and Ray restarts it like any component. It ensures that every host has an agent and
+its files, and that every component has an actor with the settings of the newest spec. It publishes ``endpoints.json``
+over HTTP and as a file on every host. It is not on the data path, and Ray restarts actors without it, so an outage only
+makes ``endpoints.json`` stale.
+
+Its Ray actor name, log file, progress events and JSON keys use the name "keeper".
 """
 
 from __future__ import annotations
@@ -39,23 +42,20 @@ from flashblocks.actors.links.jsonrpc.server import RpcServer
 ENDPOINTS_PATH = "/endpoints.json"
 START_S_MAX = 240.0
 REPORT_POLL_S = 2.0
-SILENT_S_MAX = 5.0  # a host that has not answered for this long is called dead
+SILENT_S_MAX = 5.0  # a host that does not respond for this long is considered down
 RETRY_S = 1.0
 FETCH_POLL_S = 1.0
 SEND_S_MAX = 2.0
 INFO_S_MAX = 10.0
 ROLLOUT_S_MAX = 120.0
-CATCH_UP_S = 5.0  # a group that serves again has caught up well within this
+CATCH_UP_S = 5.0  # a restarted group catches up well within this time
 FAILED_PAUSE_S = 60.0
 ERROR_LENGTH_MAX = 200
 EVENTS_MAX = 2_000
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Every option of a keeper; `order` is the first version, the hosts may hold a newer one.
-
-    `brought` are the files of a chain that was made for this cluster, by name: taken where no host holds a chain.
-    """
+    """The controller's settings, passed by `actors/hosts/join.py`."""
 
     name: str = "keeper"
     group: int = 0
@@ -66,22 +66,22 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
 
 
 class CannotStart(Exception):
-    """The cluster cannot be started as ordered; the text says why."""
+    """The cluster cannot start as specified. The message gives the reason."""
 
 
 class NewerSpecFound(Exception):
-    """A host holds a newer order than the one this keeper keeps; started again it takes that one."""
+    """A host has a newer spec than this controller. The controller crashes and adopts it after the restart."""
 
 
 def endpoints_server(
     host: str, port: int, handler: Callable[[web.Request], Awaitable[web.StreamResponse]], log: Any
 ) -> RpcServer:
-    """The keeper's port: nothing to call, and ``endpoints.json`` to read."""
+    """Create the controller's HTTP server, which serves ``endpoints.json`` and no RPC methods."""
     return RpcServer(host, port, {}, name="keeper", log=log, routes=[("GET", ENDPOINTS_PATH, handler)])
 
 
 class Controller:
-    """One keeper; see the module."""
+    """Deploys a multi-host cluster, monitors its hosts and rolls out new versions of its spec."""
 
     def __init__(self, settings: Settings, log: Any) -> None:
         from flashblocks.actors.hosts import ray_cluster
@@ -96,31 +96,31 @@ class Controller:
         self._server = endpoints_server(self._address, port, self._handle_endpoints, log)
         self._agents: dict[str, Any] = {}
         self._handles: dict[str, Any] = {}
-        self._files_by_host: dict[str, dict[str, bytes]] = {}  # what the hosts said they hold, by address
+        self._files_by_host: dict[str, dict[str, bytes]] = {}  # the files that each host reported, by address
         self._files: dict[str, bytes] = {}
         self._chain: dict[str, Any] = {}
         self._plan: list[ComponentPlan] = []
         self._registry = ProcessRegistry([])
         self._endpoints = b""
-        self._sent_endpoints: dict[str, bytes] = {}  # by host
+        self._sent_endpoints: dict[str, bytes] = {}  # by host address
         self._changed = asyncio.Event()
         self._is_ready = False
         self._rolled_out = False
 
     async def start(self) -> None:
-        """Serve; the cluster may not be there yet."""
+        """Start the HTTP server. The cluster may not be deployed yet."""
         await self._server.start()
 
     async def run(self) -> None:
-        """Start what is not there, then keep it."""
+        """Deploy whatever is missing, then monitor the hosts until cancelled."""
         try:
             async with asyncio.timeout(START_S_MAX):
                 await self._bootstrap()
         except (CannotStart, data_directory.ChainMismatch, TimeoutError) as error:
             text = str(error) or f"not all hosts answered within {START_S_MAX:.0f} s: {self._unresponsive_hosts()}"
             self._emit("failed", error=text)
-            await asyncio.sleep(FAILED_PAUSE_S)  # whoever asked for the cluster reads it and ends us
-            raise  # else Ray starts us again, and we try again
+            await asyncio.sleep(FAILED_PAUSE_S)  # give the CLI time to read the failure and tear the cluster down
+            raise  # otherwise Ray restarts the controller, which tries again
         async with asyncio.TaskGroup() as tasks:
             for address in self._agents:
                 tasks.create_task(self._watch_host(address))
@@ -129,11 +129,11 @@ class Controller:
                 tasks.create_task(self._roll_out())
 
     async def close(self) -> None:
-        """Let go of the port."""
+        """Close the HTTP server."""
         await self._server.close()
 
     def status(self) -> dict[str, Any]:
-        """The events so far, for whoever shows the start, and what is known now."""
+        """Return the controller's current state and recent progress events."""
         return {
             "component": "keeper",
             "pid": os.getpid(),
@@ -146,10 +146,10 @@ class Controller:
             "endpoints": self._endpoints.decode(),
         }
 
-    # Establishing
+    # Bootstrap
 
     async def _bootstrap(self) -> None:
-        """Agents, files, actors: whatever of these is missing."""
+        """Create any missing agents, files and component actors."""
         self._agents = await asyncio.to_thread(self._ensure_agents, self._spec)
         files_by_host = await self._fetch_host_files()
         spec = newest_spec_on_hosts(files_by_host, self._spec.marker)
@@ -178,10 +178,10 @@ class Controller:
         return {address: cluster.ensure_agent(address) for address in spec.placement.hosts()}
 
     async def _fetch_host_files(self) -> dict[str, dict[str, bytes]]:
-        """What the hosts hold, by address.
+        """Fetch the files stored on each host, by address.
 
-        All of them must answer before secrets are made.  Where those that answered hold enough, the others may be dead:
-        `patience_s`.
+        All hosts must respond before new secrets are generated. If the responses so far contain enough, the remaining
+        hosts are skipped after `host_wait_timeout_s`.
         """
         files_by_host = self._files_by_host
         started_at = time.monotonic()
@@ -190,7 +190,8 @@ class Controller:
             while address not in files_by_host:
                 try:
                     files_by_host[address] = await _await_result(self._agents[address].fetch.remote())
-                except Exception as error:  # it died while it was asked, say; a host left out here might hold secrets
+                # retry, for example if the agent died: a skipped host might have the secrets
+                except Exception as error:
                     self._log.warning("a host did not say what it holds", host=address, error=repr(error))
                     await asyncio.sleep(RETRY_S)
             self._emit("host-up", address=address)
@@ -209,7 +210,7 @@ class Controller:
         return files_by_host
 
     async def _check_hosts(self, answered: Collection[str]) -> None:
-        """Before the first start: can the hosts that answered be used, are their ports free?"""
+        """Before the first start, raise `CannotStart` if a host has unusable directories or busy ports."""
         wanted: dict[str, list[tuple[str, int]]] = {address: [] for address in answered}
         for each in self._spec.plan():
             if each.host in wanted:
@@ -227,17 +228,17 @@ class Controller:
             raise CannotStart("; ".join(problems) + " (other ports: --port-offset)")
 
     async def _deliver(self, address: str) -> None:
-        """Give a host everything it needs; the Raft password only where Raft runs."""
+        """Send a host its files. Only hosts that run Raft get the Raft password."""
         files = dict(self._files) if address in self._spec.placement.groups else _without_password(self._files)
         files[SPEC_FILE] = msgspec.json.encode(self._spec)
         files[STATE_FILE] = msgspec.json.encode(self._spec.run_state())
         await _await_result(self._agents[address].deliver.remote(files))
         self._emit("delivered", address=address)
 
-    # Keeping
+    # Monitoring
 
     async def _watch_host(self, address: str) -> None:
-        """Follow one host for ever: what runs there, whether it has its files, whether it answers at all."""
+        """Monitor one host until cancelled: track its processes and reachability, and redeliver missing files."""
         agent, known = self._agents[address], ""
         pending: asyncio.Future[Any] | None = None
         while True:
@@ -245,7 +246,7 @@ class Controller:
             await asyncio.wait({pending}, timeout=SILENT_S_MAX)
             try:
                 if not pending.done():
-                    raise TimeoutError("silent")  # the call stays: a host that is back answers it
+                    raise TimeoutError("silent")  # keep the call pending: the host responds to it when it is back
                 answered, pending = pending, None
                 known, content = answered.result()
                 report = msgspec.json.decode(content, type=HostReport)
@@ -278,13 +279,13 @@ class Controller:
             self._emit(each.event, **each.details)
         self._changed.set()
 
-    # A host was replaced
+    # Rollout after a host replacement
 
     async def _roll_out(self) -> None:
-        """Give every actor the settings of the newest order, one host after another, and let go of the old host.
+        """Apply the newest spec's settings one host at a time, then retire the replaced host.
 
-        While one group is renewed the others go on, so the majority stays – as long as the hosts that are away are
-        no more than one; a host that is away is renewed when it is back.
+        The other groups keep running while one restarts, so quorum holds if at most one host is down. A host that is
+        down is updated when it returns.
         """
         waiting = list(self._agents)
         while waiting:
@@ -311,13 +312,13 @@ class Controller:
         self._handles |= await asyncio.to_thread(cluster.recreate, stale)
         self._registry.mark_restarting(stale)
         async with asyncio.timeout(ROLLOUT_S_MAX):
-            await asyncio.sleep(CATCH_UP_S)  # a report may be older than the renewal
-            while not all(each.actor_name in self._registry.serving for each in components):  # noqa: ASYNC110 – hosts report it
+            await asyncio.sleep(CATCH_UP_S)  # a report may predate the restart
+            while not all(each.actor_name in self._registry.serving for each in components):  # noqa: ASYNC110 – updated by host reports
                 await asyncio.sleep(CATCH_UP_S)
         self._emit("renewed", host=address)
 
     async def _running_settings_digest(self, each: ComponentPlan) -> str:
-        """The digest of the settings an actor runs with; empty when it does not run."""
+        """Return the digest of the settings that an actor runs with, or "" if it does not respond."""
         try:
             call = self._handles[each.actor_name].info.remote()
             found = await asyncio.wait_for(asyncio.wrap_future(call.future()), INFO_S_MAX)
@@ -326,7 +327,7 @@ class Controller:
             return ""
 
     async def _publish_endpoints(self) -> None:
-        """Write ``endpoints.json`` anew after every change."""
+        """Rebuild and distribute ``endpoints.json`` after every change."""
         while True:
             await self._changed.wait()
             self._changed.clear()
@@ -342,13 +343,13 @@ class Controller:
             )
             self._endpoints = orjson.dumps(found, option=orjson.OPT_INDENT_2)
             sending = (self._send_endpoints(address) for address in list(self._registry.reachable))
-            await asyncio.gather(*sending, return_exceptions=True)  # to a host that is silent now it is sent later
+            await asyncio.gather(*sending, return_exceptions=True)  # a host that fails now gets the file later
             if not self._is_ready and self._registry.all_serving:
                 self._is_ready = True
                 self._emit("ready")
 
     async def _send_endpoints(self, address: str) -> None:
-        """Have a host write what it does not have yet; after a restart of its agent, everything."""
+        """Send ``endpoints.json`` to a host, unless it has the current content. An outage forces a resend."""
         content = self._endpoints
         if content and self._sent_endpoints.get(address) != content:
             sent = self._agents[address].write_endpoints.remote(content)
@@ -371,7 +372,7 @@ class Controller:
 
 
 async def _await_result(reference: Any) -> Any:
-    """The result of a call to an agent, in bounded time once its actor runs."""
+    """Await the result of a Ray call to an agent, for at most `START_S_MAX`."""
     return await asyncio.wait_for(asyncio.wrap_future(reference.future()), START_S_MAX)
 
 
@@ -382,9 +383,13 @@ def _without_password(files: Mapping[str, bytes]) -> dict[str, bytes]:
 def complete_files(
     files_by_host: list[Mapping[str, bytes]], spec: ClusterSpec
 ) -> tuple[dict[str, bytes], dict[str, Any]]:
-    """Genesis and secrets: those the hosts hold, made new where none holds them; and the chain they are for.
+    """Merge the hosts' genesis and secret files, generating any that no host has.
 
-    Raises `flashblocks.actors.cluster.data_directory.ChainMismatch` when two hosts hold different ones.
+    Returns:
+        The files by name, and the content of ``chain.json``.
+
+    Raises:
+        ChainMismatch: If two hosts have different versions of a file.
     """
     with tempfile.TemporaryDirectory(prefix="flashblocks-") as name:
         directory = Path(name)

@@ -1,4 +1,4 @@
-"""Asks the keeper of a cluster on many hosts where everything is."""
+"""HTTP client that fetches ``endpoints.json`` from the controller of a multi-host cluster."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ HTTP_OK = 200
 
 
 async def fetch_first(urls: Sequence[str], timeout_s: float) -> bytes | None:
-    """The content of the first of *urls* that answers, all asked at once; None when none does in time."""
+    """Request all *urls* concurrently and return the first successful body, or None if all fail or time out."""
     requests = [asyncio.create_task(_fetch(url, timeout_s)) for url in urls]
     try:
         for each in asyncio.as_completed(requests):

@@ -1,4 +1,4 @@
-"""What of a cluster on many hosts listens where, and what for: ``endpoints.json`` and the firewall's table."""
+"""Builds ``endpoints.json`` for a multi-host cluster, including the list of ports to open in a firewall."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from flashblocks.actors.cluster.plan import ComponentPlan
 from flashblocks.actors.cluster.ports import CONTROLLER_PORT
 from flashblocks.actors.hosts.spec import CONTROLLER_NAME, ClusterSpec
 
-# Who needs which server of which component; a server that stands here and not on loopback must be let through.
+# The clients of each (component, server). A firewall must allow these servers unless they are on loopback.
 CLIENTS_BY_SERVER: Mapping[tuple[str, str], str] = {
     ("conductor", "raft"): "the other conductors (encrypted and authenticated with the Raft password)",
     ("conductor", "rpc"): "the other conductors, operators",
@@ -31,7 +31,7 @@ CLIENTS_BY_SERVER: Mapping[tuple[str, str], str] = {
 
 
 class Listener(msgspec.Struct, frozen=True, kw_only=True, order=True):
-    """One socket that hosts other than its own can reach."""
+    """A listening socket that other hosts can reach."""
 
     address: str
     port: int
@@ -41,18 +41,18 @@ class Listener(msgspec.Struct, frozen=True, kw_only=True, order=True):
 
 
 def parse_host_port(url: str) -> tuple[str, int]:
-    """The (host, port) of ``http://host:port/path`` or ``host:port``."""
+    """Return (host, port) from ``http://host:port/path`` or ``host:port``."""
     host, _, port = url.rpartition("//")[2].partition("/")[0].rpartition(":")
     return host, int(port)
 
 
 def listen_addresses(each: ComponentPlan) -> list[tuple[str, int]]:
-    """Everything a component listens on, loopback too."""
+    """Return every (host, port) on which a component listens, including loopback."""
     return sorted({parse_host_port(url) for url in each.addresses.values()})
 
 
 def exposed_listeners(spec: ClusterSpec, plan: Sequence[ComponentPlan]) -> list[Listener]:
-    """Everything that listens beyond loopback, by host and port; each socket once."""
+    """Return each socket that listens on a non-loopback address, sorted by host and port."""
     found: dict[tuple[str, int], Listener] = {}
     for each in plan:
         for server, url in each.addresses.items():
@@ -79,7 +79,7 @@ def describe_hosts(
     chain: Mapping[str, Any],
     alive: Collection[str],
 ) -> dict[str, Any]:
-    """``endpoints.json`` of a cluster on many hosts: pids are each host's own, 0 where a host does not answer."""
+    """Return ``endpoints.json`` for a multi-host cluster. Pids are host-local, and 0 on unreachable hosts."""
     placement = spec.placement
     found = describe_endpoints(
         spec.options, plan, pids=pids, restarts=restarts, data_dir=Path(spec.data_dir), chain=chain

@@ -1,9 +1,9 @@
-"""Starts a cluster on many hosts: joins a running Ray, lays the cluster out, hands the order to a keeper, and leaves.
+"""Deploys a multi-host cluster: connects to Ray, places the components, starts the controller, and exits.
 
     python -m flashblocks.actors.hosts.join NAME
 
-Started by `actors/hosts/start.py`.  It writes the events of the start to ``progress.jsonl`` in the run directory, and
-at its end ``endpoints.json`` and ``state.json``; then nothing of the cluster runs here because of us.
+`actors/hosts/start.py` runs this program. It writes progress events to ``progress.jsonl`` in the run directory, along
+with ``state.json`` and finally ``endpoints.json``. It leaves no process running on the local machine.
 """
 
 from __future__ import annotations
@@ -35,11 +35,11 @@ SECRET_S_MAX = 10.0
 
 
 class AlreadyDeployed(Exception):
-    """Ray already holds actors of a cluster of that name."""
+    """Ray already has actors of a cluster with this name."""
 
 
 def wait_for_hosts(request: JoinRequest, progress: ProgressWriter) -> list[Host]:
-    """The hosts there are – once none is missing any more, or patience has ended."""
+    """Wait until Ray has all required hosts or `request.wait_s` has passed, and return its hosts."""
     deadline = time.monotonic() + request.wait_s
     reported = ""
     while True:
@@ -54,7 +54,7 @@ def wait_for_hosts(request: JoinRequest, progress: ProgressWriter) -> list[Host]
 
 
 def build_spec(request: JoinRequest, directory: RunDirectory, hosts: Sequence[Host]) -> ClusterSpec:
-    """The order that carries out *request* on *hosts*; raises `PlacementError`."""
+    """Build the cluster spec for *request* on *hosts*. Raise `PlacementError` if they cannot run it."""
     options = request.options
     placement = place_components(
         hosts,
@@ -78,7 +78,7 @@ def build_spec(request: JoinRequest, directory: RunDirectory, hosts: Sequence[Ho
 
 
 def join(request: JoinRequest, directory: RunDirectory, progress: ProgressWriter) -> bool:
-    """Do it; whether the whole cluster serves."""
+    """Deploy the cluster and return whether all components are serving."""
     if ray_cluster.named_actors(request.options.name):
         raise AlreadyDeployed(
             f"this Ray cluster holds actors of a cluster named {request.options.name!r} already; "
@@ -101,7 +101,7 @@ def join(request: JoinRequest, directory: RunDirectory, progress: ProgressWriter
 
 
 def fetch_jwt_secret(spec: ClusterSpec, directory: RunDirectory) -> None:
-    """Keep the JWT secret beside endpoints.json: commands that change something show it to other hosts."""
+    """Copy the JWT secret from a host into the run directory, where admin commands look for it."""
     cluster = ray_cluster.ClusterActors(spec)
     agents = {address: cluster.ensure_agent(address) for address in spec.placement.hosts()}
     files_by_host = ray_cluster.call_all(agents, "fetch", timeout_s=SECRET_S_MAX)
@@ -113,7 +113,11 @@ def fetch_jwt_secret(spec: ClusterSpec, directory: RunDirectory) -> None:
 def forward_controller_events(
     controller: Any, spec: ClusterSpec, directory: RunDirectory, progress: ProgressWriter
 ) -> bool:
-    """Pass the keeper's events on until it is ready, or has failed; raises TimeoutError when it says nothing."""
+    """Copy the controller's events to *progress* until startup finishes, and return whether it succeeded.
+
+    Raises:
+        TimeoutError: If the controller does not respond for `CONTROLLER_SILENT_S_MAX`.
+    """
     for status, events in ray_cluster.poll_controller(controller, spec.version, CONTROLLER_SILENT_S_MAX):
         for event in events:
             if event["event"] == "ready":
@@ -126,7 +130,7 @@ def forward_controller_events(
 
 
 def main(arguments: list[str]) -> int:
-    """Join for the cluster NAME; see the module."""
+    """Deploy the cluster named by the first argument and return the exit status."""
     directory = RunDirectory(arguments[0])
     request = msgspec.json.decode((directory.path / REQUEST_FILE).read_bytes(), type=JoinRequest)
     progress = ProgressWriter(directory.progress, request.command_at)

@@ -1,8 +1,8 @@
-"""Every call to Ray for a cluster on many hosts: join it, place and create detached actors, end them, leave.
+"""All Ray calls of a multi-host cluster: connect, create and place detached actors, call and kill them.
 
-Actors are detached, so they outlive whoever created them, and pinned to their hosts by the resource ``node:ADDRESS``
-that Ray gives every node: a host that comes back gets its actors back, another host never gets them.  The members of
-a group share a placement group (STRICT_PACK).
+Actors are detached, so they outlive their creator. Each is pinned to its host by the resource ``node:ADDRESS`` that Ray
+gives every node: a host that returns gets its actors back, and they never move to another host. The members of a group
+share a placement group (STRICT_PACK).
 """
 
 from __future__ import annotations
@@ -26,8 +26,8 @@ from flashblocks.actors.cluster.run_directory import PID_FILES_DIRECTORY
 from flashblocks.actors.hosts.agent import HostAgent, delivered_file_name
 from flashblocks.actors.hosts.spec import CONTROLLER_NAME, ClusterSpec, namespace_of
 
-PIN_AMOUNT = 0.001  # of a resource: enough to be bound to it, so little that it never runs out
-ACTOR_CONCURRENCY = 2  # per component: `info` is answered while `stop` waits
+PIN_AMOUNT = 0.001  # resource amount that pins an actor to a node, small enough never to run out
+ACTOR_CONCURRENCY = 2  # lets an actor respond to `info` while `stop` is waiting
 AGENT_PREFIX = "host/"
 CONTROLLER_COMPONENT = "flashblocks.actors.hosts.controller:Controller"
 STATUS_POLL_S = 0.2
@@ -40,9 +40,9 @@ OTLP_VARIABLE = "OTEL_EXPORTER_OTLP_ENDPOINT"
 
 @contextlib.contextmanager
 def connect(address: str, name: str) -> Iterator[None]:
-    """In the Ray cluster at *address* as a driver in the namespace of the cluster *name* (blocking, 1–5 s).
+    """Connect to the Ray cluster at *address* as a driver in the namespace of cluster *name* (blocks 1–5 s).
 
-    Detached actors stay when it is left.
+    Detached actors keep running after the context exits.
     """
     try:
         ray.init(address=address, namespace=namespace_of(name), configure_logging=False, log_to_driver=False)
@@ -52,39 +52,39 @@ def connect(address: str, name: str) -> Iterator[None]:
 
 
 def nodes() -> list[dict[str, Any]]:
-    """Every node Ray knows, dead ones too."""
+    """Return all nodes that Ray knows, including dead ones."""
     found: list[dict[str, Any]] = ray.nodes()
     return found
 
 
 def own_address() -> str:
-    """The address of the node this process runs on."""
+    """Return the address of the Ray node on which this process runs."""
     address: str = ray.util.get_node_ip_address()
     return address
 
 
 def gcs_address() -> str:
-    """``host:port`` of the head, for those who join later."""
+    """Return ``host:port`` of the Ray head, for drivers that connect later."""
     address: str = ray.get_runtime_context().gcs_address
     return address
 
 
 class ClusterActors:
-    """The actors of one order."""
+    """Creates or looks up the detached Ray actors of one cluster spec."""
 
     def __init__(self, spec: ClusterSpec) -> None:
         self._spec = spec
         self._run_dir = Path(spec.run_dir)
 
     def ensure_controller(self, settings: dict[str, Any]) -> Any:
-        """The keeper's actor, on any host of its kind."""
+        """Return the controller actor, creating it on any host of the right role if needed."""
         kind = {self._spec.placement.keeper_kind: PIN_AMOUNT}
         return self._ensure_component_actor(
             CONTROLLER_NAME, CONTROLLER_COMPONENT, settings, CONTROLLER_NAME, wait_for="", resources=kind
         )
 
     def ensure_agent(self, address: str) -> Any:
-        """The agent of the host *address*."""
+        """Return the agent actor of the host *address*, creating it if needed."""
         spec = self._spec
         return (
             ray.remote(HostAgent)
@@ -101,7 +101,7 @@ class ClusterActors:
         )
 
     def ensure_components(self, plan: Sequence[ComponentPlan]) -> dict[str, Any]:
-        """The actors of *plan* by name, creating what is not there; returns before they run."""
+        """Return the actors of *plan* by name, creating missing ones. Does not wait for them to start."""
         groups = {
             each.instance: self._ensure_placement_group(each) for each in plan if each.component in GROUP_COMPONENTS
         }
@@ -122,7 +122,7 @@ class ClusterActors:
         return handles
 
     def recreate(self, stale: Sequence[ComponentPlan]) -> dict[str, Any]:
-        """End the actors of *stale* and create them anew, with their settings and where they belong now."""
+        """Kill the actors of *stale* and recreate them with their current settings and hosts."""
         for each in stale:
             try:
                 kill_actor(ray.get_actor(each.actor_name, namespace=self._spec.namespace))
@@ -180,14 +180,14 @@ def _pinned_to(address: str) -> dict[str, float]:
 
 
 def wait_until_gone(name: str, wanted: Collection[str]) -> None:
-    """Wait, in bounded time, until Ray knows none of the actors *wanted* any more."""
+    """Wait up to `GONE_S_MAX` until none of the actors named in *wanted* exists."""
     deadline = time.monotonic() + GONE_S_MAX
     while time.monotonic() < deadline and set(wanted) & named_actors(name).keys():
         time.sleep(GONE_POLL_S)
 
 
 def retire_removed_hosts(spec: ClusterSpec) -> None:
-    """Let go of the hosts that the order does not name any more: their agents and placement groups."""
+    """Remove the agents and placement groups of hosts that are no longer in the spec."""
     placed = spec.placement.groups
     remove_placement_groups(spec.options.name, [f"sequencer-{index}@{address}" for index, address in enumerate(placed)])
     _, agents, _ = actors_by_role(spec.options.name)
@@ -197,20 +197,20 @@ def retire_removed_hosts(spec: ClusterSpec) -> None:
 
 
 def named_actors(name: str) -> dict[str, Any]:
-    """The handles of all actors of the cluster *name*, by actor name."""
+    """Return the handles of all actors of the cluster *name*, by actor name."""
     namespace = namespace_of(name)
     found = {}
     for each in list_named_actors(all_namespaces=True):
         if each["namespace"] == namespace:
             try:
                 found[each["name"]] = ray.get_actor(each["name"], namespace=namespace)
-            except ValueError:  # it was ended meanwhile
+            except ValueError:  # the actor was killed meanwhile
                 continue
     return found
 
 
 def actors_by_role(name: str) -> tuple[Any, dict[str, Any], dict[str, Any]]:
-    """The handles of the cluster *name*: keeper, None without one; agents by host address; components by actor name."""
+    """Return cluster *name*'s controller (or None), agents by host address, and components by actor name."""
     actors = named_actors(name)
     controller = actors.pop(CONTROLLER_NAME, None)
     agents = [actor for actor in actors if actor.startswith(AGENT_PREFIX)]
@@ -220,9 +220,10 @@ def actors_by_role(name: str) -> tuple[Any, dict[str, Any], dict[str, Any]]:
 def poll_controller(
     controller: Any, version: int, silent_s_max: float
 ) -> Iterator[tuple[dict[str, Any], list[dict[str, Any]]]]:
-    """The status of the keeper of the order's *version*, again and again, with its events since the last one.
+    """Poll the controller, yielding its status and new events while it runs spec *version*.
 
-    A keeper that is started again tells all of its own events.  Ends when there was none for *silent_s_max*.
+    After the controller restarts, all events of the new process are yielded. Iteration stops when there has been no
+    matching status for *silent_s_max* seconds.
     """
     seen, controller_pid, last_status_at = 0, 0, time.monotonic()
     while time.monotonic() - last_status_at < silent_s_max:
@@ -236,7 +237,7 @@ def poll_controller(
 
 
 def call_all(actors: Mapping[str, Any], method: str, *arguments: Any, timeout_s: float) -> dict[str, Any]:
-    """Call a method of all *actors* at once; the results of those that answered in time, by the names given here."""
+    """Call *method* on all *actors* concurrently. Return the results that arrive in time, under the same keys."""
     by_reference = {getattr(handle, method).remote(*arguments): name for name, handle in actors.items()}
     if not by_reference:
         return {}
@@ -245,23 +246,23 @@ def call_all(actors: Mapping[str, Any], method: str, *arguments: Any, timeout_s:
     for reference in done:
         try:
             found[by_reference[reference]] = ray.get(reference)
-        except Exception:  # whose actor or host is gone has nothing to say
+        except Exception:  # the actor or its host is gone
             continue
     return found
 
 
 def kill_actor(handle: Any) -> None:
-    """SIGKILL an actor; it is not started again."""
+    """SIGKILL an actor permanently."""
     ray.kill(handle, no_restart=True)
 
 
 def restart_actor(handle: Any) -> None:
-    """SIGKILL an actor's process; Ray starts it again."""
+    """SIGKILL an actor's process and let Ray restart it."""
     ray.kill(handle, no_restart=False)
 
 
 def remove_placement_groups(name: str, except_for: Iterable[str] = ()) -> None:
-    """Remove the placement groups of the cluster *name*, but those called ``INSTANCE@HOST`` in *except_for*."""
+    """Remove the placement groups of cluster *name*, except the ``INSTANCE@HOST`` names in *except_for*."""
     keep = {f"{name}/{each}" for each in except_for}
     for group in placement_group_table().values():
         is_ours = group["name"].startswith(f"{name}/sequencer-") and "@" in group["name"]

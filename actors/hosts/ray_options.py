@@ -1,6 +1,6 @@
-"""How Ray is started on a host of many: its ports pinned, its token asked for, node death noticed as we want it.
+"""Builds the ``ray start`` command and environment for a host: fixed ports, token auth, health checks.
 
-Pure: command line and environment out of options.  `actors/hosts/ray_guard.py` runs them and keeps Ray running.
+This module does no I/O. `actors/hosts/ray_watchdog.py` runs the command and keeps Ray running.
 """
 
 from __future__ import annotations
@@ -24,15 +24,16 @@ AGENT_GRPC_PORT = 6383
 AGENT_HTTP_PORT = 6384
 METRICS_PORT = 6385
 CLIENT_PORT = 6386
-AUTOSCALER_METRICS_PORT = 44217  # Ray's own, fixed
+AUTOSCALER_METRICS_PORT = 44217  # fixed by Ray
 WORKER_PORT_FIRST = 20_000
 WORKER_PORT_LAST = 20_999
-REDIS_PASSWORD_FLAG = "--redis-password="  # Ray takes it in no other way, and so does its GCS
-CPUS = 1  # so many workers are started ahead; our actors ask for none
+REDIS_PASSWORD_FLAG = "--redis-password="  # Ray and its GCS accept the password only on the command line
+CPUS = 1  # the number of prestarted workers; the actors request no CPUs
 
-# A killed raylet is noticed after FAILURES · PERIOD = 20 s, a silent host after FAILURES · (PERIOD + TIMEOUT) = 60 s.
-# Sooner would not move anything sooner – a group waits for its own host – but every partition that lasts longer makes
-# Ray end all actors of the hosts that were cut off from the head; if the head itself was, of all of them.
+# A killed raylet is detected after FAILURES · PERIOD = 20 s, an unresponsive host after FAILURES · (PERIOD + TIMEOUT) =
+# 60 s. Faster detection would not speed up recovery, because a group waits for its own host. It would do harm: after
+# any longer partition, Ray kills all actors on the hosts that lost the head (on every host, if the head itself was
+# isolated).
 HEALTH_CHECK_INITIAL_DELAY_MS = 5_000
 HEALTH_CHECK_PERIOD_MS = 2_000
 HEALTH_CHECK_TIMEOUT_MS = 4_000
@@ -43,24 +44,24 @@ LOG_BACKUPS = 2
 
 
 class RayOptionsError(ValueError):
-    """The options contradict each other; the text says which."""
+    """The Ray options conflict. The message names them."""
 
 
 class RayOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """What differs from host to host."""
+    """The per-host options for starting Ray."""
 
-    address: str  # of this host
+    address: str  # this host's address
     head: bool = False
     head_address: str = ""  # host or host:port; empty on the head
     resources: dict[str, float] = {}
     autoscaling_config: str = ""
-    gcs_storage: str = ""  # "rocksdb:PATH" or "redis://HOST:PORT", head only; empty: memory
+    gcs_storage: str = ""  # "rocksdb:PATH" or "redis://HOST:PORT", head only; empty for in-memory storage
     redis_password: str = ""
-    temporary: str = ""  # Ray's own directory; empty: Ray's default
+    temporary: str = ""  # Ray's temporary directory; empty for Ray's default
     port_offset: int = 0
 
     def check(self) -> None:
-        """Raise `RayOptionsError` for what cannot be."""
+        """Raise `RayOptionsError` if the options conflict."""
         if self.head == bool(self.head_address):
             raise RayOptionsError("say either --head or --head-address HOST")
         if self.gcs_storage and not self.head:
@@ -70,7 +71,7 @@ class RayOptions(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RayPort(NamedTuple):
-    """One of Ray's ports on a host."""
+    """A port or port range on which Ray listens."""
 
     port: str
     flag: str
@@ -79,7 +80,7 @@ class RayPort(NamedTuple):
 
 
 def ray_ports(offset: int = 0) -> list[RayPort]:
-    """Every port Ray listens on, for the firewall."""
+    """Return every port on which Ray listens, for configuring a firewall."""
 
     def one(port: int, flag: str, where: str, what: str) -> RayPort:
         return RayPort(str(port + offset), flag, where, what)
@@ -103,14 +104,14 @@ def ray_ports(offset: int = 0) -> list[RayPort]:
 
 
 def ray_start_command(options: RayOptions, ray: str) -> list[str]:
-    """The ``ray start`` command line of a host; *ray* is the program's path."""
+    """Return the ``ray start`` command line for a host. *ray* is the path of the executable."""
     options.check()
     offset = options.port_offset
     head = [
         "--head",
         f"--port={GCS_PORT + offset}",
         "--include-dashboard=false",
-        f"--ray-client-server-port={CLIENT_PORT + offset}",  # Ray opens it in any case
+        f"--ray-client-server-port={CLIENT_PORT + offset}",  # Ray always opens this port
         *([f"--autoscaling-config={options.autoscaling_config}"] if options.autoscaling_config else []),
         *([REDIS_PASSWORD_FLAG + options.redis_password] if options.redis_password else []),
         *([f"--temp-dir={options.temporary}"] if options.temporary else []),
@@ -136,28 +137,28 @@ def ray_start_command(options: RayOptions, ray: str) -> list[str]:
 
 
 def redact_command(arguments: Sequence[str]) -> str:
-    """A command line for logs and eyes, without the password in it."""
+    """Return the command as a shell string, with the Redis password masked."""
     return shlex.join(
         REDIS_PASSWORD_FLAG + "***" if word.startswith(REDIS_PASSWORD_FLAG) else word for word in arguments
     )
 
 
 def gcs_address(head_address: str, offset: int = 0) -> str:
-    """``host:port`` of the head, the port being the pinned one where none is given."""
+    """Return ``host:port`` of the head, adding the default GCS port if *head_address* has none."""
     return head_address if ":" in head_address else f"{head_address}:{GCS_PORT + offset}"
 
 
 def ray_start_environment(options: RayOptions) -> dict[str, str]:
-    """What Ray reads from the environment, for `command`."""
+    """Return the environment variables for `ray_start_command`."""
     found = {
         **SERVER_ENVIRONMENT,
-        # The second version, which ray up asks for, takes the head for one of the workers it has to start.
+        # Autoscaler v2, which `ray up` requests, mistakes the head for one of the workers that it must start.
         "RAY_enable_autoscaler_v2": "0",
         "RAY_health_check_initial_delay_ms": str(HEALTH_CHECK_INITIAL_DELAY_MS),
         "RAY_health_check_period_ms": str(HEALTH_CHECK_PERIOD_MS),
         "RAY_health_check_timeout_ms": str(HEALTH_CHECK_TIMEOUT_MS),
         "RAY_health_check_failure_threshold": str(HEALTH_CHECK_FAILURES),
-        # Ray's own logs, per process: it keeps the last 150 MB of each instead of 3 GB.
+        # Keep the last 150 MB of each Ray process's log instead of 3 GB.
         "RAY_ROTATION_MAX_BYTES": str(LOG_BYTES_MAX),
         "RAY_ROTATION_BACKUP_COUNT": str(LOG_BACKUPS),
         **PYTHON_MATCH_ENVIRONMENT,
@@ -171,5 +172,5 @@ def ray_start_environment(options: RayOptions) -> dict[str, str]:
 
 
 def host_resources(own_addresses: Collection[str], edge_addresses: Collection[str]) -> Mapping[str, float]:
-    """What a host is for, by its addresses: an edge where it is named as one, else a sequencer."""
+    """Return a host's Ray resources: edge if one of its addresses is in *edge_addresses*, else sequencer."""
     return {EDGE: 1.0} if set(own_addresses) & set(edge_addresses) else {SEQUENCER: 1.0}

@@ -1,12 +1,12 @@
-"""Keeps Ray running on one host: starts it, waits, and starts it again when it ended unasked.
+"""A watchdog that starts Ray on one host and restarts it after an unexpected exit.
 
-    python -P -m flashblocks.actors.hosts.ray_guard RUN_FILE
+    python -P -m flashblocks.actors.hosts.ray_watchdog CONFIG_FILE
 
-A raylet that was cut off from the head for too long ends itself, and so does all that runs on its host; a host that
-was switched off has nobody to start Ray when it is back.  The guard adopts Ray's processes (PR_SET_CHILD_SUBREAPER),
-so it knows how they ended.  ``ray stop`` ends a raylet politely (SIGTERM, status 0): then the guard goes too.  Every
-other end is an accident: what is left of that Ray is killed, so that no port stays taken, and Ray is started anew –
-but for a head without a storage, which would not know its hosts any more and would have them end everything.
+A raylet that is partitioned from the head for too long exits, along with everything it runs, and nothing starts Ray on
+a host that comes back. The watchdog adopts Ray's processes (PR_SET_CHILD_SUBREAPER) to see their exit status. After a
+graceful exit (``ray stop``: SIGTERM or status 0), the watchdog exits too. After any other exit, it kills the remaining
+processes to free their ports and restarts Ray. The exception is a head without GCS storage, which would not recognize
+its hosts and would make them stop all actors.
 """
 
 from __future__ import annotations
@@ -44,15 +44,15 @@ STARTING, RUNNING = "starting", "running"
 
 
 class WatchdogConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """What a guard has to run."""
+    """The Ray command that a watchdog runs, stored as JSON next to its lock file."""
 
     command: list[str]
     environment: dict[str, str]
-    again: bool = True  # start it again when it ended unasked
+    again: bool = True  # whether to restart Ray after an unexpected exit
 
 
 class WatchdogFiles:
-    """The files of the guard of one host address; in the home directory, where the token is too."""
+    """The lock, config and log files of one host address's watchdog, in the home directory like Ray's token."""
 
     def __init__(self, address: str) -> None:
         root = Path(ROOT).expanduser()
@@ -62,35 +62,35 @@ class WatchdogFiles:
         self.log = root / f"ray-{address}.log"
 
     def create_root(self) -> None:
-        """The root exists, and nobody else can look into it: a virtual environment may have been there first."""
+        """Create the root directory and make it private, even if a virtual environment created it first."""
         self.root.mkdir(mode=PRIVATE_DIRECTORY_MODE, parents=True, exist_ok=True)
         self.root.chmod(PRIVATE_DIRECTORY_MODE)
 
     def open_log(self) -> int:
-        """A descriptor to append to the log, which its owner alone can read."""
+        """Open the log for appending, with owner-only permissions, and return the descriptor."""
         descriptor = os.open(self.log, os.O_WRONLY | os.O_APPEND | os.O_CREAT, PRIVATE_MODE)
-        os.fchmod(descriptor, PRIVATE_MODE)  # of an older version's, too
+        os.fchmod(descriptor, PRIVATE_MODE)  # an older version may have created the file with wider permissions
         return descriptor
 
     def read_config(self) -> WatchdogConfig | None:
-        """What the guard has to run, None when there is none."""
+        """Return the watchdog's config, or None if there is none."""
         try:
             return msgspec.json.decode(self.config.read_bytes(), type=WatchdogConfig)
         except OSError:
             return None
 
     def read_status(self) -> tuple[int, bool] | None:
-        """The pid of the living guard and whether Ray runs; None when there is none: the lock is the kernel's word."""
+        """Return the watchdog's pid and whether Ray is running, or None if no watchdog holds the lock."""
         try:
             if not is_locked(self.lock):
                 return None
             pid, state = (self.lock.read_text() or f"0 {STARTING}").split()
-        except FileNotFoundError:  # it ended in between
+        except FileNotFoundError:  # the watchdog exited meanwhile
             return None
         return int(pid), state == RUNNING
 
     def try_lock(self) -> int | None:
-        """The descriptor of the lock, ours now; None when another guard has it."""
+        """Acquire the lock and return its descriptor, or None if another watchdog holds it."""
         descriptor = os.open(self.lock, os.O_RDWR | os.O_CREAT, PRIVATE_MODE)
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -103,13 +103,13 @@ class WatchdogFiles:
 
 
 def watched_addresses() -> list[str]:
-    """The addresses of this host on which a guard of this user keeps Ray running."""
+    """Return the addresses on this host for which this user runs a Ray watchdog."""
     locks = sorted(Path(ROOT).expanduser().glob("ray-*.lock"))
     return [lock.stem.removeprefix("ray-") for lock in locks if is_locked(lock)]
 
 
 class Watchdog:
-    """One guard: `run` returns when Ray was ended on purpose."""
+    """Keeps Ray running on one host until it is stopped deliberately."""
 
     def __init__(self, config: WatchdogConfig, lock: int) -> None:
         self._config = config
@@ -117,7 +117,7 @@ class Watchdog:
         self._stopping = False
 
     def run(self) -> None:
-        """Start Ray, for ever."""
+        """Start Ray and restart it as needed. Return after a graceful stop, or if restarts are disabled."""
         ctypes.CDLL(None, use_errno=True).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
         raise_open_files_limit()
         for number in (signal.SIGTERM, signal.SIGINT):
@@ -137,7 +137,7 @@ class Watchdog:
         self._stopping = True
 
     def _start_ray(self) -> bool:
-        """Run the command; whether Ray runs now."""
+        """Run the start command and return whether Ray is running."""
         _log(redact_command(self._config.command))
         environment = {**os.environ, **self._config.environment}
         try:
@@ -159,7 +159,7 @@ class Watchdog:
         os.pwrite(self._lock, state_text(state), 0)
 
     def _wait_for_exit(self) -> bool:
-        """Wait until an essential process of Ray has ended; whether that was on purpose."""
+        """Wait until an essential Ray process exits or a stop is requested. Return whether that was deliberate."""
         watched = essential_children()
         while not self._stopping:
             for pid, status in _reap_children():
@@ -172,7 +172,7 @@ class Watchdog:
         return True
 
     def _stop_ray(self) -> None:
-        """End what is left of Ray: politely, then for good."""
+        """Stop Ray's remaining processes with SIGTERM, then SIGKILL."""
         for pid in essential_children():
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGTERM)
@@ -186,12 +186,12 @@ class Watchdog:
 
 
 def essential_children() -> dict[int, str]:
-    """The processes below this one without which Ray does not work, by pid."""
+    """Return the descendants without which Ray does not work, as pid → program name."""
     return find_descendants_by_name(os.getpid(), RAY_PROCESSES)
 
 
 def _reap_children() -> list[tuple[int, int]]:
-    """The (pid, wait status) of every child that has ended since."""
+    """Reap all exited children and return their (pid, wait status)."""
     found: list[tuple[int, int]] = []
     while True:
         try:
@@ -204,7 +204,7 @@ def _reap_children() -> list[tuple[int, int]]:
 
 
 def state_text(state: str) -> bytes:
-    """What a guard writes into its lock file; of one length, so that it may be overwritten at once."""
+    """Return the content of the lock file, padded to a fixed length so that one write replaces it."""
     return f"{os.getpid()} {state:<{len(STARTING)}}".encode()
 
 
@@ -213,7 +213,7 @@ def _log(text: str) -> None:
 
 
 def launch(files: WatchdogFiles, config: WatchdogConfig) -> subprocess.Popen[bytes]:
-    """Start a guard in the background."""
+    """Start a watchdog in the background."""
     _write_config(files, config)
     log = files.open_log()
     try:
@@ -229,10 +229,13 @@ def launch(files: WatchdogFiles, config: WatchdogConfig) -> subprocess.Popen[byt
 
 
 def run_in_foreground(files: WatchdogFiles, config: WatchdogConfig) -> int:
-    """Be the guard, in the foreground; another guard that lives is waited for.
+    """Run the watchdog in this process, first waiting for any existing watchdog to exit.
 
-    Returns 0 when Ray was ended on purpose, by that other guard too: a guard that ended in order leaves no order
-    behind; whose order still lies there was killed, and its place is taken.
+    A watchdog that exits cleanly removes its config. If the config remains, that watchdog was killed and this one takes
+    over.
+
+    Returns:
+        0, once Ray has been stopped deliberately under either watchdog.
     """
     while True:
         if files.read_status() is not None:
@@ -248,11 +251,11 @@ def run_in_foreground(files: WatchdogFiles, config: WatchdogConfig) -> int:
 
 def _write_config(files: WatchdogFiles, config: WatchdogConfig) -> None:
     files.create_root()
-    write_private(files.config, msgspec.json.encode(config))  # a Redis password may be in it
+    write_private(files.config, msgspec.json.encode(config))  # may contain a Redis password
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Guard what the file says; 1 when another guard does."""
+    """Run a watchdog for the config file in *arguments*. Return 1 if another watchdog holds the lock."""
     path = Path(arguments[0])
     files = WatchdogFiles(path.stem.removeprefix("ray-"))
     descriptor = files.try_lock()

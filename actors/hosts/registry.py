@@ -1,6 +1,6 @@
-"""What is known of the processes of a cluster on many hosts, out of what its hosts report or fail to report.
+"""The controller's registry of component processes, built from host reports.
 
-Pure: reports in, events out.  A host that does not answer is a host of which nothing is known to run.
+The registry does no I/O: it takes reports and returns events. Components on an unreachable host count as not running.
 """
 
 from __future__ import annotations
@@ -14,45 +14,45 @@ from flashblocks.actors.cluster.plan import ComponentPlan
 
 
 class HostReport(msgspec.Struct, frozen=True, kw_only=True):
-    """What an agent says of its host."""
+    """An agent's report on the state of its host."""
 
     agent_pid: int
     delivered: bool
-    order_version: int = 0  # of the order it holds; 0: of this run none
+    order_version: int = 0  # version of the host's cluster spec; 0 if it has none for this run
     actors: dict[str, tuple[int, bool]]
-    """By note name: the pid, 0 when the process is gone, and whether the component serves."""
+    """(pid, serving) by pid file name. The pid is 0 if the process has exited."""
 
 
 class ProgressEvent(msgspec.Struct, frozen=True):
-    """Something that happened, for the log and for whoever shows a start."""
+    """A state change, for the controller's log and the CLI's progress output."""
 
     event: str
     details: dict[str, Any]
 
 
 class ProcessRegistry:
-    """The pids, restarts and services of the components of one plan."""
+    """The pids, restart counts and serving states of the components in a plan."""
 
     def __init__(self, plan: Sequence[ComponentPlan]) -> None:
-        self.pids: dict[str, int] = {}  # by actor name; 0: does not run, or its host does not answer
+        self.pids: dict[str, int] = {}  # by actor name; 0 if not running or its host is unreachable
         self.restarts: dict[str, int] = {}
         self.serving: set[str] = set()
-        self.reachable: set[str] = set()  # addresses
+        self.reachable: set[str] = set()  # host addresses
         self._plan = plan
-        self._last_pids: dict[str, int] = {}  # that were not 0
+        self._last_pids: dict[str, int] = {}  # the last nonzero pid of each actor
 
     @property
     def all_serving(self) -> bool:
-        """Whether every component serves."""
+        """Whether every component is serving."""
         return len(self.serving) == len(self._plan)
 
     @property
     def all_reported(self) -> bool:
-        """Whether every component has been heard of."""
+        """Whether every component has a recorded pid, even if that is 0."""
         return len(self.pids) == len(self._plan)
 
     def on_report(self, address: str, report: HostReport) -> list[ProgressEvent]:
-        """The host at *address* answered."""
+        """Record a report from the host at *address* and return the resulting events."""
         events = []
         if address not in self.reachable:
             events.append(ProgressEvent("host-answers", {"address": address}))
@@ -78,7 +78,7 @@ class ProcessRegistry:
         return events
 
     def on_unreachable(self, address: str, reason: str) -> list[ProgressEvent]:
-        """The host at *address* did not answer."""
+        """Record that the host at *address* did not respond, and return the resulting events."""
         for each in self._plan:
             if each.host == address:
                 self.pids[each.actor_name] = 0
@@ -89,5 +89,5 @@ class ProcessRegistry:
         return [ProgressEvent("host-silent", {"address": address, "error": reason})]
 
     def mark_restarting(self, stale: Sequence[ComponentPlan]) -> None:
-        """These are being started anew: what was heard of them does not count any more."""
+        """Mark the *stale* components as not serving, because they are being recreated."""
         self.serving -= {each.actor_name for each in stale}

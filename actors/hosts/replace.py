@@ -1,8 +1,8 @@
-"""Replaces a host of a running cluster for good: the next version of its order, handed to every host and the keeper.
+"""Permanently replaces a host of a running cluster by distributing the next version of its spec.
 
     python -m flashblocks.actors.hosts.replace NAME RAY OLD NEW
 
-Prints the keeper's events as JSON lines, and ends when every component that answers has its new settings.
+Prints the controller's events as JSON lines, and exits when every reachable component has its new settings.
 """
 
 from __future__ import annotations
@@ -21,17 +21,22 @@ from flashblocks.actors.cluster.run_directory import STATE_FILE, RunDirectory
 from flashblocks.actors.hosts import ray_cluster
 from flashblocks.actors.hosts.spec import SPEC_FILE, ClusterSpec, decode_specs
 
-FETCH_S_MAX = 6.0  # the host that is gone does not answer at all
+FETCH_S_MAX = 6.0  # the lost host never responds
 DELIVER_S_MAX = 6.0
 ROLLOUT_S_MAX = 600.0
 
 
 class CannotReplace(Exception):
-    """The host cannot be replaced by that one; the text says why."""
+    """The host cannot be replaced. The message gives the reason."""
 
 
 def next_spec(agents: Mapping[str, Any], old: str, new: str) -> ClusterSpec:
-    """The order with *new* for *old*, from what the hosts hold; raises `CannotReplace` and `PlacementError`."""
+    """Fetch the newest spec from the hosts and return its next version, with *old* replaced by *new*.
+
+    Raises:
+        CannotReplace: If no host has a spec, or *new* is not a live Ray node with the right role.
+        PlacementError: If *old* is not in the cluster, or *new* already is.
+    """
     files_by_host = ray_cluster.call_all(agents, "fetch", timeout_s=FETCH_S_MAX)
     specs = decode_specs(files_by_host)
     if not specs:
@@ -48,7 +53,7 @@ def next_spec(agents: Mapping[str, Any], old: str, new: str) -> ClusterSpec:
 
 
 def replace_host(name: str, old: str, new: str) -> None:
-    """Do it, printing what the keeper tells."""
+    """Replace host *old* with *new* in the cluster *name*, printing the controller's events."""
     controller, agents, _ = ray_cluster.actors_by_role(name)
     if controller is None:
         raise CannotReplace(f"no cluster named {name!r} runs in this Ray")
@@ -57,14 +62,14 @@ def replace_host(name: str, old: str, new: str) -> None:
     delivered = ray_cluster.call_all(agents, "deliver", files, timeout_s=DELIVER_S_MAX)
     print(orjson.dumps({"event": "ordered", "version": spec.version, "hosts": len(delivered)}).decode(), flush=True)
     directory = RunDirectory(name)
-    if directory.is_multi_host():  # this host may not be one of the cluster's own
+    if directory.is_multi_host():  # this machine may not be one of the cluster's hosts
         write_atomically(directory.state, msgspec.json.encode(spec.run_state()))
-    ray_cluster.restart_actor(controller)  # it takes the newest order that a host holds
+    ray_cluster.restart_actor(controller)  # on restart, the controller adopts the newest spec on any host
     print_rollout_events(controller, spec.version)
 
 
 def print_rollout_events(controller: Any, version: int) -> None:
-    """Print the events of the keeper of *version* until everything is renewed."""
+    """Print the controller's events until spec *version* is rolled out. Raise `CannotReplace` on timeout."""
     deadline = time.monotonic() + ROLLOUT_S_MAX
     for status, events in ray_cluster.poll_controller(controller, version, ROLLOUT_S_MAX):
         for event in events:
@@ -77,7 +82,7 @@ def print_rollout_events(controller: Any, version: int) -> None:
 
 
 def main(arguments: list[str]) -> int:
-    """Replace OLD by NEW in the cluster NAME; see the module."""
+    """Replace host OLD with NEW in the cluster NAME and return the exit status."""
     name, address, old, new = arguments
     try:
         with ray_cluster.connect(address, name):

@@ -1,9 +1,9 @@
-"""Processes of other hosts, signalled as if they were here: for drills on a cluster of many hosts.
+"""Sends signals to processes on other hosts, for drills on a multi-host cluster.
 
-The agents send the signals; a small program of its own speaks with them through Ray.  A process of another host gets a
-number that no process of this machine has – `far_pid` – in a copy of ``endpoints.json`` that follows the keeper's.
+A helper process calls the hosts' agents through Ray, and the agents send the signals. Each remote process gets a number
+above the local pid range (`remote_pid`). These numbers appear in a mirror of the controller's ``endpoints.json``.
 
-    python -P -m flashblocks.actors.hosts.signals NAME RAY      reads "ADDRESS PID SIGNAL" lines, answers "1" or "0"
+    python -P -m flashblocks.actors.hosts.signals NAME RAY      reads "ADDRESS PID SIGNAL" lines, prints "1" or "0"
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.hosts.controller_client import fetch_first
 from flashblocks.actors.hosts.start import checked_driver_environment
 
-REMOTE_PIDS_PER_HOST = 10_000_000  # Linux has at most 4,194,304 processes
+REMOTE_PIDS_PER_HOST = 10_000_000  # above Linux's pid limit of 4,194,304
 MIRROR_FILE = "far-endpoints.json"
 MIRROR_PERIOD_S = 0.1
 FETCH_S_MAX = 2.0
@@ -33,7 +33,7 @@ READY = "ready"
 
 
 class RemoteHosts:
-    """The hosts of one cluster; `with FarHosts(directory) as far:` keeps `far.endpoints` up to date."""
+    """Signals processes of a multi-host cluster. As a context manager, it keeps the file `endpoints` current."""
 
     def __init__(self, directory: RunDirectory) -> None:
         state = directory.read_state()
@@ -80,14 +80,14 @@ class RemoteHosts:
         self.endpoints.unlink(missing_ok=True)
 
     def signal(self, encoded_pid: int, number: signal.Signals) -> None:
-        """Signal the process that *number_of_process* stands for; raises `ProcessLookupError` when it is not there."""
+        """Signal the process with the `remote_pid` *encoded_pid*. Raise `ProcessLookupError` if there is none."""
         index, pid = divmod(encoded_pid, REMOTE_PIDS_PER_HOST)
         assert self._helper.stdin is not None and self._helper.stdout is not None
         with self._lock:
             self._helper.stdin.write(f"{self._hosts[index - 1]} {pid} {int(number)}\n")
             self._helper.stdin.flush()
             while (response := self._helper.stdout.readline().strip()) not in ("0", "1", ""):
-                pass  # Ray has something to say about its nodes
+                pass  # skip Ray's own log lines
         if response != "1":
             raise ProcessLookupError(f"no process {pid} of ours on {self._hosts[index - 1]}")
 
@@ -104,7 +104,7 @@ class RemoteHosts:
 
 
 def with_remote_pids(endpoints: Mapping[str, Any]) -> dict[str, Any]:
-    """``endpoints.json`` with numbers in the place of pids that are unique over all hosts; 0 stays 0."""
+    """Return ``endpoints.json`` with each pid replaced by its `remote_pid`. A pid of 0 stays 0."""
     host_numbers = {host["address"]: index for index, host in enumerate(endpoints["hosts"], start=1)}
 
     def with_remote_pid(entry: Mapping[str, Any]) -> dict[str, Any]:
@@ -121,17 +121,17 @@ def with_remote_pids(endpoints: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def remote_pid(host: int, pid: int) -> int:
-    """The number that stands for process *pid* of the *host*-th host, counted from one; 0 for no process."""
+    """Encode *pid* on host number *host* (counted from 1) as a cluster-wide number. A pid of 0 stays 0."""
     return host * REMOTE_PIDS_PER_HOST + pid if pid else 0
 
 
 def is_remote_pid(pid: int) -> bool:
-    """Whether *pid* stands for a process of another host."""
+    """Return whether *pid* is a `remote_pid`, which refers to a process on another host."""
     return pid >= REMOTE_PIDS_PER_HOST
 
 
 def main(arguments: list[str]) -> int:
-    """Send signals through the agents until the input ends; see the module."""
+    """Read signal requests from stdin and send them through the hosts' agents until end of file."""
     from flashblocks.actors.hosts import ray_cluster
 
     name, address = arguments

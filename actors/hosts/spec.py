@@ -1,7 +1,7 @@
-"""What a cluster on many hosts is made of: the order that its keeper carries out, kept as a file on every host.
+"""The cluster spec: the desired state of a multi-host cluster, stored as ``order.json`` on every host.
 
-Everything else – ports, addresses, settings – follows from it by pure functions, so whoever holds the newest version
-of the order can take the cluster over.
+Ports, addresses and settings are pure functions of the spec, so a controller that has its newest version can take over
+the cluster.
 """
 
 from __future__ import annotations
@@ -29,39 +29,39 @@ from flashblocks.actors.component.chain_files import CHAIN_FILE, FORK_FILE
 SPEC_FILE = "order.json"
 REQUEST_FILE = "join.json"
 SEED_FILES_DIRECTORY = "brought"
-"""In the run directory of whoever asks for the cluster: the files of a chain that was made there."""
+"""Subdirectory of the starter's run directory, for the files of a chain that was created there (a fork)."""
 DATA_FILES = (GENESIS_FILE, CHAIN_FILE, JWT_FILE, RAFT_PASSWORD_FILE)
-"""What every host must hold beside the order."""
+"""The chain files and secrets that hosts need in addition to the spec."""
 FORK_FILES = (FORK_FILE, ACCOUNTS_FILE)
-"""And what a forked chain may have besides."""
+"""Additional files that a forked chain may have."""
 CONTROLLER_NAME = "keeper"
 NAMESPACE_PREFIX = "flashblocks/"
 SPEC_KNOWN_WAIT_S = 20.0
-SPEC_UNKNOWN_WAIT_S = 120.0  # of a slow host's chain and ports nothing would be known: wait until it is slow no more
+SPEC_UNKNOWN_WAIT_S = 120.0  # long, because a slow host would be skipped without checking its chain and ports
 
 FilesByHost = Mapping[str, Mapping[str, bytes]]
-"""By address of a host: the files it holds, by name."""
+"""The files stored on each host: host address → file name → content."""
 
 
 class JoinRequest(msgspec.Struct, frozen=True, kw_only=True):
-    """What the user asked for (``join.json``)."""
+    """The user's request to deploy a multi-host cluster (``join.json``)."""
 
     options: ClusterOptions
     address: str
     data_dir: str
     temporary_data: bool
     port_offset: int
-    wait_s: int = 0  # for a host per group and one for the edge
+    wait_s: int = 0  # how long to wait for one host per group plus an edge host
     marker: str
     command_at: float
     otlp_url: str = ""
 
 
 class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):
-    """One version of the order; a replaced host makes the next one."""
+    """The desired state of a multi-host cluster. Replacing a host creates the next version."""
 
     version: int = 1
-    marker: str  # of this run of the cluster, random
+    marker: str  # random id of this run of the cluster
     options: ClusterOptions
     placement: Placement
     port_offset: int = 0
@@ -69,28 +69,28 @@ class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):
     data_dir: str  # the same on every host
     temporary_data: bool
     ray_address: str
-    command_at: float  # seconds since the epoch
+    command_at: float  # Unix time in seconds
     otlp_url: str = ""
 
     @property
     def namespace(self) -> str:
-        """The Ray namespace of everything of this cluster."""
+        """The Ray namespace of this cluster's actors."""
         return namespace_of(self.options.name)
 
     def ports(self) -> ClusterPorts:
-        """The ports of every component."""
+        """Return the ports of every component."""
         return placed_ports(self.placement, self.port_offset)
 
     def plan(self) -> list[ComponentPlan]:
-        """Every component with its settings and its host."""
+        """Return every component with its settings and host."""
         return build_plan(self.options, self.ports(), Path(self.data_dir), self.placement)
 
     def controller_urls(self) -> list[str]:
-        """Where the keeper may be asked for ``endpoints.json``; it lives at one of these."""
+        """Return the URLs at which the controller may serve ``endpoints.json``. It runs at one of them."""
         return [f"http://{address}:{CONTROLLER_PORT + self.port_offset}" for address in self.placement.keepers]
 
     def run_state(self) -> RunState:
-        """The ``state.json`` of this cluster on each of its hosts."""
+        """Return the ``state.json`` that each host of this cluster stores."""
         return RunState(
             name=self.options.name,
             marker=self.marker,
@@ -104,23 +104,23 @@ class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):
         )
 
     def with_host_replaced(self, old: str, new: str) -> ClusterSpec:
-        """The next version, with the host *new* in the place of *old*; raises `PlacementError`."""
+        """Return the next version, with host *old* replaced by *new*. Raise `PlacementError` if that is invalid."""
         placement = self.placement.with_host_replaced(old, new)
         return msgspec.structs.replace(self, version=self.version + 1, placement=placement)
 
 
 def namespace_of(name: str) -> str:
-    """The Ray namespace of the cluster *name*."""
+    """Return the Ray namespace of the cluster *name*."""
     return NAMESPACE_PREFIX + name
 
 
 def newest_spec(specs: list[ClusterSpec], marker: str) -> ClusterSpec | None:
-    """The newest version among *orders* that belong to the run *marker*."""
+    """Return the newest of *specs* that belongs to the run *marker*, or None."""
     return max((spec for spec in specs if spec.marker == marker), key=lambda spec: spec.version, default=None)
 
 
 def decode_specs(files_by_host: FilesByHost) -> list[ClusterSpec]:
-    """The orders that hosts hold."""
+    """Decode the spec of every host that has one."""
     return [
         msgspec.json.decode(files[SPEC_FILE], type=ClusterSpec)
         for files in files_by_host.values()
@@ -129,16 +129,17 @@ def decode_specs(files_by_host: FilesByHost) -> list[ClusterSpec]:
 
 
 def newest_spec_on_hosts(files_by_host: FilesByHost, marker: str) -> ClusterSpec | None:
-    """The newest version of the order of the run *marker* that a host holds."""
+    """Return the newest spec of the run *marker* that any host has, or None."""
     return newest_spec(decode_specs(files_by_host), marker)
 
 
 def host_wait_timeout_s(files_by_host: FilesByHost, spec: ClusterSpec) -> float:
-    """How long, in seconds since they were asked, the hosts that are still silent are waited for; infinite: for ever.
+    """Return how long to wait for hosts that have not responded, in seconds from the first request.
 
-    For ever without genesis and secrets: made twice they would shut hosts out.  With them, any host that holds an order
-    of this run is enough – should another one come later with a newer order, the keeper starts anew with that.  Where
-    none holds one (the disks are older than this run) a majority of the groups has to be there, as for the chain.
+    The wait is infinite until the genesis and secrets are found, because generating a second set would lock hosts out.
+    After that, one host with a spec of this run is enough: if a newer spec appears later, the controller restarts with
+    it. If no host has one (the disks predate this run), a majority of the groups must respond, as the chain itself
+    requires.
     """
     names = {name for files in files_by_host.values() for name in files}
     if not names.issuperset(DATA_FILES):

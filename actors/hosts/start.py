@@ -1,7 +1,7 @@
-"""Starts and ends a cluster on many hosts from the command line, without importing Ray there.
+"""Starts and stops a multi-host cluster from the CLI, without importing Ray into the CLI process.
 
-The same shape as `actors/cluster/start.py`, so that ``flashblocks up`` shows both alike.  What speaks with Ray are two
-short programs, `actors/hosts/join.py` and `actors/hosts/leave.py`.
+The interface matches `actors/cluster/start.py`, so ``flashblocks up`` handles both kinds of cluster alike. The Ray
+calls run in two subprocesses, `actors/hosts/join.py` and `actors/hosts/teardown.py`.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ TEARDOWN_S_MAX = 120.0
 
 
 class MissingRayToken(Exception):
-    """Ray asks for a token and there is none here."""
+    """Ray requires an authentication token, and this machine has none."""
 
 
 class MultiHostClusterHandle:
-    """A cluster on many hosts, seen from the command that starts it."""
+    """The CLI's handle on a multi-host cluster that it started."""
 
     def __init__(self, directory: RunDirectory, process: subprocess.Popen[bytes]) -> None:
         self.directory = directory
@@ -39,15 +39,15 @@ class MultiHostClusterHandle:
         self._process = process
 
     def detach(self) -> None:
-        """Let the cluster live on after us."""
+        """Let the cluster keep running after this process exits."""
         self.detached = True
 
     def has_exited(self) -> bool:
-        """Whether its start failed, or somebody has ended it."""
+        """Return whether the start failed or the cluster has been torn down."""
         return self._process.poll() not in (None, 0) or not self.directory.state.exists()
 
     def stop(self) -> None:
-        """End the cluster and wait until nothing of it is left."""
+        """Abort any start in progress and tear the cluster down."""
         if self._process.poll() is None:
             self._process.terminate()
             self._process.wait()
@@ -66,10 +66,18 @@ def start(
     otlp_url: str,
     install_chain: Callable[[Path], None] | None = None,
 ) -> MultiHostClusterHandle:
-    """Begin to start the cluster in the Ray at *address*; its progress is in ``RunDirectory.progress``.
+    """Start deploying the cluster to the Ray cluster at *address*, and return immediately.
 
-    `bring` puts the files of a chain that was made here into a directory.
-    Raises `OptionsError`, `AlreadyRunning`, `PermissionError`, `NoToken`.
+    Progress events go to ``RunDirectory.progress``.
+
+    Args:
+        data_dir: Persistent data directory on every host, or None for a temporary one.
+        command_at: Unix time in seconds at which the user's command started.
+        wait_s: How long to wait for one host per group plus an edge host.
+        install_chain: Called with a directory to write a prebuilt chain, such as a fork, into it.
+
+    Raises:
+        OptionsError, AlreadyRunning, PermissionError, MissingRayToken: If the cluster cannot start.
     """
     options.check()
     environment = checked_driver_environment()
@@ -120,19 +128,19 @@ def start(
 
 
 class TeardownResult(msgspec.Struct, frozen=True, kw_only=True):
-    """What ending a cluster on many hosts did."""
+    """The result of tearing down a multi-host cluster."""
 
     actors: int = 0
     ended_cleanly: int = 0
     cleaned: list[str] = []
     silent: list[str] = []
-    error: str = ""  # why Ray could not be asked
+    error: str = ""  # set if Ray could not be reached
 
 
 def tear_down(directory: RunDirectory, address: str = "") -> TeardownResult:
-    """End the cluster of *directory* on all its hosts and remove what this host has of it.
+    """Tear down the cluster of *directory* on all its hosts, and remove the local run directory.
 
-    Where Ray does not answer any more only this host's files are removed, and the result says so.
+    If Ray does not respond, only the local files are removed and the result has an `error`.
     """
     state = directory.read_state()
     address = address or (state.ray_address if state is not None else "auto")
@@ -157,9 +165,9 @@ def _parse_teardown_result(done: subprocess.CompletedProcess[bytes]) -> Teardown
 
 
 def checked_driver_environment(environment: Mapping[str, str] = os.environ) -> dict[str, str]:
-    """The environment of a program that joins Ray; raises `NoToken`.
+    """Return the environment for a process that connects to Ray. Raise `MissingRayToken` without a token.
 
-    A client without the token is refused by Ray too, but only after a minute of trying.
+    Ray also rejects a client without the token, but only after a minute of retries.
     """
     found = driver_environment(environment)
     if found.get("RAY_AUTH_MODE") == "token" and "RAY_AUTH_TOKEN" not in found:

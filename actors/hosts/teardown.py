@@ -1,8 +1,8 @@
-"""Ends a cluster on many hosts: its actors, its placement groups, its files on every host that answers.  Ray stays.
+"""Tears down a multi-host cluster: its actors, placement groups and files. Ray keeps running.
 
-    python -m flashblocks.actors.hosts.leave NAME ADDRESS
+    python -m flashblocks.actors.hosts.teardown NAME ADDRESS
 
-Prints one JSON object: how many actors were ended, which hosts were cleaned, which did not answer.
+Prints one JSON object with the number of actors stopped, the hosts cleaned and the hosts that did not respond.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ STOP_S_MAX = 6.0
 
 
 def tear_down(name: str) -> dict[str, Any]:
-    """End everything of the cluster *name*; returns what was done."""
+    """Stop all actors of the cluster *name*, remove its files from reachable hosts, and return a summary."""
     controller, agents, components = ray_cluster.actors_by_role(name)
-    if controller is not None:  # before anything else: it would start again what we end
+    if controller is not None:  # kill the controller first, or it would recreate the actors
         ray_cluster.kill_actor(controller)
     stopped = ray_cluster.call_all(components, "stop", timeout_s=STOP_S_MAX)
     for handle in components.values():
@@ -40,7 +40,7 @@ def tear_down(name: str) -> dict[str, Any]:
 
 
 def main(arguments: list[str]) -> int:
-    """Leave for the cluster NAME in the Ray at ADDRESS; see the module."""
+    """Tear down the cluster NAME in the Ray cluster at ADDRESS and print the summary."""
     name, address = arguments
     with ray_cluster.connect(address, name):
         print(orjson.dumps(tear_down(name)).decode(), flush=True)

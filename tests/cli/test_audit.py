@@ -1,4 +1,4 @@
-"""`flashblocks audit` as a process, at a proxy of either dialect, before real execution that breaks promises."""
+"""`flashblocks audit` as a process, against a proxy of each dialect and a sequencer that violates guarantees."""
 
 import asyncio
 import signal
@@ -31,7 +31,7 @@ async def test_violations_are_printed_and_written_to_report(tmp_path: Path, dial
     await until(lambda: proxy.status()["upstreams"][0]["connected"], "the proxy listens")
 
     async def relay(connection: ServerConnection) -> None:
-        """A bad line: one flashblock does not come, one comes twice, and then there is noise."""
+        """Relay the stream with faults: drop one flashblock, duplicate another, then send garbage."""
         async with connect(f"ws://127.0.0.1:{proxy.port}/ws") as upstream:
             async for message in upstream:
                 told = orjson.loads(message)
@@ -69,7 +69,7 @@ async def test_violations_are_printed_and_written_to_report(tmp_path: Path, dial
                 told.append(orjson.loads(await auditing.stdout.readline()))
         auditing.send_signal(signal.SIGINT)
         rest, stderr = await auditing.communicate()
-        await proxy.close()  # which ends the relay
+        await proxy.close()  # also stops the relay
     await sequencer.close()
     assert (auditing.returncode, stderr) == (1, b"")
     rules = {each["rule"] for each in told if each["kind"] == "finding"}

@@ -1,4 +1,4 @@
-"""cluster.yaml and its cloud variant: Ray accepts them, and they name what this repository has."""
+"""cluster.yaml and its AWS and Kubernetes variants are valid and match this repository."""
 
 import json
 import re
@@ -64,7 +64,7 @@ def test_the_package_is_installed_from_the_lock_file(name: str) -> None:
     assert all(target == f"~/flashblocks/{source}" for target, source in mounts.items())
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())
     packages = {"flashblocks", *(path.name for path in (ROOT / "flashblocks").iterdir() if path.is_symlink())}
-    # One by one: Ray hashes every file below a mount, and a whole tree has a virtual environment in it.
+    # Mounted individually, because Ray hashes every file under a mount and the full tree includes a virtualenv.
     assert set(mounts.values()) == {"pyproject.toml", "requirements.lock", project["project"]["readme"], *packages}
 
 
@@ -80,7 +80,8 @@ def test_cloud_node_types_declare_host_roles() -> None:
     sequencers = [node_type for name, node_type in types.items() if name.startswith("sequencer")]
     assert [node_type["resources"] for node_type in sequencers] == [{"sequencer": 1}] * 3
     assert sum(node_type["min_workers"] for node_type in sequencers) == 5
-    places = [node_type["node_config"]["SubnetIds"] for node_type in sequencers]  # Ray fills the first subnet of a type
+    # Ray fills the first subnet of a node type
+    places = [node_type["node_config"]["SubnetIds"] for node_type in sequencers]
     assert len({subnet for [subnet] in places}) == 3
     assert max(node_type["min_workers"] for node_type in sequencers) < 3, "no zone takes the majority with it"
     assert types["edge"]["resources"] == {"edge": 1}
@@ -88,7 +89,7 @@ def test_cloud_node_types_declare_host_roles() -> None:
 
 
 def kuberay_groups() -> dict[str, Any]:
-    """Name → group of pods of the RayCluster for Kubernetes."""
+    """Return the pod groups of the KubeRay RayCluster, by name."""
     spec = load("docs/kuberay.yaml")["spec"]
     return {"head": spec["headGroupSpec"], **{group["groupName"]: group for group in spec["workerGroupSpecs"]}}
 

@@ -1,4 +1,4 @@
-"""Which cluster a command means."""
+"""Selection of the running cluster that a command refers to."""
 
 import os
 from collections.abc import Iterator

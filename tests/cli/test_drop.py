@@ -1,4 +1,4 @@
-"""`flashblocks drop`: what it refuses, whom it asks, and what it says."""
+"""`flashblocks drop`: argument validation, which nodes it calls, and its output."""
 
 import asyncio
 import json
@@ -24,7 +24,7 @@ Handler = Callable[..., Any]
 
 
 class AdminServers:
-    """Servers of operators' methods on a loop of their own, as the command has one of its own."""
+    """Fake admin RPC servers. They run on a separate event loop, because the command runs its own."""
 
     def __init__(self) -> None:
         self.loop = asyncio.new_event_loop()
@@ -69,7 +69,7 @@ def servers() -> Iterator[AdminServers]:
 
 @pytest.fixture
 def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
-    """What the command takes for the running cluster."""
+    """The fake endpoints.json that the command finds for the running cluster."""
     (tmp_path / "jwt.hex").write_text(SECRET.hex())
     found: dict[str, Any] = {"jwt_secret": str(tmp_path / "jwt.hex"), "rpc_nodes": [], "ingress": []}
     monkeypatch.setattr(drop, "find_cluster", lambda name: RunDirectory(name or "dropping"))

@@ -1,4 +1,4 @@
-"""`up --fork`: what is refused before anything is asked or started."""
+"""`up --fork` validates its options before it contacts an endpoint or starts anything."""
 
 import argparse
 from pathlib import Path
@@ -63,7 +63,7 @@ def test_rejects_invalid_block(block: str, capsys: Any):
 @pytest.mark.parametrize(
     ("said", "meant"),
     [
-        ('"https://rpc.example/v2/key"', "https://rpc.example/v2/key"),  # as an .env file has it
+        ('"https://rpc.example/v2/key"', "https://rpc.example/v2/key"),  # quoted, as in an .env file
         (" http://127.0.0.1:8545 ", "http://127.0.0.1:8545"),
         ("localhost:8545", "http://localhost:8545"),
         ("127.0.0.1:8545", "http://127.0.0.1:8545"),

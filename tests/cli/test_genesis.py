@@ -1,4 +1,4 @@
-"""flashblocks genesis: a file that the clients take, with or without a fork to come."""
+"""`flashblocks genesis` prints a loadable genesis, with or without scheduled upgrades."""
 
 import json
 

@@ -1,4 +1,4 @@
-"""``flashblocks ray``: what it would run, whose address it takes, a token nobody else can read."""
+"""``flashblocks ray``: the generated command, address detection and the private token."""
 
 import stat
 from pathlib import Path

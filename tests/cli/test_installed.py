@@ -1,4 +1,4 @@
-"""The wheel in an environment of its own, beside a project that has folders named like ours."""
+"""The wheel works in a fresh environment, next to a project whose packages are named like our subpackages."""
 
 import os
 import shutil
@@ -40,7 +40,7 @@ def test_a_chain_runs(flashblocks):
 
 
 class Project(NamedTuple):
-    """Somebody's project, and the environment that it is worked on in."""
+    """A user's project and its virtual environment."""
 
     path: Path
     bin: Path
@@ -50,7 +50,7 @@ class Project(NamedTuple):
 
 
 def run(command: Sequence[str], directory: Path, environment: Mapping[str, str] | None = None) -> str:
-    # What our own run of pytest was told is not for somebody's: options of plugins that only we have would end it.
+    # Do not pass on this run's PYTEST_ variables: options for plugins that the project lacks would abort its run.
     inherited = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
     done = subprocess.run(
         command,
@@ -92,19 +92,19 @@ def project(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Project:
     (packages,) = environment.glob("lib/python*/site-packages")
     install = [sys.executable, "-m", "pip", "--python", str(environment / "bin/python"), "install", "--quiet"]
     run([*install, "--no-deps", "--no-index", "--ignore-installed", str(wheel)], environment)
-    # What we depend on is here already, nothing is downloaded. This repository is not: a .pth file links it there.
+    # Reuse the installed dependencies. This repository stays invisible, because nested .pth files are not read.
     (packages / "locked.pth").write_text("\n".join(site.getsitepackages()))
     return Project(path, environment / "bin")
 
 
 @pytest.fixture(scope="module")
 def oldest_project(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Project:
-    """The lowest versions that pyproject.toml allows, from the package index."""
+    """A user's project with the lowest dependency versions that pyproject.toml allows, from the package index."""
     environment = tmp_path_factory.mktemp("oldest")
     uv = str(Path(sys.executable).with_name("uv"))
     run([uv, "venv", "--quiet", "--python", sys.executable, str(environment)], environment)
     install = [uv, "pip", "install", "--quiet", "--system-certs", "--python", str(environment / "bin/python")]
-    # One package has no wheel; of the others, versions that must be compiled are nobody's choice.
+    # pysyncobj has no wheel. For other packages, users would not choose a version that must be compiled.
     lowest = ["--resolution", "lowest-direct", "--only-binary", ":all:", "--no-binary", "pysyncobj"]
     run([*install, *lowest, str(wheel), "pytest>=8.4"], environment)
     return Project(create_user_project(tmp_path_factory.mktemp("project")), environment / "bin")
@@ -124,7 +124,7 @@ def test_command_runs_despite_same_named_user_packages(project: Project) -> None
 
 
 def test_user_suite_imports_its_own_packages(project: Project) -> None:
-    output = project.run("python", "-P", "-m", "pytest", "-q", "-k", "has_its_own")  # as the command `pytest` does it
+    output = project.run("python", "-P", "-m", "pytest", "-q", "-k", "has_its_own")  # -P matches the `pytest` command
     assert "5 passed" in output
 
 

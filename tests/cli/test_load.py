@@ -1,4 +1,4 @@
-"""What `flashblocks load` refuses before it looks for a cluster."""
+"""`flashblocks load` validates its options before it looks for a cluster."""
 
 from pathlib import Path
 

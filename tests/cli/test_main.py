@@ -1,4 +1,4 @@
-"""The command line's door: help without loading anything, unknown commands, errors as one line."""
+"""The CLI entry point: fast help, unknown commands, option files and one-line errors."""
 
 import os
 import subprocess

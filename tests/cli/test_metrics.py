@@ -1,4 +1,4 @@
-"""`flashblocks metrics` on real servers: every component's exposition as one, targets, and what does not answer."""
+"""`flashblocks metrics` against real servers: merged metrics, discovery targets and unreachable components."""
 
 import asyncio
 import json

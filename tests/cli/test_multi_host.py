@@ -1,4 +1,4 @@
-"""What the commands say and ask where a cluster lives on many hosts."""
+"""Output and requests of the CLI commands for a multi-host cluster."""
 
 import os
 import subprocess
@@ -44,7 +44,7 @@ ENDPOINTS = describe_hosts(SPEC, SPEC.plan(), pids={}, restarts={}, chain={}, al
 
 @pytest.fixture
 def directory(monkeypatch: pytest.MonkeyPatch) -> Iterator[RunDirectory]:
-    root = Path(f"/tmp/fbm{os.getpid()}")  # short: Ray's socket paths end at 107 bytes
+    root = Path(f"/tmp/fbm{os.getpid()}")  # short, because Ray's socket paths are limited to 107 bytes
     monkeypatch.setenv(ROOT_VARIABLE, str(root))
     run = RunDirectory("x")
     run.path.mkdir(mode=0o700, parents=True)
@@ -82,7 +82,7 @@ def test_down_names_the_hosts_it_could_not_clean(directory: RunDirectory) -> Non
 async def test_serving_cluster_keeps_running_when_stream_is_unreachable(
     directory: RunDirectory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    here = [Host(address="127.0.0.9", sequencer=True, edge=True)]  # where nobody listens
+    here = [Host(address="127.0.0.9", sequencer=True, edge=True)]  # nothing listens at this address
     placement = place_components(here, groups=5, proxies=1, rpc_nodes=1, ingresses=1)
     spec = cluster_spec(placement=placement, options=ClusterOptions(name="x", proxies=1))
     (directory.path / SPEC_FILE).write_bytes(msgspec.json.encode(spec))

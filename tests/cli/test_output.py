@@ -1,4 +1,4 @@
-"""A reader who leaves early, as `head` does."""
+"""Commands handle a reader that closes stdout early, as `head` does."""
 
 import os
 import subprocess

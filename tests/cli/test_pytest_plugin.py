@@ -1,4 +1,4 @@
-"""The example for users' own suites, run as they run it: a chain of its own, taken back, and a leader that dies."""
+"""The pytest example passes when run as a user would run it, including a rewind and a leader kill."""
 
 import subprocess
 import sys

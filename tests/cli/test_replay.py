@@ -1,4 +1,4 @@
-"""flashblocks replay: its output and its exit status."""
+"""Output and exit status of `flashblocks replay`."""
 
 import json
 import os
@@ -11,7 +11,7 @@ from flashblocks.cli.main import main
 
 @pytest.fixture
 def block() -> str:
-    """The smallest of the real blocks, where they are."""
+    """The path of the smallest recorded block. Skips the test if the vectors are not available."""
     default = Path(__file__).parents[2].parent / "shared" / "vectors"
     found = sorted(Path(os.environ.get("FLASHBLOCKS_VECTORS", default)).glob("**/block-26207960.json.gz"))
     if not found:

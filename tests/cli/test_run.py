@@ -1,4 +1,4 @@
-"""``run``: flags from the settings, the original component's flags and environment, in that order of weight."""
+"""`flashblocks run` reads its own flags, upstream flags and the environment, in that order of precedence."""
 
 import argparse
 from typing import Any
@@ -13,7 +13,7 @@ from flashblocks.cli.main import main
 
 @pytest.fixture
 def started(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, dict[str, Any]]]:
-    """What would have been started: the component and its values."""
+    """The (component, settings values) that the command would have started."""
     calls: list[tuple[str, dict[str, Any]]] = []
 
     def remember(component: str, values: dict[str, Any]) -> int:

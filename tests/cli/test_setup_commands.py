@@ -1,4 +1,4 @@
-"""What `ray up` runs on a host before it starts Ray there, run in a home of its own, without the network."""
+"""The setup commands of cluster.yaml, run offline in a temporary home directory."""
 
 import os
 import re
@@ -20,12 +20,12 @@ RUN_S_MAX = 150.0
 
 
 def packages_differing_from_lock() -> list[str]:
-    """The packages of the lock file that this environment has not, or has in another version."""
+    """Return the locked packages that are missing from this environment or have a different version."""
     lacking = []
     for line in re.findall(r"^([a-z].*?) *\\$", (ROOT / "requirements.lock").read_text(), re.M):
         locked = Requirement(line)
         if locked.marker and not locked.marker.evaluate():
-            continue  # for another Python or machine
+            continue  # applies to another Python version or platform
         try:
             if version(locked.name) not in locked.specifier:
                 lacking.append(locked.name)
@@ -35,7 +35,7 @@ def packages_differing_from_lock() -> list[str]:
 
 
 def run(home: Path, command: str) -> str:
-    """As Ray's launcher runs it: by a login shell, in the user's home."""
+    """Run *command* in a shell in the user's home directory, as Ray's launcher does."""
     path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
     done = subprocess.run(
         ["bash", "-c", command],
@@ -51,7 +51,7 @@ def run(home: Path, command: str) -> str:
 
 
 def modules(root: Path, package: str) -> set[Path]:
-    """The modules of a package below *root*."""
+    """Return the module paths of *package*, relative to *root*."""
     return {path.relative_to(root) for path in (root / package).rglob("*.py")}
 
 
@@ -65,19 +65,19 @@ def test_setup_commands_install_package_and_are_idempotent(tmp_path: Path) -> No
             place = tmp_path / target.removeprefix("~/")
             place.parent.mkdir(exist_ok=True)
             if (ROOT / source).is_dir():
-                shutil.copytree(ROOT / source, place, symlinks=True)  # as rsync does it
+                shutil.copytree(ROOT / source, place, symlinks=True)  # keep symlinks, as rsync does
             else:
                 shutil.copy(ROOT / source, place)
-    (tmp_path / ".flashblocks").mkdir(mode=0o755)  # as an earlier version left it
+    (tmp_path / ".flashblocks").mkdir(mode=0o755)  # the mode that an earlier version used
     commands = config["setup_commands"]
     until_venv = next(place for place, command in enumerate(commands) if "-m venv" in command) + 1
     for command in commands[:until_venv]:
         run(tmp_path, command)
     (packages,) = (tmp_path / ".flashblocks/venv/lib").glob("python*/site-packages")
     run(tmp_path, "~/.flashblocks/venv/bin/pip uninstall --quiet --yes setuptools")  # older than the locked one
-    # The locked packages are there already, those of this environment: nothing has to be downloaded.
+    # Reuse this environment's locked packages, so that nothing is downloaded.
     (packages / "locked.pth").write_text("\n".join(site.getsitepackages()))
-    again = [command for command in commands if "pip install" not in command]  # a head that was booted runs all anew
+    again = [command for command in commands if "pip install" not in command]  # a rebooted head runs all commands again
     for command in (*commands[until_venv:], *again):
         run(tmp_path, command)
     assert stat.S_IMODE((tmp_path / ".flashblocks").stat().st_mode) == 0o700

@@ -1,4 +1,4 @@
-"""The snippets people paste are well-formed and name this cluster's own addresses."""
+"""The printed code snippets are valid and use this cluster's addresses."""
 
 from pathlib import Path
 from typing import Any

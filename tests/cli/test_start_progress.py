@@ -1,4 +1,4 @@
-"""The start as people see it: events read as they are written, turned into lines; an early end is an error."""
+"""Progress events are read incrementally and formatted as lines; an early exit is an error."""
 
 import os
 import signal
@@ -27,7 +27,7 @@ def directory(monkeypatch: pytest.MonkeyPatch) -> Iterator[RunDirectory]:
 
 
 def handle_for(directory: RunDirectory, program: list[str]) -> LocalClusterHandle:
-    """A start whose supervisor is some small program."""
+    """Return a cluster handle whose process is *program* instead of a reaper."""
     read_end, write_end = os.pipe()
     os.close(read_end)
     return LocalClusterHandle(directory, subprocess.Popen(program), write_end)

@@ -1,4 +1,4 @@
-"""Following a stream over real sockets: frames read, a dead proxy left for the next one."""
+"""Stream subscription over real sockets: decoding frames and falling back from a dead proxy."""
 
 import asyncio
 import sys

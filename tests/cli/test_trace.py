@@ -127,7 +127,7 @@ def test_skips_corrupt_lines_in_trace_file(data_dir):
 
 
 class _FakeJaeger(BaseHTTPRequestHandler):
-    """Answers the two questions of Jaeger's query API, in the form of before 2.12, of after 2.20, or neither."""
+    """Fake Jaeger query service with the API of versions before 2.12, after 2.20, or neither."""
 
     spans: ClassVar[list[dict[str, Any]]] = []
     version: ClassVar[str] = ""
@@ -161,7 +161,7 @@ class _FakeJaeger(BaseHTTPRequestHandler):
 
 @pytest.mark.parametrize("version", ["old", "new"])
 def test_queries_jaeger_instead_of_files(capsys, monkeypatch, tmp_path, version):
-    monkeypatch.setenv(ROOT_VARIABLE, str(tmp_path))  # no cluster runs, so that of any is meant
+    monkeypatch.setenv(ROOT_VARIABLE, str(tmp_path))  # no cluster is running, so traces of any run match
     _FakeJaeger.version = version
     root = failover_root(901, 4)
     span = {"traceID": f"{root.trace_id:x}".zfill(32), "processID": "p", "references": []}

@@ -1,4 +1,4 @@
-"""A signal ends `flashblocks up` wherever it meets it."""
+"""A stop signal cancels `flashblocks up` whenever it arrives."""
 
 import asyncio
 import signal
@@ -9,7 +9,7 @@ from flashblocks.cli.up import STOP_SIGNALS, cancel_on_signal
 
 
 class SignalOnDelete:
-    """Sends a signal while Python frees it: an exception that a handler raises there is dropped."""
+    """Raises a signal in its destructor, where Python discards any exception from the handler."""
 
     def __init__(self, number: signal.Signals) -> None:
         self.number = number

@@ -1,4 +1,4 @@
-"""What people see: tables and lines made of what the components say."""
+"""Rendering of component statuses and stream events as tables and lines."""
 
 import io
 from typing import Any
@@ -84,7 +84,7 @@ def test_tables_show_leader_health_height_restarts_and_silence() -> None:
 
 def test_the_live_view_counts_user_transactions_and_gaps() -> None:
     stream = StreamView()
-    stream.add(seen_flashblock(9, 0, at=100.0, transactions=1))  # the deposits are not the users'
+    stream.add(seen_flashblock(9, 0, at=100.0, transactions=1))  # deposits are not user transactions
     stream.add(seen_flashblock(9, 1, at=100.2, transactions=20))
     stream.add(SeenGap(at=100.3, number=9, index_from=2, index_to=3))
     assert stream.rate_tps(100.3) == 2.0

@@ -1,4 +1,4 @@
-"""Hosts for the tests of this folder, where this machine can make them; elsewhere the tests say why they do not run."""
+"""Fixtures for tests on simulated hosts. The tests are skipped, with a reason, if hosts cannot be created."""
 
 from collections.abc import Iterator
 
@@ -9,7 +9,7 @@ from tests.hosts.machines import missing_requirement
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Skip what needs hosts where there can be none."""
+    """Skip tests marked `hosts` if this machine cannot create hosts."""
     marked = [item for item in items if item.get_closest_marker("hosts") is not None]
     reason = missing_requirement() if marked else None
     if reason is not None:
@@ -19,18 +19,18 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 @pytest.fixture(autouse=True)
 def no_process_is_left_behind() -> Iterator[None]:
-    """Hosts live longer than one test and may be booted in one; `test_machines` checks that all of them end."""
+    """Disable the leak check: hosts outlive a test and may boot during one. `test_machines` checks their cleanup."""
     yield
 
 
 @pytest.fixture(scope="session")
 def deployment() -> Iterator[Deployment]:
-    """The whole system on seven hosts, for all tests of this folder that need it; nothing of it is left."""
+    """A cluster on seven hosts, shared by all tests in this directory and removed afterwards."""
     with deployed() as deployment:
         yield deployment
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    """Say what was measured: a passed test would keep it to itself."""
+    """Print the measurements, which pytest would hide for passing tests."""
     for line in MEASUREMENTS:
         terminalreporter.write_line(f"hosts: {line}")

@@ -1,4 +1,4 @@
-"""The system on hosts of `machines`, from `ray up` on the real cluster.yaml to `ray down`, as an operator does it."""
+"""Deploys a cluster to simulated hosts as an operator would, from `ray up` with cluster.yaml to `ray down`."""
 
 from __future__ import annotations
 
@@ -24,9 +24,9 @@ CLUSTER_FILE = Path(os.environ.get("FLASHBLOCKS_CLUSTER_YAML", REPOSITORY / "clu
 EXAMPLE_EDGE_ADDRESS = "192.0.2.31"
 NAME = "hosts"
 RUN_DIRECTORY = f"/tmp/flashblocks-0/{NAME}"
-DATA_DIRECTORY = f"{HOME}/data"  # outlives a boot, as docs/many-hosts.md wants it
+DATA_DIRECTORY = f"{HOME}/data"  # survives a reboot, as docs/many-hosts.md requires
 OPERATOR, HEAD, EDGE = "operator", "head", "edge"
-SPARE = "spare"  # has nothing until a test gives it something
+SPARE = "spare"  # unused until a test moves components to it
 SEQUENCERS = tuple(f"sequencer-{number}" for number in range(5))
 HOSTS = (OPERATOR, HEAD, *SEQUENCERS, EDGE, SPARE)
 SOURCES = f"{HOME}/sources"
@@ -48,35 +48,35 @@ POLL_S = 1.0
 
 
 MEASUREMENTS: list[str] = []
-"""What the tests measured, for the end of their report."""
+"""Measurements to print at the end of the test report."""
 
 
 class Deployment:
-    """One system on hosts, and how long each step of its life took."""
+    """A cluster on simulated hosts, with the duration of each deployment step."""
 
     def __init__(self, machines: Machines) -> None:
         self.machines = machines
         self.took_s: dict[str, float] = {}
         self.edge = EDGE
-        """The host with the keeper; another one takes its place in a test."""
+        """The name of the controller's host. One test replaces it."""
 
     @property
     def endpoints_path(self) -> Path:
-        """The endpoints.json that the keeper on the edge host writes anew whenever something changes."""
+        """The path of endpoints.json on the edge host, which the controller rewrites after every change."""
         return self.machines[self.edge].file(f"{RUN_DIRECTORY}/endpoints.json")
 
     def target(self) -> ClusterClient:
-        """The system for drills that run outside of its hosts."""
+        """Return a `Target` for drills that run outside the hosts."""
         return ClusterClient(self.endpoints_path, self.machines[self.edge].file(f"{DATA_DIRECTORY}/jwt.hex"))
 
     @property
     def endpoints(self) -> dict[str, Any]:
-        """The system's own endpoints.json, as it is now."""
+        """The current content of the cluster's endpoints.json."""
         found: dict[str, Any] = json.loads(self.endpoints_path.read_bytes())
         return found
 
     def ray_up(self) -> None:
-        """`ray up` from the operator's host, then wait until Ray knows every host."""
+        """Run `ray up` on the operator's host and wait until all hosts have joined Ray."""
         started_at = time.monotonic()
         operator = self.machines[OPERATOR]
         key = operator.file(f"{HOME}/.ssh/id_ed25519")
@@ -96,7 +96,7 @@ class Deployment:
         self.took_s["ray up"] = time.monotonic() - started_at
 
     def replace_address(self, old: str, new: str) -> None:
-        """Put another address in the place of one in the operator's cluster.yaml, and `ray up` once more."""
+        """Replace address *old* with *new* in the operator's cluster.yaml and run `ray up` again."""
         file = self.machines[OPERATOR].file(f"{SOURCES}/cluster.yaml")
         text = file.read_text()
         assert not re.search(rf"\b{re.escape(new)}\b", text), f"{new} is in cluster.yaml already"
@@ -104,7 +104,7 @@ class Deployment:
         self._run_as_operator("ray", "up", "-y", "cluster.yaml")
 
     def await_nodes(self) -> None:
-        """Wait until Ray's head counts every sequencer and edge host; raises MachineError."""
+        """Wait until the Ray head lists every sequencer and edge host. Raise MachineError on timeout."""
         deadline = time.monotonic() + NODES_S_MAX
         while True:
             done = self.machines[HEAD].run("ray", "status", check=False, RAY_AUTH_MODE="token")
@@ -115,7 +115,7 @@ class Deployment:
             time.sleep(POLL_S)
 
     def up(self, *options: str) -> None:
-        """`flashblocks up --address auto` on Ray's head."""
+        """Run `flashblocks up --address auto` on the Ray head."""
         started_at = time.monotonic()
         words = ("flashblocks", "up", "--address", "auto", "--name", NAME, "--detach", "--json")
         kept = ("--data-dir", DATA_DIRECTORY)
@@ -124,14 +124,14 @@ class Deployment:
         self.took_s["flashblocks up"] = time.monotonic() - started_at
 
     def down(self) -> None:
-        """`flashblocks down` where `up` ran; a head that was booted since forgot it, any host of the system did not."""
+        """Run `flashblocks down` on the head, or on the edge host if a reboot cleared the head's run directory."""
         started_at = time.monotonic()
         remembers = self.machines[HEAD].is_up and run_files(self.machines[HEAD])
         self.machines[HEAD if remembers else self.edge].run("flashblocks", "down", "--name", NAME)
         self.took_s["flashblocks down"] = time.monotonic() - started_at
 
     def ray_down(self) -> None:
-        """End Ray everywhere: `ray down` ends the head's, which would start a worker's again, then each worker's."""
+        """Stop Ray on all hosts. The head goes first (`ray down`), because it would restart Ray on the workers."""
         started_at = time.monotonic()
         self._run_as_operator("ray", "down", "-y", "cluster.yaml")
         stopping = [
@@ -148,12 +148,12 @@ class Deployment:
         self.took_s["ray down"] = time.monotonic() - started_at
 
     def host_of(self, group: str) -> Machine:
-        """The host a group runs on."""
+        """Return the host on which *group* runs."""
         found = next(each for each in self.endpoints["groups"] if each["name"] == group)
         return self.machines[self.machines.name_at(found["actors"]["conductor"]["host"])]
 
     def ray_start_command(self, machine: Machine) -> list[str]:
-        """The command that joins a host to Ray again after a boot, for `subprocess`; see docs/many-hosts.md."""
+        """Return the command that starts Ray on a rebooted host, for `subprocess`. See docs/many-hosts.md."""
         config = yaml.safe_load(self._cluster_yaml())
         if machine.name == HEAD:
             command = config["head_start_ray_commands"][-1]
@@ -162,11 +162,11 @@ class Deployment:
         return machine.wrap_command("bash", "-l", "-c", command, RAY_HEAD_IP=self.machines.address(HEAD))
 
     def _run_as_operator(self, *words: str) -> None:
-        """A command of the operator, in the folder of the sources."""
+        """Run a command on the operator's host, in the source directory."""
         self.machines[OPERATOR].run("sh", "-c", f'cd {SOURCES} && exec "$@"', "sh", *words, timeout_s=RAY_S_MAX)
 
     def _cluster_yaml(self) -> str:
-        """The real file with these hosts' addresses, and nothing to install: they see this repository."""
+        """Return cluster.yaml with these hosts' addresses. Setup commands are dropped: hosts share this repository."""
         address = self.machines.address
         config = yaml.safe_load(CLUSTER_FILE.read_text().replace(EXAMPLE_EDGE_ADDRESS, address(EDGE)))
         workers = [address(name) for name in (*SEQUENCERS, EDGE)]
@@ -180,7 +180,7 @@ class Deployment:
 
 @contextmanager
 def deployed(*options: str, seed: int = 1) -> Iterator[Deployment]:
-    """The whole system up, and everything gone after; raises MachineError when something is left on a host."""
+    """Deploy a cluster and tear it down on exit. Raise MachineError if a host has leftover files or processes."""
     with Machines(HOSTS, seed) as machines:
         deployment = Deployment(machines)
         deployment.ray_up()
@@ -197,12 +197,12 @@ def deployed(*options: str, seed: int = 1) -> Iterator[Deployment]:
 
 
 def run_files(machine: Machine) -> list[str]:
-    """What a host has in our run directory."""
+    """Return the paths under a host's run root."""
     root = machine.file(RUN_DIRECTORY).parent
     return [str(path.relative_to(root)) for path in root.rglob("*")] if root.exists() else []
 
 
 def ray_processes(machine: Machine) -> list[str]:
-    """The processes of Ray on a host."""
+    """Return the `ps` lines of Ray's processes on a host."""
     done = machine.run("ps", "-e", "-o", "pid=,args=").stdout.splitlines()
     return [line[:100] for line in done if "/ray/" in line or "ray::" in line]

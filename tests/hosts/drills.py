@@ -1,4 +1,4 @@
-"""Runs one drill on the system on hosts, from outside, and judges what was seen."""
+"""Runs a drill against a multi-host deployment from outside the hosts, and checks the recorded history."""
 
 from __future__ import annotations
 
@@ -30,7 +30,10 @@ async def run_drill(
     tps: float = 10.0,
     seed: int = 1,
 ) -> DrillResult:
-    """Inflict a fault `count` times under load and judge the history; it is kept where FLASHBLOCKS_HOSTS_KEEP says."""
+    """Inject a fault `count` times under load and return the checker's result.
+
+    If FLASHBLOCKS_HOSTS_KEEP is set, the history is saved in that directory.
+    """
     drill = Drill(name=name, title=name, row="many machines", fault=fault, expect=expect)
     target = deployment.target()
     options = DrillOptions(count=count, seed=seed, tps=tps)

@@ -1,4 +1,4 @@
-"""Whole hosts and the network between them go wrong: faults that `chaos/runner.py` carries out and judges."""
+"""Host and network faults for the drill runner."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ HOLD_S = 5.0
 
 
 class HostKilled(Fault):
-    """A host loses its power for `hold_s`, boots and joins Ray again; its group has to come back by itself."""
+    """A host loses power for `hold_s`, reboots and rejoins Ray. Its group must recover without help."""
 
     kind = "host killed"
 
@@ -32,27 +32,27 @@ class HostKilled(Fault):
         self._machine = deployment.host_of(self._group)
 
     async def inject(self) -> None:
-        """Pull the plug."""
+        """Power the host off."""
         self._machine.kill()
 
     async def lift(self) -> None:
-        """Boot it and start Ray there, as its service would."""
+        """Boot the host and start Ray on it, as its systemd unit would."""
         await boot_and_join(self._deployment, self._machine)
 
     async def recovered(self, run: int) -> list[HistoryEvent]:
-        """Wait until every actor of the group runs there again and its chain is level."""
+        """Wait until every actor of the group is running again and in sync."""
         found: list[HistoryEvent] = []
-        for victim in self.victims:  # the pids of another boot may be the same numbers
+        for victim in self.victims:  # pids may repeat after a reboot
             pid = await self._target.wait_for_actor(self._group, victim.actor, 0, RECOVERY_S_MAX)
             found.append(ActorRestored(time.time(), run, pid))
         return found
 
     def abandon(self) -> None:
-        """Leave it as it is: the hosts end with the test."""
+        """Do nothing: the hosts are removed after the test."""
 
 
 class ActorsKilled(Fault):
-    """SIGKILL of actors on the host of their group; Ray starts them again."""
+    """Actors of a group get SIGKILL on their host, and Ray restarts them."""
 
     kind = "killed"
 
@@ -63,16 +63,16 @@ class ActorsKilled(Fault):
         self._target, self._machine = scene.target, deployment.host_of(group["name"])
 
     async def inject(self) -> None:
-        """Kill: a pid of endpoints.json is a number of the host's own."""
+        """Kill the actors from inside the host, because the pids in endpoints.json are host-local."""
         self._machine.run("kill", "-KILL", *(str(victim.pid) for victim in self.victims))
 
     async def recovered(self, run: int) -> list[HistoryEvent]:
-        """Wait until all are back and level."""
+        """Wait until all killed actors are running again and in sync."""
         return await wait_until_restored(self._target, {victim: victim.pid for victim in self.victims}, run)
 
 
 class Partitioned(Fault):
-    """Hosts are cut off from the others, in both directions or in one, for `hold_s`."""
+    """A group's host is partitioned from all other hosts for `hold_s`, in one or both directions."""
 
     def __init__(
         self,
@@ -92,24 +92,24 @@ class Partitioned(Fault):
         self._drop_inbound, self._drop_outbound = drop_inbound, drop_outbound
 
     async def inject(self) -> None:
-        """Cut."""
+        """Partition the host."""
         if self._drop_outbound:
             self._network.cut([self._host], self._others, both=False)
         if self._drop_inbound:
             self._network.cut(self._others, [self._host], both=False)
 
     async def recovered(self, run: int) -> list[HistoryEvent]:
-        """Wait until the group is level again."""
+        """Wait until the group is in sync again."""
         pid = await self._target.wait_for_actor(self._group, "conductor", 0, RECOVERY_S_MAX)
         return [ActorRestored(time.time(), run, pid)]
 
     def abandon(self) -> None:
-        """Heal."""
+        """Heal the network."""
         self._network.heal()
 
 
 class DegradedNetwork(Fault):
-    """The network between two halves is slow and loses frames for `hold_s`."""
+    """The network between two sets of hosts delays and loses frames for `hold_s`."""
 
     kind = "slow and lossy"
 
@@ -122,16 +122,16 @@ class DegradedNetwork(Fault):
         self._near, self._delay_s, self._loss = near, delay_s, loss
 
     async def inject(self) -> None:
-        """Slow it."""
+        """Add the delay and loss."""
         self._network.slow(self._near, delay_s=self._delay_s, loss=self._loss)
 
     def abandon(self) -> None:
-        """Heal."""
+        """Heal the network."""
         self._network.heal()
 
 
 class HeadKilled(Fault):
-    """Ray's head host loses its power for `hold_s` and comes back."""
+    """The Ray head's host loses power for `hold_s`, then reboots."""
 
     kind = "Ray's head killed"
 
@@ -141,19 +141,19 @@ class HeadKilled(Fault):
         self._deployment = deployment
 
     async def inject(self) -> None:
-        """Pull the plug."""
+        """Power the host off."""
         self._deployment.machines[HEAD].kill()
 
     async def lift(self) -> None:
-        """Boot it and start Ray's head there."""
+        """Boot the host and start the Ray head on it."""
         await boot_and_join(self._deployment, self._deployment.machines[HEAD])
 
     def abandon(self) -> None:
-        """Leave it as it is: the hosts end with the test."""
+        """Do nothing: the hosts are removed after the test."""
 
 
 class HeadPartitioned(Fault):
-    """Ray's head host is cut off from everybody for `hold_s`, and is watched for as long again when it is back."""
+    """The Ray head's host is partitioned for `hold_s`, then observed for another `hold_s`."""
 
     kind = "Ray's head cut off"
 
@@ -163,22 +163,22 @@ class HeadPartitioned(Fault):
         self._network = deployment.machines.network
 
     async def inject(self) -> None:
-        """Cut."""
+        """Partition the head."""
         self._network.cut([HEAD])
 
     async def recovered(self, run: int) -> list[HistoryEvent]:
-        """Watch what the head does now that it has missed everybody: it may have taken them for dead."""
+        """Keep observing, because the head may have declared the other hosts dead during the partition."""
         await asyncio.sleep(self.hold_s)
         return [ActorRestored(time.time(), run, 0)]
 
     def abandon(self) -> None:
-        """Heal."""
+        """Heal the network."""
         self._network.heal()
 
 
 async def boot_and_join(deployment: Deployment, machine: Machine) -> None:
-    """Boot a host and run the command that starts Ray there; raises DrillError when that fails."""
-    machine.boot()  # in this thread: a host ends with the thread that booted it
+    """Boot a host and start Ray on it. Raise DrillError if that fails."""
+    machine.boot()  # on this thread, because a host dies with the thread that booted it
     process = await asyncio.create_subprocess_exec(
         *deployment.ray_start_command(machine), stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT
     )

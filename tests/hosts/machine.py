@@ -1,7 +1,7 @@
-"""One host: its own network, processes, mounts, name and IPC, an sshd, a private HOME and private /tmp, /run, /dev/shm.
+"""A simulated host: network, pid, mount, UTS and IPC namespaces, an sshd, and private HOME, /tmp, /run, /dev/shm.
 
-Everything else of this machine's disk is there to read and cannot be written, so no two hosts share a file by accident.
-A host ends with its first process: killing that is pulling the plug. It ends by itself when the test's process dies.
+The rest of the file system is read-only, so hosts cannot share a file by accident. Killing a host's init process
+simulates a power loss. A host also dies when the test process does.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ from typing import IO
 
 from tests.hosts.network import REPOSITORY, Network
 
-HOME = "/root"  # sshd takes it from /etc/passwd
-PRIVATE_DIRECTORIES = (HOME, "/tmp", "/run", "/var/tmp")  # a host has its own
+HOME = "/root"  # sshd reads it from /etc/passwd
+PRIVATE_DIRECTORIES = (HOME, "/tmp", "/run", "/var/tmp")  # each host has its own copy
 CLEARED_ON_BOOT = ("/tmp", "/run", "/var/tmp")
 SHARED_READ_ONLY = (
     Path(sys.prefix),
     Path(sys.base_prefix),
     REPOSITORY,
-)  # readable also where they lie below one of those
+)  # visible even if they are under a private directory
 SHARED_MEMORY = "512m"
 SSH_PORT = 22
 BOOT_S_MAX = 30.0
@@ -53,11 +53,11 @@ MaxSessions 100
 
 
 class MachineError(RuntimeError):
-    """A host did not start, or a command on it failed; carries what it printed."""
+    """A host failed to boot, or a command on it failed. The message includes the output."""
 
 
 class Machine:
-    """A host named `name` at `address` (10.77.x.y); `private` is the folder of what is its own."""
+    """A simulated host `name` at `address` (10.77.x.y), whose files are stored under `private`."""
 
     def __init__(self, name: str, address: str, device: str, private: Path, network: Network) -> None:
         self.name, self.address = name, address
@@ -69,11 +69,11 @@ class Machine:
 
     @property
     def is_up(self) -> bool:
-        """Whether its first process lives."""
+        """Whether the host's init process is running."""
         return self._unshare_process is not None and self._unshare_process.poll() is None
 
     def prepare(self, key: Path, names: dict[str, str]) -> None:
-        """Lay out its disk: the operator's public key, its own host key, the names of all hosts."""
+        """Create the host's files: the authorized public *key*, an SSH host key, and /etc/hosts from *names*."""
         for directory in PRIVATE_DIRECTORIES:
             self._private_path(directory).mkdir(parents=True, exist_ok=True)
         ssh = self._private_path(HOME) / ".ssh"
@@ -84,10 +84,10 @@ class Machine:
         generate_key(self.private / "sshd_host_key")
         lines = ["127.0.0.1 localhost", *(f"{address} {name}" for name, address in names.items())]
         (self.private / "hosts").write_text("\n".join(lines) + "\n")
-        (self.private / "resolv.conf").write_text("")  # nobody to ask, so that no look-up waits
+        (self.private / "resolv.conf").write_text("")  # no name servers, so lookups fail immediately
 
     def boot(self) -> None:
-        """Start it and wait until its sshd answers; raises MachineError. What it had in HOME is still there."""
+        """Boot the host, keeping its HOME, and wait until sshd responds. Raise MachineError on failure."""
         for directory in CLEARED_ON_BOOT:
             _clear_directory(self._private_path(directory))
         self._write_boot_files()
@@ -116,7 +116,7 @@ class Machine:
         self._await_sshd()
 
     def kill(self) -> None:
-        """Pull the plug: every process of the host is gone when this returns, and so are its network and mounts."""
+        """Power the host off. On return, its processes, network and mounts are gone."""
         if self._unshare_process is None:
             return
         if self._unshare_process.poll() is None:
@@ -135,7 +135,10 @@ class Machine:
     def run(
         self, *words: str, check: bool = True, timeout_s: float = COMMAND_S_MAX, **environment: str
     ) -> subprocess.CompletedProcess[str]:
-        """Run a command there as root in HOME, not over the network; raises MachineError when it fails and `check`."""
+        """Run a command on the host as root in HOME, bypassing the network.
+
+        With `check`, raise MachineError on failure.
+        """
         done = subprocess.run(
             self.wrap_command(*words, **environment), capture_output=True, text=True, timeout=timeout_s, check=False
         )
@@ -144,7 +147,7 @@ class Machine:
         return done
 
     def wrap_command(self, *words: str, **environment: str) -> list[str]:
-        """The words that run a command there, for `subprocess`."""
+        """Return a command line for `subprocess` that runs *words* on the host."""
         if not self.is_up:
             raise MachineError(f"{self.name} is down")
         variables = {
@@ -164,14 +167,14 @@ class Machine:
         ]
 
     def file(self, path: str) -> Path:
-        """Where a file of its HOME, /tmp, /run or /var/tmp lies for us; it need not exist."""
+        """Translate a path under the host's HOME, /tmp, /run or /var/tmp to a local path, which need not exist."""
         for directory in PRIVATE_DIRECTORIES:
             if path == directory or path.startswith(f"{directory}/"):
                 return self._private_path(directory) / path[len(directory) + 1 :]
         raise MachineError(f"{path} is not {self.name}'s own")
 
     def console(self) -> str:
-        """What its first process printed."""
+        """Return the output of the host's init process."""
         try:
             return (self.private / "console.log").read_text()
         except OSError:
@@ -190,13 +193,14 @@ class Machine:
         (self.private / "boot.sh").write_text(self._boot_script())
 
     def _boot_script(self) -> str:
-        """What its first process does before it becomes sshd."""
+        """Return the shell script that the init process runs before it execs sshd."""
         lines = [
             "set -e",
             "mount --make-rprivate /",
-            "read -r pid rest < /proc/self/stat",  # still the outer /proc: the pid as we see it
+            # /proc is still the outer one, so this is the pid outside the namespace
+            "read -r pid rest < /proc/self/stat",
             "echo $pid",
-            "read -r go",  # the wire is plugged in
+            "read -r go",  # wait until the network device is attached
             f"hostname {self.name}",
             "ip link set lo up",
             "mount -t tmpfs -o size=" + SHARED_MEMORY + " tmpfs /dev/shm",
@@ -212,8 +216,8 @@ class Machine:
         order = sorted(PRIVATE_DIRECTORIES, key=lambda directory: str(self.private).startswith(f"{directory}/"))
         lines += [
             f"mount --rbind {self._private_path(directory)} {directory}" for directory in order
-        ]  # the one we lie in last
-        lines += ["mount -t proc proc /proc", "mount -o remount,bind,ro /"]  # what is mounted above stays writable
+        ]  # mount the parent of `private` last
+        lines += ["mount -t proc proc /proc", "mount -o remount,bind,ro /"]  # the mounts above stay writable
         lines += ["exec /usr/sbin/sshd -D -e -f /run/sshd_config < /dev/null"]
         return "\n".join(lines) + "\n"
 
@@ -232,12 +236,12 @@ class Machine:
 
 
 def generate_key(path: Path) -> None:
-    """Make an SSH key pair without a passphrase: `path` and `path`.pub."""
+    """Generate an SSH key pair without a passphrase, as `path` and `path`.pub."""
     subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C", "flashblocks-test", "-f", path], check=True)
 
 
 def _stub_search_path() -> str:
-    """A folder for the search path with what `ray up` needs and this machine lacks; empty when it lacks nothing."""
+    """Return a PATH suffix with a stub for rsync, which `ray up` needs, or "" if rsync is installed."""
     return "" if shutil.which("rsync") else f":{STUBS_DIRECTORY}"
 
 

@@ -1,6 +1,7 @@
-"""Several hosts on one machine, joined by a switch of ours: `with Machines([...]) as machines:` and all is gone after.
+"""Several simulated hosts on one machine, connected by a software switch.
 
-Needs root, iproute2, OpenSSH's server and client, util-linux, and /dev/net/tun. `missing()` says what is not there.
+`with Machines([...]) as machines:` creates them and removes everything on exit. This needs root, iproute2, the OpenSSH
+server and client, util-linux and /dev/net/tun; `missing_requirement()` reports what is absent.
 """
 
 from __future__ import annotations
@@ -18,15 +19,15 @@ from tests.hosts.machine import Machine, generate_key
 from tests.hosts.network import Network, free_subnet
 
 PREFIX = "fbh-"
-ROOT = Path("/tmp")  # short: Ray's socket paths end at 107 bytes
+ROOT = Path("/tmp")  # short, because Ray's socket paths are limited to 107 bytes
 OUTSIDE = "outside"
 OUTSIDE_NUMBER, FIRST_NUMBER = 1, 11
 REQUIRED_PROGRAMS = ("ip", "setpriv", "unshare", "nsenter", "mount", "ssh", "ssh-keygen", "/usr/sbin/sshd")
-KEEP_LOGS_VARIABLE = "FLASHBLOCKS_HOSTS_KEEP"  # a folder to copy the hosts' logs to before they are removed
+KEEP_LOGS_VARIABLE = "FLASHBLOCKS_HOSTS_KEEP"  # names a directory to which the hosts' logs are copied before removal
 
 
 def missing_requirement() -> str | None:
-    """Why hosts cannot be made here, None when they can."""
+    """Return the reason why this machine cannot create hosts, or None if it can."""
     if os.geteuid() != 0:
         return "hosts need root, for network namespaces"
     lacking = [name for name in REQUIRED_PROGRAMS if shutil.which(name) is None]
@@ -41,7 +42,7 @@ def missing_requirement() -> str | None:
 
 
 class Machines:
-    """The hosts by name and the network between them; `outside` on the network is this process."""
+    """A set of simulated hosts, by name, and their network. This process is the network's host `outside`."""
 
     def __init__(self, names: Sequence[str], seed: int = 1) -> None:
         self.names = list(names)
@@ -60,7 +61,7 @@ class Machines:
 
     @property
     def key(self) -> Path:
-        """The private key that every host lets in as root."""
+        """The private SSH key that every host accepts for root."""
         return self._root / "id_ed25519"
 
     def __enter__(self) -> Machines:
@@ -73,7 +74,8 @@ class Machines:
             self.network = stack.enter_context(Network(self._seed))
             subnet = free_subnet()
             self.outside_address = f"{subnet}.{OUTSIDE_NUMBER}"
-            device = "fb" + self._root.name.rpartition("-")[2]  # ten characters no other run has; fifteen are allowed
+            # Ten characters unique to this run; the limit is fifteen.
+            device = "fb" + self._root.name.rpartition("-")[2]
             self.network.plug(OUTSIDE, f"{device}{OUTSIDE_NUMBER}", None, f"{self.outside_address}/24")
             addresses = {name: f"{subnet}.{FIRST_NUMBER + place}" for place, name in enumerate(self.names)}
             for place, name in enumerate(self.names):
@@ -90,11 +92,11 @@ class Machines:
         self._stack.close()
 
     def address(self, name: str) -> str:
-        """The address of a host."""
+        """Return the address of the host *name*."""
         return self._machines[name].address
 
     def name_at(self, address: str) -> str:
-        """The host at an address; raises KeyError when there is none."""
+        """Return the name of the host at *address*. Raise KeyError if there is none."""
         return {machine.address: name for name, machine in self._machines.items()}[address]
 
     def _save_logs(self) -> None:
@@ -114,7 +116,7 @@ class Machines:
 
 
 def _remove_stale_directories() -> None:
-    """Remove the folders of runs that were killed; their processes, devices and mounts went with them."""
+    """Remove the directories of killed test runs. Their processes, devices and mounts are already gone."""
     for path in ROOT.glob(f"{PREFIX}*"):
         made_by = re.fullmatch(rf"{PREFIX}(\d+)-.*", path.name)
         if made_by and not Path(f"/proc/{made_by[1]}").exists():

@@ -1,4 +1,4 @@
-"""The network between the hosts as a test sees it: plug hosts in, cut, slow and heal; see `switch_process`."""
+"""Test API for the network between hosts: attach, partition, delay and heal. See `switch_process`."""
 
 from __future__ import annotations
 
@@ -29,21 +29,21 @@ STOP_S_MAX = 5.0
 
 
 class NetworkError(RuntimeError):
-    """The switch could not carry out an order; says which."""
+    """A switch or `ip` command failed. The message names the command."""
 
 
 class Network:
-    """One switch process and the conditions it holds; a context manager, because it must be ended."""
+    """Controls a switch process and its link conditions. Use it as a context manager to stop the process."""
 
     def __init__(self, seed: int = 1) -> None:
         self.hosts: list[str] = []
-        """Everybody ever plugged in, by name, the outside too."""
+        """The names of all hosts that were ever attached, including `outside`."""
         self._conditions: dict[Direction, Condition] = {}
         parent_end, child_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self._control = parent_end
         self._control.settimeout(RESPONSE_S_MAX)
         with child_end:
-            # its own session: a Ctrl-C is for the test, which ends the switch after the hosts
+            # A separate session keeps Ctrl-C from the switch, which the test must stop after the hosts.
             self._process = subprocess.Popen(
                 [sys.executable, "-m", "tests.hosts.switch_process", str(child_end.fileno()), str(seed)],
                 pass_fds=[child_end.fileno()],
@@ -58,7 +58,7 @@ class Network:
         self.close()
 
     def close(self) -> None:
-        """End the switch; its devices vanish with it."""
+        """Stop the switch, which also removes its devices."""
         self._control.close()
         try:
             self._process.wait(STOP_S_MAX)
@@ -67,14 +67,14 @@ class Network:
             self._process.wait()
 
     def plug(self, host: str, device: str, pid: int | None, address: str) -> None:
-        """Give a host its end of a wire: `eth0` in the network namespace of `pid`, else `device` in ours."""
+        """Attach a host: as `eth0` in the network namespace of `pid`, or as `device` in this one if `pid` is None."""
         self._send_command(Plug(host, device))
         name = device
         if pid is not None:
             _ip("link", "set", "dev", device, "netns", str(pid))
             name = "eth0"
             _ip("link", "set", "dev", device, "name", name, pid=pid)
-        # its own for ever: the others remember it across a boot, as they do a real machine's
+        # Keep the MAC address stable across reboots, because the other hosts cache it.
         _ip("link", "set", "dev", name, "address", _hardware_address(address), pid=pid)
         _ip("address", "add", address, "dev", name, pid=pid)
         _ip("link", "set", "dev", name, "up", pid=pid)
@@ -82,11 +82,11 @@ class Network:
             self.hosts.append(host)
 
     def unplug(self, host: str) -> None:
-        """Take a host off the network, device and all; conditions on it stay for when it is back."""
+        """Detach a host and remove its device. Its link conditions still apply when it is attached again."""
         self._send_command(Unplug(host))
 
     def cut(self, hosts: Collection[str], others: Collection[str] | None = None, *, both: bool = True) -> None:
-        """Let nothing pass from `hosts` to `others` (default: everybody else), nor back when `both`."""
+        """Drop all frames from `hosts` to `others` (default: all other hosts), and the reverse too if `both`."""
         self._update_conditions(hosts, others, both, cut=True)
 
     def slow(
@@ -98,11 +98,11 @@ class Network:
         loss: float = 0.0,
         both: bool = True,
     ) -> None:
-        """Delay frames between two sets of hosts by `delay_s` one way and lose a part of them."""
+        """Delay frames between two sets of hosts by `delay_s` each way, and drop the fraction `loss`."""
         self._update_conditions(hosts, others, both, delay_s=delay_s, loss=loss)
 
     def slow_everywhere(self, delay_s: float, loss: float = 0.0) -> None:
-        """Delay and lose between every two hosts."""
+        """Apply the delay and loss between every pair of hosts."""
         for host in self.hosts:
             self._update_conditions([host], None, False, delay_s=delay_s, loss=loss)
 
@@ -112,7 +112,7 @@ class Network:
         self._send_conditions()
 
     def counts(self) -> dict[str, float]:
-        """How many frames passed, were cut, lost, …; `cpu_s` is what the switch has used."""
+        """Return the switch's frame counters (passed, cut, lost, …) and its CPU time as `cpu_s`."""
         return self._send_command(GetCounts())
 
     def _update_conditions(

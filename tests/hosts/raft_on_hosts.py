@@ -1,4 +1,4 @@
-"""Bare Raft members, one per host: what distance does to commits and elections, without the rest of the system."""
+"""Bare Raft members, one per host, for measuring how latency affects commits and elections."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ DATA_DIRECTORY: Final = f"{HOME}/raft"
 
 
 class HostedCluster(LocalCluster):
-    """A `LocalCluster` whose members live on hosts of their own, named as the hosts are."""
+    """A `LocalCluster` with one member on each host, named after that host."""
 
     def __init__(self, machines: Machines, **config: Any) -> None:
         super().__init__(machines.key.parent / "raft", 0, **config)
@@ -28,7 +28,7 @@ class HostedCluster(LocalCluster):
         self.peers = {machine.name: f"{machine.address}:{RAFT_PORT}" for machine in machines}
 
     async def start(self, name: str) -> MemberProcess:
-        """Start, or start again, the member of one host."""
+        """Start or restart the member on the host *name*."""
         machine = self._machines[name]
         config = MemberConfig(
             node_id=name,
@@ -52,7 +52,7 @@ class HostedCluster(LocalCluster):
         return member
 
     async def kill(self, name: str) -> float:
-        """SIGKILL a member: its pid is a number of its host's own; the moment it was sent."""
+        """SIGKILL a member from inside its host, where its pid is valid. Return the monotonic time of the kill."""
         pid = next(fact["pid"] for fact in self.members[name].reports if "ready" in fact)
         moment = time.monotonic()
         self._machines[name].run("kill", "-KILL", str(pid))
@@ -60,7 +60,7 @@ class HostedCluster(LocalCluster):
         return moment
 
     async def close(self) -> None:
-        """Stop every member and forget what it wrote."""
+        """Stop every member and delete its data."""
         await super().close()
         for machine in self._machines:
             machine.run("rm", "-rf", DATA_DIRECTORY)

@@ -1,4 +1,4 @@
-"""What of a host others can reach."""
+"""Lists the sockets of a host that other hosts can reach."""
 
 from collections.abc import Iterator
 
@@ -6,7 +6,7 @@ from tests.hosts.machine import Machine
 
 
 def exposed_sockets(machine: Machine, kind: str = "--tcp") -> Iterator[tuple[str, int]]:
-    """The sockets of a host that others can reach, as (address, port); every address is written `*`."""
+    """Yield (address, port) for each non-loopback listening socket. Wildcard addresses become `*`."""
     for line in machine.run("ss", "--no-header", "--listening", "--numeric", kind).stdout.splitlines():
         address, _, port = line.split()[3].rpartition(":")
         address = address.strip("[]").removeprefix("::ffff:").partition("%")[0]

@@ -1,7 +1,7 @@
-"""A learning Ethernet switch whose links can be cut, slowed and made lossy, per direction: frames in, frames out.
+"""A learning Ethernet switch whose links can be cut, delayed and made lossy in each direction.
 
-Pure: `now` (seconds, any clock that never goes back) and the randomness come from the caller, which owns the sockets,
-see `switch_process`. A `Condition` holds for one direction between two ports; where none is set, frames pass at once.
+The switch does no I/O. The caller (`switch_process`) owns the devices and supplies `now` (monotonic seconds) and the
+randomness. A `Condition` applies to one direction between two ports; without one, frames pass immediately.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ IN_FLIGHT_FRAMES_MAX = 20_000  # per switch: 50 ms of 400,000 frames/s, far abov
 
 
 class Condition(msgspec.Struct, frozen=True):
-    """What happens to frames of one direction: nothing passes, or each is held back, or lost with a probability."""
+    """The impairment of one direction of a link: cut entirely, delayed, or lossy with probability `loss`."""
 
     cut: bool = False
     delay_s: float = 0.0
@@ -36,7 +36,7 @@ Delivery = tuple[str, bytes]  # to port, frame
 
 
 class Switch:
-    """Ports by name, the addresses learnt behind them, and the frames on their way."""
+    """The switch's state: ports by name, learned MAC addresses and delayed frames."""
 
     def __init__(self, random: Random, in_flight_max: int = IN_FLIGHT_FRAMES_MAX) -> None:
         self.counts: Counter[str] = Counter(passed=0, cut=0, lost=0, overflowed=0)
@@ -46,32 +46,32 @@ class Switch:
         self._port_by_address: dict[bytes, str] = {}
         self._conditions: dict[Direction, Condition] = {}
         self._in_flight: list[tuple[float, int, str, str, bytes]] = []
-        self._sequence = 0  # keeps frames that are due together in their order
+        self._sequence = 0  # preserves the order of frames that are due at the same time
 
     def plug(self, port: str) -> None:
-        """Add a port; one that is there keeps its place and forgets what was learnt behind it."""
+        """Add a port. If it already exists, its learned addresses are cleared."""
         self.unplug(port)
         self._ports.append(port)
 
     def unplug(self, port: str) -> None:
-        """Remove a port with what was learnt behind it; frames on their way to it are dropped when due."""
+        """Remove a port and its learned addresses. Delayed frames for it are dropped when due."""
         if port in self._ports:
             self._ports.remove(port)
         self._port_by_address = {address: at for address, at in self._port_by_address.items() if at != port}
 
     def set_conditions(self, conditions: Mapping[Direction, Condition]) -> None:
-        """Replace every condition; directions that are not named are clear."""
+        """Replace all conditions. Directions that are not listed are unimpaired."""
         self._conditions = {direction: each for direction, each in conditions.items() if each != CLEAR}
 
     def on_frame(self, port: str, frame: bytes, now: float) -> list[Delivery]:
-        """Take a frame from a port; returns what is delivered at once. Anything later comes from `due`."""
+        """Handle a frame from *port* and return the immediate deliveries. `pop_due` returns the delayed ones."""
         if port not in self._ports:
             return []
         self._port_by_address[frame[MAC_BYTES : 2 * MAC_BYTES]] = port
         return [(to, frame) for to in self._destinations(port, frame) if self._passes_at_once(port, to, frame, now)]
 
     def pop_due(self, now: float) -> list[Delivery]:
-        """Return the held frames whose time has come, in the order of their times. A cut made meanwhile counts."""
+        """Remove and return the delayed frames that are due, in time order, dropping those whose link is now cut."""
         deliveries = []
         while self._in_flight and self._in_flight[0][0] <= now:
             _, _, port, to, frame = heapq.heappop(self._in_flight)
@@ -83,7 +83,7 @@ class Switch:
         return deliveries
 
     def next_due(self) -> float | None:
-        """When `due` must be called next, None while nothing is held."""
+        """Return when `pop_due` must next be called, or None if no frame is delayed."""
         return self._in_flight[0][0] if self._in_flight else None
 
     def _destinations(self, port: str, frame: bytes) -> Iterable[str]:

@@ -1,7 +1,7 @@
-"""The switch as a process: a TAP device per port, the rules of `switch` between them, orders from the tests.
+"""The switch process, which connects one TAP device per port to a `Switch`.
 
-Run by `network.Network` as `python -m tests.hosts.switch_process CONTROL_FD SEED`. Orders and answers are JSON, one per
-message of the socket. When the other end is closed the process ends, and with it every device it made.
+`network.Network` runs it as `python -m tests.hosts.switch_process CONTROL_FD SEED`. Each message on the control socket
+is one JSON command or response. When the socket closes, the process exits and its devices disappear.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from tests.hosts.switch import Condition, Delivery, Switch
 TUNSETIFF = 0x400454CA
 IFF_TAP, IFF_NO_PI = 0x0002, 0x1000
 FRAME_BYTES_MAX = 1_600  # MTU 1500, Ethernet header, room for a VLAN tag
-FRAMES_PER_TURN_MAX = 64  # of one port, so that a busy one does not starve the others
+FRAMES_PER_TURN_MAX = 64  # per port, so that a busy port does not starve the others
 COMMAND_BYTES_MAX = 64 * 1024
 IDLE_S = 1.0
 REALTIME_PRIORITY = 1
@@ -31,11 +31,11 @@ DEVICE_GONE_ERRORS = (
     errno.EBADF,
     errno.EBADFD,
     errno.ENODEV,
-)  # the host was killed, and its network namespace went with it
+)  # the host was killed, which destroyed its network namespace
 
 
 class Link(msgspec.Struct, frozen=True):
-    """One direction and what holds there."""
+    """One direction between two ports, and its condition."""
 
     source: str
     to: str
@@ -43,7 +43,7 @@ class Link(msgspec.Struct, frozen=True):
 
 
 class Plug(msgspec.Struct, frozen=True, tag="plug"):
-    """Make a TAP device `device` for a port; it appears in this process's network namespace."""
+    """Create the TAP device `device` for a port, in this process's network namespace."""
 
     port: str
     device: str
@@ -62,11 +62,11 @@ class SetConditions(msgspec.Struct, frozen=True, tag="conditions"):
 
 
 class GetCounts(msgspec.Struct, frozen=True, tag="counts"):
-    """Ask how many frames passed, were cut, lost, or found no room, and how much CPU that took."""
+    """Request the counts of passed, cut, lost and overflowed frames, and the CPU time used."""
 
 
 class Response(msgspec.Struct, frozen=True):
-    """What the process says to an order: counts, or why it failed."""
+    """The response to a command: the counters, or an error message."""
 
     counts: dict[str, float]
     error: str = ""
@@ -76,7 +76,7 @@ Command = Plug | Unplug | SetConditions | GetCounts
 
 
 class SwitchProcess:
-    """The shell around one `Switch`: reads devices, writes devices, obeys orders."""
+    """The I/O layer around a `Switch`: reads and writes TAP devices and executes commands."""
 
     def __init__(self, control: socket.socket, switch: Switch) -> None:
         self._control = control
@@ -86,11 +86,11 @@ class SwitchProcess:
         self._decoder = msgspec.json.Decoder(Command)
 
     def run(self) -> None:
-        """Carry frames until the tests hang up."""
+        """Forward frames until the control socket closes."""
         while True:
             due = self._switch.next_due()
             wait_s = IDLE_S if due is None else max(0.0, due - time.monotonic())
-            # select and not poll or epoll: their time-outs are whole milliseconds
+            # Use select, because poll and epoll round timeouts to whole milliseconds.
             ready, _, _ = select.select([self._control.fileno(), *self._ports], [], [], wait_s)
             self._deliver(self._switch.pop_due(time.monotonic()))
             for each in ready:
@@ -119,7 +119,7 @@ class SwitchProcess:
         for to, frame in deliveries:
             try:
                 os.write(self._devices[to], frame)
-            except OSError:  # not up yet, its queue full, or gone: a wire loses such a frame too
+            except OSError:  # the device is down, full or gone; a real link would lose the frame too
                 self._switch.counts["refused"] += 1
 
     def _handle_command(self) -> bool:
@@ -163,8 +163,8 @@ class SwitchProcess:
 
 
 def main() -> None:
-    """Serve the control socket whose number and the seed are the arguments."""
-    try:  # the machine is full of the hosts' processes; the wire between them must not wait for a turn
+    """Run the switch. The arguments are the control socket's descriptor and the random seed."""
+    try:  # the hosts' processes load the machine heavily, and the switch must not wait for the CPU
         os.sched_setscheduler(0, os.SCHED_RR, os.sched_param(REALTIME_PRIORITY))
     except PermissionError:
         os.setpriority(os.PRIO_PROCESS, 0, -15)

@@ -1,4 +1,4 @@
-"""`up --address auto --fork URL`: a host that joins gets the forked chain, and reads more of it by itself."""
+"""`up --address auto --fork URL`: a host receives the forked chain and fetches further state itself."""
 
 import json
 import subprocess
@@ -26,7 +26,7 @@ UP_S_MAX = 300.0
 
 @pytest.fixture
 def host() -> Iterator[Machine]:
-    """One host that is everything: Ray's head, sequencer and edge."""
+    """A single host that acts as Ray head, sequencer and edge."""
     with Machines(("host",)) as machines:
         machine, address = machines["host"], machines.address("host")
         machine.run("flashblocks", "ray", "token")
@@ -38,7 +38,7 @@ def host() -> Iterator[Machine]:
 
 @pytest.fixture
 def live_chain(host: Machine) -> Iterator[Any]:
-    """What the program says that serves a live chain there."""
+    """The URL and sample transactions of a fake live chain served on the host."""
     words = (sys.executable, "-m", "tests.fork.serve", "127.0.0.1")
     inside = host.wrap_command(*words, PYTHONPATH=str(REPOSITORY))
     with subprocess.Popen(inside, stdout=subprocess.PIPE, text=True) as serving:

@@ -1,4 +1,4 @@
-"""The short form, which CI runs: the system comes up on seven hosts, preconfirms, loses the leader's host and heals."""
+"""The short scenario that CI runs: deploy to seven hosts, preconfirm, lose the leader's host and recover."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Every host loses its power at once, one sequencer host and at first the keeper's stay dead: the chain goes on."""
+"""The chain resumes after all hosts lose power, while one sequencer host and the controller's are still down."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ POLL_S = 0.5
 
 
 async def head_number(url: str) -> int:
-    """The newest block of an Ethereum RPC; -1 when it does not answer."""
+    """Return the latest block number at an Ethereum RPC URL, or -1 if it does not respond."""
     client = RpcClient(url, timeout_s=RESPONSE_S_MAX)
     try:
         return int(str(await client.call("eth_blockNumber")), 16)
@@ -32,12 +32,12 @@ async def head_number(url: str) -> int:
 
 
 async def highest_block(urls: Sequence[str]) -> int:
-    """The newest block any of them has."""
+    """Return the highest block number at any of *urls*."""
     return max(await asyncio.gather(*(head_number(url) for url in urls)))
 
 
 async def wait_for_block_after(urls: Sequence[str], number: int) -> None:
-    """Wait until one of them has a block after *number*."""
+    """Wait until one of *urls* has a block after *number*."""
     deadline = time.monotonic() + RECOVERY_S_MAX
     while (found := await highest_block(urls)) <= number:
         assert time.monotonic() < deadline, f"the newest block is {found}, it was {number}"
@@ -45,7 +45,7 @@ async def wait_for_block_after(urls: Sequence[str], number: int) -> None:
 
 
 async def wait_for_endpoints_file(deployment: Deployment) -> None:
-    """Wait until the keeper has written endpoints.json again."""
+    """Wait until the controller has written endpoints.json again."""
     deadline = time.monotonic() + RECOVERY_S_MAX
     while not deployment.endpoints_path.exists():
         assert time.monotonic() < deadline, "no keeper writes endpoints.json"
@@ -73,7 +73,8 @@ async def test_chain_resumes_after_power_loss_with_one_host_down(deployment: Dep
         await boot_and_join(deployment, machines[HEAD])
         await asyncio.gather(*(boot_and_join(deployment, machines[name]) for name in back))
         joined_s = time.monotonic() - started_at
-        await wait_for_block_after([urls[name] for name in back], sealed)  # the keeper's host is off: nobody delivers
+        # The controller's host is down, so no files are delivered.
+        await wait_for_block_after([urls[name] for name in back], sealed)
         flows_s = time.monotonic() - started_at
 
         await boot_and_join(deployment, machines[EDGE])

@@ -1,4 +1,4 @@
-"""Elections and commits between hosts that are far apart: a leader is found, also where a round trip takes 100 ms."""
+"""Raft elects a leader and commits between hosts with up to 100 ms of round-trip time."""
 
 import time
 from collections.abc import Iterator

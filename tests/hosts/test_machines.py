@@ -1,4 +1,4 @@
-"""The hosts themselves: what they share, what the network does to them, and that nothing of them is left."""
+"""The simulated hosts: isolation, network conditions and cleanup."""
 
 import os
 import signal
@@ -57,7 +57,7 @@ def heal_network(request: pytest.FixtureRequest) -> Iterator[None]:
 
 
 def received(machines: Machines, source: str, to: str, count: int = 20) -> int:
-    """How many of `count` datagrams sent by one host reach another."""
+    """Send `count` datagrams from one host to another and return how many arrive."""
     listener = subprocess.Popen(
         machines[to].wrap_command(sys.executable, "-S", "-c", LISTEN), stdout=subprocess.PIPE, text=True
     )
@@ -162,7 +162,7 @@ with Machines(["a", "b"]) as machines:
 
 
 def start_two_hosts(way: str) -> tuple[subprocess.Popen[str], Path]:
-    """A process that makes two hosts and then ends in a way of its own; and its folder."""
+    """Start a process that creates two hosts and exits as *way* says. Return it and the hosts' directory."""
     process = subprocess.Popen(
         [sys.executable, "-c", TWO_HOSTS, way],
         cwd=REPOSITORY,
@@ -175,7 +175,7 @@ def start_two_hosts(way: str) -> tuple[subprocess.Popen[str], Path]:
 
 
 def leftovers(folder: Path, watched: set[int], until_s: float = 10.0) -> list[str]:
-    """What is still there of a run some time after its end: processes, devices, namespaces, mounts."""
+    """Return the processes, devices, namespaces and mounts of a finished run that remain after *until_s*."""
     deadline = time.monotonic() + until_s
     while True:
         left = [f"process {pid}" for pid in watched if Path(f"/proc/{pid}").exists()]

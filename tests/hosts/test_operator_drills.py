@@ -1,4 +1,4 @@
-"""The operator's own command on a host of the system: its signals reach the processes of all others."""
+"""`flashblocks drill` on one host of the cluster can signal processes on all other hosts."""
 
 import json
 

@@ -1,4 +1,4 @@
-"""Ray's head is not on the data path: the stream goes on while its host is dead or cut off, and after it is back."""
+"""The Ray head is not on the data path: the stream continues during and after its failure or partition."""
 
 import pytest
 
@@ -10,12 +10,12 @@ from tests.hosts.host_faults import HeadKilled, HeadPartitioned
 
 pytestmark = [pytest.mark.hosts, pytest.mark.slow, pytest.mark.timeout(900)]
 
-PARTITION_S = 30.0  # as long as Ray's head takes nobody for dead: docs/many-hosts.md
+PARTITION_S = 30.0  # too short for the Ray head to declare hosts dead; see docs/many-hosts.md
 DEAD_S = 20.0
 
 
 def actor_pids(deployment: Deployment) -> dict[str, int]:
-    """Every actor of every group and its pid."""
+    """Return the pid of every actor in every group, by actor name."""
     return {
         f"{group['name']}/{actor}": entry["pid"]
         for group in deployment.endpoints["groups"]

@@ -1,4 +1,4 @@
-"""The switch's rules: who gets which frame when, without a socket or a clock."""
+"""The switch's forwarding logic, tested without sockets or a clock."""
 
 from random import Random
 
@@ -25,7 +25,7 @@ def switch_with_ports(*ports: str, seed: int = 1, in_flight_max: int = 100) -> S
 
 
 def trained_switch(ports: str = "abc", seed: int = 1, in_flight_max: int = 100) -> Switch:
-    """A switch that knows who is where: port a has address 1, port b address 2, …"""
+    """Return a switch that has learned its addresses: address 1 on port a, address 2 on port b, and so on."""
     switch = switch_with_ports(*ports, seed=seed, in_flight_max=in_flight_max)
     for number in range(1, len(ports) + 1):
         switch.on_frame(ports[number - 1], frame(number, None), 0.0)

@@ -1,4 +1,4 @@
-"""The leader's host is cut off, wholly or in one direction; half the hosts are slow and lossy: no promise is broken."""
+"""All guarantees hold when the leader's host is partitioned, or when links are slow and lossy."""
 
 import pytest
 
@@ -10,8 +10,8 @@ from tests.hosts.host_faults import ActorsKilled, DegradedNetwork, Partitioned
 
 pytestmark = [pytest.mark.hosts, pytest.mark.slow, pytest.mark.timeout(900)]
 
-SHORT_S = 5.0  # Ray does not notice
-LONG_S = 75.0  # Ray takes the host for dead and, when it is back, ends what runs there: docs/many-hosts.md
+SHORT_S = 5.0  # too short for Ray to detect
+LONG_S = 75.0  # Ray declares the host dead and kills its actors when it returns; see docs/many-hosts.md
 LOSSY_S = 15.0
 
 

@@ -1,4 +1,4 @@
-"""What a host lets others reach is what is documented, and secrets are for their owner only."""
+"""Hosts expose only the documented ports, and secrets are readable only by their owner."""
 
 import re
 import stat
@@ -28,13 +28,13 @@ RAY_PORT = re.compile(r"^(\d+)(?:-(\d+))?\s+(head|every host)\s", re.MULTILINE)
 
 
 def secret_files(machine: Machine) -> list[Path]:
-    """The files of a host that are named as the chain's secrets are."""
+    """Return the JWT secret and Raft password files on a host."""
     places = (machine.file(RUN_DIRECTORY), machine.file(DATA_DIRECTORY))
     return [path for place in places for path in place.rglob("*") if path.name in SECRETS]
 
 
 def documented_ray_ports(deployment: Deployment, machine: Machine) -> set[int]:
-    """The ports `flashblocks ray ports` names for this host."""
+    """Return the ports that `flashblocks ray ports` lists for this host."""
     table = deployment.machines[OPERATOR].run("flashblocks", "ray", "ports").stdout
     ports: set[int] = set()
     for first, last, where in RAY_PORT.findall(table):

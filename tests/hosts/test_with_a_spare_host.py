@@ -1,4 +1,4 @@
-"""A host that will not come back is replaced by another, as documented. Runs last: it changes who is where."""
+"""The documented procedure for replacing a lost host. This file must run last, because it changes the placement."""
 
 import asyncio
 import shutil
@@ -19,14 +19,15 @@ REPLACED_S_MAX = 500.0
 
 
 async def restart_head(deployment: Deployment) -> None:
-    """Ray's launcher on the head read the list of hosts when it began."""
+    """Restart Ray on the head, whose launcher reads the list of hosts only at startup."""
     head = deployment.machines[HEAD]
-    head.run("flashblocks", "ray", "restart", check=False)  # on a busy machine Ray gives up, and its guard does not
+    # Ray may time out on a busy machine, but its watchdog retries
+    head.run("flashblocks", "ray", "restart", check=False)
     await wait_for_ray(head)
 
 
 async def wait_for_ray(machine: Machine) -> None:
-    """Wait until a guard says that Ray runs there."""
+    """Wait until the host's watchdog reports that Ray is running."""
     lock = machine.file(f"{HOME}/.flashblocks/ray-{machine.address}.lock")
     deadline = time.monotonic() + SYNC_S_MAX
     while not (lock.exists() and RUNNING in lock.read_text()):
@@ -44,10 +45,10 @@ async def test_spare_host_replaces_lost_sequencer_host(deployment: Deployment) -
         lost.kill()
         deployment.replace_address(
             lost.address, spare.address
-        )  # the launcher brings package, token and Ray to the new host
+        )  # the launcher installs the package, token and Ray on the new host
         await restart_head(deployment)
         await wait_for_ray(spare)
-        # With the address, as the head has lost the cluster's files when another test booted it.
+        # Pass --address, because the head lost its run directory when another test rebooted it.
         words = ("flashblocks", "replace-host", "--name", NAME, "--address", "auto", lost.address, spare.address)
         machines[HEAD].run(*words)
         for actor in ("conductor", "op-node", "rollup-boost", "builder", "fallback-el"):
@@ -63,7 +64,7 @@ async def test_spare_host_replaces_lost_controller_host(deployment: Deployment) 
     machines = deployment.machines
     head, gone = machines[HEAD], machines[deployment.edge]
     groups = {deployment.host_of(group["name"]).name for group in deployment.endpoints["groups"]}
-    new = next(machines[name] for name in (*SEQUENCERS, SPARE) if name not in groups)  # the other test left it free
+    new = next(machines[name] for name in (*SEQUENCERS, SPARE) if name not in groups)  # freed by the previous test
     gone.kill()
     if not new.is_up:
         shutil.rmtree(new.file(f"{HOME}/.flashblocks"))

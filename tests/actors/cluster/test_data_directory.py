@@ -1,4 +1,4 @@
-"""The data directory: secrets only the owner can read, a genesis that stays, and no mixing of chains."""
+"""The data directory keeps secrets private, keeps its genesis, and never mixes chains."""
 
 from pathlib import Path
 
@@ -40,7 +40,7 @@ def test_uses_existing_genesis_file(tmp_path: Path) -> None:
 
 
 def test_old_genesis_keeps_its_hash_and_starts_at_current_time(tmp_path: Path) -> None:
-    """As the files of superchain-registry are: from before Isthmus, addresses without 0x, nobody of ours funded."""
+    """Use a genesis like those of superchain-registry: pre-Isthmus, addresses without 0x, no funded dev accounts."""
     document = default_genesis(chain_id=4242, timestamp=1_700_000_001, funded=())
     del document["config"]["isthmusTime"], document["config"]["pragueTime"]
     document["alloc"] = {address[2:]: account for address, account in document["alloc"].items()}
@@ -120,7 +120,7 @@ def test_atomic_write_leaves_no_temporary_file(tmp_path: Path) -> None:
 def test_upgrade_can_be_rescheduled_until_it_activates(tmp_path: Path) -> None:
     first = prepare_data_directory(tmp_path, ClusterOptions(upgrades={"karst": 1_800_000_060}), 1_800_000_000)
     options = ClusterOptions(upgrades={"karst": 1_800_000_090, "lagoon": 1_800_000_100})
-    for now in (1_800_000_050, 1_800_000_200):  # started again with the same words
+    for now in (1_800_000_050, 1_800_000_200):  # restart with the same options
         assert prepare_data_directory(tmp_path, options, now) == first
     genesis, rollup = (orjson.loads((tmp_path / name).read_bytes()) for name in ("genesis.json", "rollup.json"))
     assert rollup["karst_time"] == 1_800_000_090 and rollup["lagoon_time"] == 1_800_000_100

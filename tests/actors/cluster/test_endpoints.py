@@ -1,4 +1,4 @@
-"""endpoints.json: the contract's shape, for the default cluster."""
+"""The documented structure of endpoints.json, for the default cluster."""
 
 from pathlib import Path
 from typing import Any

@@ -1,4 +1,4 @@
-"""Forking workers without Ray: a real server, the real client, and a stand-in for Ray's worker program."""
+"""Worker forking without Ray: the real server and client, with a stub for Ray's worker program."""
 
 import os
 import subprocess
@@ -32,7 +32,7 @@ def program(tmp_path: Path) -> Path:
 def socket_path(tmp_path: Path) -> Iterator[Path]:
     (tmp_path / "warm_module.py").write_text("VALUE = 1\ndef prepare():\n    global VALUE\n    VALUE = 2\n")
     for name in (*RAY_MODULES, "ray.util.serialization_addons"):
-        tmp_path.joinpath(*name.split(".")).mkdir(parents=True, exist_ok=True)  # a Ray that is quick to import
+        tmp_path.joinpath(*name.split(".")).mkdir(parents=True, exist_ok=True)  # a fake Ray that imports quickly
     path = tmp_path / "s"
     environment = {**os.environ, "PYTHONPATH": str(tmp_path)}
     command = [sys.executable, "-P", "-m", "flashblocks.actors.cluster.fork_server", str(path)]
@@ -48,7 +48,7 @@ def socket_path(tmp_path: Path) -> Iterator[Path]:
 
 
 def run_worker(program: Path, socket_path: Path, **environment: str) -> dict[str, object]:
-    """Start the worker program through the client, as Ray does; what it said."""
+    """Start the worker program through the client, as Ray does, and return its JSON output."""
     import orjson
 
     command = [sys.executable, "-I", "-S", fork_client.__file__, sys.executable, str(program), "--id", "7"]
@@ -91,7 +91,7 @@ def test_workers_start_normally_without_fork_server(program: Path, tmp_path: Pat
 
 
 def start_ray_agent(path: str, tmp_path: Path, **environment: str) -> subprocess.Popen[bytes]:
-    """Start one of Ray's own programs as Ray does, as a child of ours."""
+    """Start one of Ray's agent programs through the client, as a child of this process."""
     program = tmp_path / path
     program.parent.mkdir(parents=True, exist_ok=True)
     program.write_text("print('runs')")

@@ -1,4 +1,4 @@
-"""op-conductor-ops.toml, read back as the tool reads it."""
+"""op-conductor-ops.toml has the structure that op-conductor-ops expects."""
 
 import tomllib
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Placement: groups spread over sequencer hosts, doors on edge hosts, nothing on a host that says nothing."""
+"""Placement puts groups on sequencer hosts, user-facing services on edge hosts, and nothing elsewhere."""
 
 from collections import Counter
 

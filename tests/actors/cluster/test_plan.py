@@ -1,4 +1,4 @@
-"""The cluster table: every component is there once, and every address one names is another's own."""
+"""The component plan lists each component once, and every address in it is served by a component."""
 
 import re
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""The plan and the components agree: each component accepts the settings the plan gives it."""
+"""Each component accepts the settings that the plan gives it."""
 
 from pathlib import Path
 

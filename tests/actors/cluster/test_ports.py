@@ -1,4 +1,4 @@
-"""The port table: the field's ports, no clash in the largest cluster, a free block found by shifting."""
+"""Port assignment: standard ports, no conflicts in the largest cluster, and selection of a free block."""
 
 import pytest
 

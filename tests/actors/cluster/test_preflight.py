@@ -1,4 +1,4 @@
-"""What can be wrong is found before anything is started or written."""
+"""Preflight checks reject a bad start before anything is launched or written."""
 
 import os
 import shutil
@@ -40,7 +40,7 @@ def test_rejects_locked_data_directory_and_names_its_cluster(tmp_path: Path) -> 
         for path in (tmp_path / "data", tmp_path / "link"):
             with pytest.raises(DirectoryInUse, match="is in use by the cluster first: flashblocks down --name first"):
                 start_second_cluster(path)
-        claim.directory.remove()  # its files are gone, it lives: somebody with another run root
+        claim.directory.remove()  # the lock is still held, as by a cluster with a different run root
         with pytest.raises(DirectoryInUse, match="is in use by a cluster of somebody else's"):
             start_second_cluster(tmp_path / "data")
     finally:

@@ -1,4 +1,4 @@
-"""The Ray actor class without Ray: it hosts a component in a thread, notes itself, answers, and ends."""
+"""`ComponentActor` without Ray: it hosts a component on a thread, writes its pid file, and stops."""
 
 import inspect
 import json
@@ -12,7 +12,7 @@ import pytest
 
 from flashblocks.actors.cluster.ray_actor import ComponentActor, format_pid_file, read_pid_file, start_error_path
 
-# A process of its own: the shell freezes the collector, takes the log over, and exits on a failure.
+# The actor runs in a subprocess because it freezes the collector, takes over logging and exits on failure.
 HOST_SCRIPT = """
 import json, sys, time
 from flashblocks.actors.cluster.ray_actor import ComponentActor, read_pid_file
@@ -80,7 +80,7 @@ def test_start_failure_logs_error_and_exits_after_pause(tmp_path: Path) -> None:
     started_at = time.monotonic()
     done = run_script(tmp_path, -1)
     assert done.returncode == 1
-    assert time.monotonic() - started_at >= 1.0  # or a broken component would be started again and again without pause
+    assert time.monotonic() - started_at >= 1.0  # without the pause, a broken component would restart in a tight loop
     (line,) = (tmp_path / "logs" / "Tiny-0.jsonl").read_text().splitlines()
     assert json.loads(line)["level"] == "error"
     entry = read_pid_file(tmp_path / "note")

@@ -1,4 +1,4 @@
-"""Real Ray, tiny components: what starts, what comes back after a kill, and that nothing is ever left behind."""
+"""Real Ray with tiny components: startup, restart after a kill, and complete cleanup."""
 
 import os
 import signal
@@ -33,7 +33,7 @@ WAIT_S_MAX = 100.0
 
 @pytest.fixture(autouse=True)
 def run_root(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
-    """A short directory of the test's own: Ray's socket paths are limited to 107 bytes."""
+    """A private run root with a short path, because Ray's socket paths are limited to 107 bytes."""
     root = Path(f"/tmp/fbt{os.getpid()}")
     monkeypatch.setenv(ROOT_VARIABLE, str(root))
     monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[1] / "component"))
@@ -90,7 +90,7 @@ def entries(directory: RunDirectory) -> list[dict[str, Any]]:
 
 
 def query_pid(entry: dict[str, Any], request: bytes = b"HI") -> int | None:
-    """The pid the component at the entry's address answers with."""
+    """Send *request* to the component at the entry's address and return the pid in its response, if any."""
     try:
         with socket.create_connection(("127.0.0.1", int(entry["rpc"].rpartition(":")[2])), timeout=2) as connection:
             connection.sendall(request + b"\n")
@@ -135,14 +135,14 @@ def test_cluster_starts_restarts_actors_and_stops() -> None:
     with pytest.raises(AlreadyRunning, match="flashblocks down --name heals"):
         claim_name("heals")
 
-    os.kill(first["pid"], signal.SIGKILL)  # a killed actor comes back on its port, and endpoints.json follows
+    os.kill(first["pid"], signal.SIGKILL)  # a killed actor restarts on its port, and endpoints.json is updated
     wait_until(lambda: entries(directory)[0]["restarts"] == 1)
     wait_until(lambda: query_pid(first) == entries(directory)[0]["pid"])
 
-    query_pid(second, b"BUG")  # a bug ends the process loudly, and it comes back as well
+    query_pid(second, b"BUG")  # a bug crashes the process, which restarts too
     wait_until(lambda: entries(directory)[1]["restarts"] == 1)
     wait_until(lambda: query_pid(second) == entries(directory)[1]["pid"])
-    kill_fork_server(directory)  # then workers start the ordinary way, if more slowly
+    kill_fork_server(directory)  # workers then start normally, but more slowly
     third = entries(directory)[0]
     os.kill(third["pid"], signal.SIGKILL)
     wait_until(lambda: entries(directory)[0]["restarts"] == 2)
@@ -176,7 +176,7 @@ def test_components_close_cleanly_on_stop(tmp_path: Path) -> None:
     wait_ready(started)
     data = started.directory.temporary_data
     kept = tmp_path / "kept"
-    os.link(data / "logs" / "Tiny-0.jsonl", kept)  # the directory itself will be gone
+    os.link(data / "logs" / "Tiny-0.jsonl", kept)  # the data directory is removed on stop
     started.stop()
     assert '"event":"ended"' in kept.read_text()
 
@@ -214,7 +214,7 @@ def test_nothing_is_left_after_infrastructure_process_is_killed(victim: str) -> 
     elif victim == "reaper":
         os.kill(started.pid, signal.SIGKILL)
     else:
-        kill_ray(supervisor, "raylet")  # nothing would ever be started again: the cluster ends and says why
+        kill_ray(supervisor, "raylet")  # nothing could be restarted, so the cluster fails with an error
     status = started.wait(WAIT_S_MAX)
     assert status != 0
     assert_nothing_is_left(directory, marker)
@@ -251,7 +251,7 @@ def test_detached_cluster_outlives_launcher_and_crash_is_cleaned_up() -> None:
     marker = marker_of(directory)
     wait_until(lambda: any(event["event"] == "ready" for event in events(directory)))
 
-    # Kill reaper and supervisor in one breath: nobody is left to clean up, so the next claim of the name does.
+    # Kill the reaper and supervisor together. Neither can clean up, so the next claim of the name must.
     supervisor = supervisor_pid(directory)
     with open(f"/proc/{supervisor}/stat", "rb") as file:
         parent = int(file.read().rpartition(b")")[2].split()[1])

@@ -1,4 +1,4 @@
-"""The reaper alone, with small processes: it ends what its command leaves behind, however that hides, and the files."""
+"""The reaper kills every process that its command leaves behind, even daemonized ones, and removes files."""
 
 import os
 import subprocess
@@ -12,7 +12,7 @@ from flashblocks.actors.cluster import reaper
 
 MARKER = "FLASHBLOCKS_RUN=reaper-test"
 
-# Leaves a process in a session of its own whose parent is gone, and says its pid.
+# Leaves an orphan in its own session and prints the orphan's pid.
 ORPHAN_SCRIPT = """
 import os, subprocess, sys
 middle = "import subprocess, sys; print(subprocess.Popen(['sleep', '600'], start_new_session=True).pid, flush=True)"
@@ -57,7 +57,8 @@ def test_finds_and_kills_marked_processes() -> None:
     name, _, value = MARKER.partition("=")
     with subprocess.Popen(["sleep", "600"], env={**os.environ, name: value}) as process:
         deadline = time.monotonic() + 5
-        while process.pid not in reaper.marked_processes(MARKER):  # between fork and exec it has our environment
+        # Between fork and exec, the child still has this process's environment.
+        while process.pid not in reaper.marked_processes(MARKER):
             assert time.monotonic() < deadline
         assert reaper.kill_marked_processes(MARKER) == 1
         assert process.wait() == -9

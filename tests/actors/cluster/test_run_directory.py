@@ -1,4 +1,4 @@
-"""The run directory: one owner at a time, told by the kernel; what a crash left is cleaned; strangers are refused."""
+"""The run directory has one owner at a time, is private, and is cleaned up after a crash."""
 
 import os
 import subprocess
@@ -86,7 +86,7 @@ def test_next_claim_cleans_up_after_crash() -> None:
     (first.directory.path / "r" / "file").write_text("x")
     environment = {**os.environ, MARKER_VARIABLE: "left-behind"}
     with subprocess.Popen([sys.executable, "-c", "input()"], env=environment, stdin=subprocess.PIPE) as orphan:
-        first.release()  # as the kernel does for a dead supervisor
+        first.release()  # as the kernel does when the supervisor dies
         second = claim_name("one")
         assert orphan.wait() == -9
     assert sorted(path.name for path in second.directory.path.iterdir()) == ["lock"]

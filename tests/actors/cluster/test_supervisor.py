@@ -1,4 +1,4 @@
-"""The supervisor's eye on processes: their end is noticed whatever the Python and the kernel offer for it."""
+"""The supervisor detects process exits with or without pidfd support in Python and the kernel."""
 
 import asyncio
 import os
@@ -22,6 +22,6 @@ async def test_detects_process_exit_with_and_without_pidfd(has: str, monkeypatch
     with subprocess.Popen(["sleep", "600"]) as process:  # noqa: ASYNC220
         waiting = asyncio.create_task(wait_for_exit(process.pid))
         assert not (await asyncio.wait([waiting], timeout=0.3))[0]
-        process.kill()  # and nobody has asked for its exit status yet
+        process.kill()  # not reaped yet, so it is a zombie
         await asyncio.wait_for(waiting, 10)
     await asyncio.wait_for(wait_for_exit(process.pid), 10)

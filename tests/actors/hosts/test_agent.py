@@ -1,4 +1,4 @@
-"""The agent of a host: files arrive whole and private, reports follow the processes, only its own run is removed."""
+"""The host agent writes private files, reports its processes, and removes only its own run."""
 
 import asyncio
 import os
@@ -129,7 +129,7 @@ def stored_spec_version(agent: HostAgent) -> int:
 
 
 def rebooted_agent(tmp_path: Path, *, spec_version: int = 1, marker: str = MARKER) -> HostAgent:
-    """The agent of a host whose /tmp a boot has emptied, and whose data directory it has not."""
+    """Return the agent of a rebooted host, whose /tmp is cleared but whose data directory is intact."""
     files = {**FILES, "chain.json": b"{}", "state.json": encoded_state(temporary=False)}
     files["order.json"] = msgspec.json.encode(cluster_spec(version=spec_version))
     HostAgent(str(tmp_path / "run"), str(tmp_path / "kept"), MARKER).deliver(files)

@@ -1,4 +1,4 @@
-"""The keeper's files: made once, the same for everybody, taken from the hosts that have them."""
+"""The controller generates the genesis and secrets once, and reuses those that hosts already have."""
 
 import time
 from pathlib import Path
@@ -41,7 +41,7 @@ def test_rejects_hosts_with_different_chains() -> None:
 async def test_includes_fork_files_for_forked_chain(tmp_path: Path) -> None:
     accounts = generate_accounts()
     async with live_exchange().live as live:
-        live.codes[TEST_ACCOUNTS[0].address] = b"\xef\x01\x00" + b"\x66" * 20  # so that they are needed
+        live.codes[TEST_ACCOUNTS[0].address] = b"\xef\x01\x00" + b"\x66" * 20  # makes the generated accounts necessary
         wanted = ForkOptions(urls=(live.url,), directory=tmp_path / "cache")
         forked = await prepare_fork(wanted, int(time.time()), [account.address for account in accounts])
         install_fork(tmp_path / "brought", forked, accounts)

@@ -1,4 +1,4 @@
-"""What follows from an order for those who look at it: the firewall's table, and where everything is."""
+"""The exposed listeners and endpoints.json derived from a cluster spec."""
 
 from flashblocks.actors.hosts.endpoints import describe_hosts, exposed_listeners
 from tests.actors.hosts.test_spec import cluster_spec

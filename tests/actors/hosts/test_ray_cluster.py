@@ -1,4 +1,4 @@
-"""A cluster in a Ray that is not its own: four raylets of this machine, one group; ``down`` leaves Ray alone."""
+"""A one-group cluster deployed to an existing Ray cluster of four raylets on this machine."""
 
 import json
 import os
@@ -40,7 +40,7 @@ def run_cli(*arguments: str, check: bool = True) -> subprocess.CompletedProcess[
 
 
 def free_offset() -> int:
-    """An offset at which four raylets find their pinned ports free; all of them bind to every address."""
+    """Return an offset at which the ports of four raylets are free. Each raylet binds to all addresses."""
     for offset in OFFSETS:
         ports = [port + offset + 10 * node for node in range(4) for port in range(GCS_PORT, METRICS_PORT + 1)]
         if all(can_listen("0.0.0.0", port) for port in ports):
@@ -50,7 +50,7 @@ def free_offset() -> int:
 
 @pytest.fixture(scope="module")
 def environment() -> Iterator[Path]:
-    root = Path(f"/tmp/fbj{os.getpid()}")  # short: Ray's socket paths end at 107 bytes
+    root = Path(f"/tmp/fbj{os.getpid()}")  # short, because Ray's socket paths are limited to 107 bytes
     root.mkdir(mode=0o700)
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("HOME", str(root))
@@ -64,7 +64,7 @@ def environment() -> Iterator[Path]:
 
 @pytest.fixture(scope="module")
 def ray_address(environment: Path) -> Iterator[str]:
-    """Ray with a head, two sequencer hosts and an edge host, all of them this machine."""
+    """A Ray cluster with a head, two sequencer hosts and an edge host, all on this machine."""
     offset = free_offset()
     address = f"{HEAD}:{GCS_PORT + offset}"
     run_cli("ray", "token")
@@ -93,7 +93,7 @@ def endpoints(ray_address: str) -> Iterator[dict[str, Any]]:
 
 
 def test_cluster_runs_and_reports_its_endpoints(endpoints: dict[str, Any]) -> None:
-    assert [host["address"] for host in endpoints["hosts"]] == [SEQUENCER, EDGE]  # one group needs no more
+    assert [host["address"] for host in endpoints["hosts"]] == [SEQUENCER, EDGE]  # one group does not need the spare
     conductor = endpoints["groups"][0]["actors"]["conductor"]
     assert conductor["host"] == SEQUENCER
     assert conductor["rpc"] == f"http://{SEQUENCER}:8547"
@@ -120,7 +120,7 @@ def test_killed_component_restarts_and_controller_reports_it(endpoints: dict[str
     wait_until(is_back, "the ingress did not come back")
 
 
-@pytest.mark.slow  # a minute; tests/hosts replaces real hosts
+@pytest.mark.slow  # takes a minute; tests/hosts covers replacement on separate hosts
 def test_replace_host_moves_group_to_spare_host(endpoints: dict[str, Any]) -> None:
     run_cli("ray", "stop", "--node-address", SEQUENCER)
     done = run_cli("replace-host", "--name", NAME, SEQUENCER, SPARE)

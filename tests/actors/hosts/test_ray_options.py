@@ -1,4 +1,4 @@
-"""How Ray is started on a host: pinned ports, the token, a storage where asked for; contradictions are refused."""
+"""The ``ray start`` command and environment: fixed ports, token auth, GCS storage and option conflicts."""
 
 import pytest
 

@@ -1,6 +1,6 @@
-"""The guard: Ray that ends by accident is started again, Ray that is ended politely is not.
+"""The watchdog restarts Ray after a crash, but not after a graceful stop.
 
-Ray is played by a script that leaves a process called ``raylet`` behind, as ``ray start`` does.
+Ray is faked by a script that leaves a process named ``raylet`` running, as ``ray start`` does.
 """
 
 import os
@@ -91,7 +91,7 @@ def test_second_watchdog_exits_without_affecting_first(watched: WatchedRay) -> N
 
 
 def start_foreground_watchdog(guarded: WatchedRay) -> subprocess.Popen[bytes]:
-    """A second guard in the foreground, as a unit of systemd starts it, that has seen the first one."""
+    """Start a second watchdog in the foreground, as a systemd unit does, and wait until it detects the first."""
     script = f"""
 import sys
 from pathlib import Path
@@ -118,7 +118,7 @@ def test_foreground_watchdog_replaces_killed_one(watched: WatchedRay) -> None:
     with start_foreground_watchdog(watched) as unit:
         watched.process.kill()
         watched.process.wait(WAIT_S_MAX)
-        os.kill(raylet, signal.SIGKILL)  # what systemd or a boot does to what a killed guard leaves
+        os.kill(raylet, signal.SIGKILL)  # systemd or a reboot would kill the orphaned raylet
         wait_until(lambda: watched.files.read_status() == (unit.pid, True))
         unit.terminate()
         assert unit.wait(WAIT_S_MAX) == 0
@@ -145,7 +145,7 @@ def test_restart_reruns_command_under_new_watchdog(watched: WatchedRay) -> None:
 def test_log_is_private_and_has_no_password(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
     files = WatchdogFiles("10.0.0.11")
-    files.root.mkdir(mode=0o755)  # as python3 -m venv makes it
+    files.root.mkdir(mode=0o755)  # the mode that python3 -m venv uses
     files.log.write_text("an older version's\n")
     files.log.chmod(0o644)
     config = WatchdogConfig(command=["/bin/false", "--redis-password=s3cret"], environment={}, again=False)
@@ -168,5 +168,6 @@ def test_head_without_storage_is_not_restarted(tmp_path: Path, monkeypatch: pyte
 
 def test_status_is_none_if_watchdog_exits_during_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ray_watchdog, "ROOT", str(tmp_path))
-    monkeypatch.setattr(ray_watchdog, "is_locked", lambda path: True)  # it removes its lock right after that answer
+    # The watchdog removes its lock right after this check.
+    monkeypatch.setattr(ray_watchdog, "is_locked", lambda path: True)
     assert WatchdogFiles("127.0.0.9").read_status() is None

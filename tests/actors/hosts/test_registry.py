@@ -1,4 +1,4 @@
-"""The book of processes: starts, ends and silences of hosts become events, each told once."""
+"""The process registry emits one event for each component start, component exit and host outage."""
 
 from flashblocks.actors.cluster.plan import ComponentPlan
 from flashblocks.actors.hosts.registry import HostReport, ProcessRegistry

@@ -1,10 +1,10 @@
-"""Processes of other hosts: each has one number that no process of this machine has."""
+"""Each process on another host gets a unique number outside the local pid range."""
 
 from flashblocks.actors.hosts.endpoints import describe_hosts
 from flashblocks.actors.hosts.signals import is_remote_pid, remote_pid, with_remote_pids
 from tests.actors.hosts.test_spec import cluster_spec
 
-PID_MAX = 4_194_304  # Linux's own limit
+PID_MAX = 4_194_304  # Linux's pid limit
 
 
 def test_remote_pids_are_unique_and_above_local_range() -> None:

@@ -1,4 +1,4 @@
-"""The order: a plan follows from it, a replaced host makes the next version, and whoever holds it can go on with it."""
+"""The cluster spec: encoding, versions after a host replacement, and recovery from the hosts' copies."""
 
 import math
 
@@ -81,7 +81,7 @@ def spec_file(version: int, marker: str = "00ff") -> dict[str, bytes]:
     ("held", "expected"),
     [
         ({}, math.inf),
-        ({key: {} for key in GROUPS}, math.inf),  # a first start: secrets made now might differ from a silent host's
+        ({key: {} for key in GROUPS}, math.inf),  # first start: new secrets might differ from an unresponsive host's
         (dict.fromkeys(GROUPS, WITHOUT_PASSWORD), math.inf),
         ({EDGE: {**WITHOUT_PASSWORD, **spec_file(1)}}, math.inf),
         ({GROUPS[0]: {**DATA, **spec_file(1)}}, SPEC_KNOWN_WAIT_S),
