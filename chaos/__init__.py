@@ -1,1 +1,1 @@
-"""Drills: load, faults, what subscribers saw, and the checker that judges it."""
+"""Chaos drills: load generation, fault injection, recorded histories and the checker that evaluates them."""

@@ -1,4 +1,4 @@
-"""A flood of what clients should not send: transactions that cannot be accepted, calls that make no sense."""
+"""A flood of invalid requests: transactions that must be rejected and malformed RPC calls."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from flashblocks.execution.primitives.signing import sign_transaction
 
 SENDERS = 12
 PAUSE_S = 0.02
-"""Each sender's pause between two requests: a few hundred requests a second altogether."""
+"""Pause between one sender's requests. All senders together send a few hundred requests per second."""
 REQUEST_S_MAX = 3.0
 FLOOD_S = 8.0
 GAS = 21_000
@@ -27,7 +27,7 @@ FEE_WEI = 10**10
 
 
 class BadRequestFlood(Fault):
-    """Bad transactions and bad calls to every rpc-node, ingress and conductor, as fast as a dozen clients can."""
+    """Send invalid transactions and calls from a dozen clients to every rpc-node, ingress, conductor and op-node."""
 
     kind = "flood"
 
@@ -44,24 +44,27 @@ class BadRequestFlood(Fault):
         self.sent = self.answered = 0
 
     async def inject(self) -> None:
-        """Begin to send."""
+        """Start the senders."""
         session = aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=REQUEST_S_MAX))
         self._tasks = [asyncio.create_task(self._send(session, number)) for number in range(SENDERS)]
         self._tasks.append(asyncio.create_task(_close_after(session, self._tasks[:])))
 
     async def lift(self) -> None:
-        """Stop sending."""
+        """Stop the senders and wait for them to exit."""
         self.abandon()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     async def recovered(self, run: int) -> list[HistoryEvent]:
-        """Nothing was hurt; raises DrillError when nobody answered, for then nothing was flooded."""
+        """Return at once, as no process was harmed.
+
+        Raises DrillError if no request got a response: nothing was tested.
+        """
         if not self.answered:
             raise DrillError(f"none of {self.sent} bad requests was answered")
         return await super().recovered(run)
 
     def abandon(self) -> None:
-        """Stop sending."""
+        """Cancel the senders."""
         for task in self._tasks[:SENDERS]:
             task.cancel()
 
@@ -82,7 +85,7 @@ async def _close_after(session: aiohttp.ClientSession, tasks: list[asyncio.Task[
 
 
 def bad_request_factories(chain_id: int, rng: random.Random) -> list[Callable[[], bytes]]:
-    """Makers of request bodies, each of which has to be answered with an error and change nothing."""
+    """Return factories of request bodies that a node must reject without changing any state."""
 
     def signed(chain: int, nonce: int, value: int, gas: int = GAS) -> str:
         raw = sign_transaction(
@@ -102,12 +105,12 @@ def bad_request_factories(chain_id: int, rng: random.Random) -> list[Callable[[]
         return lambda: encode_request("eth_sendRawTransaction", [make()])
 
     return [
-        send(lambda: signed(chain_id, 0, 1)),  # from an account without money
-        send(lambda: signed(chain_id, 10**6, 0)),  # far in the future
-        send(lambda: signed(chain_id + 1, 0, 0)),  # of another chain
-        send(lambda: signed(chain_id, 0, 0, gas=20_999)),  # below its intrinsic gas
-        send(lambda: "0x7e" + rng.randbytes(80).hex()),  # a deposit from outside
-        send(lambda: "0x" + rng.randbytes(200).hex()),  # noise
+        send(lambda: signed(chain_id, 0, 1)),  # unfunded account
+        send(lambda: signed(chain_id, 10**6, 0)),  # nonce far in the future
+        send(lambda: signed(chain_id + 1, 0, 0)),  # wrong chain id
+        send(lambda: signed(chain_id, 0, 0, gas=20_999)),  # gas limit below the intrinsic gas
+        send(lambda: "0x7e" + rng.randbytes(80).hex()),  # deposit transaction sent over RPC
+        send(lambda: "0x" + rng.randbytes(200).hex()),  # random bytes
         send(lambda: "0x02"),
         send(lambda: {"not": "hex"}),
         lambda: encode_request("eth_getBlockByNumber", ["0x" + "f" * 70, True]),
@@ -126,5 +129,5 @@ def bad_request_factories(chain_id: int, rng: random.Random) -> list[Callable[[]
 
 
 def encode_request(method: str, params: list[Any]) -> bytes:
-    """One JSON-RPC request."""
+    """Encode a JSON-RPC request."""
     return orjson.dumps({"jsonrpc": "2.0", "id": 1, "method": method, "params": params})

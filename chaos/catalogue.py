@@ -1,6 +1,6 @@
-"""Every drill as data: what it injects, which promises it puts to the test, how the stream should bear it.
+"""The drill catalogue: each drill's fault, the guarantees it tests, and the expected behaviour of the stream.
 
-`flashblocks drill list` prints this table; a drill is run by `chaos/runner.py` and judged by `chaos/judgement.py`.
+`flashblocks drill list` prints this table. `chaos/runner.py` runs a drill and `chaos/evaluation.py` evaluates it.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ def _keep_down(leader: bool, others: int, actors: Sequence[str], hold_s: float) 
 
 
 def _leader_drills() -> list[Drill]:
-    """The rows of the bounds table: faults on the leader."""
+    """Return the drills that inject a fault into the leader group and have a recovery time bound."""
     bounds = {"conductor": BOUND_CONDUCTOR, WHOLE_GROUP: BOUND_CONDUCTOR}
     drills = [
         Drill(
@@ -105,7 +105,7 @@ def _leader_drills() -> list[Drill]:
 
 
 def _follower_drills() -> list[Drill]:
-    """Faults on those that do not lead: nobody outside should notice."""
+    """Return the drills that inject a fault into a follower group, which clients must not notice."""
     return [
         Drill(
             name=f"{kind}-follower-{actor}",
@@ -119,7 +119,7 @@ def _follower_drills() -> list[Drill]:
 
 
 def _quorum_drills() -> list[Drill]:
-    """Several groups at once: with a majority the stream goes on, without one it halts and loses nothing."""
+    """Return the multi-group drills. With a quorum the stream continues; without one it halts and loses nothing."""
 
     def standalone(context: FaultContext) -> Fault:
         dead = [context.leader, *context.random_followers(2)]
@@ -177,7 +177,7 @@ def _quorum_drills() -> list[Drill]:
 
 
 def _network_drills() -> list[Drill]:
-    """The network between the groups: cut in two, in five, or in one direction."""
+    """Return the network drills: two-way partitions, full isolation and one-way packet loss between groups."""
 
     def minority(context: FaultContext) -> Fault:
         with_leader = [context.leader, *context.random_followers(1)]
@@ -252,7 +252,7 @@ def _network_drills() -> list[Drill]:
 
 
 def _commit_stage_drills() -> list[Drill]:
-    """Death at every stage of a commit, at the leader."""
+    """Return the drills that crash a process of the leader group at each stage of a commit."""
     when = {
         fault_points.BEFORE_APPEND: "before a flashblock is appended to the ledger",
         fault_points.BEFORE_PUBLISH: "after a flashblock is committed, before it is published",
@@ -295,7 +295,7 @@ def _commit_stage_drills() -> list[Drill]:
 
 
 def _host_drills() -> list[Drill]:
-    """Clocks, disks, and what is on them."""
+    """Return the drills for clock jumps, slow or full disks, and damaged files."""
 
     def clock(offset_s: float, all_groups: bool) -> Callable[[FaultContext], Fault]:
         return lambda context: clock_jump(
@@ -420,8 +420,12 @@ ALL = "all"
 
 
 def select_drills(names: Sequence[str]) -> list[Drill]:
-    """The drills of these names or patterns (``kill-*``), each once; `all` are those that are not slow and leave the
-    cluster alive. Raises DrillError for a name that nothing matches.
+    """Return the drills that match these names or glob patterns (``kill-*``), without duplicates.
+
+    The name `all` selects every drill that is not slow and leaves the cluster running.
+
+    Raises:
+        DrillError: If a name matches no drill.
     """
     found: dict[str, Drill] = {}
     for name in names:

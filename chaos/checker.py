@@ -1,8 +1,13 @@
-"""The judge: decides from a history alone which promises were kept. Nothing here talks to the system.
+"""Check a recorded history against the system's guarantees. This module never contacts the cluster.
 
-Rules, each a promise of docs/architecture.md (`PROMISES`): one body per (block, index); what was seen is in the sealed
-block, in order; one sealed block per height on every node; no older epoch after a newer one; indices 0, 1, 2 … once
-each at every subscriber; `pending` is never null, never behind `latest`, never old without saying so.
+Each rule covers a guarantee in docs/architecture.md (see `RULES_BY_GUARANTEE`):
+
+1. Each (block, index) has one body.
+2. Streamed transactions are in the sealed block, in the same order.
+3. Every node has the same sealed block at each height.
+4. No flashblock of an older leader epoch follows one of a newer epoch.
+5. Every subscriber receives indices 0, 1, 2 … exactly once.
+6. `pending` is never null, never behind `latest`, and never silently stale.
 """
 
 from __future__ import annotations
@@ -47,21 +52,21 @@ RULES_BY_GUARANTEE = {
     5: (GAP, DUPLICATE),
     6: (NULL_PENDING, STALE_PENDING, PENDING_DIVERGES),
 }
-"""Which rules decide on which promise; UNANSWERED decides on none, it says that nothing was tested."""
+"""The rules that check each numbered guarantee. NOTHING_SEEN belongs to none; it means that nothing was tested."""
 
 Position = tuple[int, int]
-"""(block number, index), or how many transactions of it."""
+"""(block number, flashblock index), or (block number, transaction count) for reads of `pending`."""
 
 
 class Violation(msgspec.Struct, frozen=True):
-    """One broken promise: the rule's name and what broke it."""
+    """A violated guarantee: the name of the rule and a description of the violation."""
 
     rule: str
     text: str
 
 
 class CheckReport(msgspec.Struct, frozen=True):
-    """The checker's verdict over one history."""
+    """The checker's result for one history."""
 
     violations: tuple[Violation, ...]
     flashblocks: int
@@ -70,20 +75,20 @@ class CheckReport(msgspec.Struct, frozen=True):
 
     @property
     def passed(self) -> bool:
-        """True when no promise was broken."""
+        """Whether the history has no violations."""
         return not self.violations
 
     def violated_guarantees(self) -> tuple[int, ...]:
-        """The numbers of the promises that were broken."""
+        """Return the numbers of the violated guarantees."""
         return tuple(number for number, rules in RULES_BY_GUARANTEE.items() if self.count(*rules))
 
     def count(self, *rules: str) -> int:
-        """How many violations of these rules there are."""
+        """Return the number of violations of the given rules."""
         return sum(violation.rule in rules for violation in self.violations)
 
 
 def check(history: Iterable[HistoryEvent]) -> CheckReport:
-    """Judge a history by every rule."""
+    """Check a history against every rule."""
     events = list(history)
     seen = [event for event in events if isinstance(event, FlashblockSeen)]
     sealed = [event for event in events if isinstance(event, SealedBlock)]
@@ -102,7 +107,7 @@ def check(history: Iterable[HistoryEvent]) -> CheckReport:
         order = OrderChecker(source)
         violations += [each for event in stream for each in order.check_next(event, announced, chain)]
         violations += _check_epochs_monotonic(source, stream)
-    # what a conductor said and no proxy passed on, nobody outside was promised
+    # A flashblock that a conductor published but no proxy forwarded was never preconfirmed to a client.
     violations += check_nothing_lost([event for event in not_rewound if event.edge], chain)
     rpc_events = [
         event
@@ -123,7 +128,7 @@ def check(history: Iterable[HistoryEvent]) -> CheckReport:
 
 
 def check_single_chain(sealed: Sequence[SealedBlock]) -> tuple[dict[int, SealedBlock], list[Violation]]:
-    """The blocks by number, and where two of them contradict each other."""
+    """Return the sealed blocks by number, and a fork violation for each pair of conflicting blocks."""
     chain: dict[int, SealedBlock] = {}
     violations = []
     for block in sealed:
@@ -139,13 +144,13 @@ def check_single_chain(sealed: Sequence[SealedBlock]) -> tuple[dict[int, SealedB
 
 
 def check_no_equivocation(seen: Sequence[FlashblockSeen]) -> list[Violation]:
-    """One body per (block, index), whoever told it."""
+    """Check that all sources received the same body for each (block, index)."""
     bodies: dict[tuple[int, int], FlashblockSeen] = {}
     violations = []
     for event in seen:
         known = bodies.setdefault((event.number, event.index), event)
         hashes = (event.block_hash, known.block_hash)
-        same = hashes[0] == hashes[1] or "" in hashes  # one of them came from a stream that tells none
+        same = hashes[0] == hashes[1] or "" in hashes  # some streams carry no block hashes
         if not same or (event.payload_id, event.transactions) != (known.payload_id, known.transactions):
             text = f"{event.number}/{event.index}: {known.source} and {event.source} were told different contents"
             violations.append(Violation(EQUIVOCATION, text))
@@ -153,25 +158,31 @@ def check_no_equivocation(seen: Sequence[FlashblockSeen]) -> list[Violation]:
 
 
 class OrderChecker:
-    """Whether one subscriber gets every index once and in order; it is told one event after the other.
+    """Incremental check that one subscriber receives every flashblock index exactly once and in order.
 
-    Only a rewind that it was told of lets places come again.
+    A position may repeat only after a rewind that was announced to that subscriber.
     """
 
     def __init__(self, source: str) -> None:
         self._source = source
         self._seen: dict[Position, FlashblockSeen] = {}
         self._last: FlashblockSeen | None = None
-        self._last_transaction = ""  # the last transaction seen of the last block
+        self._last_transaction = ""  # last streamed transaction of the latest block
 
     def has_seen(self, event: FlashblockSeen) -> bool:
-        """Whether there was one at this place."""
+        """Return whether the subscriber already received a flashblock at this event's position."""
         return (event.number, event.index) in self._seen
 
     def check_next(
         self, event: FlashblockSeen | RewindAnnounced, announced: Set[Position], chain: Mapping[int, SealedBlock]
     ) -> list[Violation]:
-        """Judge the next one; the chain should have the block of the one before."""
+        """Check the subscriber's next event and return its violations.
+
+        Args:
+            event: The next flashblock or rewind announcement.
+            announced: Positions that the proxy announced as gaps.
+            chain: Sealed blocks by number; should include the block of the previous event.
+        """
         if isinstance(event, RewindAnnounced):
             self._seen = {position: each for position, each in self._seen.items() if each.number <= event.number}
             remaining = [each for _, each in sorted(self._seen.items())]
@@ -191,11 +202,11 @@ class OrderChecker:
         return [Violation(GAP, f"{self._source}: {text}") for text in texts]
 
     def on_reconnect(self) -> None:
-        """The subscriber was away: what it missed meanwhile is no gap."""
+        """Reset the position after a reconnect, so that flashblocks missed while disconnected are not gaps."""
         self._last = None
 
     def prune_below(self, number: int) -> None:
-        """Repetitions of older blocks will not be noticed."""
+        """Drop positions below block `number`. Duplicates in those blocks are no longer detected."""
         self._seen = {position: each for position, each in self._seen.items() if position[0] >= number}
 
 
@@ -206,7 +217,7 @@ def _describe_gaps(
     announced: Set[Position],
     chain: Mapping[int, SealedBlock],
 ) -> list[str]:
-    """Say what lies between two consecutive flashblocks of one subscriber and was neither seen nor announced."""
+    """Describe the flashblocks between two consecutive events of a subscriber that were neither seen nor announced."""
     if event.number == last.number:
         if event.index < last.index:
             return [f"{event.number}/{event.index} came after {last.number}/{last.index}"]
@@ -217,10 +228,10 @@ def _describe_gaps(
     missing = [
         f"{event.number}/{index} is missing" for index in range(event.index) if (event.number, index) not in announced
     ]
-    # Where nobody knows how many are missing – whole blocks, the end of one – the first of them is announced alone.
+    # If the number of missing flashblocks is unknown (entire blocks, or a block's tail), only the first is announced.
     unstreamed = [chain.get(number) for number in range(last.number + 1, event.number)]
     deposit_only = [block for block in unstreamed if block is not None and block.deposits_only]
-    # A later rewind may have put other blocks there: of those it stood on when it was seen, nothing is known then.
+    # A later rewind may have replaced the skipped blocks. The originals are then unknown and cannot be checked.
     parent = unstreamed[-1] if unstreamed else None
     replaced = parent is not None and event.parent_hash not in (None, parent.block_hash)
     if len(deposit_only) < len(unstreamed) and not replaced and (last.number + 1, 0) not in announced:
@@ -235,9 +246,9 @@ def _describe_gaps(
 def _has_unseen_tail(
     last: FlashblockSeen, last_transaction: str, parent_hash: str | None, block: SealedBlock | None
 ) -> bool:
-    """Whether a block had more than its last flashblock seen: the next one's parent says so, and the block itself.
+    """Return whether a block had more flashblocks than `last`, according to its child's parent hash and its content.
 
-    A stream that tells no hashes leaves the block alone to say it: there are transactions after the last one seen.
+    If the stream carries no block hashes, only the content counts: the block has transactions after the last one seen.
     """
     if last.block_hash:
         follows = parent_hash in (None, last.block_hash)
@@ -246,10 +257,11 @@ def _has_unseen_tail(
 
 
 def _check_no_stale_publisher(seen: Sequence[FlashblockSeen]) -> list[Violation]:
-    """What nobody had seen before must not come from an epoch older than one already seen: a deposed leader spoke.
+    """Check that no deposed leader published: a new position must not come from an epoch older than one already seen.
 
-    Unless a majority had it before the claim, and it was on its way when the leader was deposed: a new leader repeats
-    the last sealed and the open block at its own door, so it is there, or before all that is there.
+    The exception is a flashblock that was committed before the new leader's claim and was still in flight. A new leader
+    republishes the last sealed block and the open block on its own stream, so such a flashblock is either among the
+    republished ones or precedes them all.
     """
     repeated = {(event.number, event.index, event.block_hash, event.epoch) for event in seen if not event.edge}
     repeated_from: dict[int, tuple[int, int]] = {}
@@ -286,7 +298,7 @@ def _check_epochs_monotonic(source: str, stream: Sequence[FlashblockSeen | Rewin
 
 
 def check_nothing_lost(seen: Sequence[FlashblockSeen], chain: Mapping[int, SealedBlock]) -> list[Violation]:
-    """What was seen is in the sealed block, in that order."""
+    """Check that every streamed transaction is in its sealed block, in the streamed order."""
     by_block: dict[int, dict[int, FlashblockSeen]] = defaultdict(dict)
     for event in seen:
         by_block[event.number].setdefault(event.index, event)
@@ -294,7 +306,7 @@ def check_nothing_lost(seen: Sequence[FlashblockSeen], chain: Mapping[int, Seale
     head = max(chain, default=-1)
     for number, flashblocks in sorted(by_block.items()):
         if number > head:
-            continue  # still open when the drill looked
+            continue  # the block was still open when the drill read the chain
         block = chain.get(number)
         if block is None:
             text = f"block {number} is not in the chain, {len(flashblocks)} of its flashblocks were seen"
@@ -331,7 +343,7 @@ def _check_receipts(preconfirmed: Sequence[TransactionPreconfirmed], chain: dict
         if event.number > head or (block is not None and event.transaction in block.transactions):
             continue
         if block is None and chain and event.number < min(chain):
-            continue  # older than what was read back
+            continue  # the block is older than the range that the drill read
         text = f"{event.transaction} had a receipt in block {event.number} and is not there"
         violations.append(Violation(LOST_TRANSACTION, text))
     return violations
@@ -349,12 +361,12 @@ def _check_pending_reads(
     events: Sequence[HistoryEvent], chain: dict[int, SealedBlock], rewinds: RewindIndex
 ) -> list[Violation]:
     violations = []
-    shown: dict[str, Position] = {}  # how much of which block each node has answered
+    shown: dict[str, Position] = {}  # the latest pending position that each node returned
     for event in events:
         if isinstance(event, RewindAnnounced):
             shown.clear()
         elif isinstance(event, ConnectionChanged) and not event.up:
-            shown.pop(event.source, None)  # it was restarted, perhaps
+            shown.pop(event.source, None)  # the node may have restarted
         elif isinstance(event, PendingRead) and not rewinds.was_block_rewound(event.number or event.latest, event.at):
             violations += _check_pending_read(event, shown.get(event.source, (-1, 0)), chain)
             shown[event.source] = event.number or -1, len(event.transactions)

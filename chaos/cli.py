@@ -1,4 +1,4 @@
-"""`flashblocks drill`: break something on purpose, on a running cluster or an own one, and judge."""
+"""`flashblocks drill`: inject faults into a running or temporary cluster and check the guarantees."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ ProgressPrinter = Callable[[str], None]
 
 
 def app(arguments: Sequence[str]) -> int:
-    """Run `flashblocks drill …`: 0 on a pass, 1 when a promise was broken, 2 when it could not run."""
+    """Run `flashblocks drill …`. Return 0 on a pass, 1 on a violation, 2 if it could not run, 130 if interrupted."""
     options = parser().parse_args(list(arguments))
 
     def print_progress(text: str) -> None:
@@ -64,7 +64,7 @@ def app(arguments: Sequence[str]) -> int:
 
 
 def parser() -> argparse.ArgumentParser:
-    """The words that `flashblocks drill` takes."""
+    """Build the argument parser for `flashblocks drill`."""
     root = argparse.ArgumentParser(prog="flashblocks drill", description="break something on purpose, and judge")
     subcommands = root.add_subparsers(dest="word", required=True, metavar="list|run|report|simulate|soak|…-leader")
     text = "all drills: what each one injects, and what it proves"
@@ -164,7 +164,8 @@ def _run_command(options: argparse.Namespace, print_progress: ProgressPrinter) -
         found = _run_drills(drills, run_options, print_progress, subdirectory=f"{block_time}-s")
         results += [msgspec.structs.replace(result, drill=f"{result.drill}, {block_time} s") for result in found]
     names = [drill.name for drill in drills]
-    results.sort(key=lambda result: names.index(result.drill.partition(",")[0]))  # the kinds of a drill side by side
+    # List each drill's block times together.
+    results.sort(key=lambda result: names.index(result.drill.partition(",")[0]))
     print(pretty_json(results).decode() if options.json else results_table(results))
     return _exit_status(results)
 
@@ -187,9 +188,9 @@ def _run_drills(
     history_path: Path | None = None,
     subdirectory: str = "",
 ) -> list[DrillResult]:
-    """Run drills on one cluster and keep what is to be kept, at `place` in its directory.
+    """Run drills on one cluster and save failed or requested results in `subdirectory` of the report directory.
 
-    Ctrl-C and a broken cluster end the rest.
+    Ctrl-C or a broken cluster skips the remaining drills.
     """
     if options.count < 1 or options.tps < 0:
         raise DrillError("--count must be at least 1 and --tps not negative")
@@ -226,7 +227,7 @@ def _run_drills(
 
 @contextlib.contextmanager
 def _sigterm_as_sigint() -> Iterator[None]:
-    """SIGTERM takes the same way out as Ctrl-C, which leaves no stopped process and no rule behind."""
+    """Treat SIGTERM like Ctrl-C, so that no stopped process or firewall rule is left behind."""
     before = signal.signal(signal.SIGTERM, lambda number, frame: signal.raise_signal(signal.SIGINT))
     try:
         yield
@@ -265,7 +266,7 @@ def _run_and_evaluate(
 async def _run_with_load(runner: DrillRunner, target: ClusterClient, drill_options: DrillOptions) -> None:
     def load(record: Callable[[HistoryEvent], None]) -> object:
         endpoints = target.endpoints()
-        # the last account is left to the drill, which sends from it what load does not
+        # The last account is reserved for faults that send their own transactions.
         return drill_load({**endpoints, "accounts": endpoints["accounts"][:-1]}, drill_options.tps, record)
 
     try:

@@ -1,7 +1,7 @@
-"""What strangers do to the ports that they reach, each kind of it as a flood that a drill can let loose.
+"""Floods from untrusted clients against a cluster's public ports, one function per kind of flood.
 
-They come from an address of their own on this machine (127.0.0.66), so that honest clients on 127.0.0.1 are somebody
-else to every limit per address. All is bounded: so many at a time, for so long, and each forgets what it was sent.
+The clients connect from their own loopback address (127.0.0.66), so per-address limits distinguish them from honest
+clients on 127.0.0.1. Concurrency and duration are bounded, and responses are discarded.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ FLOOD_CLIENTS = 12
 FLOOD_S = 8.0
 PAUSE_S = 0.02
 HOLD_S = 1.0
-"""How long a stranger keeps a connection on which it does not do what is expected."""
+"""How long a flood client holds a connection open without reading or completing its request."""
 CONCURRENT_CONNECTIONS = 25
 BATCH_CALLS = 200
 FILTER_ADDRESSES = 256
@@ -42,16 +42,16 @@ WEBSOCKET_UPGRADE_HEADERS = "\r\n".join(
 
 
 class FloodTargets(NamedTuple):
-    """`host:port` of what strangers reach: those for users, and those of a follower."""
+    """The `host:port` addresses that a flood targets: the public endpoints and those of one follower group."""
 
     streams: list[str]
     rpc: list[str]
     transaction_endpoints: list[str]
-    """Where transactions go: rpc-nodes, ingresses and execution clients."""
+    """Endpoints that accept transactions: rpc-nodes, ingresses and execution clients."""
 
 
 class FloodClient:
-    """One of them."""
+    """One untrusted client of a flood."""
 
     def __init__(self, targets: FloodTargets, endpoints: Mapping[str, Any], rng: random.Random) -> None:
         self.targets, self.rng = targets, rng
@@ -59,14 +59,17 @@ class FloodClient:
         self._nonces = itertools.count(FUTURE_NONCE + rng.randrange(2**40))
 
     async def connect(self, address: str) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        """A connection from the strangers' address."""
+        """Open a TCP connection from the flood's source address."""
         host, _, port = address.rpartition(":")
         return await asyncio.open_connection(host, int(port), local_addr=(FLOOD_SOURCE_ADDRESS, 0), limit=64 * 1024)
 
     async def send_http(
         self, address: str, head: str, body: bytes = b"", *, reads: bool, linger_s: float = 0.0
     ) -> bool:
-        """Send a request, read the answer or leave it, and go; whether there was one."""
+        """Send an HTTP request, read the response if `reads`, linger, and disconnect.
+
+        Return whether the server responded.
+        """
         reader, writer = await self.connect(address)
         try:
             writer.write(f"{head}\r\nHost: {address}\r\n".encode() + b"\r\n" + body)
@@ -78,22 +81,22 @@ class FloodClient:
             await asyncio.sleep(linger_s)
             return answered
         except TimeoutError:
-            return True  # it was heard, and others came first
+            return True  # the server accepted the request but served other clients first
         finally:
             writer.transport.abort()
 
     async def send_rpc(self, address: str, body: bytes, *, reads: bool = True) -> bool:
-        """A JSON-RPC request."""
+        """Send a JSON-RPC request and return whether the server responded."""
         head = f"POST / HTTP/1.1\r\nConnection: close\r\nContent-Type: application/json\r\nContent-Length: {len(body)}"
         return await self.send_http(address, head, body, reads=reads, linger_s=0.0 if reads else HOLD_S)
 
     async def subscribe_without_reading(self, address: str, query: str) -> bool:
-        """Subscribe to a stream, and read none of it."""
+        """Subscribe to a stream and hold the connection without reading from it."""
         head = f"GET /ws?{query} HTTP/1.1\r\n{WEBSOCKET_UPGRADE_HEADERS}"
         return await self.send_http(address, head, reads=False, linger_s=HOLD_S)
 
     def large_future_transaction(self) -> str:
-        """As large as one may be, from an account that has money, and far from its turn."""
+        """Return a maximum-size transaction, hex-encoded, from a funded account and with a nonce far in the future."""
         raw = sign_transaction(
             bytes.fromhex(self._account["private_key"].removeprefix("0x")),
             chain_id=self._chain_id,
@@ -113,7 +116,7 @@ def _call(method: str, *params: Any, number: int = 1) -> dict[str, Any]:
 
 
 async def open_idle_connections(client: FloodClient) -> bool:
-    """Two dozen at once, on which nothing is said."""
+    """Open CONCURRENT_CONNECTIONS connections at once and send nothing on them."""
     address = client.rng.choice(client.targets.streams + client.targets.rpc)
     opened = await asyncio.gather(
         *(client.connect(address) for _ in range(CONCURRENT_CONNECTIONS)), return_exceptions=True
@@ -126,7 +129,7 @@ async def open_idle_connections(client: FloodClient) -> bool:
 
 
 async def send_partial_request(client: FloodClient) -> bool:
-    """A megabyte of one that is said to be larger."""
+    """Send one megabyte of a request body that is declared to be larger."""
     _, writer = await client.connect(client.rng.choice(client.targets.rpc))
     writer.write(b"POST / HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: 4000000\r\n\r\n" + bytes(1_000_000))
     await asyncio.sleep(HOLD_S)
@@ -135,13 +138,13 @@ async def send_partial_request(client: FloodClient) -> bool:
 
 
 async def send_large_batch(client: FloodClient) -> bool:
-    """Whole blocks, two hundred at a time."""
+    """Request 200 full blocks in one batch."""
     calls = [_call("eth_getBlockByNumber", "latest", True, number=number) for number in range(BATCH_CALLS)]
     return await client.send_rpc(client.rng.choice(client.targets.rpc), orjson.dumps(calls))
 
 
 async def read_slowly(client: FloodClient) -> bool:
-    """The same, and nobody reads it; or a stream from far back."""
+    """Request a large batch, or a stream replay from block 1, and do not read the response."""
     if client.rng.random() < 0.5:
         return await client.subscribe_without_reading(client.rng.choice(client.targets.streams), "from=1.0")
     calls = [_call("eth_getBlockByNumber", "latest", True, number=number) for number in range(BATCH_CALLS)]
@@ -149,20 +152,20 @@ async def read_slowly(client: FloodClient) -> bool:
 
 
 async def send_heavy_call(client: FloodClient) -> bool:
-    """Code that never ends, with all the gas there is."""
+    """Send an eth_call that runs an infinite loop with the maximum gas."""
     to = "0x" + client.rng.randbytes(20).hex()
     call = _call("eth_call", {"to": to, "gas": "0xffffffffffffffff"}, "latest", {to: {"code": INFINITE_LOOP_CODE}})
     return await client.send_rpc(client.rng.choice(client.targets.rpc), orjson.dumps(call))
 
 
 async def send_future_transaction(client: FloodClient) -> bool:
-    """128 KiB each, behind a gap of nonces."""
+    """Send a transaction of nearly 128 KiB that is queued behind a nonce gap."""
     call = _call("eth_sendRawTransaction", client.large_future_transaction())
     return await client.send_rpc(client.rng.choice(client.targets.transaction_endpoints), orjson.dumps(call))
 
 
 async def open_filtered_subscriptions(client: FloodClient) -> bool:
-    """Streams filtered by 256 addresses each."""
+    """Open several stream subscriptions, each filtered by 256 addresses."""
     addresses = ",".join("0x" + client.rng.randbytes(20).hex() for _ in range(FILTER_ADDRESSES))
     address = client.rng.choice(client.targets.streams)
     requests = [
@@ -180,11 +183,11 @@ FLOODS: dict[str, Callable[[FloodClient], Awaitable[bool]]] = {
     "waiting-transactions": send_future_transaction,
     "subscriptions": open_filtered_subscriptions,
 }
-"""Kind → what one stranger does once; its first line says what that is."""
+"""For each kind of flood, the function that performs one round and returns whether the server responded."""
 
 
 class ClientFlood(Fault):
-    """A dozen of them, each doing the same again and again."""
+    """A dozen untrusted clients that each repeat one kind of abusive request."""
 
     hold_s = FLOOD_S
 
@@ -204,22 +207,22 @@ class ClientFlood(Fault):
         self.answered = 0
 
     async def inject(self) -> None:
-        """Let them loose."""
+        """Start the flood clients."""
         self._tasks = [asyncio.create_task(self._send_forever(each)) for each in self._clients]
 
     async def lift(self) -> None:
-        """Call them off."""
+        """Stop the flood clients and wait for them to exit."""
         self.abandon()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     async def recovered(self, run: int) -> list[HistoryEvent]:
-        """Nobody was hurt; raises DrillError when nothing answered, for then nothing was flooded."""
+        """Return at once, as no process was harmed. Raises DrillError if no server responded: nothing was tested."""
         if not self.answered:
             raise DrillError(f"{self.kind}: nobody answered")
         return await super().recovered(run)
 
     def abandon(self) -> None:
-        """Call them off."""
+        """Cancel the flood clients."""
         for task in self._tasks:
             task.cancel()
 

@@ -1,4 +1,4 @@
-"""What a drill is: what it injects, where, and how the stream should bear it."""
+"""The definition of a drill: the fault it injects, its target, and the expected behaviour of the stream."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from flashblocks.chaos.target import ClusterClient, DrillError
 
 
 class FaultContext(msgspec.Struct, frozen=True):
-    """Where a fault is to happen: who leads now, who does not, and the drill's own randomness."""
+    """Inputs for creating a fault: the cluster, its current leader and followers, and the drill's seeded generator."""
 
     target: ClusterClient
     leader: dict[str, Any]
@@ -22,37 +22,37 @@ class FaultContext(msgspec.Struct, frozen=True):
     random: random.Random
 
     def random_followers(self, count: int) -> list[dict[str, Any]]:
-        """So many of those that do not lead, drawn; raises DrillError when there are fewer."""
+        """Return `count` randomly chosen follower groups. Raises DrillError if the cluster has fewer."""
         if count > len(self.followers):
             raise DrillError(f"{count} followers are needed, the cluster has {len(self.followers)}")
         return self.random.sample(self.followers, count)
 
     def all_groups(self) -> list[dict[str, Any]]:
-        """All groups."""
+        """Return all groups, the leader first."""
         return [self.leader, *self.followers]
 
 
 class Drill(msgspec.Struct, frozen=True, kw_only=True):
-    """One drill: `fault` makes one fault of it, anew for every run."""
+    """A catalogue entry. `fault` creates a new fault for each run of the drill."""
 
     name: str
     title: str
     row: str
-    """The row of which table it stands for."""
+    """The failure scenario that the drill covers; listed as `row` in `drill list --json`."""
     fault: Callable[[FaultContext], Fault]
     expect: StreamExpectation = StreamExpectation.CONTINUES
     bound: RecoveryBound | None = None
     guarantees: tuple[int, ...] = (1, 2, 3, 4, 5, 6)
     groups_min: int = 3
     destroys_cluster: bool = False
-    """What it kills is not started again: no other drill can follow on the same cluster."""
+    """Whether the drill kills a process that is never restarted, so that no other drill can follow on the cluster."""
     slow: bool = False
-    """More than a minute: not part of `drill run all`."""
+    """Whether the drill takes over a minute, which excludes it from `drill run all`."""
     preconditions: tuple[Callable[[ClusterClient], str | None], ...] = ()
-    """Each says what is missing on this machine or cluster, None when nothing is."""
+    """Checks that each return why the drill cannot run on this machine or cluster, or None if it can."""
 
     def skip_reason(self, target: ClusterClient) -> str | None:
-        """Why this drill cannot be run on this cluster; None when it can."""
+        """Return why this drill cannot run on the cluster, or None if it can."""
         found = len(target.groups())
         if found < self.groups_min:
             return f"it needs {self.groups_min} groups, the cluster has {found}"

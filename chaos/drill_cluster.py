@@ -1,4 +1,4 @@
-"""The cluster a drill runs on: the named one, the only one running, or one that lives as long as the drill."""
+"""Selection of the cluster for a drill: the named one, the only running one, or a temporary one."""
 
 from __future__ import annotations
 
@@ -30,11 +30,13 @@ def drill_cluster(
     block_time_s: float = ClusterOptions().block_time_s,
     fork: str = "",
 ) -> Iterator[RunDirectory]:
-    """The cluster to drill; one of our own, with that block time, is ended afterwards.
+    """Yield the cluster to run drills on, starting a temporary one if none is running.
 
-    Where it is to change to `fork`, it is begun as a chain that will.
+    A temporary cluster has the block time `block_time_s`, is configured so that it can later activate the upgrade
+    `fork`, and is stopped on exit.
 
-    Raises DrillError when the choice is not clear.
+    Raises:
+        DrillError: If the named cluster is not running, or several are running and none is named.
     """
     running = running_clusters()
     if name is None and len(running) > 1:
@@ -51,9 +53,9 @@ def drill_cluster(
 
 @contextlib.contextmanager
 def _temporary_cluster(print_progress: Callable[[str], None], block_time_s: float, fork: str) -> Iterator[RunDirectory]:
-    """A cluster with fault points, and – where we may mount – a disk for each group."""
+    """Run a temporary cluster with fault points and, if mounting is permitted, a separate disk for each group."""
     print_progress("starting a cluster for the drill …")
-    # Blocks every 200 ms have a tenth of the gas limit: a chain that will have them begins with a higher one.
+    # Denim's 200 ms blocks get a tenth of the gas limit, so a chain that will activate it starts with a higher limit.
     upgrades = {fork: int(time.time()) + FAR_FUTURE_S} if fork == "denim" else {}
     options = ClusterOptions(name=TEMPORARY_CLUSTER_NAME, page=False, block_time_s=block_time_s, upgrades=upgrades)
     with contextlib.ExitStack() as stack:
@@ -80,7 +82,7 @@ def _temporary_cluster(print_progress: Callable[[str], None], block_time_s: floa
 
 @contextlib.contextmanager
 def _set_environment_variable(name: str, value: str) -> Iterator[None]:
-    """Set a variable of our own environment, which the cluster inherits, for as long as it lives."""
+    """Temporarily set an environment variable in this process, so that the cluster inherits it."""
     before = os.environ.get(name)
     os.environ[name] = value
     try:

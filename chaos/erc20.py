@@ -1,4 +1,4 @@
-"""A small ERC-20 token in EVM assembly of our own, for load: real storage, a real event, no compiler needed."""
+"""A minimal ERC-20 token in EVM assembly for load tests. It uses real storage and events and needs no compiler."""
 
 from __future__ import annotations
 
@@ -11,7 +11,10 @@ DEPLOY_GAS = 400_000
 
 
 def runtime_code() -> bytes:
-    """`transfer`, `balanceOf`, `totalSupply`, `decimals`; balances are a mapping in slot 0. Other calls revert."""
+    """Return the token's runtime code, which implements `transfer`, `balanceOf`, `totalSupply` and `decimals`.
+
+    Balances are a mapping in slot 0. Any other call reverts.
+    """
     entries = {
         "transfer": "transfer(address,uint256)",
         "balance": "balanceOf(address)",
@@ -20,7 +23,7 @@ def runtime_code() -> bytes:
     }
     dispatch = " ".join(f"dup1 0x{selector(name).hex()} eq @{label} jumpi" for label, name in entries.items())
     event = "0x" + keccak256(b"Transfer(address,address,uint256)").hex()
-    # Stack comments: [amount] – the amount stays at the bottom while both balances are changed.
+    # In `transfer`, the amount stays at the bottom of the stack while both balances are updated.
     return assemble(f"""
         push0 calldataload 224 shr {dispatch}
         fail: push0 push0 revert
@@ -43,20 +46,20 @@ def runtime_code() -> bytes:
 
 
 def deployment_code() -> bytes:
-    """Code that gives the whole supply to the deployer and installs the token."""
+    """Return init code that credits the entire supply to the deployer and installs the token."""
     runtime = runtime_code()
     head = f"{SUPPLY} caller push0 mstore 64 push0 keccak256 sstore"
     length = f"0x{len(runtime):04x}"
-    # The offset of the runtime is the length of all that comes before it, which does not depend on its value.
+    # The runtime code's offset is the length of the init code, which does not depend on the offset's value.
     before = len(assemble(f"{head} {length} 0x0000 push0 codecopy {length} push0 return"))
     return assemble(f"{head} {length} 0x{before:04x} push0 codecopy {length} push0 return") + runtime
 
 
 def transfer_calldata(to: bytes, amount: int) -> bytes:
-    """Calldata of ``transfer(to, amount)``."""
+    """Return the calldata for ``transfer(to, amount)``."""
     return selector("transfer(address,uint256)") + to.rjust(32, b"\0") + amount.to_bytes(32, "big")
 
 
 def balance_of_calldata(owner: bytes) -> bytes:
-    """Calldata of ``balanceOf(owner)``."""
+    """Return the calldata for ``balanceOf(owner)``."""
     return selector("balanceOf(address)") + owner.rjust(32, b"\0")

@@ -1,5 +1,6 @@
-"""What a history comes to: the time of each fault, who led before and after, and the verdict. Pure, so that a kept
-history is judged again, later and elsewhere, exactly as it was when the drill ended.
+"""Evaluate a drill's history: the timing of each fault, the leaders before and after it, and the verdict.
+
+Evaluation is a pure function, so a saved history gives the same result later and on any machine.
 """
 
 from __future__ import annotations
@@ -37,23 +38,23 @@ from flashblocks.chaos.history import (
 )
 
 UNAFFECTED_SILENCE_S_MAX = 2.0
-"""Where nobody should notice, the public stream may be silent this long: a slow machine is not a fault."""
+"""Longest stream silence allowed in a drill that clients must not notice. The margin allows for a slow machine."""
 INTERRUPTION_S = 0.45
-"""Two flashblocks further apart than this are a hole in the stream: more than two of its periods of 200 ms."""
+"""A pause between flashblocks longer than this (over two 200 ms periods) counts as a stream interruption."""
 SERVING_INTERVAL_P99_MS_MAX = 1000.0
-"""Where users have to be served, ninety-nine of a hundred flashblocks come this soon after the one before."""
+"""Limit on the p99 interval between flashblocks in a drill that must keep serving users."""
 INCLUSION_DEADLINE_S = 10.0
-"""An accepted transaction that is in no block this long after belongs to those that ingress should have sent again."""
+"""An accepted transaction must be in a block within this time; otherwise the ingress failed to resend it."""
 HALT_GRACE_S = 2.0
-"""What was under way when the majority went may still arrive this long after."""
+"""How long in-flight flashblocks may still arrive after the quorum is lost."""
 
 
 class FaultRun(msgspec.Struct, frozen=True, kw_only=True):
-    """One fault: who led before and after, and how long until the stream went on (milliseconds).
+    """Measurements of one injected fault: the leaders before and after it, and recovery times in milliseconds.
 
-    `gap_ms` counts from the fault to the next flashblock nobody had seen. Where the stream has to stop, it counts from
-    the moment the fault was undone; where it went on for a while, from the moment it stopped. `silence_ms` is the
-    longest time without one from the fault until all was well again.
+    `gap_ms` runs from the fault to the next new flashblock. If the stream must halt, it runs from the time the fault
+    was lifted; if the stream continued for a while, from the time it stopped. `silence_ms` is the longest time without
+    a new flashblock between the fault and full recovery.
     """
 
     run: int
@@ -70,7 +71,7 @@ class FaultRun(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class DrillResult(msgspec.Struct, frozen=True, kw_only=True):
-    """What `flashblocks drill … --json` prints; `kills` counts the faults, of whatever kind."""
+    """A drill's result as printed by `flashblocks drill … --json`. `kills` counts faults of every kind."""
 
     drill: str
     verdict: str
@@ -96,7 +97,7 @@ class DrillResult(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class FirstSighting(msgspec.Struct, frozen=True):
-    """One flashblock of the public stream, when it was first seen; `epoch` 0 where nobody told."""
+    """The first time any subscriber saw a flashblock on the public stream. `epoch` is 0 if no stream carried it."""
 
     at: float
     number: int
@@ -105,7 +106,7 @@ class FirstSighting(msgspec.Struct, frozen=True):
 
 
 def evaluate(history: Sequence[HistoryEvent]) -> DrillResult:
-    """Judge one drill's history. One that does not tell its drill is judged by the promises alone."""
+    """Evaluate one drill's history. A history without a header is checked against the guarantees only."""
     started = next((event for event in history if isinstance(event, DrillStarted)), None)
     expect = started.expect if started is not None else StreamExpectation.CONTINUES
     report = check(history)
@@ -139,7 +140,7 @@ def evaluate(history: Sequence[HistoryEvent]) -> DrillResult:
 def fault_runs(
     history: Sequence[HistoryEvent], expect: StreamExpectation = StreamExpectation.CONTINUES
 ) -> Iterator[FaultRun]:
-    """The faults of a history that were observed to their end, in order."""
+    """Yield the measurements of each fault whose observation completed, in order."""
     sightings = first_sightings(history)
     numbers = sorted({event.run for event in history if isinstance(event, FaultInjected)})
     for number in numbers:
@@ -171,9 +172,9 @@ def fault_runs(
 
 
 def first_sightings(history: Sequence[HistoryEvent]) -> list[FirstSighting]:
-    """The public stream: each flashblock when the first subscriber of a proxy saw it, and nothing that came late."""
+    """Return the first sighting of each flashblock at any proxy, omitting those that arrived after a newer one."""
     epochs: dict[tuple[int, int], int] = {}
-    for event in history:  # the plain stream carries no epoch, the frames of the same flashblock do
+    for event in history:  # the JSON stream carries no epoch, so take it from the same flashblock's binary frame
         if isinstance(event, FlashblockSeen) and event.edge and event.epoch:
             epochs.setdefault((event.number, event.index), event.epoch)
     sightings: list[FirstSighting] = []
@@ -186,7 +187,7 @@ def first_sightings(history: Sequence[HistoryEvent]) -> list[FirstSighting]:
 
 
 def longest_silence_ms(sightings: Sequence[FirstSighting], since: float, until: float) -> float:
-    """The longest time without a new flashblock of which some lies between the two moments, milliseconds."""
+    """Return the longest interval without a new flashblock that overlaps `since`..`until`, in milliseconds."""
     longest, last = 0.0, since
     for event in sightings:
         if event.at > since and last < until:
@@ -197,10 +198,10 @@ def longest_silence_ms(sightings: Sequence[FirstSighting], since: float, until: 
 
 
 def _resume_ms(sightings: Sequence[FirstSighting], since: float, until: float, expect: StreamExpectation) -> float:
-    """Milliseconds until the stream went on: what the dead leader still had on the wire says nothing of that.
+    """Return the milliseconds until the stream resumed, ignoring the dead leader's in-flight flashblocks.
 
-    It went on with a successor's first flashblock, or with the first one after an interruption; else with the next.
-    Where the leader bore the fault for a while, the time counts from its last flashblock: there the stream stopped.
+    The stream resumes with a new leader's first flashblock or the first one after an interruption, and otherwise with
+    the next flashblock. If the leader survived the fault for a while, the time runs from its last flashblock.
     """
     before = max((event.epoch for event in sightings if event.at <= since), default=0)
     after = [event for event in sightings if since < event.at <= until]
@@ -217,7 +218,7 @@ def _resume_ms(sightings: Sequence[FirstSighting], since: float, until: float, e
 def check_expectation(
     history: Sequence[HistoryEvent], runs: Sequence[FaultRun], expect: StreamExpectation
 ) -> list[str]:
-    """What the drill says of the stream and was not so: it noticed the fault, or did not stop."""
+    """Return a violation message for each way in which the stream departed from the drill's expectation."""
     if expect is StreamExpectation.UNAFFECTED:
         return [
             f"noticed: fault {run.run}: no flashblock for {run.silence_ms:.0f} ms"
@@ -243,7 +244,7 @@ def check_expectation(
 
 
 def _check_users_served(history: Sequence[HistoryEvent]) -> list[str]:
-    """What users noticed while others did their worst."""
+    """Return violation messages if the stream's cadence or users' preconfirmations suffered during the drill."""
     texts, sightings = [], first_sightings(history)
     gaps_ms = sorted((after.at - before.at) * 1000 for before, after in pairwise(sightings))
     if percentile(gaps_ms, 99) > SERVING_INTERVAL_P99_MS_MAX:
@@ -259,7 +260,7 @@ def _check_users_served(history: Sequence[HistoryEvent]) -> list[str]:
 
 
 def check_accepted_included(history: Sequence[HistoryEvent]) -> list[str]:
-    """Accepted transactions that never came into a block: no promise of the stream, but one of the RPC."""
+    """Report accepted transactions that are in no sealed block. This is a guarantee of the RPC, not of the stream."""
     sealed = {transaction for event in history if isinstance(event, SealedBlock) for transaction in event.transactions}
     if not sealed:
         return []
@@ -288,7 +289,7 @@ def _check_drill_completed(
 
 
 def is_within_bound(bound: RecoveryBound | None, gaps: Sequence[float]) -> bool | None:
-    """Whether sorted gaps keep a bound; None when there is none to keep."""
+    """Return whether the sorted gaps (milliseconds) meet the bound, or None if there is no bound."""
     if bound is None:
         return None
     return percentile(gaps, 50) <= bound.p50_ms and percentile(gaps, 99) <= bound.p99_ms
@@ -312,12 +313,12 @@ def _counts(history: Sequence[HistoryEvent], report: CheckReport) -> dict[str, i
 
 
 def guarantees_held(result: DrillResult) -> dict[int, bool]:
-    """Promise → whether this drill saw it kept."""
+    """Map each guarantee's number to whether it held in this drill."""
     return {number: number not in result.broken_promises for number in RULES_BY_GUARANTEE}
 
 
 def percentile(values: Sequence[float], percent: float) -> float:
-    """The nearest-rank percentile of sorted values; 0.0 when there are none."""
+    """Return the nearest-rank percentile of sorted values, or 0.0 if there are none."""
     if not values:
         return 0.0
     rank = max(1, -(-len(values) * percent // 100))
@@ -325,6 +326,6 @@ def percentile(values: Sequence[float], percent: float) -> float:
 
 
 def _join_distinct(names: Sequence[str]) -> str:
-    """The one name, or how many there are: what was done to several is shown in the history."""
+    """Join the distinct names with "+", in order of first appearance."""
     distinct = list(dict.fromkeys(names))
     return distinct[0] if len(distinct) == 1 else "+".join(distinct)

@@ -1,4 +1,4 @@
-"""What a drill expects of the public stream: how it bears the fault, and how soon it goes on."""
+"""A drill's expectations of the public stream: its behaviour during the fault and its recovery time bound."""
 
 from __future__ import annotations
 
@@ -8,23 +8,23 @@ import msgspec
 
 
 class StreamExpectation(StrEnum):
-    """How the stream should bear a fault."""
+    """The expected behaviour of the public stream during a fault."""
 
     CONTINUES = "goes on"
-    """It may pause while leadership moves; the time to the next flashblock is what the drill measures."""
+    """The stream may pause during failover. The drill measures the time to the next flashblock."""
     SERVES = "serves"
-    """It goes on, and serves users meanwhile: whatever they send is preconfirmed, the stream has hardly a gap."""
+    """The stream continues with only short pauses, and every transaction that users send is preconfirmed."""
     UNAFFECTED = "unnoticed"
-    """Nobody outside should see anything."""
+    """Clients see no effect of the fault."""
     HALTS = "halts"
-    """It stops while there is no majority and goes on when there is one: promise 2 comes before availability."""
+    """The stream halts without a quorum and resumes with one: guarantee 2 (nothing lost) outranks availability."""
 
 
 MAY_PAUSE = (StreamExpectation.CONTINUES, StreamExpectation.SERVES)
 
 
 class RecoveryBound(msgspec.Struct, frozen=True):
-    """How soon the next flashblock has to come on a quiet machine, milliseconds."""
+    """Upper bounds on the time from a fault to the next flashblock on an idle machine, in milliseconds."""
 
     p50_ms: float
     p99_ms: float

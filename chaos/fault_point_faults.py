@@ -1,4 +1,4 @@
-"""Faults inside a process, at the places it has for them: death on the way of a commit, a state that diverges."""
+"""Faults triggered at a process's built-in fault points: a crash during a commit, and diverging builder state."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ TRIGGER_S_MAX = 20.0
 
 
 class CrashAtFaultPoint(Fault):
-    """A process dies when it next passes a place; the fault's moment is that death."""
+    """Crash a process when it next reaches a fault point. The fault is timed from the crash."""
 
     def __init__(self, target: ClusterClient, victim: Victim, fault_point: str) -> None:
         self.kind, self.victims = fault_point, [victim]
@@ -25,7 +25,7 @@ class CrashAtFaultPoint(Fault):
         self._armed: Path | None = None
 
     async def prepare(self) -> None:
-        """Arm the place and wait for the death; raises DrillError when nothing passes there."""
+        """Arm the fault point and wait for the crash. Raises DrillError if the process never reaches it."""
         (victim,) = self.victims
         directory = fault_point_directory(victim.pid)
         if directory is None:
@@ -38,17 +38,17 @@ class CrashAtFaultPoint(Fault):
             raise DrillError(f"{victim.group}/{victim.actor} did not come to {self.kind}") from None
 
     async def recovered(self, run: int) -> list[HistoryEvent]:
-        """Wait until it is back and level."""
+        """Wait until the process has restarted and its group is in sync."""
         return await wait_until_restored(self._target, {victim: victim.pid for victim in self.victims}, run)
 
     def abandon(self) -> None:
-        """Disarm the place."""
+        """Disarm the fault point."""
         if self._armed is not None:
             self._armed.unlink(missing_ok=True)
 
 
 class BuilderDivergence(Fault):
-    """A builder's state is not the others' for `hold_s`: what it builds must not reach anybody."""
+    """Corrupt a builder's state for `hold_s`. Flashblocks built on that state must never be published."""
 
     kind = "diverges"
 
@@ -58,30 +58,30 @@ class BuilderDivergence(Fault):
         self._armed: Path | None = None
 
     async def inject(self) -> None:
-        """Begin to diverge; raises DrillError when the builder has no fault points."""
+        """Start the divergence. Raises DrillError if the builder has no fault points."""
         directory = fault_point_directory(self.victims[0].pid)
         if directory is None:
             raise DrillError(f"{self.victims[0].group}/builder has no fault points")
         self._armed = arm(directory, self.victims[0].pid, DIVERGES)
 
     async def recovered(self, run: int) -> list[HistoryEvent]:
-        """Wait until the group is level."""
+        """Wait until the group is in sync."""
         return await wait_until_restored(self._target, dict.fromkeys(self.victims, 0), run)
 
     def abandon(self) -> None:
-        """Build on the right state again."""
+        """Disarm the fault point, so that the builder uses the correct state again."""
         if self._armed is not None:
             self._armed.unlink(missing_ok=True)
 
 
 def crash_at(target: ClusterClient, group: dict[str, Any], fault_point: str) -> CrashAtFaultPoint:
-    """The death of the actor that passes this place, in a group of endpoints.json."""
+    """Return a fault that crashes the actor owning `fault_point` in `group`, an entry of endpoints.json."""
     (victim,) = select_victims([group], [FAULT_POINTS[fault_point]])
     return CrashAtFaultPoint(target, victim, fault_point)
 
 
 def fault_point_directory(pid: int) -> Path | None:
-    """Where the process's fault points are armed; None when it was started without any."""
+    """Return the directory in which a process's fault points are armed, or None if it was started without one."""
     try:
         environment = Path(f"/proc/{pid}/environ").read_bytes().split(b"\0")
     except OSError:
@@ -91,7 +91,7 @@ def fault_point_directory(pid: int) -> Path | None:
 
 
 def fault_points_skip_reason(target: ClusterClient, actor: str = "conductor") -> str | None:
-    """Why nothing can be armed in these actors of the cluster; None when it can."""
+    """Return why fault points cannot be armed in this actor of the cluster, or None if they can."""
     if uses_external_binary(target, actor):
         return f"a program of somebody else is the {actor} of a group: it has no fault points"
     if fault_point_directory(int(target.groups()[0]["actors"][actor]["pid"] or 0)) is None:
@@ -100,7 +100,7 @@ def fault_points_skip_reason(target: ClusterClient, actor: str = "conductor") ->
 
 
 def uses_external_binary(target: ClusterClient, actor: str) -> bool:
-    """Whether a group has another program than ours in that seat."""
+    """Return whether any group runs an external binary as this actor."""
     return any(_is_external_binary(int(group["actors"][actor]["pid"] or 0)) for group in target.groups())
 
 

@@ -1,6 +1,6 @@
-"""What a drill does to processes, and how it is undone: SIGKILL, SIGSTOP for a while, kept dead, a planned transfer.
+"""The `Fault` base class and the process faults: SIGKILL, temporary SIGSTOP, staying down, leadership transfer.
 
-Other kinds of faults – on the network, on disks, in the data – are in modules of their own; all offer `Fault`.
+Network, disk and data faults have their own modules and also derive from `Fault`.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ KILL, HANG, DOWN, TRANSFER = "kill", "hang", "down", "transfer"
 
 
 class Victim(msgspec.Struct, frozen=True):
-    """One process of a group, as it is before the fault."""
+    """A group's process that a fault targets, with its pid before the fault."""
 
     group: str
     actor: str
@@ -41,45 +41,45 @@ class Victim(msgspec.Struct, frozen=True):
 
 
 class Fault:
-    """One fault: `inject` does it, `lift` undoes it, `recovered` waits until all is well again."""
+    """Base class of faults: `inject` applies the fault, `lift` undoes it, and `recovered` waits for recovery."""
 
     kind: str
     victims: list[Victim]
     hold_s: float = 0.0
-    """How long it lasts before it is lifted."""
+    """How long the fault lasts before it is lifted, in seconds."""
 
     async def prepare(self) -> None:
-        """What has to happen before the moment from which times count; raises DrillError."""
+        """Run any setup that must finish before the fault's timing starts. Raises DrillError on failure."""
 
     async def inject(self) -> None:
-        """Do it now; raises DrillError when it cannot be done."""
+        """Apply the fault. Raises DrillError on failure."""
 
     async def lift(self) -> None:
-        """Undo it."""
+        """Undo the fault."""
         self.abandon()
 
     async def recovered(self, run: int) -> list[HistoryEvent]:
-        """Wait until who was hurt is back and level; returns what the history says of it."""
+        """Wait until the victims are running and in sync, and return the events to add to the history."""
         return [ActorRestored(time.time(), run, 0)]
 
     def abandon(self) -> None:
-        """Undo at once what would outlive the drill, also in the middle; harmless when nothing is to be undone."""
+        """Immediately undo any effect that would outlive the drill. Safe to call at any stage, and more than once."""
 
 
 def fault_events(fault: Fault, run: int, at: float) -> list[HistoryEvent]:
-    """What the history says of a fault: one line for each process that is hurt, one at all where it is none of ours."""
+    """Return the history events for a fault: one per victim, or a single event if the fault has no victims."""
     if not fault.victims:
         return [FaultEvent(at, run, fault.kind, "", "", 0)]
     return [FaultEvent(at, run, fault.kind, one.actor, one.group, one.pid) for one in fault.victims]
 
 
 def select_victims(groups: Iterable[dict[str, Any]], actors: Sequence[str]) -> list[Victim]:
-    """These actors of these groups (of endpoints.json)."""
+    """Return the named actors of each group, where groups are entries of endpoints.json."""
     return [Victim(group["name"], actor, int(group["actors"][actor]["pid"])) for group in groups for actor in actors]
 
 
 class SignalFault(Fault):
-    """SIGKILL, or SIGSTOP and SIGCONT `hold_s` later."""
+    """Send SIGKILL, or send SIGSTOP followed by SIGCONT after `hold_s`."""
 
     def __init__(self, target: ClusterClient, kind: str, affected: list[Victim], hold_s: float = HANG_S) -> None:
         self.kind, self.victims = kind, affected
@@ -89,44 +89,45 @@ class SignalFault(Fault):
         self._stopped: set[int] = set()
 
     async def inject(self) -> None:
-        """Signal every victim; raises DrillError when one is not there."""
+        """Signal every victim. Raises DrillError if a process does not exist."""
         self.send_signals()
 
     def send_signals(self) -> None:
-        """Signal every victim."""
+        """Signal every victim and remember the stopped ones."""
         for victim in self.victims:
             send_signal(victim.pid, self._signal)
             if self._signal is signal.SIGSTOP:
                 self._stopped.add(victim.pid)
 
     async def recovered(self, run: int) -> list[HistoryEvent]:
-        """Wait until every victim is back – killed ones as another process – and its group level with the chain."""
+        """Wait until every victim is running (under a new pid if it was killed) and its group is in sync."""
         old = {victim: victim.pid if self._signal is signal.SIGKILL else 0 for victim in self.victims}
         return await wait_until_restored(self._target, old, run)
 
     def abandon(self) -> None:
-        """SIGCONT whatever is stopped."""
+        """Send SIGCONT to every process that this fault stopped."""
         while self._stopped:
-            with contextlib.suppress(ProcessLookupError):  # it was ended and started anew meanwhile
+            with contextlib.suppress(ProcessLookupError):  # the process was killed and restarted in the meantime
                 signal_process(self._stopped.pop(), signal.SIGCONT)
 
 
 class KillAtFlashblock(SignalFault):
-    """SIGKILL of the leader's conductor when its newest flashblock is the first, the middle or the last of a block."""
+    """Kill the leader's conductor right after the first, middle or last flashblock of a block."""
 
     def __init__(self, target: ClusterClient, leader: dict[str, Any], block_fraction: float) -> None:
         super().__init__(target, KILL, select_victims([leader], ["conductor"]))
         self._url, self._block_fraction = leader["actors"]["conductor"]["rpc"], block_fraction
 
     async def prepare(self) -> None:
-        """Wait for that moment; raises DrillError when it does not come."""
+        """Wait until the leader reaches the chosen flashblock index. Raises DrillError on timeout."""
         last = before = 0
         deadline = time.monotonic() + INDEX_WAIT_S_MAX
         while time.monotonic() < deadline:
             status = await self._target.status(self._url)
             index = status["index"] if status is not None else None
             if index is not None:
-                last = before if index < before else last  # one sequencer's blocks are longer than another's
+                # The number of flashblocks per block depends on the sequencer.
+                last = before if index < before else last
                 if last and index != before and index == round(last * self._block_fraction):
                     return
                 before = index
@@ -135,7 +136,7 @@ class KillAtFlashblock(SignalFault):
 
 
 class KeepDown(Fault):
-    """SIGKILL, and whatever Ray starts in its place is stopped at birth, for `hold_s`: a machine gone for a while."""
+    """Simulate a machine outage: kill the victims and SIGSTOP each replacement that Ray starts, for `hold_s`."""
 
     kind = DOWN
 
@@ -146,28 +147,28 @@ class KeepDown(Fault):
         self._hold_task: asyncio.Task[None] | None = None
 
     async def inject(self) -> None:
-        """Kill all, and hold their successors."""
+        """Kill the victims and start stopping their replacements."""
         for victim in self.victims:
             send_signal(victim.pid, signal.SIGKILL)
         self._hold_task = asyncio.create_task(self._stop_replacements())
 
     async def lift(self) -> None:
-        """Let new ones live."""
+        """Allow replacement processes to run."""
         if self._hold_task is not None:
             self._hold_task.cancel()
             await asyncio.gather(self._hold_task, return_exceptions=True)
         self._release()
 
     async def recovered(self, run: int) -> list[HistoryEvent]:
-        """Wait until all are back and level."""
+        """Wait until every victim has restarted and its group is in sync."""
         return await wait_until_restored(self._target, self._held_pids, run)
 
     def abandon(self) -> None:
-        """Let new ones live."""
+        """Allow replacement processes to run."""
         self._release()
 
     def _release(self) -> None:
-        """End the held ones; Ray starts others, which nobody stops."""
+        """Kill the stopped replacements, so that Ray starts new ones that are left to run."""
         if self._hold_task is not None:
             self._hold_task.cancel()
             self._hold_task = None
@@ -189,7 +190,7 @@ class KeepDown(Fault):
 
 
 class LeadershipTransfer(Fault):
-    """Hand the lead over as an operator does, to whom the conductor chooses or to a named group."""
+    """Transfer leadership as an operator would, to a successor that the conductor chooses."""
 
     kind = TRANSFER
 
@@ -199,7 +200,7 @@ class LeadershipTransfer(Fault):
         self._target = target
 
     async def inject(self) -> None:
-        """conductor_transferLeader; raises DrillError when it is refused."""
+        """Call conductor_transferLeader. Raises DrillError if the call fails."""
         try:
             await self._target.client(self._url).call("conductor_transferLeader", timeout_s=TRANSFER_S_MAX)
         except (RpcRejected, RpcNoResponse) as error:
@@ -207,7 +208,7 @@ class LeadershipTransfer(Fault):
 
 
 class CombinedFault(Fault):
-    """Several faults at the same moment, as one."""
+    """Several faults that are injected and lifted together."""
 
     def __init__(self, faults: Sequence[Fault], kind: str = "") -> None:
         self.kind = kind or " and ".join(fault.kind for fault in faults)
@@ -216,30 +217,30 @@ class CombinedFault(Fault):
         self._faults = faults
 
     async def prepare(self) -> None:
-        """Prepare all."""
+        """Prepare all faults concurrently."""
         await asyncio.gather(*(fault.prepare() for fault in self._faults))
 
     async def inject(self) -> None:
-        """Inject all at once."""
+        """Inject all faults concurrently."""
         await asyncio.gather(*(fault.inject() for fault in self._faults))
 
     async def lift(self) -> None:
-        """Lift all at once."""
+        """Lift all faults concurrently."""
         await asyncio.gather(*(fault.lift() for fault in self._faults))
 
     async def recovered(self, run: int) -> list[HistoryEvent]:
-        """Wait for all."""
+        """Wait for recovery from all faults."""
         found = await asyncio.gather(*(fault.recovered(run) for fault in self._faults))
         return [event for one in found for event in one]
 
     def abandon(self) -> None:
-        """Give all up."""
+        """Abandon all faults."""
         for fault in self._faults:
             fault.abandon()
 
 
 async def wait_until_restored(target: ClusterClient, old_pids: dict[Victim, int], run: int) -> list[HistoryEvent]:
-    """Wait until every victim runs, not as its old pid, and its group is level with the chain."""
+    """Wait until every victim runs under a pid other than its entry in `old_pids` and its group is in sync."""
     found: list[HistoryEvent] = []
     for victim, old in old_pids.items():
         pid = await target.wait_for_actor(victim.group, victim.actor, old, RESTORED_S_MAX)
@@ -248,7 +249,7 @@ async def wait_until_restored(target: ClusterClient, old_pids: dict[Victim, int]
 
 
 def send_signal(pid: int, number: signal.Signals) -> None:
-    """Signal a process; raises DrillError when it is not there."""
+    """Signal a process. Raises DrillError if the process does not exist."""
     try:
         signal_process(pid, number)
     except ProcessLookupError:

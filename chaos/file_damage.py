@@ -1,6 +1,6 @@
-"""What a crash or a bad disk leaves: the end of a log torn off, bytes altered, everything gone.
+"""File damage from a crash or a bad disk: a torn log tail, a corrupted byte, or a wiped directory.
 
-The processes are stopped while their files are hurt and killed right after, so they come up on what was left.
+The processes are stopped while their files are damaged and are then killed, so they restart on the damaged files.
 """
 
 from __future__ import annotations
@@ -16,14 +16,14 @@ from flashblocks.chaos.signalling import signal_process
 from flashblocks.chaos.target import ClusterClient, DrillError
 
 TORN_BYTES = 37
-"""More than a record's header, less than any record: what is torn is the last one, in its middle."""
+"""Longer than a record header and shorter than any record, so the tear lands inside the last record."""
 ALTERED_MASK = 0x5A
 
 DamageFunction = Callable[[Path], None]
 
 
 class FileDamage(Fault):
-    """Some actors of a group, killed, with their files hurt before they come back."""
+    """Kill some actors of a group and damage their files before they restart."""
 
     def __init__(
         self, target: ClusterClient, kind: str, affected: Sequence[Victim], damage_files: DamageFunction
@@ -33,7 +33,7 @@ class FileDamage(Fault):
         self._stopped: list[int] = []
 
     async def inject(self) -> None:
-        """Stop, hurt the files, kill; raises DrillError when there is nothing to be hurt."""
+        """Stop the processes, damage their files, then kill them. Raises DrillError if there is no file to damage."""
         data_dir = Path(self._target.endpoints()["data_dir"])
         for victim in self.victims:
             send_signal(victim.pid, signal.SIGSTOP)
@@ -45,31 +45,31 @@ class FileDamage(Fault):
         self._stopped.clear()
 
     async def recovered(self, run: int) -> list[HistoryEvent]:
-        """Wait until they are back and level."""
+        """Wait until the processes have restarted and their group is in sync."""
         return await wait_until_restored(self._target, {victim: victim.pid for victim in self.victims}, run)
 
     def abandon(self) -> None:
-        """Wake whoever is stopped."""
+        """Resume any process that is still stopped."""
         for pid in self._stopped:
             signal_process(pid, signal.SIGCONT)
         self._stopped.clear()
 
 
 def tear_last_record(directory: Path) -> None:
-    """The last record that was written was not written whole."""
+    """Cut off the end of the last record in the newest log segment, as an interrupted write would."""
     log = newest_segment(directory)
     content = log.read_bytes()
     used = len(content.rstrip(b"\0"))
     with open(log, "r+b") as file:
         if used == len(content):
             file.truncate(max(0, used - TORN_BYTES))
-        else:  # preallocated: what was not written is zero
+        else:  # the segment is preallocated, so unwritten bytes are zero
             file.seek(max(0, used - TORN_BYTES))
             file.write(bytes(TORN_BYTES))
 
 
 def corrupt_middle_byte(directory: Path) -> None:
-    """One byte in the middle of what was written is another one."""
+    """Corrupt one byte in the middle of the written part of the newest log segment."""
     log = newest_segment(directory)
     used = len(log.read_bytes().rstrip(b"\0"))
     with open(log, "r+b") as file:
@@ -80,7 +80,7 @@ def corrupt_middle_byte(directory: Path) -> None:
 
 
 def wipe_directory(directory: Path) -> None:
-    """A new, empty machine."""
+    """Delete the directory's contents, as if the machine had been replaced."""
     for entry in directory.iterdir():
         if entry.is_dir():
             shutil.rmtree(entry)
@@ -89,9 +89,9 @@ def wipe_directory(directory: Path) -> None:
 
 
 def newest_segment(directory: Path) -> Path:
-    """The segment of a journal or chain store that was written last; raises DrillError when there is none.
+    """Return the most recently written segment of a journal or chain store. Raises DrillError if there is none.
 
-    Both number their files; of those in use, the one with the largest number is what a crash would have hurt.
+    Both number their segments, so a crash would damage the non-empty segment with the highest number.
     """
     segments = [path for path in directory.rglob("*") if path.is_file() and path.suffix in (".log", ".segment")]
     written = [path for path in segments if path.read_bytes().strip(b"\0")]

@@ -1,4 +1,4 @@
-"""A group's disk is full: a real file system of limited size, filled to the last byte and emptied again."""
+"""Full disk fault: fill a group's real, size-limited file system to the last byte, then free it again."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ MOUNT_S_MAX = 10.0
 
 
 class FullDisk(Fault):
-    """The file system under a group's data has no byte left, for `hold_s`."""
+    """Keep the file system that holds a group's data completely full for `hold_s`."""
 
     kind = "full disk"
 
@@ -31,7 +31,7 @@ class FullDisk(Fault):
         self._ballast = Path(target.endpoints()["data_dir"]) / group["name"] / BALLAST_FILE
 
     async def inject(self) -> None:
-        """Write ballast until there is no room; raises DrillError when it is not a disk of its own."""
+        """Fill the disk with a ballast file. Raises DrillError if the group's directory is not a mount point."""
         await asyncio.to_thread(self._fill)
 
     def _fill(self) -> None:
@@ -40,20 +40,20 @@ class FullDisk(Fault):
         fill_file_system(self._ballast)
 
     async def lift(self) -> None:
-        """Make room again, beside the loop: the kernel needs a moment for it, and subscribers are heard meanwhile."""
+        """Delete the ballast in a thread: deletion is slow, and the event loop must keep reading subscriber streams."""
         await asyncio.to_thread(self.abandon)
 
     def abandon(self) -> None:
-        """Make room again."""
+        """Delete the ballast file."""
         self._ballast.unlink(missing_ok=True)
 
     async def recovered(self, run: int) -> list[HistoryEvent]:
-        """Wait until all five are there – whether they lived through it or were started again – and level."""
+        """Wait until the group's five actors are running, whether or not they were restarted, and in sync."""
         return await wait_until_restored(self._target, dict.fromkeys(self.victims, 0), run)
 
 
 def fill_file_system(path: Path) -> None:
-    """Write until the file system is full, in ever smaller pieces."""
+    """Write to `path` in ever smaller chunks until its file system is full."""
     size = BALLAST_BLOCK_BYTES
     with open(path, "wb", buffering=0) as file:
         while size:
@@ -67,7 +67,7 @@ def fill_file_system(path: Path) -> None:
 
 @contextlib.contextmanager
 def mount_group_disks(data_dir: Path, groups: int) -> Iterator[None]:
-    """A small file system in memory under each group's data directory; nothing where we may not mount."""
+    """Mount a small tmpfs on each group's data directory. Does nothing without permission to mount."""
     mounted: list[Path] = []
     try:
         if os.geteuid() == 0:
@@ -86,12 +86,12 @@ def mount_group_disks(data_dir: Path, groups: int) -> Iterator[None]:
         yield
     finally:
         for directory in mounted:
-            # lazily: a process that is only just ending may still have a file open
+            # Unmount lazily, because an exiting process may still have a file open.
             subprocess.run(["umount", "-l", directory], capture_output=True, timeout=MOUNT_S_MAX, check=False)
 
 
 def full_disk_skip_reason(target: ClusterClient) -> str | None:
-    """Why no disk can be filled on this cluster; None when it can."""
+    """Return why the full disk fault cannot run on this cluster, or None if it can."""
     endpoints = target.endpoints()
     if os.path.ismount(Path(endpoints["data_dir"]) / endpoints["groups"][0]["name"]):
         return None

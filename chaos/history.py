@@ -1,7 +1,7 @@
-"""What a drill writes down: every flashblock any subscriber saw, every transaction sent, every fault, the sealed chain.
+"""A drill's history: every flashblock that a subscriber saw, every transaction and fault, and the sealed chain.
 
-One event a line, JSON, in the order it was noticed; `at` is Unix seconds on the drill's own clock. The checker reads
-nothing else, so a history kept from a failed run can be judged again (`flashblocks drill report`).
+The file holds one JSON event per line, in the order observed; `at` is Unix seconds on the drill's clock. The checker
+reads nothing else, so a saved history can be evaluated again with `flashblocks drill report`.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from flashblocks.wire.hexadecimal import WireError, to_int
 
 
 class DrillStarted(msgspec.Struct, frozen=True, tag="began", kw_only=True):
-    """A drill began: how many faults, with which seed, under how much load, and what it expects of the stream.
+    """Header of a history: the drill's name, fault count, seed, load, and expected stream behaviour.
 
-    With this a history can be judged by itself.
+    The header makes a history sufficient for evaluation on its own.
     """
 
     at: float
@@ -33,10 +33,11 @@ class DrillStarted(msgspec.Struct, frozen=True, tag="began", kw_only=True):
 
 
 class FlashblockSeen(msgspec.Struct, frozen=True, tag="seen"):
-    """A subscriber of `source` got a flashblock; `epoch` is 0 on streams that carry none.
+    """The subscriber named `source` received a flashblock.
 
-    `edge` is true at a proxy, where every index comes once and in order; a conductor republishes when it is elected.
-    `block_hash` is empty where the stream tells none. `post_exec` is the hash of the transaction that gives gas back.
+    `epoch` is 0 and `block_hash` is empty if the stream does not carry them. `edge` is true for a proxy stream, which
+    delivers every index once and in order, and false for a conductor, which republishes when it is elected. `post_exec`
+    is the hash of the post-execution (gas refund) transaction.
     """
 
     at: float
@@ -53,7 +54,7 @@ class FlashblockSeen(msgspec.Struct, frozen=True, tag="seen"):
 
 
 class GapAnnounced(msgspec.Struct, frozen=True, tag="gap"):
-    """A proxy said that these indices of a block cannot be had, both ends inclusive."""
+    """A proxy announced that an inclusive range of a block's flashblock indices is unavailable."""
 
     at: float
     source: str
@@ -63,7 +64,7 @@ class GapAnnounced(msgspec.Struct, frozen=True, tag="gap"):
 
 
 class RewindAnnounced(msgspec.Struct, frozen=True, tag="rewound"):
-    """A subscriber was told that a majority withdrew whatever came after this block."""
+    """A subscriber was notified that the chain was rewound to block `number`."""
 
     at: float
     source: str
@@ -72,14 +73,14 @@ class RewindAnnounced(msgspec.Struct, frozen=True, tag="rewound"):
 
 
 class DrillAborted(msgspec.Struct, frozen=True, tag="gave up"):
-    """The drill could not be carried out to its end."""
+    """The drill was aborted before completion."""
 
     at: float
     reason: str
 
 
 class ConnectionChanged(msgspec.Struct, frozen=True, tag="link"):
-    """A subscriber's connection came up or went down."""
+    """A subscriber connected or disconnected."""
 
     at: float
     source: str
@@ -87,21 +88,21 @@ class ConnectionChanged(msgspec.Struct, frozen=True, tag="link"):
 
 
 class TransactionSent(msgspec.Struct, frozen=True, tag="sent"):
-    """A client handed a transaction to the RPC, for the first time."""
+    """A client sent a transaction to the RPC endpoint for the first time."""
 
     at: float
     transaction: str
 
 
 class TransactionAcknowledged(msgspec.Struct, frozen=True, tag="acknowledged"):
-    """The RPC answered with the transaction's hash."""
+    """The RPC endpoint accepted a transaction and returned its hash."""
 
     at: float
     transaction: str
 
 
 class TransactionPreconfirmed(msgspec.Struct, frozen=True, tag="preconfirmed"):
-    """The RPC answered a receipt for a transaction before its block was sealed."""
+    """The RPC endpoint returned a receipt for a transaction before its block was sealed."""
 
     at: float
     transaction: str
@@ -109,7 +110,7 @@ class TransactionPreconfirmed(msgspec.Struct, frozen=True, tag="preconfirmed"):
 
 
 class TransactionIncluded(msgspec.Struct, frozen=True, tag="included"):
-    """The client found its transaction in a sealed block of the rpc-node."""
+    """The client found its transaction in a sealed block on the rpc-node."""
 
     at: float
     transaction: str
@@ -117,7 +118,7 @@ class TransactionIncluded(msgspec.Struct, frozen=True, tag="included"):
 
 
 class PendingRead(msgspec.Struct, frozen=True, tag="pending"):
-    """One request to an rpc-node for `latest` and `pending`, in this order; `pending` null is number None."""
+    """An rpc-node's response to one batch request for `latest`, then `pending`. `number` is None for a null block."""
 
     at: float
     source: str
@@ -127,7 +128,7 @@ class PendingRead(msgspec.Struct, frozen=True, tag="pending"):
 
 
 class PreconfirmationInvalidated(msgspec.Struct, frozen=True, tag="invalidated"):
-    """An rpc-node told its subscribers that something it had shown of a block is not so any more."""
+    """An rpc-node notified its subscribers that preconfirmed transactions of a block are no longer valid."""
 
     at: float
     source: str
@@ -136,7 +137,7 @@ class PreconfirmationInvalidated(msgspec.Struct, frozen=True, tag="invalidated")
 
 
 class LeaderObserved(msgspec.Struct, frozen=True, tag="leads"):
-    """Who led, as the drill asked it: before a fault (`after` False) and when the stream went on."""
+    """The leader as queried by the drill, before a fault (`after` is False) or after the stream resumed."""
 
     at: float
     run: int
@@ -146,7 +147,7 @@ class LeaderObserved(msgspec.Struct, frozen=True, tag="leads"):
 
 
 class FaultInjected(msgspec.Struct, frozen=True, tag="fault"):
-    """The drill did something to an actor; `pid` 0 where no one process was hurt."""
+    """The drill injected a fault into an actor. `pid` is 0 if the fault targets no single process."""
 
     at: float
     run: int
@@ -157,21 +158,21 @@ class FaultInjected(msgspec.Struct, frozen=True, tag="fault"):
 
 
 class FaultLifted(msgspec.Struct, frozen=True, tag="lifted"):
-    """The drill undid what it had done: processes woken, rules removed, room on the disk."""
+    """The drill undid a fault, for example by resuming processes, removing firewall rules or freeing disk space."""
 
     at: float
     run: int
 
 
 class ObservationEnded(msgspec.Struct, frozen=True, tag="observed"):
-    """The drill has seen of this fault what it waited for; what comes later is not its effect."""
+    """The drill finished observing a fault. Later events are not attributed to that fault."""
 
     at: float
     run: int
 
 
 class ActorRestored(msgspec.Struct, frozen=True, tag="restored"):
-    """The actor is back and level with the chain."""
+    """An actor is running again and in sync with the chain."""
 
     at: float
     run: int
@@ -179,7 +180,7 @@ class ActorRestored(msgspec.Struct, frozen=True, tag="restored"):
 
 
 class UpgradeActivated(msgspec.Struct, frozen=True, tag="upgraded"):
-    """The chain began the first block of these rules."""
+    """The network upgrade named by `rules` activated at block `number`."""
 
     at: float
     rules: str
@@ -187,10 +188,10 @@ class UpgradeActivated(msgspec.Struct, frozen=True, tag="upgraded"):
 
 
 class SealedBlock(msgspec.Struct, frozen=True, tag="block"):
-    """A block as one node answers it after the drill.
+    """A sealed block as one node returned it after the drill.
 
-    `deposits_only`: nothing in it is a user's, as in the first of a fork. Nobody streams such a block, unless it is one
-    of several to a second.
+    `deposits_only` means that the block has no user transactions, like a fork's activation block. Such a block is not
+    streamed, unless the chain has sub-second blocks.
     """
 
     source: str
@@ -202,9 +203,9 @@ class SealedBlock(msgspec.Struct, frozen=True, tag="block"):
 
 
 def parse_sealed_block(source: str, response: Any) -> SealedBlock:
-    """The block of an `eth_getBlockByNumber` without its transactions' contents; raises WireError.
+    """Parse an `eth_getBlockByNumber` result that lists transaction hashes. Raises WireError if it is malformed.
 
-    Since Jovian (version 1 of the extra data) the header's blob gas counts every byte that users have in it.
+    Since Jovian (extra data version 1), `blobGasUsed` accounts for all user data, so zero means deposits only.
     """
     try:
         hashes = tuple(str(transaction) for transaction in response["transactions"])
@@ -240,18 +241,18 @@ HistoryEvent = (
 
 
 def write(path: Path, events: Iterable[HistoryEvent]) -> None:
-    """Write a history to a file, whole."""
+    """Write a complete history to a file."""
     encoder = msgspec.json.Encoder()
     path.write_bytes(b"".join(encoder.encode(event) + b"\n" for event in events))
 
 
 def read(path: Path) -> Iterator[HistoryEvent]:
-    """Read a history; raises ValueError that names the line which is not an event."""
+    """Read a history file. Raises ValueError, with the line number, if a line is not an event."""
     return decode(read_text(path))
 
 
 def decode(text: str) -> Iterator[HistoryEvent]:
-    """The events of a history's text; raises ValueError as `read` does. A last line that was cut is left out."""
+    """Decode the text of a history, skipping a truncated last line. Raises ValueError as `read` does."""
     decoder = msgspec.json.Decoder(HistoryEvent)
     lines = text.split("\n")
     for number, line in enumerate(lines, 1):

@@ -1,4 +1,4 @@
-"""The report of drills as one HTML page that needs nothing else: verdicts, times, and the timeline as a picture."""
+"""Render drill results as a self-contained HTML page with verdicts, timings and timeline charts."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ DrillOutcome = tuple[str, Sequence[HistoryEvent], DrillResult]
 
 
 def render_report(outcomes: Sequence[DrillOutcome]) -> str:
-    """The whole page for some drills' outcomes."""
+    """Return the HTML report for the given drill outcomes."""
     style = files("flashblocks.chaos").joinpath("report.css").read_text()
     failed = sum(result.verdict == "fail" for _, _, result in outcomes)
     title = "Drills: all promises kept" if not failed else f"Drills: {failed} of {len(outcomes)} failed"

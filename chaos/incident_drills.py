@@ -1,4 +1,4 @@
-"""Drills of bad days: outages that large chains have lived through, bad traffic, strangers, and Ray's own processes."""
+"""Drills modelled on incidents: past outages of large chains, bad traffic, client floods and Ray failures."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from flashblocks.chaos.upgrade_day import UpgradeDay, upgrade_skip_reason
 
 
 def upgrade_day_drill(rules: str = "") -> Drill:
-    """The day on which the chain's rules change: to these, or to those that it can change to next."""
+    """Return the network upgrade drill for the upgrade named by `rules`, or for the chain's next upgrade if empty."""
 
     def fault(context: FaultContext) -> Fault:
         outdated, *others = context.random_followers(len(context.followers))
@@ -37,7 +37,7 @@ def upgrade_day_drill(rules: str = "") -> Drill:
 
 
 def incident_drills() -> list[Drill]:
-    """All of them."""
+    """Return all incident drills."""
 
     def flood(context: FaultContext) -> Fault:
         return CombinedFault([BadRequestFlood(context.target, context.random), _kill_leader_conductor(context)])

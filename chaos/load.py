@@ -1,7 +1,7 @@
-"""Open-loop load: transactions at a fixed rate, whatever the chain does, and when each was seen and sealed.
+"""Open-loop load generator: send transactions at a fixed rate and record when each is preconfirmed and sealed.
 
-Latencies count from the moment a transaction was *due*, so a stall shows in all that were due during it. What a
-subscriber sees comes from the public stream; what is sealed comes from the RPC.
+Latency is measured from the time a transaction was *due*, so a stall affects every transaction that was due during it.
+Preconfirmations are read from the public stream, and sealed blocks from the RPC endpoint.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ TRANSFER, ERC20 = "transfer", "erc20"
 MIXES = (TRANSFER, ERC20)
 CONCURRENT_SENDS_MAX = 4_096
 CONNECTIONS_MAX = 900
-"""As if each came from a wallet of its own; a node lets one address have 1,024."""
+"""Concurrent connections, as if each transaction came from its own wallet. A node allows 1,024 per address."""
 SEND_S_MAX = 5.0
 RPC_ATTEMPTS_MAX = 40
 RETRY_S, RETRY_S_MAX = 0.25, 2.0
@@ -46,16 +46,16 @@ SETTLE_S_MAX = 15.0
 DEPLOY_S_MAX = 30.0
 POLL_RECEIPT_S = 0.05
 CONCURRENT_RECEIPT_POLLS_MAX = 32
-"""Transactions whose receipt is asked for again and again; a node that is late with more is not kept from its work."""
+"""Limit on transactions whose receipt is polled at once, so that polling does not overload a lagging node."""
 ALREADY_KNOWN_ERRORS = ("already known", "already imported", "nonce too low")
 
 
 class LoadError(RuntimeError):
-    """The load cannot be made; the text says why."""
+    """The load cannot be generated; the message gives the reason."""
 
 
 class LoadOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """How much of what for how long; `duration_s` 0 means until cancelled."""
+    """Rate, duration and transaction mix of the load. A `duration_s` of 0 runs until cancelled."""
 
     tps: float
     duration_s: float = 0.0
@@ -63,7 +63,7 @@ class LoadOptions(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class TransactionTiming(msgspec.Struct):
-    """The life of one transaction, in seconds since the epoch; 0 for what has not happened."""
+    """Unix timestamps of one transaction's stages; 0 for a stage that it has not reached."""
 
     due: float
     sent: float = 0.0
@@ -73,7 +73,7 @@ class TransactionTiming(msgspec.Struct):
 
 
 class LoadReport(msgspec.Struct, frozen=True, kw_only=True):
-    """What became of the load; latencies in milliseconds from the moment a transaction was due."""
+    """Results of a load run. Latencies are in milliseconds from the time a transaction was due."""
 
     due: int
     sent: int
@@ -91,7 +91,7 @@ class LoadReport(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LoadGenerator:
-    """One run of load against a cluster; `record` gets the events a drill's checker reads."""
+    """One load run against a cluster. `record`, if given, receives history events for the drill checker."""
 
     def __init__(
         self, endpoints: Mapping[str, Any], options: LoadOptions, record: Callable[[HistoryEvent], None] | None = None
@@ -119,7 +119,7 @@ class LoadGenerator:
         self._stopped = False
 
     async def run(self) -> LoadReport:
-        """Send until the time is over (or for ever), wait for what is under way, and report."""
+        """Send for the configured duration, wait for outstanding transactions, and return the report."""
         watchers = []
         try:
             await self._prepare()
@@ -136,7 +136,7 @@ class LoadGenerator:
             await self._rpc.close()
 
     async def _prepare(self) -> None:
-        """Learn the nonces; for ERC-20 load deploy a token and give every account some."""
+        """Fetch the account nonces. For ERC-20 load, also deploy the token and fund every account."""
         self._sealed_up_to = int(await self._call_with_retries(lambda: self._rpc.call("eth_blockNumber")), 16)
         for sender in self._senders.all:
             request = partial(self._rpc.call, "eth_getTransactionCount", sender.address, "pending")
@@ -145,7 +145,10 @@ class LoadGenerator:
             self._token = await self._deploy_token()
 
     async def _call_with_retries(self, call: Callable[[], Awaitable[Any]]) -> Any:
-        """Ask until answered: a drill starts its load while a cluster is being hurt."""
+        """Retry a call until it succeeds, because a drill may start its load during a fault.
+
+        Raises LoadError at the limit.
+        """
         for _ in range(RPC_ATTEMPTS_MAX):
             with contextlib.suppress(RpcNoResponse, RpcRejected):
                 return await call()
@@ -179,16 +182,17 @@ class LoadGenerator:
         raise LoadError(f"no receipt within {DEPLOY_S_MAX:.0f} s while preparing the ERC-20 token")
 
     async def _submit(self, raw: bytes) -> None:
-        """Send once; a transaction that is already there is sent."""
+        """Submit a transaction once. A rejection because the node already has it counts as success."""
         try:
-            async with self._connection_slots:  # a call's time runs from its own beginning, or none would ever be over
+            # Wait for a connection before the call's timeout starts, or queued calls would all time out.
+            async with self._connection_slots:
                 await self._rpc.call("eth_sendRawTransaction", _hex(raw))
         except RpcRejected as error:
             if not any(text in str(error) for text in ALREADY_KNOWN_ERRORS):
                 raise
 
     async def _send_all(self) -> float:
-        """Start one sending per due moment, without waiting for any; returns how long it took, in seconds."""
+        """Start each send at its due time without waiting for responses. Return the elapsed seconds."""
         started_at = time.time()
         count = round(self._options.tps * self._options.duration_s) if self._options.duration_s else None
         number = 0
@@ -219,10 +223,11 @@ class LoadGenerator:
         timing = self._timings[transaction] = TransactionTiming(due)
         self._record_event(TransactionSent(time.time(), _hex(transaction)))
         backoff = Backoff(RETRY_S, RETRY_S_MAX)
-        while not self._stopped:  # a cancellation in the moment of a time-out is lost in the HTTP client
+        while not self._stopped:  # the HTTP client loses a cancellation that coincides with a timeout
             try:
                 await self._submit(raw)
-            except RpcNoResponse as error:  # there or not: the same bytes again, or all later ones of the account wait
+            # Outcome unknown: resend the same bytes, or the account's later nonces would be blocked.
+            except RpcNoResponse as error:
                 self._errors[_error_summary(error)] += 1
                 await asyncio.sleep(backoff.next_delay_s(0.0))
                 continue
@@ -257,7 +262,7 @@ class LoadGenerator:
                     task.add_done_callback(self._tasks.discard)
 
     async def _poll_receipt(self, transaction: bytes, number: int) -> None:
-        """What a wallet would do: note the receipt the RPC gives before the block is sealed."""
+        """Poll for the receipt as a wallet would, and record it if it arrives before the block is sealed."""
         if self._receipts_awaited >= CONCURRENT_RECEIPT_POLLS_MAX:
             return
         self._receipts_awaited += 1
@@ -275,7 +280,7 @@ class LoadGenerator:
         while True:
             with contextlib.suppress(RpcNoResponse, RpcRejected):
                 head = int(await self._rpc.call("eth_blockNumber"), 16)
-                while self._sealed_up_to < head:  # beyond it the rpc-node shows the open block
+                while self._sealed_up_to < head:  # above the head, the rpc-node would return the open block
                     block = await self._rpc.call("eth_getBlockByNumber", hex(self._sealed_up_to + 1), False)
                     if block is None:
                         break
@@ -292,7 +297,7 @@ class LoadGenerator:
                 self._record_event(TransactionIncluded(at, text, self._sealed_up_to))
 
     async def _wait_until_sealed(self) -> None:
-        """Wait until all that was sent is sealed, or until nothing more of it was for SETTLE_S_MAX."""
+        """Wait until all sent transactions are sealed, or until none has been sealed for SETTLE_S_MAX."""
         sealed, deadline = self._counts["sealed"], time.monotonic() + SETTLE_S_MAX
         while time.monotonic() < deadline:
             if not self._tasks and all(timing.sealed for timing in self._timings.values() if timing.sent):
@@ -324,7 +329,7 @@ class LoadGenerator:
 
 
 def quantiles(values: Sequence[float]) -> dict[str, float]:
-    """p50, p90, p99 and the maximum (nearest rank), rounded to a tenth; empty for no values."""
+    """Return the nearest-rank p50, p90, p99 and maximum, rounded to one decimal; empty if there are no values."""
     if not values:
         return {}
     ordered = sorted(values)
@@ -341,7 +346,7 @@ def _error_summary(error: Exception) -> str:
 
 
 async def drill_load(endpoints: Mapping[str, Any], tps: float, record: Callable[[HistoryEvent], None]) -> None:
-    """Transfers at *tps* until cancelled, every event told to *record*; 0 tps sends nothing."""
+    """Send transfers at *tps* until cancelled, passing every event to *record*. At 0 tps nothing is sent."""
     if tps == 0:
         await asyncio.Event().wait()
     await LoadGenerator(endpoints, LoadOptions(tps=tps), record).run()

@@ -1,9 +1,9 @@
-"""Network faults between groups on one machine: the kernel drops packets of exactly the connections that are to be cut.
+"""Network partitions between groups on one machine, made by dropping the packets of selected connections.
 
-Every group is five processes on loopback. Which connections lead from one side to the other is read from the kernel's
-own tables; nftables drops what they carry, in both directions or in one, without a reset – as a broken switch does. New
-Raft connections are not let through while the cut lasts, and other new ones are found and cut every 100 ms. It needs
-root and `nft`; rules live in a table named after this process and go with it.
+Each group is five processes on loopback. The connections between the two sides are read from the kernel's socket
+tables, and nftables drops their packets in one or both directions without a reset, like a failed switch. New Raft
+connections are blocked during the partition; other new connections are detected and cut every 100 ms. This requires
+root and `nft`. The rules are in a table named after this process's pid, so stale tables can be removed.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class Socket(msgspec.Struct, frozen=True):
 
 
 def parse_sockets(text: str) -> list[Socket]:
-    """The sockets of a /proc/net/tcp."""
+    """Parse the contents of /proc/net/tcp."""
     found = []
     for line in text.splitlines()[1:]:
         fields = line.split()
@@ -51,21 +51,21 @@ def parse_sockets(text: str) -> list[Socket]:
 
 
 def connections_between(left: Iterable[Socket], right: Iterable[Socket]) -> set[tuple[int, int]]:
-    """(left's port, right's port) of every open connection between the two."""
+    """Return (left port, right port) for every established connection between two sets of sockets."""
     right_ends = {(one.remote_port, one.local_port) for one in right if one.state == ESTABLISHED}
     left_ends = {(one.local_port, one.remote_port) for one in left if one.state == ESTABLISHED}
     return left_ends & right_ends
 
 
 def flows_to_drop(pairs: Iterable[tuple[int, int]], direction: str) -> set[tuple[int, int]]:
-    """(source port, destination port) of what is to be dropped: left may be cut off, deaf or mute."""
+    """Return the (source port, destination port) pairs to drop: the left side's inbound traffic, outbound, or both."""
     pairs = set(pairs)
     outgoing, incoming = pairs, {(right, left) for left, right in pairs}
     return {BOTH: outgoing | incoming, INTO: incoming, OUT_OF: outgoing}[direction]
 
 
 def nft_ruleset(table: str, raft_ports: Iterable[int], dropped: Iterable[tuple[int, int]]) -> str:
-    """What `nft -f` is given for the beginning of a cut."""
+    """Return the `nft -f` script that starts a partition."""
     ports = ", ".join(str(port) for port in sorted(set(raft_ports)))
     lines = [
         f"table inet {table} {{",
@@ -81,13 +81,13 @@ def nft_ruleset(table: str, raft_ports: Iterable[int], dropped: Iterable[tuple[i
 
 
 def nft_add_elements(table: str, dropped: Iterable[tuple[int, int]]) -> str:
-    """The command that drops more; nothing for nothing."""
+    """Return the nft command that adds port pairs to the drop set, or an empty string if there are none."""
     listed = ", ".join(f"{source} . {destination}" for source, destination in sorted(set(dropped)))
     return f"add element inet {table} cut {{ {listed} }}" if listed else ""
 
 
 class NetworkPartition(Fault):
-    """Two sides that do not hear each other for `hold_s`; or the left side is deaf, or mute, towards the right."""
+    """Drop traffic between two sets of groups for `hold_s`, in both directions or only into or out of the left set."""
 
     def __init__(
         self,
@@ -108,7 +108,7 @@ class NetworkPartition(Fault):
         self._rules_installed = False
 
     async def inject(self) -> None:
-        """Cut; raises DrillError when nft refuses."""
+        """Install the drop rules. Raises DrillError if nft fails."""
         remove_stale_tables()
         self._dropped = self._scan_flows()
         run_nft(nft_ruleset(self._table, raft_ports(self._groups), self._dropped))
@@ -116,7 +116,7 @@ class NetworkPartition(Fault):
         self._rescan_task = asyncio.create_task(self._rescan_forever())
 
     async def lift(self) -> None:
-        """Heal."""
+        """Heal the partition."""
         if self._rescan_task is not None:
             self._rescan_task.cancel()
             with contextlib.suppress(asyncio.CancelledError):
@@ -124,11 +124,11 @@ class NetworkPartition(Fault):
         self.abandon()
 
     async def recovered(self, run: int) -> list[HistoryEvent]:
-        """Wait until the left side is level again."""
+        """Wait until the groups on the left side are in sync again."""
         return await wait_until_restored(self._target, dict.fromkeys(self.victims, 0), run)
 
     def abandon(self) -> None:
-        """Remove the rules."""
+        """Remove the drop rules."""
         if self._rescan_task is not None:
             self._rescan_task.cancel()
         if self._rules_installed:
@@ -136,7 +136,7 @@ class NetworkPartition(Fault):
             run_nft(f"delete table inet {self._table}\n")
 
     def _scan_flows(self) -> set[tuple[int, int]]:
-        """What has to be dropped of the connections there are now."""
+        """Return the port pairs to drop for the connections that currently exist."""
         by_inode = {one.inode: one for one in parse_sockets(Path("/proc/net/tcp").read_text())}
         left, right = ([by_inode[inode] for inode in socket_inodes(pids) if inode in by_inode] for pids in self._sides)
         return flows_to_drop(connections_between(left, right), self.kind)
@@ -151,7 +151,7 @@ class NetworkPartition(Fault):
 
 
 class FullIsolation(NetworkPartition):
-    """Every group hears nobody but itself."""
+    """Isolate every group from all other groups."""
 
     def __init__(self, target: ClusterClient, groups: Sequence[dict[str, Any]], hold_s: float) -> None:
         super().__init__(target, groups, [], BOTH, hold_s)
@@ -169,12 +169,12 @@ class FullIsolation(NetworkPartition):
 
 
 def raft_ports(groups: Iterable[dict[str, Any]]) -> list[int]:
-    """The port each group's conductor listens on for the others."""
+    """Return the Raft port of each group's conductor."""
     return [int(group["actors"]["conductor"]["raft"].rpartition(":")[2]) for group in groups]
 
 
 def socket_inodes(pids: Iterable[int]) -> set[int]:
-    """The sockets that processes hold open; a process that is gone holds none."""
+    """Return the inodes of the sockets that these processes have open. Exited processes are skipped."""
     found = set()
     for pid in pids:
         with contextlib.suppress(OSError):
@@ -187,7 +187,7 @@ def socket_inodes(pids: Iterable[int]) -> set[int]:
 
 
 def run_nft(commands: str) -> str:
-    """Give nft its commands; raises DrillError with its own words."""
+    """Run an nft script and return its output. Raises DrillError with nft's message on failure."""
     try:
         done = subprocess.run(
             ["nft", "-f", "-"], input=commands, capture_output=True, text=True, timeout=NFT_S_MAX, check=False
@@ -200,7 +200,7 @@ def run_nft(commands: str) -> str:
 
 
 def remove_stale_tables() -> None:
-    """Remove the tables of drills that were killed."""
+    """Remove nftables tables left behind by drills that were killed."""
     listed = subprocess.run(
         ["nft", "list", "tables"], capture_output=True, text=True, timeout=NFT_S_MAX, check=False
     ).stdout
@@ -210,7 +210,7 @@ def remove_stale_tables() -> None:
 
 
 def partition_skip_reason(target: ClusterClient) -> str | None:
-    """Why no connection can be cut here; None when it can."""
+    """Return why network partitions cannot be injected on this machine, or None if they can."""
     if os.geteuid() != 0 or shutil.which("nft") is None:
         return "it cuts connections with nftables: it needs root and the program nft (apt-get install nftables)"
     return None

@@ -1,4 +1,4 @@
-"""What operators do by hand, at a bad moment: conductors that are paused, a builder that is switched off."""
+"""Faults caused by ill-timed operator actions: pausing conductors, disabling a builder, overriding, rewinding."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ UNDO_S_MAX = 2.0
 async def operator_call(
     target: ClusterClient, group: dict[str, Any], actor: str, url: str, method: str, *params: Any
 ) -> Any:
-    """An operator's call; raises DrillError when it is refused or not answered."""
+    """Make an operator RPC call and return its result. Raises DrillError on rejection or timeout."""
     try:
         return await target.client(url).call(method, *params, timeout_s=TRANSFER_S_MAX)
     except (RpcRejected, RpcNoResponse) as error:
@@ -33,7 +33,7 @@ async def operator_call(
 
 
 async def transfer_leadership(target: ClusterClient, leader: dict[str, Any], successor: dict[str, Any]) -> None:
-    """conductor_transferLeaderToServer from the one to the other; raises DrillError."""
+    """Transfer leadership to `successor` with conductor_transferLeaderToServer. Raises DrillError on failure."""
     url = leader["actors"]["conductor"]["rpc"]
     membership = await operator_call(target, leader, "conductor", url, "conductor_clusterMembership")
     address = next(one["addr"] for one in membership["servers"] if one["id"] == successor["name"])
@@ -43,7 +43,7 @@ async def transfer_leadership(target: ClusterClient, leader: dict[str, Any], suc
 
 
 class ReversibleCalls(Fault):
-    """Calls that are undone by other calls, also when the drill is given up in the middle."""
+    """Base class of faults made of RPC calls that other calls undo, even if the drill is aborted."""
 
     def __init__(self, target: ClusterClient, groups: Sequence[dict[str, Any]], actor: str, hold_s: float) -> None:
         self.victims, self.hold_s = select_victims(groups, [actor]), hold_s
@@ -51,21 +51,21 @@ class ReversibleCalls(Fault):
         self._undo: list[tuple[str, bytes]] = []
 
     def register_undo(self, url: str, method: str, *params: Any) -> None:
-        """Remember the call that undoes one that is about to be made."""
+        """Register the call that undoes the call about to be made."""
         self._undo.append((url, encode_request(method, *params)))
 
     async def recovered(self, run: int) -> list[HistoryEvent]:
-        """Wait until the groups are level."""
+        """Wait until the affected groups are in sync."""
         return await wait_until_restored(self._target, dict.fromkeys(self.victims, 0), run)
 
     def abandon(self) -> None:
-        """Undo what was done; a process that was started anew meanwhile has forgotten it anyway."""
+        """Send the undo calls. They are harmless for a process that has restarted and lost the setting."""
         while self._undo:
             post_best_effort(self._target, *self._undo.pop())
 
 
 class StandaloneOverride(KeepDown):
-    """The conductors of a majority are dead, and the operator has one of the others go on without it."""
+    """Kill a majority of conductors, then make a survivor lead standalone with conductor_overrideLeader."""
 
     kind = "override"
 
@@ -81,7 +81,7 @@ class StandaloneOverride(KeepDown):
         self._standalone_url = ""
 
     async def prepare(self) -> None:
-        """Kill them, and choose who has the most; raises DrillError when somebody leads all the same."""
+        """Kill the conductors and select the most advanced survivor. Raises DrillError if a leader remains."""
         await super().inject()
         deadline = time.monotonic() + HALTED_S_MAX
         while time.monotonic() < deadline:
@@ -93,12 +93,12 @@ class StandaloneOverride(KeepDown):
         raise DrillError("a majority of conductors is dead and somebody leads")
 
     async def inject(self) -> None:
-        """conductor_overrideLeader."""
+        """Call conductor_overrideLeader on the selected survivor."""
         group = self._survivors[self._standalone_url]
         await operator_call(self._target, group, "conductor", self._standalone_url, "conductor_overrideLeader", True)
 
     async def recovered(self, run: int) -> list[HistoryEvent]:
-        """Wait until all are back; the override is over by itself. Raises DrillError when it is not."""
+        """Wait until the killed conductors are back. Raises DrillError if the override did not end automatically."""
         found = await super().recovered(run)
         status = await self._target.status(self._standalone_url)
         if status is None or status["role"] == "overridden":
@@ -106,7 +106,7 @@ class StandaloneOverride(KeepDown):
         return found
 
     def abandon(self) -> None:
-        """Let the others live, and end the override."""
+        """Allow the killed conductors to restart, and clear the override."""
         super().abandon()
         if self._standalone_url:
             post_best_effort(self._target, self._standalone_url, encode_request("conductor_overrideLeader", False))
@@ -117,12 +117,12 @@ def _position(status: dict[str, Any]) -> tuple[int, int, int]:
 
 
 def encode_request(method: str, *params: Any) -> bytes:
-    """A JSON-RPC request."""
+    """Encode a JSON-RPC request."""
     return orjson.dumps({"jsonrpc": "2.0", "id": 1, "method": method, "params": params})
 
 
 def post_best_effort(target: ClusterClient, url: str, body: bytes) -> None:
-    """Send a request whose answer does not matter, also where no loop runs any more."""
+    """Send a request synchronously and ignore the outcome. Works without a running event loop."""
     headers = {"Content-Type": "application/json", **bearer_header(target.secret(), time.time())}
     request = urllib.request.Request(url, body, headers)
     with contextlib.suppress(OSError):
@@ -130,7 +130,7 @@ def post_best_effort(target: ClusterClient, url: str, body: bytes) -> None:
 
 
 class OperatorRewind(Fault):
-    """conductor_rewind: the newest blocks and the open one are withdrawn, as if nobody could execute them."""
+    """Rewind the newest sealed blocks and the open block with conductor_rewind, as if they were not executable."""
 
     kind = "rewind"
 
@@ -138,7 +138,7 @@ class OperatorRewind(Fault):
         self._target, self._leader, self._blocks, self.victims = target, leader, blocks, []
 
     async def inject(self) -> None:
-        """Have the leader do it."""
+        """Call conductor_rewind on the leader."""
         url = self._leader["actors"]["conductor"]["rpc"]
         status = await self._target.status(url)
         if status is None:
@@ -150,7 +150,7 @@ class OperatorRewind(Fault):
 
 
 class PauseConductors(ReversibleCalls):
-    """conductor_pause at some groups before the fault's moment, and conductor_resume `hold_s` after it."""
+    """Call conductor_pause on some groups before the fault, and conductor_resume `hold_s` after it."""
 
     kind = "paused"
 
@@ -158,7 +158,7 @@ class PauseConductors(ReversibleCalls):
         super().__init__(target, groups, "conductor", HANG_S)
 
     async def prepare(self) -> None:
-        """Pause them; each is once it answers."""
+        """Pause the conductors. Each one is paused once its call returns."""
         for group in self._groups:
             url = group["actors"]["conductor"]["rpc"]
             self.register_undo(url, "conductor_resume")
@@ -166,7 +166,7 @@ class PauseConductors(ReversibleCalls):
 
 
 class TransferToPaused(PauseConductors):
-    """Leadership is handed to a group whose conductor is paused, which may act on nothing: it has to hand on."""
+    """Transfer leadership to a paused conductor, which may not sequence and must pass leadership on."""
 
     kind = "handed to who is paused"
 
@@ -175,12 +175,12 @@ class TransferToPaused(PauseConductors):
         self._leader, self._successor = leader, successor
 
     async def inject(self) -> None:
-        """Hand it over."""
+        """Transfer leadership to the paused conductor."""
         await transfer_leadership(self._target, self._leader, self._successor)
 
 
 class DisableBuilder(ReversibleCalls):
-    """debug_setExecutionMode takes the leader's builder out, as is done with one whose blocks are bad but valid."""
+    """Disable the leader's builder with debug_setExecutionMode, the remedy for a builder with valid but bad blocks."""
 
     kind = "builder switched off"
 
@@ -188,7 +188,7 @@ class DisableBuilder(ReversibleCalls):
         super().__init__(target, [leader], "rollup-boost", HANG_S)
 
     async def inject(self) -> None:
-        """Switch it off."""
+        """Set rollup-boost's execution mode to disabled."""
         (group,) = self._groups
         url = group["actors"][self._actor]["debug"]
         self.register_undo(url, "debug_setExecutionMode", {"execution_mode": "enabled"})

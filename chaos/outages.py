@@ -1,6 +1,4 @@
-"""Outages that large chains have had, made again: leadership to who is not ready, a transaction that fails and should
-leave nothing behind, a machine that comes back empty. And Ray's own processes gone.
-"""
+"""Reproductions of outages on large chains (an unready new leader, failing transactions) and Ray process failures."""
 
 from __future__ import annotations
 
@@ -25,13 +23,13 @@ FAILING_PAUSE_S = 0.1
 FAILING_S = 12.0
 FAILING_GAS = 200_000
 RAY_OUTAGE_S = 75.0
-"""Longer than the 60 s after which Ray's own processes give their GCS up."""
+"""Longer than the 60 s after which Ray's processes stop waiting for the GCS."""
 
 
 class TransferToUnready(SignalFault):
-    """Leadership is handed to a group whose op-node hangs: it has to hand on by itself.
+    """Transfer leadership to a group whose op-node hangs. That group must pass leadership on automatically.
 
-    Base, 2025-08-05: the chain stood for 33 minutes because the new leader could not sequence and kept the lead.
+    Base halted for 33 minutes on 2025-08-05 because a new leader could not sequence but kept leadership.
     """
 
     def __init__(self, target: ClusterClient, leader: dict[str, Any], successor: dict[str, Any]) -> None:
@@ -40,18 +38,18 @@ class TransferToUnready(SignalFault):
         self._from, self._to = leader, successor
 
     async def prepare(self) -> None:
-        """Stop the op-node of the one who is to get the lead."""
+        """Stop the successor's op-node."""
         self.send_signals()
 
     async def inject(self) -> None:
-        """Hand it over; raises DrillError when that is refused."""
+        """Transfer leadership to the successor. Raises DrillError if the transfer is rejected."""
         await transfer_leadership(self._target, self._from, self._to)
 
 
 class FailingTransactions(Fault):
-    """Transactions that write to storage, create, and then fail in every way there is; they are included and cost gas.
+    """Send transactions that write storage, create contracts and then fail in various ways, but are still included.
 
-    Were anything of them left in a node's state, its state root would not be the others', and its blocks refused.
+    A node that kept any of their effects would compute a different state root, and its blocks would be rejected.
     """
 
     kind = "failing transactions"
@@ -65,27 +63,27 @@ class FailingTransactions(Fault):
         self._hashes: list[str] = []
 
     async def prepare(self) -> None:
-        """Learn the sender's nonce."""
+        """Fetch the sender's nonce."""
         response = await self._client.call("eth_getTransactionCount", self._sender.address, "pending", timeout_s=5.0)
         self._sender.nonce = int(response, 16)
 
     async def inject(self) -> None:
-        """Begin to send them."""
+        """Start sending failing transactions."""
         self._task = asyncio.create_task(self._send())
 
     async def lift(self) -> None:
-        """Stop sending; raises what went wrong meanwhile."""
+        """Stop sending and wait for the sending task to exit."""
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
 
     def abandon(self) -> None:
-        """Stop sending."""
+        """Cancel the sending task."""
         if self._task is not None:
             self._task.cancel()
 
     async def recovered(self, run: int) -> list[HistoryEvent]:
-        """Every one of them is in a block, and failed; raises DrillError when one is not, or did not."""
+        """Verify that every sent transaction was included and failed. Raises DrillError otherwise."""
         if not self._hashes:
             raise DrillError("no failing transaction was accepted")
         for transaction in self._hashes:
@@ -122,7 +120,7 @@ class FailingTransactions(Fault):
             await asyncio.sleep(FAILING_PAUSE_S)
 
     async def _refresh_nonce(self) -> None:
-        """It is not known whether the last one was taken: ask for the nonce until somebody answers."""
+        """Fetch the nonce again, retrying until the node responds, after a send whose outcome is unknown."""
         while True:
             try:
                 await self.prepare()
@@ -135,22 +133,22 @@ def _code(*parts: str) -> bytes:
     return bytes.fromhex("".join(parts).replace(" ", ""))
 
 
-_STORE = "60 2a 60 00 55  60 07 60 01 55"  # two slots written
-_CREATE = "60 00 60 00 60 00 f0 50"  # an empty contract created
+_STORE = "60 2a 60 00 55  60 07 60 01 55"  # write two storage slots
+_CREATE = "60 00 60 00 60 00 f0 50"  # create an empty contract
 FAILING_CODES: Sequence[bytes] = (
     _code(_STORE, "60 00 60 00 fd"),  # REVERT
     _code(_STORE, "fe"),  # INVALID
-    _code(_STORE, _CREATE, "60 00 60 00 fd"),  # a creation inside what is reverted
-    _code(_STORE, "5b 60 0a 56"),  # out of gas: jumps back for ever
-    _code(_STORE, "60 ef 60 00 53 60 01 60 00 f3"),  # code that begins with 0xEF (EIP-3541)
-    _code(_STORE, "62 01 00 00 60 00 f3"),  # code larger than EIP-170 allows
-    _code("60 01", "56"),  # a jump to where nobody may jump
+    _code(_STORE, _CREATE, "60 00 60 00 fd"),  # contract creation that is then reverted
+    _code(_STORE, "5b 60 0a 56"),  # out of gas in an infinite loop
+    _code(_STORE, "60 ef 60 00 53 60 01 60 00 f3"),  # deployed code starts with 0xEF (EIP-3541)
+    _code(_STORE, "62 01 00 00 60 00 f3"),  # deployed code exceeds the EIP-170 size limit
+    _code("60 01", "56"),  # invalid jump destination
     _code(_STORE, "01"),  # stack underflow
 )
 
 
 class RayProcessKilled(Fault):
-    """One of Ray's own processes is killed: it is not on the data path."""
+    """Kill one of Ray's own processes, none of which is on the data path."""
 
     def __init__(self, target: ClusterClient, process: str) -> None:
         self.kind, self.hold_s = f"kill {process}", RAY_OUTAGE_S
@@ -158,7 +156,7 @@ class RayProcessKilled(Fault):
         self._target, self._process = target, process
 
     async def inject(self) -> None:
-        """SIGKILL it; raises DrillError when it is not found."""
+        """Send SIGKILL to the Ray process. Raises DrillError if it is not found."""
         state = RunDirectory(self._target.endpoints_path.parent.name).read_state()
         marker = "" if state is None else f"{MARKER_VARIABLE}={state.marker}"
         found = [pid for pid in marked_processes(marker) if _process_name(pid) == self._process] if marker else []

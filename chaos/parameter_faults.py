@@ -1,4 +1,4 @@
-"""What a drill turns on all processes of a group for a while: their wall clock, the speed of their disk."""
+"""Faults that temporarily change a parameter in all processes of a group: wall clock offset or disk latency."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ from flashblocks.chaos.target import ClusterClient, DrillError
 
 
 def clock_jump(target: ClusterClient, groups: Sequence[dict[str, Any]], offset_s: float) -> ParameterFault:
-    """`time.time` of all actors is so far off; monotonic clocks go on as they do."""
+    """Return a fault that offsets `time.time` in every actor of `groups`. Monotonic clocks are unaffected."""
     return ParameterFault(target, groups, f"clock {offset_s:+.0f} s", CLOCK, offset_s)
 
 
 def slow_disk(target: ClusterClient, groups: Sequence[dict[str, Any]], delay_s: float) -> ParameterFault:
-    """Every write of a journal or a chain store takes so much longer."""
+    """Return a fault that adds `delay_s` to every journal and chain store write in `groups`."""
     return ParameterFault(target, groups, f"slow disk +{delay_s * 1000:.0f} ms", SLOW_DISK, delay_s)
 
 
 class ParameterFault(Fault):
-    """One dial of all actors of some groups stands at a value for `hold_s`, and then at nothing again."""
+    """Set one fault parameter in all actors of some groups for `hold_s`, then clear it."""
 
     def __init__(
         self, target: ClusterClient, groups: Sequence[dict[str, Any]], kind: str, parameter: str, value: float
@@ -33,7 +33,7 @@ class ParameterFault(Fault):
         self._target, self._parameter, self._value = target, parameter, value
 
     async def inject(self) -> None:
-        """Turn it; raises DrillError when these processes have none."""
+        """Set the parameter. Raises DrillError if a process was started without fault points."""
         for victim in self.victims:
             directory = fault_point_directory(victim.pid)
             if directory is None:
@@ -41,12 +41,12 @@ class ParameterFault(Fault):
             (directory / f"{victim.pid}.{self._parameter}").write_text(str(self._value))
 
     def abandon(self) -> None:
-        """Turn it back."""
+        """Clear the parameter."""
         for victim in self.victims:
             directory = fault_point_directory(victim.pid)
             if directory is not None:
                 (directory / f"{victim.pid}.{self._parameter}").unlink(missing_ok=True)
 
     async def recovered(self, run: int) -> list[HistoryEvent]:
-        """Wait until all are level."""
+        """Wait until all affected groups are in sync."""
         return await wait_until_restored(self._target, dict.fromkeys(self.victims, 0), run)

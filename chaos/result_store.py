@@ -1,4 +1,4 @@
-"""Where the outcome of a drill is kept: its history, its result, the cluster's logs, and one report over all."""
+"""Storage of drill output: histories, results, cluster logs and the combined report."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ LOG_DIRECTORY = "logs"
 
 
 class ResultStore:
-    """One directory of outcomes; made when the first one is kept."""
+    """A directory of drill output, created when the first result is saved."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
 
     def save(self, name: str, history: Sequence[HistoryEvent], result: DrillResult) -> Path:
-        """Keep one drill's outcome; returns the path of its history."""
+        """Save one drill's history and result, and return the path of the history file."""
         self.directory.mkdir(parents=True, exist_ok=True)
         path = self.directory / f"{name}{HISTORY_SUFFIX}"
         histories.write(path, history)
@@ -36,7 +36,7 @@ class ResultStore:
         return path
 
     def save_logs(self, log_directory: Path) -> Path | None:
-        """Copy the cluster's logs; None when there are none to be had any more."""
+        """Copy the cluster's logs and return their new directory, or None if they are no longer available."""
         destination = self.directory / LOG_DIRECTORY
         with contextlib.suppress(OSError, shutil.Error):
             shutil.copytree(log_directory, destination, dirs_exist_ok=True)
@@ -45,9 +45,13 @@ class ResultStore:
 
 
 def load_results(path: Path) -> list[tuple[str, list[HistoryEvent], DrillResult]]:
-    """The histories of a directory, or the one history a path names, judged anew: (name, history, result).
+    """Load one history file, or all histories in a directory, and evaluate them again.
 
-    Raises DrillError when there is none, or one cannot be read.
+    Returns:
+        A (name, history, result) tuple for each history.
+
+    Raises:
+        DrillError: If there is no history or one cannot be read.
     """
     files = sorted(path.glob(f"*{HISTORY_SUFFIX}")) if path.is_dir() else [path]
     if not files:
@@ -64,5 +68,5 @@ def load_results(path: Path) -> list[tuple[str, list[HistoryEvent], DrillResult]
 
 
 def pretty_json(value: object) -> bytes:
-    """Indented JSON with a line end."""
+    """Encode a value as indented JSON with a trailing newline."""
     return msgspec.json.format(msgspec.json.encode(value), indent=2) + b"\n"

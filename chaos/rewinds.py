@@ -1,7 +1,7 @@
-"""What a majority withdrew in a history, and who was told: an announced withdrawal is no loss, a silent one is.
+"""The rewinds in a history and the subscribers notified of them. Only an unannounced rewind counts as a loss.
 
-A flashblock of an older epoch that lay above the block to which a rewind went back is withdrawn. Receipts, reads and
-streams without epochs are judged by their time and height.
+A flashblock is rewound if its epoch is older than a rewind's and its block is above the rewind's target. Receipts,
+`pending` reads and streams without epochs are matched by time and block number instead.
 """
 
 from __future__ import annotations
@@ -11,11 +11,11 @@ from collections.abc import Iterable, Sequence
 from flashblocks.chaos.history import FlashblockSeen, HistoryEvent, RewindAnnounced
 
 NOTIFY_DELAY_S_MAX = 5.0
-"""How much later than the first subscriber an rpc-node may hear of it."""
+"""How long after the first subscriber an rpc-node may learn of a rewind."""
 
 
 class RewindIndex:
-    """All rewinds of a history, each once, with the highest block that anybody had seen before it."""
+    """The distinct rewinds of a history, each with the highest block that any subscriber saw before it."""
 
     def __init__(self, events: Sequence[HistoryEvent]) -> None:
         first: dict[int, RewindAnnounced] = {}
@@ -31,18 +31,18 @@ class RewindIndex:
         announced_epochs: dict[str, int] = {}
         for event in events:
             if isinstance(event, RewindAnnounced) and event.epoch <= announced_epochs.get(event.source, 0):
-                continue  # said again to who connects again: an epoch's counts once
+                continue  # the announcement is repeated on reconnect; count each epoch's rewind once
             if isinstance(event, RewindAnnounced):
                 announced_epochs[event.source] = event.epoch
             if isinstance(event, FlashblockSeen | RewindAnnounced):
                 self._streams.setdefault(event.source, []).append(event)
 
     def stream_of(self, source: str) -> list[FlashblockSeen | RewindAnnounced]:
-        """What one subscriber was shown, and told of rewinds, in order."""
+        """Return the flashblocks and rewind announcements that one subscriber received, in order."""
         return self._streams.get(source, [])
 
     def not_rewound(self, seen: Iterable[FlashblockSeen]) -> list[FlashblockSeen]:
-        """What was not withdrawn afterwards."""
+        """Return the flashblocks that no later rewind removed."""
         return [event for event in seen if not self._is_rewound(event)]
 
     def _is_rewound(self, event: FlashblockSeen) -> bool:
@@ -52,7 +52,7 @@ class RewindIndex:
         return any(event.at <= each.at and event.number > each.number for each in announcements)
 
     def was_block_rewound(self, number: int, at: float) -> bool:
-        """Whether what somebody was answered of this block at that time was withdrawn, then or later."""
+        """Return whether an RPC response about block `number` at time `at` was invalidated by a rewind."""
         return any(
             rewind.number < number <= self._highest_seen[rewind.epoch] and at <= rewind.at + NOTIFY_DELAY_S_MAX
             for rewind in self._rewinds

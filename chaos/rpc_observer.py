@@ -1,4 +1,4 @@
-"""A witness at one rpc-node: what it answers for `pending`, several times a second, and what it takes back."""
+"""Observer of one rpc-node: records its `pending` block several times a second, and its invalidations."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ MESSAGE_SIZE_BYTES_MAX = 16 * 1024 * 1024
 
 
 class RpcObserver:
-    """Reads `latest` and `pending` in one request, in this order, and listens to `flashblockInvalidations`."""
+    """Polls `latest` and then `pending` in one batch request, and subscribes to `flashblockInvalidations`."""
 
     def __init__(self, name: str, http: str, ws: str, record: EventRecorder) -> None:
         self.name = name
@@ -32,7 +32,7 @@ class RpcObserver:
         self._record = record
 
     async def run(self) -> None:
-        """Read and listen until cancelled; a node that does not answer is asked again."""
+        """Poll and listen until cancelled, retrying if the node does not respond."""
         listening = asyncio.create_task(self._listen())
         try:
             while True:
@@ -45,18 +45,21 @@ class RpcObserver:
             await self.close()
 
     async def read(self) -> None:
-        """Read once; raises RpcUnknown or RpcRefused."""
+        """Read `latest` and `pending` once and record them.
+
+        Raises RpcNoResponse or RpcRejected if the request fails.
+        """
         calls = [("eth_blockNumber", ()), ("eth_getBlockByNumber", ("pending", False))]
         latest, pending = await call_batch(self._client, calls)
         if latest is None or latest[1] is not None or pending is None or pending[1] is not None:
-            return  # refused or not answered: it says so, which is not a wrong answer
+            return  # an explicit error or a missing response is not a wrong result
         block = pending[0]
         number = None if block is None else int(block["number"], 16)
         transactions = () if block is None else tuple(block["transactions"])
         self._record(PendingRead(time.time(), self.name, int(latest[0], 16), number, transactions))
 
     async def close(self) -> None:
-        """Close the connection that `read` keeps."""
+        """Close the HTTP connection that `read` uses."""
         await self._client.close()
 
     async def _listen(self) -> None:

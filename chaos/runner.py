@@ -1,7 +1,7 @@
-"""Carries out one drill on a running cluster: steady state, inject, observe, restore, steady state – with a seed.
+"""Run one seeded drill on a cluster: steady state, inject, observe, restore, steady state.
 
-Load and witnesses run all the time and write the history; what it means is decided from the history alone, by
-`flashblocks.chaos.judgement`.
+The load generator and the observers run throughout and record the history. `flashblocks.chaos.evaluation` derives the
+result from that history alone.
 """
 
 from __future__ import annotations
@@ -38,8 +38,10 @@ STEADY_FLASHBLOCKS = 8
 STEADY_S_MAX = 90.0
 NEXT_FLASHBLOCK_S_MAX = 60.0
 LEADER_RETAINED_S = 3.0
-"""A leader that still leads this long after the fault has not lost the lead to it: longer than a block, because what a
-block's flashblocks do not need may be missed only at its end.
+"""A leader that still leads this long after a fault has survived it.
+
+This exceeds the block time, because a component that flashblocks do not need may only be missed when the block is
+sealed.
 """
 OBSERVE_S = 2.0
 PAUSE_S_MIN, PAUSE_S_MAX = 0.5, 2.5
@@ -50,7 +52,7 @@ LoadFactory = Callable[[Callable[[HistoryEvent], None]], Coroutine[Any, Any, Non
 
 
 class DrillOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """How often, with which seed for moments and victims, under how much load (transactions per second)."""
+    """Number of faults, seed for their timing and victims, and load in transactions per second."""
 
     count: int = 10
     seed: int = 1
@@ -58,7 +60,7 @@ class DrillOptions(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class StreamProgress:
-    """The newest of what any subscriber of a proxy has seen; reads a growing history once."""
+    """Tracks the newest flashblock and epoch seen at any proxy by reading a growing history incrementally."""
 
     def __init__(self, history: list[HistoryEvent]) -> None:
         self._history = history
@@ -66,13 +68,13 @@ class StreamProgress:
         self._newest = (-1, -1)
         self.epoch = 0
         self.newest_seen_at = 0.0
-        """When the newest flashblock was first seen."""
+        """Unix time at which the newest flashblock was first seen."""
         self.epoch_at = 0.0
-        """When the newest epoch was first seen."""
+        """Unix time at which the newest epoch was first seen."""
         self.counts: dict[str, int] = {}
 
     def update(self) -> None:
-        """Take in what the history has got since the last look."""
+        """Process the events appended to the history since the last update."""
         events, self._position = self._history[self._position :], len(self._history)
         for event in events:
             if not isinstance(event, FlashblockSeen) or not event.edge:
@@ -86,7 +88,7 @@ class StreamProgress:
 
 
 class DrillRunner:
-    """One drill on one cluster; `say` gets a line per step, `history` all that was noticed."""
+    """Runs one drill on one cluster, reporting each fault to `print_progress` and recording events in `history`."""
 
     def __init__(
         self, target: ClusterClient, drill: Drill, options: DrillOptions, print_progress: Callable[[str], None]
@@ -99,9 +101,10 @@ class DrillRunner:
         self._sources: list[str] = []
 
     async def run(self, load: LoadFactory) -> None:
-        """Run the drill; `load(record)` returns the coroutine that sends transactions until it is cancelled.
+        """Run the drill. `load(record)` must return a coroutine that sends transactions until it is cancelled.
 
-        Raises DrillError when the drill could not be carried out to its end, which the history then says.
+        Raises:
+            DrillError: If the drill had to be aborted. The history then records the reason.
         """
         try:
             await self._run(load)
@@ -126,7 +129,7 @@ class DrillRunner:
         self._background = [asyncio.create_task(observer) for observer in observers]
         self._background.append(asyncio.create_task(load(self.history.append)))
         try:
-            await self._target.wait_for_groups(STEADY_S_MAX)  # a cluster that has just begun is not whole yet
+            await self._target.wait_for_groups(STEADY_S_MAX)  # a newly started cluster may still have groups starting
             for number in range(1, options.count + 1):
                 since = len(self.history)
                 await self._wait_for_steady_state()
@@ -141,7 +144,7 @@ class DrillRunner:
         await self._read_chain(first, last)
 
     def _create_observers(self) -> list[Coroutine[Any, Any, None]]:
-        """Every proxy as plain text and as frames, every conductor's own door, every rpc-node."""
+        """Create observers for every proxy (JSON and binary frames), every conductor's stream and every rpc-node."""
         endpoints, record = self._target.endpoints(), self.history.append
         observers: list[Coroutine[Any, Any, None]] = []
         for number, url in enumerate(endpoints["stream"]):
@@ -157,7 +160,10 @@ class DrillRunner:
         return observers
 
     async def _run_fault(self, number: int, since: int) -> None:
-        """One fault, to the moment all is well again; `since`: where in the history the steady state before it is."""
+        """Run one fault through to recovery.
+
+        `since` is the history index at which the preceding steady state starts.
+        """
         group, status = await self._target.wait_for_leader(STEADY_S_MAX)
         followers = [one for one in self._target.groups() if one["name"] != group["name"]]
         fault = self._drill.fault(FaultContext(self._target, group, followers, self._random))
@@ -197,7 +203,7 @@ class DrillRunner:
             injected.cancel()
 
     async def _lift(self, number: int, fault: Fault) -> float:
-        """Undo the fault; returns when."""
+        """Undo the fault and return the Unix time at which that started."""
         at = time.time()
         await fault.lift()
         self.history.append(FaultLifted(at, number))
@@ -210,7 +216,7 @@ class DrillRunner:
         self.history.append(ObservationEnded(now, number))
 
     async def _wait_for_next_flashblock(self, since: float, epoch_before: int) -> None:
-        """Wait until the stream goes on after a moment: in a new epoch, or for good in the old one."""
+        """Wait until the stream resumes after `since`, either in a new epoch or lastingly in the old one."""
         stream, deadline = self._stream, time.monotonic() + NEXT_FLASHBLOCK_S_MAX
         first = 0.0
         while time.monotonic() < deadline:
@@ -225,14 +231,15 @@ class DrillRunner:
         raise DrillError(f"no flashblock within {NEXT_FLASHBLOCK_S_MAX:.0f} s")
 
     async def _wait_for_steady_state(self) -> None:
-        """Wait until every subscriber of a proxy has seen new flashblocks, then a seeded while longer."""
+        """Wait until every proxy subscriber has received new flashblocks, then pause for a seeded random time."""
         stream, deadline = self._stream, time.monotonic() + STEADY_S_MAX
         stream.update()
         stream.counts = dict.fromkeys(self._sources, 0)
         while True:
             for task in self._background:
                 if task.done():
-                    task.result()  # a witness or the load died: its exception ends the drill
+                    # re-raise the exception of a crashed observer or load generator, which ends the drill
+                    task.result()
             stream.update()
             if min(stream.counts.values()) >= STEADY_FLASHBLOCKS:
                 break
@@ -242,7 +249,7 @@ class DrillRunner:
         await asyncio.sleep(self._random.uniform(PAUSE_S_MIN, PAUSE_S_MAX))
 
     async def _wait_until_sealed(self) -> tuple[int, int]:
-        """Wait until the last block seen so far is sealed everywhere; return the range of blocks to read."""
+        """Wait until every node has sealed the last streamed block, and return the range of blocks to read."""
         numbers = [event.number for event in self.history if isinstance(event, FlashblockSeen) and event.edge]
         rebuilt = [event.number + 1 for event in self.history if isinstance(event, RewindAnnounced)]
         first, last = min(numbers + rebuilt), max(numbers)

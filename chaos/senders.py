@@ -1,4 +1,4 @@
-"""The funded accounts as senders of load: each keeps its own nonce and signs."""
+"""Funded accounts that sign load transactions, each tracking its own nonce."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ TRANSFER_GAS = 21_000
 
 
 class Sender:
-    """One account; `nonce` is the next one to use, after those that were given back."""
+    """A signing account. `nonce` is the next new nonce; released nonces are used first."""
 
     def __init__(self, chain_id: int, address: str, private_key: str) -> None:
         self.address = address
@@ -25,7 +25,7 @@ class Sender:
     def sign(
         self, *, to: bytes | None, value: int = 0, data: bytes = b"", gas_limit: int = TRANSFER_GAS
     ) -> tuple[bytes, int]:
-        """An EIP-1559 transaction, and the nonce it uses up."""
+        """Sign an EIP-1559 transaction and return its raw bytes and the nonce it consumed."""
         nonce = self._next_nonce()
         raw = sign_transaction(
             self._private_key,
@@ -41,7 +41,7 @@ class Sender:
         return raw, nonce
 
     def release_nonce(self, nonce: int) -> None:
-        """The transaction with this nonce was refused: the next one fills the hole, or all later ones would wait."""
+        """Release the nonce of a rejected transaction for reuse, so that the gap does not block later transactions."""
         heapq.heappush(self._released_nonces, nonce)
 
     def _next_nonce(self) -> int:
@@ -52,11 +52,11 @@ class Sender:
 
 
 class SenderPool:
-    """All accounts of ``endpoints.json``, taken in turn."""
+    """The accounts of ``endpoints.json``, used round-robin."""
 
     def __init__(self, chain_id: int, accounts: Sequence[Mapping[str, str]]) -> None:
         self.all = [Sender(chain_id, account["address"], account["private_key"]) for account in accounts]
 
     def sender_and_recipient(self, number: int) -> tuple[Sender, Sender]:
-        """Who sends the transaction of this number, and to whom."""
+        """Return the sender and the recipient of the transaction with this sequence number."""
         return self.all[number % len(self.all)], self.all[(number + 1) % len(self.all)]

@@ -1,4 +1,4 @@
-"""Signals to the processes of a cluster, on this machine or – for a cluster on many hosts – on another one."""
+"""Send signals to a cluster's processes, on this machine or on the remote hosts of a multi-host cluster."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from flashblocks.actors.hosts.signals import RemoteHosts, is_remote_pid
 from flashblocks.actors.hosts.start import MissingRayToken
 from flashblocks.chaos.target import ClusterClient, DrillError
 
-_remote_hosts: list[RemoteHosts] = []  # the hosts of the cluster that is drilled, if it has any
+_remote_hosts: list[RemoteHosts] = []  # connection to the target cluster's remote hosts, if it has any
 
 
 def signal_process(pid: int, number: signal.Signals) -> None:
-    """Signal a process of ``endpoints.json``; raises `ProcessLookupError` when it is not there."""
+    """Signal a process listed in ``endpoints.json``. Raises `ProcessLookupError` if it does not exist."""
     if not is_remote_pid(pid):
         os.kill(pid, number)
     elif _remote_hosts:
@@ -27,7 +27,7 @@ def signal_process(pid: int, number: signal.Signals) -> None:
 
 @contextlib.contextmanager
 def connect_to_hosts(directory: RunDirectory) -> Iterator[RunDirectory]:
-    """The same cluster with the processes of its other hosts in reach; raises `DrillError` when they are not."""
+    """Connect to a cluster's remote hosts so that their processes can be signalled. Raises `DrillError` on failure."""
     if not directory.is_multi_host():
         yield directory
         return
@@ -47,7 +47,7 @@ def connect_to_hosts(directory: RunDirectory) -> Iterator[RunDirectory]:
 
 
 def remote_hosts_skip_reason(target: ClusterClient) -> str | None:
-    """Why the files and connections of the cluster's processes are out of reach; None when they are not."""
+    """Return a skip reason if the cluster has processes on other hosts, whose files and sockets are out of reach."""
     pids = [int(actor["pid"] or 0) for group in target.groups() for actor in group["actors"].values()]
     if any(is_remote_pid(pid) for pid in pids):
         return "it needs files or connections of processes that live on other hosts; signals and RPC reach those"

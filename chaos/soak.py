@@ -1,9 +1,8 @@
-"""The soak: random faults on a whole cluster for minutes on end, and what every process grew by meanwhile.
+"""Soak test: inject random faults into a cluster for many minutes and measure each process's resource growth.
 
-Kill, hang and transfer of the leader's and the followers' actors, drawn from a seed; the history of the whole time is
-judged at once, so that what one fault leaves behind and a later one uncovers is found as well.
-
-`flashblocks drill soak` runs it on the running cluster, or on one of its own.
+Kills, hangs and leadership transfers of leader and follower actors are drawn from a seed. The entire history is
+evaluated at once, which also catches damage that one fault causes and a later fault exposes. `flashblocks drill soak`
+uses the running cluster or starts a temporary one.
 """
 
 from __future__ import annotations
@@ -43,26 +42,26 @@ COUNT_DEFAULT: Final = 100
 TPS_DEFAULT: Final = 10.0
 HANG_S_MIN, HANG_S_MAX = 0.5, 4.0
 LEADER_SHARE: Final = 0.6
-"""How often a fault is on the group that leads; else on one that does not."""
+"""Probability that a fault targets the leader group rather than a follower."""
 KIND_WEIGHTS: Final = {KILL: 5, HANG: 3, TRANSFER: 2}
 GROUP_WEIGHT: Final = 1
-"""A whole group against each single actor of it, which weighs as much."""
+"""Weight of targeting a whole group, where each single actor has weight 1."""
 EXIT_FAILED = 1
 TITLE: Final = "random kills, hangs and transfers for minutes on end, and what every process grew by"
 
 
 class SoakResult(msgspec.Struct, frozen=True):
-    """What a soak came to."""
+    """The result of a soak test."""
 
     result: DrillResult
     faults: dict[str, int]
-    """Kind and actor → how many."""
+    """Number of faults for each kind and actor."""
     minutes: float
     growth: list[ResourceGrowth]
 
 
 def random_fault(context: FaultContext) -> Fault:
-    """The next fault, as the scene's randomness has it."""
+    """Create a random fault using the context's seeded generator."""
     random = context.random
     (kind,) = random.choices(list(KIND_WEIGHTS), list(KIND_WEIGHTS.values()))
     if kind == TRANSFER:
@@ -85,7 +84,7 @@ SOAK: Final = Drill(
 async def soak(
     target: ClusterClient, options: DrillOptions, print_progress: Callable[[str], None]
 ) -> tuple[SoakResult, DrillRunner]:
-    """Soak a running cluster; raises DrillError when a fault could not be carried out to its end."""
+    """Run a soak test on a running cluster. Raises DrillError if a fault could not be completed."""
     runner, resources, started_at = (
         DrillRunner(target, SOAK, options, print_progress),
         ResourceMonitor(target),
@@ -114,7 +113,7 @@ async def soak(
 
 
 def format_soak_result(soak_result: SoakResult) -> str:
-    """The outcome for people."""
+    """Format a soak result as text."""
     result = soak_result.result
     lines = [
         f"{result.verdict.upper()}: {result.kills} faults in {soak_result.minutes} minutes (seed {result.seed}): "
@@ -129,7 +128,7 @@ def format_soak_result(soak_result: SoakResult) -> str:
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """The words that the soak takes."""
+    """Add the options of `flashblocks drill soak` to `parser`."""
     parser.add_argument("--count", type=int, default=COUNT_DEFAULT, help="faults")
     parser.add_argument("--seed", type=int, default=1, help="for the faults and their moments")
     parser.add_argument("--tps", type=float, default=TPS_DEFAULT, help="transactions per second meanwhile")
@@ -138,7 +137,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace, print_progress: Callable[[str], None]) -> int:
-    """Soak a cluster: 0 when no promise was broken, 1 when one was; raises DrillError when it cannot be carried out."""
+    """Run the soak command. Return 0 on a pass and 1 on a violation; raise DrillError if it cannot complete."""
     drill_options = DrillOptions(count=options.count, seed=options.seed, tps=options.tps)
     with drill_cluster(options.name, print_progress) as directory:
         soak_result, runner = asyncio.run(soak(ClusterClient(directory.endpoints), drill_options, print_progress))

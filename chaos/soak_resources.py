@@ -1,4 +1,4 @@
-"""What every process of a cluster holds – memory and file descriptors – over a soak, read from /proc."""
+"""Memory and file descriptor usage of every cluster process during a soak test, read from /proc."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from flashblocks.chaos.target import ClusterClient, DrillError
 
 SAMPLE_PERIOD_S: Final = 5.0
 WARMUP_S: Final = 30.0
-"""A process younger than this still fills its caches: growth counts from here."""
+"""Process age from which growth is measured. A younger process is still filling its caches."""
 PROC: Final = Path("/proc")
 KIB: Final = 1024
 PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
 
 
 class ResourceSample(msgspec.Struct, frozen=True):
-    """What a process held at one moment: resident bytes, open file descriptors."""
+    """A process's resident memory and number of open file descriptors at one time."""
 
     at_s: float
     resident_bytes: int
@@ -30,7 +30,7 @@ class ResourceSample(msgspec.Struct, frozen=True):
 
 
 class ResourceGrowth(msgspec.Struct, frozen=True):
-    """One process from when it was warm to its last sample."""
+    """One process's resource usage from the end of its warm-up to its last sample."""
 
     name: str
     pid: int
@@ -44,30 +44,30 @@ class ResourceGrowth(msgspec.Struct, frozen=True):
 
     @property
     def mib_per_hour(self) -> float:
-        """How fast its memory grew; 0 for one that was watched for too short a time to say."""
+        """Memory growth in MiB per hour, or 0 if the process was not observed for long enough."""
         watched_s = self.lived_s - WARMUP_S
         return 0.0 if watched_s < WARMUP_S else (self.resident_mib_last - self.resident_mib_warm) * 3600 / watched_s
 
 
 class ResourceMonitor:
-    """Samples every process that endpoints.json names, the ones that are started later as well."""
+    """Samples every process listed in endpoints.json, including processes that start later."""
 
     def __init__(self, target: ClusterClient, proc: Path = PROC) -> None:
         self._target, self._proc = target, proc
         self._samples: dict[tuple[str, int], list[ResourceSample]] = {}
 
     async def watch(self) -> None:
-        """Sample until cancelled."""
+        """Take a sample every SAMPLE_PERIOD_S until cancelled."""
         while True:
             self.sample(time.monotonic())
             await asyncio.sleep(SAMPLE_PERIOD_S)
 
     def sample(self, now: float) -> None:
-        """Look at every process once; one that is gone meanwhile is left out."""
+        """Sample every process once, skipping any that has exited."""
         try:
             endpoints = self._target.endpoints()
         except DrillError:
-            return  # the cluster is ending
+            return  # the cluster is shutting down
         for name, pid in cluster_processes(endpoints):
             try:
                 pages = int((self._proc / str(pid) / "statm").read_text().split()[1])
@@ -77,7 +77,7 @@ class ResourceMonitor:
             self._samples.setdefault((name, pid), []).append(ResourceSample(now, pages * PAGE_BYTES, descriptors))
 
     def growth(self) -> list[ResourceGrowth]:
-        """What each process grew by, the fastest first; those that died before they were warm are left out."""
+        """Return each process's growth, fastest first. Processes that exited during warm-up are omitted."""
         grown = [
             _growth(name, pid, samples)
             for (name, pid), samples in self._samples.items()
@@ -87,7 +87,7 @@ class ResourceMonitor:
 
 
 def cluster_processes(endpoints: dict[str, Any]) -> Iterator[tuple[str, int]]:
-    """(name, pid) of every process of a cluster that runs."""
+    """Yield (name, pid) for every running process in a cluster's endpoints."""
     for group in endpoints["groups"]:
         for actor, entry in group["actors"].items():
             if entry.get("pid"):
@@ -120,7 +120,7 @@ def _mib(amount_bytes: int) -> float:
 
 
 def growth_table(growth: Sequence[ResourceGrowth]) -> str:
-    """A line per process, the fastest growing first."""
+    """Format resource growth as a table with one row per process."""
     lines = ["process                        lived      memory MiB (warm → last, most)      files"]
     for one in growth:
         memory = f"{one.resident_mib_warm:6.1f} → {one.resident_mib_last:6.1f} ({one.resident_mib_most:6.1f})"

@@ -1,7 +1,7 @@
-"""Independent witnesses: subscribers that write down what the public stream tells them, and repair nothing.
+"""Independent stream subscribers that record exactly what they receive, without repairing gaps or duplicates.
 
-A subscriber reads either the JSON text, as any consumer would, or the frames, which carry the epoch – at a proxy or at
-a conductor's own door. It starts where the stream is and stays connected.
+A subscriber connects to a proxy or directly to a conductor. It reads either JSON text, like any consumer, or binary
+frames, which carry the leader epoch. It starts at the stream's current position and stays connected.
 """
 
 from __future__ import annotations
@@ -42,10 +42,14 @@ StreamMessage = Frame | ExternalFlashblock | WireError
 async def stream_messages(
     urls: Sequence[str], *, frames: bool = True, on_link: Callable[[bool], None] = lambda up: None
 ) -> AsyncGenerator[StreamMessage, None]:
-    """Every message of a stream from now on, as it comes, for ever; a lost connection is opened again at the next url.
+    """Yield every message of a stream indefinitely, reconnecting to the next URL when a connection is lost.
 
-    With *frames* a stream of ours gives those; any other gives JSON. What is neither is handed over as the error it is.
-    *on_link* is told when a connection is there, and when it is lost or could not be opened.
+    An undecodable message is yielded as a WireError.
+
+    Args:
+        urls: Stream URLs, tried in rotation.
+        frames: Whether to request binary frames. A server that does not support them sends JSON.
+        on_link: Called with True on connect, and with False on disconnect or a failed attempt.
     """
     for url in itertools.cycle(urls):
         try:
@@ -60,7 +64,7 @@ async def stream_messages(
                 on_link(True)
                 foreign = None if connection.subprotocol == SUBPROTOCOL else ExternalStreamDecoder()
                 async for message in connection:
-                    if message:  # the original proxies send empty messages as pings
+                    if message:  # upstream's proxies send empty messages as pings
                         yield _decode_message(message, foreign)
         except (OSError, ConnectionClosed, InvalidHandshake, TimeoutError):
             pass
@@ -78,7 +82,10 @@ def _decode_message(message: str | bytes, foreign: ExternalStreamDecoder | None)
 
 
 def _parse_announcement(message: str | bytes) -> AnnounceGapFrame | RewindFrame | None:
-    """What a proxy of ours tells those who asked with `?announce=true`, beside the flashblocks."""
+    """Parse a gap or rewind announcement, which our proxies send on `?announce=true`.
+
+    Return None for other messages.
+    """
     if not isinstance(message, str) or not message.startswith(('{"gap"', '{"rewind"')):
         return None
     announcement = orjson.loads(message)
@@ -90,14 +97,14 @@ def _parse_announcement(message: str | bytes) -> AnnounceGapFrame | RewindFrame 
 
 
 class Subscriber:
-    """One connection to a stream, kept up until cancelled; every message becomes an event of the history."""
+    """A stream subscriber that reconnects until cancelled and records every message as a history event."""
 
     def __init__(self, name: str, url: str, record: EventRecorder, *, frames: bool, edge: bool = True) -> None:
         self.name, self.url = name, url
         self._record, self._frames, self._edge = record, frames, edge
 
     async def run(self) -> None:
-        """Listen until cancelled. A lost connection is written down and opened again."""
+        """Read the stream until cancelled. A lost connection is recorded and reopened."""
 
         def on_link(up: bool) -> None:
             self._record(ConnectionChanged(time.time(), self.name, up))
@@ -117,14 +124,14 @@ class Subscriber:
 
 
 def transactions_of(message: ExternalFlashblock | FlashblockFrame) -> tuple[bytes, ...]:
-    """The raw transactions of a flashblock; raises WireError."""
+    """Return the raw transactions of a flashblock. Raises WireError if its body is malformed."""
     return (
         message.transactions if isinstance(message, ExternalFlashblock) else decode_body(message.body).diff.transactions
     )
 
 
 def to_seen_event(at: float, source: str, message: ExternalFlashblock | FlashblockFrame, edge: bool) -> FlashblockSeen:
-    """Reduce a flashblock to what the checker needs; raises WireError."""
+    """Convert a flashblock to the history event that the checker needs. Raises WireError if it is malformed."""
     diff = message if isinstance(message, ExternalFlashblock) else decode_body(message.body).diff
     return FlashblockSeen(
         at,

@@ -1,4 +1,4 @@
-"""Drills and their outcomes as tables for people, and the catalogue as JSON."""
+"""Format the drill catalogue and drill results as text tables, and the catalogue as JSON."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ VIOLATIONS_SHOWN = 20
 
 
 def catalogue_json(drills: Sequence[Drill]) -> list[dict[str, Any]]:
-    """Everything about each drill that is data."""
+    """Return the JSON-serialisable fields of each drill."""
     return [
         {
             "name": drill.name,
@@ -31,7 +31,7 @@ def catalogue_json(drills: Sequence[Drill]) -> list[dict[str, Any]]:
 
 
 def catalogue_table(drills: Sequence[Drill]) -> str:
-    """One line a drill: name, how the stream should bear it, what it injects."""
+    """Format the catalogue as a table of each drill's name, expected stream behaviour, bound and fault."""
     width = max(len(drill.name) for drill in drills)
     lines = [f"{'drill':<{width}}  {'the stream':<10}  {'bound p50/p99':<15}  what it injects"]
     for drill in drills:
@@ -41,12 +41,12 @@ def catalogue_table(drills: Sequence[Drill]) -> str:
 
 
 def format_bound(value: RecoveryBound | None) -> str:
-    """A bound in words: ``300 / 800 ms``."""
+    """Format a recovery bound, for example as ``300 / 800 ms``."""
     return "–" if value is None else f"{value.p50_ms:.0f} / {value.p99_ms:.0f} ms"
 
 
 def results_table(results: Sequence[DrillResult]) -> str:
-    """One line a drill, and what was broken below."""
+    """Format results as a table with one row per drill, followed by the violations."""
     width = max([5, *(len(result.drill) for result in results)])
     header = "verdict  faults  p50 ms  p99 ms  worst ms  in bound  lost  dup  gaps  flashblocks  sealed tx"
     lines = [f"{'drill':<{width}}  {header}"]
@@ -63,7 +63,7 @@ def results_table(results: Sequence[DrillResult]) -> str:
 
 
 def format_result(result: DrillResult) -> str:
-    """One drill's result for people."""
+    """Format one drill's result as text."""
     lines = [
         f"{result.verdict.upper()}: {result.kills} faults, {result.flashblocks} flashblocks and "
         f"{result.transactions} transactions seen (seed {result.seed})",

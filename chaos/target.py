@@ -1,4 +1,4 @@
-"""A running cluster as drills and the command line see it: endpoints.json, and what its components answer over HTTP."""
+"""Client of a running cluster for drills and CLI commands, based on endpoints.json and the components' HTTP APIs."""
 
 from __future__ import annotations
 
@@ -24,18 +24,18 @@ CONCURRENT_BLOCK_READS = 8
 HTTP_OK = 200
 
 Group = dict[str, Any]
-"""A sequencer group as in ``endpoints.json``."""
+"""A sequencer group's entry in ``endpoints.json``."""
 
 
 class DrillError(RuntimeError):
-    """The drill could not be carried out; says what is missing and what to do about it."""
+    """The drill could not be run or completed. The message gives the cause and, where possible, a remedy."""
 
 
 class ClusterClient:
-    """Reads the cluster's endpoints anew whenever asked, because pids change with every restart.
+    """Client of a running cluster. It rereads endpoints.json on every access, because pids change on restart.
 
-    What changes something on another host wants a token: the secret lies beside the chain, or beside endpoints.json on
-    a host that has no chain.
+    Calls that change state on another host need a JWT. The secret is stored next to the chain data, or next to
+    endpoints.json on a host without chain data.
     """
 
     def __init__(self, endpoints_path: Path, secret_path: Path | None = None) -> None:
@@ -44,7 +44,7 @@ class ClusterClient:
         self._clients: dict[str, RpcClient] = {}
 
     def endpoints(self) -> dict[str, Any]:
-        """Return endpoints.json as it is now; raises DrillError when there is none."""
+        """Return the current contents of endpoints.json. Raises DrillError if it cannot be read."""
         try:
             found: dict[str, Any] = orjson.loads(self.endpoints_path.read_bytes())
         except (OSError, orjson.JSONDecodeError) as error:
@@ -57,20 +57,22 @@ class ClusterClient:
         return groups
 
     def client(self, url: str) -> RpcClient:
-        """Return the one client for a URL."""
+        """Return the cached RPC client for a URL, creating it on first use."""
         if url not in self._clients:
             self._clients[url] = RpcClient(url, jwt_secret=self.secret(), timeout_s=STATUS_S_MAX)
         return self._clients[url]
 
     def secret(self) -> bytes | None:
-        """The cluster's JWT secret; None where this user cannot read it, and commands work on their own host only."""
+        """Return the cluster's JWT secret, or None if this user cannot read it and commands work on the local host
+        only.
+        """
         return find_secret(self.endpoints(), self.endpoints_path, self._secret_path)
 
     async def status(self, url: str, component: str = "") -> dict[str, Any] | None:
-        """Return what a component says of itself, None when it does not answer."""
+        """Return a component's status, or None if it does not respond."""
         client = self.client(url)
         try:
-            if component == "websocket-proxy":  # it has no JSON-RPC
+            if component == "websocket-proxy":  # the proxy has no JSON-RPC API
                 code, body = await client.get("/status")
                 response = orjson.loads(body) if code == HTTP_OK else None
             else:
@@ -82,18 +84,18 @@ class ClusterClient:
         return response if isinstance(response, dict) else None
 
     async def find_leader(self, groups: Sequence[Group]) -> tuple[Group, dict[str, Any]] | None:
-        """Ask the conductors of *groups* which one leads: (group, its conductor's status), None while none does."""
+        """Query the conductors of *groups* and return the leader's (group, conductor status), or None if none leads."""
         urls = [group["actors"]["conductor"]["rpc"] for group in groups]
         statuses = await asyncio.gather(*(self.status(url, "conductor") for url in urls))
         return select_leader(zip(groups, statuses, strict=True))
 
     async def active_leader(self) -> tuple[Group, dict[str, Any]] | None:
-        """Return the group that leads and sequences, and its conductor's status; None while there is none."""
+        """Return the (group, conductor status) of the leader if it is sequencing, otherwise None."""
         found = await self.find_leader(self.groups())
         return found if found is not None and found[1].get("active") else None
 
     async def wait_for_leader(self, timeout_s: float) -> tuple[Group, dict[str, Any]]:
-        """Wait until a group leads and sequences; raises DrillError after `timeout_s`."""
+        """Wait until a leader is sequencing and return its (group, status). Raises DrillError after `timeout_s`."""
         deadline = time.monotonic() + timeout_s
         while (found := await self.active_leader()) is None:
             if time.monotonic() > deadline:
@@ -102,7 +104,7 @@ class ClusterClient:
         return found
 
     async def wait_for_actor(self, group: str, actor: str, old_pid: int, timeout_s: float) -> int:
-        """Wait until an actor of a group runs, not as `old_pid`, and the group is level; returns the pid."""
+        """Wait until an actor runs under a pid other than `old_pid` and its group is in sync. Return the new pid."""
         deadline = time.monotonic() + timeout_s
         while time.monotonic() < deadline:
             found = next(one for one in self.groups() if one["name"] == group)
@@ -113,7 +115,7 @@ class ClusterClient:
         raise DrillError(f"{group}/{actor} (pid {old_pid}) is not back and level after {timeout_s:.0f} s")
 
     async def wait_for_groups(self, timeout_s: float) -> None:
-        """Wait until every group runs and is level; raises DrillError after `timeout_s`."""
+        """Wait until every group is running and in sync. Raises DrillError after `timeout_s`."""
         deadline = time.monotonic() + timeout_s
         while behind := [group["name"] for group in self.groups() if not await self._is_in_sync(group)]:
             if time.monotonic() > deadline:
@@ -121,7 +123,9 @@ class ClusterClient:
             await asyncio.sleep(POLL_S)
 
     async def _is_in_sync(self, group: Group) -> bool:
-        """Whether every execution client of a group has the blocks the others have, give or take the newest."""
+        """Return whether a group's conductor responds and its execution clients are within one block of the highest
+        head.
+        """
         heads = []
         for one in self.groups():
             for actor in ("fallback-el", "builder"):
@@ -133,14 +137,14 @@ class ClusterClient:
         return all(number is not None and number + 1 >= best for number in own) and conductor is not None
 
     async def head(self, url: str) -> int | None:
-        """Return a node's block number, None when it does not answer."""
+        """Return a node's block number, or None if it does not respond."""
         try:
             return int(await self.client(url).call("eth_blockNumber", timeout_s=STATUS_S_MAX), 16)
         except (RpcRejected, RpcNoResponse):
             return None
 
     async def read_blocks(self, source: str, url: str, first: int, last: int) -> list[SealedBlock]:
-        """Read blocks first..last from one node; raises DrillError when it does not have one of them."""
+        """Read blocks `first` to `last`, inclusive, from one node. Raises DrillError if a block is unavailable."""
         blocks: list[SealedBlock] = []
         for start in range(first, last + 1, CONCURRENT_BLOCK_READS):
             numbers = range(start, min(start + CONCURRENT_BLOCK_READS, last + 1))
@@ -162,7 +166,7 @@ class ClusterClient:
 
 
 async def external_binary_status(client: RpcClient, component: str) -> dict[str, Any] | None:
-    """What a program that is not ours shows of itself by the RPC of its kind."""
+    """Build a status for an external binary from the standard RPC methods of its component. Return None on failure."""
     try:
         if component == "conductor":
             leads, healthy = await client.call("conductor_leader"), await client.call("conductor_sequencerHealthy")
@@ -178,7 +182,10 @@ async def external_binary_status(client: RpcClient, component: str) -> dict[str,
 
 
 def find_secret(endpoints: dict[str, Any], endpoints_path: Path, named: Path | None = None) -> bytes | None:
-    """The secret in the file that was *named*, else in those where it may lie; None when there is none to be read."""
+    """Read the JWT secret from the file *named*, or else from the default locations.
+
+    Return None if none is readable.
+    """
     sibling = endpoints_path.with_name(JWT_FILE)
     for path in (named,) if named is not None else (Path(endpoints.get("jwt_secret", sibling)), sibling):
         with contextlib.suppress(OSError, TokenError):
@@ -187,9 +194,9 @@ def find_secret(endpoints: dict[str, Any], endpoints_path: Path, named: Path | N
 
 
 def select_leader(statuses: Iterable[tuple[Group, dict[str, Any] | None]]) -> tuple[Group, dict[str, Any]] | None:
-    """Of groups and what their conductors say, the one that leads, if by an operator's override.
+    """Return the (group, conductor status) pair of the leader, including a leader by operator override.
 
-    Of two that claim to lead, the one with the higher epoch does: the ledger refuses the other.
+    If two groups claim leadership, the higher epoch wins, because the replicated state rejects the other's entries.
     """
     claims = [
         (group, status) for group, status in statuses if status and status.get("role") in ("leader", "overridden")

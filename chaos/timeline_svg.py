@@ -1,4 +1,4 @@
-"""A drill's history as a picture: who led, who was hurt, what each subscriber saw and when nothing came. Inline SVG."""
+"""Inline SVG charts of a drill's history: leaders, faults, each subscriber's flashblocks, and stream pauses."""
 
 from __future__ import annotations
 
@@ -35,28 +35,28 @@ THROUGHPUT_BINS = 120
 
 
 class TimeWindow(msgspec.Struct, frozen=True):
-    """The time a picture shows, and where a moment is on it."""
+    """The time range that a chart shows, with the mapping from time to x coordinate."""
 
     begin: float
     end: float
 
     def x(self, at: float) -> float:
-        """Pixels from the left, kept inside the picture."""
+        """Return the x coordinate of a time in pixels, clamped to the chart."""
         share = (min(max(at, self.begin), self.end) - self.begin) / max(self.end - self.begin, 0.001)
         return round(LABEL_PX + share * (WIDTH_PX - LABEL_PX - RIGHT_PX), 1)
 
     def contains(self, at: float) -> bool:
-        """Whether a moment is inside."""
+        """Return whether a time lies within the window."""
         return self.begin <= at <= self.end
 
     def step_s(self) -> float:
-        """The distance of the axis' ticks."""
+        """Return the spacing of the axis ticks in seconds."""
         wanted = (self.end - self.begin) / AXIS_TICKS_MAX
         return next((step for step in AXIS_STEPS_S if step >= wanted), AXIS_STEPS_S[-1])
 
 
 class TimelineChart:
-    """Draws windows of one history; what is looked for again and again is sorted once."""
+    """Renders time windows of one history as SVG. Events are indexed once, on construction."""
 
     def __init__(self, history: Sequence[HistoryEvent]) -> None:
         self.sightings = first_sightings(history)
@@ -77,7 +77,7 @@ class TimelineChart:
         self._proxy_sources = sorted(source for source in self._by_source if source not in self._conductor_sources)
 
     def overview(self) -> str:
-        """The whole drill."""
+        """Return a chart of the entire drill."""
         lanes = [
             *self._group_lanes(self.full_window),
             *self._subscriber_lanes(self.full_window),
@@ -86,11 +86,11 @@ class TimelineChart:
         return self._svg(self.full_window, lanes, "the whole drill: leaders, faults, flashblocks at every subscriber")
 
     def subscribers(self, label: str) -> str:
-        """What each subscriber saw, with the flashblocks' indices."""
+        """Return a chart of the flashblocks that each subscriber received, labelled with their indices."""
         return self._svg(self.full_window, self._subscriber_lanes(self.full_window, indices=True), label)
 
     def close_up(self, run: FaultRun) -> str:
-        """The moments around one fault."""
+        """Return a chart of the seconds around one fault."""
         faults = [event.at for event in self._history if isinstance(event, FaultInjected) and event.run == run.run]
         injected_at = min(faults)
         window = TimeWindow(
@@ -112,7 +112,9 @@ class TimelineChart:
         return "".join(parts) + "</svg>"
 
     def _group_lanes(self, window: TimeWindow) -> list[tuple[str, str]]:
-        """For each group: when it led, in its colour with the epoch; when it was hurt; what its own door said."""
+        """Return one lane per group, showing its leader epochs, its faults, and the flashblocks its conductor
+        published.
+        """
         lanes = []
         for number, group in enumerate(self.groups):
             colour = f"g{number % GROUP_COLOURS}"
@@ -133,7 +135,10 @@ class TimelineChart:
         return lanes
 
     def _fault_spans(self, group: str) -> list[tuple[float, float, str]]:
-        """When something of a group was hurt: from the fault until it was back and level, else until it was lifted."""
+        """Return (start, end, label) for each fault on a group.
+
+        A span ends at recovery, or when the fault was lifted.
+        """
         faults: dict[int, list[FaultInjected]] = defaultdict(list)
         for event in self._history:
             if isinstance(event, FaultInjected) and event.group == group:
@@ -150,7 +155,7 @@ class TimelineChart:
         return spans
 
     def _subscriber_lanes(self, window: TimeWindow, indices: bool = False) -> list[tuple[str, str]]:
-        """For each subscriber: one tick a flashblock, taller for index 0; holes, announced gaps, lost connections."""
+        """Return one lane per subscriber: a tick per flashblock (taller for index 0), pauses, gaps and disconnects."""
         return [(source, self._subscriber_lane(window, source, indices)) for source in self._proxy_sources]
 
     def _subscriber_lane(self, window: TimeWindow, source: str, indices: bool) -> str:
@@ -177,7 +182,7 @@ class TimelineChart:
         return "".join(content)
 
     def _load_lane(self, window: TimeWindow) -> tuple[str, str]:
-        """Transactions over time: acknowledged, preconfirmed, sealed."""
+        """Return a lane that plots acknowledged, preconfirmed and sealed transactions over time."""
         kinds = {
             TransactionAcknowledged: "acknowledged",
             TransactionPreconfirmed: "preconfirmed",
@@ -200,7 +205,7 @@ class TimelineChart:
         return "transactions", "".join(lines)
 
     def _event_markers(self, window: TimeWindow, height: int) -> list[str]:
-        """Vertical lines where something was done: a fault, its undoing, new rules."""
+        """Return vertical lines that mark fault injections, fault lifts and upgrade activations."""
         drawn: dict[tuple[str, float], str] = {}
         for event in self._history:
             if isinstance(event, FaultInjected) and window.contains(event.at):
@@ -217,7 +222,7 @@ class TimelineChart:
 
 
 def gap_bars(runs: Sequence[FaultRun], bound: tuple[float, float] | None) -> str:
-    """One bar a fault: the time to the next flashblock, with the bound's lines."""
+    """Return a bar chart of each fault's time to the next flashblock, with lines for the (p50, p99) bound."""
     if not runs:
         return ""
     height, base = 150, 126
@@ -247,7 +252,7 @@ def gap_bars(runs: Sequence[FaultRun], bound: tuple[float, float] | None) -> str
 
 
 def stats_row(stats: Iterable[tuple[str, str]]) -> str:
-    """A page's figures side by side: each a value and what it is."""
+    """Return an HTML row of (value, label) statistics."""
     return (
         f'<div class="facts">{"".join(f"<div><b>{value}</b><span>{name}</span></div>" for value, name in stats)}</div>'
     )
@@ -256,7 +261,7 @@ def stats_row(stats: Iterable[tuple[str, str]]) -> str:
 def _leader_spans(
     by_source: dict[str, list[FlashblockSeen]], conductor_sources: Iterable[str], end: float
 ) -> list[tuple[str, int, float, float]]:
-    """(group, epoch, from, to): who led when, by what the conductors' own doors said."""
+    """Return (group, epoch, start, end) for each leader epoch, derived from the conductors' streams."""
     first: dict[int, tuple[float, str]] = {}
     for source in conductor_sources:
         for event in by_source[source]:
@@ -291,7 +296,7 @@ def _band(window: TimeWindow, begin: float, end: float, kind: str, text: str, la
 
 
 def _ticks(window: TimeWindow, times: Sequence[float], kind: str, top: float, bottom: float) -> str:
-    """All ticks of a lane as one path."""
+    """Return all ticks of a lane as one SVG path."""
     if not times:
         return ""
     return f'<path class="{kind}" d="{"".join(f"M{window.x(at)} {top}V{bottom}" for at in times)}"/>'

@@ -1,4 +1,4 @@
-"""The day on which the chain's rules change: the schedule is rolled out, one group is forgotten, and leaders die."""
+"""Network upgrade drill: roll out the schedule to all groups but one, and kill leaders around the activation."""
 
 from __future__ import annotations
 
@@ -34,26 +34,26 @@ from flashblocks.execution.block.genesis_files import UPGRADES, activation_time
 from flashblocks.wire.base_time import BLOCK_TIME_MS, GAS_LIMIT_DIVISOR
 
 EXCLUSIVE_UPGRADES = frozenset(("lagoon", "denim"))
-"""A chain can have one of them."""
+"""A chain can activate only one of these upgrades."""
 DENIM = "denim"
 CHECKED_BLOCKS = 50
 ACTIVATION_DELAY_S = 90
-"""Time for all groups but one to be started again, one after the other."""
+"""Time allowed for restarting all groups but one, in sequence, before the upgrade activates."""
 SCHEDULE_READERS = ("op-node", "builder", "fallback-el")
-"""Who reads the schedule at its start."""
+"""The components that read the upgrade schedule at startup."""
 RESPONSE_S_MAX = 30.0
 POLL_S = 0.05
 FORK_MISMATCH_HEALTH = UnhealthyReason.OTHER_FORKS.name.lower()
 
 UPGRADE_PROBE_CODE = bytes.fromhex("60011e50600060006201ff406000600c625b8d80fa5000")
-"""Code that uses another amount of gas under each of the rules: CLZ begins with Karst, and from Lagoon on BLS12-381's
-sum of 818 points is refused. Who has other rules than the block's maker finds its block invalid.
+"""Init code whose gas usage differs under each upgrade: Karst adds CLZ, and Lagoon rejects a BLS12-381 sum of 818
+points. A node with different rules from the block's builder therefore finds the block invalid.
 """
 UPGRADE_PROBE_GAS = 7_000_000
 
 
 def next_upgrade(target: ClusterClient, wanted: str = "") -> str:
-    """The rules that the chain can change to next, or `wanted`; raises DrillError where it cannot."""
+    """Return `wanted`, or else the next upgrade that the chain can activate. Raises DrillError if it cannot."""
     genesis = orjson.loads(Path(target.endpoints()["genesis"]).read_bytes())
     active = {fork for fork in UPGRADES if (at := activation_time(genesis, fork)) is not None and at <= time.time()}
     remaining = UPGRADES[max((UPGRADES.index(fork) + 1 for fork in active), default=0) :]
@@ -61,13 +61,13 @@ def next_upgrade(target: ClusterClient, wanted: str = "") -> str:
         raise DrillError("a chain has Lagoon or Denim, not both: start another one")
     if wanted in active or not remaining or (not wanted and active & EXCLUSIVE_UPGRADES):
         raise DrillError(f"the chain has {wanted or 'the newest rules'} already: start another one")
-    if remaining[0] == "jovian":  # nothing that it changes is seen in a block's gas
+    if remaining[0] == "jovian":  # Jovian changes nothing that shows in a block's gas usage
         raise DrillError("the chain is of before Jovian: start it with --upgrade jovian@+60s first")
     return wanted or remaining[0]
 
 
 def upgrade_skip_reason(target: ClusterClient, wanted: str = "") -> str | None:
-    """Why there is nothing to rehearse; None when there is."""
+    """Return why the upgrade drill cannot run on this cluster, or None if it can."""
     if uses_external_binary(target, "op-node") or uses_external_binary(target, "fallback-el"):
         return "op-node and op-geth take new rules by flags of their own; start the chain with --upgrade instead"
     try:
@@ -78,7 +78,7 @@ def upgrade_skip_reason(target: ClusterClient, wanted: str = "") -> str | None:
 
 
 def single_flashblock_skip_reason(target: ClusterClient) -> str | None:
-    """Why a block of this chain has no first, middle and last flashblock; None where it has."""
+    """Return a skip reason if the chain has single-flashblock blocks, which have no first, middle and last index."""
     path = Path(target.endpoints().get("genesis", ""))
     activation = activation_time(orjson.loads(path.read_bytes()), DENIM) if path.is_file() else None
     if activation is None or activation > time.time():
@@ -87,9 +87,10 @@ def single_flashblock_skip_reason(target: ClusterClient) -> str | None:
 
 
 class UpgradeDay(Fault):
-    """The leader dies in the last block of the old rules, in the first of the new ones, and in the one after it.
+    """Kill the leader in the last block before an upgrade, in the activation block, and in the block after it.
 
-    One group was not told of them: it must not lead, and stops where the rules make a difference, until it is told.
+    One group keeps the old schedule. It must not lead, and it must stop at the first block that the upgrade affects
+    until it is restarted with the new schedule.
     """
 
     kind = "upgrade and kill"
@@ -103,7 +104,7 @@ class UpgradeDay(Fault):
         self._killed_at: list[float] = []
 
     async def prepare(self) -> None:
-        """Write the schedule and start everybody else again; returns in the last block of the old rules."""
+        """Write the schedule and restart the updated groups. Return during the last block before the upgrade."""
         endpoints = self._target.endpoints()
         self._upgrade, block_time_s = next_upgrade(self._target, self._upgrade), endpoints["block_time_s"]
         head = await self._call_rpc("eth_getBlockByNumber", "latest", False)
@@ -111,7 +112,8 @@ class UpgradeDay(Fault):
         blocks = int(time.time() + ACTIVATION_DELAY_S - head_time) // block_time_s
         self._activation_block, begins = int(head["number"], 16) + blocks, head_time + blocks * block_time_s
         schedule_upgrades(Path(endpoints["data_dir"]), {self._upgrade: begins}, block_time_s, int(time.time()))
-        for group in self._updated:  # the leader last: by then a majority knows, and it has handed on
+        # The leader comes last: by then a majority has the schedule and it has transferred leadership.
+        for group in self._updated:
             await self._restart_group(group)
         for node in endpoints["rpc_nodes"]:
             send_signal(node["pid"], signal.SIGKILL)
@@ -121,7 +123,7 @@ class UpgradeDay(Fault):
         await self._target_leader_in_block(self._activation_block - 1)
 
     async def inject(self) -> None:
-        """Kill whoever leads, three blocks in a row; then send what tells the rules apart."""
+        """Kill the leader in three consecutive blocks, then send a transaction whose result depends on the upgrade."""
         self._kill()
         for number in (self._activation_block, self._activation_block + 1):
             await self._target_leader_in_block(number)
@@ -129,7 +131,7 @@ class UpgradeDay(Fault):
         self._diverging_block = self._activation_block if self._upgrade == DENIM else await self._send_upgrade_probe()
 
     async def _send_upgrade_probe(self) -> int:
-        """Send what does something else under the new rules; the block that has it."""
+        """Send a transaction that executes differently after the upgrade, and return the number of its block."""
         endpoints = self._target.endpoints()
         account = endpoints["accounts"][-1]
         sender = Sender(endpoints["chain_id"], account["address"], account["private_key"])
@@ -141,7 +143,7 @@ class UpgradeDay(Fault):
         return int(receipt["blockNumber"], 16)
 
     async def recovered(self, run: int) -> list[HistoryEvent]:
-        """The forgotten group has stopped, is told, and follows; raises DrillError for what is against the rules."""
+        """Verify that the outdated group stopped, then restart it. Raises DrillError if the upgrade misbehaved."""
         if self._upgrade == DENIM:
             await self._check_cadence()
         else:
@@ -173,7 +175,9 @@ class UpgradeDay(Fault):
         ]
 
     async def _check_cadence(self) -> None:
-        """From the first one on every block is due 200 ms after its parent, whoever died; with a tenth of the gas."""
+        """Verify that blocks are 200 ms apart from Denim's activation on, despite failovers, with a tenth of the gas
+        limit.
+        """
         before, *blocks = [
             await self._call_rpc("eth_getBlockByNumber", hex(number), False)
             for number in range(self._activation_block - 1, self._activation_block + CHECKED_BLOCKS)
@@ -192,7 +196,7 @@ class UpgradeDay(Fault):
         self._killed_at.append(time.time())
 
     async def _target_leader_in_block(self, number: int) -> None:
-        """Wait for the middle of this block; its leader's conductor is the next victim."""
+        """Wait until the middle of block `number`, then add the current leader's conductor to the victims."""
         deadline = time.monotonic() + ACTIVATION_DELAY_S + RESTORED_S_MAX
         while await self._sealed_height() < number - 1:
             if time.monotonic() > deadline:
@@ -204,19 +208,19 @@ class UpgradeDay(Fault):
         self.victims += select_victims([leader], ["conductor"])
 
     async def _sealed_height(self) -> int:
-        """The newest block that any conductor knows to be sealed."""
+        """Return the highest sealed block number that any conductor reports."""
         urls = [group["actors"]["conductor"]["rpc"] for group in self._target.groups()]
         statuses = await asyncio.gather(*(self._target.status(url) for url in urls))
         return max(int(status["sealed"]) for status in statuses if status is not None)
 
     async def _restart_group(self, group: dict[str, Any]) -> None:
-        """Have a group read the schedule."""
+        """Restart the components of a group that read the upgrade schedule."""
         restart = SignalFault(self._target, KILL, select_victims([group], SCHEDULE_READERS))
         restart.send_signals()
         await restart.recovered(0)
 
     async def _call_rpc(self, method: str, *params: Any) -> Any:
-        """An rpc-node's answer, as soon as it has one; raises DrillError when it refuses, or has none in time."""
+        """Call the rpc-node until it returns a non-null result. Raises DrillError on rejection or timeout."""
         client = self._target.client(self._target.endpoints()["rpc"]["http"])
         deadline = time.monotonic() + RESPONSE_S_MAX
         while time.monotonic() < deadline:

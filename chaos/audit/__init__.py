@@ -1,1 +1,1 @@
-"""Any network's preconfirmations, judged by the drills' checker for as long as somebody wants to know."""
+"""Continuous audit of any network's preconfirmations, using the same checker as the drills."""

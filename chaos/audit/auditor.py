@@ -1,8 +1,8 @@
-"""Judges a network block by block, as each is sealed, by the rules that the drills are judged by.
+"""Check a network block by block, as each block is sealed, against the rules of the drill checker.
 
-Facts go in – a flashblock, a sealed block, a connection lost – and `judge` gives what can be said by now. A block is
-judged when the chain has it and the stream has gone on to the next; then it is forgotten, but for counts, the last
-findings, and a few seconds of the stream around the last one of each kind.
+The caller reports flashblocks, sealed blocks and connection changes; `Audit.evaluate` returns the new results. A block
+is checked once it is sealed and the stream has moved on to the next one. The block is then discarded. Only counts,
+recent findings, and a few seconds of stream around the last finding of each rule are retained.
 """
 
 from __future__ import annotations
@@ -31,9 +31,9 @@ CAME_LATER = "came later"
 NOT_CHECKED = "not judged"
 
 LATE_FLASHBLOCK_GRACE_S = 3.0
-"""How long after its sealing a block's last flashblocks may still come, if the next block does not."""
+"""How long to wait for late flashblocks of a sealed block if the next block does not start streaming."""
 REPLAY_WINDOW_S = 0.25
-"""What comes so soon after connecting may be a greeting with the past: it says nothing of the cadence."""
+"""Flashblocks that arrive this soon after connecting may be replayed history, so latency statistics ignore them."""
 BLOCKS_KEPT = 64
 PENDING_FLASHBLOCKS_MAX = 4096
 LOST_KEPT_MAX = 4096
@@ -42,7 +42,7 @@ FINDING_CONTEXT_S = 12.0
 
 
 class Finding(msgspec.Struct, frozen=True):
-    """Something that a stream of preconfirmations should not do; `at` is when it was noticed."""
+    """A rule violation in the preconfirmation stream; `at` is the Unix time at which it was detected."""
 
     at: float
     rule: str
@@ -50,7 +50,10 @@ class Finding(msgspec.Struct, frozen=True):
 
 
 class CheckedBlock(msgspec.Struct, frozen=True):
-    """A sealed block against its flashblocks; `sealed_ms` is how long after the first of them it was seen sealed."""
+    """Comparison of a sealed block with its flashblocks.
+
+    `sealed_ms` runs from the first flashblock to the observed seal.
+    """
 
     at: float
     number: int
@@ -62,22 +65,22 @@ class CheckedBlock(msgspec.Struct, frozen=True):
 
 
 class _PendingFlashblock(NamedTuple):
-    """A flashblock whose block is not sealed yet."""
+    """A flashblock whose block has not been checked yet."""
 
     event: FlashblockSeen
-    live: bool  # it came when it was sent, and not with a greeting
-    first_on_connection: bool  # it is the first of a connection
+    live: bool  # received in real time, not replayed on connect
+    first_on_connection: bool
 
 
 class Audit:
-    """The state of one audit. Pure: times are arguments, in Unix seconds."""
+    """State of one audit. Sans-I/O: times are passed in as Unix seconds."""
 
     def __init__(self, source: str, now: float) -> None:
         self.source, self.started_at = source, now
         self.timeline = Timeline(now)
         self.findings: deque[Finding] = deque(maxlen=FINDINGS_KEPT)
         self.context_by_rule: dict[str, list[HistoryEvent]] = {}
-        """By rule, the stream around its last finding."""
+        """For each rule, the stream events around its most recent finding."""
         self.last: FlashblockSeen | None = None
         self._recent: deque[HistoryEvent] = deque()
         self._pending: deque[_PendingFlashblock] = deque()
@@ -95,10 +98,13 @@ class Audit:
         self._last_checked_block = -1
         self._rpc_error = ""
 
-    # Facts
+    # Inputs
 
     def on_connection_change(self, at: float, up: bool) -> None:
-        """The connection to the stream is there, or lost: what is missed meanwhile is not the network's fault."""
+        """Record a stream connect or disconnect.
+
+        Flashblocks missed while disconnected do not count against the network.
+        """
         self._add_to_context(ConnectionChanged(at, self.source, up))
         self._live_from = at + REPLAY_WINDOW_S if up else float("inf")
         self._counts["connections"] += up
@@ -106,11 +112,11 @@ class Audit:
         self._skip_replay_up_to = None if self.last is None else (self.last.number, self.last.index)
 
     def on_flashblock(self, event: FlashblockSeen) -> None:
-        """A flashblock came."""
+        """Record a flashblock received from the stream."""
         last = self.last
         place = (event.number, event.index)
         if self._skip_replay_up_to is not None and place <= self._skip_replay_up_to:
-            return  # a new connection begins with what the one before it had already
+            return  # a new connection replays flashblocks that the previous one already delivered
         self._skip_replay_up_to = None
         if last is not None and event.number <= last.number - BLOCKS_KEPT:
             text = f"{event.number}/{event.index} came after {last.number}/{last.index}"
@@ -126,23 +132,23 @@ class Audit:
         self._add_to_context(msgspec.structs.replace(event, transactions=()))
         self._pending.append(_PendingFlashblock(event, live, self._first_on_connection))
         self._first_on_connection = False
-        if len(self._pending) > PENDING_FLASHBLOCKS_MAX:  # nobody tells us of sealed blocks
+        if len(self._pending) > PENDING_FLASHBLOCKS_MAX:  # the RPC endpoint is not delivering sealed blocks
             self._pending.popleft()
             self._pending[0] = self._pending[0]._replace(first_on_connection=True)
             self._counts[NOT_CHECKED] += 1
 
     def on_unreadable_message(self, at: float, error: str) -> None:
-        """A message came that is no flashblock."""
+        """Record a stream message that could not be decoded as a flashblock."""
         self._counts[UNREADABLE] += 1
         self._record_findings(at, [Violation(UNREADABLE, error)])
 
     def on_rpc_error(self, error: str) -> None:
-        """The RPC did not give a block; it will be asked again."""
+        """Record a failed block request. The collector retries it."""
         self._counts["unanswered"] += 1
         self._rpc_error = error
 
     def on_sealed_block(self, at: float, block: SealedBlock, *, fresh: bool = True) -> None:
-        """The chain has a block; `fresh` unless it was asked for later, which says nothing of when it was sealed."""
+        """Record a sealed block. Pass `fresh=False` for a backfilled block, whose seal time is unknown."""
         known = [self._chain[number] for number in (block.number - 1, block.number) if number in self._chain]
         self._record_findings(at, check_single_chain([*known, block])[1])
         self._chain[block.number] = block
@@ -154,23 +160,26 @@ class Audit:
             del self._chain[number]
             self._sealed_at.pop(number, None)
 
-    # What can be said
+    # Results
 
     def missing_blocks(self, head: int) -> list[int]:
-        """The blocks up to the chain's head that are needed to judge what was seen, oldest first."""
+        """Return the numbers of the blocks up to `head` that are needed to check pending flashblocks, oldest first."""
         first = min((pending.event.number for pending in self._pending), default=head + 1)
         if self._pending and 0 <= self._last_checked_block < first - 1:
-            first -= 1  # nobody streamed the one before, and it tells whether there was anything to stream
+            first -= 1  # the previous block was not streamed; its content shows whether it should have been
         return [number for number in range(first, head + 1) if number not in self._chain][:BLOCKS_KEPT]
 
     def evaluate(self, now: float, *, final: bool = False) -> list[Finding | CheckedBlock]:
-        """What is new since the last time; at the `ending` also of blocks whose next one was not seen."""
+        """Return the findings and checked blocks that are new since the last call.
+
+        With `final`, also check sealed blocks whose successor has not started streaming.
+        """
         self._check_pending(now, final=final)
         results, self._unreported = self._unreported, []
         return results
 
     def stats(self, now: float) -> AuditStats:
-        """All counts and times so far."""
+        """Return all counts and latencies so far."""
         counts = self._counts
         return AuditStats(
             seconds=round(now - self.started_at, 1),
@@ -201,7 +210,7 @@ class Audit:
             self._check_block(now, self._chain[number], flashblocks)
 
     def _is_block_complete(self, number: int, now: float) -> bool:
-        """Whether no more flashblocks of a sealed block will come."""
+        """Return whether no more flashblocks of this sealed block are expected."""
         next_block_seen = any(pending.event.number > number for pending in reversed(self._pending))
         return next_block_seen or now - self._sealed_at.get(number, self.started_at) > LATE_FLASHBLOCK_GRACE_S
 
@@ -241,7 +250,7 @@ class Audit:
         self._order.prune_below(block.number - BLOCKS_KEPT)
 
     def _report_late_inclusions(self, at: float, block: SealedBlock) -> None:
-        """Look for what was preconfirmed in an earlier block and was not there."""
+        """Report transactions in `block` that were preconfirmed in an earlier block but missing from it."""
         for transaction in [each for each in block.transactions if self._lost.get(each, block.number) < block.number]:
             text = (
                 f"{transaction} was preconfirmed in block {self._lost.pop(transaction)} and is in block {block.number}"

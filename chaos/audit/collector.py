@@ -1,4 +1,4 @@
-"""Tells an audit what a network says: its stream of flashblocks, and its sealed blocks over JSON-RPC."""
+"""Feed an audit from a network's flashblock stream and from its sealed blocks, polled over JSON-RPC."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ from flashblocks.wire.frames import FlashblockFrame
 from flashblocks.wire.hexadecimal import WireError, quantity
 
 POLL_S = 0.25
-"""How often the newest block is asked for: the time until a block is sealed is known to this."""
+"""Poll interval for the latest block, and therefore the resolution of the time-to-seal measurement."""
 BACKOFF_S_MAX = 10.0
-"""The longest pause after an RPC that does not answer, or says that this is too often."""
+"""Longest backoff after the RPC endpoint fails to respond or rate-limits the audit."""
 
 
 async def collect(stream_url: str, rpc_url: str, audit: Audit) -> None:
-    """Listen and ask until cancelled."""
+    """Read the stream and poll sealed blocks into `audit` until cancelled."""
     async with asyncio.TaskGroup() as tasks:
         tasks.create_task(_read_stream(stream_url, audit))
         tasks.create_task(_poll_sealed_blocks(rpc_url, audit))

@@ -1,4 +1,4 @@
-"""An audit as one HTML page that needs nothing else, in the form of the drills' report."""
+"""Render an audit as a self-contained HTML page, in the style of the drill report."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ BARS_HEIGHT_PX, BARS_BASE_PX = 130, 106
 
 
 def render_audit_report(audit: Audit, rpc: str, now: float) -> str:
-    """The whole page."""
+    """Return the audit's HTML report. `rpc` is the URL from which the sealed blocks were read."""
     stats = audit.stats(now)
     found = sum(stats.found.values())
     title = f"{audit.source}: {'nothing wrong was found' if not found else f'{found} findings'}"
@@ -78,7 +78,7 @@ def _rules_table(stats: AuditStats) -> str:
 
 
 def _interval_chart(timeline: Timeline) -> str:
-    """One bar for each stretch of time."""
+    """Return an SVG bar chart of the longest wait for a flashblock in each timeline bin."""
     longest_ms = max(each.longest_ms for each in timeline.bins) or 1.0
     width = (WIDTH_PX - LABEL_PX - RIGHT_PX) / len(timeline.bins)
     parts = [f'<svg viewBox="0 0 {WIDTH_PX} {BARS_HEIGHT_PX}" role="img" aria-label="longest wait over time">']

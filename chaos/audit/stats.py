@@ -1,4 +1,4 @@
-"""What an audit counts, in memory that does not grow with the weeks: spreads of times, and a line of them."""
+"""Audit statistics in bounded memory: latency histograms and a timeline that coarsens as it grows."""
 
 from __future__ import annotations
 
@@ -6,14 +6,14 @@ import math
 
 import msgspec
 
-BUCKET_RATIO = 1.02  # values are kept to 2 %
+BUCKET_RATIO = 1.02  # ratio between adjacent histogram buckets, which gives 2 % resolution
 BUCKET_MS_MIN = 0.1
 BINS_MAX = 240
 INITIAL_BIN_S = 1.0
 
 
 class Quantiles(msgspec.Struct, frozen=True):
-    """How some times are spread, in milliseconds; `deviation` is the standard one."""
+    """Summary of a latency distribution in milliseconds; `most` is the maximum, `deviation` the standard deviation."""
 
     count: int = 0
     p50: float = 0.0
@@ -23,14 +23,14 @@ class Quantiles(msgspec.Struct, frozen=True):
 
 
 class LatencyHistogram:
-    """Collects times; quantiles are right to 2 %, the largest and the deviation exactly."""
+    """Latency histogram. Quantiles are accurate to 2 %; the maximum and the standard deviation are exact."""
 
     def __init__(self) -> None:
         self._buckets: dict[int, int] = {}
         self._count, self._mean, self._squares, self._max = 0, 0.0, 0.0, 0.0
 
     def add(self, ms: float) -> None:
-        """Count one time; one below zero – the clocks' fault or the network's – is as good as none."""
+        """Record one latency. A negative value, caused by clock or network skew, counts as zero."""
         ms = max(ms, 0.0)
         bucket = math.ceil(math.log(max(ms, BUCKET_MS_MIN) / BUCKET_MS_MIN, BUCKET_RATIO))
         self._buckets[bucket] = self._buckets.get(bucket, 0) + 1
@@ -41,7 +41,7 @@ class LatencyHistogram:
         self._max = max(self._max, ms)
 
     def quantiles(self) -> Quantiles:
-        """What was counted so far."""
+        """Return a summary of the latencies recorded so far."""
         if not self._count:
             return Quantiles()
         deviation = math.sqrt(self._squares / self._count)
@@ -59,28 +59,28 @@ class LatencyHistogram:
 
 
 class TimelineBin(msgspec.Struct):
-    """A stretch of time: the flashblocks in it, the longest wait for one, and what was found."""
+    """One timeline interval: its flashblock count, longest wait for a flashblock, and number of findings."""
 
     flashblocks: int = 0
     longest_ms: float = 0.0
     findings: int = 0
 
     def merge(self, other: TimelineBin) -> None:
-        """Add another stretch."""
+        """Add the counts of another bin to this one."""
         self.flashblocks += other.flashblocks
         self.longest_ms = max(self.longest_ms, other.longest_ms)
         self.findings += other.findings
 
 
 class Timeline:
-    """The whole time in at most `BINS_MAX` stretches; when they are full, each two become one."""
+    """The audit's duration in at most `BINS_MAX` bins. When the bins run out, adjacent pairs are merged."""
 
     def __init__(self, started_at: float) -> None:
         self.started_at, self.width_s = started_at, INITIAL_BIN_S
         self.bins: list[TimelineBin] = [TimelineBin()]
 
     def add(self, at: float, *, flashblocks: int = 0, longest_ms: float = 0.0, findings: int = 0) -> None:
-        """Note something of a moment."""
+        """Add counts to the bin that contains the Unix time `at`."""
         while (position := int(max(0.0, at - self.started_at) / self.width_s)) >= BINS_MAX:
             self._merge_pairs()
         while len(self.bins) <= position:
@@ -95,10 +95,10 @@ class Timeline:
 
 
 class AuditStats(msgspec.Struct, frozen=True, kw_only=True):
-    """What an audit has come to. Counts are of what was judged; deposits (index 0) are no promise to anybody.
+    """Totals of an audit. Counts cover checked blocks only; deposits (index 0) do not count as preconfirmations.
 
-    `found` counts the findings by rule; `not_in_block` those transactions that were preconfirmed and are not in the
-    block, `came_later` how many of them are in a later one, `moved` those in another order.
+    `found` counts findings by rule. `not_in_block` counts preconfirmed transactions missing from their block,
+    `came_later` those of them that a later block includes, and `moved` transactions sealed in a different order.
     """
 
     seconds: float
@@ -120,5 +120,5 @@ class AuditStats(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def broken_percent(self) -> float:
-        """How many preconfirmations did not hold, of a hundred."""
+        """The percentage of preconfirmed transactions that were dropped from their block or reordered."""
         return 100 * (self.not_in_block + self.moved) / self.transactions if self.transactions else 0.0

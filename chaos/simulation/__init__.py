@@ -1,1 +1,1 @@
-"""The whole system on a virtual clock and network, by seed: the real rules, a model of Raft, a stand-in for the EVM."""
+"""Deterministic, seeded simulation of the whole system: real components, a Raft model and a fake EVM."""

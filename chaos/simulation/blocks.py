@@ -1,9 +1,9 @@
-"""The stand-in for the EVM: real flashblock bodies and payloads, whose state root is a hash chain over transactions.
+"""A fake EVM that produces real flashblock bodies and payloads, with a hash chain over transactions as state root.
 
-py-evm would cost milliseconds a flashblock, so a schedule would take minutes. What the high-availability rules need of
-execution is kept: the same transactions in the same order on the same parent give the same roots and block hash; any
-other order, transaction or parent gives another; a transaction fits once (a nonce per sender); deposits belong into
-index 0. Everything is encoded and decoded by the real wire code.
+py-evm would cost milliseconds per flashblock, so one schedule would take minutes. The fake keeps the properties that
+high availability depends on: the same transactions in the same order on the same parent give the same roots and block
+hash, and any other order, transaction or parent gives different ones; per-sender nonces prevent replay; deposits belong
+in index 0. All encoding and decoding uses the real wire code.
 """
 
 from __future__ import annotations
@@ -36,11 +36,11 @@ CACHE_ENTRIES_MAX = 4096
 
 
 class InvalidTransaction(Exception):
-    """It does not fit on this state: its nonce was used, or is not there yet."""
+    """A transaction's nonce is too low or too high for the state."""
 
 
 class State(NamedTuple):
-    """The state after some transactions: a hash chain, and the next nonce of every sender."""
+    """Fake execution state: a hash chain over the executed transactions, and each sender's next nonce."""
 
     root: bytes
     nonces: dict[int, int]
@@ -50,7 +50,7 @@ GENESIS_STATE = State(sha256(b"genesis").digest(), {})
 
 
 class Header(NamedTuple):
-    """What the rest of the block stands on: the open block before any transaction."""
+    """The header fields of an open block that are known before any transaction executes."""
 
     number: int
     parent_hash: bytes
@@ -62,13 +62,13 @@ class Header(NamedTuple):
     parent_beacon_block_root: bytes
 
     def block_hash(self, state: State) -> bytes:
-        """The hash of the block with that state after it."""
+        """Return the block's hash, given its post-state."""
         place = self.number.to_bytes(8, "big") + self.timestamp.to_bytes(8, "big")
         return sha256(place + self.parent_hash + self.prev_randao + self.extra_data + state.root).digest()
 
 
 class Block(NamedTuple):
-    """A block that was executed here; `envelope` is None for the genesis block."""
+    """An executed block. `envelope` is None for the genesis block."""
 
     number: int
     hash: bytes
@@ -79,35 +79,35 @@ class Block(NamedTuple):
 
     @property
     def transactions(self) -> tuple[bytes, ...]:
-        """The raw transactions."""
+        """The block's raw transactions."""
         return () if self.envelope is None else self.envelope.payload.transactions
 
 
 def transfer_transaction(sender: int, nonce: int) -> bytes:
-    """A user's transaction, as large as a small transfer."""
+    """Return a fake user transaction of about the size of a simple transfer."""
     return b"\x02" + sender.to_bytes(2, "big") + nonce.to_bytes(4, "big") + bytes(100)
 
 
 @lru_cache(maxsize=CACHE_ENTRIES_MAX)
 def sender_and_nonce(raw: bytes) -> tuple[int, int]:
-    """Who sent a transaction, and which of his it is."""
+    """Return the sender id and nonce of a fake transaction."""
     return int.from_bytes(raw[1:3], "big"), int.from_bytes(raw[3:7], "big")
 
 
 @lru_cache(maxsize=CACHE_ENTRIES_MAX)
 def transaction_hash(raw: bytes) -> bytes:
-    """Keccak-256, as on every chain."""
+    """Return the Keccak-256 hash of a raw transaction."""
     return keccak256(raw)
 
 
 @lru_cache(maxsize=CACHE_ENTRIES_MAX)
 def decode_cached(body: bytes) -> Flashblock:
-    """A body, decoded by the real code (once for all nodes of a run)."""
+    """Decode a flashblock body with the real codec. The result is cached for all simulated nodes."""
     return decode_body(body)
 
 
 def execute(state: State, transactions: Sequence[bytes]) -> State:
-    """The state after these transactions; raises InvalidTransaction."""
+    """Return the state after executing the transactions. Raises InvalidTransaction on a wrong nonce."""
     root, nonces = state
     for raw in transactions:
         root = sha256(root + raw).digest()
@@ -123,7 +123,7 @@ def execute(state: State, transactions: Sequence[bytes]) -> State:
 
 
 def header_from_attributes(number: int, parent_hash: bytes, attributes: PayloadAttributes) -> Header:
-    """The block that these attributes open."""
+    """Return the header of the block that these payload attributes start."""
     return Header(
         number,
         parent_hash,
@@ -137,7 +137,7 @@ def header_from_attributes(number: int, parent_hash: bytes, attributes: PayloadA
 
 
 def header_from_base(base: FlashblockBase) -> Header:
-    """The block that an index 0 opens."""
+    """Return the header described by the base of flashblock 0."""
     return Header(
         base.block_number,
         base.parent_hash,
@@ -153,7 +153,7 @@ def header_from_base(base: FlashblockBase) -> Header:
 def build_flashblock(
     header: Header, payload_id: bytes, index: int, state: State, transaction_count: int, transactions: Sequence[bytes]
 ) -> Flashblock:
-    """The flashblock of these transactions; `state` is that after them, `so_far` counts those of the whole block."""
+    """Build a flashblock. `state` is the post-state, and `transaction_count` the block's cumulative total."""
     base = None
     if index == 0:
         base = FlashblockBase(
@@ -180,10 +180,10 @@ def build_flashblock(
 
 
 def encode_flashblock(flashblock: Flashblock, parent_hash: bytes) -> FlashblockFrame:
-    """The frame around a flashblock, its body encoded by the real code."""
+    """Encode a flashblock with the real codec and wrap it in a frame."""
     return frame_around(flashblock, encode_body(flashblock), parent_hash)
 
 
 def assemble_envelope(flashblocks: Sequence[Flashblock]) -> Envelope:
-    """The payload of these flashblocks."""
+    """Assemble flashblocks into a payload envelope."""
     return assemble(flashblocks)

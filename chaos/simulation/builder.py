@@ -1,7 +1,7 @@
-"""The builder: the real job and schedule (`flashblocks.builder`) around the stand-in for the EVM.
+"""Simulated builder: the real build job and schedule (`flashblocks.builder`) on top of the fake EVM.
 
-Wired as `actors/builder/source.py` does it: what is built is published at its trigger, adopted, and gone on from; what
-a majority committed instead of it replaces it.
+The wiring mirrors the real builder's flashblock source. A built flashblock is published at its trigger time and becomes
+the base of the next one; a different flashblock committed at the same index replaces it.
 """
 
 from __future__ import annotations
@@ -50,12 +50,12 @@ BUILD_S_MIN, BUILD_S_SPREAD = 0.002, 0.010
 
 
 class SimulatedBuilder(SimulatedExecutionClient):
-    """An execution client whose payloads grow in flashblocks."""
+    """A simulated execution client that builds payloads as a sequence of flashblocks."""
 
     resumes = True
-    """A mutant begins every job at index 0."""
+    """Whether a job continues after the flashblocks already followed. A mutant sets False to restart at index 0."""
     lies = False
-    """What it publishes is not what it executed."""
+    """Whether the builder publishes state roots that differ from its execution result."""
 
     def __init__(
         self,
@@ -81,10 +81,10 @@ class SimulatedBuilder(SimulatedExecutionClient):
     def _now(self) -> float:
         return self.process.clock.now + self._skew[0]
 
-    # The source of payloads
+    # Payload building
 
     def begin_payload(self, identifier: bytes, parent: Block, attributes: PayloadAttributes) -> None:
-        """Begin a build, or go on behind what was followed of it."""
+        """Start a build job, continuing after any flashblocks of this payload that were already followed."""
         followed = self.followed.get(identifier)
         last = None if followed is None or not followed.steps else len(followed.steps) - 1
         if self.job.payload_id != identifier:
@@ -101,7 +101,7 @@ class SimulatedBuilder(SimulatedExecutionClient):
         )
 
     def get_payload(self, identifier: bytes) -> Envelope:
-        """engine_getPayload: what was published is the block, and nothing follows."""
+        """Handle engine_getPayload: end the job and return the published flashblocks as the block."""
         self._dispatch(GetPayloadEvent(identifier))
         followed = self.followed.get(identifier)
         if followed is None or not followed.steps:
@@ -109,7 +109,7 @@ class SimulatedBuilder(SimulatedExecutionClient):
         return assemble_envelope([step.flashblock for step in followed.steps])
 
     def on_applied(self, flashblock: Flashblock) -> None:
-        """A flashblock came back from the ledger: if it is new here, go on behind it."""
+        """Handle a committed flashblock. If it differs from the local one, continue building on top of it."""
         block_hash = flashblock.diff.block_hash
         if flashblock.payload_id != self.job.payload_id or self._hashes_by_index.get(flashblock.index) == block_hash:
             return
@@ -121,27 +121,27 @@ class SimulatedBuilder(SimulatedExecutionClient):
         self._dispatch(FlashblockCommittedEvent(flashblock.payload_id, flashblock.index, foreign=True))
 
     def on_head(self) -> None:
-        """The head reached the height of the job's block."""
+        """End the job if the head has reached the height of the block being built."""
         if self._parent is not None and self.head.number == self._parent.number + 1 and self.job.payload_id:
             self._dispatch(GetPayloadEvent(self.job.payload_id))
 
-    # The stream
+    # Flashblock stream
 
     def on_peer(self, peer: Connection, start: object) -> None:
-        """A subscriber is greeted with the open block's flashblocks."""
+        """Add a subscriber and replay the open block's flashblocks to it."""
         self._subscribers.append(peer)
         for frame in self._published:
             peer.to_client(frame)
 
     def on_peer_lost(self, peer: Connection) -> None:
-        """A subscriber left."""
+        """Remove a disconnected subscriber."""
         if peer in self._subscribers:
             self._subscribers.remove(peer)
 
     def on_peer_frame(self, peer: Connection, message: object) -> None:
-        """Nobody has anything to say to a builder."""
+        """Ignore the message; subscribers send nothing to a builder."""
 
-    # The job's door
+    # Job events and actions
 
     def _dispatch(self, event: Event) -> None:
         for action in self.job.step(event, self._now()):
@@ -184,7 +184,7 @@ class SimulatedBuilder(SimulatedExecutionClient):
         self._dispatch(CandidateBuiltEvent(opening.payload_id, 0))
 
     def _schedule_candidates(self, build: BuildFlashblockAction) -> None:
-        """A first candidate soon, the last one shortly before the trigger."""
+        """Schedule a first candidate flashblock soon and a final one shortly before the trigger time."""
         self._build_generation += 1
         self._ready = None
         followed = self.followed.get(build.payload_id) if build.index else self._opening
@@ -201,7 +201,7 @@ class SimulatedBuilder(SimulatedExecutionClient):
         if number != self._build_generation:
             return
         chosen = self.pool.best(followed.state, TRANSACTIONS_PER_FLASHBLOCK_MAX)
-        if not build.index:  # all of its block
+        if not build.index:  # single-flashblock block: index 0 holds the deposits and the user transactions
             assert self._attributes is not None
             chosen = [*self._attributes.transactions, *chosen]
         state = self.execute(followed.state, chosen)

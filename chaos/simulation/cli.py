@@ -1,4 +1,4 @@
-"""Many seeds, on all processors: progress, rate, which ones failed, and how to replay one."""
+"""`flashblocks drill simulate`: run many seeds in parallel, report failures, and replay a single seed."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ SHOWN_VIOLATIONS_MAX: Final = 20
 
 
 class SeedOutcome(msgspec.Struct, frozen=True):
-    """What one seed came to; `crash` is the traceback of our own bug, empty where there was none."""
+    """The result of one seed. `crash` holds the traceback of an internal error, or is empty."""
 
     seed: int
     passed: bool
@@ -42,7 +42,7 @@ class SeedOutcome(msgspec.Struct, frozen=True):
 
 
 class Summary(msgspec.Struct, frozen=True):
-    """What `--json` prints; the rate is in seeds per minute of processor time of one core."""
+    """Totals over all seeds, as printed by `--json`. The rate is in seeds per CPU minute."""
 
     seeds: int
     failed: list[int]
@@ -57,7 +57,7 @@ class Summary(msgspec.Struct, frozen=True):
 
 
 def run(options: argparse.Namespace, _: object = None) -> int:
-    """Run the simulator: 0 when every seed passed, 1 when one failed."""
+    """Run the simulate command. Return 0 if every seed passed, otherwise 1."""
     kinds = tuple(options.faults)
     if options.seed is not None and options.seeds is None:
         return _replay_seed(options.seed, kinds, options.mutant, options.history)
@@ -71,7 +71,7 @@ def run(options: argparse.Namespace, _: object = None) -> int:
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """The words that the simulator takes."""
+    """Add the options of `flashblocks drill simulate` to `parser`."""
     parser.epilog = "One failing seed, replayed exactly: --seed N without --seeds."
     parser.add_argument("--seeds", type=int, default=None, help=f"how many (default {SEEDS_DEFAULT})")
     parser.add_argument(
@@ -94,7 +94,7 @@ def _parse_fault_kinds(text: str) -> tuple[str, ...]:
 
 
 def run_seeds(seeds: Sequence[int], kinds: tuple[str, ...], mutant: str = "", jobs: int = 1) -> Summary:
-    """Go through many seeds; a line every PROGRESS_S on stderr, and one for each that failed."""
+    """Simulate every seed, printing failures and, every PROGRESS_S, a progress line to stderr."""
     started_at, reported_at = time.monotonic(), time.monotonic()
     rules: Counter[str] = Counter()
     outcomes: list[SeedOutcome] = []
@@ -133,7 +133,7 @@ def _outcomes(seeds: Sequence[int], kinds: tuple[str, ...], mutant: str, jobs: i
 
 
 def run_seed(work: tuple[int, tuple[str, ...], str]) -> SeedOutcome:
-    """One seed; an exception is our own bug and counts as a failure."""
+    """Simulate one (seed, fault kinds, mutant) job. An exception is an internal bug and counts as a failure."""
     seed, kinds, mutant = work
     started_at = time.process_time()
     try:
@@ -164,7 +164,7 @@ def _replay_seed(seed: int, kinds: tuple[str, ...], mutant: str, history: Path |
 
 
 def format_run(run: SimulationRun) -> str:
-    """One run for people: what was done to it and what came of it."""
+    """Format one simulation run as text: its fault schedule, verdict and violations."""
     shape, report = run.shape, run.report
     lines = [
         f"seed {run.seed}: {shape.groups} groups, blocks of {shape.block_s} s, flashblocks of {shape.flashblock_ms} ms",
@@ -177,7 +177,7 @@ def format_run(run: SimulationRun) -> str:
 
 
 def format_summary(summary: Summary) -> str:
-    """Many seeds for people."""
+    """Format the summary of many seeds as text."""
     verdict = "FAIL" if summary.failed else "PASS"
     lines = [
         f"{verdict}: {summary.seeds} seeds, {len(summary.failed)} failed; {summary.flashblocks} flashblocks, "

@@ -1,4 +1,4 @@
-"""A whole cluster in one process: put together, disturbed by a schedule, healed, and read back for the checker."""
+"""A complete simulated cluster in one process: build it, run a fault schedule, heal it, and check its history."""
 
 from __future__ import annotations
 
@@ -49,13 +49,13 @@ GENESIS_TIME_S: Final = 1_700_000_000
 """Wall clock at the start of a run, in Unix seconds."""
 L1_BLOCK_S: Final = 2
 L1_DELAY_S_MAX: Final = 1.5
-"""How much later one op-node may see a new L1 block than another."""
+"""Longest delay with which one op-node sees a new L1 block after another."""
 UPSTREAM_OP_NODE_SHARES: Final = (0.0, 0.5, 1.0)
-"""How many of a run's op-nodes may be of upstream's make: they do not ask which block is open."""
+"""Possible fractions of a run's op-nodes that behave like upstream's and do not query the open block."""
 NO_RECOVERY: Final = "no recovery"
 FORKS_SHARE: Final = 1 / 3
 STEADY_S: Final = 1.6
-"""From the start to the first fault: an election, a claim, and the first flashblocks."""
+"""Time before the first fault, which allows for an election, an epoch claim and the first flashblocks."""
 SETTLE_STEP_S: Final = 0.5
 SETTLE_S_MAX: Final = 25.0
 SETTLED_BLOCKS: Final = 2
@@ -67,7 +67,7 @@ _runs = itertools.count(1)
 
 
 class ClusterShape(msgspec.Struct, frozen=True):
-    """How large a run is, and its cadence."""
+    """Size of a simulation run: groups, block and flashblock timing, length of the fault phase, and fault count."""
 
     groups: int
     block_s: int
@@ -86,34 +86,34 @@ SHAPES: Final = (
 
 
 class ClusterParts(msgspec.Struct, frozen=True, kw_only=True):
-    """What a cluster is made of; a mutant replaces some of it."""
+    """The replaceable parts of a simulated cluster. Mutants override some of them."""
 
     variant: RaftVariant = RaftVariant()
     builder: type[SimulatedBuilder] = SimulatedBuilder
     upstream_op_nodes_only: bool = False
-    """Every op-node is of upstream's make."""
+    """Whether every op-node behaves like upstream's."""
     patches: dict[str, Callable[[Any], None]] = {}
-    """What is done to a component that was just made, by its kind."""
+    """Functions that patch each newly created component, by component kind."""
 
 
 class SimulationOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """What a run is made of besides its seed; None is drawn from the seed."""
+    """Parameters of a simulation run other than its seed. Fields left as None are derived from the seed."""
 
     kinds: tuple[str, ...] = tuple(faults.KINDS)
     shape: ClusterShape | None = None
     schedule: tuple[FaultPlan, ...] | None = None
     lasts_s: float | None = None
-    """How long every fault lasts."""
+    """Duration of every fault, in seconds."""
     fork_s: int | None = None
-    """When a fork begins, seconds of the run."""
+    """Activation time of a network upgrade, in seconds from the start of the run."""
     single_flashblock_from: int | None = None
-    """From when on blocks come whole, every 200 ms: Unix seconds."""
+    """Unix time from which the chain has single-flashblock blocks, one every 200 ms."""
     stories: bool = False
-    """Whether the cores keep their last facts and decisions, for who wants to read them."""
+    """Whether the cores record their recent events and actions as stories."""
 
 
 class SimulationRun(msgspec.Struct, frozen=True, kw_only=True):
-    """One seed's outcome."""
+    """The result of simulating one seed."""
 
     seed: int
     shape: ClusterShape
@@ -127,12 +127,12 @@ class SimulationRun(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def passed(self) -> bool:
-        """Whether nothing was broken."""
+        """Whether the run had no violations."""
         return self.report.passed
 
 
 class SimulatedCluster:
-    """One run."""
+    """A simulated cluster and its fault schedule, for one run with one seed."""
 
     def __init__(self, seed: int, options: SimulationOptions, parts: ClusterParts | None = None) -> None:
         random = Random(f"schedule {seed}")
@@ -154,7 +154,7 @@ class SimulatedCluster:
             if options.single_flashblock_from is None
             else options.single_flashblock_from
         )
-        """From when on blocks come whole, every 200 ms; 0: from the first one."""
+        """Unix time from which the chain has 200 ms single-flashblock blocks; 0 means from genesis, None never."""
         self.schedule = (
             list(options.schedule)
             if options.schedule is not None
@@ -165,7 +165,7 @@ class SimulatedCluster:
             self.schedule = [msgspec.structs.replace(plan, **lasting) for plan in self.schedule]
         self._build()
 
-    # Putting it together
+    # Construction
 
     def _build(self) -> None:
         shape, network, parts = self.shape, self.network, self._parts
@@ -254,10 +254,10 @@ class SimulatedCluster:
         for number, plan in enumerate(self.schedule):
             self.clock.at(plan.at, None, self._injector.inject, number, plan)
 
-    # Running it
+    # Execution
 
     def run(self) -> SimulationRun:
-        """Through steady state, faults and healing to the verdict."""
+        """Run through steady state, faults and healing, then evaluate the history."""
         started_at = time.process_time()
         with _gc_disabled():
             end_s = max([STEADY_S + self.shape.chaos_s, *(plan.at + plan.lasts_s for plan in self.schedule)]) + 0.2
@@ -289,13 +289,13 @@ class SimulatedCluster:
             self.check()
 
     def check(self) -> None:
-        """Every component's own invariants."""
+        """Assert the invariants of every running component."""
         for slot in self.network.slots.values():
             if slot.component is not None:
                 slot.component.check()
 
     def _wait_for_recovery(self, since_s: float) -> bool:
-        """Go on until every chain stands on one new block; False when that does not come to pass."""
+        """Run until every execution client's chain has grown by SETTLED_BLOCKS. Return False on timeout."""
         target = max(client.head.number for client in self._clients()) + SETTLED_BLOCKS
         while self.clock.now < since_s + SETTLE_S_MAX:
             self._run_to(self.clock.now + SETTLE_STEP_S)
@@ -346,30 +346,33 @@ class SimulatedCluster:
 
 
 def l1_view(late_s: float) -> SimulatedL1:
-    """L1 as one op-node sees it."""
+    """Return one op-node's view of L1, in which blocks appear `late_s` seconds late."""
     return SimulatedL1(b"simulation", GENESIS_TIME_S, L1_BLOCK_S, late_s=late_s)
 
 
 def random_fork_time(seed: int, end_s: float) -> int | None:
-    """When a fork begins, in every third run: its first block holds deposits only, and nobody streams it."""
+    """Return an upgrade time for one seed in three, else None.
+
+    The activation block is deposit-only and not streamed.
+    """
     random = Random(f"fork {seed}")
     return random.randint(2, int(end_s)) if random.random() < FORKS_SHARE else None
 
 
 def random_single_flashblock_time(seed: int, end_s: float) -> int | None:
-    """From when on blocks come whole, in two runs of three: from the first one, or in the middle."""
+    """Return when single-flashblock blocks start: never (None), at genesis (0) or mid-run, with equal probability."""
     random = Random(f"whole blocks {seed}")
     return random.choice((None, 0, GENESIS_TIME_S + random.randint(2, int(end_s))))
 
 
 def simulate(seed: int, options: SimulationOptions | None = None, parts: ClusterParts | None = None) -> SimulationRun:
-    """Run one seed; an exception is our own bug and says so."""
+    """Simulate one seed. Any exception indicates a bug in the product or the simulator."""
     return SimulatedCluster(seed, options or SimulationOptions(), parts).run()
 
 
 @contextmanager
 def _gc_disabled() -> Iterator[None]:
-    """A run is short and its garbage small: looking for it each time would cost a tenth of the time."""
+    """Disable the garbage collector during a run. Runs are short, and collection would add a tenth to their time."""
     enabled = gc.isenabled()
     if next(_runs) % RUNS_PER_GC == 0:
         gc.collect()
@@ -378,7 +381,8 @@ def _gc_disabled() -> Iterator[None]:
         yield
     finally:
         if enabled:
-            if not gc.get_freeze_count():  # what others have frozen stays so
+            if not gc.get_freeze_count():  # leave objects that other code froze in the permanent generation
                 gc.freeze()
-                gc.unfreeze()  # so all of it counts as old, and is not looked through at once
+                # Freezing and unfreezing moves the run's objects to the oldest generation, which defers their scan.
+                gc.unfreeze()
             gc.enable()

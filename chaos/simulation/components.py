@@ -1,4 +1,4 @@
-"""The system's own components, as they are, on the simulator's platform: only their addresses are made up here."""
+"""Factories that run the unmodified production components on the simulated platform, with fake addresses."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ METHODS_UNUSED_UPSTREAM = frozenset(("flashblocks_openBlock",))
 
 
 class NullLogger:
-    """In the place of a log: whatever it is told, it says nothing."""
+    """A logger that discards every message."""
 
     def _discard(self, *_: object, **__: object) -> None:
         pass
@@ -42,7 +42,11 @@ NULL_LOGGER: Any = NullLogger()
 
 
 class GroupConfig(NamedTuple):
-    """One sequencer group; `skew` is how far its wall clock is from the run's, `upstreams` an op-node of that make."""
+    """Configuration of one simulated sequencer group.
+
+    `skew` holds the offset of its wall clock from simulation time. `upstream_op_node` makes its op-node behave like
+    upstream's, which does not query the open block.
+    """
 
     name: str
     groups: tuple[str, ...]
@@ -53,11 +57,11 @@ class GroupConfig(NamedTuple):
     upstream_op_node: bool
 
     def address(self, component: str, port: int | str, group: str = "") -> str:
-        """An address in this group, or in another one."""
+        """Return the address of a component's port in this group, or in `group` if given."""
         return f"{group or self.name}/{component}:{port}"
 
     def peer_addresses(self, component: str, port: int | str) -> list[str]:
-        """The same in all other groups."""
+        """Return the addresses of a component's port in all other groups."""
         return [self.address(component, port, group) for group in self.groups if group != self.name]
 
 
@@ -69,7 +73,7 @@ def create_conductor(
     process: Process,
     disk: RaftDisk,
 ) -> Conductor:
-    """A conductor around the model of Raft."""
+    """Create a production conductor backed by the Raft model."""
     raft = SimulatedRaftNode(network, process, group.name, list(group.groups), disk, variant)
     raft.on_voted = on_voted
     settings = ConductorSettings(
@@ -93,7 +97,7 @@ def create_conductor(
 
 
 def create_op_node(network: Network, group: GroupConfig, process: Process, _: object) -> OpNode:
-    """An op-node with its own view of L1."""
+    """Create a production op-node with its own view of L1."""
     settings = OpNodeSettings(
         name=group.name,
         genesis_path="",
@@ -109,7 +113,7 @@ def create_op_node(network: Network, group: GroupConfig, process: Process, _: ob
 
 
 def create_rollup_boost(network: Network, group: GroupConfig, process: Process, _: object) -> RollupBoost:
-    """A rollup-boost between the two models of execution clients."""
+    """Create a production rollup-boost connected to the group's two simulated execution clients."""
     settings = BoostSettings(
         name=group.name,
         engine_port=RPC_PORT,
@@ -123,12 +127,12 @@ def create_rollup_boost(network: Network, group: GroupConfig, process: Process, 
 
 
 def create_proxy(network: Network, conductor_streams: list[str], process: Process, _: object) -> WebsocketProxy:
-    """A websocket-proxy that reads every conductor."""
+    """Create a production websocket-proxy that subscribes to every conductor."""
     subscribers: Any = partial(Subscribers, process)
     settings = ProxySettings(name=process.name, port=PUBLIC_PORT, upstream_ws=conductor_streams)
     return WebsocketProxy(settings, NULL_LOGGER, create_platform(network, process, [0.0]), subscribers)
 
 
 def core_of(component: Any) -> Any:
-    """The rules of one of them."""
+    """Return the sans-I/O core of a production component."""
     return component.control.core if isinstance(component, Conductor) else component.core

@@ -1,12 +1,12 @@
-"""A model of what PySyncObj guarantees, as `raft/syncobj.py` uses it: elections, terms, replication, snapshots.
+"""A model of the Raft guarantees that `raft/syncobj.py` gets from PySyncObj: elections, replication, snapshots.
 
-PySyncObj itself stays outside: it is driven by threads, sockets and files, and is simulated on its own, for real, in
-`tests/raft/test_simulation.py`. The model is Raft (Ongaro and Ousterhout, figures 2 and 3.10) with this project's
-additions – pre-votes, elections in turn when the leader's connection breaks, fallback of an isolated leader, no
-forwarding, a member without its journal that does not vote until it is level – and the time-outs of `raft/settings.py`.
-The rules that are pure in the product (`PreVotes`, `as_good_as`, `election_rank`, the ledger) are the product's own.
+PySyncObj itself needs threads, sockets and files, so `tests/raft/test_simulation.py` simulates it separately. The model
+follows Raft (Ongaro and Ousterhout, figures 2 and 3.10) with the timeouts of `raft/settings.py` and this project's
+additions: pre-votes, staggered elections when the leader's connection breaks, step-down of an isolated leader, no
+command forwarding, and no voting by a member that lost its journal until it is in sync. The sans-I/O parts (pre-votes,
+log comparison, election order and the state machine) are the production code.
 
-To the conductor it is what `flashblocks.raft.node.RaftNode` is: events and answers come in the same order.
+The conductor sees the same interface as `flashblocks.raft.node.RaftNode`, with events and results in the same order.
 """
 
 from __future__ import annotations
@@ -41,9 +41,9 @@ FALLBACK_S: Final[float] = SETTINGS["leader_fallback_timeout_s"]
 CONNECTION_S: Final[float] = SETTINGS["connection_timeout_s"]
 STAGGER_S: Final[float] = SETTINGS["election_stagger_s"]
 SUBMIT_S_MAX: Final = 0.001
-"""From the event loop to the Raft thread; leadership may change in between."""
+"""Longest delay from the event loop to the Raft thread. Leadership may change during it."""
 CALLBACK_DELAY_S_MAX: Final = 0.0005
-"""From the Raft thread back to the event loop."""
+"""Longest delay from the Raft thread back to the event loop."""
 PORT: Final = "raft"
 TRANSFER_POLL_S: Final = 0.01
 TRANSFER_RETRY_S: Final = 0.1
@@ -55,7 +55,7 @@ GENESIS_HASH: Final = bytes(31) + b"\x01"
 
 @dataclass(frozen=True, slots=True)
 class RaftVariant:
-    """What a mutant leaves out; the defaults are the product."""
+    """Raft behaviour that a mutant can change. The defaults match production."""
 
     fallback_s: float = FALLBACK_S
     forgets_vote: bool = False
@@ -64,10 +64,10 @@ class RaftVariant:
 
 
 class SimulatedRaftNode(ElectionsMixin):
-    """One member. What it sends reaches the same object at another one."""
+    """One simulated Raft member. A message is delivered as a method call on the receiving member's instance."""
 
     disk_slow, fault, leader_lost_at = False, None, None
-    """A disk is never slow here, and traces are nobody's."""
+    """The model has no slow disks and records no traces."""
 
     def __init__(
         self, network: Network, process: Process, name: str, members: list[str], disk: RaftDisk, variant: RaftVariant
@@ -104,16 +104,16 @@ class SimulatedRaftNode(ElectionsMixin):
             disk.voted_for, disk.term = "", disk.log[-1][0] if disk.log else 0
         self._replayed_to = self.disk.last_index
 
-    # What the conductor sees
+    # Interface used by the conductor
 
     @property
     def replicated_state(self) -> ReplicatedState:
-        """The ledger as applied here."""
+        """The replicated state as applied on this member."""
         return self._ledger.state
 
     @property
     def is_leader(self) -> bool:
-        """Whether this member believes to lead."""
+        """Whether this member considers itself the leader."""
         return self.role_leader
 
     @property
@@ -122,13 +122,13 @@ class SimulatedRaftNode(ElectionsMixin):
         return self.disk.term
 
     def leader(self) -> str | None:
-        """Whom this member follows and is connected to, or itself."""
+        """Return the name of the leader if it is this member or connected to it, otherwise None."""
         if self.role_leader:
             return self.name
         return self._leader if self._leader and self._connected(self._leader) else None
 
     def members(self) -> list[Member]:
-        """Every member."""
+        """Return the status of every member, this one first."""
         last = self.disk.last_index
         own = Member(self.name, "", True, True, last, 0)
         return [own, *(self._member(other, self._match.get(other, 0), last) for other in self._others)]
@@ -137,24 +137,27 @@ class SimulatedRaftNode(ElectionsMixin):
         return Member(other, "", True, self._connected(other), matched, max(0, last - matched))
 
     def on_state_change(self, callback: StateChangeCallback) -> None:
-        """Call back for every event applied on this member."""
+        """Register a callback for every state machine event applied on this member."""
         self._event_callbacks.append(callback)
 
     def on_leadership(self, callback: LeadershipCallback) -> None:
-        """Call back on every change of leadership."""
+        """Register a callback for leadership changes."""
         self._leadership_callbacks.append(callback)
 
     def set_low_priority(self, reluctant: bool) -> None:
-        """It stands for election when it stands, whatever its group is like."""
+        """Do nothing: the model does not delay the candidacy of a paused or unhealthy group."""
 
     def status(self) -> dict[str, Any]:
-        """Who leads."""
+        """Return the current leader and term."""
         return {"leader": self.leader(), "term": self.term}
 
     async def transfer_leadership(
         self, target: str | None, timeout_s: float
     ) -> LeadershipTransferred | Rejected | UnknownOutcome:
-        """Ask the target until it leads; Refused where it never was level, Unknown where it was asked and did not."""
+        """Send TimeoutNow to the target until another member leads.
+
+        The result is a rejection if the target never caught up, and unknown if it was asked but did not win in time.
+        """
         if not self.is_leader:
             return Rejected(RejectionReason.NOT_LEADER, "")
         if self._transferring:
@@ -178,7 +181,7 @@ class SimulatedRaftNode(ElectionsMixin):
         return LeadershipTransferred(leader, self.term)
 
     def start(self) -> None:
-        """Begin from the disk."""
+        """Restore state from the simulated disk and start participating."""
         self._process.ports[PORT] = self._receive
         if self.disk.snapshot is not None:
             index, _, ledger = self.disk.snapshot
@@ -190,7 +193,7 @@ class SimulatedRaftNode(ElectionsMixin):
         self._reset_election_timer(*PREVOTE_RETRY_S)
 
     def propose(self, command: Command, timeout_s: float) -> asyncio.Future[ProposalOutcome]:
-        """Have a command committed: Accepted, Refused or Unknown."""
+        """Propose a command. The returned future resolves to an accepted, rejected or unknown outcome."""
         future = self._clock.create_future()
         if not self.role_leader and not self._variant.forwards:
             future.set_result(Rejected(RejectionReason.NOT_LEADER, f"leader is {self.leader()}"))
@@ -226,12 +229,15 @@ class SimulatedRaftNode(ElectionsMixin):
         self._advance_commit()
 
     def on_forwarded(self, command: Command) -> None:
-        """A mutant's follower passed a command on."""
+        """Handle a command that a follower forwarded. Only mutants forward commands."""
         if self.role_leader:
             self._submit(command, lambda answer: None)
 
     def _send_timeout_now(self, target: str | None) -> bool:
-        """Ask the target, or the most level member, to stand for election now, if it is level; whether it was asked."""
+        """Ask the target (default: the most up-to-date member) to start an election if it is in sync.
+
+        Return whether sent.
+        """
         connected = [other for other in self._others if self._connected(other)]
         if target is None and connected:
             target = max(connected, key=lambda other: (self._match.get(other, 0), other))
@@ -242,7 +248,7 @@ class SimulatedRaftNode(ElectionsMixin):
         self._post(target, "on_timeout_now", self.disk.term)
         return True
 
-    # The log
+    # Log application
 
     def _apply_committed(self) -> None:
         disk = self.disk
@@ -260,7 +266,7 @@ class SimulatedRaftNode(ElectionsMixin):
         if len(disk.log) > COMPACTION_ENTRIES:
             disk.compact(self.applied, TRAILING_ENTRIES, self._ledger.snapshot)
 
-    # The leader
+    # Leader role
 
     def _send_to_all(self) -> None:
         for other in self._others:
@@ -311,7 +317,7 @@ class SimulatedRaftNode(ElectionsMixin):
             self.role_leader = False
             self._schedule_callback(self._on_role, False, disk.term)
             waiting, self._waiting = self._waiting, {}
-            del waiting  # their futures end as unknown when the conductor is told
+            del waiting  # their futures resolve as unknown when the conductor is notified
             self._reset_election_timer(ELECTION_S_MIN, ELECTION_S_MAX)
 
     def _on_role(self, leading: bool, term: int) -> None:
@@ -326,7 +332,7 @@ class SimulatedRaftNode(ElectionsMixin):
             callback(event, replayed)
 
     def on_position(self, other: str, term: int, matched: int, following: int) -> None:
-        """A follower says how far its log agrees, or where to go on."""
+        """Handle an AppendEntries response: the follower's match index, or the index to retry from."""
         if not self.role_leader or term != self.disk.term:
             return
         self._responded_at[other] = self._clock.now
@@ -344,12 +350,12 @@ class SimulatedRaftNode(ElectionsMixin):
         if agreed > self.commit and self.disk.term_at(agreed) == self.disk.term:
             self.commit = agreed
             self._apply_committed()
-            self._send_to_all()  # followers learn of the commit at once
+            self._send_to_all()  # propagate the new commit index immediately
 
-    # The follower
+    # Follower role
 
     def on_append(self, message: AppendEntries) -> None:
-        """Entries, or a sign of life."""
+        """Handle AppendEntries, which is a heartbeat if it has no entries."""
         disk = self.disk
         if message.term < disk.term:
             self._post(message.leader, "on_higher_term", disk.term)
@@ -382,7 +388,7 @@ class SimulatedRaftNode(ElectionsMixin):
             self.disk.rejoining = False
 
     def on_snapshot(self, term: int, leader: str, snapshot: tuple[int, int, bytes]) -> None:
-        """What this member lacks is no longer in the leader's log."""
+        """Install a snapshot, which the leader sends when it has compacted entries that this member lacks."""
         disk = self.disk
         if term < disk.term:
             self._post(leader, "on_higher_term", disk.term)
@@ -411,7 +417,7 @@ class SimulatedRaftNode(ElectionsMixin):
         self._post(leader, "on_position", self.name, self.disk.term, matched, following)
 
     def on_higher_term(self, term: int) -> None:
-        """Somebody is further."""
+        """Step down on learning of a higher term."""
         if term > self.disk.term:
             self._step_down(term)
 
@@ -445,26 +451,26 @@ class SimulatedRaftNode(ElectionsMixin):
         getattr(self, method)(*arguments)
 
     def _schedule_callback(self, function: Callable[..., None], *arguments: Any) -> None:
-        """To the event loop, in order."""
+        """Schedule a callback as if from the Raft thread to the event loop, with a random delay but in order."""
         self._last_callback_at = max(self._last_callback_at, self._clock.now + CALLBACK_DELAY_S_MAX * self._draw())
         self._clock.at(self._last_callback_at, self._process, function, *arguments)
 
     def check(self) -> None:
-        """Assert what must hold."""
+        """Assert the member's invariants."""
         assert self.applied == self.commit <= self.disk.last_index or self.disk.snapshot is not None
         self._ledger.check_invariants()
 
 
 class SimulatedJournal:
-    """Where the conductor has its Raft node from; no disk is ever full here."""
+    """Supplies the conductor with its simulated Raft node. The simulated disk never fills up."""
 
     def __init__(self, raft: SimulatedRaftNode) -> None:
         self.raft = raft
 
     async def open(self) -> None:
-        """Take part."""
+        """Start the Raft node."""
         self.raft.start()
 
     async def supervise(self) -> None:
-        """There is nothing to do."""
+        """Wait forever; the simulated journal needs no supervision."""
         await asyncio.get_running_loop().create_future()

@@ -1,6 +1,7 @@
-"""The public side behind the proxies: their subscribers, the rpc-node (the real pending machine), the clients.
+"""The simulated public side of a cluster: stream subscribers, an rpc-node and transaction senders.
 
-What subscribers and clients see is written into the history, in the form that `flashblocks.chaos.checker` judges.
+The rpc-node runs the production pending-state core. Everything that subscribers and clients observe is recorded as
+history events for `flashblocks.chaos.checker`.
 """
 
 from __future__ import annotations
@@ -60,7 +61,7 @@ INDEX_MAX = 1_000
 
 
 def to_seen_event(at: float, source: str, frame: FlashblockFrame, edge: bool) -> FlashblockSeen:
-    """Reduce a frame to what the checker needs."""
+    """Convert a flashblock frame to the history event that the checker needs."""
     flashblock = decode_cached(frame.body)
     return FlashblockSeen(
         at,
@@ -77,10 +78,10 @@ def to_seen_event(at: float, source: str, frame: FlashblockFrame, edge: bool) ->
 
 
 class StreamObserver:
-    """A subscriber that writes down what it sees: of every proxy (edge), and of every conductor's own door.
+    """A subscriber that records the streams of every proxy (edge) and every conductor.
 
-    It starts where the stream is. When a proxy was gone it resumes behind what it has seen; a conductor's door is
-    another source each time.
+    It starts at the current position. After reconnecting to a proxy it resumes after the last flashblock it saw; each
+    new connection to a conductor is recorded as a separate source.
     """
 
     def __init__(
@@ -93,7 +94,7 @@ class StreamObserver:
         self._rewound: dict[str, int] = {}
 
     def start(self) -> None:
-        """Subscribe everywhere."""
+        """Subscribe to every stream."""
         for slot, edge in self._streams:
             note, change = partial(self._record_frame, slot, edge), partial(self._on_change, slot)
             ReconnectingLink(
@@ -130,11 +131,11 @@ class StreamObserver:
             self._record(to_seen_event(self.process.clock.now, source, frame, edge))
 
     def check(self) -> None:
-        """It keeps nothing that could be wrong."""
+        """Do nothing; the observer has no invariants."""
 
 
 class SimulatedRpcNode:
-    """The rpc-node: the real pending machine on its own stand-in chain."""
+    """A simulated rpc-node: the production pending-state core on top of a fake chain."""
 
     def __init__(
         self,
@@ -153,10 +154,10 @@ class SimulatedRpcNode:
         self._resending: ReconnectingLink | None = None
         self._backfilling = False
         self._shown: tuple[bytes, int] | None = None
-        """Payload id and index of the newest flashblock on show."""
+        """Payload id and index of the newest flashblock visible in `pending`."""
 
     def start(self) -> None:
-        """Subscribe and look around."""
+        """Subscribe to the proxies and start the periodic tasks."""
         for slot in self._proxies:
             ReconnectingLink(self.network, self.process, slot, self._on_frame, start=self.machine.next_position)
         self.process.every(TICK_S, self._tick)
@@ -167,7 +168,7 @@ class SimulatedRpcNode:
         self._apply_actions(self.machine.tick(self.process.clock.now))
 
     def _read(self) -> None:
-        """A client asks for `latest` and `pending`, as `flashblocks.actors.rpc_node.follower` answers it."""
+        """Record a client's read of `latest` and `pending`, computed as the real rpc-node computes it."""
         now, latest = self.process.clock.now, self.chain.head
         number, transactions = latest.number, latest.transactions
         followed = self.chain.followed.get(self._shown[0]) if self._shown is not None else None
@@ -298,7 +299,7 @@ class SimulatedRpcNode:
         self._apply_actions(self.machine.on_client_block(now, client, BlockRef(block.number, block.hash)))
 
     def check(self) -> None:
-        """The machine's invariants."""
+        """Assert the invariants of the pending-state core."""
         self.machine.check()
 
 
@@ -308,7 +309,7 @@ def _is_unsealed(raw: bytes, nonces: dict[int, int]) -> bool:
 
 
 class SimulatedSenders:
-    """Clients with a nonce each; their transactions go to every pool, again until they are in a block."""
+    """Simulated users, each with its own nonce, who resend their transactions to every pool until they are sealed."""
 
     def __init__(
         self,
@@ -325,7 +326,7 @@ class SimulatedSenders:
         self._waiting: list[tuple[float, bytes]] = []
 
     def start(self) -> None:
-        """Begin to send."""
+        """Start sending transactions periodically."""
         self.process.every(self._period_s, self._send)
         self.process.every(RESEND_S, self._resend_unsealed)
 
@@ -354,4 +355,4 @@ class SimulatedSenders:
                 self._broadcast(raw)
 
     def check(self) -> None:
-        """It keeps nothing that could be wrong."""
+        """Do nothing; the senders have no invariants."""

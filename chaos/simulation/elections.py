@@ -1,4 +1,4 @@
-"""Who leads in the model of Raft: the part of `consensus` that stands for election, asks for votes and gives them."""
+"""Leader election in the Raft model: election timers, pre-votes and votes."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ ELECTION_S_MAX: Final[float] = SETTINGS["raft_max_timeout_s"]
 
 
 class ElectionsMixin:
-    """Mixed into the model of one member."""
+    """The election logic of `SimulatedRaftNode`."""
 
     name: str
     disk: RaftDisk
@@ -36,7 +36,7 @@ class ElectionsMixin:
     _timer_generation: int
 
     def leader(self) -> str | None:
-        """Whom this member follows and is connected to, or itself."""
+        """Return the name of the leader if it is this member or connected to it, otherwise None."""
         raise NotImplementedError
 
     def _become_leader(self) -> None:
@@ -73,7 +73,7 @@ class ElectionsMixin:
             )
 
     def on_pre_vote(self, candidate: str, term: int, last_term: int, last_index: int, round_: int) -> None:
-        """Somebody asks whether it would be elected."""
+        """Handle a pre-vote request, in which a candidate asks whether it could win an election."""
         if term < self.disk.term:
             self._post(candidate, "on_higher_term", self.disk.term)
             return
@@ -87,13 +87,13 @@ class ElectionsMixin:
         return self.role_leader or (recently and self.leader() is not None)
 
     def on_pre_vote_granted(self, voter: str, round_: int) -> None:
-        """Somebody would vote for us."""
+        """Count a granted pre-vote, and start an election once a majority has granted one."""
         if not self.role_leader and self._pre_votes.record_grant(voter, round_, self._leader_contact_at):
             self._pre_votes.consume_win()
             self._start_election()
 
     def on_timeout_now(self, term: int) -> None:
-        """The leader hands over: stand at once."""
+        """Handle TimeoutNow from a leader that transfers leadership: start an election immediately."""
         if term == self.disk.term and not self.role_leader and not self.disk.rejoining:
             self._start_election()
 
@@ -110,7 +110,7 @@ class ElectionsMixin:
             self._post(other, "on_request_vote", self.name, disk.term, self.disk.last_term, self.disk.last_index)
 
     def on_request_vote(self, candidate: str, term: int, last_term: int, last_index: int) -> None:
-        """Somebody wants to lead."""
+        """Handle a candidate's RequestVote."""
         disk = self.disk
         if term > disk.term:
             self._step_down(term)
@@ -124,7 +124,7 @@ class ElectionsMixin:
             self.on_voted()
 
     def on_vote(self, voter: str, term: int) -> None:
-        """A vote."""
+        """Count a granted vote, and become leader on a majority."""
         if self._candidate_votes is None or term != self.disk.term:
             return
         self._candidate_votes.add(voter)

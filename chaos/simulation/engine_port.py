@@ -1,4 +1,4 @@
-"""The engine port of a simulated execution client: what `flashblocks.actors.execution.engine_api` answers, in short."""
+"""The Engine API port of a simulated execution client: a minimal version of the real client's Engine API."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from flashblocks.wire.hexadecimal import data, quantity, to_bytes, to_int
 from flashblocks.wire.jsonrpc import METHOD_NOT_FOUND, SERVER_ERROR, RpcError
 
 Client = Any
-"""One of `flashblocks.chaos.simulation.execution`."""
+"""An execution client from `flashblocks.chaos.simulation.execution`."""
 ENGINE_PORT = "8551"
 ENVELOPE_CACHE_MAX = 256
 FRAME_CACHE_MAX = 256
@@ -32,17 +32,17 @@ DEPOSIT_INPUT_FIELD = 7
 
 _envelopes: dict[tuple[str, str, str], Envelope] = {}
 _frames: dict[bytes, Frame] = {}
-"""Read once for all clients of a run: a block's hash, and a frame's bytes, say everything about it here."""
+"""Decode caches shared by all simulated clients. A block's hash, or a frame's bytes, fully determine the result."""
 
 
 class EnginePort:
-    """The Engine API, the few methods of `eth_` that are asked for on its port, and our own paths."""
+    """Serves the Engine API, the few `eth_` methods called on that port, and this project's binary endpoints."""
 
     def __init__(self, client: Client) -> None:
         self._methods = _methods_of(client)
 
     def __call__(self, kind: str, method: str, params: Sequence[Any]) -> Any:
-        """Answer at once."""
+        """Dispatch a request synchronously. Raises RpcError for an unknown method."""
         handler = self._methods.get(method)
         if handler is None:
             raise RpcError(METHOD_NOT_FOUND, f"the method {method} does not exist/is not available")

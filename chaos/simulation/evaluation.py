@@ -1,7 +1,7 @@
-"""The verdict on a simulated run: the checker's rules, and one that only virtual time allows – the stream never stalls.
+"""Evaluate a simulated run with the checker's rules plus a liveness rule: the stream must not stall.
 
-On a real machine silence says something about the machine. Here time passes only where the system lets it pass, so a
-stream that is silent although most groups are unhurt is the system's fault.
+On a real machine, silence may just mean that the machine is slow. Virtual time advances only when the system waits, so
+silence while a majority of groups is healthy is the system's fault.
 """
 
 from __future__ import annotations
@@ -17,8 +17,10 @@ from flashblocks.chaos.simulation import schedule as faults
 
 STALLED: Final = "stalled"
 SILENCE_S_MAX: Final = 4.0
-"""Longest silence of the public stream while most groups are unhurt: a hang is noticed after a second, a successor may
-turn out to be unfit, and the patience of the watchdog doubles."""
+"""Longest allowed stream silence while a majority of groups is healthy.
+
+Detecting a hang takes a second, the successor may turn out to be unhealthy, and the watchdog's timeout doubles.
+"""
 CLUSTER_WIDE_FAULTS: Final = (
     faults.MAJORITY,
     faults.EVERYBODY,
@@ -27,18 +29,18 @@ CLUSTER_WIDE_FAULTS: Final = (
     faults.BOUNCE_VOTERS,
     faults.POISON,
 )
-"""Faults that leave no group out."""
+"""Fault kinds that affect every group."""
 
 
 def evaluate(history: Sequence[HistoryEvent], groups: int, block_s: float) -> CheckReport:
-    """Judge a history by every rule."""
+    """Check a simulated history against every checker rule and the stall rule."""
     report = check(history)
     stalls = tuple(_stalls(history, groups, SILENCE_S_MAX + block_s))
     return msgspec.structs.replace(report, violations=(*report.violations, *stalls))
 
 
 def silences(history: Sequence[HistoryEvent], groups: int) -> Iterator[tuple[float, float]]:
-    """(begin, length) of every pause of the public stream, without the time in which a majority was hurt."""
+    """Yield (start, length) in seconds for each pause of the public stream, excluding time without a healthy majority."""
     active_faults: dict[int, FaultInjected] = {}
     since, newest = 0.0, (-1, -1)
     for event in history:
@@ -46,7 +48,7 @@ def silences(history: Sequence[HistoryEvent], groups: int) -> Iterator[tuple[flo
             active_faults[event.run] = event
         elif isinstance(event, ActorRestored):
             if not _majority_unaffected(active_faults, groups):
-                since = event.at  # time counts from when it could go on
+                since = event.at  # measure from the time at which the stream could resume
             active_faults.pop(event.run, None)
         elif isinstance(event, RewindAnnounced):
             newest = min(newest, (event.number + 1, -1))

@@ -1,6 +1,6 @@
-"""One execution client: fallback EL or builder. Its rules are those of `flashblocks.execution`, its EVM is `blocks`.
+"""A simulated execution client (fallback EL or builder) that mirrors `flashblocks.execution` on the fake EVM.
 
-Followed flashblocks are in memory; blocks and the chosen head are on its disk and outlive its process.
+Followed flashblocks are held in memory. Blocks and the canonical head are on the simulated disk and survive a crash.
 """
 
 from __future__ import annotations
@@ -51,14 +51,14 @@ ZERO_HASH = bytes(32)
 
 @dataclass(slots=True)
 class ChainDisk:
-    """The chain store: every executed block, and the head that forkchoice chose."""
+    """The simulated chain store: every executed block, and the head that forkchoice selected."""
 
     blocks: dict[bytes, Block] = field(default_factory=dict)
     canonical: dict[int, bytes] = field(default_factory=dict)
     head: bytes = GENESIS_HASH
 
     def with_genesis(self, genesis_time: int) -> ChainDisk:
-        """A chain of nothing but genesis."""
+        """Initialise the store with the genesis block and return the store."""
         genesis = Block(0, GENESIS_HASH, ZERO_HASH, genesis_time, GENESIS_STATE, None)
         self.blocks[GENESIS_HASH] = genesis
         self.canonical[0] = GENESIS_HASH
@@ -67,7 +67,7 @@ class ChainDisk:
 
 @dataclass(slots=True)
 class ExecutedFlashblock:
-    """A block after one more flashblock."""
+    """An executed flashblock with its post-state and whether it is committed."""
 
     flashblock: Flashblock
     state: State
@@ -76,7 +76,7 @@ class ExecutedFlashblock:
 
 @dataclass(slots=True)
 class FollowedBlock:
-    """A block of which flashblocks 0..last are executed."""
+    """An open block whose flashblocks have been executed from index 0 up to the latest."""
 
     payload_id: bytes
     header: Header
@@ -85,21 +85,21 @@ class FollowedBlock:
 
     @property
     def state(self) -> State:
-        """The state after the last of them."""
+        """The state after the latest executed flashblock."""
         return self.steps[-1].state if self.steps else self.parent
 
     @property
     def transactions(self) -> int:
-        """How many transactions there are so far."""
+        """The number of transactions executed so far."""
         return sum(len(step.flashblock.diff.transactions) for step in self.steps)
 
 
 class ValidationResult(tuple[ApplyStatus, int, str]):
-    """(status, expected index, error), as the Engine port answers an application."""
+    """(status, expected index, error), as the Engine port returns it for an applied flashblock."""
 
 
 class TransactionPool:
-    """Transactions that wait, the oldest first."""
+    """Pending transactions in arrival order."""
 
     def __init__(self) -> None:
         self._waiting: dict[tuple[int, int], bytes] = {}
@@ -108,11 +108,11 @@ class TransactionPool:
         return len(self._waiting)
 
     def add(self, raw: bytes) -> None:
-        """Take one in."""
+        """Add a transaction unless the pool already has one with the same sender and nonce."""
         self._waiting.setdefault(sender_and_nonce(raw), raw)
 
     def best(self, state: State, count: int) -> list[bytes]:
-        """What fits on that state, in order."""
+        """Return up to `count` transactions that are executable in order on `state`."""
         chosen: list[bytes] = []
         expected = dict(state.nonces)
         for (sender, nonce), raw in self._waiting.items():
@@ -124,16 +124,16 @@ class TransactionPool:
         return chosen
 
     def prune(self, state: State) -> None:
-        """Forget what a block has used."""
+        """Remove transactions whose nonce is already used in `state`."""
         for key in [key for key in self._waiting if key[1] < state.nonces.get(key[0], 0)]:
             del self._waiting[key]
 
 
 class SimulatedExecutionClient:
-    """What the two execution clients share: chain, follower, pool, backfill, and the methods of both ports."""
+    """Base class of both simulated execution clients: chain, flashblock follower, pool, backfill and RPC methods."""
 
     outdated = False
-    """New rules have begun of which it knows nothing: transactions do something else here than at the others."""
+    """Whether this client missed a network upgrade and therefore computes different state roots from the others."""
 
     def __init__(self, network: Network, process: Process, disk: ChainDisk, peers: list[str]) -> None:
         self.network, self.process, self.disk = network, process, disk
@@ -145,36 +145,36 @@ class SimulatedExecutionClient:
         self._wake = asyncio.Event()
 
     def start(self) -> None:
-        """Begin from the disk, and answer as execution clients do."""
+        """Start the backfill task and serve the Engine API."""
         self.process.spawn(self._backfill())
         self.process.ports[ENGINE_PORT] = EnginePort(self)
 
     @property
     def head(self) -> Block:
-        """The chosen head."""
+        """The canonical head block."""
         return self.disk.blocks[self.disk.head]
 
     def execute(self, state: State, transactions: Sequence[bytes]) -> State:
-        """The state after these transactions by this client's rules; raises InvalidTransaction."""
+        """Return the post-state of the transactions under this client's rules. Raises InvalidTransaction."""
         found = execute(state, transactions)
         return found._replace(root=sha256(found.root).digest()) if self.outdated else found
 
-    # Hooks for the source of payloads
+    # Hooks for payload building
 
     def begin_payload(self, identifier: bytes, parent: Block, attributes: PayloadAttributes) -> None:
-        """A forkchoice update with attributes."""
+        """Start building a payload in response to a forkchoice update with attributes."""
         raise NotImplementedError
 
     def on_applied(self, flashblock: Flashblock) -> None:
-        """A flashblock of others was executed."""
+        """Handle a flashblock that was received and executed, rather than built locally."""
 
     def on_head(self) -> None:
-        """The head moved."""
+        """Handle a change of the canonical head."""
 
     # Engine API
 
     def forkchoice(self, head: bytes, attributes: PayloadAttributes | None = None) -> tuple[str, bytes | None]:
-        """engine_forkchoiceUpdated: (status, payload id)."""
+        """Handle engine_forkchoiceUpdated and return (status, payload id)."""
         if not self.commit_followed_block(head):
             self._request_backfill(head, make_head=True)
             return "SYNCING", None
@@ -191,11 +191,11 @@ class SimulatedExecutionClient:
         return "VALID", name
 
     def new_payload(self, envelope: Envelope) -> str:
-        """engine_newPayload: the status."""
+        """Handle engine_newPayload and return the status."""
         return self.import_block(envelope)
 
     def apply_flashblock(self, frame: FlashblockFrame) -> ValidationResult:
-        """Execute and judge one flashblock."""
+        """Execute and validate one flashblock, starting a backfill if its parent is unknown."""
         flashblock = decode_cached(frame.body)
         result = self.apply(flashblock, committed=frame.epoch > 0)
         if result[0] in (ApplyStatus.VALID, ApplyStatus.DUPLICATE):
@@ -207,11 +207,11 @@ class SimulatedExecutionClient:
     # RPC
 
     def latest(self) -> Block:
-        """eth_getBlockByNumber("latest")."""
+        """Return the head block, like eth_getBlockByNumber("latest")."""
         return self.head
 
     def block(self, name: bytes | int) -> Block:
-        """debug_getRawBlock."""
+        """Return a block by hash or canonical number, like debug_getRawBlock. Raises RpcError if it is unknown."""
         block_hash = self.disk.canonical.get(name) if isinstance(name, int) else name
         found = self.disk.blocks.get(block_hash) if block_hash is not None else None
         if found is None:
@@ -219,15 +219,18 @@ class SimulatedExecutionClient:
         return found
 
     def submit(self, raw: bytes) -> None:
-        """eth_sendRawTransaction."""
+        """Add a transaction to the pool unless its nonce is used, like eth_sendRawTransaction."""
         sender, nonce = sender_and_nonce(raw)
         if nonce >= self.head.state.nonces.get(sender, 0):
             self.pool.add(raw)
 
-    # The follower: `flashblocks.execution.chain.follow`, verdict by verdict
+    # Flashblock following, with the same validation results as the real execution client
 
     def apply(self, flashblock: Flashblock, *, committed: bool) -> ValidationResult:
-        """See `PayloadFollower.apply`."""
+        """Execute and validate a flashblock like `PayloadFollower.apply`.
+
+        A committed one replaces an uncommitted one.
+        """
         followed = self.followed.get(flashblock.payload_id)
         last = len(followed.steps) - 1 if followed is not None else -1
         if flashblock.index > last + 1:
@@ -259,7 +262,7 @@ class SimulatedExecutionClient:
         return ValidationResult((ApplyStatus.VALID, flashblock.index + 1, ""))
 
     def store_flashblock(self, followed: FollowedBlock, step: ExecutedFlashblock) -> None:
-        """Put a flashblock at its place; what stood there and after it is gone."""
+        """Store an executed flashblock at its index, discarding any at that index or later."""
         del followed.steps[step.flashblock.index :]
         followed.steps.append(step)
         self.followed[followed.payload_id] = followed
@@ -267,7 +270,7 @@ class SimulatedExecutionClient:
             del self.followed[next(iter(self.followed))]
 
     def state_of(self, block_hash: bytes) -> State | None:
-        """The state after a block of the chain, or after a followed block as it stands."""
+        """Return the post-state of a stored block or followed flashblock with this hash, or None if it is unknown."""
         block = self.disk.blocks.get(block_hash)
         if block is not None:
             return block.state
@@ -282,7 +285,7 @@ class SimulatedExecutionClient:
         return None
 
     def commit_followed_block(self, block_hash: bytes) -> bool:
-        """Make a followed block part of the chain, its ancestors first; whether it is there now."""
+        """Store a followed block in the chain, its ancestors first. Return whether the chain now has the block."""
         if block_hash in self.disk.blocks:
             return True
         found = self._find(block_hash)
@@ -296,7 +299,7 @@ class SimulatedExecutionClient:
         return True
 
     def import_block(self, envelope: Envelope) -> str:
-        """Import a whole block; VALID, INVALID or SYNCING."""
+        """Execute and store a complete block. Return VALID, INVALID or SYNCING."""
         payload = envelope.payload
         self.commit_followed_block(payload.parent_hash)
         if self.commit_followed_block(payload.block_hash):
@@ -331,7 +334,7 @@ class SimulatedExecutionClient:
         )
 
     def set_head(self, head: bytes) -> None:
-        """Make a known block canonical."""
+        """Make a stored block the canonical head."""
         disk, block = self.disk, self.disk.blocks[head]
         if disk.head == head:
             return
@@ -347,7 +350,7 @@ class SimulatedExecutionClient:
             del self.followed[gone]
         self.on_head()
 
-    # Backfill: `flashblocks.actors.execution.backfill`, without its batches
+    # Backfill from peers, like the real execution client's but without batching
 
     def _request_backfill(self, block_hash: bytes, *, make_head: bool) -> None:
         if make_head:
@@ -397,12 +400,12 @@ class SimulatedExecutionClient:
         return True
 
     def check(self) -> None:
-        """Assert what must hold."""
+        """Assert the client's invariants."""
         assert self.disk.canonical[self.head.number] == self.disk.head
 
 
 class SimulatedFallbackEl(SimulatedExecutionClient):
-    """Plain payloads: `flashblocks.actors.fallback_el.payloads`."""
+    """A simulated fallback EL, which builds ordinary payloads and takes over flashblock building on request."""
 
     def __init__(self, network: Network, process: Process, disk: ChainDisk, peers: list[str]) -> None:
         super().__init__(network, process, disk, peers)
@@ -410,7 +413,7 @@ class SimulatedFallbackEl(SimulatedExecutionClient):
         self._finished: dict[bytes, list[Flashblock]] = {}
 
     def begin_payload(self, identifier: bytes, parent: Block, attributes: PayloadAttributes) -> None:
-        """Begin a build, which is filled when it is asked for."""
+        """Register a build. The payload is filled only when it is requested."""
         if identifier in self._finished:
             return
         self._builds[identifier] = (parent, attributes)
@@ -418,11 +421,11 @@ class SimulatedFallbackEl(SimulatedExecutionClient):
             del self._builds[next(iter(self._builds))]
 
     def get_payload(self, identifier: bytes) -> Envelope:
-        """engine_getPayload."""
+        """Handle engine_getPayload."""
         return assemble_envelope(self._finish(identifier))
 
     def payload_as_flashblocks(self, identifier: bytes) -> tuple[tuple[FlashblockFrame, Flashblock], ...]:
-        """The same payload as one or two flashblocks."""
+        """Return the built payload as one or two flashblocks."""
         flashblocks = self._finish(identifier)
         base = flashblocks[0].base
         assert base is not None
@@ -430,7 +433,7 @@ class SimulatedFallbackEl(SimulatedExecutionClient):
         return tuple((frame, decode_cached(frame.body)) for frame in frames)
 
     def stand_in(self, identifier: bytes, index: int) -> tuple[FlashblockFrame, Flashblock]:
-        """Make the next flashblock in the builder's place: `flashblocks.actors.fallback_el.stand_in`."""
+        """Build the next flashblock in place of the builder, as the real fallback EL does."""
         followed = self.followed.get(identifier)
         expected = 0 if followed is None else len(followed.steps)
         if index != expected:

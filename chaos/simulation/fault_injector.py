@@ -1,4 +1,4 @@
-"""Faults, inflicted on the processes and the network of a simulated cluster, and undone."""
+"""Injection and removal of faults in the processes and network of a simulated cluster."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ Undo = Callable[[], None]
 
 
 class FaultInjector:
-    """Everything that can be done to a cluster; `skews` are the wall clocks of the groups."""
+    """Injects every kind of scheduled fault into a simulated cluster. `skews` holds each group's wall clock offset."""
 
     def __init__(
         self, network: Network, groups: list[str], skews: dict[str, list[float]], history: list[HistoryEvent]
@@ -86,7 +86,7 @@ class FaultInjector:
         return [f"{group}/{plan.component}"]
 
     def inject(self, number: int, plan: FaultPlan) -> None:
-        """Do it now, and undo it when its time is over; the history says both."""
+        """Inject a fault now and schedule its removal, recording both in the history."""
         group = self._leader() if plan.group == faults.LEADER else plan.group
         self._history.append(
             FaultInjected(self._network.clock.now, number, plan.kind, plan.component or plan.kind, group, 0)
@@ -178,9 +178,9 @@ class FaultInjector:
         return self._cut(self._paths_between_halves(plan))
 
     def _bounce_voters(self, plan: FaultPlan, group: str) -> Undo:
-        """The member between two halves is asked by both: whether it remembers its vote matters now."""
+        """Restart voters while two partitioned halves compete for the bridging member's vote, which must be persistent."""
         undo = self._cut(self._paths_between_halves(plan))
-        self._bounce(self._network.slots[f"{self._leader()}/conductor"])  # without it, one half has no majority
+        self._bounce(self._network.slots[f"{self._leader()}/conductor"])  # without the leader, one half has no majority
         self._bouncing += 1
 
         def end() -> None:
@@ -192,7 +192,7 @@ class FaultInjector:
         return end
 
     def on_voted(self, member: str) -> None:
-        """A member has given its vote: now and then it dies in that moment."""
+        """During a bounce-voters fault, randomly restart a member right after it has voted."""
         if self._bouncing and self._network.clock.draw() < BOUNCED_VOTERS_SHARE:
             slot = self._network.slots[f"{member}/conductor"]
             self._network.clock.after(BOUNCE_S_MAX * self._network.clock.draw(), None, self._bounce, slot)
@@ -216,7 +216,7 @@ class FaultInjector:
         return undo
 
     def _miss_upgrade(self, plan: FaultPlan, group: str) -> Undo:
-        """The others read of new rules, which begin when everybody has heard that this group did not."""
+        """Make a group miss an upgrade, which activates once the group's conductor has detected the schedule mismatch."""
         slots = [self._network.slots[f"{group}/{one}"] for one in ("op-node", "builder", "fallback-el")]
         running = [slot.component for slot in slots]
         if running[0] is not None:
@@ -226,7 +226,7 @@ class FaultInjector:
         def begin() -> None:
             conductor = self._network.slots[f"{group}/conductor"].component
             if ended or [slot.component for slot in slots] != running or None in running:
-                return  # who starts again reads of them
+                return  # a restarted process reads the new schedule
             core = None if conductor is None else conductor.control.core
             if (
                 core is None
@@ -249,7 +249,7 @@ class FaultInjector:
         return undo
 
     def _crash_at_stage(self, plan: FaultPlan, group: str) -> Undo:
-        """The next time the group comes to this stage it dies there."""
+        """Crash the group's process the next time it reaches a randomly chosen commit stage."""
         stage = faults.STAGES[int(plan.draw * len(faults.STAGES))]
         slot = self._network.slots[f"{group}/{FAULT_POINTS[stage]}"]
         running = slot.process
@@ -288,7 +288,7 @@ class FaultInjector:
         return lambda: None
 
     def _seal_invalid_block(self, plan: FaultPlan, group: str) -> Undo:
-        """Whoever leads seals it as soon as no block is open; whoever leads later takes it back."""
+        """Make the leader seal an invalid block once no block is open. Undoing the fault makes the leader rewind it."""
         self._poisoning = True
         self._retry_on_conductors(_try_seal_poison, lambda: not self._poisoning)
 
@@ -299,7 +299,7 @@ class FaultInjector:
         return undo
 
     def _retry_on_conductors(self, act: Callable[[Conductor], bool], cancelled: Callable[[], bool]) -> None:
-        """Have it tried at every conductor until one has done it."""
+        """Call `act` on every running conductor, repeatedly, until one call returns True or `cancelled()` does."""
         slots = [self._network.slots[f"{group}/conductor"] for group in self._groups]
         running = [slot for slot in slots if slot.process is not None and not slot.process.paused]
         if not cancelled() and not any(
@@ -333,7 +333,7 @@ class FaultInjector:
         return undo
 
     def heal(self) -> None:
-        """Nothing is cut, hung, slow or dead any more, and every clock is right."""
+        """Remove all faults: restore the network and clocks, and resume or restart every process."""
         self._network.restore_all()
         for skew in self._skews.values():
             skew[0] = self._wall_clock_s
@@ -349,13 +349,13 @@ async def _outdated_rollup_config() -> dict[str, Any]:
 
 
 async def _ignore_rejection(command: Coroutine[Any, Any, Any]) -> None:
-    """A refusal is the operator's to read."""
+    """Await an operator command and ignore an RPC error, which only the operator would see."""
     with suppress(RpcError):
         await command
 
 
 async def _rewind(conductor: Conductor, blocks: int) -> None:
-    """conductor_rewind by so many blocks; by none, the open one ends."""
+    """Rewind by `blocks` blocks, like conductor_rewind. Zero discards only the open block."""
     state = conductor.raft.replicated_state
     target = state.sealed_block(state.head_number - blocks)
     number, block_hash = state.head if target is None else (target.number, target.block_hash)
@@ -363,7 +363,7 @@ async def _rewind(conductor: Conductor, blocks: int) -> None:
 
 
 def _try_seal_poison(conductor: Conductor) -> bool:
-    """A block with a hash that is none is committed; whether one is."""
+    """Propose sealing a block with an invalid hash, and return whether such a block is already the head."""
     state, epoch = conductor.raft.replicated_state, conductor.control.core.epoch
     if state.head_hash == POISON_BLOCK_HASH:
         return True
@@ -380,7 +380,7 @@ def _try_seal_poison(conductor: Conductor) -> bool:
 
 
 def _try_rewind_poison(conductor: Conductor) -> bool:
-    """conductor_rewind to the block before it; whether the ledger has none."""
+    """Rewind the invalid block if it is the head. Return True once a leader has a different head."""
     if conductor.raft.replicated_state.head_hash == POISON_BLOCK_HASH:
         asyncio.get_running_loop().create_task(_rewind(conductor, 1))
         return False

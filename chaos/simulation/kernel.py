@@ -1,9 +1,9 @@
-"""The virtual clock: an asyncio event loop whose events happen in the order of their time, each in a process.
+"""The virtual clock: an asyncio event loop that runs events in time order, each within a simulated process.
 
-So the components' own code runs here: `asyncio.sleep`, tasks, locks and time-outs are asyncio's, and time is virtual.
-Nothing reads a clock, draws from a global source of randomness, or iterates over a set: two runs of one seed do the
-same things in the same order. An event belongs to a process. A dead process's events are void; those of a hung one
-(SIGSTOP) wait until it is woken, in order; those of a slow one are put off while it is busy.
+Production code runs on it unchanged: `asyncio.sleep`, tasks, locks and timeouts are asyncio's own, but time is virtual.
+Nothing reads a real clock, uses global randomness or iterates over a set, so two runs with one seed are identical. A
+dead process's events are dropped, a stopped (SIGSTOP) process's events are deferred in order until it resumes, and a
+slow process's events are delayed while it is busy.
 """
 
 from __future__ import annotations
@@ -18,20 +18,20 @@ from random import Random
 from typing import Any
 
 EVENTS_MAX = 1_000_000
-"""More events than any schedule needs: the sign of a loop without a pause."""
+"""More events than any schedule needs. Exceeding this indicates a busy loop."""
 TASK_PRUNE_THRESHOLD = 64
 
 
 class Killed(BaseException):
-    """The process that was running has just been killed from within: what it was doing ends here."""
+    """Raised to unwind the current callback when the running process kills itself."""
 
 
 class Livelock(RuntimeError):
-    """A schedule went through EVENTS_MAX events: something asks for itself without letting time pass."""
+    """A run exceeded EVENTS_MAX events, because a callback keeps rescheduling itself without advancing time."""
 
 
 class Handle:
-    """A callback that can still be called off."""
+    """A cancellable scheduled callback, like asyncio.TimerHandle."""
 
     __slots__ = ("_when", "arguments", "context", "function")
 
@@ -42,7 +42,7 @@ class Handle:
         self.arguments, self.context, self._when = arguments, context, when
 
     def __call__(self) -> None:
-        """Its time has come."""
+        """Run the callback unless it was cancelled."""
         if self.function is None:
             return
         if self.context is None:
@@ -51,20 +51,20 @@ class Handle:
             self.context.run(self.function, *self.arguments)
 
     def cancel(self) -> None:
-        """It does not happen."""
+        """Cancel the callback."""
         self.function = None
 
     def cancelled(self) -> bool:
-        """Whether it was called off."""
+        """Return whether the callback was cancelled."""
         return self.function is None
 
     def when(self) -> float:
-        """The time it is due."""
+        """Return the virtual time at which the callback is due."""
         return self._when
 
 
 class VirtualClock(asyncio.AbstractEventLoop):
-    """Time in seconds from the start of the run, and everything that is still to happen."""
+    """Event loop on virtual time, which is measured in seconds from the start of the run."""
 
     def __init__(self, seed: int) -> None:
         self.now = 0.0
@@ -72,16 +72,16 @@ class VirtualClock(asyncio.AbstractEventLoop):
         self.draw = self.random.random
         self.events = 0
         self.current_process: Process | None = None
-        """The process in which it happens: what it begins belongs to it as well."""
+        """The process that is currently running. Callbacks and tasks that it schedules belong to it."""
         self.bug: BaseException | None = None
-        """Our own: it ends the run."""
+        """An unhandled exception from the simulated code, which ends the run."""
         self.processes: list[Process] = []
         self._soon: deque[tuple[Process | None, Callable[..., Any], tuple[Any, ...], Context | None]] = deque()
         self._sequence = 0
         self._heap: list[tuple[float, int, Process | None, Callable[..., Any], tuple[Any, ...]]] = []
 
     def at(self, time: float, process: Process | None, function: Callable[..., Any], *arguments: Any) -> None:
-        """Call `function` at `time`, in `process` (None: in nobody's, whatever happens)."""
+        """Schedule `function` at `time` in `process`. With None as the process, it runs regardless of faults."""
         self._sequence += 1
         heappush(self._heap, (time, self._sequence, process, function, arguments))
 
@@ -91,7 +91,7 @@ class VirtualClock(asyncio.AbstractEventLoop):
         heappush(self._heap, (self.now + delay_s, self._sequence, process, function, arguments))
 
     def run(self, until: float) -> None:
-        """Let everything happen that is due up to `until`; raises whatever a rule of ours raises."""
+        """Run all events due up to the virtual time `until`. Exceptions from the simulated code propagate."""
         outside = _get_running_loop()
         _set_running_loop(self)
         try:
@@ -130,7 +130,7 @@ class VirtualClock(asyncio.AbstractEventLoop):
         self.now = until
 
     def _run_ready(self) -> None:
-        """What follows at once from the event that happened."""
+        """Run the callbacks that are ready at the current time."""
         soon = self._soon
         while soon:
             process, function, arguments, context = soon.popleft()
@@ -147,7 +147,7 @@ class VirtualClock(asyncio.AbstractEventLoop):
                 raise self.bug
 
     def shut_down(self) -> None:
-        """The run is over: nothing that is still to happen does."""
+        """End the run: kill every process and discard all scheduled events."""
         self._heap.clear()
         outside = _get_running_loop()
         _set_running_loop(self)
@@ -156,19 +156,22 @@ class VirtualClock(asyncio.AbstractEventLoop):
         _set_running_loop(outside)
         self._soon.clear()
 
-    # What asyncio wants of an event loop
+    # asyncio event loop interface
 
     def time(self) -> float:
-        """Seconds since the run began."""
+        """Return the virtual seconds since the run started."""
         return self.now
 
     get_debug = bool
-    """Never. Every future asks, so this is no function of Python's."""
+    """Always returns False. Every future calls this, so a builtin is used for speed."""
 
     def call_soon(  # type: ignore[override]
         self, callback: Callable[..., Any], *args: Any, context: Context | None = None
     ) -> Any:
-        """In this very moment, after what is happening. Tasks and futures have a context, and call nothing off."""
+        """Schedule a callback for the current time.
+
+        Tasks and futures pass a context and never cancel, so get no handle.
+        """
         if context is not None:
             self._soon.append((self.current_process, callback, args, context))
             return None
@@ -179,23 +182,23 @@ class VirtualClock(asyncio.AbstractEventLoop):
     def call_later(  # type: ignore[override]
         self, delay: float, callback: Callable[..., Any], *args: Any, context: Context | None = None
     ) -> Any:
-        """In `delay` seconds."""
+        """Schedule a callback in `delay` seconds."""
         return self.call_at(self.now + delay, callback, *args, context=context)
 
     def call_at(  # type: ignore[override]
         self, when: float, callback: Callable[..., Any], *args: Any, context: Context | None = None
     ) -> Any:
-        """At that time, or now if it has passed."""
+        """Schedule a callback at `when`, or now if that time has passed."""
         handle = Handle(callback, args, context, when)
         self.at(max(when, self.now), self.current_process, handle)
         return handle
 
     def create_future(self) -> asyncio.Future[Any]:
-        """A result that is not there yet."""
+        """Create a future bound to this loop."""
         return asyncio.Future(loop=self)
 
     def create_task(self, coro: Any, *, name: str | None = None, context: Context | None = None) -> asyncio.Task[Any]:
-        """Run a coroutine in the process in which this happens; a dead one runs none."""
+        """Create a task in the current process. In a dead process, return a cancelled future instead."""
         if self.current_process is not None and not self.current_process.alive:
             coro.close()
             ended: Any = self.create_future()
@@ -207,14 +210,14 @@ class VirtualClock(asyncio.AbstractEventLoop):
         return task
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        """A bug of ours ends the run; what asyncio merely thinks worth a line in a log does not."""
+        """End the run on an unhandled exception in a live process. Ignore reports that asyncio would merely log."""
         alive = self.current_process is None or self.current_process.alive
         if alive and "exception" in context and "never retrieved" not in context["message"]:
             self.bug = context["exception"]
 
 
 class Process:
-    """One incarnation of a component. `host` names the machine it runs on."""
+    """One simulated process of a component, from start to death. `host` names its machine."""
 
     def __init__(self, clock: VirtualClock, name: str, host: str) -> None:
         self.clock, self.name, self.host = clock, name, host
@@ -225,15 +228,15 @@ class Process:
         self.busy_until = 0.0
         self.deferred: list[tuple[Callable[..., Any], tuple[Any, ...]]] = []
         self.ports: dict[str, Any] = {}
-        """What it serves, by port."""
+        """The handlers that the process serves, by port."""
         self.on_fault_point: Callable[[str], None] | None = None
-        """Hears where in its work it is."""
+        """Callback invoked with the name of each fault point that the process reaches."""
         self._tasks: list[asyncio.Task[Any]] = []
         self._tasks_max = TASK_PRUNE_THRESHOLD
         clock.processes.append(self)
 
     def run_inside(self, function: Callable[..., Any], *arguments: Any) -> Any:
-        """Call a function here, now, whatever is happening elsewhere."""
+        """Call a function synchronously with this process as the current one."""
         outside, self.clock.current_process = self.clock.current_process, self
         try:
             return function(*arguments)
@@ -241,11 +244,11 @@ class Process:
             self.clock.current_process = outside
 
     def after(self, delay_s: float, function: Callable[..., Any], *arguments: Any) -> None:
-        """Call `function` here in `delay_s` seconds."""
+        """Schedule `function` in this process in `delay_s` seconds."""
         self.clock.after(delay_s, self, function, *arguments)
 
     def every(self, period_s: float, function: Callable[[], Any]) -> None:
-        """Call `function` here again and again, first after a part of the period."""
+        """Call `function` in this process every `period_s`, starting after a random fraction of the period."""
         self.after(period_s * self.clock.draw(), self._repeat, period_s, function)
 
     def _repeat(self, period_s: float, function: Callable[[], Any]) -> None:
@@ -253,7 +256,7 @@ class Process:
         self.after(period_s, self._repeat, period_s, function)
 
     def spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
-        """Run a coroutine here for which nobody waits; what it raises ends the run, as it is our own bug."""
+        """Run a background task in this process. An exception from the task is a bug and ends the run."""
         task: asyncio.Task[Any] = self.run_inside(self.clock.create_task, work)
         self.run_inside(task.add_done_callback, self._on_spawned)
         return task
@@ -264,30 +267,30 @@ class Process:
             self.clock.bug = error
 
     def track_task(self, task: asyncio.Task[Any]) -> None:
-        """It ends with this process."""
+        """Register a task, so that it is discarded when this process is killed."""
         self._tasks.append(task)
         if len(self._tasks) > self._tasks_max:
             self._tasks = [task for task in self._tasks if not task.done()]
             self._tasks_max = 2 * len(self._tasks) + TASK_PRUNE_THRESHOLD
 
     def reach(self, fault_point: str) -> None:
-        """It is at this place of its work; see `flashblocks.actors.component.fault_points`."""
+        """Report that the process reached a fault point; see `flashblocks.actors.component.fault_points`."""
         if self.on_fault_point is not None:
             self.on_fault_point(fault_point)
 
     def pause(self) -> None:
-        """SIGSTOP."""
+        """Stop the process, like SIGSTOP."""
         self.paused, self.paused_at = True, self.clock.now
 
     def wake(self) -> None:
-        """SIGCONT: what waited happens now, in order, and before anything newer."""
+        """Resume the process, like SIGCONT. Deferred events run now, in order, before any newer ones."""
         self.paused = False
         held, self.deferred = self.deferred, []
         for function, arguments in held:
             self.clock.at(self.clock.now, self, function, *arguments)
 
     def kill(self) -> None:
-        """SIGKILL."""
+        """Kill the process, like SIGKILL."""
         self.alive = self.paused = False
         self.deferred.clear()
         self.ports.clear()
@@ -296,7 +299,7 @@ class Process:
 
 
 def _discard_tasks(tasks: list[asyncio.Task[Any]]) -> None:
-    """Their process is gone: nothing of them runs any more, and what they do while they are taken down is void."""
+    """Close the tasks of a dead process. Anything that their cleanup code schedules is dropped."""
     for task in tasks:
         work = task.get_coro()
         if task.done() or work is None:
@@ -305,16 +308,16 @@ def _discard_tasks(tasks: list[asyncio.Task[Any]]) -> None:
         try:
             work.close()
         except (RuntimeError, ValueError):
-            pass  # it waits for something on its way out, or is the one that was killed from within
+            pass  # the task awaited during cleanup, or is the running task that killed its own process
 
 
 def resolve_future(future: asyncio.Future[Any], result: Any) -> None:
-    """The result; a second one changes nothing."""
+    """Set a future's result unless the future is already done."""
     if not future.done():
         future.set_result(result)
 
 
 def fail_future(future: asyncio.Future[Any], error: BaseException) -> None:
-    """Waiting ends with an exception."""
+    """Set a future's exception unless the future is already done."""
     if not future.done():
         future.set_exception(error)

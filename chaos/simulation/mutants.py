@@ -1,7 +1,7 @@
-"""Systems that lack one of their defences: a checker that lets one of them pass is broken.
+"""Mutants: systems with one safety mechanism removed. A checker that passes a mutant is itself broken.
 
-The defences overlap – what a publisher would let through, the ledger refuses – so a mutant lacks all that stands
-against one mistake, as a system would that was designed without the idea.
+The mechanisms overlap: the state machine rejects what a publisher would let through, for example. Each mutant therefore
+lacks every defence against one mistake, like a system designed without that idea.
 """
 
 from __future__ import annotations
@@ -48,7 +48,10 @@ from flashblocks.wire.payload_id import payload_id
 
 
 class Mutant(msgspec.Struct, frozen=True):
-    """What is left out; the rules of which one must notice, at `where`; the faults that make it matter."""
+    """A deliberately broken system, the faults that expose it, and the checker rules of which one must catch it.
+
+    The violation's text must start with `violation_prefix`.
+    """
 
     description: str
     rules: tuple[str, ...]
@@ -57,7 +60,7 @@ class Mutant(msgspec.Struct, frozen=True):
     violation_prefix: str = ""
 
 
-# The epoch fence
+# No epoch fencing
 
 
 class _UnfencedStateMachine(StateMachine):
@@ -65,7 +68,7 @@ class _UnfencedStateMachine(StateMachine):
         return None
 
     def check_invariants(self) -> None:
-        """Its epochs need not be in order."""
+        """Skip the invariants, because this mutant's epochs need not be ordered."""
 
 
 class _UnfencedPublisher(Publisher):
@@ -73,7 +76,7 @@ class _UnfencedPublisher(Publisher):
         return super().on_claimed(epoch, node, leading) if node == self._node else False
 
     def on_leadership_lost(self) -> None:
-        """It goes on in the epoch it had."""
+        """Keep publishing in the old epoch."""
 
 
 def _unfence(conductor: Conductor) -> None:
@@ -107,7 +110,7 @@ def _replace_streaming(streaming: type[FlashblockRouter]) -> Callable[[Conductor
 _PublishBeforeCommit = ClusterParts(patches={"conductor": _replace_streaming(_PublishBeforeCommitStreaming)})
 
 
-# Fallback and vote
+# Slow leader step-down, and votes that are not persisted
 
 
 _SlowFallback = ClusterParts(variant=RaftVariant(fallback_s=30.0))
@@ -116,11 +119,11 @@ _SlowFallback = ClusterParts(variant=RaftVariant(fallback_s=30.0))
 _ForgetsVote = ClusterParts(variant=RaftVariant(forgets_vote=True))
 
 
-# A follower that emits
+# A deposed leader that keeps publishing
 
 
 class _DeposedLeaderStreaming(FlashblockRouter):
-    """It led once, and does not hear that it does not any more."""
+    """Streaming that ignores the loss of leadership and keeps publishing in its last epoch."""
 
     _last_epoch = 0
 
@@ -145,7 +148,7 @@ _DeposedLeaderPublishes = ClusterParts(patches={"conductor": _replace_streaming(
 
 
 class _OverwritingStateMachine(StateMachine):
-    """It lets a later leader begin the open block anew."""
+    """A state machine that lets a later leader overwrite committed flashblocks of the open block."""
 
     def _extend_block(self, block: OpenBlock, command: Append) -> ApplyResult:
         if command.index < len(block.entries) and block.entries[command.index].digest != command.digest:
@@ -194,14 +197,14 @@ class _UncheckedSealStateMachine(StateMachine):
 
 
 def _return_fallback_payload(boost: RollupBoost) -> None:
-    """getPayload has the fallback EL's block, whatever is promised."""
+    """Make getPayload return the fallback EL's block, regardless of the committed flashblocks."""
     for version in (3, 4, 5):
         method = f"engine_getPayloadV{version}"
         boost.engine_server.methods[method] = partial(boost.clients[EngineTarget.FALLBACK_EL].rpc.call, method)
 
 
 def _seal_unchecked(conductor: Conductor) -> None:
-    """Whatever the payload holds is sealed whole."""
+    """Make the conductor seal any payload as it is, without comparing it to the committed flashblocks."""
 
     async def commit(obj: Any) -> None:
         envelope, epoch = Envelope.from_json(obj), conductor.control.core.epoch
@@ -222,7 +225,7 @@ _UncheckedSeal = ClusterParts(
 )
 
 
-# A new leader's op-node has its way
+# A new leader's op-node that ignores the open block
 
 
 class _BlocksIgnoringCommitted(BlockRegistry):
@@ -230,7 +233,7 @@ class _BlocksIgnoringCommitted(BlockRegistry):
         return None
 
     def supersede_current(self, committed: BlockState) -> None:
-        """It asks for what it asked for."""
+        """Keep the op-node's requested attributes instead of switching to the committed block."""
 
 
 def _ignore_committed_block(boost: RollupBoost) -> None:
@@ -240,7 +243,7 @@ def _ignore_committed_block(boost: RollupBoost) -> None:
 _IgnoresOpenBlock = ClusterParts(patches={"rollup-boost": _ignore_committed_block}, upstream_op_nodes_only=True)
 
 
-# A proxy that takes any epoch
+# A proxy that accepts any epoch
 
 
 class _AnyEpochOrdering(StreamMerger):
@@ -264,12 +267,12 @@ _ProxyAcceptsAnyEpoch = ClusterParts(
 )
 
 
-# Conductors that keep a rewind to themselves
+# Conductors that do not announce rewinds
 
 
 class _UnannouncedRewindStreaming(FlashblockRouter):
     def _announce_rewinds(self) -> None:
-        """Nobody hears of it."""
+        """Skip the rewind announcement."""
 
 
 _UnannouncedRewind = ClusterParts(patches={"conductor": _replace_streaming(_UnannouncedRewindStreaming)})

@@ -1,8 +1,8 @@
-"""The in-memory network: calls, links, lifelines and single messages between processes, and what goes wrong with them.
+"""The in-memory network: calls, links, lifelines and datagrams between simulated processes, with their failures.
 
-Hosts are the groups and the edge (proxies, rpc-node, clients). On one host nothing is lost. Between hosts a single
-message may be lost, doubled, delayed and overtaken; a call may be lost or answered late; a link keeps its order, as TCP
-does, stands still while its path is cut, and breaks after LINK_SILENCE_S without a sign of the other end.
+The hosts are the groups and the edge (proxies, rpc-node, clients). Nothing is lost within a host. Between hosts, a
+datagram may be lost, duplicated, delayed or reordered, and a call may be lost or get a late response. A link preserves
+order like TCP, stalls while its path is cut, and breaks after LINK_SILENCE_S without contact.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ DEATH_NOTICE_S = 0.001
 
 
 class PathImpairment:
-    """What the path from one host to another does to what travels on it, beyond the ordinary delay."""
+    """Loss probability, duplication probability and extra delay on the path from one host to another."""
 
     __slots__ = ("delay_s_max", "duplicate_share", "loss_share")
 
@@ -35,7 +35,7 @@ class PathImpairment:
 
 
 class ComponentSlot:
-    """A named place for a component: its disk stays, its process comes and goes."""
+    """A named component in the network. Its disk persists while its process is killed and restarted."""
 
     def __init__(
         self, network: Network, name: str, host: str, factory: Callable[[Process, Any], Any], disk: Any
@@ -47,7 +47,7 @@ class ComponentSlot:
         self.wanted = True
 
     def start(self) -> None:
-        """Start the component, on what its disk holds."""
+        """Start the component from its disk, unless it is already running."""
         if self.process is not None:
             return
         self.process = Process(self._network.clock, self.name, self.host)
@@ -61,7 +61,7 @@ class ComponentSlot:
             process.spawn(_run_component(startup, self.component))
 
     def kill(self) -> None:
-        """SIGKILL."""
+        """Kill the component's process, like SIGKILL."""
         process, self.process = self.process, None
         if process is not None:
             process.kill()
@@ -69,25 +69,25 @@ class ComponentSlot:
             self.component = None
 
     def pause(self) -> None:
-        """SIGSTOP."""
+        """Stop the component's process, like SIGSTOP."""
         if self.process is not None and not self.process.paused:
             self.process.pause()
             self._network.on_pause(self.process)
 
     def wake(self) -> None:
-        """SIGCONT."""
+        """Resume the component's process, like SIGCONT."""
         if self.process is not None and self.process.paused:
             self.process.wake()
 
 
 async def _run_component(startup: Coroutine[Any, Any, None], component: Any) -> None:
-    """One of the system's own components, as `flashblocks.actors.component.process` hosts it."""
+    """Start and run a production component, as `flashblocks.actors.component.process` does."""
     await startup
     await component.run()
 
 
 class Network:
-    """Everything that travels."""
+    """The simulated network, which carries all traffic between component slots and applies network faults."""
 
     def __init__(self, clock: VirtualClock) -> None:
         self.clock = clock
@@ -100,12 +100,12 @@ class Network:
         self.lost = self.duplicated = self.delivered = 0
 
     def add(self, name: str, host: str, factory: Callable[[Process, Any], Any], disk: Any = None) -> ComponentSlot:
-        """Make a place for a component."""
+        """Register a component on `host`. `factory(process, disk)` creates the component on every start."""
         slot = self.slots[name] = ComponentSlot(self, name, host, factory, disk)
         return slot
 
     def delay_s(self, source: str, target: str) -> float:
-        """How long something takes now from host to host."""
+        """Return a random one-way delay between two hosts, in seconds."""
         draw = self.clock.draw
         if source == target:
             return LOCAL_S_MIN + LOCAL_S_SPREAD * draw()
@@ -116,41 +116,41 @@ class Network:
         return delay if impairment is None else delay + impairment.delay_s_max * draw()
 
     def is_cut(self, source: str, target: str) -> bool:
-        """Whether nothing gets from host to host."""
+        """Return whether the path from `source` to `target` is cut."""
         return (source, target) in self.cut
 
     def has_been_cut_for(self, one: str, other: str, seconds: float) -> bool:
-        """Whether the path has been cut, in either direction, for that long."""
+        """Return whether the path between two hosts has been cut, in either direction, for at least `seconds`."""
         if not self.cut:
             return False
         now, paths = self.clock.now, ((one, other), (other, one))
         return any(path in self.cut and now - self.cut[path] >= seconds for path in paths)
 
     def reachable(self, source: str, target: str) -> bool:
-        """Whether both directions are open."""
+        """Return whether the path between two hosts is open in both directions."""
         return (source, target) not in self.cut and (target, source) not in self.cut
 
     def cut_path(self, source: str, target: str) -> None:
-        """Nothing gets from host to host any more; the other direction is another matter."""
+        """Cut the path from `source` to `target`. The reverse direction is unaffected."""
         self.cut.setdefault((source, target), self.clock.now)
         self.clock.after(LINK_SILENCE_S + 0.001, None, self._close_silent_connections)
 
     def restore_path(self, source: str, target: str) -> None:
-        """The way is open again; what stood still on the links goes on."""
+        """Restore a cut path and deliver the link messages that stalled on it."""
         if self.cut.pop((source, target), None) is not None:
             for connection in list(self.connections):
                 connection.flush()
 
     def restore_all(self) -> None:
-        """Every way is open and fair."""
+        """Restore every cut path and remove all impairments."""
         self.impairments.clear()
         for path in list(self.cut):
             self.restore_path(*path)
 
-    # Single messages
+    # Datagrams
 
     def post(self, source: Process, slot: str, method: str, *arguments: Any) -> None:
-        """Send a message that nobody promises to deliver, or to deliver once."""
+        """Send a datagram, which may be lost or duplicated."""
         target = self.slots[slot]
         path = (source.host, target.host)
         if path in self.cut or not source.alive:
@@ -172,7 +172,7 @@ class Network:
             return
         handler = process.ports.get(method) or getattr(target.component, method, None)
         if handler is None:
-            return  # it has only just begun
+            return  # the component is still starting
         self.delivered += 1
         if process.paused or process.slow_s:
             self.clock.at(self.clock.now, process, handler, *arguments)
@@ -182,7 +182,10 @@ class Network:
     # Calls
 
     def call(self, caller: Process, slot: str, method: str, *arguments: Any, timeout_s: float) -> asyncio.Future[Any]:
-        """Call a port or a method of a component: its result, RpcRefused, or RpcUnknown after at most `timeout_s`."""
+        """Call a component's port or method.
+
+        The future gives the result, RpcRejected, or RpcNoResponse by `timeout_s`.
+        """
         target, future = self.slots[slot], self.clock.create_future()
         self.clock.after(timeout_s, caller, _time_out, future)
         path = (caller.host, target.host)
@@ -197,19 +200,19 @@ class Network:
         return impairment is not None and self.clock.draw() < impairment.loss_share
 
     def reply(self, target: ComponentSlot, caller: Process, function: Callable[..., Any], *arguments: Any) -> None:
-        """Carry an answer back, unless its way is cut."""
+        """Deliver a response to the caller, unless the return path is cut or drops it."""
         path = (target.host, caller.host)
         if path not in self.cut and not self._should_drop(path):
             self.clock.after(self.delay_s(*path), caller, function, *arguments)
 
     def serving(self, process: Process) -> dict[_Call, None]:
-        """The calls that a process is answering."""
+        """Return the calls that a process is currently handling."""
         return self._serving.setdefault(process, {})
 
     # Lifelines
 
     def watch(self, process: Process, slot: str, on_change: Callable[[bool], None]) -> None:
-        """Tell at once when the component there dies, and soon when it is back."""
+        """Call `on_change(False)` immediately when the component dies, and `on_change(True)` soon after it starts."""
         entry = (process, on_change, [False])
         self._lifelines.setdefault(slot, []).append(entry)
         self._probe_lifeline(slot, entry)
@@ -224,14 +227,14 @@ class Network:
             process.after(LIFELINE_RETRY_S_MAX, self._probe_lifeline, slot, entry)
 
     def on_start(self, slot: ComponentSlot) -> None:
-        """A component is there again."""
+        """Notify a component's watchers, after a reconnect delay, that it has started."""
         for entry in self._lifelines.get(slot.name, ()):
             if entry[0].alive:
                 spread = LIFELINE_RETRY_S_MIN + LIFELINE_RETRY_S_MAX * self.clock.draw()
                 entry[0].after(spread, self._probe_lifeline, slot.name, entry)
 
     def on_death(self, slot: ComponentSlot, process: Process) -> None:
-        """A process is gone: its kernel closes every connection, which the others notice where the way is open."""
+        """Close a dead process's connections, as its kernel would. Peers notice promptly if the path is open."""
         entries = self._lifelines.get(slot.name, [])
         entries[:] = [entry for entry in entries if entry[0].alive]
         for watcher, on_change, known in entries:
@@ -245,7 +248,7 @@ class Network:
                 connection.on_process_death(process)
 
     def on_pause(self, process: Process) -> None:
-        """A process hangs: its peers notice by its silence."""
+        """Break a paused process's links after LINK_SILENCE_S, because peers can detect a hang only by silence."""
         self.clock.after(LINK_SILENCE_S + 0.001, None, self._close_silent_connections)
 
     def _close_silent_connections(self) -> None:
@@ -326,10 +329,10 @@ class _Call:
 
 
 class Connection:
-    """One established link: in order both ways, until it breaks. `door` is the server's end."""
+    """An established link, ordered in both directions until it breaks. `endpoint` is the server-side handler."""
 
     frames = True
-    """Whoever is connected here speaks our frames."""
+    """Every simulated peer uses the binary frame protocol."""
 
     def __init__(
         self, network: Network, client: Process, server: Process, endpoint: Any, link: ReconnectingLink
@@ -342,7 +345,7 @@ class Connection:
         network.connections[self] = None
 
     def send(self, to_client: bool, message: Any) -> None:
-        """Send one way or the other."""
+        """Send a message to the client if `to_client`, otherwise to the server."""
         source, target = (self.server, self.client) if to_client else (self.client, self.server)
         if self.broken or not source.alive:
             return
@@ -363,11 +366,11 @@ class Connection:
             self._endpoint.on_peer_frame(self, message)
 
     def to_client(self, message: Any) -> None:
-        """The server sends."""
+        """Send a message from the server to the client."""
         self.send(True, message)
 
     def flush(self) -> None:
-        """The way is open again."""
+        """Resend the messages that stalled on a path that has been restored."""
         for to_client, stalled in self._stalled.items():
             source, target = (self.server, self.client) if to_client else (self.client, self.server)
             if stalled and (source.host, target.host) not in self.network.cut:
@@ -377,7 +380,7 @@ class Connection:
                     self.send(to_client, message)
 
     def on_process_death(self, dead: Process) -> None:
-        """One end is gone."""
+        """Break the connection because one end died: immediately, or after LINK_SILENCE_S if the path is cut."""
         other = self.server if dead is self.client else self.client
         if self.network.is_cut(dead.host, other.host):
             self.network.clock.after(LINK_SILENCE_S, None, self.break_now)
@@ -385,7 +388,7 @@ class Connection:
             self.break_now()
 
     def break_now(self) -> None:
-        """Both ends notice."""
+        """Break the connection and notify both ends."""
         if self.broken:
             return
         self.broken = True
@@ -395,7 +398,7 @@ class Connection:
 
 
 class ReconnectingLink:
-    """A client's standing wish to be connected to a component (`slot`, or `slot:port`); it comes back by itself."""
+    """A client's link to a component (`slot` or `slot:port`) that reconnects automatically with backoff."""
 
     def __init__(
         self,
@@ -417,20 +420,20 @@ class ReconnectingLink:
 
     @property
     def connected(self) -> bool:
-        """Whether it is up."""
+        """Whether the link is connected."""
         return self.connection is not None
 
     def send(self, message: Any) -> None:
-        """Send to the server; lost when there is no connection."""
+        """Send a message to the server. The message is dropped if the link is down."""
         if self.connection is not None:
             self.connection.send(False, message)
 
     def deliver(self, message: Any) -> None:
-        """A message came."""
+        """Pass a received message to the client's handler."""
         self._on_frame(message)
 
     def close(self) -> None:
-        """Leave."""
+        """Close the link and stop reconnecting."""
         self._closed = True
         if self.connection is not None:
             self.connection.break_now()
@@ -460,13 +463,13 @@ class ReconnectingLink:
         server.run_inside(endpoint.on_peer, self.connection, self._start())
 
     def _endpoint_of(self, server: Process | None) -> Any:
-        """Who takes connections there: what serves the port, or the component itself where it is a model."""
+        """Return the handler that accepts connections: the port's server, or the component itself for a model."""
         if server is None or not server.alive or server.paused:
             return None
         return server.ports.get(self._port) if self._port else self.slot.component
 
     def on_connection_lost(self, connection: Connection) -> None:
-        """The connection broke."""
+        """Handle a broken connection and schedule a reconnect."""
         if self.connection is not connection:
             return
         self.connection = None

@@ -1,6 +1,6 @@
-"""The platform of simulated components: the classes of `flashblocks.actors.links`, on the in-memory network.
+"""The `Platform` of simulated components: the interfaces of `flashblocks.actors.links` on the in-memory network.
 
-Addresses are `slot:port`. What travels is passed on as it is, not encoded: objects as JSON-RPC has them, and frames.
+Addresses have the form `slot:port`. JSON-RPC values and frames are passed as objects, without encoding.
 """
 
 from __future__ import annotations
@@ -31,8 +31,8 @@ NO_STAGES = StageRecorder(noop_tracer())
 def create_platform(
     network: Network, process: Process, clock_skew: list[float], unknown: frozenset[str] = frozenset()
 ) -> Platform:
-    """What a process has around it. `unknown` are methods that nobody it asks has heard of."""
-    platform_class: Any = Platform  # its fields are classes of the same shape
+    """Create the platform of a simulated process. RPC calls to the methods in `unknown` fail as not found."""
+    platform_class: Any = Platform  # the simulated classes match the field types only structurally
     return platform_class(  # type: ignore[no-any-return]
         rpc_client=partial(RpcClient, network, process, unknown),
         rpc_server=partial(RpcServer, process),
@@ -48,7 +48,7 @@ def create_platform(
 
 
 class RpcClient:
-    """Calls the methods of one port."""
+    """Simulated JSON-RPC client of one port."""
 
     def __init__(
         self,
@@ -68,7 +68,7 @@ class RpcClient:
     async def call(
         self, method: str, *params: Any, timeout_s: float | None = None, headers: dict[str, str] | None = None
     ) -> Any:
-        """The result; raises RpcRefused or RpcUnknown."""
+        """Call a method and return its result. Raises RpcRejected or RpcNoResponse."""
         if method in self._unknown:
             raise RpcRejected(METHOD_NOT_FOUND, f"the method {method} does not exist/is not available")
         return await self._request(timeout_s, "call", method, params)
@@ -76,22 +76,22 @@ class RpcClient:
     async def post_json(
         self, request: Any, timeout_s: float | None = None, headers: dict[str, str] | None = None
     ) -> Any:
-        """A batch."""
+        """Send a batch request and return the responses."""
         return await self._request(timeout_s, "batch", request)
 
     async def post_binary(
         self, path: str, body: bytes, timeout_s: float | None = None, headers: dict[str, str] | None = None
     ) -> Any:
-        """POST to a path."""
+        """POST a binary body to a path and return the response."""
         return await self._request(timeout_s, "call", path, (body,))
 
     async def get(self, path: str, timeout_s: float | None = None) -> tuple[int, bytes]:
-        """GET a probe."""
+        """GET a health probe and return (status code, body)."""
         status, text = await self._request(timeout_s, "probe", path)
         return status, text.encode()
 
     async def close(self) -> None:
-        """There is nothing to close."""
+        """Do nothing; the simulated client holds no connection."""
 
     def _request(self, timeout_s: float | None, *arguments: Any) -> Awaitable[Any]:
         limit_s = self._timeout_s if timeout_s is None else timeout_s
@@ -99,7 +99,7 @@ class RpcClient:
 
 
 class RpcServer:
-    """Serves methods on a port of its process."""
+    """Simulated JSON-RPC server on a port of its process."""
 
     def __init__(
         self,
@@ -118,7 +118,7 @@ class RpcServer:
         self._process, self._port, self._probes, self._fallback = process, str(port), probes, fallback
 
     async def start(self) -> None:
-        """Serve."""
+        """Start serving on the port."""
         self._process.ports[self._port] = self._serve
 
     def _serve(self, kind: str, request: Any, params: tuple[Any, ...] = ()) -> Any:
@@ -153,7 +153,7 @@ class RpcServer:
 
 
 class FrameClient:
-    """The subscriber's end of a frame link."""
+    """Simulated subscriber side of a frame link."""
 
     speaks_frames = True
 
@@ -174,31 +174,31 @@ class FrameClient:
 
     @property
     def connected(self) -> bool:
-        """While the link is up."""
+        """Whether the link is connected."""
         return self._link is not None and self._link.connected
 
     async def start(self) -> None:
-        """Begin to connect."""
+        """Start connecting."""
         self._link = self._create_link()
 
     async def run(self) -> None:
-        """Wait for ever."""
+        """Wait until cancelled."""
         await asyncio.get_running_loop().create_future()
 
     async def close(self) -> None:
-        """Leave."""
+        """Close the link."""
         if self._link is not None:
             self._link.close()
 
     def send(self, frame: Frame) -> bool:
-        """Say something; whether the link is up."""
+        """Send a frame to the server and return whether the link is connected."""
         if self._link is not None:
             self._link.send(frame)
         return self.connected
 
 
 class FrameServer:
-    """Publishes frames to subscribers on a port of its process."""
+    """Simulated server that publishes frames to subscribers on a port of its process."""
 
     def __init__(
         self,
@@ -217,37 +217,37 @@ class FrameServer:
         self.on_peer_frame = on_frame
 
     async def start(self) -> None:
-        """Serve."""
+        """Start serving on the port."""
         self._process.ports[str(self.port)] = self
 
     async def run(self) -> None:
-        """Wait for ever."""
+        """Wait until cancelled."""
         await asyncio.get_running_loop().create_future()
 
     def publish(self, frame: Frame, *, known: bool = False) -> None:
-        """Give a frame to every subscriber."""
+        """Send a frame to every subscriber."""
         for peer in self.peers:
             peer.to_client(frame)
 
     def send(self, peer: Connection, frame: Frame) -> None:
-        """Give a frame to one of them."""
+        """Send a frame to one subscriber."""
         peer.to_client(frame)
 
     def on_peer(self, peer: Connection, start: tuple[int, int] | None) -> None:
-        """Somebody connected."""
+        """Send a new subscriber its initial frames and register it."""
         for frame in self._greet(Query("/ws", start, {})):
             peer.to_client(frame)
         self.peers.append(peer)
         self._on_change(peer, True)
 
     def on_peer_lost(self, peer: Connection) -> None:
-        """Somebody left."""
+        """Remove a disconnected subscriber."""
         self.peers.remove(peer)
         self._on_change(peer, False)
 
 
 class Lifeline:
-    """Tells at once when a component dies, and soon when it is back."""
+    """Simulated liveness watch that reports a component's death immediately and its restart soon after."""
 
     def __init__(self, network: Network, process: Process, url: str, on_change: Callable[[bool], None]) -> None:
         self.up = False
@@ -255,7 +255,7 @@ class Lifeline:
         self._watch = partial(network.watch, process, url.rpartition(":")[0], self._notify)
 
     def start(self) -> None:
-        """Begin to watch."""
+        """Start watching the component."""
         self._watch()
 
     def _notify(self, up: bool) -> None:
@@ -264,14 +264,14 @@ class Lifeline:
 
 
 class Backfill:
-    """Blocks that the other groups' execution clients have."""
+    """Simulated source of blocks from the other groups' execution clients."""
 
     def __init__(self, network: Network, process: Process, urls: list[str], log: Any) -> None:
         self._network, self._process = network, process
         self._slots = [url.rpartition(":")[0] for url in urls]
 
     async def fetch(self, number: int) -> Envelope | None:
-        """A block's payload, or None when nobody has it now."""
+        """Return the payload of block `number`, or None if no peer currently has it."""
         for slot in self._slots:
             try:
                 block = await self._network.call(self._process, slot, "block", number, timeout_s=PEER_CALL_S_MAX)

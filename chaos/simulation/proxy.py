@@ -21,7 +21,7 @@ PUBLIC_PORT = 8550
 
 
 class Subscribers:
-    """All of them speak our frames, and none is slow."""
+    """The subscribers of a simulated proxy. All use binary frames, and none is slow."""
 
     queued_max = 0
 
@@ -44,22 +44,22 @@ class Subscribers:
         return len(self._peers)
 
     async def start(self) -> None:
-        """Serve."""
+        """Start serving on the port."""
         self._process.ports[str(self.port)] = self
 
     def publish(self, outgoing: OutgoingFlashblock) -> None:
-        """Give a flashblock to everybody."""
+        """Send a flashblock to every subscriber."""
         frame = outgoing.frame()
         for peer in self._peers:
             peer.to_client(frame)
 
     def announce(self, frame: AnnouncementFrame) -> None:
-        """Tell of a gap or a rewind."""
+        """Send a gap or rewind announcement to every subscriber."""
         for peer in self._peers:
             peer.to_client(frame)
 
     def on_peer(self, peer: Connection, start: tuple[int, int] | None) -> None:
-        """Somebody connected."""
+        """Accept a subscriber and replay the flashblocks from its start position."""
         self._process.spawn(self._replay_and_subscribe(peer, Query("/ws", start, {})))
 
     async def _replay_and_subscribe(self, peer: Connection, query: Query) -> None:
@@ -72,9 +72,9 @@ class Subscribers:
         self._peers.append(peer)
 
     def on_peer_lost(self, peer: Connection) -> None:
-        """Somebody left."""
+        """Remove a disconnected subscriber."""
         if peer in self._peers:
             self._peers.remove(peer)
 
     def on_peer_frame(self, peer: Connection, message: object) -> None:
-        """Subscribers have nothing to say."""
+        """Ignore the message; subscribers send nothing to a proxy."""

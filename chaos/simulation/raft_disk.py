@@ -1,4 +1,4 @@
-"""A member's memory that outlives its process: term, vote, log and snapshot; kept as Raft prescribes it."""
+"""The persistent state of a simulated Raft member: term, vote, log and snapshot."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ import msgspec
 from flashblocks.replicated_state.commands import Command
 
 LogEntry = tuple[int, Command | None]
-"""(term, command); None is the entry with which a leader begins."""
+"""(term, command). The command is None in the no-op entry that starts a leader's term."""
 
 
 class AppendEntries(msgspec.Struct, frozen=True):
-    """Raft's AppendEntries; without entries a sign of life."""
+    """Raft's AppendEntries request, which is a heartbeat if it has no entries."""
 
     term: int
     leader: str
@@ -26,19 +26,19 @@ class AppendEntries(msgspec.Struct, frozen=True):
 
 @dataclass(slots=True)
 class RaftDisk:
-    """What survives a crash. `log[0]` is the entry at `first`; all before it is in `snapshot`."""
+    """Raft state that survives a crash. `log[0]` has index `first`; earlier entries are covered by `snapshot`."""
 
     term: int = 0
     voted_for: str = ""
     first: int = 1
     log: list[LogEntry] = field(default_factory=list)
     snapshot: tuple[int, int, bytes] | None = None
-    """(index, term, the ledger's bytes)."""
+    """(last included index, its term, the encoded replicated state)."""
     rejoining: bool = False
-    """The journal was lost: what was acknowledged before is unknown."""
+    """Whether the journal was lost, so that the member does not know which entries it had acknowledged."""
 
     def lose(self) -> None:
-        """The journal is damaged and put aside."""
+        """Discard all state, as when a damaged journal is set aside, and mark the member as rejoining."""
         self.term, self.voted_for, self.first, self.snapshot, self.rejoining = 0, "", 1, None, True
         self.log.clear()
 
@@ -53,7 +53,7 @@ class RaftDisk:
         return self.term_at(self.last_index) or 0
 
     def term_at(self, index: int) -> int | None:
-        """Term of an entry; None where it is neither in the log nor the snapshot's last."""
+        """Return an entry's term, or None if the entry is neither in the log nor the snapshot's last entry."""
         if index == 0:
             return 0
         if 0 <= index - self.first < len(self.log):
@@ -63,9 +63,9 @@ class RaftDisk:
         return None
 
     def merge(self, agreed: int, entries: Sequence[LogEntry], committed: int) -> int:
-        """Take entries in after `agreed`, cutting only at a real conflict; the index up to which both logs agree now.
+        """Append entries after index `agreed`, truncating only on a term conflict. Return the new match index.
 
-        What is committed is never cut: the assertion would be our bug, or that of a mutant.
+        Committed entries are never truncated; the assertion fails only on a bug in the model or in a mutant.
         """
         for entry in entries:
             position = agreed + 1 - self.first
@@ -78,7 +78,7 @@ class RaftDisk:
         return agreed
 
     def compact(self, applied: int, trailing: int, snapshot: Callable[[], bytes]) -> None:
-        """Replace what is applied, but for a tail, by a snapshot."""
+        """Replace applied entries with a snapshot, keeping the last `trailing` of them in the log."""
         keep_from = applied - trailing
         if keep_from <= self.first:
             return
@@ -89,7 +89,7 @@ class RaftDisk:
         self.first = keep_from
 
     def install(self, snapshot: tuple[int, int, bytes]) -> None:
-        """Take a leader's snapshot instead of what is older; what follows on it stays."""
+        """Install a leader's snapshot, keeping any log entries that follow it."""
         index, term, _ = snapshot
         if self.term_at(index) == term:
             del self.log[: index + 1 - self.first]

@@ -1,4 +1,4 @@
-"""What goes wrong and when: a list of faults drawn from the seed, printed as it is, and replayed exactly."""
+"""Fault schedules: lists of timed faults that are generated from a seed and can be replayed exactly."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ LIE = "lie"
 OUTDATED = "outdated"
 
 STAGES: Final = tuple(FAULT_POINTS)
-"""Where a commit can be cut short."""
+"""The fault points at which a commit can be interrupted."""
 
 KINDS: Final = {
     CRASH: "SIGKILL a component, or a whole group; it is started again after a while",
@@ -62,7 +62,7 @@ KINDS: Final = {
     STAGE: "the leader's conductor or op-node dies at one stage of a commit",
     BOUNCE_VOTERS: "the leader is killed, two halves cannot reach each other, and members die as they have voted",
 }
-"""Every kind of fault and what it does."""
+"""The description of every fault kind."""
 
 WEIGHTS: Final = {
     CRASH: 8,
@@ -89,11 +89,11 @@ WEIGHTS: Final = {
 }
 
 LEADER: Final = "leader"
-"""As a group: whichever leads when the fault begins."""
+"""Placeholder group name for whichever group leads when the fault starts."""
 
 
 class FaultPlan(msgspec.Struct, frozen=True):
-    """One fault: when (seconds of the run), what, to whom (`leader`, a group, or a component of the edge), how long."""
+    """A scheduled fault: start time in run seconds, kind, target (`leader`, a group or an edge component), duration."""
 
     at: float
     kind: str
@@ -101,7 +101,7 @@ class FaultPlan(msgspec.Struct, frozen=True):
     component: str
     lasts_s: float
     draw: float
-    """Random in 0..1, for whatever else the fault leaves open."""
+    """A random value in 0..1 that determines the fault's remaining parameters."""
 
     def __str__(self) -> str:
         where = f"{self.group}/{self.component}" if self.component else self.group
@@ -111,7 +111,7 @@ class FaultPlan(msgspec.Struct, frozen=True):
 def random_schedule(
     random: Random, groups: Sequence[str], kinds: Sequence[str], begin_s: float, end_s: float, count: int
 ) -> list[FaultPlan]:
-    """`count` faults between two moments, in order."""
+    """Return `count` random faults that start between `begin_s` and `end_s`, sorted by time."""
     weights = [WEIGHTS[kind] for kind in kinds]
     moments = sorted(begin_s + (end_s - begin_s) * random.random() for _ in range(count))
     return [

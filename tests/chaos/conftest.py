@@ -1,4 +1,4 @@
-"""A cluster as endpoints.json tells of it, without one: five groups whose processes do not exist."""
+"""Fixture for a fake cluster: an endpoints.json with five groups whose processes do not exist."""
 
 import json
 

@@ -1,4 +1,4 @@
-"""A small drill's history, made by hand: two groups, one fault, one proxy, and what each subscriber saw."""
+"""Builders of a small synthetic drill history with two groups, one fault and one proxy."""
 
 from flashblocks.chaos.expectation import RecoveryBound, StreamExpectation
 from flashblocks.chaos.history import (
@@ -45,8 +45,10 @@ def seen(at: float, number: int, index: int, source: str, epoch: int, *, edge: b
 def stream(
     first: float, blocks: range, epoch: int, conductor: str, *, silent: tuple[float, float] = (0.0, 0.0)
 ) -> list[FlashblockSeen]:
-    """Flashblocks every 200 ms from `first` on, at one proxy twice and at the leader's door; those due while it was
-    silent all come when the silence ends."""
+    """Return flashblocks every 200 ms from `first`, as seen by two proxy subscribers and on the leader's stream.
+
+    Flashblocks due during the `silent` interval all arrive at its end.
+    """
     events: list[FlashblockSeen] = []
     at = first
     for number in blocks:
@@ -75,7 +77,7 @@ def chain(blocks: range) -> list[SealedBlock]:
 
 
 def failover(header: DrillStarted | None = None, silence_s: float = 0.35) -> list[HistoryEvent]:
-    """One SIGKILL at 103.1 s; the successor speaks `silence_s` later."""
+    """Return a history with one SIGKILL at 103.1 s, after which the successor publishes `silence_s` later."""
     blocks = range(1, 6)
     clients: list[HistoryEvent] = [
         TransactionSent(100.0, "t1.1"),

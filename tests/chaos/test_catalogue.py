@@ -1,4 +1,4 @@
-"""The catalogue: names, patterns, and what each drill hurts."""
+"""Tests of the drill catalogue: names, patterns, preconditions and each drill's victims."""
 
 import json
 import random

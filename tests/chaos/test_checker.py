@@ -1,4 +1,4 @@
-"""The checker against hand-made histories: a good one passes, and each broken promise is caught by its own rule."""
+"""Checker tests on synthetic histories: a valid one passes, and each violation is caught by its own rule."""
 
 import pytest
 from hypothesis import given
@@ -258,7 +258,7 @@ def test_pending_behind_latest_is_stale():
 
 
 def test_regressing_pending_is_stale():
-    """One node's never does, however long nothing comes; a node that was restarted begins anew."""
+    """One node's `pending` never regresses, however long the stream is idle, unless the node restarts."""
     assert violated_rules([*valid_history(), pending(2, 3), pending(2, 2)]) == {STALE_PENDING}
     assert violated_rules([*valid_history(), pending(2, 3), pending(1, 6)]) == {STALE_PENDING}
     assert check([*valid_history(), pending(2, 3), pending(2, 2, source="rpc-1"), pending(2, 3, at=99.0)]).passed
@@ -313,7 +313,7 @@ def rewound_at(at=25.0, source="a", **changes):
 
 
 def history_with_rewind(*announcements):
-    """Blocks 2 and 3 were shown in epoch 1, and then block 2 again with other contents."""
+    """Return a history in which epoch 1 streams blocks 2 and 3, and epoch 2 then streams a different block 2."""
     old = [seen(number, index, source) for number in (1, 2, 3) for index in range(INDICES) for source in "ab"]
     other = {"payload_id": "new", "epoch": 2, "transactions": ("t",), "block_hash": "new"}
     new = [seen(2, 0, source, at=40.0, **other) for source in "ab"]

@@ -1,4 +1,4 @@
-"""Each kind of stranger does what its name says, and is heard."""
+"""Tests that each kind of flood client reaches the server from its own source address."""
 
 import random
 

@@ -1,4 +1,4 @@
-"""The token of the load generator behaves as ERC-20 says, run by our own execution engine."""
+"""Tests that the load generator's token conforms to ERC-20 when run on this project's execution engine."""
 
 import pytest
 

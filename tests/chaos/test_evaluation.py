@@ -1,4 +1,4 @@
-"""What a history comes to: the times of its faults, and a verdict that needs every fault, load, and the expected."""
+"""Tests of history evaluation: fault timings, and a verdict that requires all faults, load and expectations."""
 
 from itertools import pairwise
 
@@ -34,7 +34,7 @@ def test_a_failover_is_measured_from_the_fault_to_the_successors_first_flashbloc
     assert (run.leader, run.new_leader, run.epoch) == ("sequencer-0", "sequencer-1", 2)
     assert (run.group, run.actor, run.fault, run.pid) == ("sequencer-0", "conductor", "kill", 4711)
     assert run.gap_ms == pytest.approx(351, abs=1.5)
-    assert run.silence_ms == pytest.approx(450, abs=3)  # since the last flashblock before the fault
+    assert run.silence_ms == pytest.approx(450, abs=3)  # measured from the last flashblock before the fault
     assert run.restored_ms == pytest.approx(1900, abs=1)
 
 
@@ -53,7 +53,7 @@ def test_in_flight_flashblock_from_dead_leader_does_not_end_gap():
 
 
 def test_gap_ends_when_same_leader_resumes():
-    """A hung builder: 2/5 was on the wire, the fallback EL stands in after 0.6 s, the lead moves at the block's end."""
+    """The builder hangs with 2/5 in flight; fallback building starts after 0.6 s; leadership moves at the block's end."""
     on_the_wire = [seen(100.0, 2, 4, "proxy-0 frames", 1), seen(100.2, 2, 5, "proxy-0 frames", 1)]
     fallback_built = [seen(100.8, 2, 6, "proxy-0 frames", 1), seen(101.0, 2, 7, "proxy-0 frames", 1)]
     successor = [seen(101.4, 3, 0, "proxy-0 frames", 2)]
@@ -64,7 +64,7 @@ def test_gap_ends_when_same_leader_resumes():
 
 
 def test_delayed_fault_is_measured_from_last_flashblock():
-    """A full disk: the leader streams until it has to store the block, 1.5 s later."""
+    """With a full disk, the leader keeps streaming until it must store the block 1.5 s later."""
     continued = [seen(100.0 + 0.2 * index, 2, index, "proxy-0 frames", 1) for index in range(9)]
     successor = [seen(102.3, 3, 0, "proxy-0 frames", 2)]
     marks = [FaultInjected(100.1, 1, "full disk", "builder", "sequencer-0", 1), ObservationEnded(102.5, 1)]
@@ -151,7 +151,7 @@ def test_serving_drill_requires_preconfirmations_and_cadence():
 
 
 def halted_history(*, lifted, leak=False):
-    """Three of five gone at 102 s; the stream stops, and goes on 0.3 s after they may come back."""
+    """Return a history in which the quorum is lost at 102 s and the stream resumes 0.3 s after `lifted`."""
     before = stream(100.0, range(1, 2), 1, "sequencer-0/conductor")
     after = stream(lifted + 0.3, range(2, 4), 2, "sequencer-1/conductor")
     leaked = [seen(lifted - 1.0, 2, 0, "proxy-0 frames", 1)] if leak else []

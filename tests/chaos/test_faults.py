@@ -1,4 +1,4 @@
-"""Faults on real processes: stopped ones are woken, dead ones' successors held, whatever ends the drill."""
+"""Fault tests on real processes: signals are delivered, and stopped processes resume however the drill ends."""
 
 import asyncio
 import contextlib
@@ -31,7 +31,7 @@ STATE_S_MAX = 20.0
 
 @pytest.fixture
 def sleeper():
-    """Makes processes that only sleep."""
+    """Yield a factory of processes that only sleep, and kill them afterwards."""
     processes = []
 
     def make():
@@ -60,7 +60,7 @@ async def wait_for_state(wanted: str, pid: int) -> None:
 
 
 def register_conductor(target, pid: int) -> Victim:
-    """Let endpoints.json say that sequencer-0's conductor is this process."""
+    """Register `pid` as sequencer-0's conductor in endpoints.json and return it as a victim."""
     known = json.loads(target.endpoints_path.read_text())
     known["groups"][0]["actors"]["conductor"]["pid"] = pid
     target.endpoints_path.write_text(json.dumps(known))

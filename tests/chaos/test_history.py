@@ -1,4 +1,4 @@
-"""A kept history is read as it was written, also when its writer was killed in the middle of a line."""
+"""Tests that a saved history can be read back, even if its writer was killed in the middle of a line."""
 
 from pathlib import Path
 

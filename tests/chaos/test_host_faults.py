@@ -1,4 +1,4 @@
-"""Damage to files, full disks, clocks and fault points – on real files, file systems and processes."""
+"""Tests of file damage, full disks, clock jumps and fault points on real files, file systems and processes."""
 
 import asyncio
 import contextlib

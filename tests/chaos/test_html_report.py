@@ -1,4 +1,4 @@
-"""The page: well-formed, self-contained, and it shows what happened – and the command that writes it again."""
+"""Tests that the HTML report is well-formed, self-contained and accurate, and tests of `drill report`."""
 
 import json
 import re
@@ -21,7 +21,7 @@ VOID_TAGS = {"meta", "br", "hr", "img", "link"}
 
 
 class NestingChecker(HTMLParser):
-    """Fails on a tag that is closed in the wrong place."""
+    """An HTML parser that fails on improperly nested tags."""
 
     def __init__(self):
         super().__init__()

@@ -1,4 +1,4 @@
-"""The load's own arithmetic, refusals and patience; what it does to a cluster is in tests/system."""
+"""Unit tests of the load generator's statistics, validation and retries. Cluster tests are in tests/system."""
 
 import asyncio
 import contextlib
@@ -51,7 +51,7 @@ def test_rejects_invalid_load_options(endpoints: dict[str, Any], options: LoadOp
 
 
 class FakeNode:
-    """Answers nothing to the first `silent` transactions it is sent, refuses `refused` more, and seals the others."""
+    """A fake node that ignores the first `silent` transactions, rejects the next `rejected`, and seals the rest."""
 
     def __init__(self, silent: int = 0, rejected: int = 0) -> None:
         self.silent, self.rejected = silent, rejected
@@ -81,7 +81,7 @@ class FakeNode:
         return hex(len(self.sealed))
 
     async def block(self, number: Any, _full: Any) -> dict[str, Any]:
-        """The open block too, as an rpc-node has it: with what came so far."""
+        """Return a sealed block, or the open block with the transactions received so far, as an rpc-node does."""
         return {"number": number, "transactions": [*self.sealed, self.open()][to_int(number) - 1]}
 
 
@@ -115,8 +115,8 @@ def short_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.usefixtures("short_timeouts")
 async def test_unanswered_transaction_is_resent_until_answered(monkeypatch: pytest.MonkeyPatch) -> None:
-    """One nonce that stays out would keep all later transactions of its account from ever being sealed."""
-    monkeypatch.setattr(load, "SEND_S_MAX", 2.0)  # whoever answers is in time, even on a busy machine
+    """A single missing nonce would prevent all later transactions of the account from being sealed."""
+    monkeypatch.setattr(load, "SEND_S_MAX", 2.0)  # long enough for real responses on a busy machine
     node = FakeNode(silent=40)
     async with serving(node) as endpoints:
         report = await LoadGenerator(endpoints, LoadOptions(tps=50, duration_s=0.4)).run()
@@ -141,7 +141,7 @@ async def test_rejected_nonce_is_reused() -> None:
 
 
 class SlowNode(FakeNode):
-    """Answers one call after the other, each after a while."""
+    """A fake node that delays its response to every transaction."""
 
     async def transaction(self, raw: Any) -> str:
         await asyncio.sleep(0.15)

@@ -1,4 +1,4 @@
-"""Cutting connections: which packets are dropped is decided from the kernel's table; nft does it, where it may."""
+"""Tests of network partitions: selecting flows from the kernel's socket table and, as root, dropping them with nft."""
 
 import asyncio
 import contextlib
@@ -62,7 +62,7 @@ def test_ruleset_lists_every_flow_and_omits_empty_sets():
 
 
 async def connection():
-    """A connection within this process, and its ports: (near, far)."""
+    """Open a loopback connection and return (server, client streams, server-side streams)."""
     accepted = asyncio.get_running_loop().create_future()
     server = await asyncio.start_server(lambda r, w: accepted.set_result((r, w)), "127.0.0.1", 0)
     near = await asyncio.open_connection(*server.sockets[0].getsockname())

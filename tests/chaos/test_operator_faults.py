@@ -1,4 +1,4 @@
-"""What operators do by hand, done to real conductors, and undone however the drill ends."""
+"""Tests that operator faults work on real conductors and are undone however the drill ends."""
 
 import asyncio
 import os
@@ -17,7 +17,7 @@ from tests.waiting import until
 
 @asynccontextmanager
 async def closing(target: ClusterClient) -> AsyncIterator[None]:
-    """Its connections are closed in the end."""
+    """Close the cluster client's connections on exit."""
     try:
         yield
     finally:
@@ -25,7 +25,7 @@ async def closing(target: ClusterClient) -> AsyncIterator[None]:
 
 
 def endpoints_entry(running: Cluster, group: Group) -> dict[str, Any]:
-    """The group as endpoints.json has it."""
+    """Return the group's entry as it would appear in endpoints.json."""
     url = f"http://127.0.0.1:{running.rpc_ports[group.index]}"
     return {"name": group.name, "actors": {"conductor": {"rpc": url, "pid": os.getpid()}}}
 
@@ -36,7 +36,7 @@ async def test_abandon_resumes_paused_conductor(tmp_path: Path, target: ClusterC
         fault = PauseConductors(target, [endpoints_entry(running, group)])
         await fault.prepare()
         assert group.conductor.component.control.core.control.paused
-        await asyncio.to_thread(fault.abandon)  # it does not give way to the conductor's loop, which is ours here
+        await asyncio.to_thread(fault.abandon)  # abandon blocks, and the conductor runs on this test's event loop
         assert not group.conductor.component.control.core.control.paused
         await asyncio.to_thread(fault.abandon)
 

@@ -1,4 +1,4 @@
-"""The witness at an rpc-node, against a small server that answers as one does."""
+"""Tests of the rpc-node observer against a small fake rpc-node."""
 
 import asyncio
 
@@ -14,7 +14,7 @@ WAIT_S_MAX = 20.0
 
 @pytest.fixture
 async def node():
-    """(http address, websocket address, what the node answers for `pending`)."""
+    """Yield a fake rpc-node as (HTTP URL, WebSocket URL, mutable dict that holds its `pending` response)."""
     responses = {"pending": {"number": "0x8", "transactions": ["0xaa"]}}
 
     async def on_request(request):
@@ -57,7 +57,7 @@ async def node():
 
 
 async def observe_until(node, predicate):
-    """Let a witness run until its events satisfy `wanted`; returns them."""
+    """Run an observer until its events satisfy `predicate`, and return them."""
     events = []
     task = asyncio.create_task(RpcObserver("rpc-0", node[0], node[1], events.append).run())
     try:

@@ -1,4 +1,4 @@
-"""What the runner makes of a growing history, and that it undoes a fault whatever ends the drill."""
+"""Tests that the drill runner tracks a growing history and undoes its fault however the drill ends."""
 
 import asyncio
 import random
@@ -30,7 +30,7 @@ def test_stream_progress_tracks_newest_flashblock_and_epoch():
 
 
 class RecordingFault(Fault):
-    """A fault on nobody that notes what is done with it."""
+    """A fault without victims that records the calls made to it."""
 
     kind = "noted"
 
@@ -48,7 +48,7 @@ class RecordingFault(Fault):
 
 
 class FakeCluster:
-    """Stands where the cluster would: one leader, and a stream that the test moves."""
+    """A fake cluster client with three groups and a fixed leader."""
 
     def __init__(self, runner_history):
         self.history = runner_history
@@ -115,7 +115,7 @@ async def test_aborted_drill_is_recorded_in_history(target):
 
 
 class StartingCluster(ClusterClient):
-    """A cluster whose last group takes some looks to come up."""
+    """A fake cluster whose last group is in sync only after a number of polls."""
 
     def __init__(self, polls):
         self.polls = polls

@@ -1,4 +1,4 @@
-"""Senders of load: nonces are used once, and a refused one is used next."""
+"""Tests of load senders: each nonce is used once, and a released nonce is reused first."""
 
 from flashblocks.chaos.senders import SenderPool
 from flashblocks.execution.accounts import TEST_ACCOUNTS

@@ -1,4 +1,4 @@
-"""Prometheus itself says when our alert rules fire, where its promtool is on the PATH (Debian: prometheus)."""
+"""Test the alert rules with Prometheus's promtool, if it is on the PATH (Debian package: prometheus)."""
 
 import shutil
 import subprocess

@@ -1,4 +1,4 @@
-"""Every command and link of README and docs: the commands exist and take these options, the links lead somewhere."""
+"""Tests that every command in the README and docs parses, and that every link resolves."""
 
 import argparse
 import ast
@@ -57,7 +57,7 @@ def test_documented_command_parses(page: str, line: str) -> None:
 
 
 def check_ray(page: str, tokens: list[str]) -> None:
-    """Ray's launcher: a file of ours, and what it is told to execute is a command of ours."""
+    """Check a Ray launcher command: its config file must exist, and any command it executes must parse."""
     assert tokens[0] in ("up", "down", "exec"), tokens
     file = next(word for word in tokens[1:] if not word.startswith("-"))
     assert (ROOT / file).exists() or (ROOT / "docs" / file).exists(), f"{page}: {file}"
@@ -80,14 +80,14 @@ def test_links_resolve(page: Path) -> None:
 
 
 def anchors(page: Path) -> set[str]:
-    """What GitHub makes of the headings."""
+    """Return the anchors that GitHub generates for a page's headings."""
     headings = re.findall(r"^#+ (.*)$", re.sub(r"^```.*?^```", "", page.read_text(), flags=re.S | re.M), re.M)
     return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
 def test_files_that_a_page_names_exist(page: Path) -> None:
-    """A path in backticks may leave out the folders above it."""
+    """A path in backticks may omit its leading directories."""
     prose = re.sub(r"^```.*?^```", "", page.read_text(), flags=re.S | re.M)
     named = re.findall(r"`((?:\w+/)*\w+\.py)`", prose)
     missing = [path for path in named if not any(f"/{file}".endswith(f"/{path}") for file in python_files())]

@@ -1,4 +1,4 @@
-"""What docs/many-hosts.md says about units, ports and hosts is what the code has."""
+"""Tests that the systemd units and ports in docs/many-hosts.md match the code."""
 
 import re
 from pathlib import Path
@@ -14,7 +14,7 @@ PAGE = (Path(__file__).parents[2] / "docs" / "many-hosts.md").read_text()
 
 
 def documented_ports(where: str) -> set[int]:
-    """The ports of our own that the firewall's table names for a kind of host."""
+    """Return the component ports that the firewall table lists for a kind of host."""
     rows = re.findall(rf"^\| {where} \| ([\d, ]+) \|", PAGE, re.M)
     return {int(port) for row in rows for port in row.split(",")}
 

@@ -1,4 +1,4 @@
-"""Random faults on a whole cluster: twenty minutes of them, or a few where FLASHBLOCKS_SOAK_FAULTS says how many."""
+"""Soak test with random faults on a real cluster. It takes 20 minutes; FLASHBLOCKS_SOAK_FAULTS sets the count."""
 
 import asyncio
 import os
@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.soak, pytest.mark.timeout(START_S + FAULTS * FAULT_S_M
 
 
 def test_random_faults_violate_no_guarantee_and_leak_no_resources(monkeypatch):
-    root = Path(f"/tmp/fb-soak-{os.getpid()}")  # short: Ray's socket paths end at 107 bytes
+    root = Path(f"/tmp/fb-soak-{os.getpid()}")  # a short path, because Ray's socket paths are limited to 107 bytes
     monkeypatch.setenv("FLASHBLOCKS_RUN_ROOT", str(root))
     root.mkdir(mode=0o700)
     with drill_cluster(None, print) as directory:

@@ -1,4 +1,4 @@
-"""Growth is read from /proc, per process, from when it was warm."""
+"""Tests that per-process resource growth is read from /proc and measured from the end of warm-up."""
 
 import os
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""A real Chromium without a window, driven over its DevTools protocol; it notes every error and every request."""
+"""Headless Chromium driven over the DevTools protocol, recording every page error and network request."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ FLAGS = ("--headless=new", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-u
 
 
 class Tab:
-    """One page of the browser."""
+    """One browser tab."""
 
     def __init__(self, connection: ClientConnection) -> None:
         self.errors: list[str] = []
@@ -36,7 +36,7 @@ class Tab:
         self._responses: dict[int, asyncio.Future[dict[str, Any]]] = {}
 
     async def read(self) -> None:
-        """Take in answers and events until the browser is gone."""
+        """Process command responses and events until the browser disconnects."""
         async for message in self._connection:
             decoded = json.loads(message)
             method, params = decoded.get("method"), decoded.get("params", {})
@@ -54,7 +54,7 @@ class Tab:
                 self.requests.append(params["url"])
 
     async def call(self, method: str, **params: Any) -> dict[str, Any]:
-        """One command of the protocol."""
+        """Send one DevTools command and return its result."""
         number = next(self._numbers)
         future = self._responses[number] = asyncio.get_running_loop().create_future()
         await self._connection.send(json.dumps({"id": number, "method": method, "params": params}))
@@ -64,24 +64,24 @@ class Tab:
         return result
 
     async def open(self, url: str) -> None:
-        """Go to an address."""
+        """Navigate to a URL."""
         await self.call("Page.navigate", url=url)
 
     async def evaluate(self, expression: str) -> Any:
-        """The value of a JavaScript expression on the page."""
+        """Evaluate a JavaScript expression on the page and return its value."""
         response = await self.call("Runtime.evaluate", expression=expression, returnByValue=True, awaitPromise=True)
         assert "exceptionDetails" not in response, f"{expression}: {response}"
         return response["result"].get("value")
 
     async def wait_for(self, expression: str) -> Any:
-        """Wait until an expression is true for the page; returns its value."""
+        """Poll a JavaScript expression until it is truthy, and return its value."""
         async with asyncio.timeout(WAIT_S_MAX):
-            while not (value := await self.evaluate(expression)):  # noqa: ASYNC110 – the page tells nobody
+            while not (value := await self.evaluate(expression)):  # noqa: ASYNC110 – the page sends no notification
                 await asyncio.sleep(POLL_S)
         return value
 
     async def click(self, selector: str, text: str = "") -> None:
-        """Press the mouse on the first element that matches and holds a text."""
+        """Click the first element that matches `selector` and contains `text`."""
         holds = f"e => e.textContent.includes({json.dumps(text)})"
         found = f"[...document.querySelectorAll({json.dumps(selector)})].find({holds})"
         await self.wait_for(f"Boolean({found})")
@@ -98,14 +98,14 @@ class Tab:
         await self.call("Input.dispatchKeyEvent", type="keyUp", key=key, code=key)
 
     async def set_viewport(self, width: int, height: int, scheme: str = "light", scale: float = 1.0) -> None:
-        """Be a screen of this size, in light or dark."""
+        """Set the viewport size, colour scheme and device scale factor."""
         size = {"width": width, "height": height, "deviceScaleFactor": scale, "mobile": False}
         await self.call("Emulation.setDeviceMetricsOverride", **size)
         await self.call("Emulation.setScrollbarsHidden", hidden=True)
         await self.call("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": scheme}])
 
     async def screenshot(self, path: Path) -> None:
-        """Write what is seen to a file; its ending says the format."""
+        """Save a screenshot in the format given by the file extension."""
         kind = path.suffix.removeprefix(".")
         captured = await self.call("Page.captureScreenshot", format=kind)
         await asyncio.to_thread(path.write_bytes, base64.b64decode(captured["data"]))
@@ -113,7 +113,7 @@ class Tab:
 
 @asynccontextmanager
 async def browser() -> AsyncIterator[Tab]:
-    """A browser of its own with one empty page, gone afterwards."""
+    """Start a temporary browser and yield its single blank tab."""
     assert CHROMIUM is not None
     with tempfile.TemporaryDirectory(prefix="fb-chromium-", ignore_cleanup_errors=True) as profile:
         process = await asyncio.create_subprocess_exec(
@@ -139,7 +139,7 @@ async def browser() -> AsyncIterator[Tab]:
 
 
 async def _devtools_url(profile: Path) -> str:
-    """Where the protocol of the one page is spoken."""
+    """Return the DevTools WebSocket URL of the browser's tab."""
     async with asyncio.timeout(START_S_MAX):
         port_file = profile / "DevToolsActivePort"
         while not port_file.exists() or not port_file.read_text().strip():  # noqa: ASYNC110 – another process writes it

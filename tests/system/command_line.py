@@ -1,4 +1,4 @@
-"""The real command line, pointed at the cluster of these tests."""
+"""Helpers that run the real `flashblocks` command against the system tests' cluster."""
 
 import json
 import os
@@ -15,7 +15,7 @@ FLASHBLOCKS = Path(sys.executable).with_name("flashblocks")
 def flashblocks(
     *arguments: str, root: Path, check: bool = True, timeout_s: float = COMMAND_S_MAX
 ) -> subprocess.CompletedProcess[str]:
-    """Run the command as a user does."""
+    """Run the `flashblocks` command in a subprocess, with `root` as its run directory root."""
     environment = {**os.environ, "FLASHBLOCKS_RUN_ROOT": str(root)}
     done = subprocess.run(
         [FLASHBLOCKS, *arguments], env=environment, capture_output=True, text=True, timeout=timeout_s, check=False
@@ -25,7 +25,7 @@ def flashblocks(
 
 
 class Cluster:
-    """A running cluster and the command line pointed at it."""
+    """A running cluster, with methods that run CLI commands against it."""
 
     def __init__(self, root: Path, endpoints: dict[str, Any]) -> None:
         self.root, self.endpoints = root, endpoints
@@ -35,5 +35,5 @@ class Cluster:
         return flashblocks(*arguments, "--name", NAME, root=self.root, check=check)
 
     def json(self, *arguments: str) -> Any:
-        """Run a reading command and parse what it prints."""
+        """Run a command with `--json` and parse its output."""
         return json.loads(self.run(*arguments, "--json").stdout)

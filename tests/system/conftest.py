@@ -1,4 +1,4 @@
-"""One whole cluster for the tests of this folder: the real command, real Ray, real processes."""
+"""A shared cluster for the system tests, started with the real command on real Ray."""
 
 import json
 from collections.abc import Iterator
@@ -11,13 +11,13 @@ from tests.system.command_line import NAME, Cluster, flashblocks
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """The cluster lives as long as the session, so whoever starts one of their own comes before."""
+    """Run the system tests last: their cluster lives until the session ends, so tests that start their own go first."""
     items.sort(key=lambda item: Path(__file__).parent in item.path.parents)
 
 
 @pytest.fixture(scope="session")
 def cluster() -> Iterator[Cluster]:
-    """Five groups, up as long as the tests of this folder run; afterwards nothing of it is left."""
+    """Yield a five-group cluster for the session, and verify afterwards that it left no files behind."""
     root = run_root()
     try:
         up = flashblocks("up", "--name", NAME, "--detach", "--json", root=root)

@@ -1,4 +1,4 @@
-"""What the operator tool op-conductor-ops asks, call by call, from the configuration file it reads."""
+"""A client that makes the same RPC calls as op-conductor-ops and reads the same configuration file."""
 
 import json
 import tomllib
@@ -10,11 +10,11 @@ RESPONSE_S_MAX = 10.0
 
 
 class Rejected(Exception):
-    """The answer was a JSON-RPC error."""
+    """The server responded with a JSON-RPC error."""
 
 
 def post(url: str, method: str, *params: Any) -> Any:
-    """One JSON-RPC call over HTTP as any client makes it."""
+    """Make a JSON-RPC call over plain HTTP. Raises Rejected on an error response."""
     body = json.dumps({"id": 1, "jsonrpc": "2.0", "method": method, "params": list(params)}).encode()
     request = urllib.request.Request(url, body, {"Content-Type": "application/json"})
     with urllib.request.urlopen(request, timeout=RESPONSE_S_MAX) as response:
@@ -25,7 +25,7 @@ def post(url: str, method: str, *params: Any) -> Any:
 
 
 class Sequencer:
-    """One `[sequencers.ID]` of the file."""
+    """One `[sequencers.ID]` table of the op-conductor-ops configuration."""
 
     def __init__(self, name: str, described: dict[str, Any]) -> None:
         self.name, self.raft_addr, self.voting = name, described["raft_addr"], described["voting"]
@@ -47,7 +47,7 @@ class Sequencer:
 
 
 class Network:
-    """One `[networks.NAME]` of the file."""
+    """One `[networks.NAME]` table of the op-conductor-ops configuration."""
 
     def __init__(self, path: Path, name: str) -> None:
         found = tomllib.loads(path.read_text())

@@ -1,4 +1,4 @@
-"""Takes the picture of the live page that README and docs show (`make picture`): some traffic, and a dead leader."""
+"""Take the live page screenshot for the README and docs (`make picture`), showing traffic and a failover."""
 
 import asyncio
 import json
@@ -16,7 +16,7 @@ TRAFFIC_S, AFTERWARDS_S = 14.0, 5.0
 
 
 async def take_screenshot(url: str, path: Path) -> None:
-    """Let something happen, and look at it a few seconds later."""
+    """Start traffic, kill the leader, and save a screenshot a few seconds after the failover."""
     async with browser() as tab:
         await tab.set_viewport(WIDTH, HEIGHT)
         await tab.open(url)
@@ -32,7 +32,7 @@ async def take_screenshot(url: str, path: Path) -> None:
 
 
 def main(path: Path) -> None:
-    """Start, look, end."""
+    """Start a cluster, take the screenshot, and stop the cluster."""
     if CHROMIUM is None:
         sys.exit("no Chromium on this machine (apt-get install chromium)")
     with tempfile.TemporaryDirectory(prefix="fb-") as directory:

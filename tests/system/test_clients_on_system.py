@@ -1,4 +1,4 @@
-"""viem, ethers and web3.py on a whole cluster whose leaders are killed: no error that a user would see."""
+"""Tests that viem, ethers and web3.py see no errors on a real cluster while its leaders are killed."""
 
 import json
 import os
@@ -27,10 +27,10 @@ TRANSACTIONS = 40
 
 
 def kill_leader(cluster: Cluster) -> None:
-    """SIGKILL the leading conductor, as soon as there is one with followers that are fit to follow it."""
+    """Kill the leading conductor as soon as a majority of groups is healthy and ready."""
     deadline = time.monotonic() + READY_S_MAX
     while time.monotonic() < deadline:
-        done = cluster.run("status", "--json", check=False)  # 3 while somebody does not answer
+        done = cluster.run("status", "--json", check=False)  # exits with 3 while a component is unreachable
         groups = json.loads(done.stdout)["groups"]
         statuses = [group["actors"]["conductor"]["status"] or {} for group in groups]
         ready = sum((each.get("health"), each.get("readiness")) == ("healthy", "ready") for each in statuses)

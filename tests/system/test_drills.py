@@ -1,4 +1,4 @@
-"""Drills on a real cluster: a short form for every change, the whole catalogue on request (`pytest -m slow`)."""
+"""Drills on a real cluster: a short selection by default, and the full catalogue with `pytest -m slow`."""
 
 import json
 import os
@@ -29,14 +29,14 @@ def test_short_drills_pass_and_write_report(cluster: Cluster, tmp_path: Path) ->
     assert all(one["included"] > 0 and one["kills"] == 1 for one in results)
     again = flashblocks("drill", "report", str(tmp_path), "--json", root=cluster.root)
     reevaluated = {one["drill"]: one for one in json.loads(again.stdout)}
-    assert [reevaluated[one["drill"]] for one in results] == results  # from the histories alone
+    assert [reevaluated[one["drill"]] for one in results] == results  # the saved histories alone reproduce the results
     assert "<svg" in (tmp_path / "report.html").read_text()
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(ALL_S_MAX)
 def test_the_whole_catalogue_passes(tmp_path: Path) -> None:
-    root = Path(f"/tmp/fb-all-{os.getpid()}")  # short: Ray's socket paths end at 107 bytes
+    root = Path(f"/tmp/fb-all-{os.getpid()}")  # a short path, because Ray's socket paths are limited to 107 bytes
     root.mkdir(mode=0o700)
     run = flashblocks(
         "drill", "run", "all", "--json", "--report", str(tmp_path), root=root, check=False, timeout_s=ALL_S_MAX

@@ -1,4 +1,4 @@
-"""Upstream's programs in our seats, where they are on the PATH: their leader dies, and nothing is lost."""
+"""Test that a cluster with upstream's op-node and op-geth, if they are on the PATH, loses nothing on failover."""
 
 import json
 import os
@@ -21,7 +21,7 @@ def test_mixed_fleet_loses_no_preconfirmation_on_failover(tmp_path: Path) -> Non
         pytest.skip("no op-node and op-geth on the PATH")
     fleet = tmp_path / "fleet"
     fleet.write_text(f"--groups 3 --no-page\n--op-node 0,1={op_node}\n--fallback-el 1,2={geth}\n")
-    root = Path(f"/tmp/fb-mixed-{os.getpid()}")  # short: Ray's socket paths end at 107 bytes
+    root = Path(f"/tmp/fb-mixed-{os.getpid()}")  # a short path, because Ray's socket paths are limited to 107 bytes
     root.mkdir(mode=0o700)
     try:
         flashblocks("up", "--name", NAME, "--detach", f"@{fleet}", root=root)

@@ -1,4 +1,4 @@
-"""The live page in a real browser, on a whole cluster: what a newcomer sees, and does first."""
+"""Tests of a new user's first steps on the live page, in a real browser against a real cluster."""
 
 import asyncio
 
@@ -24,7 +24,8 @@ async def test_a_click_kills_the_leader_and_the_next_one_is_shown(cluster: Clust
         await tab.open(url)
         epoch = await tab.wait_for(EPOCH)
         await tab.wait_for("document.querySelectorAll('.cell.full').length > 0")
-        await asyncio.sleep(1)  # nobody presses sooner, and what comes at once when one begins to look is no news
+        # No user clicks sooner, and the page does not report changes from its first moments as events.
+        await asyncio.sleep(1)
         await tab.click(".press", "Kill the leader")
         await tab.wait_for(f"{EPOCH} > {epoch}")
         killed = await tab.wait_for(f"{EVENT_LOG_TEXT}.match(/(sequencer-[0-9])\\/conductor is dead/)?.[1]")
@@ -71,7 +72,7 @@ async def test_drill_is_run_and_replayed_from_the_page(cluster: Cluster) -> None
         await tab.wait_for("document.querySelector('.progress .badge')?.textContent === '✓ passed'")
         await tab.click(".progress a", "play it again")
         await tab.wait_for("document.querySelector('.player h2')?.textContent.includes('every promise kept')")
-        await tab.click(".controls button", "›")  # to the next thing that happened
+        await tab.click(".controls button", "›")  # step to the next event
         await tab.wait_for("Boolean(document.querySelector('.lane.leads'))")
         assert tab.errors == []
 

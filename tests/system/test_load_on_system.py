@@ -1,4 +1,4 @@
-"""Load on a whole cluster: a burst, and a steady rate – in seconds here, for twenty minutes behind `soak`."""
+"""Load tests on a real cluster: a burst, and a steady rate for seconds or, with the `soak` marker, 20 minutes."""
 
 import json
 import os

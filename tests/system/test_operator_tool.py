@@ -1,4 +1,4 @@
-"""The operator tool's commands – status, transfer-leader, pause, halt, force-active, resume, … – on a real cluster."""
+"""Tests of the op-conductor-ops commands (status, transfer-leader, pause, halt, resume, …) on a real cluster."""
 
 import time
 from collections.abc import Callable
@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
 T = TypeVar("T")
 WAIT_S_MAX = 60.0
 HALT_CHECK_S = 3.0
-"""A stopped chain is one without a block in this time; a block takes two seconds."""
+"""The chain counts as halted if it produces no block in this time. The block time is two seconds."""
 
 
 @pytest.fixture
@@ -32,7 +32,7 @@ def eventually(poll: Callable[[], T | None], what: str) -> T:
 
 
 def wait_for_leader(network: Network) -> Sequencer:
-    """The leader, once it alone sequences and every group is healthy: a young cluster still changes its mind."""
+    """Return the leader once it is the only sequencer and all groups are healthy; a new cluster may change leaders."""
 
     def poll() -> Sequencer | None:
         leader = network.leader()
@@ -45,7 +45,7 @@ def wait_for_leader(network: Network) -> Sequencer:
 
 
 def wait_for_new_blocks(network: Network) -> None:
-    """Two further blocks on every op-node."""
+    """Wait until every op-node has advanced two blocks beyond the current highest head."""
     wanted = max(each.unsafe_head()[0] for each in network.sequencers) + 2
     eventually(
         lambda: all(each.unsafe_head()[0] >= wanted for each in network.sequencers) or None,
@@ -54,7 +54,7 @@ def wait_for_new_blocks(network: Network) -> None:
 
 
 def wait_for_healthy_follower(network: Network, leader: Sequencer) -> Sequencer:
-    """A healthy follower."""
+    """Wait for a healthy follower and return it."""
 
     def poll() -> Sequencer | None:
         others = (each for each in network.sequencers if each.name != leader.name)
@@ -137,7 +137,7 @@ def test_set_rollup_boost_mode(network: Network) -> None:
 def test_update_cluster_membership_and_remove_server(network: Network) -> None:
     leader = wait_for_leader(network)
     for each in network.sequencers:
-        leader.conductor("addServerAsVoter", each.name, each.raft_addr, 0)  # all there: nothing to do
+        leader.conductor("addServerAsVoter", each.name, each.raft_addr, 0)  # already a voter, so this is a no-op
     assert leader.conductor("clusterMembership")["version"] == 1
     with pytest.raises(Rejected, match="transfer leadership first"):
         leader.conductor("removeServer", leader.name, 0)
@@ -151,5 +151,5 @@ def test_update_cluster_membership_and_remove_server(network: Network) -> None:
     with pytest.raises(Rejected, match="configuration changed since 1"):
         leader.conductor("addServerAsVoter", removed.name, removed.raft_addr, 1)
     leader.conductor("addServerAsVoter", removed.name, removed.raft_addr, 2)
-    wait_for_new_blocks(network)  # the one that was away, too
+    wait_for_new_blocks(network)  # includes the re-added member
     assert len(removed.conductor("clusterMembership")["servers"]) == len(network.sequencers)

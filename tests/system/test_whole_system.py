@@ -1,4 +1,4 @@
-"""The main job on a real cluster: a real transaction is preconfirmed, also when the leader dies."""
+"""End-to-end tests on a real cluster: transactions are preconfirmed and sealed, even when the leader dies."""
 
 import json
 import os
@@ -15,7 +15,7 @@ from tests.system.command_line import Cluster
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
 
-DEPOSIT_S_MAX = 40.0  # an L1 block lasts 12 s
+DEPOSIT_S_MAX = 40.0  # the L1 block time is 12 s
 READY_S_MAX = 30.0
 ACTORS = ["conductor", "op-node", "rollup-boost", "builder", "fallback-el"]
 
@@ -25,7 +25,8 @@ def alive(pid: int) -> bool:
 
 
 def test_endpoints_name_every_actor(cluster: Cluster) -> None:
-    endpoints = json.loads((Path(cluster.endpoints["data_dir"]) / "endpoints.json").read_text())  # as it is by now
+    # reread, because pids may have changed
+    endpoints = json.loads((Path(cluster.endpoints["data_dir"]) / "endpoints.json").read_text())
     assert endpoints["chain_id"] == 901
     assert len(endpoints["groups"]) == 5
     assert len(endpoints["stream"]) == 2
@@ -43,7 +44,8 @@ def test_a_new_users_transactions_are_preconfirmed_and_sealed(cluster: Cluster) 
 
 def test_one_group_leads_and_all_are_healthy(cluster: Cluster) -> None:
     deadline = time.monotonic() + READY_S_MAX
-    while (done := cluster.run("status", "--json", check=False)).returncode != 0:  # somebody does not answer yet
+    # Some component is not responding yet.
+    while (done := cluster.run("status", "--json", check=False)).returncode != 0:
         assert time.monotonic() < deadline, done.stdout + done.stderr
         time.sleep(0.2)
     status = json.loads(done.stdout)
@@ -82,10 +84,11 @@ def test_nothing_seen_is_lost_when_an_actor_of_the_leader_is_killed(cluster: Clu
 
 
 def ready_follower(cluster: Cluster) -> str:
-    """A group that is fit to lead: the drills before this test have only just hurt some of them."""
+    """Wait for a follower that is ready to lead. Earlier drills may have left some groups still recovering."""
     deadline = time.monotonic() + READY_S_MAX
     while True:
-        status = json.loads(cluster.run("status", "--json", check=False).stdout)  # 3 while somebody does not answer
+        # Exits with 3 while a component is unreachable.
+        status = json.loads(cluster.run("status", "--json", check=False).stdout)
         for group in status["groups"]:
             conductor = group["actors"]["conductor"]["status"] or {}
             if (conductor.get("role"), conductor.get("health"), conductor.get("readiness")) == (

@@ -1,4 +1,4 @@
-"""A network made by hand, told to the audit as it would be heard; each fault of it gives its finding and no other."""
+"""Audit tests on a synthetic network: each injected fault produces its own finding and no other."""
 
 from collections.abc import Callable
 
@@ -44,7 +44,7 @@ def network(change: Callable[[FlashblockSeen], list[FlashblockSeen]] = lambda ev
 
 
 def run_audit(events: NetworkEvents, *, hashes: bool = True) -> tuple[Audit, list[Finding | CheckedBlock]]:
-    """An audit that heard all of it, and what it said."""
+    """Feed the events to a new audit in time order, and return the audit and its results."""
     audit = Audit("net", BLOCKS[0] * BLOCK_S - 1)
     audit.on_connection_change(audit.started_at, True)
     results: list[Finding | CheckedBlock] = []
@@ -60,7 +60,7 @@ def run_audit(events: NetworkEvents, *, hashes: bool = True) -> tuple[Audit, lis
 def replace_flashblock(
     number: int, index: int, *changed: FlashblockSeen
 ) -> Callable[[FlashblockSeen], list[FlashblockSeen]]:
-    """The network with one flashblock replaced."""
+    """Return a transform that replaces the flashblock at (number, index) with `changed`."""
     return lambda event: list(changed) if (event.number, event.index) == (number, index) else [event]
 
 
@@ -144,7 +144,8 @@ def test_stats_match_the_input() -> None:
     assert (stats.blocks, stats.flashblocks, stats.transactions) == (6, 60, transactions)
     assert (stats.interval.p50, stats.interval.most) == (pytest.approx(200, rel=0.02), 200)
     assert stats.interval.deviation == 0
-    assert stats.until_sealed.most == pytest.approx(2300)  # of index 0: the whole block and the time to its sealing
+    # Measured from index 0: the block time plus the delay until the seal.
+    assert stats.until_sealed.most == pytest.approx(2300)
     broken = run_audit(FAULTS["a transaction is in the next block"][0])[0].stats(99.0)
     assert (broken.not_in_block, broken.came_later, broken.moved) == (1, 1, 0)
     assert broken.broken_percent == pytest.approx(100 / transactions)
@@ -157,7 +158,7 @@ def test_flashblocks_missed_while_disconnected_are_not_findings() -> None:
         audit.on_flashblock(seen(10, index))
     audit.on_connection_change(20.5, False)
     audit.on_connection_change(23.1, True)
-    for index in range(6):  # greeted with the open block
+    for index in range(6):  # the open block is replayed on connect
         audit.on_flashblock(replace(seen(11, index), at=23.2))
     audit.on_flashblock(seen(11, 6))
     for number in (10, 11):
@@ -170,7 +171,8 @@ def test_flashblocks_missed_while_disconnected_are_not_findings() -> None:
 def test_rpc_outage_bounds_memory_and_audit_catches_up() -> None:
     audit = Audit("net", 0.0)
     audit.on_connection_change(0.0, True)
-    assert audit.missing_blocks(-1) == audit.missing_blocks(5) == []  # nothing was seen: nothing is needed
+    # No flashblocks were seen, so no blocks are needed.
+    assert audit.missing_blocks(-1) == audit.missing_blocks(5) == []
     last = PENDING_FLASHBLOCKS_MAX // INDICES + 100
     for number in range(last + 1):
         for index in range(INDICES):

@@ -1,7 +1,7 @@
-"""How long the public stream is silent after each fault on the leader: in virtual time, where no machine is too slow.
+"""Stream silence after each fault on the leader, measured in virtual time and so independent of machine speed.
 
-The bounds are the 99th percentiles that drills have to keep on a quiet machine. Here a regression of a time-out, of the
-order of steps or of a retry shows without one.
+The bounds are the p99 values that drills must meet on an idle machine. These tests reveal a regression in a timeout, a
+retry or the order of steps without needing such a machine.
 """
 
 import random
@@ -14,7 +14,7 @@ from flashblocks.chaos.simulation import schedule as faults
 from flashblocks.chaos.simulation.cluster import ClusterShape, SimulatedCluster, SimulationOptions
 from flashblocks.chaos.simulation.schedule import LEADER, FaultPlan
 
-NEVER_S = 10**6  # of a fork's first block there are no flashblocks, whoever leads
+NEVER_S = 10**6  # no fork: its activation block has no flashblocks, regardless of the leader
 SHAPE = ClusterShape(5, 2, 200, -110, 3.0, 1)
 SEEDS = range(4)
 CADENCE_S = 0.2
@@ -40,7 +40,7 @@ BOUNDS = {
 
 
 def silence_s(run, since, until):
-    """The longest pause between new flashblocks that overlaps the two moments."""
+    """Return the longest pause between new flashblocks that overlaps `since`..`until`."""
     fresh, newest = [], (-1, -1)
     for event in run.history:
         if isinstance(event, FlashblockSeen) and event.edge and (event.number, event.index) > newest:

@@ -1,4 +1,4 @@
-"""The gate: the product through hundreds of random schedules, the same every time."""
+"""Run the product through hundreds of seeded random fault schedules, which are the same on every run."""
 
 import os
 import subprocess
@@ -83,6 +83,7 @@ def test_seed_replays_exactly_with_different_python_hash_seed():
         "import msgspec; from flashblocks.chaos.simulation.cluster import simulate; "
         "print(msgspec.json.encode(simulate(3).history).hex())"
     )
-    environment = {**os.environ, "PYTHONHASHSEED": "1"}  # ours is drawn, or another one
+    # Differs from this process's hash seed, which is normally random.
+    environment = {**os.environ, "PYTHONHASHSEED": "1"}
     done = subprocess.run([sys.executable, "-c", code], env=environment, check=True, capture_output=True, timeout=150)
     assert bytes.fromhex(done.stdout.decode()) == encode(simulate(3).history)

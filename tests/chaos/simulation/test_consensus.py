@@ -1,4 +1,4 @@
-"""The model of Raft keeps what it stands for, on its own, under the network's worst."""
+"""Tests that the Raft model, on its own, keeps Raft's guarantees under severe network faults."""
 
 import hashlib
 
@@ -74,7 +74,7 @@ class RaftHarness:
         return outcomes
 
     def propose_next(self, raft):
-        """Propose what comes next, as a conductor would."""
+        """Propose the next command (claim, append or seal), as a conductor would."""
         view = raft.replicated_state
         if (view.epoch, view.owner) != (raft.term, raft.name):
             return self.propose(raft, Claim(raft.term, raft.name))
@@ -196,7 +196,7 @@ def test_random_faults_lose_no_acknowledged_entry(seed):
     harness = RaftHarness(seed)
     random = harness.clock.random
     harness.run(1.0)
-    for _ in range(5):  # something to lose, whatever comes
+    for _ in range(5):  # commit some entries first, so that every seed has something to lose
         harness.propose_next(harness.leader())
         harness.run(0.05)
     for _ in range(60):

@@ -1,4 +1,4 @@
-"""The stand-in for the EVM gives the verdicts of the real follower."""
+"""Tests that the simulated execution client gives the same validation results as the real one."""
 
 import msgspec
 import pytest

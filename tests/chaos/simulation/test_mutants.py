@@ -1,4 +1,4 @@
-"""A checker that lets a mutant pass is broken; so is a simulator that never brings one into trouble."""
+"""Mutation tests: the simulator must expose every mutant, and the checker must catch it."""
 
 import pytest
 
@@ -11,7 +11,7 @@ pytestmark = pytest.mark.long
 
 
 def first_violation(mutant, seeds):
-    """The first violation of one of the mutant's own rules."""
+    """Return (seed, violation) for the first violation of one of the mutant's expected rules, or None."""
     for seed in seeds:
         run = SimulatedCluster(seed, mutant.options, mutant.parts).run()
         for violation in run.report.violations:

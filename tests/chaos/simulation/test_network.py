@@ -9,7 +9,7 @@ from flashblocks.wire.jsonrpc import RpcError
 
 
 class Echo:
-    """A component that answers calls and links."""
+    """A fake component that responds to calls and echoes link messages."""
 
     def __init__(self, process, disk):
         self.process, self.disk = process, disk

@@ -1,6 +1,6 @@
-"""Failovers as pages to read: what each conductor took in and decided. A change of the rules shows here as a diff.
+"""Golden transcripts of each conductor's events and actions during failovers. A logic change shows as a diff.
 
-REGENERATE=1 pytest tests/chaos/simulation/test_transcripts.py writes them anew.
+Regenerate them with: REGENERATE=1 pytest tests/chaos/simulation/test_transcripts.py
 """
 
 import os
@@ -28,7 +28,7 @@ SCENARIOS = {
 
 
 def record_stories(kind, component):
-    """What the files say that every core of three groups and two proxies left, by its component's name."""
+    """Simulate a fault on three groups and two proxies, and return each core's parsed story by component name."""
     plan = FaultPlan(FAULT_AT_S, kind, LEADER, component, 10.0, 0.0)
     cluster = SimulatedCluster(1, SimulationOptions(shape=SHAPE, schedule=(plan,), fork_s=NO_FORK, stories=True))
     cluster.clock.run(FAULT_AT_S + WATCHED_S)
