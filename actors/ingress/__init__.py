@@ -1,1 +1,1 @@
-"""The ingress as a process; what is let in and where it still has to go is decided in `flashblocks/ingress`."""
+"""I/O layer of the ingress. The validation and forwarding logic is in `flashblocks.ingress`."""

@@ -1,8 +1,9 @@
-"""The ingress: checks a raw transaction once, hands it to every builder and execution client until it is included.
+"""The ingress actor: validates a transaction once, then forwards it to the pools until a block includes it.
 
-`eth_sendRawTransaction` answers as soon as the first pool has it; rpc-nodes of ours hand over on a kept link instead.
-The rules are in `flashblocks.ingress`; here are the sockets: one batch at a time to every target, over a link that also
-tells of its restarts, and the stream that tells what is included.
+`eth_sendRawTransaction` responds as soon as the first pool accepts the transaction; the cluster's rpc-nodes use a
+persistent link instead. The logic is in `flashblocks.ingress`. This module does the I/O: it sends one batch at a time
+to each builder and execution client, over a link that also signals their restarts, and reads the flashblock stream to
+learn which transactions are included.
 """
 
 from __future__ import annotations
@@ -56,7 +57,7 @@ TICK_S = 0.1
 
 
 class Ingress:
-    """One ingress; the pool of record for what it accepted until the chain holds it."""
+    """The ingress component. It is responsible for each accepted transaction until a sealed block includes it."""
 
     def __init__(self, settings: Settings, log: Any) -> None:
         self.settings, self._log = settings, log
@@ -75,7 +76,7 @@ class Ingress:
         self._chain = ChainTracker(settings.stream_urls, clients, self, log, derive_stream_secret(secret))
         self._overload = LoadShedder()
         self._public_names = {url: f"target-{number}" for number, url in enumerate(settings.target_urls)}
-        """What /metrics calls the targets: where they are is nobody's business."""
+        """Target names for /metrics, which must not reveal the targets' URLs."""
         urls = settings.target_urls
         self._targets = {
             url: PoolTarget(
@@ -128,7 +129,7 @@ class Ingress:
         )
 
     async def start(self) -> None:
-        """Bind and serve; targets and streams may come later."""
+        """Bind the port and start serving. Targets and streams may come up later."""
         await self.server.start()
         for target in self._targets.values():
             target.start()
@@ -136,14 +137,14 @@ class Ingress:
         await self._chain.start()
 
     async def run(self) -> None:
-        """Tick, follow the chain, carry out decisions; ends only with our own bug."""
+        """Run the tick loop, the chain tracker and the background tasks until cancelled. An exception is a bug."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._tick_loop())
             tasks.create_task(self._chain.run())
             tasks.create_task(self._tasks.wait())
 
     async def close(self) -> None:
-        """Let go of everything; what waits for an answer gets none."""
+        """Release all resources. Requests that are still waiting get no response."""
         await self._tasks.close()
         await self._chain.close()
         await self.server.close()
@@ -155,7 +156,7 @@ class Ingress:
         await asyncio.to_thread(self._stages.close)
 
     def status(self) -> dict[str, Any]:
-        """What `flashblocks status` shows."""
+        """Return the status that `flashblocks status` shows."""
         chain = self._chain
         return {
             "component": "ingress",
@@ -172,10 +173,10 @@ class Ingress:
             },
         }
 
-    # Methods
+    # RPC methods
 
     async def send_raw_transaction(self, raw: str) -> str:
-        """eth_sendRawTransaction: the hash once a first pool has it; else a client's error text."""
+        """eth_sendRawTransaction: return the hash once a pool accepts it; else raise RpcError with geth's message."""
         transaction, replies = to_bytes(raw), asyncio.Queue[Rejection | None]()
         self._admission.receive(transaction, CALLER.get(), replies.put_nowait)
         rejection = await replies.get()
@@ -189,7 +190,7 @@ class Ingress:
         trusted: bool,
         answer: Callable[[Sequence[ForwardResult]], None],
     ) -> None:
-        """What an rpc-node hands over on its link. Each is taken in, and answered, for itself."""
+        """Receive transactions that an rpc-node forwards over its link. Each is admitted and answered separately."""
 
         def reply(number: int, rejection: Rejection | None) -> None:
             answer(
@@ -209,7 +210,7 @@ class Ingress:
             self._admission.receive(each.raw, caller, partial(reply, each.number), traced=each.traced, sender=sender)
 
     def _enqueue(self, arrived_at: float, transaction: Transaction) -> None:
-        """What comes in one turn of the loop goes on in one batch."""
+        """Journal and enqueue a transaction. Those that arrive in one event loop iteration are forwarded together."""
         self._journal_transaction(arrived_at, transaction.raw)
         self._execute_actions(self._outbox.enqueue(time.monotonic(), transaction))
 
@@ -223,11 +224,11 @@ class Ingress:
         return "flashblocks/ingress"
 
     async def _next_nonce(self, address: str, from_nonce: str) -> str:
-        """The first nonce at or after `from_nonce` for which nothing is on its way from this account."""
+        """Return the account's first nonce at or after `from_nonce` that no queued transaction has."""
         return quantity(self._outbox.next_nonce(to_bytes(address, 20), to_int(from_nonce)))
 
     async def _get_transaction(self, tx_hash: str) -> str | None:
-        """The raw bytes of a transaction on its way, or null."""
+        """Return the raw bytes of a queued transaction, or null."""
         transaction = self._outbox.get(to_bytes(tx_hash, 32))
         return None if transaction is None else data(transaction.raw)
 
@@ -242,14 +243,14 @@ class Ingress:
             return Probes(ready=(503, "no builder or execution client is up"))
         return Probes(ready=(200, f"{up} of {len(self._targets)} targets up"))
 
-    # What the chain tells
+    # ChainListener callbacks
 
     def get_queued(self, tx_hash: bytes) -> Transaction | None:
-        """The transaction, while it is on its way."""
+        """Return the transaction if it is in the outbox, else None."""
         return self._outbox.get(tx_hash)
 
     def on_preconfirmed(self, context: str, number: int, index: int, hashes: Sequence[bytes]) -> None:
-        """A flashblock holds these."""
+        """Mark the transactions of a flashblock as included, and update the load shedder and the traces."""
         at = time.monotonic()
         waited_s = self._outbox.inclusion_delays_s(at, hashes)
         self._overload.record_completed(at, waited_s, self._outbox.unincluded_count)
@@ -258,20 +259,20 @@ class Ingress:
         self._trace.on_included(context, number, index, hashes, now, now)
 
     def on_sealed(self, number: int, hashes: Sequence[bytes]) -> None:
-        """A sealed block holds these."""
+        """Remove the transactions of a sealed block from the outbox."""
         self._execute_actions(self._outbox.on_sealed(time.monotonic(), number, hashes))
         self._trace.on_included("", number, None, hashes, time.time(), time.time())
 
     def on_rewind(self, number: int) -> None:
-        """A majority withdrew whatever came after this block."""
+        """Handle a rewind of the chain to block `number`."""
         self._execute_actions(self._outbox.on_rewind(time.monotonic(), number, clear=self.settings.rewindable))
         if self.settings.rewindable:
             self._compact_journal()
 
-    # The journal
+    # Journal
 
     def _restore_from_journal(self) -> None:
-        """Go on with what an ingress that was killed had taken in."""
+        """Enqueue the transactions that a previous ingress process accepted and journaled."""
         if self._journal is None:
             return
         clock_offset_s = time.time() - time.monotonic()
@@ -280,7 +281,7 @@ class Ingress:
         for arrived_at, raw in entries:
             try:
                 transaction = validation.decode_with_sender(raw)
-            except InvalidTransaction as error:  # written by another version, then: nothing that was answered is lost
+            except InvalidTransaction as error:  # written by another version; skip it and restore the rest
                 self._log.warning("journal: not a transaction", error=str(error))
                 continue
             if self._outbox.enqueue_rejection(transaction) is None:
@@ -291,7 +292,7 @@ class Ingress:
             self._log.info("transactions restored", count=len(self._outbox))
 
     def _journal_transaction(self, arrived_at: float, raw: bytes) -> None:
-        """Write it down before anybody is told that it was taken. A full disk stops nobody: the pools have it too."""
+        """Journal a transaction before replying to its sender. A full disk is not fatal: the pools have a copy."""
         self._write_journal(lambda journal: journal.add(arrived_at, raw))
 
     def _write_journal(self, write: Callable[[OutboxJournal], None]) -> None:
@@ -304,7 +305,7 @@ class Ingress:
             self._log.error("journal: not written", error=str(error))
 
     def _compact_journal(self) -> bool:
-        """Keep only what is held; whether that is written now."""
+        """Rewrite the journal from the outbox's current contents, and return whether that succeeded."""
         clock_offset_s = time.time() - time.monotonic()
         try:
             if self._journal is not None:
@@ -318,7 +319,7 @@ class Ingress:
             return False
         return True
 
-    # Carrying out
+    # Executing actions
 
     def _link_change_handler(self, url: str) -> Callable[[bool], None]:
         def on_change(up: bool) -> None:
@@ -331,14 +332,15 @@ class Ingress:
         return lambda: self._execute_actions(self._outbox.on_target_building(time.monotonic(), url))
 
     def _on_unincludable(self, tx_hash: bytes, rejection: str) -> None:
-        """A pool has found that it can never be included."""
+        """Drop a transaction that a pool reports it can never include."""
         self._execute_actions(self._outbox.on_unincludable(tx_hash, Rejection(SERVER_ERROR, rejection)))
 
     async def _look_up_receipt(self, tx_hash: bytes) -> None:
         transaction = self._outbox.get(tx_hash)
         if transaction is None:
             return
-        with contextlib.suppress(RpcNoResponse, RpcRejected, WireError):  # it is sent again, and asked about again
+        # The transaction is resent, which triggers another lookup.
+        with contextlib.suppress(RpcNoResponse, RpcRejected, WireError):
             number = await self._chain.find_block_number(transaction)
             self._execute_actions(self._outbox.on_receipt_lookup(tx_hash, number))
 
@@ -361,7 +363,7 @@ class Ingress:
                         self._drop_notifier.on_dropped(action)
 
     def _schedule_flush(self) -> None:
-        """At the earliest moment: a target that is tried again later holds up no other."""
+        """Schedule a flush for the earliest due target, so that one waiting for a retry delays no other."""
         loop = asyncio.get_running_loop()
         planned = math.inf if self._flush_timer is None else self._flush_timer.when()
         due = None if planned <= loop.time() else self._outbox.next_flush_at()
@@ -375,7 +377,7 @@ class Ingress:
         self._execute_actions(self._outbox.flush(time.monotonic()))
 
     async def _forward_batch(self, action: ForwardAction) -> None:
-        """One batch to one target, in order."""
+        """Forward one batch to one target, in order, and report the outcome to the outbox."""
         queued = (self._outbox.get(tx_hash) for tx_hash in action.hashes)
         transactions = [transaction for transaction in queued if transaction is not None]
         if not transactions:

@@ -1,4 +1,4 @@
-"""`admin_drop…` of an ingress: what is stuck leaves its outbox and every pool behind it, and is sent no more."""
+"""The ingress's `admin_drop…` methods, which remove stuck transactions from the outbox and from every pool."""
 
 from __future__ import annotations
 
@@ -17,10 +17,13 @@ from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 
 
 class IngressAdmin(DropMethods):
-    """The methods. `carry_out` takes the outbox's decisions; `forget` makes a restart forget too, and says if it can.
+    """Drops transactions from the outbox first, so that they are not forwarded again, and then from the pools.
 
-    First the outbox, so that nothing is sent again, then the pools. A pool that does not answer may still have it: that
-    is an error, which names it, after everything else was done; the call may be made again.
+    A pool that does not respond may still have the transaction. The call then finishes its other work and fails with an
+    error that names the pool; it can be repeated.
+
+    `execute_actions` executes the outbox's actions. `compact_journal` makes the drop survive a restart and returns
+    whether it succeeded.
     """
 
     def __init__(
@@ -38,19 +41,19 @@ class IngressAdmin(DropMethods):
         )
 
     async def drop_transaction(self, tx_hash: str) -> bool:
-        """Whether it waited anywhere, and does no more."""
+        """Drop one transaction, and return whether the outbox or any pool had it."""
         from_outbox = self._drop_from_outbox((to_bytes(tx_hash, 32, "transaction hash"),))
         return any([bool(from_outbox), *await self._call_all_pools("admin_dropTransaction", tx_hash)])
 
     async def drop_sender_transactions(self, account: str) -> list[str]:
-        """All of one account's: the hashes of what was dropped anywhere, here by nonce, then those of pools alone."""
+        """Drop an account's transactions and return their hashes: the outbox's by nonce, then those only pools had."""
         from_outbox = self._drop_from_outbox(self._outbox.hashes_by_nonce(parse_address(account)))
         responses = await self._call_all_pools("admin_dropSenderTransactions", account)
         from_pools = (tx_hash for response in responses if isinstance(response, list) for tx_hash in response)
         return list(dict.fromkeys([*from_outbox, *from_pools]))
 
     async def clear(self) -> int:
-        """Everything: how many were dropped where most were."""
+        """Drop all transactions, and return the largest number dropped from the outbox or any one pool."""
         from_outbox = self._drop_from_outbox([transaction.hash for _, transaction in self._outbox.transactions()])
         responses = await self._call_all_pools("admin_clearTxpool")
         return max([len(from_outbox), *(response for response in responses if isinstance(response, int))])
@@ -65,7 +68,7 @@ class IngressAdmin(DropMethods):
         return dropped
 
     async def _call_all_pools(self, method: str, *params: Any) -> list[Any]:
-        """The answers of all pools; raises RpcError with those that gave none."""
+        """Call `method` on every pool and return the results. Raise RpcError naming the pools that failed."""
         responses = await asyncio.gather(*(self._call_pool(target, method, params) for target in self._targets))
         failed = [response for response in responses if isinstance(response, _PoolFailure)]
         if failed:
@@ -81,4 +84,4 @@ class IngressAdmin(DropMethods):
 
 
 class _PoolFailure(str):
-    """Why a pool did not do it."""
+    """The URL and error of a pool on which an admin call failed."""

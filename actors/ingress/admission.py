@@ -1,7 +1,7 @@
-"""The door of an ingress: a transaction from its arrival until its sender is answered.
+"""Admission of transactions at the ingress: rate limits, validation, enqueuing and the reply to the sender.
 
-Where its sender's account is known, nothing is waited for but the first pool's answer: no task and no timer is made for
-it, which would cost more than all its checks.
+If the sender's account is cached, the only wait is for the first pool's response. No task or timer is created per
+transaction on that path, because it would cost more than all the checks.
 """
 
 from __future__ import annotations
@@ -30,10 +30,10 @@ from flashblocks.tracing.transaction_spans import CALLER_RECORDS_ROOT, SendTrace
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, SERVER_ERROR, RpcError
 
 FIRST_RESPONSE_S_MAX = 2.0
-BYTES_PER_RATE_TOKEN = 4_096  # for the rates a large transaction counts once more for each of these
+BYTES_PER_RATE_TOKEN = 4_096  # a transaction costs one extra rate-limit token per this many bytes
 
 ReplyCallback = Callable[[Rejection | None], None]
-"""Hears once why a transaction is refused, or None: it is accepted."""
+"""Called once per transaction with its rejection, or with None if it is accepted."""
 
 
 class _Request(msgspec.Struct):
@@ -41,11 +41,14 @@ class _Request(msgspec.Struct):
     started_at: float  # Unix seconds
     traceparent: str
     reply: ReplyCallback
-    deadline: float = 0.0  # of the monotonic clock: it is answered then, whatever the pools have said
+    deadline: float = 0.0  # monotonic time at which the sender gets a reply even if the pools have not responded
 
 
 class AdmissionController:
-    """All that are being taken in. `accept(arrived, transaction)` puts one that passed every check into the outbox."""
+    """Tracks each transaction from its arrival until its sender has a reply.
+
+    `enqueue(arrived_at, transaction)` adds a transaction that passed every check to the outbox.
+    """
 
     def __init__(
         self,
@@ -65,7 +68,7 @@ class AdmissionController:
         self._per_ip = RateLimiter(settings.per_ip_rate, settings.per_ip_burst)
         self._per_sender = RateLimiter(settings.per_sender_rate, settings.per_sender_burst)
         self.in_progress = self._size_bytes = 0
-        self._awaiting_pool: dict[bytes, _Request] = {}  # for a pool's answer
+        self._awaiting_pool: dict[bytes, _Request] = {}  # requests waiting for a pool's response
         self._accepted_counter = Counter("ingress_transactions_accepted", "Transactions taken in", registry=registry)
         self._rejected_counter = Counter(
             "ingress_transactions_refused", "Transactions refused, by whom", ["by"], registry=registry
@@ -74,7 +77,15 @@ class AdmissionController:
     def receive(
         self, raw: bytes, caller: Caller, reply: ReplyCallback, *, traced: bool = False, sender: bytes = b""
     ) -> None:
-        """Begin with one. `traced`: an rpc-node records the root of its trace; `sender` is believed."""
+        """Start admitting a raw transaction.
+
+        Args:
+            raw: The signed transaction.
+            caller: The client that sent it, for the rate limit and the trace.
+            reply: Called once with the outcome, possibly before this method returns.
+            traced: Whether an rpc-node records the root span of the transaction's trace.
+            sender: The sender's address from a trusted peer; empty to recover it from the signature.
+        """
         started_at, settings = time.time(), self._settings
         if (
             self._size_bytes + len(raw) > settings.admissions_size_bytes_max
@@ -99,14 +110,14 @@ class AdmissionController:
             self._validate_and_enqueue(request, parameters, account)
 
     def resolve(self, tx_hash: bytes, rejection: Rejection | None) -> None:
-        """The pools have spoken, or were waited for long enough."""
+        """Reply to the transaction's sender, if it is still waiting: the pools responded or the deadline passed."""
         request = self._awaiting_pool.pop(tx_hash, None)
         if request is not None:
             self._trace.on_responded(tx_hash, time.time())
             self._record_and_reply(request, rejection)
 
     def overdue_hashes(self, now: float) -> list[bytes]:
-        """Those for which no pool is waited for any longer."""
+        """Return the transactions whose reply deadline has passed."""
         return [tx_hash for tx_hash, request in self._awaiting_pool.items() if request.deadline <= now]
 
     async def _fetch_state_and_validate(self, request: _Request) -> None:
@@ -127,7 +138,8 @@ class AdmissionController:
         rejection = self._outbox.enqueue_rejection(tx) or self._throttle(now, tx)
         if rejection is not None:
             return self._record_and_reply(request, rejection)
-        self.resolve(tx.hash, None)  # an earlier call with it, if the outbox was done with it before a pool answered
+        # Reply to an earlier request for it, if it left the outbox before any pool responded.
+        self.resolve(tx.hash, None)
         request.deadline, self._awaiting_pool[tx.hash] = now + FIRST_RESPONSE_S_MAX, request
         self._trace.on_accepted(tx.hash, request.started_at, time.time(), request.traceparent)
         self._enqueue(request.started_at, tx)
@@ -167,5 +179,5 @@ class AdmissionController:
 
 
 def _is_within_rate(limit: RateLimiter, key: str | bytes, raw: bytes) -> bool:
-    """Whether the rate allows one more; a large one counts as several, but never as more than can come at once."""
+    """Return whether the rate limit allows `raw`. A large transaction costs several tokens, at most the burst."""
     return limit.try_acquire(key, time.monotonic(), min(1 + len(raw) // BYTES_PER_RATE_TOKEN, limit.burst))

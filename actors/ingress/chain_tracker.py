@@ -1,6 +1,7 @@
-"""What the ingress knows of the chain: the next block's terms, senders' accounts, and which transactions are in.
+"""The ingress's view of the chain: next block's parameters, sender accounts and included transactions.
 
-Flashblocks tell it first, where there is a stream; sealed blocks, asked of any execution client, have the last word.
+Flashblocks provide these first if there is a stream. Sealed blocks, fetched from any execution client, are
+authoritative.
 """
 
 from __future__ import annotations
@@ -31,23 +32,23 @@ SEEN_FLASHBLOCKS_MAX = 512
 
 
 class ChainListener(Protocol):
-    """Who wants to know, and knows what is on its way."""
+    """Receives chain updates from the `ChainTracker` and gives it access to the queued transactions."""
 
     def get_queued(self, tx_hash: bytes) -> Transaction | None:
-        """The transaction, while it is on its way."""
+        """Return the transaction if it is queued, else None."""
 
     def on_preconfirmed(self, context: str, number: int, index: int, hashes: Sequence[bytes]) -> None:
-        """A flashblock holds these; `context` is its frame's trace."""
+        """Handle the transactions of a flashblock. `context` is the trace context of its frame."""
 
     def on_sealed(self, number: int, hashes: Sequence[bytes]) -> None:
-        """A sealed block holds these."""
+        """Handle the transactions of a sealed block."""
 
     def on_rewind(self, number: int) -> None:
-        """A majority withdrew whatever came after this block."""
+        """Handle a rewind of the chain to block `number`."""
 
 
 class ChainTracker:
-    """Follows stream and blocks for one ingress."""
+    """Follows the flashblock stream and the sealed blocks for one ingress."""
 
     def __init__(
         self,
@@ -68,24 +69,24 @@ class ChainTracker:
             for url in stream_urls
         ]
         self._new_block = asyncio.Event()
-        self.rewind_epoch = 0  # the epoch of the last rewind that is known here
+        self.rewind_epoch = 0  # leader epoch of the last rewind seen
         self._seen_digests: dict[bytes, None] = {}
         self._account_fetches: dict[bytes, asyncio.Task[AccountState | None]] = {}
 
     async def start(self) -> None:
-        """Begin to connect."""
+        """Start connecting to the streams."""
         for stream in self._streams:
             await stream.start()
 
     async def run(self) -> None:
-        """Follow until cancelled; ends only with our own bug."""
+        """Follow streams and blocks until cancelled. An exception is a bug."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._follow_blocks())
             for stream in self._streams:
                 tasks.create_task(stream.run())
 
     async def close(self) -> None:
-        """Let go of everything."""
+        """Close the connections and cancel pending account fetches."""
         for stream in self._streams:
             await stream.close()
         fetches = list(self._account_fetches.values())
@@ -94,14 +95,17 @@ class ChainTracker:
         await asyncio.gather(*fetches, return_exceptions=True)
         await self._peers.close()
 
-    # Accounts and terms
+    # Accounts and block parameters
 
     def cached_account(self, sender: bytes) -> AccountState | None:
-        """What is known of the sender without asking."""
+        """Return the sender's cached state, or None."""
         return self._accounts.get(sender, time.monotonic())
 
     async def get_account(self, sender: bytes) -> AccountState | None:
-        """What is known of the sender, asked once however many of its transactions come at the same time."""
+        """Return the sender's state from the cache or an execution client, or None if the fetch fails.
+
+        Concurrent calls for one sender share a single fetch.
+        """
         known = self.cached_account(sender)
         if known is not None:
             return known
@@ -124,9 +128,12 @@ class ChainTracker:
         return self._accounts.update(sender, account, time.monotonic())
 
     async def find_block_number(self, transaction: Transaction) -> int | None:
-        """The sealed block that holds it, or None where another one has used its nonce.
+        """Return the number of the sealed block with this transaction, or None if another one used its nonce.
 
-        Raises RpcUnknown where neither is so yet, or nobody answers; RpcRefused, WireError.
+        Raises:
+            RpcNoResponse: If no sealed block has used the nonce yet, or no execution client responds.
+            RpcRejected: If the execution client returns an error.
+            WireError: If the response is malformed.
         """
         receipt, nonce = await self._peers.call_many(
             [
@@ -141,7 +148,7 @@ class ChainTracker:
         return None
 
     async def get_block_parameters(self) -> BlockParameters:
-        """The next block's terms, asked for where they are not known; raises RpcError when nobody answers."""
+        """Return the next block's parameters, fetching them if unknown. Raise RpcError if no client responds."""
         if self.block_parameters is not None:
             return self.block_parameters
         try:
@@ -156,13 +163,13 @@ class ChainTracker:
 
     def _set_block_parameters(self, chain_id: int, block: dict[str, Any]) -> None:
         number = to_int(block.get("number"))
-        # The stream's open block knows the fee better than a sealed one.
+        # The open block from the stream has a more recent base fee than a sealed block.
         if self.block_parameters is None or number >= self.stream_number:
             self.block_parameters = BlockParameters(
                 chain_id, to_int(block.get("gasLimit")), to_int(block.get("baseFeePerGas"))
             )
 
-    # The stream and the blocks
+    # Stream and sealed blocks
 
     def _on_frame(self, frame: Frame) -> None:
         if isinstance(frame, RewindFrame) and frame.epoch > self.rewind_epoch:
@@ -178,7 +185,8 @@ class ChainTracker:
                 del self._seen_digests[next(iter(self._seen_digests))]
 
     def _on_rewind_frame(self, rewind: RewindFrame) -> None:
-        affects_us = self.rewind_epoch or self.stream_number > rewind.number  # nothing is, to who has just begun
+        # A rewind from before this ingress started changes nothing.
+        affects_us = self.rewind_epoch or self.stream_number > rewind.number
         self.rewind_epoch = rewind.epoch
         if not affects_us:
             return
@@ -210,7 +218,7 @@ class ChainTracker:
         self._listener.on_preconfirmed(context, number, flashblock.index, hashes)
 
     async def _follow_blocks(self) -> None:
-        """Which transactions the sealed blocks really hold, in block order, with or without a stream."""
+        """Report the transactions of each sealed block in order, with or without a stream."""
         while True:
             with contextlib.suppress(RpcNoResponse, RpcRejected, WireError):
                 await self._read_new_blocks()

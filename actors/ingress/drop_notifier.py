@@ -1,4 +1,4 @@
-"""A transaction that was accepted and will not be included: everybody who may still count on it hears so at once."""
+"""Immediate notification of rpc-nodes and pools when an accepted transaction is dropped."""
 
 from __future__ import annotations
 
@@ -19,9 +19,10 @@ DROP_QUEUE_MAX = 20_000
 
 
 class DropNotifier:
-    """`tell(hash, why)` reaches the rpc-nodes. Each pool is asked to drop one after the other, as often as it takes.
+    """Reports dropped transactions to the rpc-nodes, and asks each pool to drop them too.
 
-    A pool that does not answer for a minute is left alone: most likely it is no more.
+    `notify_rpc_nodes` takes the hash and the reason. Each pool gets its requests one at a time, with retries. After a
+    minute without a response the pool's pending requests are discarded, because the pool is probably gone.
     """
 
     def __init__(
@@ -32,10 +33,10 @@ class DropNotifier:
         self._draining: set[PoolTarget] = set()
 
     def on_dropped(self, removal: ReportRemovalAction) -> None:
-        """The outbox is done with it."""
+        """Notify the rpc-nodes and pools of a transaction that left the outbox and will not be included."""
         self._notify_rpc_nodes(removal.hash, removal.detail)
         if removal.reason in ("replaced", "dropped"):
-            return  # the pools have heard of it
+            return  # the pools already know
         for target, to_drop in self._drop_queues.items():
             to_drop.append(data(removal.hash))
             if target not in self._draining:
@@ -47,7 +48,7 @@ class DropNotifier:
         while to_drop:
             try:
                 await target.call_admin("admin_dropTransaction", to_drop[0])
-            except RpcRejected as rejected:  # a client of others knows no such call; it has rules of its own
+            except RpcRejected as rejected:  # a third-party client lacks this method and evicts by its own rules
                 self._log.debug("not dropped", target=target.url, tx=to_drop[0], error=str(rejected))
             except RpcNoResponse:
                 tries += 1

@@ -1,7 +1,8 @@
-"""What an ingress has taken in and no sealed block holds yet, on disk: a killed ingress goes on where it was.
+"""On-disk journal of accepted transactions that are not yet sealed, so that a killed ingress can resume.
 
-One file of checksummed records, written before the sender is answered, with no fsync: it survives the process, not the
-power (which the pools' memories would not survive either). When most of it is done with, it is written anew.
+The journal is one file of checksummed records, each written before the sender gets a reply. There is no fsync: the
+journal survives a process crash but not a power loss, which the in-memory pools would not survive either. The file is
+compacted when most of its records are obsolete.
 """
 
 from __future__ import annotations
@@ -17,15 +18,15 @@ from flashblocks.wire.keccak import keccak256
 
 JOURNAL_FILE = "outbox.log"
 KIND_TRANSACTION = 1
-KIND_DROPPED = 2  # a hash, and why it will not be included
+KIND_DROPPED = 2  # a transaction hash and the reason it was dropped
 HASH_BYTES = 32
-COMPACTION_BYTES_MIN = 4 * 1024 * 1024  # of records since the last rewriting
+COMPACTION_BYTES_MIN = 4 * 1024 * 1024  # bytes appended since the last compaction
 
-_ARRIVAL_TIME = struct.Struct(">d")  # seconds since the epoch
+_ARRIVAL_TIME = struct.Struct(">d")  # Unix seconds
 
 
 class OutboxJournal:
-    """The journal in `directory`. OSError of a full or broken disk comes out of `add` and `rewrite`."""
+    """The outbox's journal file in `directory`. Writes raise OSError if the disk is full or failing."""
 
     def __init__(self, directory: Path) -> None:
         directory.mkdir(parents=True, exist_ok=True)
@@ -35,9 +36,9 @@ class OutboxJournal:
         self.loaded_drop_reasons: dict[bytes, str] = {}
 
     def load(self) -> list[tuple[float, bytes]]:
-        """When each transaction arrived (seconds since the epoch), and its bytes; a torn end is cut off.
+        """Return (arrival time in Unix seconds, raw bytes) for each journaled transaction; truncate a torn tail.
 
-        What had been given up is in `gone_before`, with the reasons.
+        Dropped transactions are left out; their reasons are put in `loaded_drop_reasons`.
         """
         size = os.fstat(self._file).st_size
         found: dict[bytes, tuple[float, bytes]] = {}
@@ -52,7 +53,7 @@ class OutboxJournal:
             elif len(payload) > _ARRIVAL_TIME.size:
                 raw = payload[_ARRIVAL_TIME.size :]
                 tx_hash = keccak256(raw)
-                drop_reasons.pop(tx_hash, None)  # it was sent again
+                drop_reasons.pop(tx_hash, None)  # resent after it was dropped
                 found[tx_hash] = _ARRIVAL_TIME.unpack_from(payload)[0], raw
         os.ftruncate(self._file, offset)
         os.lseek(self._file, offset, os.SEEK_SET)
@@ -60,21 +61,24 @@ class OutboxJournal:
         return list(found.values())
 
     def add(self, arrived_at: float, raw: bytes) -> None:
-        """Note one transaction; it is there when this returns."""
+        """Append a transaction. Once this returns, the record survives a process crash."""
         self._written_bytes += _append_record(self._file, _transaction_record(arrived_at, raw))
 
     def add_drop(self, tx_hash: bytes, reason: str) -> None:
-        """Note that one will not be included."""
+        """Append a record that a transaction was dropped, with the reason."""
         self._written_bytes += _append_record(self._file, frame_record(KIND_DROPPED, tx_hash + reason.encode()))
 
     def needs_compaction(self) -> bool:
-        """Whether enough has been written for a rewriting to pay: as much as the last one had to keep."""
+        """Return whether compaction is worthwhile: as many bytes were appended as the last compaction kept."""
         return self._written_bytes >= max(COMPACTION_BYTES_MIN, self._kept_bytes)
 
     def compact(
         self, transactions: Iterable[tuple[float, bytes]], drop_reasons: Mapping[bytes, str] = MappingProxyType({})
     ) -> None:
-        """Keep only these; whole or not at all. When it fails, the next one is due as much later."""
+        """Atomically replace the journal with these transactions and drop reasons.
+
+        After a failure, the next compaction is due after the same number of appended bytes as after a success.
+        """
         self._written_bytes = 0
         path = self._path.with_suffix(".new")
         file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC, 0o600)
@@ -92,7 +96,7 @@ class OutboxJournal:
         self._file = file
 
     def close(self) -> None:
-        """Let go of the file; idempotent."""
+        """Close the file. Idempotent."""
         if self._file >= 0:
             os.close(self._file)
             self._file = -1
@@ -104,7 +108,7 @@ def _transaction_record(arrived_at: float, raw: bytes) -> bytes:
 
 def _append_record(file: int, record: bytes) -> int:
     written = os.write(file, record)
-    if written < len(record):  # a disk that is just full: nothing half may stay in the middle
+    if written < len(record):  # the disk just filled up; a partial record must not remain before later ones
         end = os.lseek(file, -written, os.SEEK_CUR)
         os.ftruncate(file, end)
         raise OSError(f"only {written} of {len(record)} bytes could be written")

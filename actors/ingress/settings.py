@@ -1,11 +1,11 @@
-"""The options of an ingress."""
+"""Settings of the ingress."""
 
 from flashblocks.actors.links.jsonrpc.limits import ServerLimits
 from flashblocks.ingress.outbox import SIZE_BYTES_MAX, SIZE_BYTES_PER_SENDER_MAX
 
 
 class Settings(ServerLimits, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Every option of an ingress. Rates are per second; 0 means no limit."""
+    """Options of an ingress. Rates are per second; 0 means no limit."""
 
     name: str
     group: int = 0

@@ -1,4 +1,4 @@
-"""One pool as the ingress sees it: over its kept link, or with batches of `eth_sendRawTransaction` if it has none."""
+"""Client for one target pool: uses a persistent link, or batches of `eth_sendRawTransaction` without one."""
 
 from __future__ import annotations
 
@@ -20,14 +20,19 @@ from flashblocks.wire.jsonrpc import SERVER_ERROR
 from flashblocks.wire.transactions import CODE_ACCEPTED
 
 RESPONSE_S_MAX = 3.0
-LINK_RESPONSE_S_MAX = 15.0  # the link tells of a death; who is only slow gets no work twice, and holds up nobody else
+# long, because the link detects a dead pool; a slow pool gets no duplicate work and delays no other
+LINK_RESPONSE_S_MAX = 15.0
 
 
 class PoolTarget:
-    """A builder's or an execution client's pool. `on_change(up)` tells of its restarts and deaths, where it has a link,
-    `on_gone(hash, refusal)` of what it has found impossible to include, `on_builds()` that it makes the next block.
+    """The transaction pool of a builder or execution client, as a forwarding target.
 
-    `secret` is the JWT's: with it the pool of a builder of ours believes the senders recovered here.
+    Args:
+        url: The JSON-RPC URL of the builder or execution client.
+        on_change: Called with True or False when the link to the pool comes up or goes down.
+        secret: The JWT secret, with which this project's pools trust the sender addresses recovered by the ingress.
+        on_unincludable: Called with the hash and the error message of a transaction that the pool can never include.
+        on_building: Called when the target starts building the next block.
     """
 
     def __init__(
@@ -39,7 +44,7 @@ class PoolTarget:
         on_building: Callable[[], None] = lambda: None,
     ) -> None:
         self.url = url
-        self.responded = False  # whether the last batch was answered
+        self.responded = False  # whether the last batch got a response
         self._on_change = on_change
         self._link = ForwardingClient(
             url, self._on_link_change, secret=secret, on_dropped=on_unincludable, on_building=on_building
@@ -51,23 +56,25 @@ class PoolTarget:
 
     @property
     def is_up(self) -> bool:
-        """Whether it is there, as far as one can know."""
+        """Whether the link is connected or the last batch got a response."""
         return self._link.connected or self.responded
 
     def start(self) -> None:
-        """Begin to connect."""
+        """Start connecting the link."""
         self._link.start()
 
     async def close(self) -> None:
-        """Let go of the connections."""
+        """Close the connections."""
         await self._link.close()
         await self._rpc.close()
         await self._admin.close()
 
     async def forward(self, transactions: Sequence[Transaction]) -> dict[bytes, PoolResult]:
-        """Hand over in this order: the pool's answer per hash, without those it did not answer.
+        """Forward transactions in order, and return the pool's result by hash for those it responded to.
 
-        Raises RpcUnknown or RpcRefused when it answered none.
+        Raises:
+            RpcNoResponse: If the batch got no response.
+            RpcRejected: If the batch was rejected as a whole.
         """
         async with self._send_lock:
             try:
@@ -81,9 +88,9 @@ class PoolTarget:
         return results
 
     async def call_admin(self, method: str, *params: Any) -> Any:
-        """An operator's call, with the token, once the batch on its way has arrived; RpcUnknown or RpcRefused.
+        """Call an admin method with the JWT, after the in-flight batch. Raise RpcNoResponse or RpcRejected.
 
-        Overtaking the batch would drop what is in it before it comes.
+        A drop that overtook the batch would miss the transactions in it.
         """
         try:
             async with asyncio.timeout(LINK_RESPONSE_S_MAX), self._send_lock:
@@ -108,7 +115,7 @@ class PoolTarget:
         }
 
     async def _forward_over_rpc(self, transactions: Sequence[Transaction]) -> dict[bytes, PoolResult]:
-        # Says to the pool that these have a trace. A batch has many: each has its own, derived from its hash.
+        # The header tells the pool that the batch is traced. Each transaction has its own trace, derived from its hash.
         headers = {"traceparent": transaction_root(transactions[0].hash).traceparent}
         calls = [("eth_sendRawTransaction", (data(tx.raw),)) for tx in transactions]
         responses = await call_batch(self._rpc, calls, headers=headers)

@@ -1,1 +1,1 @@
-"""The rpc-node as a process; what `pending` is and what subscribers hear is decided in `flashblocks/rpc_node`."""
+"""I/O layer of the rpc-node. The logic for `pending` and subscriptions is in `flashblocks.rpc_node`."""

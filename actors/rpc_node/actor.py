@@ -1,7 +1,8 @@
-"""The rpc-node: Ethereum JSON-RPC over HTTP and WebSocket on one port, with `pending` made of flashblocks.
+"""The rpc-node actor: Ethereum JSON-RPC over HTTP and WebSocket on one port, with `pending` built from flashblocks.
 
-It trusts nobody: it executes every flashblock and every block itself (`follower`), takes the stream from all
-proxies and blocks from any execution client. Without a fresh stream it goes on as a plain node, and says so.
+The node trusts no upstream: it executes every flashblock and block itself (see `follower`). It reads the stream from
+all proxies and fetches blocks from any execution client. If the stream is stale, it continues as a plain node and
+reports that.
 """
 
 from __future__ import annotations
@@ -59,7 +60,7 @@ from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, METHOD_NOT_FOUND, SERVER_ER
 from flashblocks.wire.jwt import derive_stream_secret
 
 RECEIPT_FLASHBLOCKS_MAX = 10
-"""How long after a sending its receipt is waited for: time enough for a leader to die and another to go on."""
+"""Flashblock intervals after sending for which a receipt request waits; long enough for a leader failover."""
 FORWARDED_METHODS = frozenset(
     {
         "debug_getBadBlocks",
@@ -72,7 +73,7 @@ FORWARDED_METHODS = frozenset(
 
 
 class Settings(CallLimits, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Every option of an rpc-node. Rates are calls per second and address; 0 means no limit."""
+    """Options of an rpc-node. Rates are calls per second per IP address; 0 means no limit."""
 
     name: str
     group: int = 0
@@ -107,7 +108,7 @@ class Settings(CallLimits, frozen=True, kw_only=True, forbid_unknown_fields=True
 
 
 class RpcNode:
-    """One rpc-node."""
+    """The rpc-node component."""
 
     def __init__(self, settings: Settings, log: Any) -> None:
         self.settings, self._log = settings, log
@@ -211,19 +212,19 @@ class RpcNode:
         )
 
     async def start(self) -> None:
-        """Bind and serve; proxies, clients and ingresses may come later, in any order."""
+        """Bind the port and start serving. Proxies, execution clients and ingresses may come up later, in any order."""
         await self.server.start()
         await self.follower.start()
         self._sender.start()
 
     async def run(self) -> None:
-        """Follow until cancelled."""
+        """Follow the chain until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self.follower.run())
             tasks.create_task(collect_between_blocks(lambda: self.follower.chain.head.number))
 
     async def close(self) -> None:
-        """Let go of everything."""
+        """Release all resources."""
         await self.server.close()
         await self._sender.close()
         await self._admin.close()
@@ -236,7 +237,7 @@ class RpcNode:
         await asyncio.to_thread(self._stages.close)
 
     def status(self) -> dict[str, Any]:
-        """What `flashblocks status` shows."""
+        """Return the status that `flashblocks status` shows."""
         follower, head = self.follower, self.follower.chain.head
         view = follower.machine.view(time.monotonic())
         age = follower.stream_age_s()
@@ -276,7 +277,7 @@ class RpcNode:
         return self.status()
 
     async def _forward_to_client(self, method: str, params: list[Any]) -> Any:
-        """Methods that need a full execution client are answered by one."""
+        """Forward a method that needs a full execution client to one. Raise RpcError for any other unknown method."""
         if method not in FORWARDED_METHODS:
             hint = FORK_HINT if method.startswith(DEVELOPMENT_PREFIXES) else ""
             raise RpcError(METHOD_NOT_FOUND, f"the method {method} does not exist/is not available{hint}")

@@ -1,7 +1,7 @@
-"""`admin_drop…` of an rpc-node: one call that reaches every ingress, and through them every pool.
+"""The rpc-node's `admin_drop…` methods: one call reaches every ingress, and through them every pool.
 
-This node shows no token of its own: it hands the caller's on, and believes whoever the ingresses believe. Afterwards it
-forgets what was sent through it, too, so that `pending` counts the dropped nonces no more.
+The node does not authenticate these calls itself. It forwards the caller's token and lets the ingresses decide.
+Afterwards it removes the transactions from its own table, so that the `pending` nonce no longer counts them.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ RESPONSE_S_MAX = 20.0  # an ingress waits for its slowest pool
 
 
 class RpcAdmin(DropMethods):
-    """The methods. `urls` are the ingresses, or the execution clients where there is no ingress."""
+    """Forwards `admin_drop…` calls to `urls`: the ingresses, or the execution clients if there is no ingress."""
 
     def __init__(self, view: ChainView, sent: SentTransactions, urls: Sequence[str]) -> None:
         self._view, self._sent = view, sent
@@ -34,22 +34,22 @@ class RpcAdmin(DropMethods):
         await asyncio.gather(*(backend.close() for backend in self._backends))
 
     async def drop_transaction(self, tx_hash: str) -> bool:
-        """Whether it waited anywhere, and does no more."""
+        """Drop one transaction, and return whether any ingress or pool had it."""
         wanted = to_bytes(tx_hash, 32, "transaction hash")
         return any(await self._call_all_backends((wanted,), "admin_dropTransaction", tx_hash))
 
     async def drop_sender_transactions(self, account: str) -> list[str]:
-        """All of one account's: the hashes of what was dropped anywhere."""
+        """Drop all transactions of an account, and return the hashes that any ingress or pool dropped."""
         local_hashes = self._sent.hashes_by_nonce(parse_address(account))
         responses = await self._call_all_backends(local_hashes, "admin_dropSenderTransactions", account)
         return list(dict.fromkeys(tx_hash for response in responses for tx_hash in response))
 
     async def clear(self) -> int:
-        """Everything: how many were dropped where most were."""
+        """Drop all transactions, and return the largest number that any one ingress or pool dropped."""
         return max(await self._call_all_backends(self._sent.hashes(), "admin_clearTxpool"), default=0)
 
     async def _call_all_backends(self, local_hashes: Iterable[bytes], method: str, *params: Any) -> list[Any]:
-        """The answers of all doors; raises RpcError with the first that refused or did not answer."""
+        """Call `method` on every backend and return the results. Raise RpcError for the first that failed."""
         headers = {"Authorization": CALLER.get().authorization}
         calls = (backend.call(method, *params, headers=headers) for backend in self._backends)
         outcomes = await asyncio.gather(*calls, return_exceptions=True)

@@ -1,4 +1,4 @@
-"""What an rpc-node has from execution clients: sealed blocks, which it imports, and what they found in a flashblock."""
+"""Fetching of sealed blocks and of flashblock execution results from execution clients."""
 
 from __future__ import annotations
 
@@ -22,18 +22,18 @@ BACKFILL_BATCH_BLOCKS = 8
 BACKFILL_RESPONSE_S_MAX = 15.0  # full blocks are megabytes, and a busy client is slow
 BACKFILL_TRIES_MAX = 4
 FORK_DEPTH_BLOCKS_MAX = 64
-EXECUTION_RESULT_S_MAX = 0.1  # to execute it takes about as long
+EXECUTION_RESULT_S_MAX = 0.1  # executing the flashblock locally takes about as long
 
 
 class EvmThreadRunner(Protocol):
-    """Runs something in the one thread that executes and changes the chain."""
+    """Runs a function in the single thread that executes transactions and modifies the chain."""
 
     def __call__(self, work: Callable[[], T]) -> Awaitable[T]:
-        """Its result."""
+        """Run `work` and return its result."""
 
 
 class BlockFetcher:
-    """`settled` is told of every block that was imported, oldest first."""
+    """Fetches and imports sealed blocks, calling `on_imported` for each, oldest first."""
 
     def __init__(
         self,
@@ -47,7 +47,7 @@ class BlockFetcher:
         self._on_imported, self._log = on_imported, log
 
     async def fetch(self, request: BackfillAction) -> None:
-        """Fetch a range from one client after another until one has it, and import it, oldest first."""
+        """Try the execution clients in turn until one has the block range, and import it, oldest first."""
         for url in self._peers.round_robin()[:BACKFILL_TRIES_MAX]:
             try:
                 if await self._fetch_from(url, request):
@@ -59,7 +59,7 @@ class BlockFetcher:
                 self._peers.deprioritize(url)
 
     async def fetch_execution_result(self, flashblock: Flashblock) -> ExecutionResult:
-        """What took a judge long need not take as long here: it has been executed before it came."""
+        """Fetch the validator's execution result for a flashblock with a long transaction, to avoid re-executing it."""
         if self._follower.max_transaction_gas(flashblock) < LONG_RUNNING_GAS_MIN:
             return EMPTY_RESULT
         position = data(flashblock.payload_id), flashblock.index
@@ -71,7 +71,7 @@ class BlockFetcher:
             return EMPTY_RESULT
 
     async def _fetch_from(self, url: str, request: BackfillAction) -> bool:
-        """Whether this client had what was wanted."""
+        """Fetch and import the range from one execution client, and return whether that succeeded."""
         client, last = self._peers.client(url), request.last
         if last is None:
             last = to_int(await client.call("eth_blockNumber"))
@@ -92,7 +92,10 @@ class BlockFetcher:
         return True
 
     async def _import_with_ancestors(self, url: str, block: Block) -> bool:
-        """Import a block and, where it lies on another branch, the ancestors that are missing; oldest first."""
+        """Import a block, preceded by its missing ancestors if it is on another branch.
+
+        Return whether that succeeded.
+        """
         branch = [block]
         while await self._run_in_evm_thread(lambda: self._follower.chain.state(branch[-1].header.parent_hash)) is None:
             if await self._run_in_evm_thread(lambda: self._follower.insert_into_chain(branch[-1].header.parent_hash)):

@@ -1,4 +1,4 @@
-"""Deposits that are in the next block, on a development chain: told to every op-node, whichever leads then."""
+"""Injection of deposits into a development chain's next block, by sending them to every op-node, leader or not."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ from flashblocks.wire.keccak import keccak256
 RESPONSE_S_MAX = 1.0
 INCLUSION_S_MAX = 5.0
 TRIES_MAX = 6
-"""Together half a minute: a leader may die in between, and its successor was not told."""
+"""Half a minute in total. Retries cover a leader failing over to an op-node that missed the deposits."""
 
 
 class Deposit(msgspec.Struct, frozen=True, kw_only=True):
-    """What somebody does without having signed it; amounts in wei. `mint` is made out of nothing."""
+    """An unsigned deposit transaction. Amounts are in wei; `mint` is newly created ether."""
 
     sender: bytes
     to: bytes | None
@@ -33,12 +33,12 @@ class Deposit(msgspec.Struct, frozen=True, kw_only=True):
 
 
 async def no_prerequisites(transactions: list[str]) -> list[str]:
-    """What deposits need before them, on a chain that is no fork."""
+    """Return no prerequisite deposits, as on any chain that is not a fork."""
     return []
 
 
 class DepositInjector:
-    """Has deposits executed, and waits until they are shown. `needs` gives what has to be there before them."""
+    """Injects deposits and waits for their preconfirmation. `prerequisites` returns deposits that must precede them."""
 
     def __init__(
         self,
@@ -55,7 +55,7 @@ class DepositInjector:
         await asyncio.gather(*(client.close() for client in self._op_nodes))
 
     async def inject(self, *deposits: Deposit) -> list[str]:
-        """Their hashes, when a flashblock has all of them. Raises RpcError."""
+        """Inject the deposits, and return their hashes once all are in a flashblock. Raise RpcError on failure."""
         raws = [
             encode_deposit(
                 source_hash=token_bytes(32),
@@ -85,5 +85,5 @@ class DepositInjector:
         except RpcRejected as rejected:
             return rejected.message
         except RpcNoResponse:
-            pass  # one that is dead leads nobody
+            pass  # a dead op-node is not the leader
         return ""

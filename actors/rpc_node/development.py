@@ -1,7 +1,8 @@
-"""`anvil_…`, `hardhat_…` and `evm_…` as far as a chain can honour them that five clients execute by OP's rules.
+"""The `anvil_…`, `hardhat_…` and `evm_…` methods that a replicated OP Stack chain can support.
 
-Being somebody else, and balances and nonces at will, are deposits in the next block: every client has them, nothing is
-changed behind a block's back. What cannot be had so is refused with the way out (`flashblocks.rpc_node.refusals`).
+Impersonation and changes to balances and nonces are deposits in the next block, so every execution client applies them
+and no state changes outside a block. Methods that cannot work this way are rejected with an alternative (see
+`flashblocks.rpc_node.unsupported_methods`).
 """
 
 from __future__ import annotations
@@ -31,25 +32,25 @@ from flashblocks.wire.jsonrpc import INVALID_PARAMS, SERVER_ERROR, RpcError
 
 IMPERSONATED_MAX = 10_000
 MINED_BLOCKS_MAX = 30
-"""Blocks of two seconds that one call waits for: a minute, after which clients have hung up."""
+"""The most 2 s blocks that one call waits for. That is a minute, after which clients have timed out."""
 BLOCK_S_MAX = 30.0
 NONCES_MAX = 1_000
 MINTER_ADDRESS = bytes.fromhex("de70000000000000000000000000000000000000")
-"""Whose deposits create ether: its nonce alone counts them."""
+"""The sender of deposits that mint ether, so that they raise no other account's nonce."""
 BURN_ADDRESS = bytes.fromhex("000000000000000000000000000000000000dead")
-MINTED_MAX_WEI = (1 << 128) - 1  # as much as the field holds in every client
+MINTED_MAX_WEI = (1 << 128) - 1  # the largest `mint` that every client's deposit field can hold
 DECIMAL = re.compile("[0-9]{1,78}")
 PAY_GAS = 100_000
 TRANSFER_GAS = 100_000
 
 
 def _payout_init_code(account: bytes) -> bytes:
-    """Init code that gives all it was sent to the account, without a call: PUSH20 account, SELFDESTRUCT."""
+    """Return init code that sends its whole balance to the account without calling it: PUSH20, SELFDESTRUCT."""
     return b"\x73" + account + b"\xff"
 
 
 class RpcDevelopment:
-    """The methods. Amounts and counts come as hexadecimal quantities or numbers, as anvil takes them."""
+    """The development methods. As in anvil, amounts and counts may be hexadecimal quantities or numbers."""
 
     def __init__(
         self, follower: PreconfFollower, reads: RpcReads, injector: DepositInjector, fork: ForkFile | None = None
@@ -62,7 +63,7 @@ class RpcDevelopment:
         follower.listeners.append(self._on_update)
 
     def operator_methods(self) -> dict[str, Method]:
-        """Those that change something: not for everybody who reaches the port."""
+        """Return the handlers that modify state, by method name. Only operators may call them."""
         return _with_anvil_and_hardhat_prefixes(
             {
                 "impersonateAccount": self.impersonate,
@@ -75,7 +76,7 @@ class RpcDevelopment:
         )
 
     def methods(self) -> dict[str, Method]:
-        """The others: name → coroutine, as `RpcServer` takes them."""
+        """Return the handlers that any client may call, by method name."""
         both: dict[str, Method] = {
             "mine": self.mine,
             "metadata": self.metadata,
@@ -92,18 +93,18 @@ class RpcDevelopment:
             "web3_clientVersion": self.client_version,
         }
 
-    # Being somebody else
+    # Impersonation
 
     def impersonated_accounts(self) -> list[str]:
-        """Accounts that may be used without a key."""
+        """Return the accounts that can send transactions without a key."""
         return [data(account) for account in self._impersonated]
 
     def can_impersonate(self, account: bytes) -> bool:
-        """Whether transactions from it need no signature, where a program of this machine asks."""
+        """Return whether the caller is on this machine and may send unsigned transactions from the account."""
         return CALLER.get().is_local and (self._auto_impersonate or account in self._impersonated)
 
     async def send_impersonated(self, filled: FilledTransaction) -> str:
-        """A transaction of an impersonated account; its hash, when its receipt is there."""
+        """Send an impersonated account's transaction as a deposit, and return its hash once it has a receipt."""
         fields = filled.fields
         (tx_hash,) = await self._injector.inject(
             Deposit(
@@ -117,23 +118,23 @@ class RpcDevelopment:
         return tx_hash
 
     async def impersonate(self, account: Any) -> None:
-        """Let `eth_sendTransaction` send from this account."""
+        """Allow `eth_sendTransaction` to send from this account without its key."""
         self._impersonated[parse_address(account)] = None
         if len(self._impersonated) > IMPERSONATED_MAX:
             del self._impersonated[next(iter(self._impersonated))]
 
     async def stop_impersonating(self, account: Any) -> None:
-        """No more."""
+        """Stop impersonating this account."""
         self._impersonated.pop(parse_address(account), None)
 
     async def set_auto_impersonate(self, on: Any) -> None:
-        """Let it send from every account, or only from those named."""
+        """Enable or disable impersonation of every account. Individually impersonated accounts are unaffected."""
         self._auto_impersonate = on is True
 
     # Balances and nonces
 
     async def set_balance(self, account: Any, wei: Any) -> None:
-        """As much as that: more is minted, what is too much is burnt, with a transaction of the account's own."""
+        """Set a balance by minting the shortfall, or by burning the excess with a deposit from the account itself."""
         wanted = _parse_quantity(wei, "balance")
         current = to_int(await self._reads.balance(account, "pending"))
         if wanted > current:
@@ -144,7 +145,7 @@ class RpcDevelopment:
             )
 
     async def add_balance(self, account: Any, wei: Any) -> None:
-        """So much more."""
+        """Mint `wei` and add it to the account's balance."""
         await self._mint(parse_address(account), _parse_quantity(wei, "balance"))
 
     async def _mint(self, account: bytes, wei: int) -> None:
@@ -155,7 +156,7 @@ class RpcDevelopment:
         )
 
     async def set_nonce(self, account: Any, nonce: Any) -> None:
-        """Raise it, by transactions of the account that do nothing."""
+        """Raise the account's nonce by injecting no-op deposits from it."""
         missing = _parse_quantity(nonce, "nonce") - to_int(await self._reads.nonce(account, "pending"))
         if missing < 0:
             raise RpcError(SERVER_ERROR, f"a nonce never falls; {UNSUPPORTED_METHODS['anvil_setCode']}")
@@ -167,7 +168,7 @@ class RpcDevelopment:
     # Blocks
 
     async def mine(self, blocks: Any = 1, interval: Any = None) -> None:
-        """Answer when so many more blocks are sealed."""
+        """Wait until `blocks` more blocks are sealed."""
         if interval is not None and _parse_quantity(interval, "interval"):
             raise RpcError(SERVER_ERROR, UNSUPPORTED_METHODS["evm_increaseTime"])
         count = 1 if blocks is None else _parse_quantity(blocks, "blocks")
@@ -186,28 +187,28 @@ class RpcDevelopment:
             raise RpcError(SERVER_ERROR, "no block comes; see: flashblocks status") from None
 
     async def evm_mine(self, options: Any = None) -> str:
-        """One more block, or so many as `{blocks}` says; never with a time of the caller's."""
+        """Wait for one block, or for `options["blocks"]` blocks. A timestamp option is rejected."""
         fields = options if isinstance(options, dict) else {"timestamp": options}
         await self.mine(fields.get("blocks"), fields.get("timestamp"))
         return "0x0"
 
     async def get_automine(self) -> bool:
-        """Yes: a transaction is in a flashblock without being asked for."""
+        """Return True: transactions are always included in a flashblock without a call to mine."""
         return True
 
     async def set_automine(self, on: Any) -> bool:
-        """It is on, and stays so."""
+        """Accept a request to enable automine, and reject one to disable it."""
         if on is not True:
             raise RpcError(SERVER_ERROR, UNSUPPORTED_METHODS["evm_setIntervalMining"])
         return True
 
     async def no_op(self, *_: Any) -> None:
-        """Accepted, without an effect."""
+        """Accept the call and do nothing."""
 
-    # Who we are
+    # Node metadata
 
     async def client_version(self) -> str:
-        """web3_clientVersion. Hardhat's helpers speak to nobody whose name does not begin with `anvil` or `hardhat`."""
+        """web3_clientVersion. Hardhat's helpers require a name that starts with `anvil` or `hardhat`."""
         return f"anvil-compatible/flashblocks/v{package_version()}"
 
     async def metadata(self) -> dict[str, Any]:
@@ -236,7 +237,7 @@ class RpcDevelopment:
         }
 
     async def node_info(self) -> dict[str, Any]:
-        """anvil_nodeInfo; Foundry reads `network` and then knows deposits."""
+        """anvil_nodeInfo. Foundry reads `network` to enable support for deposit transactions."""
         chain, fork = self._follower.chain, self._fork
         head = chain.head
         return {
@@ -276,7 +277,7 @@ def _rejecting_method(name: str, reason: str) -> Callable[..., Any]:
 
 
 def _parse_quantity(value: Any, name: str) -> int:
-    """A quantity; Hardhat and ethers write some as numbers, others in decimal."""
+    """Parse a quantity, also from a JSON number or a decimal string, which Hardhat and ethers sometimes send."""
     if isinstance(value, str) and DECIMAL.fullmatch(value):
         return int(value)
     if isinstance(value, bool):

@@ -1,8 +1,8 @@
-"""Follows the stream and the chain for an rpc-node: sockets and threads around `flashblocks.rpc_node.pending`.
+"""The rpc-node's follower of stream and chain: the I/O layer around `flashblocks.rpc_node.pending`.
 
-Every fact – a frame, a verdict, a fetched block, a tick – goes into the machine at once; its decisions go into one
-queue and are carried out in order by one task. EVM work runs in one thread, so the loop keeps answering; all changes
-of the chain are made there too. Whoever wants to hear of changes (subscriptions, waiting senders) gives a listener.
+Every input (a frame, an execution result, a fetched block, a tick) goes to the state machine immediately. Its actions
+go into one queue, which one task executes in order. EVM work and all changes to the chain run in a single thread, so
+that the event loop stays responsive. Subscriptions and waiting senders register a listener to receive chain updates.
 """
 
 from __future__ import annotations
@@ -65,30 +65,30 @@ from flashblocks.wire.hexadecimal import WireError, to_bytes, to_int
 
 T = TypeVar("T")
 
-TICK_S = 0.02  # while something is missing
+TICK_S = 0.02  # while there is a gap
 IDLE_TICK_S = 0.2
 CONFIRM_INTERVAL_S = 1.0
 CONFIRMING_CLIENTS = 2
 RESEND_LISTEN_S = 0.4
 PUBLISHED_SNAPSHOTS_MAX = 8
-CACHED_TRANSACTIONS_MAX = 50_000  # here receipts and logs of older blocks are asked for
-MAINTENANCE_SLICES_PER_BLOCK = 4  # of a few milliseconds each, for snapshots and the index
+CACHED_TRANSACTIONS_MAX = 50_000  # high, because clients query this node for receipts and logs of older blocks
+MAINTENANCE_SLICES_PER_BLOCK = 4  # each takes a few milliseconds, for state snapshots and the index
 
 
 class _SetHead(msgspec.Struct, frozen=True):
-    """An imported block has become the machine's head."""
+    """Queue entry: set the chain's head to an imported block that became the state machine's head."""
 
     hash: bytes
 
 
 class _CompleteRewind(msgspec.Struct, frozen=True):
-    """Everything that a rewind demanded is done."""
+    """Queue entry: marks that all actions of the rewind with this epoch have been executed."""
 
     epoch: int
 
 
 class PreconfFollower:
-    """The rpc-node's own chain, its pending block, and the machine that decides about both."""
+    """Maintains the rpc-node's chain and pending block by driving the `PendingStateMachine`."""
 
     def __init__(
         self,
@@ -147,15 +147,15 @@ class PreconfFollower:
             unconfirmed_blocks=lambda: self.machine.unconfirmed_blocks,
         )
 
-    # Life
+    # Lifecycle
 
     async def start(self) -> None:
-        """Begin to connect; nobody needs to be there yet."""
+        """Start connecting to the proxies, which need not be up yet."""
         for stream in self._streams:
             await stream.start()
 
     async def run(self) -> None:
-        """Work until cancelled; an exception is our own bug."""
+        """Run the follower's tasks until cancelled. An exception is a bug."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self.run_in_evm_thread(lambda: warm_up(self.chain)))
             tasks.create_task(load_interpreter_when_idle())
@@ -165,7 +165,7 @@ class PreconfFollower:
             tasks.create_task(self._tasks.wait())
 
     async def close(self) -> None:
-        """Let go of sockets, thread and files."""
+        """Release the sockets, the EVM thread and the chain's files."""
         await self._tasks.close()
         await self.peers.close()
         self._evm_thread.shutdown(wait=True, cancel_futures=True)
@@ -173,23 +173,26 @@ class PreconfFollower:
             self._persistence.close()
             self._persistence = None
 
-    # What others read
+    # Queries
 
     def pending(self) -> PendingSnapshot | None:
-        """The open block as far as it was shown, or None when `pending` means `latest` at this moment.
+        """Return the snapshot of the open block, or None if `pending` currently means `latest`.
 
-        What was shown there stays while the stream is silent, and the machine is ahead of what is carried out: a block
-        it has sealed stays pending until it is the head here. So `pending` never goes back to before what it showed.
+        The snapshot is kept while the stream is silent. The state machine runs ahead of the action queue, so a block
+        that it has sealed stays pending until it becomes the chain's head. Thus `pending` never regresses.
         """
         return self.pending_on(self.chain.head)
 
     def pending_on(self, head: ChainBlock) -> PendingSnapshot | None:
-        """The same, for who has looked at the head already."""
+        """Return the pending snapshot if it builds on `head`, else None.
+
+        For callers that have already read the head.
+        """
         snapshot = self._snapshot
         return snapshot if snapshot is not None and snapshot.header.parent_hash == head.hash else None
 
     async def wait_until_published(self) -> None:
-        """Until the listeners have heard of everything that can be read here at this moment."""
+        """Wait until the listeners have received the updates for everything that is readable now."""
         published = asyncio.Event()
         self._action_queue.append(published)
         self._actions_queued.set()
@@ -197,22 +200,22 @@ class PreconfFollower:
 
     @property
     def rewind_epoch(self) -> int:
-        """The epoch of the last rewind that the chain here has followed."""
+        """The leader epoch of the last rewind that was applied to the local chain."""
         return self._rewind_epoch
 
     def stream_age_s(self) -> float | None:
-        """Seconds since the last flashblock; None before the first."""
+        """Return the seconds since the last flashblock, or None before the first."""
         return self.machine.stream_age_s(time.monotonic())
 
     def streams_up(self) -> int:
-        """How many proxies we are connected to."""
+        """Return the number of connected proxies."""
         return sum(stream.connected for stream in self._streams)
 
     def reconnects(self) -> int:
-        """How often a proxy was tried again."""
+        """Return the total number of attempts to reconnect to a proxy."""
         return sum(max(0, stream.counters.attempts - 1) for stream in self._streams)
 
-    # Facts
+    # Inputs
 
     def _create_stream_client(self, url: str, start: Callable[[], tuple[int, int] | None]) -> FrameClient:
         on_foreign, secret = self._on_foreign_message, self._own_secret
@@ -245,7 +248,7 @@ class PreconfFollower:
 
     def _on_foreign_message(self, message: str | bytes) -> None:
         if not message:
-            return  # the original proxies send empty messages as pings
+            return  # upstream websocket-proxy implementations send empty messages as pings
         self.metrics.upstream.count("upstream_messages")
         try:
             arrival = event_from_foreign(self._foreign.read(message))
@@ -269,7 +272,7 @@ class PreconfFollower:
                 await asyncio.wait_for(self._gap_opened.wait(), IDLE_TICK_S)
 
     async def _confirm_loop(self) -> None:
-        """Hear from several execution clients, by turns, which block is their head: nobody is trusted alone."""
+        """Periodically poll the heads of several execution clients in rotation, so that no single one is trusted."""
         while True:
             await asyncio.sleep(CONFIRM_INTERVAL_S)
             urls = self.peers.round_robin()[:CONFIRMING_CLIENTS]
@@ -289,7 +292,7 @@ class PreconfFollower:
         self._update_safe_and_finalized(_parse_block_ref(safe), _parse_block_ref(finalized))
 
     def _update_safe_and_finalized(self, safe: BlockRef | None, finalized: BlockRef | None) -> None:
-        """Take over which of our blocks are safe and finalized; neither goes back, no other chain's block counts."""
+        """Adopt a client's safe and finalized blocks, unless they are older than the current ones or not canonical."""
         ours = [
             old if new is None or new.number < old.number or self.chain.canonical_hash(new.number) != new.hash else new
             for old, new in zip(self._safe_and_finalized, (safe, finalized), strict=True)
@@ -299,7 +302,7 @@ class PreconfFollower:
             self._action_queue.append(_SetHead(self.machine.head.hash))
             self._actions_queued.set()
 
-    # Decisions
+    # Actions
 
     def _enqueue_actions(self, actions: Sequence[Action]) -> None:
         if self.machine.has_gap:
@@ -389,7 +392,7 @@ class PreconfFollower:
         self._enqueue_actions(self.machine.on_executed(time.monotonic(), arrival, outcome, result.block_hash))
 
     def _restore_archived_state(self, block_hash: bytes) -> None:
-        """An archive can go back to any block."""
+        """Rebuild a pruned block's state from the archive, so that an archive node can rewind to any block."""
         known = self.chain.block(block_hash)
         if known is not None and self.chain.state(block_hash) is None and self.past is not None:
             self.chain.restore_state(known, run_to_completion(self.past.rebuild_steps(self.chain, known)))
@@ -453,13 +456,13 @@ class PreconfFollower:
             listener(update)
 
     async def run_in_evm_thread(self, work: Callable[[], T]) -> T:
-        """Run something in the one thread that executes and changes the chain."""
+        """Run `work` in the single thread that executes transactions and modifies the chain."""
         return await asyncio.get_running_loop().run_in_executor(self._evm_thread, work)
 
-    # Asking again
+    # Resends and backfill
 
     async def _request_resend(self, number: int, index: int) -> None:
-        """Listen to one proxy for a moment on a second connection that begins at what is missing."""
+        """Open a short-lived second connection to one proxy that starts at the missing flashblock."""
         if not self._streams:
             return
         self._resend_turn += 1
@@ -488,7 +491,7 @@ class PreconfFollower:
 
 
 def _parse_block_ref(response: BatchResponse | None) -> BlockRef | None:
-    """The block in an answer of eth_getBlockByNumber; None where there is none."""
+    """Return the block in an `eth_getBlockByNumber` response, or None if it has none."""
     block: Any = response[0] if response is not None else None
     try:
         return BlockRef(to_int(block["number"]), to_bytes(block["hash"], 32))
@@ -497,7 +500,7 @@ def _parse_block_ref(response: BatchResponse | None) -> BlockRef | None:
 
 
 def _decode_transactions(raws: Sequence[bytes], known: Sequence[Transaction | None]) -> list[Transaction] | None:
-    """The transactions, decoded where they are not known; None when one is none: whoever applies them will say so."""
+    """Decode the transactions not in `known`. Return None if one is malformed; execution then reports the error."""
     try:
         return [tx or decode_transaction(raw) for raw, tx in zip(raws, known, strict=True)]
     except InvalidTransaction:

@@ -1,4 +1,4 @@
-"""The accounts whose keys a node holds, for tools that ask it to sign: the ten public ones of a development chain."""
+"""Signing with unlocked accounts, for tools that ask the node to sign: the ten public development accounts."""
 
 from __future__ import annotations
 
@@ -28,11 +28,11 @@ from flashblocks.wire.hexadecimal import WireError, data, to_bytes
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, RpcError
 
 MESSAGE_BYTES_MAX = 256 * 1024
-"""Of what is signed that is no transaction, as JSON has it."""
+"""Maximum JSON size of a message or typed data to sign."""
 
 
 def unlocked_accounts(host: str, genesis: WorldState) -> tuple[FundedAccount, ...]:
-    """Those of the test accounts that the genesis funds; none where others than this machine's users may ask."""
+    """Return the test accounts that the genesis funds, or none unless the node listens only on loopback."""
     return tuple(
         one
         for one in TEST_ACCOUNTS
@@ -41,7 +41,7 @@ def unlocked_accounts(host: str, genesis: WorldState) -> tuple[FundedAccount, ..
 
 
 class RpcKeys:
-    """What is signed here. Sent transactions go the way of all others. `run` hashes messages beside the loop."""
+    """The signing methods. Signed transactions are sent like any other. `run` hashes messages off the event loop."""
 
     def __init__(
         self,
@@ -56,7 +56,7 @@ class RpcKeys:
         self._send_lock, self._development = asyncio.Lock(), development
 
     def methods(self) -> dict[str, Method]:
-        """Name → coroutine, as `RpcServer` takes them; none where nobody could be sent from."""
+        """Return the RPC handlers by method name, or none if no account is unlocked or can be impersonated."""
         if not self._keys and self._development is None:
             return {}
         return {
@@ -70,7 +70,7 @@ class RpcKeys:
         }
 
     async def accounts(self) -> list[str]:
-        """eth_accounts: those that sign, and those that need not."""
+        """eth_accounts: return the unlocked and the impersonated accounts."""
         impersonated = [] if self._development is None else self._development.impersonated_accounts()
         return list(dict.fromkeys([*(data(account) for account in self._keys), *impersonated]))
 
@@ -80,11 +80,11 @@ class RpcKeys:
         development = self._development
         if development is not None and filled.sender not in self._keys and development.can_impersonate(filled.sender):
             return await development.send_impersonated(filled)
-        async with self._send_lock:  # of two at a time each gets a nonce of its own
+        async with self._send_lock:  # so that concurrent calls get different nonces
             return await self._sender.send(data(await self._sign_filled(filled)))
 
     async def sign_transaction(self, transaction: Any) -> dict[str, Any]:
-        """eth_signTransaction: the same without sending."""
+        """eth_signTransaction: fill in missing fields and sign, without sending."""
         filled = await self._filler.fill(transaction, next(iter(self._keys), bytes(20)))
         raw = await self._sign_filled(filled)
         return {"raw": data(raw), "tx": unmined_transaction_json(raw, filled.sender)}
@@ -94,15 +94,15 @@ class RpcKeys:
         return sign_transaction(key, nonce=await self._filler.resolve_nonce(filled), **filled.fields)
 
     async def sign(self, account: Any, message: Any) -> str:
-        """eth_sign, of a message with the prefix of EIP-191."""
+        """eth_sign: sign a message with the EIP-191 prefix."""
         return await self._sign_message(account, message, lambda: text_digest(to_bytes(message, None, "message")))
 
     async def personal_sign(self, message: Any, account: Any) -> str:
-        """eth_sign with its parameters the other way round."""
+        """personal_sign: `eth_sign` with the parameters swapped."""
         return await self.sign(account, message)
 
     async def sign_typed_data(self, account: Any, typed: Any) -> str:
-        """eth_signTypedData_v4 (EIP-712), of an object or its JSON."""
+        """eth_signTypedData_v4: sign EIP-712 data, given as an object or a JSON string."""
 
         def digest() -> bytes:
             try:

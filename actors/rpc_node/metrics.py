@@ -1,4 +1,4 @@
-"""What an rpc-node's follower counts; names as the upstream node's where it has one."""
+"""Metrics of the rpc-node's follower, under the upstream Flashblocks node's names where it has an equivalent."""
 
 from __future__ import annotations
 
@@ -35,9 +35,9 @@ COUNTERS = (
 
 
 class FollowerMetrics:
-    """Counters and gauges of one follower. `upstream` are those with the upstream node's very names.
+    """Counters and gauges of one follower. `upstream` holds those named exactly as in the upstream node.
 
-    The gauges ask the functions given when somebody looks; `snapshot` is the newest pending block.
+    The gauges call the given functions on each scrape. `snapshot` returns the newest pending block.
     """
 
     def __init__(
@@ -80,7 +80,7 @@ class FollowerMetrics:
         unconfirmed.set_function(unconfirmed_blocks)
 
     def count_call(self, method: str) -> None:
-        """Count a call, where the upstream node does."""
+        """Count an RPC call, if the upstream node has a counter for its method."""
         name = RPC_COUNTERS.get(method)
         if name is not None:
             self.upstream.count(name)

@@ -1,8 +1,8 @@
-"""`evm_snapshot`, `evm_revert` and `anvil_reset` on a chain that was started to be taken back (`--rewindable`).
+"""`evm_snapshot`, `evm_revert` and `anvil_reset` for a chain started with `--rewindable`.
 
-A revert is a rewind like any other: a majority of conductors withdraws what came after the snapshot, and everybody
-follows, this node as well. It answers when the chain here stands where it stood, with the next block begun on it.
-On any other chain these methods say what to do instead.
+A revert is an ordinary rewind: a quorum of conductors commits it, and every component follows, including this node. The
+call returns once the local chain is back at the snapshot and the next block has started on it. On any other chain these
+methods fail with a hint.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ NOT_REWINDABLE = (
 
 
 class RpcRewind:
-    """The methods. `conductor_urls` empty: the chain is none of those."""
+    """The snapshot, revert and reset methods. With empty `conductor_urls` the chain is not rewindable."""
 
     def __init__(
         self,
@@ -57,7 +57,7 @@ class RpcRewind:
         follower.listeners.append(self._on_update)
 
     def methods(self) -> dict[str, Method]:
-        """Name → coroutine, as `RpcServer` takes them."""
+        """Return the RPC handlers by method name."""
         if not self._conductors:
             return dict.fromkeys(("evm_snapshot", "evm_revert", "anvil_reset", "hardhat_reset"), self.reject)
         return {
@@ -72,11 +72,14 @@ class RpcRewind:
         await asyncio.gather(*(client.close() for client in (*self._conductors, *self._ingresses)))
 
     async def reject(self, *_: Any) -> NoReturn:
-        """On a chain that is not taken back."""
+        """Reject the call, because the chain is not rewindable."""
         raise RpcError(SERVER_ERROR, NOT_REWINDABLE)
 
     async def snapshot(self) -> str:
-        """evm_snapshot: an id. What is preconfirmed belongs to it: its block is awaited, where it holds anything."""
+        """evm_snapshot: return a snapshot id.
+
+        If the open block has user transactions, wait for its seal to cover them.
+        """
         async with self._lock:
             pending = self._follower.pending()
             if pending is not None and any(not transaction.is_deposit for transaction in pending.transactions):
@@ -87,7 +90,7 @@ class RpcRewind:
             return quantity(self._snapshots.add(EvmSnapshot(BlockRef(head.number, head.hash), raws)))
 
     async def revert(self, name: Any) -> bool:
-        """evm_revert: whether there was such a snapshot. The chain, and what waits, are as they were then."""
+        """evm_revert: restore the chain and the queued transactions, and return whether the snapshot existed."""
         number = to_int(name, "snapshot id") if not isinstance(name, int) else name
         async with self._lock:
             snapshot = self._snapshots.get(number)
@@ -99,11 +102,11 @@ class RpcRewind:
                 try:
                     await self._sender.send(data(raw))
                 except RpcError:
-                    pass  # it waited for what is no more
+                    pass  # the transaction depended on state that was rewound
             return True
 
     async def reset(self, options: Any = None) -> None:
-        """anvil_reset: back to the genesis block."""
+        """anvil_reset: rewind to the genesis block."""
         forking = options.get("forking") if isinstance(options, dict) else None
         if isinstance(forking, dict) and forking.get("jsonRpcUrl"):
             raise RpcError(INVALID_PARAMS, "this chain cannot become a fork of another; without forking it is reset")
@@ -116,21 +119,24 @@ class RpcRewind:
         epoch = await self._request_rewind(block, reason)
         follower = self._follower
         await self._wait_until(lambda: follower.rewind_epoch >= epoch and _next_block_started(follower, block))
-        with suppress(TimeoutError):  # who is paused or slow keeps nobody waiting for long
+        with suppress(TimeoutError):  # a paused or slow component must not block the caller for long
             async with asyncio.timeout(PROPAGATION_S_MAX):
                 await self._wait_for_propagation(epoch, block.number + 1)
         for tx_hash in self._sent.hashes():
             self._sent.discard(tx_hash)
 
     async def _clear_ingress(self, ingress: RpcClient) -> None:
-        """What is on its way to a pool must not arrive there after the rewind. It answers when every pool has."""
+        """Clear an ingress and its pools, so that no in-flight transaction reaches a pool after the rewind.
+
+        The ingress responds once every pool has been cleared.
+        """
         try:
             await ingress.call("admin_clearTxpool")
         except (RpcRejected, RpcNoResponse):
-            pass  # a pool is away: it comes back empty
+            pass  # a pool that is down restarts empty
 
     async def _wait_for_propagation(self, epoch: int, first_number: int) -> None:
-        """Return when no ingress and no client that it may ask tells nonces and balances of what was withdrawn."""
+        """Wait until no ingress or execution client serves nonces and balances of the rewound blocks any more."""
         chain, peers = self._follower.chain, self._follower.peers
 
         async def ingress_rewound(ingress: RpcClient) -> bool:
@@ -142,8 +148,8 @@ class RpcRewind:
             return block is None or (ours is not None and block["hash"] == data(ours))
 
         async def wait_for(is_rewound: Callable[[RpcClient], Awaitable[bool]], client: RpcClient) -> None:
-            with suppress(RpcRejected, RpcNoResponse):  # who is away asks what to follow when it is back
-                while not await is_rewound(client):  # noqa: ASYNC110 – nobody tells
+            with suppress(RpcRejected, RpcNoResponse):  # a component that is down learns of the rewind when it restarts
+                while not await is_rewound(client):  # noqa: ASYNC110 – there is no notification
                     await asyncio.sleep(POLL_INTERVAL_S)
 
         await asyncio.gather(
@@ -152,7 +158,7 @@ class RpcRewind:
         )
 
     async def _request_rewind(self, block: BlockRef, reason: str) -> int:
-        """Ask the conductors in turn until the leader has done it: the epoch since which it is so."""
+        """Ask the conductors in turn until the leader commits the rewind, and return the rewind's leader epoch."""
         deadline = time.monotonic() + REWIND_S_MAX
         problem = ""
         while time.monotonic() < deadline:
@@ -183,7 +189,7 @@ class RpcRewind:
 
 
 def _next_block_started(follower: PreconfFollower, block: BlockRef) -> bool:
-    """Whether the next block is begun on this one, or sealed already: what is sent now builds on it."""
+    """Return whether the block after `block` is open or sealed, so that new transactions build on `block`."""
     pending, chain = follower.pending(), follower.chain
     if chain.canonical_hash(block.number) != block.hash:
         return False

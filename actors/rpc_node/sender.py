@@ -1,4 +1,4 @@
-"""Sending on: to an ingress, or straight to the execution clients when no ingress answers; and waiting."""
+"""Forwarding of transactions to an ingress, or to the execution clients if none responds; and waiting for receipts."""
 
 from __future__ import annotations
 
@@ -33,29 +33,40 @@ from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, SERVER_ERROR, RpcError
 from flashblocks.wire.transactions import CODE_ACCEPTED
 
 INGRESS_RESPONSE_S_MAX = 3.0
-LINK_RESPONSE_S_MAX = 6.0  # with a link it is alive: asking ten clients instead would make a slow machine slower
+# longer, since a linked ingress is alive and falling back to ten clients would slow a loaded machine further
+LINK_RESPONSE_S_MAX = 6.0
 DIRECT_FORWARDS_MAX = 32
-"""Transactions at once of which a client is told because no ingress answers: where all are slow this makes them slower,
-and an ingress that is slow has them."""
+"""Concurrent transactions per execution client that bypass an unresponsive ingress.
+
+More would add load when everything is slow, and a merely slow ingress has the transactions anyway.
+"""
 BYPASSED_TRANSACTIONS_MAX = 10_000
-LATENCY_SAMPLE_S = 0.1  # how often is looked at how long taking them in took
-INGRESS_QUERY_S_MAX = 0.3  # for what an ingress has in its memory
+LATENCY_SAMPLE_S = 0.1  # how often forwarding latencies are passed to the load shedder
+INGRESS_QUERY_S_MAX = 0.3  # for queries that an ingress answers from memory
 SYNC_TIMEOUT_MS_DEFAULT = 6_000
 SYNC_TIMEOUT_MS_MAX = 6_000
 RECEIPT_WAITERS_MAX = 10_000  # calls that wait for a receipt
 NONCE_QUERIES_MAX = 10_000
-RECEIPT_WAITERS_PER_CLIENT_MAX = 1_000  # of one address
+RECEIPT_WAITERS_PER_CLIENT_MAX = 1_000  # per IP address
 ETHERS_NONCE_CACHE_S = 0.25
-"""ethers repeats a nonce that it asked for so long (its issue 5165): with a receipt before that, it signs the next
-transaction with the nonce of this one. In Node.js it is the client that names no User-Agent."""
-GAP_GRACE_S = 0.25  # for transactions sent side by side
+"""How long ethers caches a nonce query (ethers issue 5165).
+
+If it gets a receipt sooner, it reuses the nonce for the next transaction. In Node.js, ethers is the client that sends
+no User-Agent.
+"""
+GAP_GRACE_S = 0.25  # for transactions sent concurrently, which may arrive out of order
 GAP_POLL_S = 0.05
 SYNC_TIMED_OUT, SYNC_NOT_READY, SYNC_NONCE_GAP = 4, 5, 6
-"""EIP-7966: it waits in the pool; it is not in the pool, for whatever reason; nor is it, and this nonce comes first."""
+"""EIP-7966 error codes: timed out while in the pool; not in the pool for any reason; not in the pool because of a nonce
+gap.
+"""
 
 
 class RpcSender:
-    """The sending methods of one rpc-node. With the JWT's `secret` an ingress believes the senders recovered here."""
+    """The rpc-node's methods for sending transactions and getting receipts.
+
+    With the JWT `secret`, an ingress trusts the sender addresses that this node has recovered.
+    """
 
     def __init__(
         self,
@@ -82,20 +93,21 @@ class RpcSender:
             )
             for url in ingress_urls
         }
-        self._bypassed_ingress = OrderedDict[bytes, Transaction]()  # which no ingress has, as none answered
+        # Sent directly to the clients because no ingress responded.
+        self._bypassed_ingress = OrderedDict[bytes, Transaction]()
         self._tasks, self._deadlines = Tasks(), Deadlines()
-        self._in_flight_by_url = Counter[str]()  # client → transactions that it has not answered
+        self._in_flight_by_url = Counter[str]()  # execution client URL → transactions without a response
         self._waiters: dict[bytes, list[asyncio.Future[None]]] = {}
         self._waiter_count = 0
-        self._waiters_by_client = Counter[str]()  # address → calls
-        self._nonce_queried_at = OrderedDict[bytes, float]()  # account → when, last
+        self._waiters_by_client = Counter[str]()  # IP address → waiting calls
+        self._nonce_queried_at = OrderedDict[bytes, float]()  # account → time of its last nonce query
         self._overload = LoadShedder()
         self._in_flight, self._sampled_at = 0, 0.0
-        self._latencies_s: list[float] = []  # of those that were taken or refused since then
+        self._latencies_s: list[float] = []  # forwarding latencies since `_sampled_at`
         follower.listeners.append(self._on_update)
 
     def methods(self) -> dict[str, Method]:
-        """Name → coroutine, as `RpcServer` takes them."""
+        """Return the RPC handlers by method name."""
         return {
             "eth_sendRawTransaction": self.send,
             "eth_sendRawTransactionSync": self.send_and_wait,
@@ -104,7 +116,7 @@ class RpcSender:
         }
 
     def start(self) -> None:
-        """Begin to connect."""
+        """Start connecting to the ingresses."""
         for link in self._links.values():
             link.start()
 
@@ -114,14 +126,14 @@ class RpcSender:
         await asyncio.gather(*(link.close() for link in self._links.values()))
         await asyncio.gather(*(client.close() for client in self._ingresses))
 
-    # Methods
+    # RPC methods
 
     async def send(self, raw: str) -> str:
         """eth_sendRawTransaction."""
         return data((await self._forward_and_record(_decode_transaction(raw), raw)).hash)
 
     async def send_and_wait(self, raw: str, timeout_ms: Any = None) -> dict[str, Any]:
-        """eth_sendRawTransactionSync (EIP-7966): the receipt, as soon as a flashblock or a block has one."""
+        """eth_sendRawTransactionSync (EIP-7966): return the receipt as soon as a flashblock or block includes it."""
         timeout_s = _parse_timeout_s(timeout_ms)
         transaction = _decode_transaction(raw)
         client = CALLER.get().client_ip(self._trusted_proxies)
@@ -129,7 +141,7 @@ class RpcSender:
             text = "The transaction was not added to the mempool: the node is busy, too many are waited for."
             raise RpcError(SYNC_NOT_READY, text, data(transaction.hash))
         await self._reject_nonce_gap(transaction)
-        # Listening begins before the transaction leaves: its flashblock may be back before the ingress has answered.
+        # Register the waiter before forwarding: the flashblock may arrive before the ingress responds.
         with self._count_waiter(client), self._watch_inclusion(transaction.hash) as included:
             await self._forward_and_record(transaction, raw)
             location = self._view.find_transaction_for_caller(transaction.hash)
@@ -144,9 +156,10 @@ class RpcSender:
         return receipt_json(*location)
 
     async def receipt(self, tx_hash: str) -> dict[str, Any] | None:
-        """eth_getTransactionReceipt; of what was sent through this node a moment ago, when its flashblock has come.
+        """eth_getTransactionReceipt. For a transaction just sent through this node, wait for its flashblock.
 
-        Most clients ask once, and again only at the next block number: a null that is 200 ms early costs them seconds.
+        Most clients ask once and then not until the next block number, so a null that is 200 ms early costs them
+        seconds.
         """
         wanted = to_bytes(tx_hash, 32)
         sent_at = self._sent.sent_at(wanted)
@@ -156,7 +169,7 @@ class RpcSender:
         return None if location is None else receipt_json(*location)
 
     async def transaction_status(self, tx_hash: str) -> dict[str, str]:
-        """base_transactionStatus: whether the pool, a flashblock or the chain knows it."""
+        """base_transactionStatus: return whether the transaction is queued, preconfirmed or sealed."""
         wanted = to_bytes(tx_hash, 32)
         known = (
             self._view.find_transaction(wanted) is not None or await self.find_queued_transaction(wanted) is not None
@@ -164,7 +177,7 @@ class RpcSender:
         return {"status": "Known" if known else "Unknown"}
 
     async def find_queued_transaction(self, tx_hash: bytes) -> Transaction | None:
-        """A transaction that waits: sent through this node, or through another one to the same ingresses."""
+        """Return an unsealed transaction that was sent through this node or is queued at an ingress, or None."""
         sent = self._sent.get(tx_hash)
         if sent is not None:
             return sent
@@ -178,9 +191,10 @@ class RpcSender:
         return None
 
     async def pool_nonce(self, sender: bytes, nonce: int) -> int:
-        """The first nonce at or after `nonce` that no transaction sent here or waiting at an ingress has.
+        """Return the first nonce at or after `nonce` that no transaction sent here or queued at an ingress has.
 
-        Each ingress holds what came while it was the first that answered, so each goes on where the one before ended.
+        Each ingress holds the transactions from the time when it was the first to respond, so each query continues from
+        the previous result.
         """
         self._nonce_queried_at.pop(sender, None)
         self._nonce_queried_at[sender] = time.monotonic()
@@ -198,19 +212,22 @@ class RpcSender:
         return nonce
 
     async def wait_for_inclusion(self, tx_hash: bytes, seconds: float) -> bool:
-        """Whether a transaction that was not sent as others are is shown within that time; its caller then knows it."""
+        """Wait up to `seconds` for an injected transaction, and return whether it was included.
+
+        If it was, the caller's later reads include it, as after a receipt.
+        """
         with self._watch_inclusion(tx_hash) as included:
             if self._view.find_transaction(tx_hash) is None:
                 await asyncio.wait((included,), timeout=seconds)
         return self._view.find_transaction_for_caller(tx_hash) is not None
 
-    # Sending
+    # Forwarding
 
     async def _forward_and_record(self, transaction: Transaction, raw: str) -> Transaction:
         self._sent.clear_drop_reason(transaction.hash)
         if not self._view.is_included(transaction):
             started_at, caller = time.time(), CALLER.get().traceparent
-            # Its flashblock may be shown before the ingress has answered: the trace begins first.
+            # Start the trace first: the flashblock may arrive before the ingress responds.
             self._trace.on_accepted(transaction.hash, started_at, started_at, caller)
             try:
                 await self._forward_unless_overloaded(transaction, raw)
@@ -223,7 +240,10 @@ class RpcSender:
         return transaction
 
     async def _forward_unless_overloaded(self, transaction: Transaction, raw: str) -> None:
-        """Raises RpcError where more is sent than is taken in time; an ingress sees only its own part of the way."""
+        """Forward a transaction, or raise RpcError if transactions arrive faster than they are accepted.
+
+        The rpc-node sheds load too, because an ingress sees only its own part of the latency.
+        """
         now, sender = time.monotonic(), transaction.sender
         if self._overload.is_shedding(now):
             highest = self._sent.highest_nonce(sender)
@@ -241,7 +261,10 @@ class RpcSender:
                 self._latencies_s = []
 
     async def _forward(self, transaction: Transaction, raw: str) -> None:
-        """One ingress after another; then every execution client at once. A refusal is final, no answer is not."""
+        """Try each ingress in turn, then all execution clients at once.
+
+        A rejection is final; a missing response is not.
+        """
         maybe_sent = False
         for ingress in self._ingresses:
             try:
@@ -261,7 +284,7 @@ class RpcSender:
                 self._bypassed_ingress.popitem(last=False)
 
     def _on_link_change(self, url: str, up: bool) -> None:
-        """An ingress is there again: it gets what only the clients' pools have, and sees to it from now on."""
+        """When an ingress reconnects, forward the transactions that bypassed it, so that it tracks them from now on."""
         if up and self._bypassed_ingress:
             bypassed, self._bypassed_ingress = self._bypassed_ingress, OrderedDict()
             waiting = [tx for tx_hash, tx in bypassed.items() if self._sent.get(tx_hash) is not None]
@@ -275,7 +298,7 @@ class RpcSender:
                 self._bypassed_ingress[transaction.hash] = transaction
 
     async def _forward_to_ingress(self, ingress: RpcClient, transaction: Transaction, raw: str) -> None:
-        """Over the link, else with a request; raises RpcRefused or RpcUnknown."""
+        """Forward over the link, or over HTTP if the link is down. Raise RpcRejected or RpcNoResponse on failure."""
         caller, link = CALLER.get(), self._links[ingress.url]
         origin = caller.client_ip(self._trusted_proxies)
         if not link.connected:
@@ -292,7 +315,7 @@ class RpcSender:
             raise RpcRejected(outcome.code, outcome.message)
 
     async def _forward_to_clients(self, raw: str, maybe_sent: bool, traceparent: str) -> None:
-        # All of them get it – any of them may lead next –, and the first that takes it decides the answer.
+        # Every client gets the transaction, because any of them may lead next. The first acceptance is the result.
         urls = [url for url in self._peers.urls if not maybe_sent or self._in_flight_by_url[url] < DIRECT_FORWARDS_MAX]
         tasks = [asyncio.create_task(self._forward_to_client(url, raw, traceparent)) for url in urls]
         rejection: RpcRejected | None = None
@@ -308,7 +331,7 @@ class RpcSender:
         raise RpcError(SERVER_ERROR, f"{text}; the transaction may have been sent" if maybe_sent else text)
 
     async def _forward_to_client(self, url: str, raw: str, traceparent: str) -> RpcRejected | RpcNoResponse | None:
-        """What one client says; None is yes."""
+        """Forward to one execution client, and return its error, or None if it accepted the transaction."""
         self._in_flight_by_url[url] += 1
         try:
             headers = {"traceparent": traceparent}
@@ -321,10 +344,10 @@ class RpcSender:
             self._in_flight_by_url[url] -= 1
         return None
 
-    # Waiting
+    # Waiting for receipts
 
     async def _wait_for_receipt(self, tx_hash: bytes, sent_at: float) -> None:
-        """Until the transaction is shown, or ought to have been."""
+        """Wait until the transaction is preconfirmed, or until it should have been."""
         caller, transaction = CALLER.get(), self._sent.get(tx_hash)
         client = caller.client_ip(self._trusted_proxies)
         queried_at = sent_at if transaction is None else self._nonce_queried_at.get(transaction.sender, sent_at)
@@ -345,7 +368,7 @@ class RpcSender:
 
     @contextmanager
     def _count_waiter(self, client: str) -> Iterator[None]:
-        """One more call of this client waits."""
+        """Count a waiting call against this client's limit for the duration of the context."""
         self._waiters_by_client[client] += 1
         try:
             yield
@@ -356,7 +379,7 @@ class RpcSender:
 
     @contextmanager
     def _watch_inclusion(self, tx_hash: bytes) -> Iterator[asyncio.Future[None]]:
-        """A future that is done when a flashblock or a block with this transaction is shown, or it is given up."""
+        """Yield a future that completes when a flashblock or block includes the transaction, or when it is dropped."""
         included: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._waiters.setdefault(tx_hash, []).append(included)
         self._waiter_count += 1
@@ -378,7 +401,7 @@ class RpcSender:
             self._wake_waiters(tx.hash for tx in update.snapshot.transactions[update.snapshot.first_new_position :])
 
     def _on_dropped(self, tx_hash: bytes, reason: str) -> None:
-        """An ingress has given it up: who waits for it is answered, and its nonce is free."""
+        """Free the nonce of a transaction that an ingress dropped, and wake the calls that wait for it."""
         if self._sent.on_dropped(tx_hash, reason):
             self._trace.on_dropped(tx_hash, time.time(), reason)
         self._wake_waiters([tx_hash])
@@ -392,7 +415,7 @@ class RpcSender:
                     included.set_result(None)
 
     async def _reject_nonce_gap(self, transaction: Transaction) -> None:
-        """Raise RpcError for one that would wait for another; of those sent side by side each may be a little late."""
+        """Raise RpcError if the transaction's nonce leaves a gap, after a grace period for concurrent sends."""
         sender, deadline = transaction.sender, time.monotonic() + GAP_GRACE_S
         while True:
             _, state = await self._view.state("pending")
@@ -417,7 +440,7 @@ def _decode_transaction(raw: str) -> Transaction:
 
 
 def _parse_timeout_s(value: Any) -> float:
-    """The time-out in seconds: cut to the maximum, and the default for what is none."""
+    """Convert a timeout in ms to seconds, capped at the maximum. Use the default if it is missing or invalid."""
     try:
         wanted = value if isinstance(value, int) and not isinstance(value, bool) else to_int(value)
     except WireError:

@@ -1,4 +1,4 @@
-"""`eth_simulateV1`, which only the rpc-node has."""
+"""The `eth_simulateV1` method, which only the rpc-node serves."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ from flashblocks.rpc_node.simulate import parse_simulation, simulate
 
 
 class RpcSimulation:
-    """eth_simulateV1 of one rpc-node."""
+    """Serves `eth_simulateV1` for one rpc-node."""
 
     def __init__(self, view: ChainView, background: CallExecutor, limits: CallLimits) -> None:
         self._view, self._background, self._limits = view, background, limits
 
     def methods(self) -> dict[str, Method]:
-        """Name → coroutine, as `RpcServer` takes them."""
+        """Return the RPC handlers by method name."""
         return {"eth_simulateV1": self.simulate}
 
     async def simulate(self, request: Any, block: Any = None) -> list[dict[str, Any]]:
-        """eth_simulateV1: blocks of calls on top of a block, the pending one included."""
+        """eth_simulateV1: simulate blocks of calls on top of any block, including the pending one."""
         header, state = await self._view.state(block)
         hashes = self._view.chain.ancestor_hashes(header.parent_hash)
         return await run_with_timeout(

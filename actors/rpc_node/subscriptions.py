@@ -1,4 +1,4 @@
-"""`eth_subscribe` on WebSockets and polled filters on HTTP: both are emitters that hear the node's events."""
+"""`eth_subscribe` over WebSocket and polled filters over HTTP. Both run emitters on the node's chain updates."""
 
 from __future__ import annotations
 
@@ -27,11 +27,11 @@ from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, RpcError
 SUBSCRIPTIONS_PER_SESSION_MAX = 128
 SUBSCRIPTIONS_PER_CLIENT_MAX = 1_024
 PARAMETER_BYTES_MAX = 64 * 1024
-"""Of one subscription or filter, which is kept: a thousand addresses, or as many topics."""
+"""Maximum size of the stored parameter of one subscription or filter: about a thousand addresses or topics."""
 SUBSCRIPTION_OVERHEAD_BYTES = 8 * 1024
-"""What one counts for besides: at every event it costs time."""
+"""Charged per subscription on top of its parameter, because each costs time on every update."""
 SUBSCRIPTIONS_BYTES_MAX = 128 * 1024 * 1024
-"""Of all; the client that has the most loses a connection."""
+"""Total over all subscriptions. Above it, the client that uses the most loses a connection."""
 
 
 def _new_id() -> int:
@@ -39,14 +39,14 @@ def _new_id() -> int:
 
 
 class _SessionSubscriptions(NamedTuple):
-    """What one WebSocket has subscribed to, each with its weight in bytes."""
+    """The subscriptions of one WebSocket session by id, each with the bytes charged for it."""
 
     reservation: Reservation
     by_id: dict[str, tuple[Subscription, int]]
 
 
 class RpcSubscriptions:
-    """All subscriptions and filters of one rpc-node. What several want alike is made once per event."""
+    """All subscriptions and filters of one rpc-node. Equal subscriptions are evaluated once per update."""
 
     def __init__(
         self,
@@ -58,14 +58,14 @@ class RpcSubscriptions:
         self._reads, self._wait_until_published, self._trusted_proxies = reads, wait_until_published, trusted_proxies
         self._filters = FilterRegistry(_new_id)
         self._sessions: dict[RpcSession, _SessionSubscriptions] = {}
-        self._subscribers: dict[Subscription, dict[str, RpcSession]] = {}  # who wants it, by their subscription's id
+        self._subscribers: dict[Subscription, dict[str, RpcSession]] = {}  # subscribed sessions by subscription id
         self._memory_budget, self._counts = MemoryBudget(SUBSCRIPTIONS_BYTES_MAX), Counter[str]()
         self._first_seen = FirstSeenTracker()
         gauge = Gauge("flashblocks_rpc_subscriptions", "Open subscriptions", registry=registry)
         gauge.set_function(self._counts.total)
 
     def methods(self) -> dict[str, Method]:
-        """Name → coroutine for HTTP and WebSocket."""
+        """Return the RPC handlers for both HTTP and WebSocket, by method name."""
         return {
             "eth_newFilter": self.new_filter,
             "eth_newBlockFilter": self.new_block_filter,
@@ -76,13 +76,13 @@ class RpcSubscriptions:
         }
 
     def session_methods(self) -> dict[str, Method]:
-        """Name → coroutine for WebSocket alone."""
+        """Return the RPC handlers that need a WebSocket session, by method name."""
         return {"eth_subscribe": self.subscribe, "eth_unsubscribe": self.unsubscribe}
 
     # Subscriptions
 
     async def subscribe(self, session: RpcSession, kind: Any, parameter: Any = None) -> str:
-        """eth_subscribe: the subscription's id."""
+        """eth_subscribe: return the new subscription's id."""
         wanted = parse_subscription(kind, parameter)
         size_bytes = SUBSCRIPTION_OVERHEAD_BYTES + len(encode_bounded(parameter, "filter", PARAMETER_BYTES_MAX))
         subscribed = self._sessions.get(session)
@@ -129,7 +129,7 @@ class RpcSubscriptions:
         return size_bytes
 
     def on_update(self, update: ChainUpdate) -> None:
-        """Tell everybody who wants to know."""
+        """Pass a chain update to all subscriptions and filters."""
         fresh = self._first_seen.extract_new(update)
         if fresh is not None:
             self._notify(fresh)
@@ -145,7 +145,7 @@ class RpcSubscriptions:
     # Filters
 
     async def new_filter(self, criteria: Any = None) -> str:
-        """eth_newFilter: logs of sealed blocks as they come; of flashblocks where the range reaches into `pending`."""
+        """eth_newFilter: collect logs of new sealed blocks, or of flashblocks if the range ends at `pending`."""
         encode_bounded(criteria, "filter", PARAMETER_BYTES_MAX)
         kind = "pendingLogs" if parse_log_filter(criteria).to_block == PENDING else "logs"
         return self._install(parse_subscription(kind, criteria), {} if criteria is None else criteria)
@@ -165,10 +165,13 @@ class RpcSubscriptions:
         return CALLER.get().client_ip(self._trusted_proxies)
 
     async def filter_changes(self, filter_id: Any) -> list[Any]:
-        """eth_getFilterChanges. Who has a receipt finds its logs and its block here, when that is sealed."""
+        """eth_getFilterChanges.
+
+        If the caller has a receipt from the open block, wait for the seal to include its logs.
+        """
         if self._filters.follows_sealed_blocks(filter_id):
             await self._reads.block_number()
-        await self._wait_until_published()  # a block can be read a moment before its events come
+        await self._wait_until_published()  # a block becomes readable shortly before its updates are published
         return self._filters.poll(filter_id, time.monotonic())
 
     async def filter_logs(self, filter_id: Any) -> list[Any]:
@@ -181,6 +184,6 @@ class RpcSubscriptions:
 
 
 def _encode_notification(subscription_id: str, result: bytes) -> bytes:
-    """One eth_subscription message around a result that is already encoded."""
+    """Wrap an already encoded result in an `eth_subscription` message."""
     head = b'{"jsonrpc":"2.0","method":"eth_subscription","params":{"subscription":"' + subscription_id.encode()
     return head + b'","result":' + result + b"}}"

@@ -1,4 +1,4 @@
-"""What a transaction lacks, filled in: for wallets that ask for it, and for those whose keys the node holds."""
+"""Filling in of missing transaction fields, for `eth_fillTransaction` and for the node's unlocked accounts."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ from flashblocks.wire.hexadecimal import data, to_int, to_object
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, SERVER_ERROR, RpcError
 
 REQUEST_BYTES_MAX = 512 * 1024
-"""Of one, as JSON: no pool takes a transaction of more than 128 KiB."""
+"""Maximum JSON size of a transaction request. No pool accepts a transaction above 128 KiB."""
 
 
 class FilledTransaction(msgspec.Struct, frozen=True):
-    """`fields` are the arguments of `sign_transaction`; `nonce` is None where the caller named none."""
+    """A completed transaction request. `fields` are arguments of `sign_transaction`; `nonce` is None if omitted."""
 
     sender: bytes
     nonce: int | None
@@ -36,29 +36,29 @@ class FilledTransaction(msgspec.Struct, frozen=True):
 
 
 class TransactionFiller:
-    """eth_fillTransaction, and `fill` for the node's own keys."""
+    """Fills in gas, fees and nonce, for `eth_fillTransaction` and for signing with the node's keys."""
 
     def __init__(self, chain_id: int, reads: RpcReads, calls: RpcCalls) -> None:
         self._chain_id, self._reads, self._calls = chain_id, reads, calls
 
     def methods(self) -> dict[str, Method]:
-        """Name → coroutine, as `RpcServer` takes them."""
+        """Return the RPC handlers by method name."""
         return {"eth_fillTransaction": self.fill_transaction}
 
     async def fill_transaction(self, transaction: Any) -> dict[str, Any]:
-        """eth_fillTransaction: `{raw, tx}`, to be signed by whoever asked."""
+        """eth_fillTransaction: return the unsigned transaction as `{raw, tx}`, for the caller to sign."""
         filled = await self.fill(transaction, bytes(20))
         raw = sign_transaction(None, nonce=await self.resolve_nonce(filled), **filled.fields)
         return {"raw": data(raw), "tx": unmined_transaction_json(raw, filled.sender)}
 
     async def resolve_nonce(self, filled: FilledTransaction) -> int:
-        """The sender's next one, where none was named."""
+        """Return the requested nonce, or the sender's pending nonce if the request had none."""
         if filled.nonce is not None:
             return filled.nonce
         return to_int(await self._reads.nonce(data(filled.sender), "pending"), "nonce")
 
     async def fill(self, transaction: Any, default_sender: bytes) -> FilledTransaction:
-        """Everything but the nonce. Raises RpcError, WireError."""
+        """Fill in every missing field except the nonce. Raise RpcError or WireError if the request is invalid."""
         given = to_object(transaction, "transaction")
         if len(orjson.dumps(given)) > REQUEST_BYTES_MAX:
             raise RpcError(SERVER_ERROR, "oversized data")
@@ -94,7 +94,7 @@ class TransactionFiller:
 
 
 def unmined_transaction_json(raw: bytes, sender: bytes) -> dict[str, Any]:
-    """A transaction as it was made here, in no block. Raises RpcError for one that no block could hold."""
+    """Return the JSON of a locally built transaction that is in no block. Raise RpcError if it is malformed."""
     try:
         tx = decode_transaction(raw)
     except InvalidTransaction as error:

@@ -1,7 +1,7 @@
-"""The chain and its open block as one client sees them: `flashblocks.rpc_node.names` decides, this waits for it.
+"""Per-client view of the chain and its open block. Waits for a seal when `rpc_node.block_resolution` requires it.
 
-A client is an address: its programs follow one another (`cast send`, then `forge script`), each with connections of its
-own. Behind a gateway it is the address that the gateway names.
+A client is identified by IP address, because its programs run one after another (`cast send`, then `forge script`),
+each with its own connections. Behind a trusted proxy, the address is the forwarded one.
 """
 
 from __future__ import annotations
@@ -32,15 +32,15 @@ from flashblocks.rpc_node.pending_snapshot import PendingSnapshot
 from flashblocks.wire.jsonrpc import REQUEST_TIMED_OUT, RpcError
 
 SEAL_WAIT_S = 8.0
-"""A block takes two seconds, and some more where its leader dies; libraries give up after ten."""
-SEAL_WAIT_BLOCKS = 4  # where blocks take longer
-SEAL_WAIT_S_MAX = 60.0  # the first block after an old genesis seems to take years
+"""How long a read waits for a seal. A block takes 2 s, more with a failover; client libraries time out after 10 s."""
+SEAL_WAIT_BLOCKS = 4  # the wait in block times, for chains with longer blocks
+SEAL_WAIT_S_MAX = 60.0  # a cap, since the first block after an old genesis appears to take years
 
 Resolver = Callable[[BlockId, int, BlockPrefix | None, BlockPrefix | None], Resolution]
 
 
 class PreconfView(ChainView):
-    """Reads of the rpc-node's chain."""
+    """Read access to the rpc-node's chain, including the preconfirmed open block."""
 
     def __init__(
         self,
@@ -56,15 +56,15 @@ class PreconfView(ChainView):
         follower.listeners.append(self._on_update)
 
     async def find_block(self, name: BlockId) -> RpcBlock | None:
-        """The block of this name, when it is sealed if that is what the caller's receipts ask for."""
+        """Return the block for a tag, number or hash, waiting for its seal if the caller has a receipt from it."""
         return await self._resolve(name, resolve_block)
 
     async def find_state_block(self, name: BlockId) -> RpcBlock | None:
-        """The block whose state is the one of this name."""
+        """Return the block whose state a tag, number or hash refers to for this caller."""
         return await self._resolve(name, resolve_state)
 
     def find_transaction(self, tx_hash: bytes) -> tuple[RpcBlock, int] | None:
-        """Where a transaction is: the sealed block first, then the open one."""
+        """Return the block and position of a transaction, searching sealed blocks before the open one; or None."""
         sealed = self.chain.find_transaction(tx_hash)
         if sealed is not None:
             return sealed
@@ -72,16 +72,21 @@ class PreconfView(ChainView):
         position = None if pending is None else pending.find(tx_hash)
         if pending is not None and position is not None:
             return pending, position
-        # The thread that seals may have done so between the two looks; what was shown must not seem gone.
+        # The EVM thread may have sealed the block between the two lookups; a preconfirmed transaction must not vanish.
         return self.chain.find_transaction(tx_hash)
 
     def is_included(self, transaction: Transaction) -> bool:
-        """Whether the open block or a sealed one holds it. In this order: what is sealed meanwhile is not missed."""
+        """Return whether the open block or a sealed one has the transaction; in that order, to survive a concurrent
+        seal.
+        """
         pending = self._follower.pending()
         return (pending is not None and pending.find(transaction.hash) is not None) or super().is_included(transaction)
 
     def find_transaction_for_caller(self, tx_hash: bytes) -> tuple[RpcBlock, int] | None:
-        """The same, for an answer to the caller: nothing that it asks next is older."""
+        """Look up a transaction like `find_transaction`, and advance the caller's receipt watermark to it.
+
+        Use this when the result goes to the caller: none of its later reads is then older than the transaction.
+        """
         location = self.find_transaction(tx_hash)
         if location is not None and isinstance(location[0], PendingSnapshot):
             self._watermarks.advance(self._client_address(), BlockPrefix(location[0].number, location[1] + 1))
@@ -109,7 +114,7 @@ class PreconfView(ChainView):
                     return None
 
     async def _wait_for_head_change(self, seconds: float, number: int) -> None:
-        """Until the chain is another one; raises RpcError after so long."""
+        """Wait up to `seconds` for a head change or a rewind. Raise RpcError if no time is left."""
         if self._head_changed is None:
             self._head_changed = asyncio.get_running_loop().create_future()
         await asyncio.wait((self._head_changed,), timeout=max(0.0, seconds))

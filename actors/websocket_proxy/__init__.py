@@ -1,1 +1,1 @@
-"""The websocket-proxy as a process; order, limits and filters are decided in `flashblocks/websocket_proxy`."""
+"""I/O layer of the websocket-proxy. Ordering, limits and filters are in `flashblocks.websocket_proxy`."""

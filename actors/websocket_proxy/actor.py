@@ -1,8 +1,7 @@
-"""The websocket-proxy: one ordered stream out of every conductor's, fanned out to everybody.
+"""The websocket-proxy actor: merges the conductors' streams into one and fans it out to subscribers.
 
-The rules are in `flashblocks.websocket_proxy`; here are the sockets and the one timer. Upstream links are
-`FrameClient`s; a gap is filled over a second, short-lived link to one of them, so that the running stream is never
-interrupted.
+The logic is in `flashblocks.websocket_proxy`; this module has the sockets and the one timer. Upstream links are
+`FrameClient`s. A gap is filled over a second, short-lived link, so that the live stream is never interrupted.
 """
 
 import asyncio
@@ -60,19 +59,19 @@ RESUME_POLL_S = 0.01
 
 
 class _Upstream:
-    """One upstream URL: its running link and, while a gap is open, a second one that replays the past."""
+    """One upstream: its live link and, while a gap is open, a second link for the replay."""
 
     def __init__(self, url: str) -> None:
         self.url = url
         self.link: FrameClient | None = None
         self.replay: FrameClient | None = None
         self.supports_frames: bool | None = None
-        """Whether it spoke our sub-protocol when it was last connected; None before."""
+        """Whether the upstream used the native frame subprotocol on its last connection; None before the first."""
         self.malformed = 0
 
 
 class WebsocketProxy:
-    """The component: `start`, `run`, `close`, `status`."""
+    """The websocket-proxy component."""
 
     def __init__(
         self,
@@ -152,11 +151,11 @@ class WebsocketProxy:
 
     @property
     def metrics_port(self) -> int | None:
-        """The bound port of the metrics alone, where there is one."""
+        """The bound port of the separate metrics server, or None if there is none."""
         return None if self._metrics_server is None else self._metrics_server.port
 
     async def start(self) -> None:
-        """Serve, and begin to connect to every upstream."""
+        """Start serving, and start connecting to every upstream."""
         await self._subscribers.start()
         if self._metrics_server is not None:
             await self._metrics_server.start()
@@ -165,11 +164,11 @@ class WebsocketProxy:
             await upstream.link.start()
 
     async def run(self) -> None:
-        """Work until cancelled; raises what one of our callbacks raised."""
+        """Run until cancelled. Re-raise any exception from a callback."""
         await self._tasks.wait()
 
     async def close(self) -> None:
-        """Leave upstreams and subscribers. Bounded; idempotent."""
+        """Disconnect upstreams and subscribers within a bounded time. Idempotent."""
         self._closing = True
         if self._timer is not None:
             self._timer.cancel()
@@ -180,7 +179,7 @@ class WebsocketProxy:
         await asyncio.to_thread(self._stages.close)
 
     def status(self) -> dict[str, Any]:
-        """Who is connected on both sides and what became of the flashblocks, as JSON values."""
+        """Return the state of the upstreams, the subscribers and the stream, as JSON values."""
         last = self.core.ordering.last
         age_s = self._age_s()
         return {
@@ -209,20 +208,20 @@ class WebsocketProxy:
         }
 
     def _public_status(self) -> dict[str, Any]:
-        """The same for everybody: where the upstreams are is nobody's business."""
+        """Return `status` with the upstream URLs replaced by placeholders, for the public port."""
         status = self.status()
         for number, upstream in enumerate(status["upstreams"]):
             upstream["url"] = _public_name(number)
         return status
 
     def check(self) -> None:
-        """Assert what must hold between any two events."""
+        """Assert the invariants that hold between events."""
         self.core.check()
 
     # Upstream side.
 
     def _create_link(self, number: int, upstream: _Upstream, replay_from: tuple[int, int] | None = None) -> FrameClient:
-        """Make a link: the running one, or (with a place to replay from) a second one that fills a gap."""
+        """Create a link to an upstream: the live one, or with `replay_from` a second one that fills a gap."""
         settings = self._settings
         replays = replay_from is not None
         return self._frame_client(
@@ -239,7 +238,8 @@ class WebsocketProxy:
         )
 
     def _resume_position(self, upstream: _Upstream) -> tuple[int, int] | None:
-        # A stream that is not ours does not know `?from=`, and might mind it; a stranger is judged by its neighbours.
+        # A third-party upstream does not support `?from=` and might reject it. Assume that an upstream not yet seen is
+        # of the same kind as the others.
         supports_frames = upstream.supports_frames
         if supports_frames is None:
             supports_frames = any(other.supports_frames for other in self._upstreams)
@@ -263,7 +263,7 @@ class WebsocketProxy:
 
     def _on_foreign_message(self, number: int, stream: ExternalStreamDecoder, message: str | bytes) -> None:
         if not message:
-            return  # the original proxies send empty messages as pings
+            return  # upstream websocket-proxy implementations send empty messages as pings
         try:
             arrival = event_from_foreign(number, stream.read(message))
         except WireError as error:
@@ -287,12 +287,12 @@ class WebsocketProxy:
             )
 
     def _handle_event(self, event: Event) -> None:
-        """Give the core a fact and carry out what it decides."""
+        """Pass an event to the core and execute the resulting actions."""
         self._execute_actions(self.core.step(event, self._now()))
 
     def _execute_actions(self, actions: list[Action]) -> None:
         if self._closing:
-            return  # losing every upstream is no news while we are leaving ourselves
+            return  # losing the upstreams is expected during shutdown
         for action in actions:
             match action:
                 case DeliverAction(arrival=arrival):
@@ -389,7 +389,7 @@ class WebsocketProxy:
     # Subscriber side.
 
     async def _wait_until_resumable(self, query: Query) -> None:
-        """Let one who resumes right after our start wait a moment: for the history, and until we are where it is."""
+        """Briefly delay a resuming subscriber until the history is fetched and the proxy has reached its position."""
         start, oldest = query.start, self._backlog.oldest
         if start is None:
             return
@@ -397,19 +397,20 @@ class WebsocketProxy:
             async with asyncio.timeout(self._settings.resume_wait_ms / 1000):
                 if oldest is None or start < oldest:
                     await self._history.done.wait()
-                while not self._rewinds and self._is_behind(start):  # noqa: ASYNC110 – seldom, and soon over
+                while not self._rewinds and self._is_behind(start):  # noqa: ASYNC110 – rare and brief
                     await asyncio.sleep(RESUME_POLL_S)
         except TimeoutError:
             pass
 
     def _is_behind(self, start: tuple[int, int]) -> bool:
-        """Whether what comes next here a subscriber has already that wants the stream from `start` on."""
+        """Return whether the proxy's next flashblock precedes `start`, so a subscriber resuming there already has it."""
         wanted = self.core.ordering.next_position
         return wanted is not None and wanted < start
 
     def _initial_messages(self, query: Query) -> tuple[list[OutgoingFlashblock], list[AnnouncementFrame]]:
         if self._closing:
-            return [], []  # it is about to be sent away, and must not hear of gaps that our successor has not
+            # The subscriber is about to be disconnected and must not be told of gaps that the next proxy lacks.
+            return [], []
         catch_up = self._backlog.catch_up_from(query.start)
         missing = [AnnounceGapFrame(*catch_up.missing, catch_up.missing[1])] if catch_up.missing is not None else []
         return catch_up.items, [*self._rewinds, *missing]
@@ -433,7 +434,7 @@ class WebsocketProxy:
     def _healthz(self) -> HttpReply:
         connected = (
             self._connected_upstream_count()
-        )  # alive it is also without any, as the original; who wants to know asks /readyz
+        )  # healthy even with no upstream, like the upstream websocket-proxy; /readyz reports that
         return json_reply(200, {"upstreams": len(self._upstreams), "connected": connected})
 
     def _readyz(self) -> HttpReply:
@@ -441,7 +442,7 @@ class WebsocketProxy:
         return json_reply(200 if reason is None else 503, {"ready": reason is None, "reason": reason})
 
     def _story(self) -> HttpReply:
-        """What the core took in last and decided, for who shows a token of the cluster's."""
+        """Serve the core's recent events and actions. Requires a token signed with the cluster's secret."""
         if not has_valid_token(self._own_secret, AUTHORIZATION.get(), time.time()):
             return json_reply(403, {"error": "a token of the JWT secret is needed"})
         lines = self.core.story.encode_lines(time.time() - self._now())
@@ -462,7 +463,7 @@ class WebsocketProxy:
             fan_outs=(self._fan_outs, self._fan_out_s),
             queued_max=self._subscribers.queued_max,
         )
-        # OpenMetrics, for those who can read it, has the trace ids beside the numbers.
+        # OpenMetrics, for scrapers that accept it, adds trace ids as exemplars.
         encode, content_type = encoder_for(ACCEPT.get())
         if "openmetrics" in content_type:
             text = as_openmetrics(text)

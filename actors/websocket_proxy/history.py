@@ -1,6 +1,6 @@
-"""A proxy that has just started asks a conductor for the blocks before the first one it delivers, once.
+"""One-time fetch, after startup, of the blocks before the proxy's first delivered flashblock.
 
-So that a subscriber who resumes (`?from=`) does not notice the restart of a proxy.
+With this history, a subscriber that resumes with `?from=` is unaffected by a proxy restart.
 """
 
 import asyncio
@@ -19,7 +19,7 @@ from flashblocks.wire.frames import FlashblockFrame, Frame
 
 
 class HistoryFetcher:
-    """Asks one upstream after another over a link of its own; `found(arrivals)` is called at most once."""
+    """Requests the history from one upstream after another on a separate link. Calls `on_found` at most once."""
 
     def __init__(
         self,
@@ -33,9 +33,10 @@ class HistoryFetcher:
         on_found: Callable[[list[FlashblockEvent]], None],
         own_secret: bytes | None = None,
     ) -> None:
-        """Set the bounds: how many blocks are wanted, how long one upstream has to give them, and how long all have.
+        """Configure the fetch.
 
-        `upstreams()` tells who could be asked just now, as (number, URL).
+        `blocks` is the number of blocks to fetch. `wait_s` is the timeout per upstream, and `timeout_s` the overall
+        one. `upstreams()` returns the currently available upstreams as (number, URL).
         """
         self.done = asyncio.Event()
         self._own_secret = own_secret
@@ -53,7 +54,7 @@ class HistoryFetcher:
         self._timer: asyncio.TimerHandle | None = None
 
     def start(self, first: FlashblockEvent) -> None:
-        """Search for what was before `first`."""
+        """Start fetching the flashblocks before `first`."""
         self._first = first
         if isinstance(first.item, FlashblockFrame) and is_single_flashblock_body(first.item.body):
             self._blocks *= BLOCKS_IN_TWO_SECONDS
@@ -61,7 +62,7 @@ class HistoryFetcher:
         self._try_next_upstream()
 
     def close(self) -> None:
-        """Stop searching; idempotent."""
+        """Stop fetching. Idempotent."""
         self.done.set()
         self._close_link()
 
@@ -74,11 +75,11 @@ class HistoryFetcher:
         connected = self._upstreams()
         candidates = [candidate for candidate in connected if candidate[0] not in self._without_history]
         if connected and not candidates:
-            self.done.set()  # nobody has it
+            self.done.set()  # no upstream has the history
             return
         self._timer = loop.call_later(self._wait_s, self._try_next_upstream)
         if not candidates:
-            return  # nobody is there just now
+            return  # no upstream is connected right now
         number, url = min(candidates, key=self._upstream_rank)
         self._request_counts[number] += 1
         history = HistoryCollector(self._first, self._blocks)
@@ -88,7 +89,7 @@ class HistoryFetcher:
         self._tasks.spawn(self._link.start())
 
     def _upstream_rank(self, candidate: tuple[int, str]) -> tuple[int, bool]:
-        # In turn; and a follower before the busy leader, who sent the first flashblock.
+        # Rotate through the upstreams, and prefer a follower to the busy leader, which sent the first flashblock.
         assert self._first is not None
         return self._request_counts[candidate[0]], candidate[0] == self._first.upstream
 

@@ -1,4 +1,4 @@
-"""The websocket-proxy's metrics as Prometheus text, under the names that operators' dashboards know."""
+"""The websocket-proxy's metrics in Prometheus text format, under the upstream websocket-proxy's names."""
 
 from collections.abc import Iterable, Mapping
 
@@ -22,9 +22,10 @@ def render_metrics(
     fan_outs: tuple[int, float],
     queued_max: int,
 ) -> bytes:
-    """Write every metric; `links` are (URL, link, malformed messages), `age_s` that of the last flashblock.
+    """Render all metrics as Prometheus text.
 
-    `fan_outs` are how many flashblocks were given to all subscribers, and the seconds it took.
+    `links` holds (URL, link, malformed message count) per upstream. `age_s` is the age of the last flashblock.
+    `fan_outs` is the number of flashblocks sent to all subscribers and the total seconds that took.
     """
     links = list(links)
     counters = [link.counters for _, link, _ in links]
@@ -56,7 +57,7 @@ def render_metrics(
 
 
 def as_openmetrics(text: bytes) -> bytes:
-    """The same for OpenMetrics, which wants counters to be called `…_total`; the original's are not."""
+    """Convert to OpenMetrics by typing counters as `unknown`, since their upstream names lack the `_total` suffix."""
     return text.replace(b" counter\n", b" unknown\n")
 
 
@@ -70,7 +71,7 @@ def _format_label(name: str, value: str) -> str:
 
 
 def add_global_labels(text: bytes, labels: Mapping[str, str]) -> bytes:
-    """The exposition with these labels at every sample."""
+    """Return the Prometheus text with these labels added to every sample."""
     if not labels:
         return text
     more = ",".join(_format_label(name, value)[1:-1] for name, value in labels.items())

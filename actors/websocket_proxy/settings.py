@@ -1,4 +1,4 @@
-"""Every setting of a websocket-proxy."""
+"""Settings of the websocket-proxy."""
 
 import msgspec
 
@@ -6,7 +6,7 @@ from flashblocks.wire.dialects import Dialect
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Every option of a websocket-proxy; names and defaults of the original where it has them."""
+    """Options of a websocket-proxy, with the upstream websocket-proxy's names and defaults where it has them."""
 
     name: str = "proxy-0"
     group: int = 0

@@ -1,4 +1,4 @@
-"""The public side of the websocket-proxy: who is let in, in which format, and one write per subscriber."""
+"""The websocket-proxy's public server: admits subscribers, encodes flashblocks and writes once per subscriber."""
 
 import time
 from collections import defaultdict
@@ -49,17 +49,17 @@ from flashblocks.wire.frames import AnnounceGapFrame, FlashblockFrame, RewindFra
 from flashblocks.wire.hexadecimal import WireError, data
 from flashblocks.wire.jwt import has_valid_token
 
-BROTLI_QUALITY = 5  # the deployed proxies' choice; quality 11, the library's default, costs 50 times as much
+BROTLI_QUALITY = 5  # as in deployed proxies; the library's default of 11 costs 50 times as much
 BROTLI_WINDOW_LOG2 = 22
 
 CLIENT_MESSAGE_BYTES_MAX = 64 * 1024
 
 
 class OutgoingFlashblock:
-    """A flashblock on its way out: each form is made when the first subscriber needs it, and kept for the others.
+    """A flashblock to send. Each format is encoded when the first subscriber needs it, and then cached.
 
-    So a foreign one is opened only for those who want frames or filter. If it then proves to be none, to them it is one
-    that could not be had.
+    A third-party flashblock is therefore decoded only for subscribers that use frames or filters. If it turns out to be
+    malformed, those subscribers see it as a missing flashblock.
     """
 
     def __init__(
@@ -72,19 +72,19 @@ class OutgoingFlashblock:
 
     @property
     def traceparent(self) -> str:
-        """That of the frame; a foreign flashblock has none."""
+        """The frame's traceparent; empty for a third-party flashblock."""
         return "" if isinstance(self._item, ExternalFlashblock) else self._item.traceparent
 
     @property
     def size_bytes(self) -> int:
-        """As it came."""
+        """The size of the flashblock as received."""
         return len(self._item.text if isinstance(self._item, ExternalFlashblock) else self._item.body)
 
     @cached_property
     def text(self) -> bytes:
-        """The public JSON in the proxy's dialect, with its trace where that is wanted.
+        """The public JSON in the proxy's dialect, with the traceparent if that is enabled.
 
-        A foreign one is passed on exactly as it came, if it need not lose its hashes.
+        A third-party flashblock is passed on unchanged, unless the dialect requires removing its hashes.
         """
         if isinstance(self._item, ExternalFlashblock):
             text, has_hashes = self._item.text, self._item.block_hash != b""
@@ -95,7 +95,7 @@ class OutgoingFlashblock:
 
     @cached_property
     def filter_index(self) -> FlashblockIndex:
-        """What filters ask."""
+        """The flashblock's addresses and topics, for matching filters."""
         item = self._item
         try:
             return FlashblockIndex(item.flashblock if isinstance(item, ExternalFlashblock) else decode_body(item.body))
@@ -103,7 +103,7 @@ class OutgoingFlashblock:
             return FlashblockIndex(None)
 
     def frame(self) -> FlashblockFrame | AnnounceGapFrame:
-        """For our own subscribers, with all that is known of it, under the epoch of the stream."""
+        """Return the native frame under the stream's epoch, or a gap announcement if the flashblock is malformed."""
         try:
             frame = self._item.frame if isinstance(self._item, ExternalFlashblock) else self._item
         except WireError:
@@ -112,7 +112,7 @@ class OutgoingFlashblock:
         return frame if frame.epoch == epoch else msgspec.structs.replace(frame, epoch=epoch)
 
     def message(self, message_format: Format) -> bytes:
-        """The whole WebSocket message in one format."""
+        """Return the complete WebSocket message in one format."""
         encoded = self._encoded.get(message_format)
         if encoded is None:
             encoded = self._encoded[message_format] = self._encode(message_format)
@@ -135,7 +135,7 @@ AnnouncementFrame = AnnounceGapFrame | RewindFrame
 
 
 class Announcement:
-    """A gap or a rewind on its way out: a frame for our own, JSON for those who asked for announcements."""
+    """A gap or rewind announcement to send: a frame for native subscribers, JSON for those that opted in."""
 
     def __init__(self, frame: AnnouncementFrame) -> None:
         text = orjson.dumps(_announcement_json(frame))
@@ -147,7 +147,7 @@ class Announcement:
         }
 
     def message(self, message_format: Format) -> bytes:
-        """The whole WebSocket message in one format."""
+        """Return the complete WebSocket message in one format."""
         return self._encoded[message_format]
 
 
@@ -159,7 +159,7 @@ def _announcement_json(frame: AnnouncementFrame) -> dict[str, Any]:
 
 
 class ServingCounters(msgspec.Struct):
-    """Under the names of the original's metrics."""
+    """Subscriber-side counters, named like the upstream websocket-proxy's metrics."""
 
     sent_messages: int = 0
     failed_messages: int = 0
@@ -175,14 +175,14 @@ class ServingCounters(msgspec.Struct):
 
 
 class ServingOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """How the public port behaves; times in seconds."""
+    """Options of the public port. Times are in seconds."""
 
     default_format: Format
     public: bool
     ip_header: str
     trusted_proxies: Container[str]
     own_secret: bytes | None
-    """Of the tokens that the cluster's own show."""
+    """The secret that verifies tokens from the cluster's own components."""
     queue_messages_max: int
     send_timeout_s: float
     ping_interval_s: float | None
@@ -190,7 +190,7 @@ class ServingOptions(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ProxyConnection(SubscriberConnection):
-    """A subscriber's connection, with its place in the limits, its door and its wishes."""
+    """A subscriber's connection, with its connection slot, stream request and message format."""
 
     slot: ConnectionSlot | None = None
     stream_request: StreamRequest
@@ -198,7 +198,7 @@ class ProxyConnection(SubscriberConnection):
     on_lost: Callable[["ProxyConnection"], None] | None = None
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Asyncio's word that the socket is gone: whatever became of the handshake, the slot is free again."""
+        """Release the connection slot when the socket closes, whether or not the handshake completed."""
         super().connection_lost(exc)
         if self.on_lost is not None:
             self.on_lost(self)
@@ -209,9 +209,9 @@ ResumeWaiter = Callable[[Query], Awaitable[None]]
 
 
 class SubscriberServer:
-    """The server on the public port.
+    """The WebSocket server on the public port.
 
-    `greeting(query)` tells what a new subscriber is owed; `patience(query)` is awaited before it is asked.
+    For each new subscriber it awaits `wait_until_resumable(query)` and then sends `initial_messages(query)`.
     """
 
     def __init__(
@@ -247,7 +247,7 @@ class SubscriberServer:
 
     @property
     def port(self) -> int:
-        """The bound port (after `start`; before it, the wanted one)."""
+        """The bound port after `start`; the configured port before."""
         return self._server.port
 
     def __len__(self) -> int:
@@ -255,20 +255,20 @@ class SubscriberServer:
 
     @property
     def queued_max(self) -> int:
-        """How many messages the slowest subscriber has still to take."""
+        """The number of messages queued for the slowest subscriber."""
         connections = [*self._filtered, *(each for group in self._unfiltered.values() for each in group)]
         return max((connection.queued for connection in connections), default=0)
 
     async def start(self) -> None:
-        """Bind and serve; raises `OSError` when the port is taken."""
+        """Bind the port and start serving. Raise `OSError` if the port is in use."""
         await self._server.start()
 
     async def close(self) -> None:
-        """Say goodbye to everybody (1001) and free the port. Bounded by the close time-out; idempotent."""
+        """Close all connections with code 1001 and free the port, within the close timeout. Idempotent."""
         await self._server.close()
 
     def publish(self, outgoing: OutgoingFlashblock) -> None:
-        """Give a flashblock to everybody who wants it: no await, no copy, one write each."""
+        """Send a flashblock to all matching subscribers, with one write each and no await or copy."""
         for message_format, group in self._unfiltered.items():
             if count := len(group):
                 message = outgoing.message(message_format)
@@ -283,7 +283,7 @@ class SubscriberServer:
                     self._write(connection, outgoing.message(connection.message_format))
 
     def announce(self, frame: AnnouncementFrame) -> None:
-        """Tell of a gap or a rewind to those who understand it."""
+        """Send a gap or rewind announcement to the subscribers that use frames or opted in."""
         announcement = Announcement(frame)
         for connection in list(self._announcement_subscribers):
             self._write(connection, announcement.message(connection.message_format))
@@ -357,7 +357,7 @@ class SubscriberServer:
             await self._wait_until_resumable(query)
             self._register(connection, query)
             async for _ in connection:
-                pass  # subscribers have nothing to say; what they say is read and dropped
+                pass  # subscribers are not expected to send anything; discard what they do send
         except ConnectionClosed:
             pass
         finally:
@@ -368,7 +368,7 @@ class SubscriberServer:
                 self.counters.client_pong_disconnects += 1
 
     def _register(self, connection: ProxyConnection, query: Query) -> None:
-        # No await between the greeting and the registration: nothing published can fall in between.
+        # No await between computing the initial messages and registering, so that no flashblock can be missed.
         self.counters.new_connections += 1
         flashblocks, announcements = self._initial_messages(query)
         stream_filter = connection.stream_request.filter

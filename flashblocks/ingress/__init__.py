@@ -1,1 +1,1 @@
-"""The ingress' rules: which raw transactions are let in, where they still have to go, and when one may be forgotten."""
+"""Sans-I/O logic of the ingress: validate transactions, queue them and decide where to forward them."""

@@ -1,15 +1,15 @@
-"""What the ingress knows of senders' accounts: asked once from a client, then kept current by the stream itself."""
+"""Cache of sender accounts: fetched from an execution client, then updated from the flashblock stream."""
 
 from collections import OrderedDict
 
 from flashblocks.ingress.validation import AccountState
 
 ACCOUNTS_MAX = 50_000
-CACHE_AGE_S_MAX = 10.0  # ask a client again after this long, whatever the stream said
+CACHE_AGE_S_MAX = 10.0  # refetch from an execution client after this long, even if the stream updated the entry
 
 
 class AccountCache:
-    """Nonce and balance of the accounts seen lately. Flashblocks correct them; a client's answer replaces them."""
+    """Nonce and balance of recently seen accounts. Flashblocks update an entry; a fetch replaces it."""
 
     def __init__(self, accounts_max: int = ACCOUNTS_MAX, age_s_max: float = CACHE_AGE_S_MAX) -> None:
         self._accounts_max, self._age_s_max = accounts_max, age_s_max
@@ -18,14 +18,17 @@ class AccountCache:
         self._open_number = -1
 
     def get(self, address: bytes, now: float) -> AccountState | None:
-        """What is known and fresh; None means: ask a client."""
+        """Return the cached account state, or None if it is missing or expired and must be fetched."""
         cached = self._cached.get(address)
         if cached is None or now - cached[1] > self._age_s_max:
             return None
         return cached[0]
 
     def update(self, address: bytes, account: AccountState, now: float) -> AccountState:
-        """A client's answer about its newest block; the open block's balance, where the stream told it, is newer."""
+        """Cache the account state fetched from an execution client's latest block, and return the merged state.
+
+        The open block's balance from the stream takes precedence because it is newer. The nonce never decreases.
+        """
         cached = self._cached.get(address)
         nonce = max(account.nonce, cached[0].nonce) if cached is not None else account.nonce
         merged = AccountState(nonce, self._open_balances.get(address, account.balance))
@@ -36,7 +39,7 @@ class AccountCache:
         return merged
 
     def on_flashblock(self, number: int, balances: dict[bytes, int]) -> None:
-        """A flashblock of block `number`: the balances of every account the block touched so far."""
+        """Apply the balances in a flashblock of block `number`, which cover every account the block touched so far."""
         if number < self._open_number:
             return
         if number != self._open_number:
@@ -48,7 +51,7 @@ class AccountCache:
                 self._cached[address] = (AccountState(cached[0].nonce, balance), cached[1])
 
     def on_included(self, address: bytes, nonce: int) -> None:
-        """A transaction with this nonce is in a flashblock."""
+        """Advance the cached nonce of `address` past a transaction that a flashblock included."""
         cached = self._cached.get(address)
         if cached is not None and cached[0].nonce <= nonce:
             self._cached[address] = (AccountState(nonce + 1, cached[0].balance), cached[1])

@@ -1,4 +1,4 @@
-"""What the outbox has done, and what it says of transactions."""
+"""Actions that the outbox returns for the ingress actor to execute."""
 
 from typing import Literal
 
@@ -6,18 +6,18 @@ import msgspec
 
 from flashblocks.ingress.rejections import Rejection
 
-PoolResult = Rejection | None  # None: accepted
+PoolResult = Rejection | None  # a pool's result for one transaction; None means accepted
 
 
 class ForwardAction(msgspec.Struct, frozen=True):
-    """Send these transactions, in this order, to the target; answer with `Outbox.answered` or `Outbox.unanswered`."""
+    """Forward these transactions to the target in order, then call `Outbox.on_response` or `on_no_response`."""
 
     target: str
     hashes: tuple[bytes, ...]
 
 
 class ReplyAction(msgspec.Struct, frozen=True):
-    """The sender can be answered: accepted by a first target, or refused by all that answered (`refusal`)."""
+    """Reply to the sender: a target accepted the transaction, or all that responded rejected it (`rejection`)."""
 
     hash: bytes
     rejection: Rejection | None
@@ -27,7 +27,7 @@ RemovalReason = Literal["included", "expired", "refused", "replaced", "dropped",
 
 
 class ReportRemovalAction(msgspec.Struct, frozen=True):
-    """The outbox is done with a transaction; `why` says more of one that was accepted and will not be included."""
+    """Report that a transaction left the outbox. `detail` explains why an accepted one will not be included."""
 
     hash: bytes
     reason: RemovalReason
@@ -35,7 +35,7 @@ class ReportRemovalAction(msgspec.Struct, frozen=True):
 
 
 class LookUpReceiptAction(msgspec.Struct, frozen=True):
-    """Its nonce is used: find out by which transaction, and answer with `Outbox.looked_up`."""
+    """Look up whether this or another transaction used the nonce, then call `Outbox.on_receipt_lookup`."""
 
     hash: bytes
 

@@ -1,10 +1,11 @@
-"""Where every accepted transaction still has to go: to each target's pool, again after a restart, until it is included.
+"""The ingress's transaction queue: forwards each transaction to the target pools until a block includes it.
 
-One queue per target, so that a slow or dead target holds up nobody; one batch per target on its way at a time, and a
-pause between two, so that under load batches grow and without load nothing waits. A target's answer is one of three: it
-has the transaction, it refuses it, or nobody knows – then it is sent again.
+Each target has its own queue, so a slow or dead target does not delay the others, and a restarted target receives
+everything again. At most one batch per target is in flight, with a minimum interval between batches: batches grow under
+load, and nothing waits when idle. A target accepts a transaction, rejects it, or does not respond, in which case the
+transaction is forwarded again.
 
-All that waits is bounded, in number and bytes. When it is full, whoever has most in it gives way to the others.
+The outbox is bounded in transactions and bytes. When it is full, it evicts from the sender that uses the most.
 """
 
 from collections import OrderedDict
@@ -32,20 +33,23 @@ PER_SENDER_MAX = 1_024
 SIZE_BYTES_MAX = 64 << 20
 SIZE_BYTES_PER_SENDER_MAX = 2 << 20
 BATCH_TRANSACTIONS_MAX = 256
-BATCH_BYTES_MAX = 1 << 20  # large ones keep nobody's small ones waiting for long
+BATCH_BYTES_MAX = 1 << 20  # so that large transactions do not delay small ones for long
 RESEND_AFTER_S = 4.0
 NO_RESPONSE_RETRY_S = 0.2
-BATCH_INTERVAL_S = (
-    0.01  # between two batches to one target: nothing when it is quiet, fewer and larger requests under load
-)
+BATCH_INTERVAL_S = 0.01  # per target; adds no delay when idle, and gives fewer, larger requests under load
 LIFETIME_S = 600.0
 DROPPED_REMEMBERED_MAX = 4_096
 PRUNE_AFTER_BLOCKS = 320
-"""What a flashblock showed is forgotten this much later even if no sealed block was seen; a minute of 200 ms each."""
+"""Blocks after which a preconfirmed transaction is pruned even if its sealed block was not seen; about a minute of 200
+ms blocks.
+"""
 
 
 class Outbox:
-    """Transactions not yet sealed. `now` is a monotonic clock in seconds; every method answers decisions in order."""
+    """The queue of transactions that are not yet in a sealed block.
+
+    `now` is monotonic time in seconds. Methods return the actions to execute, in order.
+    """
 
     def __init__(
         self,
@@ -74,10 +78,10 @@ class Outbox:
         self._unincludable: dict[bytes, Rejection] = {}
         self._drop_reasons: dict[bytes, str] = {}
 
-    # Facts
+    # Inputs
 
     def enqueue_rejection(self, transaction: Transaction) -> Rejection | None:
-        """Why a checked transaction cannot be taken in now, in a pool's words, or None."""
+        """Return why a validated transaction cannot be enqueued now, as a txpool error, or None if it can."""
         if transaction.hash in self._entries:
             return Rejection(-32000, "already known")
         if (rejection := self._unincludable.get(transaction.hash)) is not None:
@@ -102,11 +106,17 @@ class Outbox:
         return None
 
     def enqueue_and_flush(self, now: float, transaction: Transaction, *, replied: bool = False) -> list[Action]:
-        """Take in what `room_for` found no refusal for; `settled`: its sender knows already that it is accepted."""
+        """Enqueue a transaction and forward the batches that are due. See `enqueue` for the arguments."""
         return self.enqueue(now, transaction, replied=replied) + self._forward_due_batches(now)
 
     def enqueue(self, now: float, transaction: Transaction, *, replied: bool = False) -> list[Action]:
-        """The same, but it is sent with the next `flush`."""
+        """Enqueue a transaction for the next `flush`, evicting others if the outbox is full.
+
+        Args:
+            now: The arrival time.
+            transaction: A validated transaction for which `enqueue_rejection` returned None.
+            replied: Whether the sender has already been told that the transaction is accepted.
+        """
         actions: list[Action] = []
         queue = self._by_sender.setdefault(transaction.sender, {})
         replaced = queue.get(transaction.nonce)
@@ -126,7 +136,7 @@ class Outbox:
         return actions
 
     def on_response(self, now: float, target: str, results: dict[bytes, PoolResult]) -> list[Action]:
-        """The target answered the batch on its way; what it did not mention goes again."""
+        """Handle the target's response to its in-flight batch. Transactions without a result are forwarded again."""
         sent = self._in_flight.pop(target, ())
         actions: list[Action] = []
         for tx_hash in sent:
@@ -145,9 +155,10 @@ class Outbox:
         return actions + self._forward_due_batches(now)
 
     def on_unincludable(self, tx_hash: bytes, rejection: Rejection) -> list[Action]:
-        """A pool executed it and can never include it. One's word is enough: the others would execute it in vain.
+        """Drop a transaction that a pool executed and can never include.
 
-        Sent again, it gets the same answer.
+        One pool's report is enough, because the others would get the same result. Resending the transaction gets the
+        same rejection.
         """
         entry = self._entries.get(tx_hash)
         if entry is None or entry.included_in is not None:
@@ -158,7 +169,10 @@ class Outbox:
         return self._reject(tx_hash, entry, rejection)
 
     def on_receipt_lookup(self, tx_hash: bytes, number: int | None) -> list[Action]:
-        """The answer to `LookUp`: the block that holds it, or None where another transaction has used its nonce."""
+        """Handle the result of a `LookUpReceiptAction`.
+
+        `number` is the block that includes the transaction, or None if another transaction used its nonce.
+        """
         entry = self._entries.get(tx_hash)
         if entry is None or entry.included_in is not None:
             return []
@@ -169,7 +183,9 @@ class Outbox:
         )
 
     def on_no_response(self, now: float, target: str) -> list[Action]:
-        """No answer to the batch on its way – unknown, so all of it is sent again, a little later, in its place."""
+        """Requeue the target's in-flight batch at the front of its queue, to be retried shortly: its outcome is
+        unknown.
+        """
         sent = self._in_flight.pop(target, ())
         waiting = self._target_queues[target]
         for tx_hash in reversed(sent):
@@ -179,24 +195,24 @@ class Outbox:
         return self._forward_due_batches(now)
 
     def on_target_up(self, now: float, target: str) -> list[Action]:
-        """A target has (re)started, its pool may be empty: everything not included goes to it again, at once."""
+        """Forward all unincluded transactions at once to a target that (re)started, since its pool may be empty."""
         self._router.on_linked(target)
         self._not_before[target] = float("-inf")
         return self._forward_all_to(now, target)
 
     def on_target_down(self, now: float, target: str) -> list[Action]:
-        """A target is gone: what only it had goes to the others."""
+        """Broadcast to the other targets the transactions that only the lost target had."""
         self._router.on_down(target)
         return self._broadcast_overdue(now)
 
     def on_target_building(self, now: float, target: str) -> list[Action]:
-        """A target makes the next block: what it was not sent yet goes to it."""
+        """Forward all unincluded transactions to a target that has just become the active builder."""
         return self._forward_all_to(now, target) if self._router.on_building(now, target) else []
 
     def on_included(self, number: int, hashes: Iterable[bytes], waited_s: Sequence[float] = ()) -> list[Action]:
-        """The stream shows these transactions in block `number`: send them no more; older blocks' are forgotten.
+        """Stop forwarding transactions that a flashblock of block `number` includes, and prune those of old blocks.
 
-        `waited_s` is what the method of that name says of them.
+        `waited_s` is the result of `inclusion_delays_s` for these transactions.
         """
         self._router.record_inclusion_delays(waited_s)
         for tx_hash in hashes:
@@ -218,7 +234,7 @@ class Outbox:
         return actions
 
     def on_sealed(self, now: float, number: int, hashes: Iterable[bytes]) -> list[Action]:
-        """Block `number` is sealed with these: done with them; what was shown and is not there goes out again."""
+        """Remove the transactions of sealed block `number`, and forward again preconfirmed ones that it lacks."""
         actions: list[Action] = []
         preconfirmed = self._included.pop(number, set())
         for tx_hash in hashes:
@@ -231,9 +247,9 @@ class Outbox:
         return actions + self._forward_due_batches(now)
 
     def on_rewind(self, now: float, number: int, *, clear: bool) -> list[Action]:
-        """A majority withdrew whatever came after this block: what was shown there goes out again.
+        """Forward again the transactions that were preconfirmed after block `number`, to which the chain was rewound.
 
-        `forget` everything instead on a chain whose owner wants it as it was.
+        With `clear`, empty the outbox instead, as a development chain that reverts to a snapshot requires.
         """
         if clear:
             self._unincludable.clear()
@@ -244,9 +260,10 @@ class Outbox:
         return actions
 
     def on_reply_timeout(self, tx_hash: bytes) -> list[Action]:
-        """Not every target answered in time: the answers there are must do. Without any, the transaction is kept.
+        """Reply to the sender with the results so far, because not every target responded in time.
 
-        It was checked here, and it goes out again until it is included or expires: that is what "accepted" means.
+        Without any result the transaction counts as accepted: the ingress has validated it and keeps forwarding it
+        until it is included or expires.
         """
         entry = self._entries.get(tx_hash)
         if entry is None or entry.replied:
@@ -255,7 +272,7 @@ class Outbox:
         return self._accept(tx_hash, entry) if not rejections else self._reject(tx_hash, entry, rejections[0])
 
     def drop(self, hashes: Iterable[bytes]) -> list[Action]:
-        """The operator wants these gone: they are sent no more. What a flashblock shows was promised, and stays."""
+        """Drop transactions at the operator's request. Preconfirmed transactions are committed and stay."""
         actions: list[Action] = []
         for tx_hash in hashes:
             entry = self._entries.get(tx_hash)
@@ -267,7 +284,7 @@ class Outbox:
         return actions
 
     def tick(self, now: float) -> list[Action]:
-        """Time passed: expire, send again what no block took, retry targets that did not answer."""
+        """Expire old transactions, resend unincluded ones, and retry targets that did not respond."""
         actions: list[Action] = []
         old = now - min(self._resend_after_s, self._lifetime_s)
         for tx_hash, entry in list(takewhile(lambda each: each[1].arrived_at <= old, self._entries.items())):
@@ -284,62 +301,62 @@ class Outbox:
         return actions + self._broadcast_overdue(now)
 
     def flush(self, now: float) -> list[Action]:
-        """Send what was held back for its pace; to be called when `next_flush` says."""
+        """Forward the batches that waited for the batch interval. Call this at `next_flush_at`."""
         return self._forward_due_batches(now)
 
-    # What others read
+    # Queries
 
     def __len__(self) -> int:
         return len(self._entries)
 
     def get(self, tx_hash: bytes) -> Transaction | None:
-        """The transaction, while it is on its way."""
+        """Return the transaction if it is in the outbox, else None."""
         entry = self._entries.get(tx_hash)
         return None if entry is None else entry.transaction
 
     def drop_reasons(self) -> dict[bytes, str]:
-        """What was accepted and will not be included, and why, the newest last; what was sent again is not among it."""
+        """Return the reason, by hash, for each accepted transaction that was dropped and not resent; newest last."""
         return self._drop_reasons
 
     def hashes_by_nonce(self, sender: bytes) -> list[bytes]:
-        """The hashes of one sender's transactions by nonce."""
+        """Return the hashes of one sender's transactions, ordered by nonce."""
         queue = self._by_sender.get(sender, {})
         return [queue[nonce] for nonce in sorted(queue)]
 
     def transactions(self) -> Iterator[tuple[float, Transaction]]:
-        """Everything on its way, with the time of its arrival, in that order."""
+        """Yield (arrival time, transaction) for every transaction in the outbox, in order of arrival."""
         return ((entry.arrived_at, entry.transaction) for entry in self._entries.values())
 
     def inclusion_delays_s(self, now: float, hashes: Iterable[bytes]) -> list[float]:
-        """How long ago those of them came that no flashblock has shown before."""
+        """Return the seconds since arrival for each of these transactions that no earlier flashblock included."""
         found = (self._entries[tx_hash] for tx_hash in hashes if tx_hash in self._entries)
         return [now - entry.arrived_at for entry in found if entry.included_in is None]
 
     @property
     def unincluded_count(self) -> int:
-        """How many no flashblock has shown."""
+        """The number of transactions that no flashblock has included yet."""
         return len(self._entries) - sum(map(len, self._included.values()))
 
     def queued_cost(self, sender: bytes, nonce: int) -> int:
-        """Wei the sender's waiting transactions may take, those in a flashblock and the one with `nonce` left out."""
+        """Return the maximum cost in wei of the sender's unincluded transactions, except the one with `nonce`."""
         same_nonce = self._by_sender.get(sender, {}).get(nonce)
         replaced = None if same_nonce is None else self._entries[same_nonce]
         left_out = 0 if replaced is None or replaced.included_in is not None else max_cost_wei(replaced.transaction)
         return self._usage.get(sender).cost_wei - left_out
 
     def next_nonce(self, sender: bytes, from_nonce: int) -> int:
-        """The first nonce at or after `from_nonce` that no transaction on its way has."""
+        """Return the sender's first nonce at or after `from_nonce` that no transaction in the outbox has."""
         queue = self._by_sender.get(sender, {})
         while from_nonce in queue:
             from_nonce += 1
         return from_nonce
 
     def highest_nonce(self, sender: bytes) -> int | None:
-        """Of this sender's transactions that are not sealed; None where there are none."""
+        """Return the sender's highest nonce in the outbox, or None if it has no transaction there."""
         return max(self._by_sender.get(sender, ()), default=None)
 
     def next_flush_at(self) -> float | None:
-        """When something that waits only for its pace may go; None when nothing does."""
+        """Return when the next batch may be forwarded, or None if no batch is waiting for its interval."""
         ready = [
             self._not_before[target]
             for target, waiting in self._target_queues.items()
@@ -348,11 +365,11 @@ class Outbox:
         return min(ready, default=None)
 
     def queue_length(self, target: str) -> int:
-        """How many transactions wait for a target (a gauge)."""
+        """Return the number of transactions queued or in flight for a target."""
         return len(self._target_queues[target]) + len(self._in_flight.get(target, ()))
 
     def check(self) -> None:
-        """Invariants; an AssertionError is our bug."""
+        """Assert the invariants. An AssertionError is a bug in the outbox."""
         assert len(self._entries) <= self._transactions_max
         assert self._size_bytes == sum(len(entry.transaction.raw) for entry in self._entries.values())
         assert sum(len(queue) for queue in self._by_sender.values()) == len(self._entries)
@@ -374,10 +391,10 @@ class Outbox:
         for target in self._in_flight:
             assert not set(self._in_flight[target]) & self._target_queues[target].keys()
 
-    # Smaller rules
+    # Helpers
 
     def _queue_for_target(self, target: str, tx_hash: bytes) -> bool:
-        """Queue a transaction for a target, unless it is on its way there, shown in a flashblock, or done with."""
+        """Queue a transaction for a target and return True, unless it is in flight there, included or removed."""
         entry = self._entries.get(tx_hash)
         if entry is None or entry.included_in is not None or tx_hash in self._in_flight.get(target, ()):
             return False
@@ -424,7 +441,7 @@ class Outbox:
         return len(self._entries) >= self._transactions_max or size_bytes > self._size_bytes_max
 
     def _evict_from_heaviest_sender(self) -> list[Action]:
-        """The last one of whoever has most here is sent no more; the pools may have it all the same."""
+        """Evict the heaviest sender's highest-nonce unincluded transaction. The pools may still have it."""
         sender = self._usage.heaviest_sender()
         assert sender is not None
         waiting = (each for each in reversed(self.hashes_by_nonce(sender)) if self._entries[each].included_in is None)
@@ -435,7 +452,7 @@ class Outbox:
         )
 
     def _next_batch(self, waiting: Iterable[bytes]) -> tuple[bytes, ...]:
-        """As many as go at once, at least one."""
+        """Return the first queued hashes that fit the batch limits; always at least one."""
         batch: list[bytes] = []
         size_bytes = 0
         for tx_hash in islice(waiting, BATCH_TRANSACTIONS_MAX):
@@ -449,11 +466,11 @@ class Outbox:
         rejections = [outcome for outcome in entry.pool_results.values() if outcome is not None]
         if len(rejections) < len(self._target_queues):
             if len(rejections) == len(entry.pool_results):
-                self._queue_for_other_targets(tx_hash)  # others may know better
+                self._queue_for_other_targets(tx_hash)  # another target may accept it
             return self._accept(tx_hash, entry) if len(rejections) < len(entry.pool_results) else []
         if not entry.replied:
             return self._reject(tx_hash, entry, rejections[0])
-        # Its sender was told that it is accepted: only what can never be otherwise ends that.
+        # The sender was told that the transaction is accepted, so only a permanent rejection may drop it.
         if any(rejection.is_nonce_used for rejection in rejections):
             return [LookUpReceiptAction(tx_hash)]
         if any(rejection.is_transient for rejection in rejections):
@@ -461,7 +478,7 @@ class Outbox:
         return self._reject(tx_hash, entry, rejections[0])
 
     def _accept(self, tx_hash: bytes, entry: OutboxEntry) -> list[Action]:
-        """A pool has it, or may have it: it is settled, and what it replaced is done with."""
+        """Reply that the transaction is accepted, and report the one it replaced. A pool has it or may have it."""
         if entry.replied:
             return []
         entry.replied = True
@@ -474,7 +491,7 @@ class Outbox:
         return actions
 
     def _reject(self, tx_hash: bytes, entry: OutboxEntry, rejection: Rejection) -> list[Action]:
-        """It will not be included. Where nobody was told otherwise yet, what it was to replace goes on."""
+        """Remove a rejected transaction. If the sender has no reply yet, restore the one it was to replace."""
         if entry.replied:
             return self._remove_and_report(tx_hash, "refused", rejection.message)
         old, entry.replaces = entry.replaces, None
@@ -491,7 +508,7 @@ class Outbox:
         return [ReportRemovalAction(tx_hash, reason, detail)]
 
     def restore_drop_reasons(self, drop_reasons: Mapping[bytes, str]) -> None:
-        """What an ingress before this one had given up, with the reasons, the newest last."""
+        """Restore the drop reasons that a previous ingress process recorded, given newest last."""
         for tx_hash, detail in drop_reasons.items():
             self._record_drop_reason(tx_hash, detail)
 

@@ -1,11 +1,11 @@
-"""One transaction on its way."""
+"""The outbox's record of one transaction."""
 
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.ingress.rejections import Rejection
 
 
 class OutboxEntry:
-    """A transaction, what its targets said of it, and the block whose flashblocks show it."""
+    """A queued transaction, each target's result for it, and the number of the block that preconfirmed it."""
 
     __slots__ = ("arrived_at", "forwarded_at", "included_in", "pool_results", "replaces", "replied", "transaction")
 
@@ -13,7 +13,7 @@ class OutboxEntry:
         self.transaction = transaction
         self.arrived_at = arrived_at
         self.replied = replied
-        self.replaces: Transaction | None = None  # which comes back if this one is refused
+        self.replaces: Transaction | None = None  # restored if this transaction is rejected
         self.included_in: int | None = None
         self.pool_results: dict[str, Rejection | None] = {}
         self.forwarded_at = arrived_at

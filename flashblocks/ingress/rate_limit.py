@@ -1,13 +1,13 @@
-"""Rates per key (a client's address, a sender's account): token buckets in a table of bounded size."""
+"""Rate limits per key (client IP address or sender account), as token buckets in a table of bounded size."""
 
 from collections import OrderedDict
 
 
 class RateLimiter:
-    """At most `per_second` on average and `burst` at once for each key; 0 per second means no limit.
+    """Allows each key `per_second` tokens on average and `burst` at once. A `per_second` of 0 means no limit.
 
-    The table keeps the `keys_max` keys used last; a key that falls out starts anew with a full bucket, so an attacker
-    with many keys gains nothing over having many keys.
+    The table keeps the `keys_max` most recently used keys. An evicted key restarts with a full bucket, which gives an
+    attacker nothing beyond what having that many keys already gives.
     """
 
     def __init__(self, per_second: float, burst: int, keys_max: int = 10_000) -> None:
@@ -15,7 +15,7 @@ class RateLimiter:
         self._buckets: OrderedDict[str | bytes, tuple[float, float]] = OrderedDict()
 
     def try_acquire(self, key: str | bytes, now: float, amount: int = 1) -> bool:
-        """Take `amount` tokens of `key`; False, and nothing taken, when there are not enough."""
+        """Take `amount` tokens from the bucket of `key`. Return False, and take none, if it has too few."""
         if self.per_second <= 0:
             return True
         tokens, since = self._buckets.get(key) or (self.burst, now)

@@ -1,4 +1,4 @@
-"""What a pool's refusal means for a transaction that its sender was told is accepted."""
+"""Classification of the errors with which transaction pools reject a transaction."""
 
 import msgspec
 
@@ -19,38 +19,38 @@ TRANSIENT_TEXTS = (
     "txpool is full",
     "underpriced",
 )
-"""Of what can be otherwise in a moment: the account's money, its other transactions, the pool's room, the fee."""
+"""Rejections whose cause can change soon: the balance, the sender's other transactions, pool capacity, the fee."""
 NONCE_USED_TEXT = "nonce too low"
 
 
 class Rejection(msgspec.Struct, frozen=True):
-    """A target's error about a transaction."""
+    """The JSON-RPC error with which a pool or the ingress rejects a transaction."""
 
     code: int
     message: str
 
     @property
     def is_already_known(self) -> bool:
-        """The pool has it already: as good as accepted."""
+        """Whether the pool already has the transaction, which counts as acceptance."""
         return any(text in self.message.lower() for text in ALREADY_KNOWN_TEXTS)
 
     @property
     def is_unincludable(self) -> bool:
-        """A builder executed it and can never include it."""
+        """Whether a builder executed the transaction and can never include it."""
         return self.message.startswith(DROPPED_PREFIX)
 
     @property
     def is_nonce_used(self) -> bool:
-        """It is in a block, or another one with its nonce is."""
+        """Whether a block already includes this transaction or another one with its nonce."""
         return NONCE_USED_TEXT in self.message.lower()
 
     @property
     def is_transient(self) -> bool:
-        """The same transaction may be taken later."""
+        """Whether the same transaction may be accepted later."""
         return any(text in self.message.lower() for text in TRANSIENT_TEXTS)
 
 
 OVERLOADED = Rejection(LIMIT_EXCEEDED, BUSY_MESSAGE)
 POOL_FULL = Rejection(-32000, "txpool is full")
 DROPPED_BY_OPERATOR = Rejection(-32000, "dropped by the operator")
-"""By `admin_drop…`."""
+"""The rejection of a transaction that was removed with an `admin_drop…` method."""

@@ -1,62 +1,66 @@
-"""Who has a transaction at once, and who only what is in no flashblock after a moment.
+"""Routing of transactions: which targets receive one immediately, and which only if it is not included soon.
 
-The pool of whoever makes the next block needs it. The others execute it when a flashblock brings it, and to hand it to
-each of them beforehand costs more than that. Where nobody says that it makes blocks, and to pools that cannot say it,
-everything goes at once. Where everybody waits, a moment is longer: a busy chain would only be busier.
+Only the active builder's pool needs a transaction at once. The other clients execute it when it arrives in a
+flashblock, which costs less than forwarding it to each of them beforehand. If no target reports that it is building,
+all targets receive it immediately; so do targets without a link, which cannot report that. When inclusion is slow for
+all transactions, the broadcast is delayed further, because it would only add load to a busy chain.
 """
 
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 
 BROADCAST_AFTER_S = 1.0
-EXTRA_DELAY_FACTOR = 2.0  # times what others wait
+EXTRA_DELAY_FACTOR = 2.0  # multiple of the observed inclusion delay
 WAIT_S_MAX = 5.0
 BUILDER_SILENCE_S_MAX = 5.0
-"""Who makes blocks says so at each. After so long without a word an execution client makes them, or somebody else's."""
+"""A builder reports each block it starts.
+
+After this long without a report, assume that a fallback EL or an external builder is building.
+"""
 
 
 class TargetRouter:
-    """What the outbox knows of its targets' part in the chain, and what it keeps back from some. Times in seconds."""
+    """Tracks the active builder and the transactions not yet broadcast to the other targets. Times are in seconds."""
 
     def __init__(self) -> None:
-        self._builder: str | None = None  # the target that makes the next block
+        self._builder: str | None = None  # the target that builds the next block
         self._builder_reported_at = 0.0
-        self._linked: set[str] = set()  # those that would say so
+        self._linked: set[str] = set()  # targets with a link, which report when they build
         self._deferred: deque[tuple[float, bytes]] = deque()
         self.extra_delay_s = 0.0
-        """How much longer than usual a transaction may take before something seems to be wrong with it."""
+        """Time added to the broadcast and resend delays while inclusion is slow."""
 
     def on_linked(self, target: str) -> None:
-        """The target is one of ours: it says when it makes blocks."""
+        """Record that the target has a link, over which it reports when it builds a block."""
         self._linked.add(target)
 
     def on_building(self, now: float, target: str) -> bool:
-        """The target makes the next block; whether that is news."""
+        """Record that the target builds the next block, and return whether the active builder changed."""
         known, self._builder, self._builder_reported_at = self._builder, target, now
         return target != known
 
     def on_down(self, target: str) -> None:
-        """The target is gone. If it made the blocks, any other may go on."""
+        """Record that the target is down. If it was the active builder, any other target may build next."""
         if target == self._builder:
             self._builder = None
 
     def immediate_targets(self, targets: Iterable[str]) -> list[str]:
-        """Those that have everything at once."""
+        """Return the targets that receive every transaction immediately."""
         builder, linked = self._builder, self._linked
         return [target for target in targets if builder is None or target == builder or target not in linked]
 
     def defer_broadcast(self, now: float, tx_hash: bytes) -> None:
-        """A transaction went to those that are first."""
+        """Schedule a later broadcast for a transaction that was forwarded to the immediate targets only."""
         if self._builder is not None:
             self._deferred.append((now, tx_hash))
 
     def record_inclusion_delays(self, waited_s: Sequence[float]) -> None:
-        """A flashblock brought transactions that came so long ago."""
+        """Update `extra_delay_s` from the time that the transactions of one flashblock waited for inclusion."""
         if waited_s:
             self.extra_delay_s = EXTRA_DELAY_FACTOR * min(*waited_s, WAIT_S_MAX)
 
     def pop_overdue(self, now: float) -> Iterator[bytes]:
-        """What the others should have by now, unless a flashblock has brought it; each is told once."""
+        """Yield, once each, the transactions whose broadcast is due. The caller skips those already included."""
         if now > self._builder_reported_at + BUILDER_SILENCE_S_MAX:
             self._builder = None
         late = now - BROADCAST_AFTER_S - self.extra_delay_s

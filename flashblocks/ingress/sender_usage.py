@@ -1,4 +1,4 @@
-"""How much room each sender takes up, and who takes up most: that one gives way when there is no more."""
+"""Outbox usage per sender, used to evict from the heaviest sender when the outbox is full."""
 
 from collections.abc import Set
 from heapq import heapify, heappop, heappush
@@ -13,40 +13,43 @@ EVICTION_FACTOR = 4
 
 
 class SenderUsage(msgspec.Struct, frozen=True, gc=False):
-    """What waits of one sender."""
+    """Totals over one sender's transactions that are queued and not yet in a flashblock."""
 
     transactions: int = 0
     size_bytes: int = 0
     cost_wei: int = 0
-    """At most."""
+    """Maximum total cost of the transactions."""
 
 
 class UsageTracker:
-    """The burdens by sender. Many small transactions weigh as a large one does: each counts `weight_bytes` more."""
+    """Outbox usage by sender.
+
+    Each transaction weighs its size plus `overhead_bytes`, so many small transactions weigh as much as a large one.
+    """
 
     def __init__(self, overhead_bytes: int) -> None:
         self._overhead_bytes = overhead_bytes
         self._by_sender: dict[bytes, SenderUsage] = {}
-        self._heap: list[tuple[int, bytes]] = []  # negative weights, among them those of earlier
+        self._heap: list[tuple[int, bytes]] = []  # max-heap of negated weights; may hold stale entries
 
     def get(self, sender: bytes) -> SenderUsage:
-        """What waits of this sender."""
+        """Return the sender's usage, which is zero if it has nothing queued."""
         return self._by_sender.get(sender, SenderUsage())
 
     def senders(self) -> Set[bytes]:
-        """All of whom something waits."""
+        """Return the senders that have queued transactions."""
         return self._by_sender.keys()
 
     def add(self, transaction: Transaction) -> None:
-        """A transaction waits."""
+        """Add a queued transaction to its sender's usage."""
         self._set_usage(transaction.sender, self._adjusted_usage(transaction, 1))
 
     def remove(self, transaction: Transaction) -> None:
-        """A transaction waits no more."""
+        """Subtract a transaction from its sender's usage."""
         self._set_usage(transaction.sender, self._adjusted_usage(transaction, -1))
 
     def heaviest_sender(self) -> bytes | None:
-        """The sender that takes up most; None when nothing waits."""
+        """Return the sender with the highest usage, or None if nothing is queued."""
         while self._heap:
             weight, sender = self._heap[0]
             if -weight == self._weight(self.get(sender)):
@@ -55,7 +58,7 @@ class UsageTracker:
         return None
 
     def should_evict_for(self, transaction: Transaction) -> bool:
-        """Whether somebody takes up far more than its sender would if this transaction waited too."""
+        """Return whether the heaviest sender uses far more than this transaction's sender would with it enqueued."""
         heaviest = self.heaviest_sender()
         return heaviest is not None and (
             self._weight(self.get(heaviest)) > EVICTION_FACTOR * self._weight(self._adjusted_usage(transaction, 1))

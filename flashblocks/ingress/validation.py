@@ -1,8 +1,8 @@
-"""What a raw transaction must be before it is handed to anyone, in the words of the clients that wallets know.
+"""Validation of raw transactions before they are forwarded, with the error messages that wallets know from geth.
 
-Checked once, here, so that a mistake is answered at once and readably, and ten pools are not asked about rubbish.
-The stateless part (sizes, type, chain id, gas) is the pool's own; the account's part works on what the ingress knows
-of the sender and is skipped where it knows nothing: the pools look again.
+The ingress validates once, so that the sender gets a readable error immediately and invalid transactions never reach
+the ten pools. The stateless checks (size, type, chain id, gas) are shared with the transaction pool. The account checks
+use the cached sender state and are skipped if there is none, because the pools validate again.
 """
 
 from functools import lru_cache
@@ -17,13 +17,13 @@ from flashblocks.execution.primitives.header import ZERO_HASH, Header
 from flashblocks.execution.primitives.transaction import Transaction, set_trusted_sender
 from flashblocks.execution.state.world import WorldState
 
-NONCES_AHEAD_MAX = 1_024  # as many of one sender as a pool holds
+NONCES_AHEAD_MAX = 1_024  # the number of transactions that a pool holds per sender
 TIP_WEI_MIN = 0
 REPLACEMENT_BUMP_PERCENT = 10
 
 
 class BlockParameters(msgspec.Struct, frozen=True):
-    """What the next block asks of every transaction: chain id, gas limit, base fee (wei per gas)."""
+    """Parameters of the next block that apply to every transaction: chain id, gas limit, base fee (wei per gas)."""
 
     chain_id: int
     gas_limit: int
@@ -31,14 +31,22 @@ class BlockParameters(msgspec.Struct, frozen=True):
 
 
 class AccountState(msgspec.Struct, frozen=True):
-    """What is known of a sender: its next nonce and its balance (wei), the open block's flashblocks included."""
+    """A sender's next nonce and balance in wei, including the effects of the open block's flashblocks."""
 
     nonce: int
     balance: int
 
 
 def decode_with_sender(raw: bytes, sender: bytes = b"") -> Transaction:
-    """Decode the bytes and recover the sender, unless somebody trusted tells it; raises InvalidTransaction."""
+    """Decode a raw transaction and recover its sender.
+
+    Args:
+        raw: The signed transaction.
+        sender: The sender's address as reported by a trusted peer, which skips the recovery; empty to recover it.
+
+    Raises:
+        InvalidTransaction: If the encoding or the signature is invalid.
+    """
     transaction = decode_for_pool(raw)
     if sender:
         set_trusted_sender(transaction, sender)
@@ -49,9 +57,16 @@ def decode_with_sender(raw: bytes, sender: bytes = b"") -> Transaction:
 def validate_transaction(
     transaction: Transaction, parameters: BlockParameters, account: AccountState | None, queued_cost: int = 0
 ) -> None:
-    """Refuse what cannot be included; raises InvalidTransaction.
+    """Check that the transaction can be included in a block.
 
-    `queued_cost` (wei) is what the sender's other waiting transactions may take, a replaced one left out.
+    Args:
+        transaction: The decoded transaction.
+        parameters: Chain id, gas limit and base fee of the next block.
+        account: The sender's state, or None to skip the nonce and balance checks.
+        queued_cost: Maximum cost in wei of the sender's other queued transactions, without one that this replaces.
+
+    Raises:
+        InvalidTransaction: If a check fails.
     """
     validate_stateless(transaction, parameters.chain_id, _pool_head(parameters), TIP_WEI_MIN)
     sender = f"0x{transaction.sender.hex()}"
@@ -80,12 +95,12 @@ def validate_transaction(
 
 
 def max_cost_wei(transaction: Transaction) -> int:
-    """Wei a transaction takes from its sender at most, but for L1 data and operator fees (the pools add those)."""
+    """Return the transaction's maximum cost in wei, without the L1 data and operator fees that the pools add."""
     return transaction.gas_limit * transaction.max_fee_per_gas + transaction.value
 
 
 def can_replace(transaction: Transaction, old: Transaction) -> bool:
-    """Whether it may take the place of `old` (same sender and nonce): both fees higher by a tenth, as in every pool."""
+    """Return whether `transaction` may replace `old` (same sender and nonce): both fees must be 10% higher."""
     factor = 100 + REPLACEMENT_BUMP_PERCENT
     return (
         transaction.max_fee_per_gas * 100 >= old.max_fee_per_gas * factor
@@ -97,7 +112,7 @@ def can_replace(transaction: Transaction, old: Transaction) -> bool:
 
 @lru_cache(1)
 def _pool_head(parameters: BlockParameters) -> PoolHead:
-    """The pool's stateless checks look at a head; ours has no state, and the gas limit of the open block."""
+    """Build the head that the pool's stateless checks require, with empty state and the open block's gas limit."""
     header = Header(
         parent_hash=ZERO_HASH,
         fee_recipient=bytes(20),

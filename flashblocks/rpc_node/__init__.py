@@ -1,1 +1,1 @@
-"""The rpc-node's rules: what becomes `pending`, when it falls through to `latest`, what subscribers hear."""
+"""Sans-I/O logic of the rpc-node: the `pending` block, its fallback to `latest`, and subscriptions."""

@@ -1,4 +1,4 @@
-"""What the pending machine is told and what it answers: frozen facts in, frozen decisions out."""
+"""Actions that the pending state machine returns for the rpc-node to execute."""
 
 from typing import Literal
 
@@ -15,10 +15,10 @@ class BlockRef(msgspec.Struct, frozen=True):
 
 
 class FlashblockEvent(msgspec.Struct, frozen=True):
-    """One flashblock as it came from a proxy, its frame already checked against its body.
+    """A flashblock arrived from a proxy. Its frame has already been checked against its body.
 
-    `transactions` are the hashes of this flashblock's own transactions (not cumulative); `block_hash` is the streamed
-    hash of the block so far; `epoch` is 0 for a stream that does not carry one.
+    `transactions` are the hashes of this flashblock's own transactions (not cumulative). `block_hash` is the streamed
+    hash of the block so far. `epoch` is the leader epoch, or 0 if the stream carries none.
     """
 
     epoch: int
@@ -32,11 +32,11 @@ class FlashblockEvent(msgspec.Struct, frozen=True):
     flashblock: Flashblock | None = None
     traceparent: str = ""
     is_single_flashblock: bool = False
-    """It is all of its block, which is sealed with it."""
+    """Whether this flashblock is the entire block, and therefore also seals it."""
 
 
 class CanonicalBlockEvent(msgspec.Struct, frozen=True):
-    """A block that execution clients have, fetched and imported by us, with its transaction hashes in order."""
+    """A sealed block was fetched from an execution client and imported. `transactions` are its hashes in order."""
 
     number: int
     hash: bytes
@@ -48,13 +48,13 @@ ExecutionStatus = Literal["VALID", "DUPLICATE", "INVALID", "GAP", "UNKNOWN_PAREN
 
 
 class ExecuteAction(msgspec.Struct, frozen=True):
-    """Execute this flashblock; answer with `PendingMachine.executed`. Only one is ever outstanding."""
+    """Execute this flashblock, then call `PendingStateMachine.on_executed`. At most one is outstanding."""
 
     arrival: FlashblockEvent
 
 
 class SealAction(msgspec.Struct, frozen=True):
-    """What was followed up to `index` of `payload_id` is the canonical block `block`: make it the head."""
+    """Make `block` the head. It consists of the executed flashblocks of `payload_id` up to `index`."""
 
     block: BlockRef
     payload_id: bytes
@@ -62,22 +62,22 @@ class SealAction(msgspec.Struct, frozen=True):
 
 
 class RewindAction(msgspec.Struct, frozen=True):
-    """A majority went back to this block, an ancestor of the head: make it the head again."""
+    """Reset the head to this ancestor, because the conductors committed a rewind to it."""
 
     block: BlockRef
 
 
 class RequestResendAction(msgspec.Struct, frozen=True):
-    """Ask the proxies for everything from (number, index) on: `?from=<number>.<index>`."""
+    """Request the stream again from (number, index) on, using a proxy's `?from=<number>.<index>`."""
 
     number: int
     index: int
 
 
 class BackfillAction(msgspec.Struct, frozen=True):
-    """Fetch the blocks `first`..`last` (inclusive; None: the newest) from any execution client.
+    """Fetch blocks `first` to `last` inclusive from any execution client. A `last` of None means the latest block.
 
-    `tip_hash` is the hash that `last` must have, where it is known.
+    `tip_hash` is the hash that block `last` must have, if known.
     """
 
     first: int
@@ -86,13 +86,13 @@ class BackfillAction(msgspec.Struct, frozen=True):
 
 
 class PublishAction(msgspec.Struct, frozen=True):
-    """`pending` grew by this flashblock: tell the subscribers."""
+    """Notify subscribers that this flashblock was appended to the `pending` block."""
 
     arrival: FlashblockEvent
 
 
 class ReportDropAction(msgspec.Struct, frozen=True):
-    """A flashblock was not used; `reason` is a metric label."""
+    """Count and log a flashblock that was dropped. `reason` is a metric label."""
 
     reason: str
     number: int
@@ -100,11 +100,16 @@ class ReportDropAction(msgspec.Struct, frozen=True):
 
 
 class InvalidateAction(msgspec.Struct, frozen=True):
-    """What subscribers were shown at a height is not (or not any more) the block at that height.
+    """Notify subscribers that the block preconfirmed at a height is not, or no longer, the block at that height.
 
-    `divergent`: the streamed transactions are not a prefix of the sealed ones – a broken promise, counted by content.
-    `reorg`: the shown block was the head. `lost` are the shown transaction hashes absent from the sealed block, in
-    their old order; `sealed_hash` is None while the replacement is not sealed yet.
+    Attributes:
+        number: The height.
+        preconfirmed_hash: The hash of the block as far as it was preconfirmed.
+        sealed_hash: The hash of the replacement, or None while it is not sealed.
+        divergent: Whether the streamed transactions are not a prefix of the sealed ones, which breaks a
+            preconfirmation.
+        reorg: Whether the replaced block had already been the head.
+        lost: Hashes of the preconfirmed transactions that the sealed block lacks, in their original order.
     """
 
     number: int
@@ -128,7 +133,7 @@ Action = (
 
 
 class PendingView(msgspec.Struct, frozen=True):
-    """What the block tag `pending` means at this moment: the followed block, or `latest` and the reason why."""
+    """The current meaning of the block tag `pending`: the open block, or `latest` with the reason."""
 
     source: Literal["flashblocks", "latest"]
     reason: str

@@ -1,9 +1,10 @@
-"""What the names of blocks mean to one client: one block each, and never less than that client was told.
+"""Resolution of block tags and numbers per client, so that no read is older than a receipt the client has.
 
-The naive way – `latest` is the newest sealed block for everybody – contradicts the node's own receipts, which come with
-flashblocks: a contract has an address, and no code at `latest`. And to answer for the open block under the number it
-will have gives that number two blocks. So the open block has one name, `pending`, and whoever holds a receipt of it has
-two: state at `latest` is the open block's, at once; block, number, logs and proofs of `latest` wait until it is sealed.
+If `latest` were the newest sealed block for every client, it would contradict the node's own receipts, which come from
+flashblocks: a deployed contract would have no code at `latest`. Serving the open block under its future number would
+map that number to two different blocks. So the open block is only called `pending`, except for a client that has a
+receipt from it. For that client, state reads at `latest` use the open block immediately, and reads of the block, its
+number, logs and proofs at `latest` wait until it is sealed.
 """
 
 from __future__ import annotations
@@ -18,39 +19,42 @@ TRACKED_CLIENTS_MAX: Final = 10_000
 
 
 class BlockPrefix(msgspec.Struct, frozen=True, order=True):
-    """So much of a block: the first `transactions` of block `number`."""
+    """The first `transactions` transactions of block `number`."""
 
     number: int
     transactions: int
 
 
 class UseSealedBlock(msgspec.Struct, frozen=True):
-    """The answer is the sealed block of this height."""
+    """Serve the request from the sealed block with this number."""
 
     number: int
 
 
 class UseOpenBlock(msgspec.Struct, frozen=True):
-    """The answer is the open block, as it is at this moment."""
+    """Serve the request from the open block as it is now."""
 
 
 class WaitForSeal(msgspec.Struct, frozen=True):
-    """The answer is there as soon as the block of this height is sealed: ask again then."""
+    """Wait until the block with this number is sealed, then resolve the request again."""
 
     number: int
 
 
 Resolution = UseSealedBlock | UseOpenBlock | WaitForSeal | None
-"""None: there is no such block yet."""
+"""The result of resolving a block tag or number. None means that the block does not exist yet."""
 
 
 def resolve_block(
     name: BlockId, head: int, preconfirmed: BlockPrefix | None, watermark: BlockPrefix | None
 ) -> Resolution:
-    """What to answer who asks for a block or what is in it, by number, `latest` or `pending`.
+    """Resolve a request for a block or its contents.
 
-    `head` is the height of the newest sealed block, `shown` how much there is of the one above it, `told` of how much
-    this client has receipts.
+    Args:
+        name: A block number, `latest` or `pending`.
+        head: The number of the newest sealed block.
+        preconfirmed: The part of the open block that is preconfirmed, or None if there is no open block.
+        watermark: The longest prefix for which this client has a receipt, or None.
     """
     required = head if watermark is None else watermark.number
     if name.number is not None:
@@ -65,34 +69,37 @@ def resolve_block(
 def resolve_state(
     name: BlockId, head: int, preconfirmed: BlockPrefix | None, watermark: BlockPrefix | None
 ) -> Resolution:
-    """The same for who asks for state: the one at `latest` belongs to no number yet, and needs not wait for one."""
+    """Resolve a request for state, like `resolve_block`.
+
+    State at `latest` is not tied to a block number, so it is served from the open block without waiting for the seal.
+    """
     has_receipt = watermark is not None and watermark.number > head
     return resolve_block(PENDING if has_receipt and name == LATEST else name, head, preconfirmed, watermark)
 
 
 class ReceiptWatermarks:
-    """Of how much each client has receipts, beyond the newest sealed block; the oldest give way."""
+    """Per client, the newest unsealed position for which it has a receipt. The least recent clients are evicted."""
 
     def __init__(self, clients_max: int = TRACKED_CLIENTS_MAX) -> None:
         self._clients_max = clients_max
         self._by_client: dict[str, BlockPrefix] = {}
 
     def advance(self, client: str, prefix: BlockPrefix) -> None:
-        """This client is given a receipt, the last of so much."""
+        """Record that the client received the receipt of the last transaction in `prefix`."""
         before = self._by_client.pop(client, prefix)
         self._by_client[client] = max(before, prefix)
         if len(self._by_client) > self._clients_max:
             del self._by_client[next(iter(self._by_client))]
 
     def get(self, client: str) -> BlockPrefix | None:
-        """What it has receipts of, or None."""
+        """Return the client's watermark, or None if it has no receipt from an unsealed block."""
         return self._by_client.get(client)
 
     def on_sealed(self, number: int) -> None:
-        """Everybody sees the block of this height."""
+        """Remove the watermarks up to block `number`, which is now sealed and visible to every client."""
         for client in [client for client, prefix in self._by_client.items() if prefix.number <= number]:
             del self._by_client[client]
 
     def clear(self) -> None:
-        """The chain went back: what was told is so no more."""
+        """Remove all watermarks, because a rewind invalidated their receipts."""
         self._by_client.clear()

@@ -1,4 +1,4 @@
-"""What happens to the chain an rpc-node shows, as its subscribers and waiting senders are told of it."""
+"""Updates of an rpc-node's chain, as published to subscriptions, filters and senders that wait for a receipt."""
 
 from collections.abc import Sequence
 from functools import cached_property
@@ -17,7 +17,7 @@ from flashblocks.wire.hexadecimal import data
 
 
 class LogEntry(NamedTuple):
-    """A log, its block, and how it is shown: made once per event, and asked by everybody's filter."""
+    """A log with its block and its JSON form. Built once per update and matched against every filter."""
 
     log: Log
     number: int
@@ -26,11 +26,11 @@ class LogEntry(NamedTuple):
 
 
 ExecutedTransactions = Sequence[tuple[int, dict[str, Any]]]
-"""Transactions of an open block by position, each with what became of it."""
+"""Transactions of an open block as (position, JSON of the transaction with its receipt fields)."""
 
 
 class FlashblockAppended(msgspec.Struct, frozen=True, dict=True):
-    """`pending` grew by one flashblock."""
+    """A flashblock was appended to the `pending` block."""
 
     snapshot: PendingSnapshot
 
@@ -46,9 +46,9 @@ class FlashblockAppended(msgspec.Struct, frozen=True, dict=True):
 
 
 class HeadChanged(msgspec.Struct, frozen=True, dict=True):
-    """`latest` moved: `removed` newest first, `added` oldest first.
+    """The `latest` block changed. `removed` lists blocks newest first, `added` oldest first.
 
-    `returned_to` is the head where the chain went back and nothing came after it yet.
+    `rewound_to` is the new head if the chain was rewound and no block has been added since.
     """
 
     removed: tuple[ChainBlock, ...]
@@ -57,37 +57,37 @@ class HeadChanged(msgspec.Struct, frozen=True, dict=True):
 
     @cached_property
     def logs(self) -> Sequence[LogEntry]:
-        """The logs of all these blocks; those of `removed` are so too."""
+        """The logs of the removed blocks, marked `removed`, followed by those of the added blocks."""
         removed_logs = [_mark_removed(each) for block in self.removed for each in _log_entries(block)]
         return [*removed_logs, *(each for block in self.added for each in _log_entries(block))]
 
     @cached_property
     def receipts(self) -> list[list[dict[str, Any]]]:
-        """Those of each added block."""
+        """The receipts of each added block, as JSON."""
         return [receipts_json(block) for block in self.added]
 
 
 class BlockInvalidated(msgspec.Struct, frozen=True, dict=True):
-    """What was shown at a height is not the block there; `shown` is its last snapshot, where it is still kept."""
+    """The block preconfirmed at a height was replaced. `snapshot` is its last snapshot, if that is still kept."""
 
     invalidation: InvalidateAction
     snapshot: PendingSnapshot | None
 
     @cached_property
     def logs(self) -> Sequence[LogEntry]:
-        """The logs of lost transactions, `removed`."""
+        """The logs of the lost transactions, marked `removed`."""
         lost = {data(tx_hash) for tx_hash in self.invalidation.lost}
         every = () if self.snapshot is None else _log_entries(self.snapshot)
         return [_mark_removed(each) for each in every if each.as_json["transactionHash"] in lost]
 
     @cached_property
     def executed_transactions(self) -> ExecutedTransactions:
-        """All transactions that were shown."""
+        """All transactions that were preconfirmed in the block."""
         return [] if self.snapshot is None else _executed_transactions(self.snapshot)
 
 
 class ChainRewound(msgspec.Struct, frozen=True):
-    """A majority took back what came after a block, the open one perhaps alone; all that it changes here is done."""
+    """A rewind, possibly of only the open block, has been fully applied to this node's chain."""
 
     epoch: int
 
@@ -99,7 +99,10 @@ class TransactionAccepted(msgspec.Struct, frozen=True):
 
 
 class TransactionsFirstSeen(msgspec.Struct, frozen=True):
-    """These were neither sent through this node nor shown before; L1's deposits were never pending."""
+    """Transactions not previously sent through this node or preconfirmed.
+
+    Excludes deposits, which are never pending.
+    """
 
     transactions: tuple[Transaction, ...]
 
@@ -124,7 +127,7 @@ def _executed_transactions(block: PendingSnapshot, first: int = 0) -> ExecutedTr
 
 
 def _transaction_with_receipt(block: PendingSnapshot, position: int, receipt: dict[str, Any]) -> dict[str, Any]:
-    """A transaction with what Base's node adds to it; the gas is the one number there that is no text."""
+    """Return a transaction's JSON with the receipt fields that Base's node adds; only `gasUsed` is a JSON number."""
     added = {name: receipt[name] for name in ("status", "cumulativeGasUsed", "contractAddress", "logsBloom", "logs")}
     return included_transaction_json(block, position) | added | {"gasUsed": block.receipts[position].gas_used}
 

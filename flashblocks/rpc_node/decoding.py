@@ -1,6 +1,7 @@
-"""From what a proxy sends to an `Arrival`: the frame is compared with its own body, the payload id with the attributes.
+"""Decoding of a proxy's messages into `FlashblockEvent`s, with consistency checks.
 
-A frame's fields stand beside its body so that hops need not open it; a node that executes it believes the body alone.
+A frame repeats some fields of its body so that intermediate hops need not decode it. A node that executes the
+flashblock trusts only the body, so it checks the frame against the body and the payload id against the attributes.
 """
 
 import msgspec
@@ -18,7 +19,7 @@ ZERO_EIP1559_PARAMS = bytes(8)
 
 
 def event_from_frame(frame: FlashblockFrame) -> FlashblockEvent:
-    """Open a frame of one of our proxies; raises WireError when it contradicts its body."""
+    """Decode a frame from one of the cluster's proxies. Raise WireError if the frame contradicts its body."""
     flashblock = decode_body(frame.body)
     claimed = (frame.number, frame.index, frame.payload_id, frame.block_hash)
     if claimed != (flashblock.number, flashblock.index, flashblock.payload_id, flashblock.diff.block_hash):
@@ -31,10 +32,10 @@ def event_from_frame(frame: FlashblockFrame) -> FlashblockEvent:
 
 
 def payload_id_matches_attributes(first: Flashblock) -> bool:
-    """Whether the payload id of an index-0 flashblock is the hash of its parent and attributes, whatever its version.
+    """Return whether an index-0 flashblock's payload id is the hash of its parent and attributes, in any version.
 
-    Two attributes leave no trace in the block, so both of their values are tried: `noTxPool`, and EIP-1559 parameters
-    of zero (the header then has the chain's constants).
+    Two attributes cannot be recovered from the block, so both possible values of each are tried: `noTxPool`, and zero
+    EIP-1559 parameters (for which the header has the chain's constants).
     """
     assert first.base is not None
     seen = attributes_from_flashblock(first)
@@ -49,7 +50,7 @@ def payload_id_matches_attributes(first: Flashblock) -> bool:
 
 
 def event_from_foreign(foreign: ExternalFlashblock) -> FlashblockEvent:
-    """Take one of other people's proxies, without an epoch; raises WireError if its payload's index 0 was not seen."""
+    """Convert a flashblock from a third-party proxy, which has no epoch. Raise WireError if index 0 was not seen."""
     if foreign.parent_hash == UNKNOWN_HASH:
         raise WireError("flashblock: index 0 of its payload was not seen")
     return _build_event(foreign.flashblock, 0, foreign.parent_hash, foreign.frame.digest, "")

@@ -1,4 +1,4 @@
-"""Snapshots that `evm_revert` goes back to: nested, and each good for one return."""
+"""Snapshots for `evm_snapshot` and `evm_revert`. They nest, and each can be reverted to once."""
 
 from __future__ import annotations
 
@@ -12,21 +12,21 @@ SNAPSHOTS_MAX: Final = 10_000
 
 
 class EvmSnapshot(msgspec.Struct, frozen=True):
-    """The head at that moment, and the transactions that waited then, as they were sent."""
+    """The head block and the raw queued transactions at the time of an `evm_snapshot` call."""
 
     block: BlockRef
     queued: tuple[bytes, ...] = ()
 
 
 class EvmSnapshots:
-    """By id, counted from 1 and never used again; the oldest go when there are too many."""
+    """Snapshots by id. Ids count from 1 and are never reused; the oldest snapshot is evicted at the limit."""
 
     def __init__(self) -> None:
         self._next_id = 1
         self._by_id: dict[int, EvmSnapshot] = {}
 
     def add(self, snapshot: EvmSnapshot) -> int:
-        """Keep it; its id."""
+        """Store a snapshot and return its id."""
         snapshot_id, self._next_id = self._next_id, self._next_id + 1
         self._by_id[snapshot_id] = snapshot
         if len(self._by_id) > SNAPSHOTS_MAX:
@@ -34,13 +34,13 @@ class EvmSnapshots:
         return snapshot_id
 
     def get(self, snapshot_id: int) -> EvmSnapshot | None:
-        """The snapshot of that id, or None: it was used, or never there."""
+        """Return the snapshot with this id, or None if it was used or never existed."""
         return self._by_id.get(snapshot_id)
 
     def discard_from(self, snapshot_id: int) -> None:
-        """The chain went back to it: it is gone, and so are those taken after it."""
+        """Discard this snapshot and all later ones, after the chain was reverted to it."""
         self._by_id = {other: kept for other, kept in self._by_id.items() if other < snapshot_id}
 
     def clear(self) -> None:
-        """The chain began anew."""
+        """Discard all snapshots, after the chain was reset to genesis."""
         self._by_id.clear()

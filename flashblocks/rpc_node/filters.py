@@ -1,4 +1,4 @@
-"""Filters that are polled (`eth_newFilter` and its kin) instead of pushed: an emitter, and what it emitted so far."""
+"""Polled filters (`eth_newFilter` and related methods), each an emitter plus its buffered results."""
 
 from collections import Counter, deque
 from collections.abc import Callable, Iterable
@@ -13,7 +13,7 @@ from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 
 FILTERS_MAX = 1_000
 CHANGES_MAX = 10_000  # per filter
-CHANGES_BYTES_MAX = 128 * 1024 * 1024  # of all filters
+CHANGES_BYTES_MAX = 128 * 1024 * 1024  # total over all filters
 IDLE_S_MAX = 300.0
 FILTER_NOT_FOUND = "filter not found"
 
@@ -41,12 +41,12 @@ class _Filter:
 
 
 class FilterRegistry:
-    """Installed filters by id. One that nobody polls for five minutes is dropped.
+    """The installed filters by id. A filter that is not polled for five minutes is dropped.
 
-    Whoever has the most makes room: the owner of most filters for another one, with the one that was not polled for
-    longest, and the filter that has collected most for what others collect.
+    At the filter limit, the owner with the most filters loses its least recently polled one. At the memory limit, the
+    filter with the most buffered bytes is dropped.
 
-    `new_id` draws an unguessable number: a filter belongs to whoever knows its id.
+    `new_id` must return an unguessable number, because knowing the id is the only access control.
     """
 
     def __init__(self, new_id: Callable[[], int]) -> None:
@@ -54,24 +54,25 @@ class FilterRegistry:
         self._filters: dict[str, _Filter] = {}
 
     def install(self, emit: Emitter, now: float, owner: str = "", criteria: Any = None) -> str:
-        """A new filter's id. `criteria`, of one of logs, come back from `criteria_of`."""
+        """Install a filter and return its id. `criteria` is stored for log filters and returned by `get_criteria`."""
         self._drop_idle(now)
         if len(self._filters) >= FILTERS_MAX:
             ((top_owner, _),) = Counter(each.owner for each in self._filters.values()).most_common(1)
             owned = [filter_id for filter_id, each in self._filters.items() if each.owner == top_owner]
             del self._filters[min(owned, key=lambda filter_id: self._filters[filter_id].polled_at)]
-        # One object for all that are equal: at an event it is found by identity, not by comparing a thousand addresses.
+        # Share one object among equal emitters, so that an update finds it by identity instead of comparing up to a
+        # thousand addresses.
         emit = next((each.emit for each in self._filters.values() if each.emit == emit), emit)
         filter_id = quantity(self._new_id())
         self._filters[filter_id] = _Filter(emit, owner, criteria, now)
         return filter_id
 
     def uninstall(self, filter_id: Any) -> bool:
-        """Whether there was one."""
+        """Remove a filter, and return whether it existed."""
         return self._filters.pop(filter_id, None) is not None if isinstance(filter_id, str) else False
 
     def on_update(self, update: ChainUpdate) -> None:
-        """Something happened: every filter collects what it wants of it."""
+        """Buffer each filter's results for a chain update."""
         emitted: dict[Emitter, list[bytes]] = {}
         for each in self._filters.values():
             if each.emit not in emitted:
@@ -81,21 +82,21 @@ class FilterRegistry:
             del self._filters[max(self._filters, key=lambda filter_id: self._filters[filter_id].size_bytes)]
 
     def poll(self, filter_id: Any, now: float) -> list[Any]:
-        """What came since the last call; raises RpcError for a filter that is not there."""
+        """Return the filter's results since the last poll. Raise RpcError if the filter does not exist."""
         self._drop_idle(now)
         found = self._find(filter_id)
         found.polled_at = now
         return found.drain()
 
     def get_criteria(self, filter_id: Any) -> Any:
-        """What a filter of logs was installed with; raises RpcError, for one of something else too."""
+        """Return a log filter's criteria. Raise RpcError if the filter does not exist or is not a log filter."""
         criteria = self._find(filter_id).criteria
         if criteria is None:
             raise RpcError(SERVER_ERROR, FILTER_NOT_FOUND)
         return criteria
 
     def follows_sealed_blocks(self, filter_id: Any) -> bool:
-        """Whether it collects what sealed blocks bring; raises RpcError for a filter that is not there."""
+        """Return whether the filter collects from sealed blocks. Raise RpcError if it does not exist."""
         emit = self._find(filter_id).emit
         return emit is emit_block_hashes or (isinstance(emit, Subscription) and emit.kind == "logs")
 
@@ -114,5 +115,5 @@ class FilterRegistry:
 
 
 def emit_block_hashes(update: ChainUpdate) -> list[Any]:
-    """What a block filter collects: hashes of new heads."""
+    """Return the hashes of an update's new heads. This is the emitter of a block filter."""
     return [data(block.hash) for block in update.added] if isinstance(update, HeadChanged) else []

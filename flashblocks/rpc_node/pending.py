@@ -1,9 +1,12 @@
-"""The pending state machine: arrivals, verdicts and sealed blocks in; execute, seal, ask again, tell subscribers out.
+"""The state machine that builds the `pending` block from flashblocks and reconciles it with sealed blocks.
 
-The naive way – one variable "latest flashblock", cleared whenever something unexpected arrives – loses every
-preconfirmation at each fail-over, reconnect or doubled message. Here an arrival is a fact that is put aside, and one
-step looks at all facts: it executes what comes next, seals a block when its child names it as parent, and asks for
-exactly what is missing. Nothing but a proven replacement ever takes a shown flashblock away.
+Its inputs are flashblocks, execution results and sealed blocks. Its actions execute, seal, request missing data and
+notify subscribers.
+
+Keeping only the latest flashblock and clearing it on anything unexpected would lose all preconfirmations at every
+failover, reconnect or duplicate message. Instead, each flashblock is buffered, and one step function looks at the whole
+state: it executes the next flashblock, seals a block when its child names it as parent, and requests exactly what is
+missing. A preconfirmed flashblock is removed only when it has provably been replaced.
 """
 
 from flashblocks.rpc_node.actions import (
@@ -31,12 +34,13 @@ STALE_AFTER_FLASHBLOCKS = 3
 GAP_GRACE_S = 0.02  # another proxy usually fills a gap within this time
 REQUEST_RETRY_S = 0.15
 STALE_POLL_S = 0.5
-MAX_UNCONFIRMED_BLOCKS = 8  # of two seconds: how far the stream alone may lead us, no execution client agreeing
-EPOCH_RESET_S = 5.0  # silence of the newest epoch, after which an older one is no stale leader any more
-REMEMBERED_BLOCKS = 64  # of two seconds, for late comparisons of streamed with sealed
+MAX_UNCONFIRMED_BLOCKS = 8  # in 2 s blocks: how far the stream may run ahead of what an execution client confirmed
+EPOCH_RESET_S = 5.0  # once the newest epoch is silent this long, an older epoch is no longer taken for a stale leader
+REMEMBERED_BLOCKS = 64  # in 2 s blocks; allows late comparison of streamed with sealed blocks
 MAX_DISPUTES = 64
 MAX_REWOUND_HASHES = 1024
-REWOUND_HASHES_S_MAX = 10.0  # without a flashblock of ours: what was withdrawn may have come again just as it was
+# Stream silence after which rewound hashes are pruned, since the same blocks may have been rebuilt.
+REWOUND_HASHES_S_MAX = 10.0
 
 DUPLICATE, EQUIVOCATION, STALE_EPOCH, STALE_BLOCK, INVALID, AFTER_INVALID = (
     "duplicate",
@@ -49,7 +53,7 @@ DUPLICATE, EQUIVOCATION, STALE_EPOCH, STALE_BLOCK, INVALID, AFTER_INVALID = (
 
 
 class PreconfirmedBlock:
-    """A block as far as flashblocks showed it: what was executed, to be compared with what gets sealed."""
+    """The executed flashblocks of one block, kept for comparison with the sealed block."""
 
     __slots__ = ("block_hash", "digests", "end_offsets", "failed", "first", "transactions")
 
@@ -68,28 +72,28 @@ class PreconfirmedBlock:
 
     @property
     def next_index(self) -> int:
-        """The index that comes next; 0 before anything was executed."""
+        """The next flashblock index; 0 before any flashblock was executed."""
         return len(self.digests)
 
     def add(self, arrival: FlashblockEvent, block_hash: bytes) -> None:
-        """Record an executed flashblock, which made the block this hash."""
+        """Record an executed flashblock and the resulting hash of the block so far."""
         self.digests.append(arrival.digest)
         self.transactions.extend(arrival.transactions)
         self.end_offsets.append(len(self.transactions))
         self.block_hash = block_hash
 
     def contains(self, arrival: FlashblockEvent) -> bool:
-        """Whether this is the executed flashblock of its index; in another dialect its digest is another one."""
+        """Return whether `arrival` is the flashblock executed at its index. Its digest differs in another dialect."""
         begin, end = self.end_offsets[arrival.index - 1] if arrival.index else 0, self.end_offsets[arrival.index]
         same = self.digests[arrival.index] == arrival.digest
         return same or tuple(self.transactions[begin:end]) == arrival.transactions
 
 
 class PendingStateMachine:
-    """One open block on one head, and the facts that wait for their turn.
+    """Tracks the head, the open block on top of it, and the buffered flashblocks that cannot be executed yet.
 
-    `now` is any monotonic clock in seconds. Every method returns the decisions to carry out, in order; after an
-    `Execute` nothing more is executed until `executed` reports its outcome.
+    `now` is monotonic time in seconds. Input methods return the actions to execute, in order. After an `ExecuteAction`,
+    no other flashblock is executed until `on_executed` reports the outcome.
     """
 
     def __init__(
@@ -122,12 +126,12 @@ class PendingStateMachine:
         self._disputes: dict[tuple[int, bytes], set[str]] = {}
         self._rewind_epoch = 0
         self._rewound_hashes: dict[bytes, None] = {}
-        """Withdrawn blocks: a client that still has them says nothing against our head."""
+        """Hashes of rewound blocks. An execution client that still reports one does not dispute the head."""
 
-    # Facts
+    # Inputs
 
     def on_flashblock(self, now: float, arrival: FlashblockEvent) -> list[Action]:
-        """A flashblock arrived from a proxy (any proxy, any order, any number of times)."""
+        """Handle a flashblock from a proxy. Flashblocks may arrive from any proxy, in any order, and repeatedly."""
         reason = self._drop_reason(arrival, now)
         if reason is None:
             reason = self._buffer.put(arrival)
@@ -138,9 +142,9 @@ class PendingStateMachine:
     def on_executed(
         self, now: float, arrival: FlashblockEvent, outcome: ExecutionStatus, block_hash: bytes = b""
     ) -> list[Action]:
-        """The outcome of the outstanding `Execute`; one that a replacement has overtaken changes nothing.
+        """Handle the outcome of the outstanding `ExecuteAction`. It is ignored if the block was replaced meanwhile.
 
-        `block_hash` is that of the block so far as it was executed: not every stream tells it.
+        `block_hash` is the locally computed hash of the block so far, which not every stream provides.
         """
         self._executing = None
         block = self.open_block
@@ -156,20 +160,21 @@ class PendingStateMachine:
                 actions += self._seal(block)
             self._single_flashblock_blocks = arrival.is_single_flashblock
         elif outcome == "INVALID":
-            # Keep what was shown: one bad flashblock must not take the good ones before it away.
+            # Keep the preconfirmed prefix: one invalid flashblock must not discard the valid ones before it.
             block.failed = True
             actions.append(ReportDropAction(INVALID, arrival.number, arrival.index))
             self._buffer.discard_block(arrival.number)
         else:
-            # The executor lost its place (a restart, say): show what was executed no longer, ask for all of it.
+            # The executor lost the block's state (after a restart, for example): invalidate the block and request all
+            # of it again.
             actions += self._invalidate(block, sealed_hash=None, sealed_transactions=())
             self.open_block = None
         return actions + self._step(now)
 
     def on_canonical_block(self, now: float, block: CanonicalBlockEvent) -> list[Action]:
-        """A block from an execution client, imported by us; feed a range in ascending order."""
+        """Handle a block imported from an execution client. Pass a range of blocks in ascending order."""
         if block.hash in self._rewound_hashes or block.parent_hash in self._rewound_hashes:
-            self._rewound_hashes[block.hash] = None  # of a client that has not gone back yet
+            self._rewound_hashes[block.hash] = None  # from a client that has not applied the rewind yet
             return self._step(now)
         if self._canonical.get(block.number) == block.hash:
             self._confirm(BlockRef(block.number, block.hash))
@@ -179,7 +184,7 @@ class PendingStateMachine:
         if known_parent is not None and known_parent != block.parent_hash:
             return [BackfillAction(block.number - 1, block.number - 1, block.parent_hash)]
         if self.open_block is not None and block.number > self.open_block.number:
-            # whether what is shown of the open block holds, only the sealed block of that height can tell
+            # Only the sealed block at the open block's height can confirm or refute its preconfirmations.
             return [BackfillAction(self.open_block.number, block.number, block.hash)]
         for number in range(self.head.number, block.number - 1, -1):
             actions += self._reorg_out(number, block)
@@ -194,7 +199,7 @@ class PendingStateMachine:
         return actions + self._step(now)
 
     def on_client_block(self, now: float, source: str, block: BlockRef) -> list[Action]:
-        """An execution client (`source`) says that `block` is its head, or its block of that height."""
+        """Handle a report from execution client `source` that `block` is its head, or its block at that height."""
         ours = self._canonical.get(block.number)
         if ours == block.hash:
             self._confirm(block)
@@ -207,7 +212,7 @@ class PendingStateMachine:
                 return [BackfillAction(self.head.number + 1, block.number, block.hash)]
             return []
         if ours is None:
-            return []  # older than what we remember: that client is behind, which says nothing against our block
+            return []  # older than the remembered blocks: the client is lagging, which does not dispute the head
         if len(self._disputes) >= MAX_DISPUTES:
             self._disputes.clear()
         sources = self._disputes.setdefault((block.number, block.hash), set())
@@ -217,7 +222,7 @@ class PendingStateMachine:
         return []
 
     def on_sealed(self, now: float, block: BlockRef) -> list[Action]:
-        """The stream itself says that `block` is sealed, before the next index 0 does."""
+        """Handle the stream's announcement that `block` is sealed, which precedes the next block's index 0."""
         if self.open_block is not None and (self.open_block.number, self.open_block.block_hash) == (
             block.number,
             block.hash,
@@ -226,10 +231,10 @@ class PendingStateMachine:
         return self._step(now)
 
     def on_rewind(self, now: float, rewind: RewindFrame, first_rewound_hash: bytes | None = None) -> list[Action]:
-        """A majority withdrew whatever came after a block; heard from every proxy, it counts once.
+        """Handle a committed rewind. Every proxy relays it; only the first copy has an effect.
 
-        `after` is the hash of our block above that one: it may be older than what is remembered here, and whatever a
-        late client still builds on it is known by it.
+        `first_rewound_hash` is the hash of the local block just above the rewind target. That block may be older than
+        the remembered ones, and its hash identifies the descendants that a lagging client still reports.
         """
         if rewind.epoch <= self._rewind_epoch:
             return []
@@ -239,13 +244,14 @@ class PendingStateMachine:
         self._buffer.discard_older_epochs(rewind.epoch)
         target, actions = BlockRef(rewind.number, rewind.block_hash), list[Action]()
         if self.open_block is not None and self.open_block.number > rewind.number:
-            self._rewound_hashes[self.open_block.block_hash] = None  # a client may have sealed it
+            self._rewound_hashes[self.open_block.block_hash] = None  # an execution client may have sealed it
             actions += self._invalidate(self.open_block, sealed_hash=None, sealed_transactions=())
             self.open_block = None
         if self.head.number <= rewind.number:
             return actions + self._step(now)
         if self._canonical.get(rewind.number, target.hash) != target.hash:
-            return [*actions, BackfillAction(target.number, target.number, target.hash)]  # we missed more than this
+            # The local chain diverged below the rewind target.
+            return [*actions, BackfillAction(target.number, target.number, target.hash)]
         for number in range(self.head.number, rewind.number, -1):
             if number in self._canonical:
                 self._rewound_hashes[self._canonical[number]] = None
@@ -261,12 +267,14 @@ class PendingStateMachine:
         return [*actions, RewindAction(target), *self._step(now)]
 
     def on_gap_announced(self, now: float, number: int, index_from: int) -> list[Action]:
-        """A proxy says that it cannot get (number, index_from): do not ask for it again, wait for the sealed block."""
+        """Handle a proxy's report that it cannot get (number, index_from): stop requesting it and await the sealed
+        block.
+        """
         self._unfillable = (number, index_from)
         return self._step(now)
 
     def tick(self, now: float) -> list[Action]:
-        """Time passed: ask for what has been missing for a while; poll the clients while the stream is silent."""
+        """Request flashblocks that have been missing for a while, and poll the clients while the stream is stale."""
         if (self.stream_age_s(now) or 0.0) > REWOUND_HASHES_S_MAX:
             self._rewound_hashes.clear()
         actions = self._step(now)
@@ -275,15 +283,15 @@ class PendingStateMachine:
             actions.append(BackfillAction(self.head.number + 1, None, None))
         return actions
 
-    # What others read
+    # Queries
 
     @property
     def has_gap(self) -> bool:
-        """Whether a flashblock waits for another one: what is missing is asked for when a little time has passed."""
+        """Whether a buffered flashblock waits for missing data, which is requested after a short grace period."""
         return self._missing is not None
 
     def view(self, now: float) -> PendingView:
-        """What `pending` means now. It is never nothing: without an open block it is `latest`, with the reason."""
+        """Return what `pending` refers to now. Without an open block that is `latest`, with the reason."""
         if self.last_appended_at is None:
             return PendingView("latest", "no flashblock yet")
         silence = "stream is stale" if self.is_stale(now) else ""
@@ -292,15 +300,15 @@ class PendingStateMachine:
         return PendingView("flashblocks", silence, self.open_block.first.payload_id, self.open_block.next_index - 1)
 
     def is_stale(self, now: float) -> bool:
-        """Whether no flashblock came for so long that `pending` may lack what happened since."""
+        """Return whether the stream has been silent for so long that `pending` may be out of date."""
         return self.last_appended_at is None or now - self.last_appended_at > self._stale_after_s
 
     def stream_age_s(self, now: float) -> float | None:
-        """Seconds since `pending` last grew; None before the first time."""
+        """Return the seconds since a flashblock was last appended, or None before the first."""
         return None if self.last_appended_at is None else max(0.0, now - self.last_appended_at)
 
     def has_flashblock(self, number: int, index: int, digest: bytes) -> bool:
-        """Whether exactly this flashblock is shown, waits, or is being executed: a copy of it need not be opened."""
+        """Return whether exactly this flashblock is preconfirmed, buffered or executing, so a copy need not be decoded."""
         preconfirmed = self._preconfirmed.get(number)
         if preconfirmed is not None and index < preconfirmed.next_index:
             return preconfirmed.digests[index] == digest
@@ -310,22 +318,22 @@ class PendingStateMachine:
         return waiting is not None and (waiting.number, waiting.index, waiting.digest) == (number, index, digest)
 
     def next_position(self) -> tuple[int, int]:
-        """The (block, index) that comes next: where a stream should resume."""
+        """Return the next expected (block number, index), at which a stream should resume."""
         if self.open_block is None or self.open_block.failed:
             return self.head.number + 1, 0
         return self.open_block.number, self.open_block.next_index
 
     def canonical_hash(self, number: int) -> bytes | None:
-        """The hash of our block at that height, where it is still remembered."""
+        """Return the hash of the canonical block at that height, or None if it is not remembered."""
         return self._canonical.get(number)
 
     @property
     def unconfirmed_blocks(self) -> int:
-        """How many blocks the stream is ahead of what execution clients confirmed."""
+        """The number of sealed blocks that no execution client has confirmed yet."""
         return max(0, self.head.number - self.confirmed.number)
 
     def check(self) -> None:
-        """Invariants; an AssertionError is our bug."""
+        """Assert the invariants. An AssertionError is a bug in the state machine."""
         assert self._canonical[self.head.number] == self.head.hash
         assert max(self._canonical) == self.head.number
         if self.open_block is not None:
@@ -337,10 +345,10 @@ class PendingStateMachine:
         assert all(number > self.head.number for number in self._buffer.numbers())
         self._buffer.check()
 
-    # The step
+    # Step function
 
     def _step(self, now: float) -> list[Action]:
-        """Look at all facts: execute or seal as far as they reach, then ask for what is missing."""
+        """Execute or seal as far as the buffered flashblocks allow, then request what is missing."""
         actions: list[Action] = []
         while self._executing is None:
             done = self._advance()
@@ -354,7 +362,7 @@ class PendingStateMachine:
         return actions
 
     def _advance(self) -> list[Action]:
-        """One move, or nothing when none is possible."""
+        """Return the actions of the next state transition, or none if no transition is possible."""
         block = self.open_block
         if block is None:
             first = self._buffer.get(self.head.number + 1, 0)
@@ -398,7 +406,7 @@ class PendingStateMachine:
         return list(missing)
 
     def _find_missing(self) -> tuple[RequestResendAction | BackfillAction, ...] | None:
-        """What the lowest waiting flashblock waits for."""
+        """Return the requests for the data that the lowest buffered flashblock depends on, or None."""
         numbers = self._buffer.numbers()
         if not numbers:
             return None
@@ -419,10 +427,10 @@ class PendingStateMachine:
             wanted.append(BackfillAction(self.head.number, self.head.number, self._buffer.parent_hash(lowest)))
         return tuple(wanted) or None
 
-    # Smaller rules
+    # Helpers
 
     def _drop_reason(self, arrival: FlashblockEvent, now: float) -> str | None:
-        """Why this arrival is of no use, or None; also follows the epoch."""
+        """Return the reason to drop this flashblock, or None to keep it. Also updates the current epoch."""
         if arrival.epoch > self.epoch:
             self.epoch, self._epoch_first_number = arrival.epoch, arrival.number
         elif arrival.epoch == self.epoch:
@@ -431,7 +439,8 @@ class PendingStateMachine:
             age = self.stream_age_s(now)
             if age is not None and age < EPOCH_RESET_S:
                 return STALE_EPOCH
-            # The epochs count from the start again: somebody wiped the ledger. What we show we execute ourselves.
+            # The epoch counter restarted because the Raft log was wiped. Following it is safe: this node executes every
+            # flashblock itself.
             self.epoch, self._epoch_first_number = arrival.epoch, arrival.number
         executing = self._executing
         if executing is not None and (executing.digest, executing.index) == (arrival.digest, arrival.index):
@@ -455,7 +464,7 @@ class PendingStateMachine:
 
     @property
     def _blocks_per_two_seconds(self) -> int:
-        """How many blocks come in two seconds."""
+        """The number of blocks produced in two seconds."""
         return BLOCKS_IN_TWO_SECONDS if self._single_flashblock_blocks else 1
 
     def _confirm(self, block: BlockRef) -> None:
@@ -479,7 +488,7 @@ class PendingStateMachine:
             del self._preconfirmed[number]
 
     def _reorg_out(self, number: int, replacement: CanonicalBlockEvent) -> list[Action]:
-        """A block that was ours at this height is not any more."""
+        """Invalidate the formerly canonical block at this height, which a reorg has replaced."""
         old_hash = self._canonical.get(number)
         preconfirmed = self._preconfirmed.pop(number, None)
         if preconfirmed is not None and number == replacement.number:
@@ -494,7 +503,7 @@ class PendingStateMachine:
     def _compare_with_sealed(
         self, preconfirmed: PreconfirmedBlock, sealed: CanonicalBlockEvent, *, reorg: bool
     ) -> list[Action]:
-        """Streamed against sealed, by content: every shown transaction must be there, in the shown order."""
+        """Invalidate a preconfirmed block if it was reorged or its transactions are not a prefix of the sealed ones."""
         kept = tuple(preconfirmed.transactions) == sealed.transactions[: len(preconfirmed.transactions)]
         if kept and not reorg:
             return []

@@ -1,4 +1,4 @@
-"""The pending block at one index, frozen: what every read of `pending` in that moment is answered from."""
+"""Immutable snapshot of the pending block at one flashblock index, from which reads of `pending` are served."""
 
 from flashblocks.execution.chain.block import BlockSummary
 from flashblocks.execution.chain.follower import FollowedBlock
@@ -9,11 +9,11 @@ from flashblocks.execution.state.world import WorldState
 
 
 class PendingSnapshot:
-    """Header, state, transactions and receipts of a followed block after flashblock `index`; never changes.
+    """Header, state, transactions and receipts of the open block after flashblock `index`. Immutable.
 
-    `header` is that of the valid block of this prefix. `first_new` is the position of this flashblock's first
-    transaction. `before` is the snapshot taken last, of any block: those of one payload share the table of positions,
-    which only grows.
+    `header` is the header of the valid block formed by this prefix. `first_new_position` is the position of this
+    flashblock's first transaction. `before` is the previous snapshot, of any block; consecutive snapshots of one
+    payload share an append-only table of transaction positions.
     """
 
     __slots__ = (
@@ -43,7 +43,7 @@ class PendingSnapshot:
 
     @property
     def hash(self) -> bytes:
-        """Zeros: that of the block so far changes with every flashblock."""
+        """The zero hash, because the real hash of the block so far changes with every flashblock."""
         return ZERO_HASH
 
     @property
@@ -53,15 +53,15 @@ class PendingSnapshot:
 
     @property
     def transaction_count(self) -> int:
-        """How many transactions it has."""
+        """The number of transactions in the block so far."""
         return len(self.transactions)
 
     @property
     def listing(self) -> BlockSummary:
-        """Of the block so far."""
+        """The transaction listing of the block so far."""
         return BlockSummary.from_transactions(self.header, self.transactions)
 
     def find(self, tx_hash: bytes) -> int | None:
-        """The position of a transaction in the block, or None."""
+        """Return the position of a transaction in the block, or None."""
         position = self._positions.get(tx_hash)
         return position if position is not None and position < len(self.transactions) else None

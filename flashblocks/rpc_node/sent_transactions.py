@@ -1,4 +1,4 @@
-"""The transactions accepted through this node and not yet in a sealed block: for nonces, and for asking by hash."""
+"""Transactions accepted through this node and not yet sealed, for pending nonces and lookups by hash."""
 
 from collections import OrderedDict
 from collections.abc import Iterable
@@ -12,7 +12,7 @@ DROPPED_REMEMBERED_MAX = 4_096
 
 
 class SentTransactions:
-    """A bounded table by hash and by sender; the oldest give way, and none stays longer than ten minutes."""
+    """A bounded table indexed by hash and by sender. Entries are evicted oldest first, and after ten minutes."""
 
     def __init__(
         self,
@@ -27,7 +27,7 @@ class SentTransactions:
         self._drop_reasons: dict[bytes, str] = {}
 
     def add(self, transaction: Transaction, now: float) -> None:
-        """A pool has accepted it; it takes the place of one with the same nonce."""
+        """Add a transaction that a pool accepted, replacing one with the same sender and nonce."""
         replaced = self._nonces.get(transaction.sender, {}).get(transaction.nonce)
         if replaced is not None:
             self._remove(replaced)
@@ -42,7 +42,7 @@ class SentTransactions:
             self._remove(oldest)
 
     def on_sealed(self, transactions: Iterable[Transaction]) -> None:
-        """These are in a sealed block; whatever else has one of their nonces can never be."""
+        """Remove these sealed transactions, and any others with the same sender and nonce, which are now invalid."""
         for transaction in transactions:
             if not transaction.is_signed:
                 continue
@@ -51,12 +51,12 @@ class SentTransactions:
                 self._remove(same_nonce)
 
     def discard(self, tx_hash: bytes) -> None:
-        """It was dropped: whatever asks for it finds nothing, and its nonce is free."""
+        """Remove a transaction if it is present, which frees its nonce."""
         if tx_hash in self._sent:
             self._remove(tx_hash)
 
     def on_dropped(self, tx_hash: bytes, reason: str) -> bool:
-        """An ingress has given it up: its nonce is free. Whether it was sent from here."""
+        """Remove a transaction that an ingress dropped, record the reason, and return whether it was sent from here."""
         known = tx_hash in self._sent
         self.discard(tx_hash)
         self._drop_reasons[tx_hash] = reason
@@ -65,38 +65,38 @@ class SentTransactions:
         return known
 
     def drop_reason(self, tx_hash: bytes) -> str | None:
-        """Why it will not be included, as far as an ingress has said so since it was sent."""
+        """Return why an ingress dropped the transaction since it was last sent, or None."""
         return self._drop_reasons.get(tx_hash)
 
     def clear_drop_reason(self, tx_hash: bytes) -> None:
-        """It is sent, perhaps again: what was said of it before counts no more."""
+        """Clear the transaction's drop reason, because it is being sent (again)."""
         self._drop_reasons.pop(tx_hash, None)
 
     def hashes_by_nonce(self, sender: bytes) -> list[bytes]:
-        """The hashes of one sender's transactions, by nonce."""
+        """Return the hashes of one sender's transactions, ordered by nonce."""
         queue = self._nonces.get(sender, {})
         return [queue[nonce] for nonce in sorted(queue)]
 
     def highest_nonce(self, sender: bytes) -> int | None:
-        """Of what is here of this sender; None where nothing is."""
+        """Return the sender's highest nonce in the table, or None if it has no transaction there."""
         return max(self._nonces.get(sender, ()), default=None)
 
     def hashes(self) -> list[bytes]:
-        """Of everything, oldest first."""
+        """Return the hashes of all transactions, oldest first."""
         return list(self._sent)
 
     def get(self, tx_hash: bytes) -> Transaction | None:
-        """The transaction, or None."""
+        """Return the transaction with this hash, or None."""
         found = self._sent.get(tx_hash)
         return None if found is None else found[0]
 
     def sent_at(self, tx_hash: bytes) -> float | None:
-        """The `now` at which it was accepted, or None."""
+        """Return the `now` at which the transaction was added, or None if it is not in the table."""
         found = self._sent.get(tx_hash)
         return None if found is None else found[1]
 
     def next_nonce(self, sender: bytes, from_nonce: int) -> int:
-        """The first nonce at or after `from_nonce` that was not sent from here."""
+        """Return the sender's first nonce at or after `from_nonce` that no transaction in the table has."""
         queue = self._nonces.get(sender, {})
         while from_nonce in queue:
             from_nonce += 1

@@ -1,8 +1,8 @@
-"""`eth_simulateV1`: blocks of calls that never were, on top of a block that is, each seeing what those before it did.
+"""`eth_simulateV1`: execute hypothetical blocks of calls on top of a real block; each call sees the earlier ones.
 
-The base may be the pending block, so a wallet can show what a transaction will do after everything preconfirmed.
-Calls need no signature, and no nonce or fee either unless `validation` is asked for. With `traceTransfers` movements of
-ETH appear among the logs of a call as those of a token at 0xeeee…, but not in what the block's header commits to.
+The base may be the pending block, so a wallet can preview a transaction on top of everything preconfirmed. Calls need
+no signature, and no nonce or fee unless `validation` is set. With `traceTransfers`, ETH transfers appear in a call's
+logs as token transfers of address 0xeeee…, but the block header does not commit to those logs.
 """
 
 from collections.abc import Callable, Sequence
@@ -57,7 +57,7 @@ SLOW_BLOCK_TIME_MS = 2_000
 INSUFFICIENT_FUNDS, INTRINSIC_GAS, BLOCK_GAS_LIMIT = -38014, -38013, -38015
 NUMBERS_NOT_ASCENDING, TIMES_NOT_ASCENDING, TOO_MANY = -38020, -38021, -38026
 VM_ERROR = -32015
-VALIDATION_ERROR_CODES = {  # the codes of execution-apis for what a call with `validation` may lack, by the texts of the rules
+VALIDATION_ERROR_CODES = {  # execution-apis error codes for calls that fail validation, by prefix of the error message
     "nonce too low": -38010,
     "nonce too high": -38011,
     "max fee per gas less than block base fee": -38012,
@@ -71,7 +71,7 @@ VALIDATION_ERROR_CODES = {  # the codes of execution-apis for what a call with `
 
 
 class SimulatedCall(msgspec.Struct, frozen=True):
-    """One call: the arguments of `calls.call`, its nonce, and its fees in wei per gas."""
+    """One simulated call: the arguments of `calls.call`, its nonce, and its fees in wei per gas."""
 
     arguments: dict[str, Any]
     nonce: int | None
@@ -80,7 +80,7 @@ class SimulatedCall(msgspec.Struct, frozen=True):
 
 
 class SimulatedBlock(msgspec.Struct, frozen=True):
-    """One block to simulate: what differs from the rules of its parent, and its calls."""
+    """One block to simulate: its header overrides, state overrides and calls."""
 
     block_override: BlockOverride
     state_overrides: dict[bytes, AccountOverride]
@@ -88,7 +88,7 @@ class SimulatedBlock(msgspec.Struct, frozen=True):
 
 
 class Simulation(msgspec.Struct, frozen=True):
-    """Everything of one request."""
+    """A parsed `eth_simulateV1` request."""
 
     blocks: tuple[SimulatedBlock, ...]
     full_transactions: bool = False
@@ -97,7 +97,7 @@ class Simulation(msgspec.Struct, frozen=True):
 
 
 def parse_simulation(obj: Any) -> Simulation:
-    """Read the first parameter; raises WireError or RpcError."""
+    """Parse the first parameter of `eth_simulateV1`. Raise WireError or RpcError if it is invalid."""
     if not isinstance(obj, dict) or not isinstance(obj.get("blockStateCalls"), list) or not obj["blockStateCalls"]:
         raise RpcError(INVALID_PARAMS, "empty input")
     blocks = tuple(_parse_block(each) for each in obj["blockStateCalls"])
@@ -139,9 +139,13 @@ def simulate(
     deadline: float | None = None,
     clock: Callable[[], float] | None = None,
 ) -> list[dict[str, Any]]:
-    """The blocks that would follow `base`, as JSON; raises RpcError when one of them cannot be.
+    """Simulate the requested blocks on top of `base`, and return them as JSON.
 
-    All calls together may use `gas_max`; OutOfTime is raised when `clock` says `deadline`.
+    All calls together may use at most `gas_max` gas. Execution is aborted with an exception when `clock()` reaches
+    `deadline`.
+
+    Raises:
+        RpcError: If one of the blocks or calls is invalid.
     """
     known: dict[int, bytes] = {base.number: base.hash}
     blocks_json: list[dict[str, Any]] = []
@@ -159,7 +163,8 @@ def simulate(
         if block.block_override.blob_base_fee is not None:
             working.blob_base_fee = block.block_override.blob_base_fee
         run_system_calls(working, header.parent_hash, header.parent_beacon_root)
-        if spec.is_denim(base.timestamp):  # as the deposit would that each of these blocks has
+        # Emulate the deposit that sets the millisecond part of the time in every Denim block.
+        if spec.is_denim(base.timestamp):
             working.overwrite_storage(BASE_TIME_PREDEPLOY, 0, part_ms)
         try:
             apply_overrides(working, block.state_overrides)
@@ -179,7 +184,7 @@ def simulate(
 
 
 def _fill_number_gaps(number: int, blocks: Sequence[SimulatedBlock]) -> list[SimulatedBlock]:
-    """The blocks after `number`, with empty ones before each whose own number leaves some out."""
+    """Return the blocks after `number`, inserting empty ones where a number override skips some."""
     filled: list[SimulatedBlock] = []
     for block in blocks:
         wanted = block.block_override.header.get("number", number + 1)
@@ -193,7 +198,7 @@ def _fill_number_gaps(number: int, blocks: Sequence[SimulatedBlock]) -> list[Sim
 
 
 def _next_block_time_ms(spec: ChainSpec, before_ms: int, wanted_s: int | None) -> int:
-    """When the next block is: as the chain's blocks follow one another, or in the second that is asked for."""
+    """Return the next block's time in ms: one block time later, or within the requested second `wanted_s`."""
     before_s = before_ms // 1000
     if wanted_s is None:
         return before_ms + (BLOCK_TIME_MS if spec.is_denim(before_s) else SLOW_BLOCK_TIME_MS)
@@ -242,7 +247,7 @@ def _run_calls(
         outcome = _run_validated(working, warm, tx, gas_available) if validation else _run_unpaid(working, warm, tx)
         working.end_transaction()
         if working.logs_transfers and outcome.success and tx.value and not outcome.logs and tx.to is not None:
-            # A plain transfer runs no code, so there was no frame to note it.
+            # A plain transfer runs no code, so no call frame has logged it.
             outcome.logs = (_transfer_log(tx.sender, tx.to, tx.value),)
         used += outcome.gas_used
         results.append((tx, _receipt(tx, outcome, used), outcome))
@@ -295,7 +300,7 @@ def _receipt(tx: Transaction, outcome: TransactionOutcome, used: int) -> Receipt
 
 
 def _call_as_transaction(spec: ChainSpec, working: BlockState, call: SimulatedCall, gas: int) -> Transaction:
-    """The call as a type-2 transaction with an empty signature, so that it has a hash and a place in the block."""
+    """Convert the call to a type-2 transaction with an empty signature, so that it has a hash and fits in a block."""
     tx = as_transaction(call.arguments, gas)
     tx.chain_id = spec.chain_id
     tx.nonce = working.get_nonce(tx.sender) if call.nonce is None else call.nonce
@@ -332,7 +337,7 @@ def _finalize_header(
 def _block_result_json(header: Header, results: CallResults, full: bool, time_ms: int | None) -> dict[str, Any]:
     transactions = tuple(tx for tx, _, _ in results)
     block = ChainBlock(header, transactions, tuple(receipt for _, receipt, _ in results), None)
-    # Shown are all logs of a call, those of transfers too; they are numbered through.
+    # The result lists all logs of a call, including transfer logs, with consecutive log indices.
     logged = tuple(msgspec.structs.replace(receipt, logs=outcome.logs) for _, receipt, outcome in results)
     receipts_as_json = receipts_json(ChainBlock(header, transactions, logged, None))
     calls = []

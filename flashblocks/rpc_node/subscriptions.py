@@ -1,8 +1,8 @@
-"""What each kind of `eth_subscribe` emits for an event: pure functions from events to JSON values.
+"""Notifications of each `eth_subscribe` kind, as pure functions from chain updates to JSON values.
 
-Standard kinds speak of sealed blocks, Flashblocks' kinds of every flashblock as it comes. A preconfirmation that is
-taken back is never silent: `pendingLogs` and full transactions come again with `removed: true`, and
-`flashblockInvalidations` names the block and the lost hashes.
+The standard kinds report sealed blocks; the Flashblocks kinds report each flashblock as it arrives. An invalidated
+preconfirmation is always reported: `pendingLogs` and full transactions are repeated with `removed: true`, and
+`flashblockInvalidations` names the block and the lost transaction hashes.
 """
 
 from collections import OrderedDict
@@ -30,24 +30,25 @@ from flashblocks.wire.jsonrpc import INVALID_PARAMS, METHOD_NOT_FOUND, RpcError
 Emitter = Callable[[ChainUpdate], list[Any]]
 
 ANNOUNCED_TRANSACTIONS_MAX = 20_000
-TRANSACTION_HASHES_MAX = 200  # of one subscription to receipts, as in geth
+TRANSACTION_HASHES_MAX = 200  # per `transactionReceipts` subscription, as in geth
 
 
 class Subscription(msgspec.Struct, frozen=True):
-    """Turns events into notifications of one kind; equal ones into the same."""
+    """Turns chain updates into notifications of one kind. Equal subscriptions produce equal notifications."""
 
     kind: str
     criteria: LogFilter | frozenset[bytes] | bool | None = None
 
     def __call__(self, update: ChainUpdate) -> list[Any]:
-        """The notifications, as JSON values."""
+        """Return the notifications for a chain update, as JSON values."""
         return _EMITTERS[self.kind](update, self.criteria)
 
 
 def parse_subscription(kind: Any, parameter: Any = None) -> Subscription:
-    """What the arguments of `eth_subscribe` mean; raises RpcError for an unknown kind.
+    """Parse the arguments of `eth_subscribe`. Raise RpcError for an unknown kind.
 
-    `parameter` is a log filter, whether transactions come in full, or whose receipts are wanted; other kinds have none.
+    Depending on the kind, `parameter` is a log filter, a flag for full transactions, the transactions whose receipts
+    are wanted, or unused.
     """
     match kind:
         case "logs" | "pendingLogs":
@@ -64,7 +65,7 @@ def parse_subscription(kind: Any, parameter: Any = None) -> Subscription:
 
 
 def _parse_log_filter(parameter: Any) -> LogFilter:
-    """The filter; equal ones come out equal, whatever names their open ends have."""
+    """Parse a log filter, normalising block tags to `latest` so that equivalent filters compare equal."""
     wanted = parse_log_filter(parameter)
     wanted.check_range()
     first, last = (name if name.number is not None else LATEST for name in (wanted.from_block, wanted.to_block))
@@ -72,7 +73,7 @@ def _parse_log_filter(parameter: Any) -> LogFilter:
 
 
 def _new_heads(update: ChainUpdate, _: Any) -> list[Any]:
-    """The header of every block that becomes `latest`, oldest first; an earlier one again when the chain goes back."""
+    """Return the header of each new head, oldest first. After a rewind, return that of the rewind target."""
     if not isinstance(update, HeadChanged):
         return []
     new = (update.rewound_to,) if update.rewound_to is not None else update.added
@@ -80,12 +81,12 @@ def _new_heads(update: ChainUpdate, _: Any) -> list[Any]:
 
 
 def _new_flashblocks(update: ChainUpdate, _: Any) -> list[Any]:
-    """The whole pending block with full transactions, after every flashblock."""
+    """Return the entire pending block with full transactions, after every flashblock."""
     return [block_json(update.snapshot, full=True)] if isinstance(update, FlashblockAppended) else []
 
 
 def _invalidations(update: ChainUpdate, _: Any) -> list[Any]:
-    """Every time something that was shown is not so any more."""
+    """Return a notification for each invalidated preconfirmed block."""
     if not isinstance(update, BlockInvalidated):
         return []
     invalidation = update.invalidation
@@ -102,16 +103,16 @@ def _invalidations(update: ChainUpdate, _: Any) -> list[Any]:
 
 
 class FirstSeenTracker:
-    """Tells every transaction once, when it is accepted here or first seen in a flashblock; one table for everybody."""
+    """Reports each transaction once, when it is accepted or first seen in a flashblock. Shared by all subscribers."""
 
     def __init__(self) -> None:
         self._seen: OrderedDict[bytes, None] = OrderedDict()
 
     def extract_new(self, update: ChainUpdate) -> TransactionsFirstSeen | None:
-        """The new ones among those of the event, or None."""
+        """Return the update's transactions that were not seen before, or None if there are none."""
         if isinstance(update, BlockInvalidated):
             for tx_hash in update.invalidation.lost:
-                self._seen.pop(tx_hash, None)  # it may come again
+                self._seen.pop(tx_hash, None)  # report it again if it reappears
             return None
         if isinstance(update, TransactionAccepted):
             candidates: Sequence[Transaction] = (update.transaction,)
@@ -128,19 +129,19 @@ class FirstSeenTracker:
 
 
 def _new_pending_transactions(update: ChainUpdate, full: bool) -> list[Any]:
-    """Every transaction once: its hash, or all of it."""
+    """Return each first-seen transaction, as a hash or in full."""
     if not isinstance(update, TransactionsFirstSeen):
         return []
     return [transaction_json(tx) if full else data(tx.hash) for tx in update.transactions]
 
 
 def _logs(update: ChainUpdate, wanted: LogFilter) -> list[Any]:
-    """Logs of sealed blocks; those of a block that is not canonical any more come again, `removed`."""
+    """Return the matching logs of sealed blocks. Logs of reorged blocks are repeated with `removed` set."""
     return _matching_logs(update.logs, wanted) if isinstance(update, HeadChanged) else []
 
 
 def _pending_logs(update: ChainUpdate, wanted: LogFilter) -> list[Any]:
-    """Logs of the newest flashblock only; those of lost transactions come again, `removed`."""
+    """Return the matching logs of the newest flashblock. Logs of lost transactions are repeated with `removed` set."""
     return _matching_logs(update.logs, wanted) if isinstance(update, FlashblockAppended | BlockInvalidated) else []
 
 
@@ -151,9 +152,9 @@ def _matching_logs(entries: Sequence[LogEntry], wanted: LogFilter) -> list[Any]:
 
 
 def _new_flashblock_transactions(update: ChainUpdate, criteria: LogFilter | bool) -> list[Any]:
-    """Every transaction of the newest flashblock: its hash, or all of it with its receipt; or those whose logs match.
+    """Return the newest flashblock's transactions: as hashes, in full with receipts, or those with matching logs.
 
-    A hash cannot say that it is gone; a lost transaction in full comes again with `removed: true`.
+    A lost transaction is repeated with `removed: true`, except in a subscription to hashes, which cannot express that.
     """
     if isinstance(update, FlashblockAppended):
         snapshot = update.snapshot
@@ -180,12 +181,12 @@ def _new_flashblock_transactions(update: ChainUpdate, criteria: LogFilter | bool
 
 
 def _matches_transaction(snapshot: PendingSnapshot, position: int, criteria: LogFilter | bool) -> bool:
-    """Whether a transaction in full is wanted. All of its logs come with it, not only those that match."""
+    """Return whether a full transaction matches the criteria. It is then sent with all its logs, matching or not."""
     return isinstance(criteria, bool) or any(criteria.matches(log) for log in snapshot.receipts[position].logs)
 
 
 def _transaction_receipts(update: ChainUpdate, wanted: frozenset[bytes]) -> list[Any]:
-    """The receipts of each sealed block in one notification, or those of the wanted transactions, where it has any."""
+    """Return one list of receipts per sealed block, limited to the `wanted` transactions if any. Omit empty lists."""
     if not isinstance(update, HeadChanged):
         return []
     kept = {data(tx_hash) for tx_hash in wanted}
@@ -197,7 +198,7 @@ def _transaction_receipts(update: ChainUpdate, wanted: frozenset[bytes]) -> list
 
 
 def _parse_transaction_hashes(parameter: Any) -> frozenset[bytes]:
-    """The transactions of `{transactionHashes}`; none are all."""
+    """Parse the `transactionHashes` filter. An empty set means all transactions."""
     listed = to_object({} if parameter is None else parameter, "filter").get("transactionHashes") or []
     if not isinstance(listed, list):
         raise RpcError(INVALID_PARAMS, "transactionHashes: expected an array")
@@ -222,5 +223,6 @@ _EMITTERS: Mapping[str, Callable[[ChainUpdate, Any], list[Any]]] = {
     "newFlashblockTransactions": _new_flashblock_transactions,
     "transactionReceipts": _transaction_receipts,
     "flashblockInvalidations": _invalidations,
-    "syncing": lambda update, _: [],  # a node that answers is following; /readyz tells how closely
+    # Never emits: a responding node follows the chain, and /readyz reports how closely.
+    "syncing": lambda update, _: [],
 }

@@ -1,10 +1,10 @@
-"""What development nodes can do and a chain that keeps its word cannot: each method, with the way out."""
+"""Development-node methods (anvil, Hardhat) that a real chain cannot support, each with an alternative."""
 
 from typing import Final
 
 DEVELOPMENT_PREFIXES: Final = ("anvil_", "hardhat_", "evm_")
 FORK_HINT: Final = "; a fork of this chain may have it: anvil --fork-url"
-"""Of methods with these prefixes that nobody has thought of here."""
+"""Appended to the "method not found" error of an unlisted method with one of the development prefixes."""
 
 _TIME_HINT = (
     "the time of a block follows from the one before it; a later one is had for calls with block overrides (time) of "
@@ -74,4 +74,4 @@ UNSUPPORTED_METHODS: Final[dict[str, str]] = {
         _METERING_HINT,
     ),
 }
-"""Method → one sentence."""
+"""Maps each unsupported method to a one-sentence explanation with an alternative."""

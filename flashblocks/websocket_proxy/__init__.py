@@ -1,1 +1,1 @@
-"""The websocket-proxy's rules: order and dedupe many upstreams, remember for late joiners, limit and filter clients."""
+"""Sans-I/O logic of the websocket-proxy: merge upstream streams, keep a backlog, limit and filter subscribers."""

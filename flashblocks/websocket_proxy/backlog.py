@@ -1,7 +1,6 @@
-"""What a late joiner is owed: the open block from index 0, or everything since the place it names.
+"""Recent flashblocks for new subscribers, who get the open block from index 0 or resume at a given position.
 
-Kept are the open block and the blocks before it, up to a number of blocks and a number of bytes; what passes through
-is opaque here.
+The backlog keeps the open block and the blocks before it, bounded in blocks and bytes. Its items are opaque.
 """
 
 from collections import deque
@@ -11,17 +10,17 @@ Item = TypeVar("Item")
 
 
 class CatchUp(NamedTuple, Generic[Item]):
-    """What a new subscriber gets first; `missing` is the place it asked for when that is no longer kept."""
+    """The items that a new subscriber gets first. `missing` is its requested position, if that is no longer kept."""
 
     items: list[Item]
     missing: tuple[int, int] | None = None
 
 
 class Backlog(Generic[Item]):
-    """The last flashblocks of the stream, in order. The open block is always kept whole."""
+    """The most recent flashblocks of the stream, in order. The open block is always kept in full."""
 
     def __init__(self, *, blocks_max: int, bytes_max: int, flashblocks_min: int = 0) -> None:
-        """Set the bounds; `flashblocks_min` are kept of however many blocks they are: of blocks that come whole."""
+        """Set the bounds. At least `flashblocks_min` are kept despite `blocks_max`, for single-flashblock blocks."""
         assert blocks_max >= 1
         self._blocks_max = blocks_max
         self._flashblocks_min = flashblocks_min
@@ -34,16 +33,16 @@ class Backlog(Generic[Item]):
 
     @property
     def oldest(self) -> tuple[int, int] | None:
-        """The place of the oldest kept flashblock."""
+        """The (block number, index) of the oldest kept flashblock, or None."""
         return self._entries[0][0] if self._entries else None
 
     @property
     def size_bytes(self) -> int:
-        """How many bytes the kept flashblocks have."""
+        """The total size of the kept flashblocks."""
         return self._bytes
 
     def add(self, number: int, index: int, size_bytes: int, item: Item) -> None:
-        """Append the newest flashblock; the oldest blocks go when a bound is passed."""
+        """Append the newest flashblock, evicting from the oldest blocks when a bound is exceeded."""
         assert not self._entries or (number, index) > self._entries[-1][0]
         self._entries.append(((number, index), size_bytes, item))
         self._bytes += size_bytes
@@ -54,17 +53,17 @@ class Backlog(Generic[Item]):
             self._bytes -= self._entries.popleft()[1]
 
     def truncate_after(self, number: int) -> None:
-        """Forget what came after this block: it was withdrawn."""
+        """Discard the flashblocks after block `number`, following a rewind."""
         while self._entries and self._entries[-1][0][0] > number:
             self._bytes -= self._entries.pop()[1]
 
     def clear(self) -> None:
-        """Forget everything: the chain began anew."""
+        """Discard all flashblocks, following a restart of the chain."""
         self._entries.clear()
         self._bytes = 0
 
     def prepend(self, older: list[tuple[tuple[int, int], int, Item]]) -> None:
-        """Put what was before the oldest kept one in front – (place, bytes, item) each – as far as the bounds allow."""
+        """Insert older flashblocks, each (position, size in bytes, item), at the front as far as the bounds allow."""
         if not self._entries:
             return
         newest = self._entries[-1][0][0]
@@ -77,10 +76,10 @@ class Backlog(Generic[Item]):
             self._bytes += size_bytes
 
     def catch_up_from(self, start: tuple[int, int] | None) -> CatchUp[Item]:
-        """Tell what a subscriber gets first.
+        """Return the flashblocks that a new subscriber gets first.
 
-        Without a start: the open block. With one: everything kept from there on; `missing` says that the beginning of
-        it is no longer (or was never) kept.
+        Without `start`, that is the open block. With it, everything kept from that position on; `missing` is set if the
+        position is older than the backlog.
         """
         if not self._entries:
             return CatchUp([])

@@ -1,4 +1,4 @@
-"""From a flashblock of a stream, ours or foreign, to the `Arrival` that the ordering takes."""
+"""Conversion of native frames and third-party flashblocks to the `FlashblockEvent` that the merger takes."""
 
 from flashblocks.websocket_proxy.ordering import FlashblockEvent
 from flashblocks.wire.external_stream import UNKNOWN_HASH, ExternalFlashblock
@@ -6,9 +6,10 @@ from flashblocks.wire.frames import FlashblockFrame
 
 
 def event_from_frame(upstream: int, frame: FlashblockFrame, *, replay: bool = False) -> FlashblockEvent:
-    """Make the arrival of one of our own frames; its item is the frame.
+    """Convert a native frame to an event whose `item` is the frame.
 
-    Epoch 0 is that of an upstream before any commit (a builder's or rollup-boost's port): it has no epoch to compare.
+    Epoch 0 becomes None: it marks an upstream before the commit (a builder's or rollup-boost's port), which has no
+    epoch to compare.
     """
     return FlashblockEvent(
         upstream,
@@ -26,7 +27,7 @@ def event_from_frame(upstream: int, frame: FlashblockFrame, *, replay: bool = Fa
 
 
 def event_from_foreign(upstream: int, foreign: ExternalFlashblock) -> FlashblockEvent:
-    """Make the arrival of a foreign flashblock, which has no epoch; its item is the `Foreign`."""
+    """Convert a third-party flashblock, which has no epoch, to an event whose `item` is `foreign`."""
     return FlashblockEvent(
         upstream,
         None,

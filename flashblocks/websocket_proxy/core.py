@@ -1,6 +1,6 @@
-"""The websocket-proxy's core: one door, what upstreams do in, what subscribers get out.
+"""The websocket-proxy's sans-I/O core: one entry point that takes upstream events and returns actions.
 
-How the streams become one is `ordering`'s business; here its last facts and decisions are kept.
+The `ordering` module merges the streams. The core dispatches to it and records recent events and actions in a story.
 """
 
 import msgspec
@@ -12,34 +12,34 @@ from flashblocks.wire.frames import FlashblockFrame, RewindFrame
 
 
 class UpstreamUpEvent(msgspec.Struct, frozen=True):
-    """A link is up; `resumable`: whoever is there understands `?from=`."""
+    """An upstream connected. `resumable` is whether it supports `?from=`."""
 
     upstream: int
     resumable: bool
 
 
 class UpstreamDownEvent(msgspec.Struct, frozen=True):
-    """A link is lost."""
+    """An upstream disconnected."""
 
     upstream: int
 
 
 class TickEvent(msgspec.Struct, frozen=True):
-    """The time has come that `wakes_at` named."""
+    """The time given by `StreamMerger.next_tick_at` has come."""
 
 
 Event = FlashblockEvent | RewindFrame | UpstreamUpEvent | UpstreamDownEvent | TickEvent
 
 
 class WebsocketProxyCore:
-    """See the module's docstring."""
+    """Dispatches events to the stream merger and records each step for incident analysis."""
 
     def __init__(self, settings: OrderSettings) -> None:
         self.ordering = StreamMerger(settings)
         self.story = Story(self, _retained_bytes, omitted_fields=("item",))
 
     def step(self, event: Event, now: float) -> list[Action]:
-        """Take in one fact at this time (seconds, of a clock that never jumps) and say what to do, in order."""
+        """Handle one event at monotonic time `now` (seconds), and return the actions to execute, in order."""
         if self.story.is_full:
             self.story.start_segment()
         actions = self._dispatch(event, now)
@@ -47,7 +47,7 @@ class WebsocketProxyCore:
         return actions
 
     def check(self) -> None:
-        """Assert what must hold between any two steps."""
+        """Assert the invariants that hold between steps."""
         self.ordering.check()
 
     def _dispatch(self, event: Event, now: float) -> list[Action]:
@@ -59,7 +59,7 @@ class WebsocketProxyCore:
                 return ordering.on_rewind(event, now)
             case UpstreamUpEvent(upstream, resumable):
                 ordering.on_upstream_up(upstream, resumable)
-                return ordering.tick(now)  # it may be the one that can fill a gap
+                return ordering.tick(now)  # the new upstream may be able to fill an open gap
             case UpstreamDownEvent(upstream):
                 return ordering.on_upstream_down(upstream, now)
             case TickEvent():
@@ -67,7 +67,7 @@ class WebsocketProxyCore:
 
 
 def _retained_bytes(event: Event) -> int:
-    """How many bytes of flashblocks a fact holds on to."""
+    """Return the number of flashblock bytes that an event keeps in memory."""
     match event:
         case FlashblockEvent(item=FlashblockFrame(body=body)):
             return len(body)

@@ -1,8 +1,8 @@
-"""Which flashblocks a filtered subscriber gets: by address and by topic, against what the stream carries today.
+"""Subscriber filters, which select flashblocks by address and log topic in the current stream format.
 
-An address matches an account whose balance the metadata states, the emitter of a log, or the bytes of a transaction
-(recipient or calldata); a topic matches a log's topics. `any` (the default) wants one of them all, `all` one of the
-addresses and one of the topics, as in the original.
+An address matches an account with a balance in the metadata, the emitter of a log, or the bytes of a transaction
+(recipient or calldata). A topic matches a log's topics. As in the upstream websocket-proxy, `any` (the default)
+requires one address or one topic to match, and `all` requires one address and one topic.
 """
 
 from collections.abc import Iterable, Mapping
@@ -14,18 +14,21 @@ from flashblocks.wire.hexadecimal import WireError, to_bytes
 
 TERMS_MAX = 256
 SUBSTRING_SEARCH_ADDRESSES_MAX = 64
-"""Searching a transaction for an address is quick; for more of them, each place in it is looked up among them."""
+"""Up to this many addresses, each is found by substring search.
+
+Beyond it, every 20-byte window of the transactions is looked up in the address set.
+"""
 
 
 class InvalidFilter(ValueError):
-    """A filter query that cannot mean anything; the text is for the client (HTTP 400)."""
+    """A malformed filter query. The message is sent to the client with HTTP status 400."""
 
 
 class FlashblockIndex:
-    """What one flashblock touches, found once and asked by every filter."""
+    """The addresses and topics of one flashblock, computed once and shared by all filters."""
 
     def __init__(self, flashblock: Flashblock | None) -> None:
-        """Without a flashblock – what came cannot be read – nothing is touched."""
+        """Index a flashblock. None stands for an unreadable flashblock, which matches nothing."""
         self._transactions = () if flashblock is None else flashblock.diff.transactions
         self._balances = {} if flashblock is None else flashblock.metadata.new_account_balances
         self._receipts = () if flashblock is None else tuple(flashblock.metadata.receipts.values())
@@ -42,7 +45,7 @@ class FlashblockIndex:
         return frozenset(topic for receipt in self._receipts for log in receipt.logs for topic in log.topics)
 
     def search_addresses(self, addresses: Iterable[bytes]) -> None:
-        """Look for 20-byte addresses, all at once: the cost does not grow with the subscribers and their wishes."""
+        """Search for many 20-byte addresses in one pass, so that the cost does not grow with the number of filters."""
         wanted = set(addresses) - self._searched
         self._searched |= wanted
         self._found |= wanted & self._addresses
@@ -54,17 +57,17 @@ class FlashblockIndex:
             self._found |= {window for window in windows if window in wanted}
 
     def matching_addresses(self, addresses: frozenset[bytes]) -> frozenset[bytes]:
-        """Which of these addresses occur."""
+        """Return those of the addresses that occur in the flashblock."""
         self.search_addresses(addresses)
         return addresses & self._found
 
     def matching_topics(self, topics: frozenset[bytes]) -> frozenset[bytes]:
-        """Which of these 32-byte topics occur."""
+        """Return those of the 32-byte topics that occur in the flashblock."""
         return topics & self._topics
 
 
 class Filter:
-    """A subscriber's wish. Equal wishes are equal, so their answers can be shared."""
+    """A subscriber's filter: addresses, topics, and whether either kind or both must match."""
 
     __slots__ = ("addresses", "match", "topics")
 
@@ -74,7 +77,7 @@ class Filter:
         self.match = match
 
     def matches(self, index: FlashblockIndex) -> bool:
-        """Tell whether the flashblock is wanted; an empty filter wants everything."""
+        """Return whether the flashblock matches. An empty filter matches everything."""
         if not self.addresses and not self.topics:
             return True
         kinds = [bool(index.matching_addresses(self.addresses))] if self.addresses else []
@@ -83,10 +86,12 @@ class Filter:
 
 
 def parse_filter(parameters: Mapping[str, str]) -> Filter | None:
-    """Read `addresses=a,b&topics=t&match=any|all`; None when nothing is filtered.
+    """Parse `addresses=a,b&topics=t&match=any|all`, or return None if there is nothing to filter by.
 
-    Raises `BadFilter` where an address is not 20 bytes of hex, a topic not 32, or there are too many. As in the
-    original, an unknown `match` means `any`.
+    As in the upstream websocket-proxy, an unknown `match` means `any`.
+
+    Raises:
+        InvalidFilter: If an address is not 20 hex bytes, a topic is not 32, or there are too many terms.
     """
     addresses = _parse_terms(parameters, "addresses", 20)
     topics = _parse_terms(parameters, "topics", 32)

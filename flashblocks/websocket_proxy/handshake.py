@@ -1,4 +1,4 @@
-"""What a request line of the public port means: which door, which key, which filter, which format – or a refusal."""
+"""Parsing of a subscriber's handshake request into API key, filter and message format, or a rejection."""
 
 from typing import Literal, NamedTuple
 
@@ -13,29 +13,29 @@ subprotocols: dict[str, Format] = {
     "flashblocks.json-binary.v1": "binary",
     "flashblocks.json-brotli.v1": "brotli",
 }
-"""Sub-protocols a client may ask for; one without any gets the format the operator set."""
+"""Message format by WebSocket subprotocol. A client that offers none gets the configured default format."""
 
 formats: dict[str, Format] = {"text": "text", "binary": "binary", "brotli": "brotli"}
 
 
 class StreamRequest(NamedTuple):
-    """Where a client wants in, before any limit was looked at."""
+    """The stream that a client requests, parsed before any connection limit is checked."""
 
     key: str | None
     filter: Filter | None
     format: Format | None
-    """The format asked for by `?format=`, None for the default; a sub-protocol overrules both."""
+    """The format requested with `?format=`, or None for the default. A subprotocol overrides both."""
     announcements: bool
-    """True when gap announcements are wanted beside flashblocks (`?announce=true`)."""
+    """Whether the client wants gap and rewind announcements in addition to flashblocks (`?announce=true`)."""
 
 
 def parse_stream_request(
     path: str, parameters: dict[str, str], limits: ConnectionLimits, *, public: bool
 ) -> StreamRequest | Rejection:
-    """Read a path and its query.
+    """Parse the path and query parameters of a handshake request.
 
-    `/ws` is open where no API keys are configured, or where `public` says so; `/ws/{key}` and `/ws/{key}/filter` are
-    there only with keys. A filter may also stand in the query of `/ws` itself.
+    `/ws` exists if no API keys are configured or `public` is set. `/ws/{key}` and `/ws/{key}/filter` exist only with
+    keys. A filter may also be given in the query of `/ws` itself.
     """
     parts = path.strip("/").split("/")
     if parts[0] != "ws" or len(parts) > 3 or (len(parts) == 3 and parts[2] != "filter"):
@@ -57,5 +57,5 @@ def parse_stream_request(
 
 
 def pick_subprotocol(offered: list[str]) -> str | None:
-    """Pick the first offered sub-protocol we speak; None when there is none, which is fine."""
+    """Return the first offered subprotocol that the proxy supports, or None, which is not an error."""
     return next((name for name in offered if name in subprotocols), None)

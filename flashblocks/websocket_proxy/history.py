@@ -1,4 +1,4 @@
-"""What was before the first flashblock a proxy delivered, so that subscribers can resume over the proxy's restart."""
+"""The flashblocks before a proxy's first delivered one, which let subscribers resume across a proxy restart."""
 
 import msgspec
 
@@ -6,7 +6,7 @@ from flashblocks.websocket_proxy.ordering import AnnounceGapAction, DeliverActio
 
 
 class HistoryCollector:
-    """Collects an upstream's replay of the blocks before `first` until `first` follows; only an unbroken run counts."""
+    """Collects an upstream's replay of the blocks before `first`. Only a gapless run that leads to `first` counts."""
 
     def __init__(self, first: FlashblockEvent, blocks: int) -> None:
         self._first = first
@@ -14,28 +14,29 @@ class HistoryCollector:
         self._ordering = StreamMerger(start=self.start_before(first, blocks))
         self.complete = False
         self.failed = False
-        """True when the replay has come to `first` and nothing before it leads there."""
+        """Whether the replay reached `first` without a run that connects to it."""
 
     @staticmethod
     def start_before(first: FlashblockEvent, blocks: int) -> tuple[int, int]:
-        """Where a replay of so many blocks before `first` begins."""
+        """Return the position at which a replay of `blocks` blocks before `first` starts."""
         return max(0, first.number - blocks), 0
 
     @property
     def start(self) -> tuple[int, int]:
-        """What to ask an upstream for."""
+        """The position to request from an upstream."""
         return self._ordering.next_position or (0, 0)
 
     @property
     def arrivals(self) -> list[FlashblockEvent]:
-        """The flashblocks before `first`, in order; nothing as long as they do not lead to it.
+        """The flashblocks before `first`, in order; empty until they connect to it.
 
-        A replay carries the epoch of today, which may be later than that of `first`: epochs must not fall on the way.
+        A replay carries the current epoch, which may be later than that of `first`. Epochs are clamped so that they
+        never decrease along the stream.
         """
         return [self._clamp_epoch(arrival) for arrival in self._collected] if self.complete else []
 
     def add(self, arrival: FlashblockEvent) -> bool:
-        """Take one flashblock of the replay; True when the history leads to `first` and nothing more is needed."""
+        """Add one replayed flashblock, and return whether the history is complete up to `first`."""
         if self.complete:
             return True
         if arrival.key >= self._first.key:

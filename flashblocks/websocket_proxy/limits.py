@@ -1,7 +1,7 @@
-"""Who may connect: concurrent connections per instance, per IP and per API key.
+"""Limits on concurrent subscriber connections: per instance, per IP address and per API key.
 
-The rules and messages are those of the websocket-proxy operators know, without its leak: a refused connection holds
-no slot of any limit. The cluster's own have places of their own, which no stranger can take.
+The rules and messages are those of the upstream websocket-proxy, without its leak: a rejected connection holds no slot.
+The cluster's own components have reserved slots that untrusted clients cannot take.
 """
 
 from collections import Counter
@@ -12,12 +12,12 @@ INSTANCE_LIMIT, PER_IP_LIMIT, APP_LIMIT = "Global limit", "IP limit exceeded", "
 
 
 INTERNAL_CLIENT = "the cluster's own"
-"""In the place of their IP."""
+"""Used in place of the IP address for connections from the cluster's own components."""
 INTERNAL_CONNECTIONS_MAX = 64
 
 
 class ApiKey(NamedTuple):
-    """One key of one application; without a `limit` it has as many connections as the other limits allow."""
+    """One API key of an application. Without a `limit`, only the instance and per-IP limits apply."""
 
     app: str
     key: str
@@ -25,21 +25,21 @@ class ApiKey(NamedTuple):
 
 
 class ConnectionSlot(NamedTuple):
-    """The right to one connection; give it back to `Limits.release` exactly once."""
+    """The slot of one accepted connection. Pass it to `ConnectionLimits.release` exactly once."""
 
     ip: str
     app: str | None
 
 
 class Rejection(NamedTuple):
-    """The HTTP status and the message of a connection that is not accepted."""
+    """The HTTP status and message with which a connection is rejected."""
 
     status: int
     message: str
 
 
 def parse_api_keys(entries: Iterable[str]) -> list[ApiKey]:
-    """Read `app:key` and `app:key:limit`; raises ValueError for anything else, and for a key given twice."""
+    """Parse `app:key` and `app:key:limit` entries. Raise ValueError for a malformed entry or a duplicate key."""
     keys: dict[str, ApiKey] = {}
     for number, entry in enumerate(entries, 1):
         parts = [part.strip() for part in entry.split(":")]
@@ -57,7 +57,10 @@ def parse_api_keys(entries: Iterable[str]) -> list[ApiKey]:
 
 
 class ConnectionLimits:
-    """Counts of the connections that live now. 0 per IP is no limit; 0 for a key lets nobody in, as in the original."""
+    """Counts open connections against the limits.
+
+    As in the upstream websocket-proxy, 0 per IP means no limit, and 0 for a key rejects every connection.
+    """
 
     def __init__(self, *, instance: int, per_ip: int, api_keys: Iterable[ApiKey] = ()) -> None:
         self._instance = instance
@@ -70,24 +73,24 @@ class ConnectionLimits:
 
     @property
     def active(self) -> int:
-        """How many connections live now."""
+        """The number of open connections."""
         return self._active
 
     @property
     def has_keys(self) -> bool:
-        """True when API keys are configured."""
+        """Whether API keys are configured."""
         return bool(self._keys)
 
     def active_by_app(self) -> dict[str, int]:
-        """Living connections per application."""
+        """Return the number of open connections per application."""
         return {key.app: self._by_app[key.app] for key in self._keys.values()}
 
     def total_by_app(self) -> dict[str, int]:
-        """Connections per application since the start."""
+        """Return the number of connections per application since startup."""
         return {key.app: self._total_by_app[key.app] for key in self._keys.values()}
 
     def acquire_internal(self) -> ConnectionSlot | Rejection:
-        """Take one of the places that are kept for the cluster's own."""
+        """Acquire one of the slots reserved for the cluster's own components, or return a rejection."""
         if self._by_ip[INTERNAL_CLIENT] >= INTERNAL_CONNECTIONS_MAX:
             return Rejection(429, INSTANCE_LIMIT)
         self._active += 1
@@ -95,7 +98,7 @@ class ConnectionLimits:
         return ConnectionSlot(INTERNAL_CLIENT, None)
 
     def acquire(self, ip: str, key: str | None) -> ConnectionSlot | Rejection:
-        """Take a slot of every limit, or none."""
+        """Acquire a slot under all limits at once, or return a rejection and hold nothing."""
         if key is not None and key not in self._keys:
             return Rejection(401, "Invalid API key")
         app = self._keys[key] if key is not None else None
@@ -113,7 +116,7 @@ class ConnectionLimits:
         return ConnectionSlot(ip, app.app if app is not None else None)
 
     def release(self, slot: ConnectionSlot) -> None:
-        """Give a connection's slots back."""
+        """Release a connection's slot."""
         self._active -= 1
         self._by_ip[slot.ip] -= 1
         if not self._by_ip[slot.ip]:
@@ -123,7 +126,7 @@ class ConnectionLimits:
         self.check()
 
     def check(self) -> None:
-        """Assert what must always hold."""
+        """Assert the invariants of the counters."""
         assert self._active == sum(self._by_ip.values()) >= sum(self._by_app.values())
         assert all(count > 0 for count in self._by_ip.values())
         assert all(count >= 0 for count in self._by_app.values())

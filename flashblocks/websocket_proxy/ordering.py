@@ -1,9 +1,8 @@
-"""Many upstreams in, one stream out: every (block number, index) once, in order, or an announced gap.
+"""Merging of many upstreams into one stream: each (block number, index) once and in order, or an announced gap.
 
-Facts go in (`arrive`, `upstream_up`, `upstream_down`, `tick`), decisions come out (`Deliver`, `Announce`, `Ask`,
-`Restart`).
-Every conductor's stream may be connected at once: a leader's death then shows as a new epoch whose first frames are
-those of the open block again, and nothing but frames never seen before is delivered.
+The inputs are flashblocks, rewinds, link changes and ticks. The outputs are actions that deliver a flashblock, announce
+a gap or a rewind, request a replay, or restart the stream. The proxy may be connected to every conductor at once. A
+failover then appears as a new epoch that starts by repeating the open block, and only unseen frames are delivered.
 """
 
 from typing import Any
@@ -14,29 +13,30 @@ from flashblocks.websocket_proxy.restart_detector import RestartDetector
 from flashblocks.wire.frames import RewindFrame
 
 Key = tuple[int, int]
-"""(block number, flashblock index): a flashblock's place in the stream."""
+"""A flashblock's position in the stream: (block number, flashblock index)."""
 
 
 class OrderSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Bounds of the ordering; times in seconds, of the caller's clock."""
+    """Timeouts and bounds of the stream merger. Times are in seconds of the caller's clock."""
 
     gap_wait_s: float = 1.0
-    """How long a missing flashblock is waited for before the gap is announced and the stream goes on."""
+    """How long to wait for a missing flashblock before announcing the gap and continuing."""
     replay_interval_s: float = 0.2
-    """How long one upstream has to fill a gap before the next one is asked too."""
+    """How long one upstream has to fill a gap before a replay is also requested from the next."""
     window_blocks: int = 16
-    """Of how many blocks before the newest one the digests are remembered."""
+    """The number of blocks before the newest one whose digests are remembered."""
     restart_wait_s: float = 5.0
-    """How long a stream of older epochs or lower blocks must go on, and ours be silent, before it is followed."""
+    """How long a stream with older epochs or lower blocks must advance, with the current one silent, to be followed."""
     buffered_max: int = 1024
-    """How many flashblocks beyond a gap are kept; when there are more the gap is announced at once."""
+    """The most flashblocks buffered behind a gap. With more, the gap is announced immediately."""
 
 
 class FlashblockEvent(msgspec.Struct, frozen=True):
-    """A flashblock as one upstream sent it.
+    """A flashblock arrived from an upstream.
 
-    `epoch` is None for a stream that has none. `block_hash` is that of the block made of this prefix, empty where the
-    upstream's hashes mean nothing (no state roots); `parent_hash` empty where it is not known. `item` passes through.
+    `epoch` is the leader epoch, or None if the stream has none. `block_hash` is the hash of the block up to this
+    flashblock; it is empty if the upstream's hashes are meaningless (no state roots). `parent_hash` is empty if
+    unknown. `item` is passed through untouched.
     """
 
     upstream: int
@@ -49,29 +49,31 @@ class FlashblockEvent(msgspec.Struct, frozen=True):
     digest: bytes
     item: Any = None
     replay: bool = False
-    """True on a link opened to fill a gap, where frames of an older epoch are expected."""
+    """Whether it arrived on a link opened to fill a gap, where frames of older epochs are expected."""
     foreign: bool = False
-    """True in a stream that is not ours, where the digest names the transactions alone."""
+    """Whether it comes from a third-party stream, whose digest covers only the transactions."""
     previous: Key | None = None
-    """The place of the flashblock before it, where the stream tells it. There may be a block in between that nobody
-    streams: the first of a fork, which holds deposits only."""
+    """The position of the preceding flashblock, if the stream provides it.
+
+    A block in between may never be streamed: the first block of a fork, which holds only deposits.
+    """
 
     @property
     def key(self) -> Key:
-        """Its place in the stream."""
+        """The flashblock's position in the stream."""
         return self.number, self.index
 
 
 class DeliverAction(msgspec.Struct, frozen=True):
-    """Give this flashblock to every subscriber now, under the epoch said here."""
+    """Send this flashblock to all subscribers now, under the epoch in `arrival`."""
 
     arrival: FlashblockEvent
 
 
 class AnnounceGapAction(msgspec.Struct, frozen=True):
-    """Tell subscribers that these indices of this block will not come; both ends inclusive.
+    """Notify subscribers that these indices of this block (both ends inclusive) will not be delivered.
 
-    Where nobody knows how many are missing (the end of a block, or whole blocks), the first missing one stands alone.
+    If the number missing is unknown (the tail of a block, or entire blocks), only the first missing index is named.
     """
 
     number: int
@@ -80,21 +82,21 @@ class AnnounceGapAction(msgspec.Struct, frozen=True):
 
 
 class RequestReplayAction(msgspec.Struct, frozen=True):
-    """Ask this upstream for the stream from this place on, beside its running stream."""
+    """Request the stream from `start` on from this upstream, on a second link next to the live one."""
 
     upstream: int
     start: Key
 
 
 class RestartAction(msgspec.Struct, frozen=True):
-    """The upstreams' chain began anew: what was kept of the old one is of no use to anybody."""
+    """Discard everything kept from the old chain, because the upstreams' chain has restarted."""
 
     epoch: int
     number: int
 
 
 class RewindAction(msgspec.Struct, frozen=True):
-    """Tell subscribers, and forget, what came after this block: the chain goes on upon it."""
+    """Notify subscribers of a rewind, and discard the flashblocks after the block from which the chain continues."""
 
     rewind: RewindFrame
 
@@ -103,7 +105,7 @@ Action = DeliverAction | AnnounceGapAction | RequestReplayAction | RestartAction
 
 
 class OrderCounters(msgspec.Struct):
-    """What became of the arrivals."""
+    """Counts of flashblocks by outcome, and of gaps, restarts and rewinds."""
 
     delivered: int = 0
     duplicates: int = 0
@@ -118,22 +120,22 @@ class OrderCounters(msgspec.Struct):
 
 
 class _Gap(msgspec.Struct):
-    """A missing flashblock that others wait behind."""
+    """A missing flashblock, behind which later ones are buffered."""
 
     first_buffered: Key
-    """The first flashblock that waited when the gap was noticed; once it is delivered this gap is over."""
+    """The first buffered flashblock when the gap was detected. The gap is closed once that one is delivered."""
     since: float
     requested_at: float = 0.0
     requested: list[int] = []
     exhausted: set[int] = set()
-    """Who was asked and sent what comes after the gap instead: their ledger holds nothing in between."""
+    """Upstreams whose replay skipped past the gap, which shows that their Raft log has nothing in it."""
 
 
 class StreamMerger:
-    """The state of the one stream. Pure: `now` is an argument, and the same facts give the same decisions."""
+    """Merges upstreams into one ordered stream. Deterministic: the same inputs and `now` give the same actions."""
 
     def __init__(self, settings: OrderSettings | None = None, start: Key | None = None) -> None:
-        """`start` is the first place wanted; without one the stream begins with the first index 0."""
+        """Begin the stream at position `start`, or at the first index 0 if `start` is None."""
         self.settings = settings or OrderSettings()
         self._start = start
         self.counters = OrderCounters()
@@ -149,17 +151,17 @@ class StreamMerger:
 
     @property
     def next_position(self) -> Key | None:
-        """The place a reconnecting upstream should resume from; before anything was delivered the wanted start."""
+        """The position at which a reconnecting upstream should resume; `start` before the first delivery."""
         return (self.last.number, self.last.index + 1) if self.last is not None else self._start
 
     @property
     def gap_open(self) -> bool:
-        """True while flashblocks wait behind a missing one."""
+        """Whether flashblocks are buffered behind a missing one."""
         return self._gap is not None
 
     @property
     def next_tick_at(self) -> float | None:
-        """When `tick` is due; None when nothing waits."""
+        """The time at which `tick` is due, or None if no gap is open."""
         if self._gap is None:
             return None
         deadline = self._gap.since + self.settings.gap_wait_s
@@ -168,17 +170,17 @@ class StreamMerger:
         return min(deadline, self._gap.requested_at + self.settings.replay_interval_s)
 
     def on_upstream_up(self, upstream: int, resumable: bool) -> None:
-        """Note that a link is up, and whether it understands `?from=`."""
+        """Record that an upstream connected, and whether it supports `?from=`."""
         self._live.add(upstream)
         self._resumable[upstream] = resumable
 
     def on_upstream_down(self, upstream: int, now: float) -> list[Action]:
-        """Note that a link is lost. One that understands `?from=` may come back and fill a gap, another one cannot."""
+        """Record that an upstream disconnected. Only a resumable one can fill a gap after reconnecting."""
         self._live.discard(upstream)
         return self._advance(now)
 
     def on_flashblock(self, arrival: FlashblockEvent, now: float) -> list[Action]:
-        """Take one flashblock of one upstream."""
+        """Handle one flashblock from one upstream."""
         exhausted = self._record_exhausted_replay(arrival)
         if self._admit(arrival):
             self._restart_detector.clear()
@@ -190,7 +192,7 @@ class StreamMerger:
         return self._advance(now)
 
     def on_rewind(self, rewind: RewindFrame, now: float) -> list[Action]:
-        """A majority went back, says an upstream: the same places may come again. Heard from many, it counts once."""
+        """Handle a rewind, after which positions may repeat. Only the first copy from any upstream has an effect."""
         if rewind.epoch <= self._rewind_epoch:
             return []
         self._rewind_epoch = rewind.epoch
@@ -208,11 +210,11 @@ class StreamMerger:
         return [RewindAction(rewind), *self._advance(now)]
 
     def tick(self, now: float) -> list[Action]:
-        """Do what time demands: ask the next upstream, or give the gap up."""
+        """Handle timeouts: request a replay from the next upstream, or abandon the gap."""
         return self._advance(now)
 
     def check(self) -> None:
-        """Assert what must always hold."""
+        """Assert the invariants."""
         assert (self._gap is None) == (not self._buffered)
         assert len(self._buffered) <= self.settings.buffered_max
         if self.last is not None:
@@ -221,7 +223,7 @@ class StreamMerger:
             assert min(self._delivered)[0] >= self.last.number - self.settings.window_blocks
 
     def _record_exhausted_replay(self, arrival: FlashblockEvent) -> bool:
-        """Note an upstream that was asked for the gap and has come to what is after it."""
+        """Mark an upstream as exhausted if its replay has moved past the gap, and return whether it has."""
         gap = self._gap
         if (
             gap is None
@@ -234,7 +236,7 @@ class StreamMerger:
         return True
 
     def _admit(self, arrival: FlashblockEvent) -> bool:
-        """Decide whether an arrival is news; count it when it is not."""
+        """Return whether a flashblock is new. If not, count it as stale, duplicate, equivocating or late."""
         if arrival.epoch is not None and arrival.epoch < self.epoch and not self._fills_gap(arrival):
             self.counters.stale_epochs += 1
             return False
@@ -257,7 +259,7 @@ class StreamMerger:
         return True
 
     def _detect_restart(self, arrival: FlashblockEvent, now: float) -> bool:
-        """Whether what was not admitted is part of a stream that takes the place of ours (see `behind`)."""
+        """Return whether a dropped flashblock belongs to a restarted chain that should be followed (`RestartDetector`)."""
         last, known = self.last, self._delivered.get(arrival.key)
         if last is None or arrival.replay or (known is not None and _is_same_flashblock(known, arrival)):
             return False
@@ -265,21 +267,23 @@ class StreamMerger:
         return confirmed and (arrival.key > last.key or arrival.index == 0)
 
     def _restart(self, arrival: FlashblockEvent, now: float) -> list[Action]:
-        """Follow the stream of this arrival: with our blocks going on where it has them, else from its index 0."""
+        """Switch to this flashblock's stream: continue if it is ahead of the last delivery, else restart at its index
+        0.
+        """
         self._restart_detector.clear()
         self.counters.restarts += 1
         self.epoch, self._buffered, self._gap = arrival.epoch or 0, {arrival.key: arrival}, None
         if self.last is not None and arrival.key > self.last.key:
-            return self._advance(now)  # the ledger began anew, the chain did not; `_not_before` keeps our epoch
+            return self._advance(now)  # only the Raft log restarted; `_with_monotonic_epoch` keeps the delivered epoch
         self.last, self._start, self._delivered = None, None, {}
         return [RestartAction(self.epoch, arrival.number), *self._advance(now)]
 
     def _fills_gap(self, arrival: FlashblockEvent) -> bool:
-        # What a majority once committed stays valid: an upstream asked for the past may answer in the past's epoch.
+        # Committed flashblocks stay valid, so a replay may carry the epoch in which they were committed.
         return arrival.replay and self._gap is not None and arrival.key < min(self._buffered)
 
     def _enter_epoch(self, epoch: int) -> None:
-        # The new leader publishes the open block anew; what an older one sent ahead of a gap is not waited for.
+        # The new leader republishes the open block, so flashblocks buffered from older epochs can be discarded.
         self.epoch = epoch
         self._buffered = {key: buffered for key, buffered in self._buffered.items() if buffered.epoch is None}
         if not self._buffered:
@@ -290,7 +294,7 @@ class StreamMerger:
         return arrival.number == last.number and arrival.payload_id != last.payload_id
 
     def _advance(self, now: float) -> list[Action]:
-        """Deliver what is next in order; open, pursue or give up a gap when something else waits."""
+        """Deliver the flashblocks that are next in order. If others remain buffered, open, retry or abandon the gap."""
         actions: list[Action] = self._drain()
         while self._buffered and self._should_abandon_gap(now):
             actions += self._abandon_gap()
@@ -308,7 +312,7 @@ class StreamMerger:
         return actions
 
     def _drain(self, skip: bool = False) -> list[Action]:
-        """Deliver held flashblocks while they follow one another; `skip` takes the first one wherever it is."""
+        """Deliver buffered flashblocks while they are consecutive. With `skip`, deliver the first one despite a gap."""
         delivered: list[Action] = []
         while self._buffered:
             first = self._buffered[min(self._buffered)]
@@ -321,15 +325,15 @@ class StreamMerger:
             skip = False
             delivered.append(DeliverAction(self._mark_delivered(first)))
         if self._gap is not None and self.last is not None and self.last.key >= self._gap.first_buffered:
-            self.counters.gaps_filled += 1  # what is left waits behind another gap, whose time begins now
+            self.counters.gaps_filled += 1  # anything still buffered is behind a new gap, with its own timeout
             self._gap = None
         return delivered
 
     def _tail_may_come(self, first: FlashblockEvent) -> bool:
-        """Tell whether a replay under way may still bring empty flashblocks of the block before `first`.
+        """Return whether a running replay may still bring empty flashblocks of the block before `first`.
 
-        They leave the block's hash as it is, so the next block seems to follow. The replay is in order: it says by what
-        comes next in it. Nobody waits longer than for any gap.
+        Empty flashblocks leave the block hash unchanged, so the next block only appears to follow. The replay is
+        ordered, so its next flashblock decides. The wait is bounded by the gap timeout.
         """
         last, gap = self.last, self._gap
         if last is None or gap is None or first.number == last.number:
@@ -348,10 +352,10 @@ class StreamMerger:
         return arrival
 
     def is_next(self, arrival: FlashblockEvent) -> bool:
-        """Tell whether an arrival is the next of the stream.
+        """Return whether a flashblock directly follows the last delivered one.
 
-        There is no end-of-block mark on the wire: a block ended where the next one's parent hash is the hash of the
-        block so far, or where the next one says after which flashblock it came.
+        The wire format has no end-of-block marker. A block is complete if the next block's parent hash equals its hash
+        so far, or if the next block names its last flashblock as predecessor.
         """
         last = self.last
         if last is None:
@@ -370,16 +374,16 @@ class StreamMerger:
         return not hashes_known or arrival.parent_hash == last.block_hash
 
     def _should_abandon_gap(self, now: float) -> bool:
-        """Tell whether waiting for what is missing has no more sense."""
-        # the very sum that `wakes_at` names: rounded otherwise, a tick at that time would find nothing to do
+        """Return whether to stop waiting: the gap timed out, no upstream can fill it, or the buffer is full."""
+        # Use the same sum as `next_tick_at`: with different rounding, a tick at that time would find nothing to do.
         waited = self._gap is not None and now >= self._gap.since + self.settings.gap_wait_s
         return waited or not self._can_fill_gap() or len(self._buffered) > self.settings.buffered_max
 
     def _can_fill_gap(self) -> bool:
-        """Tell whether somebody may still send what is missing.
+        """Return whether any upstream may still send the missing flashblocks.
 
-        A lost upstream may come back and have it – but not after another one was asked and had nothing: what lies
-        between two committed flashblocks is the same in every ledger.
+        A disconnected upstream may reconnect and have them, unless another upstream's replay had nothing: the entries
+        between two committed flashblocks are the same in every Raft log.
         """
         senders = {buffered.upstream for buffered in self._buffered.values()}
         exhausted = self._gap.exhausted if self._gap is not None else set()
@@ -392,7 +396,7 @@ class StreamMerger:
         return False
 
     def _abandon_gap(self) -> list[Action]:
-        """Say what is missing before the first held flashblock."""
+        """Close the gap, and return announcements of what is missing before the first buffered flashblock."""
         if self._gap is None:
             self.counters.gaps += 1
         self._gap = None
@@ -414,7 +418,7 @@ class StreamMerger:
         return missing
 
     def _next_replay_upstream(self) -> int | None:
-        """Choose whom to ask: first whoever sent what comes after the gap, then the others."""
+        """Return the next upstream to request a replay from, preferring those that sent flashblocks after the gap."""
         requested = self._gap.requested if self._gap is not None else []
         senders = [buffered.upstream for _, buffered in sorted(self._buffered.items())]
         candidates = [*dict.fromkeys(senders), *sorted(self._live)]
@@ -431,9 +435,9 @@ class StreamMerger:
 
 
 def _is_same_flashblock(known: FlashblockEvent, arrival: FlashblockEvent) -> bool:
-    """Whether two at one place are the same flashblock, whatever dialect each came in.
+    """Return whether two events at one position are the same flashblock, regardless of their dialects.
 
-    One of ours and a foreign one are named differently: there the payload and the hash of the block so far decide.
+    Native and third-party flashblocks have different digests, so for such a pair the payload id and block hash decide.
     """
     if known.payload_id != arrival.payload_id:
         return False
@@ -443,9 +447,10 @@ def _is_same_flashblock(known: FlashblockEvent, arrival: FlashblockEvent) -> boo
 
 
 def _with_monotonic_epoch(arrival: FlashblockEvent, last: FlashblockEvent | None) -> FlashblockEvent:
-    """Let epochs never fall along the delivered stream, or the next reader would take the rest of it for stale.
+    """Raise the flashblock's epoch to that of `last` if it is lower, so that delivered epochs never decrease.
 
-    What was committed in an older epoch is true in every later one.
+    Otherwise a downstream reader would drop it as stale. A flashblock committed in one epoch is valid in all later
+    ones.
     """
     if last is None or last.epoch is None or arrival.epoch is None or arrival.epoch >= last.epoch:
         return arrival

@@ -1,8 +1,8 @@
-"""Noticing that a stream began anew: for long enough everything that comes lies behind what was delivered.
+"""Detection of a restarted upstream chain: for long enough, every flashblock is older than those delivered.
 
-That happens when the ledger was wiped behind a running proxy: its epochs, perhaps its blocks too, count from the start
-again, and all of it would be dropped as stale or late for ever. A stale leader cannot look like this – it commits
-nothing, so it publishes nothing –, and a replay of the past is over in a moment or lies on a link opened for it.
+This happens when the Raft log is wiped while the proxy keeps running. Epochs, and perhaps block numbers, start over,
+and the proxy would drop the new stream as stale or late forever. A stale leader cannot cause this pattern, because it
+commits nothing and so publishes nothing. A replay either ends quickly or arrives on a link opened for it.
 """
 
 import msgspec
@@ -11,7 +11,7 @@ Key = tuple[int, int]
 
 
 class CandidateStream(msgspec.Struct):
-    """A stream that goes on behind ours: in which epoch, since when, and how far it has come."""
+    """A stream that advances behind the delivered one: its epoch, first and last sighting, and newest position."""
 
     epoch: int
     since: float
@@ -20,23 +20,26 @@ class CandidateStream(msgspec.Struct):
 
 
 class RestartDetector:
-    """Collects evidence. `patience_s` is how long a stream must go on behind ours, without a longer pause."""
+    """Reports a restart once a stream has advanced behind the delivered one for `confirm_after_s`.
+
+    A pause longer than `confirm_after_s` starts the observation over.
+    """
 
     def __init__(self, confirm_after_s: float) -> None:
         self._confirm_after_s = confirm_after_s
         self._candidate: CandidateStream | None = None
 
     def clear(self) -> None:
-        """Our stream goes on: nothing began anew."""
+        """Discard the candidate, because the delivered stream has advanced."""
         self._candidate = None
 
     def observe(self, epoch: int, key: Key, now: float) -> bool:
-        """A flashblock was dropped as stale or late; whether the stream it belongs to is the one to follow now."""
+        """Record a flashblock that was dropped as stale or late, and return whether to switch to its stream."""
         candidate = self._candidate
         if candidate is None or epoch < candidate.epoch or now - candidate.last_seen_at > self._confirm_after_s:
             self._candidate = CandidateStream(epoch, now, now, key)
             return False
         if key <= candidate.newest:
-            return False  # the same again from another upstream, or again after a reconnect
+            return False  # a repeat from another upstream or after a reconnect
         candidate.epoch, candidate.last_seen_at, candidate.newest = epoch, now, key
         return now - candidate.since >= self._confirm_after_s

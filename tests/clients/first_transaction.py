@@ -1,8 +1,8 @@
-"""What a new user does first, with web3.py and nothing of ours: send, be preconfirmed, check the sealed block.
+"""A new user's first steps, using only web3.py: send transactions, get preconfirmations, check the sealed block.
 
     python tests/clients/first_transaction.py http://127.0.0.1:8545
 
-Prints one JSON object; exit status 0 only when every check held.
+Prints one JSON object. The exit status is 0 only if every check passed.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ RECEIPT_S_MAX = 20.0
 SEALED_S_MAX = 20.0
 MNEMONIC_KEY = "0xac0974bec39a17e36ba4a6b4d238ff944bacb478cbed5efcae784d7bf4f2ff80"  # anvil's first account
 
-# A token of 247 bytes, assembled by hand: transfer, balanceOf, totalSupply, decimals; the deployer owns all of it.
+# A 247-byte token written in EVM assembly: transfer, balanceOf, totalSupply, decimals. The deployer owns the supply.
 TOKEN = (
     "0x6c0c9f2c9cd04674edea40000000335f5260405f20556100d46100235f396100d45ff35f3560e01c8063a9059cbb1461003557806370a0"
     "82311461009b57806318160ddd146100b1578063313ce567146100c5575b5f5ffd5b50602435335f5260405f208054828110610031578290"
@@ -59,7 +59,7 @@ TOKEN_ABI: list[dict[str, Any]] = [
 
 
 class WalletSession:
-    """One wallet on one RPC address."""
+    """One account that sends transactions through one RPC endpoint."""
 
     def __init__(self, url: str, key: str = MNEMONIC_KEY) -> None:
         self.web3 = Web3(Web3.HTTPProvider(url))
@@ -67,7 +67,7 @@ class WalletSession:
         self.sent: list[tuple[str, int, int]] = []  # hash, preconfirmed block number, index
 
     def send(self, transaction: dict[str, Any]) -> tuple[TxReceipt, float]:
-        """Fill in, sign, send, wait; the receipt, and the seconds from sending to having it."""
+        """Fill in, sign and send a transaction. Return its receipt and the seconds from sending to the receipt."""
         eth = self.web3.eth
         nonce = eth.get_transaction_count(self.account.address, "pending")
         filled = {
@@ -93,7 +93,7 @@ class WalletSession:
         return receipt, duration_s
 
     def send_transfers(self, count: int) -> list[float]:
-        """Send ether to a new account and look at its pending balance each time."""
+        """Send `count` transfers to a new account, checking its pending balance each time. Return their latencies."""
         to = self.web3.eth.account.create().address
         seconds = []
         for turn in range(1, count + 1):
@@ -103,7 +103,7 @@ class WalletSession:
         return seconds
 
     def deploy_and_use_token(self) -> tuple[str, float]:
-        """Deploy a token, transfer some of it, and read it on `pending`; its address and the deployment's seconds."""
+        """Deploy a token, transfer some and read it at `pending`. Return its address and the deployment's seconds."""
         receipt, duration_s = self.send({"data": TOKEN})
         address = receipt["contractAddress"]
         assert address is not None
@@ -118,7 +118,7 @@ class WalletSession:
         return address, duration_s
 
     def check_sealed(self) -> int:
-        """Every preconfirmed transaction is in the sealed block of its number, at its index; how many blocks."""
+        """Assert that each transaction is sealed at its preconfirmed block and index. Return the number of blocks."""
         numbers = sorted({number for _, number, _ in self.sent})
         deadline = time.monotonic() + SEALED_S_MAX
         while self.web3.eth.block_number < numbers[-1]:
@@ -136,10 +136,10 @@ class WalletSession:
 
 
 def first_transactions(url: str, count: int = TRANSFERS) -> dict[str, Any]:
-    """The whole walk; raises AssertionError for the first thing that is not as promised."""
+    """Run all steps and return a report. Raise AssertionError at the first failed check."""
     session = WalletSession(url)
     assert session.web3.is_connected()
-    session.send_transfers(1)  # the connection and the first execution are warm from here on
+    session.send_transfers(1)  # warm up the connection and the execution
     seconds = session.send_transfers(count)
     token, deployed = session.deploy_and_use_token()
     blocks = session.check_sealed()

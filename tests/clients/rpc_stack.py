@@ -1,4 +1,4 @@
-"""A running edge for blocking clients: a sequencer by the clock, an ingress and an rpc-node, on their own thread."""
+"""A real-time sequencer, an ingress and an rpc-node on a background thread, for tests with blocking clients."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ FLASHBLOCK_S = 0.2
 
 
 class RpcStack:
-    """What the blocking test sees: addresses, and a way to do something on the edge's loop."""
+    """The running components, their URLs, and access to their event loop from a blocking test."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -54,7 +54,7 @@ class RpcStack:
             raise RuntimeError("the edge failed") from self._error
 
     def run_on_loop(self, work: Callable[[], T]) -> T:
-        """Run something on the edge's loop and wait for its result."""
+        """Run `work` on the stack's event loop and wait for its result."""
         assert self._loop is not None
 
         async def run() -> T:
@@ -63,7 +63,7 @@ class RpcStack:
         return asyncio.run_coroutine_threadsafe(run(), self._loop).result(10)
 
     def pause(self, seconds: float, every_s: float | None = None) -> None:
-        """The leader dies in mid-block and for a while nobody shows anything; once, or again and again."""
+        """Simulate a leader failure in mid-block by pausing the stream for `seconds`, once or every `every_s`."""
         self._pause_s, self._pause_every_s = seconds, every_s
         self._pause_at = time.monotonic() if seconds else float("inf")
 
@@ -121,13 +121,13 @@ class RpcStack:
                     every_s = self._pause_every_s
                     self._pause_at = float("inf") if every_s is None else time.monotonic() + every_s
                     await asyncio.sleep(self._pause_s)
-                    self.sequencer.epoch += 1  # the next leader goes on with the same block
+                    self.sequencer.epoch += 1  # the next leader continues the same block
             await self.sequencer.seal()
 
 
 @contextmanager
 def running_rpc_stack(directory: Path) -> Iterator[RpcStack]:
-    """A started edge, stopped at the end."""
+    """Start an `RpcStack`, and stop it when the context exits."""
     stack = RpcStack(directory)
     stack.start()
     try:

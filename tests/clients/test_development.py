@@ -1,4 +1,4 @@
-"""What test suites ask a development node for, on a whole group: being somebody else, ether at will, the next block."""
+"""Tests of the development methods on a complete group: impersonation, setting balances and mining."""
 
 import asyncio
 import json
@@ -20,7 +20,7 @@ WHALE = Web3.to_checksum_address("0x" + "77" * 20)
 
 
 class DeveloperSuite:
-    """A developer's tests."""
+    """The calls that a developer's test suite makes."""
 
     def __init__(self, url: str) -> None:
         self.web3 = Web3(Web3.HTTPProvider(url, request_kwargs={"timeout": WAIT_S_MAX}))
@@ -32,7 +32,7 @@ class DeveloperSuite:
         eth = self.web3.eth
         with pytest.raises(Web3RPCError, match="No Signer available"):
             self.rpc("eth_sendTransaction", {"from": WHALE, "to": WETH})
-        # ether for an account, and for a contract that would take it for a deposit; then less of it
+        # Fund an account, and a contract that would treat a plain transfer as a deposit. Then lower a balance.
         for account in (WHALE, WETH):
             before = eth.get_transaction_count(account)
             self.rpc("anvil_setBalance", account, hex(5 * 10**18))
@@ -40,7 +40,7 @@ class DeveloperSuite:
         assert self.rpc("eth_call", {"to": WETH, "data": "0x70a08231" + WHALE[2:].rjust(64, "0")}, "latest") != "0x"
         self.rpc("hardhat_setBalance", WHALE, hex(10**18))
         assert eth.get_balance(WHALE) == 10**18
-        # a transaction that nobody signed
+        # Send an unsigned transaction from an impersonated account.
         self.rpc("anvil_impersonateAccount", WHALE)
         assert WHALE.lower() in [account.lower() for account in eth.accounts]
         tx_hash = self.rpc(
@@ -54,7 +54,7 @@ class DeveloperSuite:
             self.rpc("eth_sendTransaction", {"from": WHALE, "to": WETH})
         self.rpc("anvil_setNonce", WHALE, 9)
         assert eth.get_transaction_count(WHALE) == 9
-        # blocks
+        # Mine blocks.
         head = eth.block_number
         self.rpc("evm_mine")
         assert eth.block_number > head
@@ -65,7 +65,7 @@ class DeveloperSuite:
 
 
 async def test_development_methods_on_a_running_group(tmp_path: Path) -> None:
-    """One whose genesis funds nobody: a project's own."""
+    """The chain uses a custom genesis that funds no account."""
     (tmp_path / GENESIS_FILE).write_text(json.dumps(default_genesis(funded=())))
     async with running_group(tmp_path) as group:
         (port,) = (port.port for port in group.listening.rpc if port.name == "rpc-node")

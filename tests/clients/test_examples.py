@@ -1,6 +1,6 @@
-"""The examples for Foundry, Hardhat and Node.js as their users run them, on a chain whose leaders are killed meanwhile.
+"""Tests that run the Foundry, Hardhat and Node.js examples as users do, while the chain's leaders are killed.
 
-Needs Node.js and the npm registry: forge, Hardhat, viem and the Solidity compiler come from there.
+Needs Node.js and the npm registry, which provides forge, Hardhat, viem and the Solidity compiler.
 """
 
 import json
@@ -26,7 +26,7 @@ SOLC_PROGRAM = f"""#!/usr/bin/env node
 if (process.argv.includes("--version")) console.log("Version: {SOLC[1]}.Linux.g++")
 else process.stdout.write(require("MODULES/solc").compile(require("node:fs").readFileSync(0, "utf8")))
 """
-"""What npm has as JavaScript, with the command line that forge and Hardhat expect of the program they download."""
+"""A wrapper that gives npm's JavaScript solc the command line that forge and Hardhat expect of the native binary."""
 
 pytestmark = [
     pytest.mark.cluster,
@@ -38,11 +38,11 @@ pytestmark = [
 
 @pytest.fixture(autouse=True)
 def no_process_is_left_behind() -> None:
-    """Not asked here: of the session's chain, what was killed comes back as a new process."""
+    """Disable the process leak check, because killed processes of the session's chain restart with new pids."""
 
 
 class ExampleProject:
-    """A copy of an example, with what it needs from npm."""
+    """A copy of an example project with its npm dependencies installed."""
 
     def __init__(self, example: str, directory: Path, *packages: str) -> None:
         self.path = Path(shutil.copytree(EXAMPLES / example, directory / example))
@@ -80,7 +80,7 @@ class ExampleProject:
 
 
 def wait_for_output(running: subprocess.Popen[str], chain: Any = None) -> str:
-    """Wait for it, killing the leader of its chain again and again; what it said."""
+    """Wait for the process to succeed and return its output, repeatedly killing the leader of `chain` if given."""
     deadline = time.monotonic() + RUN_S_MAX
     while chain is not None and running.poll() is None and time.monotonic() < deadline:
         chain.kill_leader()
@@ -113,5 +113,5 @@ def test_hardhat(tmp_path: Path, flashblocks: Any) -> None:
 
 
 def test_node(tmp_path: Path) -> None:
-    """It starts a chain of its own, and kills the leader itself."""
+    """The Node.js example starts its own chain and kills the leader itself."""
     assert "pass 1" in wait_for_output(ExampleProject("node", tmp_path).start("node", "--test"))

@@ -1,4 +1,4 @@
-"""viem and ethers, as their users write them, against an edge that works by the clock – and while its leader dies.
+"""Tests of typical viem and ethers code against a real-time sequencer and rpc-node, also during leader failures.
 
 Needs Node.js and, the first time, the npm registry: `npm ci` fills tests/clients/node/node_modules from the lock file.
 """
@@ -17,7 +17,7 @@ from tests.clients.rpc_stack import RpcStack, running_rpc_stack
 SUITE = Path(__file__).parent / "node"
 INSTALL_S_MAX = 120
 SUITE_S_MAX = 150
-DEFAULT_CONFIG_RECEIPT_MS_MAX = 1_000  # it is 250 on an idle machine
+DEFAULT_CONFIG_RECEIPT_MS_MAX = 1_000  # about 250 ms on an idle machine
 VIEM_KEY = "0x7c852118294e51e653712a81e05800f419141751be58f605c371e15141b007a6"
 ETHERS_KEY = "0x47e179ec197488593b187f80a00eb0da91f1b9d0b13f8733639f19c30a34926a"
 
@@ -55,16 +55,17 @@ def run_suite(suite: Path, stack: RpcStack, rounds: int) -> dict[str, Any]:
     return results
 
 
-@pytest.mark.slow  # the gate runs the same suite on a whole cluster
+@pytest.mark.slow  # the default test run covers the same suite on a full cluster
 def test_viem_and_ethers(suite: Path, stack: RpcStack) -> None:
     results = run_suite(suite, stack, rounds=3)
     assert {name: result["error"] for name, result in results.items() if not result["ok"]} == {}
     assert len(results) == 9
-    for client in ("viem", "ethers"):  # with nothing set: a flashblock or two, where a block number is four seconds
+    # With default settings, a receipt takes a flashblock or two, not the 4 s block polling interval.
+    for client in ("viem", "ethers"):
         assert results[f"{client} waits"]["median_ms"] < DEFAULT_CONFIG_RECEIPT_MS_MAX
 
 
-@pytest.mark.slow  # the gate kills real leaders instead: tests/system/test_clients_on_system.py
+@pytest.mark.slow  # the default test run kills real leaders instead, in the client tests under tests/system
 def test_viem_and_ethers_are_unaffected_by_leader_failure(suite: Path, stack: RpcStack) -> None:
     stack.pause(1.5, every_s=4.0)
     results = run_suite(suite, stack, rounds=8)

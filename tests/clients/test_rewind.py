@@ -1,4 +1,4 @@
-"""What test suites do all day: take a snapshot, work, go back – on a whole group, with what they ask it with."""
+"""Tests of the snapshot and revert cycle that test suites use, with web3.py against a complete group."""
 
 import asyncio
 import time
@@ -19,7 +19,7 @@ WAIT_S_MAX = 30.0
 
 
 class DeveloperSuite:
-    """A developer's tests."""
+    """The calls that a developer's test suite makes."""
 
     def __init__(self, url: str) -> None:
         self.web3 = Web3(Web3.HTTPProvider(url, request_kwargs={"timeout": WAIT_S_MAX}))
@@ -29,7 +29,7 @@ class DeveloperSuite:
         return self.web3.manager.request_blocking(method, list(params))
 
     def deposit(self) -> str:
-        """One transaction with one log, preconfirmed; its hash."""
+        """Send a WETH deposit, which emits one log. Wait for its preconfirmation and return its hash."""
         fields = {
             "to": WETH,
             "value": 1,

@@ -1,4 +1,4 @@
-"""web3.py as a user runs it, against an edge that works by the clock."""
+"""Tests of typical web3.py code against a real-time sequencer, ingress and rpc-node."""
 
 import asyncio
 import time
@@ -61,7 +61,7 @@ def test_errors_match_other_nodes(stack: RpcStack) -> None:
 
 
 def test_wallet_is_unaffected_by_leader_failure(stack: RpcStack) -> None:
-    """For a second nothing is shown, then the next leader goes on in the same block: no error, nothing lost."""
+    """The stream pauses for a second and the next leader continues the block, without errors or lost transactions."""
     session = WalletSession(stack.url, SECOND_KEY)
     stack.pause(1.0)
     seconds = [duration_s for _ in range(4) for duration_s in session.send_transfers(2)]
@@ -83,11 +83,11 @@ async def test_subscriptions_over_a_websocket(stack: RpcStack) -> None:
 
 
 def test_client_reads_are_consistent_across_failovers(stack: RpcStack) -> None:
-    """Random questions between transfers, while the leader dies again and again: each name is one block."""
+    """Random reads between transfers stay consistent during repeated failovers: each number maps to one block."""
     web3, rng = Web3(Web3.HTTPProvider(stack.url)), Random(22)
     session = WalletSession(stack.url, FOURTH_KEY)
     hashes: dict[int, Any] = {}
-    newest, sent, receipt_number = 0, 0, 0  # height and nonce that this client knows of
+    newest, sent, receipt_number = 0, 0, 0  # newest block read, transactions sent, block of the last receipt
     stack.pause(1.5, every_s=4.0)
 
     def nonce(block: Any) -> int:

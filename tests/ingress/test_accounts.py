@@ -1,4 +1,4 @@
-"""The ingress' picture of accounts: a client's answer, corrected by the stream."""
+"""Tests of the ingress's account cache, which is filled by execution clients and updated by the stream."""
 
 from flashblocks.ingress.accounts import AccountCache
 from flashblocks.ingress.validation import AccountState

@@ -1,4 +1,4 @@
-"""The outbox by stories: an accepted transaction reaches every pool until a block holds it, whatever dies meanwhile."""
+"""Tests of the outbox: an accepted transaction is forwarded until a block includes it, despite any failures."""
 
 from functools import cache
 
@@ -236,7 +236,7 @@ def test_accepted_transaction_survives_transient_but_not_permanent_rejection() -
 def test_replaced_transaction_is_restored_when_replacement_is_rejected() -> None:
     old, new = transaction(0, 0, tip=1), transaction(0, 0, tip=2 * 10**9)
     outbox = outbox_with_accepted(old)
-    reject_at_all_targets(outbox, old, "already known")  # answers what is on its way
+    reject_at_all_targets(outbox, old, "already known")  # complete the in-flight batch
     assert not [each for each in outbox.enqueue_and_flush(5.0, new) if isinstance(each, ReportRemovalAction)], (
         "nobody has the new one yet"
     )
@@ -387,7 +387,10 @@ def test_batch_bytes_are_bounded() -> None:
 
 
 class OutboxMachine(RuleBasedStateMachine):
-    """Random senders, answers, restarts, blocks: the invariants hold; in the end every pool got every transaction."""
+    """Random senders, responses, restarts and blocks.
+
+    The invariants hold, and every pool ends up with every transaction.
+    """
 
     def __init__(self) -> None:
         super().__init__()
@@ -485,7 +488,7 @@ def test_rewind_resends_transactions_unless_outbox_is_cleared() -> None:
         outbox, kept, rewound = Outbox(TARGETS, batch_interval_s=0.0), transaction(0, 0), transaction(0, 1)
         for tx in (kept, rewound):
             outbox.enqueue_and_flush(0.0, tx)
-        for target in (*TARGETS, *TARGETS):  # one batch after the other
+        for target in (*TARGETS, *TARGETS):  # two rounds, one per batch
             outbox.on_response(0.1, target, {kept.hash: None, rewound.hash: None})
         outbox.on_included(7, [kept.hash])
         outbox.on_included(8, [rewound.hash])

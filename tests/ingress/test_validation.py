@@ -1,4 +1,4 @@
-"""What is refused at the door, and in which words."""
+"""Tests of the ingress's transaction validation and its error messages."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""Stories about the pending state machine: made-up flashblocks, and a machine whose executor answers at once."""
+"""Test harness for the pending state machine, with synthetic flashblocks and a synchronous fake executor."""
 
 from dataclasses import dataclass, field
 from hashlib import sha256
@@ -26,7 +26,7 @@ HEAD = BlockRef(100, fake_hash("100"))
 def flashblock(
     number: int, index: int, *, parent: bytes, payload: str = "", epoch: int = 7, body: str = "", txs: int = 1
 ) -> FlashblockEvent:
-    """A flashblock of a made-up chain: its block hash and transactions follow from height, index and body."""
+    """Build a synthetic flashblock whose block hash and transactions are derived from number, index and body."""
     key = f"{number}.{index}{payload}{body}"
     return FlashblockEvent(
         epoch=epoch,
@@ -48,7 +48,7 @@ def block_flashblocks(
 
 @dataclass
 class PendingHarness:
-    """Runs a machine with an executor that answers at once, and writes down what was decided."""
+    """Runs a state machine with a synchronous fake executor, and records its actions."""
 
     machine: PendingStateMachine = field(default_factory=lambda: PendingStateMachine(HEAD))
     now: float = 1000.0

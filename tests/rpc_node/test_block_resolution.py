@@ -1,4 +1,4 @@
-"""One client and its questions, in any order: each name is one block, and nothing is older than what was told."""
+"""Tests of block resolution: each number maps to one block, and no read is older than the client's receipts."""
 
 import pytest
 from hypothesis import settings
@@ -29,23 +29,23 @@ def by_number(height: int) -> BlockId:
 @pytest.mark.parametrize(
     ("name", "shown", "told", "block", "state"),
     [
-        # Nobody was told anything: `latest` is the sealed block, and the open one has no number yet.
+        # The client has no receipt: `latest` is the sealed block, and the open block cannot be read by number.
         (LATEST, None, None, UseSealedBlock(7), UseSealedBlock(7)),
         (LATEST, BlockPrefix(8, 3), None, UseSealedBlock(7), UseSealedBlock(7)),
         (PENDING, None, None, UseSealedBlock(7), UseSealedBlock(7)),
         (PENDING, BlockPrefix(8, 3), None, UseOpenBlock(), UseOpenBlock()),
         (by_number(7), BlockPrefix(8, 3), None, UseSealedBlock(7), UseSealedBlock(7)),
         (by_number(8), BlockPrefix(8, 3), None, None, None),
-        # A receipt of the open block: its state is `latest` at once, the block when it is one.
+        # The client has a receipt from the open block: state at `latest` is served at once, the block after the seal.
         (LATEST, BlockPrefix(8, 3), BlockPrefix(8, 2), WaitForSeal(8), UseOpenBlock()),
         (PENDING, BlockPrefix(8, 3), BlockPrefix(8, 2), UseOpenBlock(), UseOpenBlock()),
         (by_number(8), BlockPrefix(8, 3), BlockPrefix(8, 2), WaitForSeal(8), WaitForSeal(8)),
         (by_number(9), BlockPrefix(8, 3), BlockPrefix(8, 2), None, None),
-        # The open block is being executed again, or is not here at all: nothing older instead.
+        # The open block is being re-executed or is absent: wait instead of serving something older.
         (LATEST, BlockPrefix(8, 1), BlockPrefix(8, 2), WaitForSeal(8), WaitForSeal(8)),
         (PENDING, BlockPrefix(8, 1), BlockPrefix(8, 2), WaitForSeal(8), WaitForSeal(8)),
         (PENDING, None, BlockPrefix(8, 2), WaitForSeal(8), WaitForSeal(8)),
-        # It has been sealed since.
+        # The receipt's block has since been sealed.
         (LATEST, None, BlockPrefix(7, 2), UseSealedBlock(7), UseSealedBlock(7)),
         (LATEST, BlockPrefix(8, 1), BlockPrefix(7, 2), UseSealedBlock(7), UseSealedBlock(7)),
     ],
@@ -73,18 +73,18 @@ def test_watermark_only_advances_and_is_cleared_by_seal() -> None:
 
 
 class ClientModel(RuleBasedStateMachine):
-    """The real pending machine, a true stream, and one client. Heights stand for blocks, places for states."""
+    """One client against the real state machine and a valid stream. Numbers model blocks; prefixes model states."""
 
     def __init__(self) -> None:
         super().__init__()
         self.harness, self.watermarks = PendingHarness(), ReceiptWatermarks()
         self.epoch, self.next = 7, (HEAD.number + 1, 0)
         self.parent, self.last_hash = HEAD.hash, HEAD.hash
-        self.hashes = {HEAD.number: HEAD.hash}  # answered under a number
-        self.latest = self.pending = BlockPrefix(HEAD.number, 0)  # the newest that was answered
-        self.waiting_requests: list[tuple[BlockId, BlockPrefix]] = []  # questions for a block that are not answered yet
+        self.hashes = {HEAD.number: HEAD.hash}  # block hash returned for each number
+        self.latest = self.pending = BlockPrefix(HEAD.number, 0)  # newest prefixes returned so far
+        self.waiting_requests: list[tuple[BlockId, BlockPrefix]] = []  # block requests that wait for a seal
 
-    # The chain
+    # Chain rules
 
     @rule()
     def append_flashblock(self) -> None:
@@ -112,12 +112,12 @@ class ClientModel(RuleBasedStateMachine):
 
     @rule()
     def change_leader(self) -> None:
-        """It shows again what was committed of the open block, and goes on with it."""
+        """Start a new epoch that republishes the committed part of the open block and continues it."""
         self.epoch += 1
         height, end = self.next
         self.harness.stream(*(flashblock(height, i, parent=self.parent, epoch=self.epoch) for i in range(end)))
 
-    # The client
+    # Client rules
 
     @property
     def preconfirmed(self) -> BlockPrefix | None:
@@ -145,7 +145,7 @@ class ClientModel(RuleBasedStateMachine):
 
     @rule(name=st.sampled_from([LATEST, PENDING]))
     def request_state(self, name: BlockId) -> None:
-        """At once, whatever was told; never older than anything that this client knows."""
+        """Check that a state read never waits and is never older than anything the client has seen."""
         known, head = self.newest_known(), self.harness.machine.head.number
         resolution = resolve_state(name, head, self.preconfirmed, self.watermarks.get(CLIENT_ADDRESS))
         assert not isinstance(resolution, WaitForSeal)
@@ -161,7 +161,7 @@ class ClientModel(RuleBasedStateMachine):
 
     def prefix_of(self, resolution: Resolution) -> BlockPrefix:
         if isinstance(resolution, UseSealedBlock):
-            return BlockPrefix(resolution.number, 1_000)  # all of it
+            return BlockPrefix(resolution.number, 1_000)  # the entire block
         assert self.preconfirmed is not None
         return self.preconfirmed
 

@@ -1,4 +1,4 @@
-"""Frames against their bodies, payload ids against their attributes, foreign JSON with its parent remembered."""
+"""Tests of flashblock decoding: frame against body, payload id against attributes, and third-party JSON."""
 
 from collections.abc import Callable
 

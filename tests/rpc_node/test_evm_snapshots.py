@@ -1,4 +1,4 @@
-"""Ids are good once, and with each go those that were taken after it."""
+"""Test that a snapshot id can be used once, and that using it discards the later snapshots."""
 
 from flashblocks.rpc_node.actions import BlockRef
 from flashblocks.rpc_node.evm_snapshots import EvmSnapshot, EvmSnapshots

@@ -1,4 +1,4 @@
-"""Polled filters: what is collected, what is forgotten."""
+"""Tests of polled filters: buffering of changes, and eviction."""
 
 import itertools
 from typing import Any

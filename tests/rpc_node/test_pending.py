@@ -1,4 +1,4 @@
-"""The pending state machine as a table of cases: each row a story told in facts, and the decisions it must lead to."""
+"""Scenario tests of the pending state machine: each feeds it a sequence of inputs and checks the actions."""
 
 from collections.abc import Callable
 
@@ -20,7 +20,7 @@ from tests.rpc_node.harness import HEAD, PendingHarness, block_flashblocks, fake
 
 
 def flashblocks_in_order(harness: PendingHarness) -> None:
-    """Index after index of one block is executed and shown."""
+    """The flashblocks of one block are executed and published in index order."""
     harness.stream(*block_flashblocks(3))
     assert harness.appended == [(101, 0), (101, 1), (101, 2)]
     assert harness.machine.view(harness.now).source == "flashblocks"
@@ -32,7 +32,7 @@ def flashblocks_in_order(harness: PendingHarness) -> None:
 
 
 def child_seals_parent(harness: PendingHarness) -> None:
-    """A child that names what we followed as its parent seals it: no execution client is asked."""
+    """A child block that names the open block as its parent seals it, without querying an execution client."""
     first = block_flashblocks(3)
     harness.stream(*first, flashblock(102, 0, parent=first[-1].block_hash))
     assert SealAction(BlockRef(101, first[-1].block_hash), first[0].payload_id, 2) in harness.log
@@ -42,14 +42,14 @@ def child_seals_parent(harness: PendingHarness) -> None:
 
 
 def duplicate(harness: PendingHarness) -> None:
-    """The same flashblock from a second proxy is neither executed nor told again (W5)."""
+    """The same flashblock from a second proxy is neither executed nor published again."""
     harness.stream(*block_flashblocks(2), *block_flashblocks(2))
     assert harness.appended == [(101, 0), (101, 1)]
     assert harness.dropped == ["duplicate", "duplicate"]
 
 
 def duplicate_of_sealed(harness: PendingHarness) -> None:
-    """A late copy from the previous block changes nothing (W5: upstream clears `pending` here)."""
+    """A late duplicate from the previous block changes nothing; the upstream node clears `pending` in this case."""
     first = block_flashblocks(2)
     harness.stream(*first, flashblock(102, 0, parent=first[-1].block_hash), *first)
     assert harness.dropped == ["duplicate", "duplicate"]
@@ -57,14 +57,14 @@ def duplicate_of_sealed(harness: PendingHarness) -> None:
 
 
 def equivocation(harness: PendingHarness) -> None:
-    """Another body for a shown (block, index) of the same payload is refused and counted."""
+    """A different body for a preconfirmed (block, index) of the same payload is dropped and counted."""
     harness.stream(*block_flashblocks(2), flashblock(101, 1, parent=HEAD.hash, body="other"))
     assert harness.dropped == ["equivocation"]
     assert harness.appended == [(101, 0), (101, 1)]
 
 
 def gap_filled_by_another_proxy(harness: PendingHarness) -> None:
-    """A flashblock ahead of its turn waits; when the missing one comes, both are executed, in order."""
+    """An early flashblock is buffered. When the missing one arrives, both are executed in order."""
     zero, one, two = block_flashblocks(3)
     harness.stream(zero, two)
     assert harness.appended == [(101, 0)]
@@ -74,7 +74,7 @@ def gap_filled_by_another_proxy(harness: PendingHarness) -> None:
 
 
 def gap_triggers_resend_request(harness: PendingHarness) -> None:
-    """What stays missing is asked for – that index, after a grace, and again – and never costs what was shown (W22)."""
+    """A missing index is requested after a grace period and then repeatedly, and the preconfirmed prefix is kept."""
     zero, _, two = block_flashblocks(3)
     harness.stream(zero, two)
     assert harness.wait(0.005) == []
@@ -85,7 +85,7 @@ def gap_triggers_resend_request(harness: PendingHarness) -> None:
 
 
 def gap_announced(harness: PendingHarness) -> None:
-    """A gap the proxies cannot fill is not asked for again; the sealed block closes it."""
+    """A gap that the proxies cannot fill is not requested again; the sealed block closes it."""
     zero, one, two = block_flashblocks(3)
     harness.stream(zero, two)
     harness.execute_actions(harness.machine.on_gap_announced(harness.now, 101, 1))
@@ -97,7 +97,7 @@ def gap_announced(harness: PendingHarness) -> None:
 
 
 def joined_mid_block(harness: PendingHarness) -> None:
-    """Starting with index 4: ask for index 0, then execute all of it."""
+    """A node that first sees index 4 requests index 0 and then executes the entire block."""
     flashblocks = block_flashblocks(5)
     harness.stream(flashblocks[4])
     assert harness.machine.view(harness.now).source == "latest"
@@ -107,7 +107,7 @@ def joined_mid_block(harness: PendingHarness) -> None:
 
 
 def behind_by_blocks(harness: PendingHarness) -> None:
-    """Far behind the stream: fetch the blocks between, with the hash the stream names, then go on without a restart."""
+    """A node far behind the stream backfills up to the streamed parent hash and continues without a restart."""
     later = block_flashblocks(2, number=104, parent=fake_hash("103"))
     harness.stream(*later)
     assert BackfillAction(101, 103, fake_hash("103")) in harness.wait(0.03)
@@ -117,7 +117,7 @@ def behind_by_blocks(harness: PendingHarness) -> None:
 
 
 def missing_tail(harness: PendingHarness) -> None:
-    """The next block's parent is not what we followed: its last flashblock is missing; ask for it."""
+    """If the next block's parent hash does not match the open block, the missing last flashblock is requested."""
     zero, one, two = block_flashblocks(3)
     child = flashblock(102, 0, parent=two.block_hash)
     harness.stream(zero, one, child)
@@ -127,7 +127,7 @@ def missing_tail(harness: PendingHarness) -> None:
 
 
 def tail_from_sealed_block(harness: PendingHarness) -> None:
-    """The missing tail comes as the sealed block: what was shown is its prefix, so nothing was broken."""
+    """The missing tail arrives in the sealed block. The preconfirmed part is its prefix, so nothing is invalidated."""
     zero, one, two = block_flashblocks(3)
     harness.stream(zero, one, flashblock(102, 0, parent=fake_hash("sealed101")))
     harness.import_canonical_block(101, HEAD.hash, zero.transactions + one.transactions + two.transactions, "sealed101")
@@ -136,7 +136,7 @@ def tail_from_sealed_block(harness: PendingHarness) -> None:
 
 
 def new_epoch_republishes(harness: PendingHarness) -> None:
-    """The new leader republishes the open block under its epoch and continues it: nothing told twice (W4)."""
+    """A new leader republishes and continues the open block under its epoch; nothing is published twice."""
     old = block_flashblocks(3)
     new = block_flashblocks(5, epoch=8)
     harness.stream(*old, *new)
@@ -146,14 +146,14 @@ def new_epoch_republishes(harness: PendingHarness) -> None:
 
 
 def stale_epoch(harness: PendingHarness) -> None:
-    """Once epoch 8 speaks, epoch 7 is not heard at its heights (W2, W6)."""
+    """After a flashblock of epoch 8, flashblocks of epoch 7 at the same heights are dropped."""
     harness.stream(*block_flashblocks(1, epoch=8), flashblock(101, 1, parent=HEAD.hash, epoch=7))
     assert harness.dropped == ["stale_epoch"]
     assert harness.appended == [(101, 0)]
 
 
 def old_epoch_continued_by_newer_epoch(harness: PendingHarness) -> None:
-    """A replay has the open block's beginning in the epoch of then: what epoch 8 goes on with was committed before."""
+    """A replayed start of the open block is accepted under its old epoch if a newer epoch continues that payload."""
     zero, one, two, three = block_flashblocks(4)
     other = flashblock(101, 1, parent=HEAD.hash, payload="other")
     harness.stream(zero, replace(three, epoch=8), other, one, two)
@@ -163,7 +163,7 @@ def old_epoch_continued_by_newer_epoch(harness: PendingHarness) -> None:
 
 
 def block_larger_than_buffer(harness: PendingHarness) -> None:
-    """No index is too high when its turn has come; of what waits, that which is needed last gives way."""
+    """Any index is executed when it is next. A full buffer evicts the flashblock that is needed last."""
     many = block_flashblocks(2 * MAX_BUFFERED_PER_BLOCK + 1)
     harness.stream(*many)
     assert harness.appended == [(101, index) for index in range(len(many))]
@@ -176,7 +176,7 @@ def block_larger_than_buffer(harness: PendingHarness) -> None:
 
 
 def epoch_counter_reset(harness: PendingHarness) -> None:
-    """A wiped ledger counts its epochs from 1: dropped while the newest epoch lives, followed when it is silent."""
+    """After a wiped Raft log restarts at epoch 1, that epoch is dropped until the newest epoch has gone silent."""
     zero, one, two = block_flashblocks(3)
     harness.stream(zero, one)
     after_reset = replace(two, epoch=1)
@@ -192,14 +192,14 @@ def epoch_counter_reset(harness: PendingHarness) -> None:
 
 
 def old_epoch_of_an_older_block(harness: PendingHarness) -> None:
-    """A replayed tail of a block before the new epoch's first keeps its old epoch and is still good."""
+    """The replayed tail of a block before the new epoch's first block is accepted under its old epoch."""
     zero, one, two = block_flashblocks(3)
     harness.stream(zero, one, flashblock(102, 0, parent=two.block_hash, epoch=8), two)
     assert harness.appended == [(101, 0), (101, 1), (101, 2), (102, 0)]
 
 
 def another_payload_of_the_same_height(harness: PendingHarness) -> None:
-    """A foreign stream fails over without continuing: the new payload replaces the old one, loudly (W4)."""
+    """A third-party stream fails over to a new payload, which replaces the old one with an invalidation."""
     old = block_flashblocks(2, epoch=0)
     new = block_flashblocks(3, epoch=0, payload="other")
     harness.stream(*old, *new)
@@ -210,14 +210,14 @@ def another_payload_of_the_same_height(harness: PendingHarness) -> None:
 
 
 def replay_of_an_old_height(harness: PendingHarness) -> None:
-    """Index 0 of a height at or below the head is refused, whatever it says (W6)."""
+    """Index 0 of a block at or below the head is dropped, whatever its content."""
     harness.stream(flashblock(100, 0, parent=fake_hash("99")), flashblock(60, 0, parent=fake_hash("59")))
     assert harness.dropped == ["stale_block", "stale_block"]
     assert harness.machine.view(harness.now).source == "latest"
 
 
 def index_0_on_another_parent(harness: PendingHarness) -> None:
-    """An index 0 whose parent is not our head waits, never executed on a wrong state; the head is looked at again."""
+    """An index 0 whose parent is not the head is buffered, not executed on the wrong state; the head is refetched."""
     harness.stream(flashblock(101, 0, parent=fake_hash("100b")))
     assert not any(isinstance(d, ExecuteAction) for d in harness.log)
     harness.wait(0.03)
@@ -230,7 +230,7 @@ def index_0_on_another_parent(harness: PendingHarness) -> None:
 
 
 def invalid_flashblock(harness: PendingHarness) -> None:
-    """A flashblock with wrong roots is dropped with its successors; what came before stays (W23)."""
+    """A flashblock with wrong roots is dropped with its successors; the earlier ones are kept."""
     zero, one, two = block_flashblocks(3)
     harness.invalid.add(one.digest)
     harness.stream(zero, one, two)
@@ -244,7 +244,7 @@ def invalid_flashblock(harness: PendingHarness) -> None:
 
 
 def executor_reports_gap(harness: PendingHarness) -> None:
-    """The executor says GAP: everything of the block is asked for again and shown again."""
+    """When the executor reports GAP, the entire block is requested and published again."""
     zero, one, two = block_flashblocks(3)
     harness.gap_digests.add(one.digest)
     harness.stream(zero, one, two)
@@ -255,7 +255,7 @@ def executor_reports_gap(harness: PendingHarness) -> None:
 
 
 def canonical_block_equals_streamed(harness: PendingHarness) -> None:
-    """The block that execution clients have is the one we followed: the head moves, nothing is told as lost."""
+    """If the sealed block equals the streamed one, the head advances and nothing is invalidated."""
     flashblocks = block_flashblocks(2)
     harness.stream(*flashblocks)
     block = CanonicalBlockEvent(
@@ -268,7 +268,7 @@ def canonical_block_equals_streamed(harness: PendingHarness) -> None:
 
 
 def divergence(harness: PendingHarness) -> None:
-    """The sealed block lacks a shown transaction: reported with exactly that one (W8)."""
+    """If the sealed block lacks a preconfirmed transaction, exactly that transaction is reported as lost."""
     zero, one = block_flashblocks(2)
     harness.stream(zero, one)
     harness.import_canonical_block(101, HEAD.hash, zero.transactions, "short")
@@ -279,7 +279,7 @@ def divergence(harness: PendingHarness) -> None:
 
 
 def divergence_by_reordering(harness: PendingHarness) -> None:
-    """All transactions are there, in another order: nothing is lost, the promise is broken all the same."""
+    """If the sealed block reorders the transactions, none is lost, but the block is still divergent."""
     zero, one = block_flashblocks(2)
     harness.stream(zero, one)
     harness.import_canonical_block(101, HEAD.hash, one.transactions + zero.transactions, "swapped")
@@ -289,7 +289,7 @@ def divergence_by_reordering(harness: PendingHarness) -> None:
 
 
 def reorg_of_a_followed_block(harness: PendingHarness) -> None:
-    """A block we sealed from the stream turns out to be another one: a reorg, the lost ones named, and on we go."""
+    """Replacing a block that was sealed from the stream reports a reorg, and the machine continues on the new one."""
     first = block_flashblocks(2)
     harness.stream(*first, flashblock(102, 0, parent=first[-1].block_hash))
     harness.import_canonical_block(101, HEAD.hash, first[0].transactions, "101b")
@@ -302,7 +302,7 @@ def reorg_of_a_followed_block(harness: PendingHarness) -> None:
 
 
 def deep_reorg_finds_the_fork(harness: PendingHarness) -> None:
-    """A block whose parent is not ours: its parent is fetched first."""
+    """For a block whose parent is not the canonical one, the parent is fetched first."""
     first = block_flashblocks(1)
     harness.stream(*first, flashblock(102, 0, parent=first[-1].block_hash))
     actions = harness.import_canonical_block(102, fake_hash("101b"), (), "102b")
@@ -311,7 +311,7 @@ def deep_reorg_finds_the_fork(harness: PendingHarness) -> None:
 
 
 def stale_stream(harness: PendingHarness) -> None:
-    """No flashblock for three flashblock times: `pending` is `latest` and says why; clients are polled."""
+    """After three flashblock intervals of silence, the view reports a stale stream and the clients are polled."""
     zero, one = block_flashblocks(2)
     harness.stream(zero)
     harness.wait(0.5)
@@ -325,14 +325,14 @@ def stale_stream(harness: PendingHarness) -> None:
 
 
 def before_first_flashblock(harness: PendingHarness) -> None:
-    """Before any flashblock `pending` is `latest`, never nothing."""
+    """Before the first flashblock, `pending` is `latest`, never null."""
     view = harness.machine.view(harness.now)
     assert (view.source, view.reason) == ("latest", "no flashblock yet")
     assert harness.machine.stream_age_s(harness.now) is None
 
 
 def unconfirmed_depth_limit(harness: PendingHarness) -> None:
-    """The stream alone leads us only so far; one agreeing execution client lets it go on, without a restart."""
+    """The machine stops at the limit of unconfirmed blocks, and resumes when one execution client confirms the head."""
     parent, numbers = HEAD.hash, range(101, 115)
     for number in numbers:
         arrival = flashblock(number, 0, parent=parent)
@@ -347,7 +347,7 @@ def unconfirmed_depth_limit(harness: PendingHarness) -> None:
 
 
 def one_client_disagrees(harness: PendingHarness) -> None:
-    """One execution client alone cannot talk us out of a block; a second one with the same hash can."""
+    """One disagreeing execution client does not replace a block; two that report the same hash do."""
     first = block_flashblocks(1)
     harness.stream(*first, flashblock(102, 0, parent=first[0].block_hash))
     other = BlockRef(101, fake_hash("fork"))
@@ -359,7 +359,7 @@ def one_client_disagrees(harness: PendingHarness) -> None:
 
 
 def lagging_clients_are_ignored(harness: PendingHarness) -> None:
-    """Clients that stand below what we remember – after our restart, that is below our head – disprove nothing."""
+    """Clients whose head is below the remembered blocks (after a restart, below the head) dispute nothing."""
     harness.stream(*block_flashblocks(2))
     behind = BlockRef(HEAD.number - 1, fake_hash("99"))
     for client in ("el-0", "el-1", "el-2"):
@@ -369,7 +369,7 @@ def lagging_clients_are_ignored(harness: PendingHarness) -> None:
 
 
 def sealed_by_the_stream(harness: PendingHarness) -> None:
-    """A seal announcement makes the followed block the head before its child arrives."""
+    """A seal announcement makes the open block the head before its child arrives."""
     first = block_flashblocks(2)
     harness.stream(*first)
     harness.execute_actions(harness.machine.on_sealed(harness.now, BlockRef(101, first[-1].block_hash)))
@@ -377,7 +377,7 @@ def sealed_by_the_stream(harness: PendingHarness) -> None:
 
 
 def canonical_before_the_tail(harness: PendingHarness) -> None:
-    """The sealed block overtakes its last flashblocks: they are stale then, and nobody is told of a loss."""
+    """If the sealed block arrives before its last flashblocks, those are dropped as stale and nothing is invalidated."""
     zero, one, two = block_flashblocks(3)
     harness.stream(zero)
     harness.import_canonical_block(101, HEAD.hash, zero.transactions + one.transactions + two.transactions, "sealed")

@@ -1,4 +1,4 @@
-"""Anything at all may happen to the pending machine – forks, lies, lost places, old epochs –: its invariants hold."""
+"""Model-based test: the pending state machine's invariants hold under forks, bad data, executor gaps and old epochs."""
 
 from hypothesis import settings
 from hypothesis import strategies as st
@@ -24,7 +24,7 @@ INDICES = st.integers(0, 4)
 
 
 def hash_of(number: int, fork: str) -> bytes:
-    """Two chains that part at every height; a block's hash is that of its flashblock 4."""
+    """Return a block's hash on one of two chains that fork at every height; it is the hash after flashblock 4."""
     return HEAD.hash if number == 100 else fake_hash(f"{number}.4{fork}")
 
 
@@ -34,7 +34,7 @@ def block(number: int, fork: str, parent_fork: str) -> CanonicalBlockEvent:
 
 
 class PendingModel(RuleBasedStateMachine):
-    """Random facts; what is shown is remembered and compared with what is announced."""
+    """Feeds random inputs, tracks the published flashblocks and checks each action against them."""
 
     def __init__(self) -> None:
         super().__init__()

@@ -1,4 +1,4 @@
-"""The pending state machine under any delivery: what is shown is true, once and in order."""
+"""Property tests: under any delivery order, the pending state machine publishes each flashblock once and in order."""
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -25,7 +25,7 @@ def valid_chain(blocks: int, indices: int) -> list[FlashblockEvent]:
 def test_any_delivery_order_publishes_each_flashblock_once_in_order(
     blocks: int, indices: int, disorder: list[tuple[int, str]]
 ) -> None:
-    """Loss, copies and any order: what is shown is each flashblock at most once, in order; and in the end all of it."""
+    """With loss, duplicates and reordering, each flashblock is published at most once, in order, and finally all are."""
     chain = valid_chain(blocks, indices)
     harness = PendingHarness()
     for position, what in disorder:
@@ -49,7 +49,7 @@ def test_any_delivery_order_publishes_each_flashblock_once_in_order(
 def test_divergence_is_reported_iff_preconfirmed_is_not_a_prefix_of_sealed(
     cut: int, sealed_first: bool, drop: set[int]
 ) -> None:
-    """A divergence is counted if and only if the shown transactions are not a prefix of the sealed ones."""
+    """A divergence is reported if and only if the preconfirmed transactions are not a prefix of the sealed ones."""
     harness = PendingHarness()
     flashblocks = block_flashblocks(10)
     if not sealed_first:

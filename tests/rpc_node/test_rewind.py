@@ -1,4 +1,4 @@
-"""The pending state goes back when a majority did, says what it takes away, and is not led astray by who is late."""
+"""Tests that the pending state machine applies a rewind, reports lost transactions and ignores lagging clients."""
 
 from flashblocks.rpc_node.actions import BackfillAction, BlockRef, CanonicalBlockEvent, InvalidateAction, RewindAction
 from flashblocks.rpc_node.pending import REMEMBERED_BLOCKS, REWOUND_HASHES_S_MAX
@@ -7,7 +7,7 @@ from tests.rpc_node.harness import HEAD, PendingHarness, block_flashblocks, fake
 
 
 def stream_three_blocks(harness: PendingHarness) -> tuple[list, BlockRef, BlockRef]:
-    """Two sealed blocks and an open one were shown."""
+    """Stream two sealed blocks and an open one. Return the sealed blocks' flashblocks and their two references."""
     first = block_flashblocks(2)
     second = block_flashblocks(2, 102, first[-1].block_hash)
     harness.stream(*first, *second, *block_flashblocks(2, 103, second[-1].block_hash))

@@ -1,4 +1,4 @@
-"""Transactions sent from here: by hash, by nonce, bounded, gone when sealed."""
+"""Tests of the table of sent transactions: lookups by hash and nonce, bounds, and removal when sealed."""
 
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.primitives.signing import sign_transaction
@@ -39,7 +39,7 @@ def test_replacement_overwrites_and_seal_frees_nonce() -> None:
     sent.add(new, 0.0)
     assert sent.get(old.hash) is None
     assert sent.get(new.hash) is new
-    sent.on_sealed([old])  # the other one with this nonce made it after all
+    sent.on_sealed([old])  # the replaced transaction was included after all
     assert len(sent) == 0
     assert sent.next_nonce(ALICE.address, 0) == 0
 

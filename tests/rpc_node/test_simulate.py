@@ -1,4 +1,4 @@
-"""eth_simulateV1 on real execution: calls see the calls before them, blocks the blocks before them."""
+"""Tests of eth_simulateV1 with real execution: each call and block sees the effects of the earlier ones."""
 
 from typing import Any
 
@@ -181,7 +181,7 @@ CONTRACT = b"\x22" * 20
 
 
 def transfers(code: bytes) -> list[tuple[str, str, int]]:
-    """Who sent what to whom when Alice sends 7 wei to a contract."""
+    """Return the traced (sender, recipient, wei) transfers when Alice sends 7 wei to a contract with this code."""
     blocks = [{"stateOverrides": {data(CONTRACT): {"code": data(code)}}, "calls": [call(ALICE, CONTRACT, 7)]}]
     (block,) = run(*blocks, traceTransfers=True)
     (plain,) = run(*blocks)
@@ -202,7 +202,7 @@ def test_trace_transfers_logs_ether_movements() -> None:
 
 
 def test_max_used_gas_is_before_refunds() -> None:
-    """A slot that is cleared gives a fifth back, and the gas must be there all the same."""
+    """Clearing a slot earns a refund, but the gas before the refund must still be available."""
     clears = assemble("push0 push0 sstore stop")
     code = {data(EMPTY_ACCOUNT): {"code": data(clears), "state": {"0x0": "0x" + "00" * 31 + "01"}}}
     (block,) = run({"stateOverrides": code, "calls": [call(ALICE, EMPTY_ACCOUNT)]})

@@ -1,4 +1,4 @@
-"""Which transactions are news: each once, whoever asks, in a table of bounded size."""
+"""Tests of subscriptions: each transaction is reported as first seen once, using a table of bounded size."""
 
 from typing import Any
 
@@ -19,7 +19,7 @@ from tests.execution.block_factory import BlockFactory
 
 
 def appended_flashblocks(forge: BlockFactory) -> list[FlashblockAppended]:
-    """A deposit, then two flashblocks with a transfer each."""
+    """Return the updates for a deposit flashblock followed by two flashblocks with one transfer each."""
     follower = PayloadFollower(forge.chain())
     events = []
     pieces = [[forge.transfer(0, 0)], [forge.transfer(1, 0)]]
@@ -76,5 +76,5 @@ def test_pending_subscription_emits_hash_or_full_transaction() -> None:
     ],
 )
 def test_equivalent_subscriptions_are_equal(kind: str, first: Any, second: Any) -> None:
-    """What a subscription costs at every event is paid once for all that are equal."""
+    """Equivalent subscriptions must compare equal, so that they are evaluated once per update."""
     assert len({parse_subscription(kind, first), parse_subscription(kind, second)}) == 1

@@ -34,12 +34,12 @@ def query(addresses=(), topics=(), match=None):
 @pytest.mark.parametrize(
     ("addresses", "topics", "match", "passes"),
     [
-        ([sender], [], None, True),  # an account whose balance is stated
+        ([sender], [], None, True),  # an account with a balance in the metadata
         ([emitter], [], None, True),  # the emitter of a log
         ([receiver], [], None, True),  # only in the bytes of a transaction
         ([absent], [], None, False),
         ([absent, sender], [], "any", True),
-        ([absent, sender], [], "all", True),  # one of the addresses, and of the topics where there are any
+        ([absent, sender], [], "all", True),  # `all` needs one address, plus one topic if any are given
         ([absent, sender], [topic, other_topic], "all", True),
         ([sender, emitter, receiver], [topic], "all", True),
         ([], [topic], None, True),

@@ -13,11 +13,12 @@ not_found = Rejection(404, "not found")
     [
         ("/ws", without_keys, False, StreamRequest(None, None, None, False)),
         ("/ws/", without_keys, False, StreamRequest(None, None, None, False)),
-        ("/ws/k", without_keys, False, not_found),  # keys are there only where keys are configured
+        ("/ws/k", without_keys, False, not_found),  # key paths exist only if keys are configured
         ("/ws", with_keys, False, not_found),
         ("/ws", with_keys, True, StreamRequest(None, None, None, False)),
         ("/ws/k", with_keys, False, StreamRequest("k", None, None, False)),
-        ("/ws/guess", with_keys, False, StreamRequest("guess", None, None, False)),  # the limits say 401
+        # `ConnectionLimits` returns the 401
+        ("/ws/guess", with_keys, False, StreamRequest("guess", None, None, False)),
         ("/ws/k/filter", with_keys, False, StreamRequest("k", None, None, False)),
         ("/ws/k/other", with_keys, False, not_found),
         ("/ws/k/filter/more", with_keys, False, not_found),

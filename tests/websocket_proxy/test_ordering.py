@@ -20,7 +20,7 @@ def block_hash(number, index):
 
 
 def arrival(number, index, *, upstream=0, epoch=1, digest=None, payload=None, parent=None, replay=False):
-    """A flashblock of a chain whose blocks end at index 2 (unless `parent` says otherwise)."""
+    """Build a flashblock of a chain whose blocks end at index 2, unless `parent` is given."""
     return FlashblockEvent(
         upstream=upstream,
         epoch=epoch,
@@ -42,7 +42,7 @@ def new_merger(upstreams=1, resumable=True, **bounds):
 
 
 def feed(merger, *arrivals, now=0.0):
-    """Feed arrivals; return what subscribers and upstreams get, in short."""
+    """Feed flashblocks to the merger, and return a summary of its actions."""
     seen = []
     for each in arrivals:
         seen += summarize(merger.on_flashblock(each, now))
@@ -257,7 +257,7 @@ UPSTREAMS = 3
 
 
 def test_empty_flashblocks_at_the_end_of_a_block_are_not_skipped_by_a_replay():
-    """They leave the hash as it is: after the replayed 7.1 the waiting 8.0 seems to follow at once."""
+    """Empty flashblocks keep the block hash, so after the replayed 7.1 the buffered 8.0 appears to be next."""
     merger = new_merger()
     full = [arrival(7, 0), arrival(7, 1, replay=True)]
     empty = [replace(arrival(7, i, replay=True), block_hash=block_hash(7, 1)) for i in (2, 3)]
@@ -281,7 +281,7 @@ def test_next_tick_time_always_advances():
         merger = new_merger()
         since = 3.0 + thousandth / 997
         feed(merger, arrival(7, 0), arrival(7, 2), now=since)
-        for _ in range(3):  # ask, ask the next one, give up
+        for _ in range(3):  # request a replay, request from the next upstream, abandon the gap
             if merger.next_tick_at is None:
                 break
             now = merger.next_tick_at
@@ -291,9 +291,9 @@ def test_next_tick_time_always_advances():
 
 
 class UpstreamsModel(RuleBasedStateMachine):
-    """Conductors that die, lag, elect and resume; links that lose what is in flight; a subscriber who must not notice.
+    """Model of conductors that fail, lag, change leader and resume, over links that lose in-flight frames.
 
-    The truth is the ledger: flashblocks in the order of their commits. A subscriber's log must be a run through it in
+    `committed` is the reference: the flashblocks in commit order. The delivered stream must be a subsequence of it in
     which every jump was announced.
     """
 

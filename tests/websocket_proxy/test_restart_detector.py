@@ -1,4 +1,4 @@
-"""A ledger that was wiped behind a running proxy is followed after a while; nothing else looks like one."""
+"""Tests that a proxy follows a restarted chain after a delay, and mistakes nothing else for a restart."""
 
 import pytest
 
@@ -17,7 +17,7 @@ RESTART_WAIT_S = 5.0
 def arrival(
     number: int, index: int, *, epoch: int, chain: str = "old", upstream: int = 0, replay: bool = False
 ) -> FlashblockEvent:
-    """A flashblock of a chain whose blocks have indices 0 and 1."""
+    """Build a flashblock of a chain whose blocks have indices 0 and 1."""
     return FlashblockEvent(
         upstream=upstream,
         epoch=epoch,
@@ -33,7 +33,7 @@ def arrival(
 
 @pytest.fixture
 def merger() -> StreamMerger:
-    """A stream that has come to block 101 in epoch 57."""
+    """A merger that has delivered up to block 101 in epoch 57."""
     stream_merger = StreamMerger(OrderSettings(restart_wait_s=RESTART_WAIT_S))
     for upstream in (0, 1):
         stream_merger.on_upstream_up(upstream, True)
@@ -45,7 +45,7 @@ def merger() -> StreamMerger:
 
 
 def feed(stream_merger: StreamMerger, *timed: tuple[float, FlashblockEvent]) -> list[tuple[str, int, int, int | None]]:
-    """What comes out: (what, number, index, epoch)."""
+    """Feed (time, flashblock) pairs, and return the actions as (kind, number, index, epoch)."""
     out = []
     for now, each in timed:
         for action in stream_merger.on_flashblock(each, now):

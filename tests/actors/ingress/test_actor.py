@@ -1,4 +1,4 @@
-"""The ingress on real sockets, in front of small execution clients that have the product's own pool."""
+"""Tests of the ingress over real sockets, against minimal execution clients that use the real transaction pool."""
 
 import asyncio
 import time

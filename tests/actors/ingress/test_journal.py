@@ -1,4 +1,4 @@
-"""The ingress's journal on a real disk: what was added is there after any end, and nothing else."""
+"""Tests of the ingress's journal on a real disk: exactly the completed records survive a crash."""
 
 from pathlib import Path
 
@@ -23,7 +23,7 @@ def test_added_transactions_survive_reopening(tmp_path: Path) -> None:
     assert load_from_disk(tmp_path / "new") == [
         (1.5, b"one"),
         (2.5, b"two"),
-    ]  # nobody closed it: a killed process does not
+    ]  # without closing it, like a killed process
     journal.close()
     journal.close()
 

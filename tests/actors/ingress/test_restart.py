@@ -1,4 +1,4 @@
-"""An ingress that is killed right after it has answered: what it had taken in is included all the same."""
+"""Test that transactions accepted by an ingress are still included if it is killed right after replying."""
 
 import asyncio
 import json
@@ -67,7 +67,7 @@ async def test_accepted_transactions_survive_loss_of_ingress_and_pool(tmp_path: 
         assert (await wallet.call("flashblocks_status"))["held"] == 3
         late.blocks.append(["0x" + tx_hash.hex() for tx_hash in hashes])
         async with asyncio.timeout(10):
-            while (await wallet.call("flashblocks_status"))["held"]:  # noqa: ASYNC110 – a fact of another process
+            while (await wallet.call("flashblocks_status"))["held"]:  # noqa: ASYNC110 – polls another process
                 await asyncio.sleep(0.05)
         await wallet.close()
     await late.server.close()

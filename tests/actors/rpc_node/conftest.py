@@ -1,4 +1,4 @@
-"""One sequencer and an rpc-node behind it."""
+"""Fixtures: one sequencer, and an rpc-node that follows it."""
 
 from collections.abc import AsyncIterator
 from pathlib import Path

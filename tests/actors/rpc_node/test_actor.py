@@ -1,4 +1,4 @@
-"""The rpc-node on real sockets: real execution, a real fallback EL with its pool, a stream that the test directs."""
+"""Tests of the rpc-node over real sockets, with real execution, a real fallback EL and a scripted stream."""
 
 import asyncio
 import time
@@ -147,7 +147,7 @@ async def test_a_foreign_proxy_that_sends_brotli_is_followed(sequencer: SingleSe
     sequencer.publish_flashblock(sequencer.forge.transfer(0, 0))
 
     async def speak(connection: ServerConnection) -> None:
-        await connection.send(b"")  # the original's pings
+        await connection.send(b"")  # the upstream websocket-proxy's ping
         for frame in sequencer.frames:
             await connection.send(brotli.compress(encode_json(decode_body(frame.body)), quality=5))
         await connection.wait_closed()
@@ -160,7 +160,7 @@ async def test_a_foreign_proxy_that_sends_brotli_is_followed(sequencer: SingleSe
 
 
 def to_base_dialect(text: bytes) -> bytes:
-    """As Base's builder streams it: no state root, the hash of a header without one, metadata with the number alone."""
+    """Convert to Base's format: no state root, a hash of the header without it, and only the number as metadata."""
     message = orjson.loads(text)
     message["diff"] |= {"state_root": ZERO_HASH, "block_hash": "0x" + 64 * "7"}
     message["metadata"] = {"block_number": message["metadata"]["block_number"], "access_list": None}
@@ -207,7 +207,7 @@ async def test_late_start_backfills_and_joins_mid_block(sequencer: SingleSequenc
         sequencer.start_block()
         sequencer.publish_flashblock(sequencer.forge.transfer(0, turn))
         await sequencer.seal()
-    sequencer.frames.clear()  # nobody can resend the old blocks: they come from the client
+    sequencer.frames.clear()  # the old blocks cannot be resent, so they must come from the execution client
     sequencer.start_block()
     sequencer.publish_flashblock(sequencer.forge.transfer(0, 3))
     async with following_rpc_node(sequencer, stale_after_ms=60_000) as node:

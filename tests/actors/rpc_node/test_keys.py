@@ -1,4 +1,4 @@
-"""Tools that ask the node to sign: with the keys that everybody knows, on a node that only this machine reaches."""
+"""Tests of signing with the public test accounts, on an rpc-node that listens only on loopback."""
 
 import asyncio
 import json

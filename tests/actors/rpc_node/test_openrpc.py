@@ -1,4 +1,4 @@
-"""Every answer has the form that the public specification of Ethereum's JSON-RPC gives it (openrpc.json)."""
+"""Test that every response matches its schema in the Ethereum JSON-RPC specification (openrpc.json)."""
 
 import itertools
 from collections.abc import AsyncIterator, Iterator
@@ -26,11 +26,11 @@ PARAMETERLESS_METHODS = (
     "accounts baseFee blobBaseFee blockNumber capabilities chainId coinbase config gasPrice maxPriorityFeePerGas "
     "newBlockFilter newPendingTransactionFilter syncing"
 )
-NOT_ON_OP = {"eth_getBlockAccessList", "debug_getRawBlockAccessList"}  # a fork that OP chains do not have
+NOT_ON_OP = {"eth_getBlockAccessList", "debug_getRawBlockAccessList"}  # from a hard fork that OP chains do not have
 
 
 def specification() -> dict[str, Any]:
-    """As it is published, with what OP chains add: fields of receipts, and deposits."""
+    """Load the published specification, and add the OP Stack's receipt fields and deposit transactions."""
     document = orjson.loads(Path(__file__).with_name("openrpc.json").read_bytes())
     schemas = document["components"]["schemas"]
     schemas["ReceiptInfo"]["properties"] |= {name: schemas["uint"] for name in OP_RECEIPT.split()}
@@ -50,7 +50,7 @@ def assert_matches_schema(method: str, response: Any, schema: Any = None) -> Non
 
 
 class SampleChain:
-    """Block 1 holds a deposit, a token's creation and its transfer; the open block another transfer; one waits."""
+    """A chain with a deposit, a token deployment and a transfer in block 1, one preconfirmed transfer and one queued."""
 
     def __init__(self, sequencer: SingleSequencer, wallet: RpcClient) -> None:
         self.sequencer, self.wallet = sequencer, wallet
@@ -99,7 +99,7 @@ async def sample_chain(tmp_path: Path) -> AsyncIterator[SampleChain]:
 
 
 def sample_requests(token: str, hashes: list[str]) -> Iterator[tuple[str, list[Any]]]:
-    """Of each method what there is to ask, at a sealed block and at the open one."""
+    """Yield (method, params) requests that cover each method, at sealed blocks and at the open block."""
     call, unsigned = (
         {"to": token, "data": data(erc20.balance_of_calldata(TEST_ACCOUNTS[0].address))},
         {"from": ALICE, "to": BOB},
@@ -163,7 +163,7 @@ async def test_every_response_matches_schema(sample_chain: SampleChain) -> None:
     names = itertools.count()
 
     async def call_as_new_client(method: str, *params: Any) -> Any:
-        """As somebody new each time: who has a receipt of the open block waits for it."""
+        """Call from a new address each time, because a client with a receipt from the open block waits for the seal."""
         return await sample_chain.wallet.call(
             method, *params, headers={"X-Forwarded-For": f"10.0.1.{next(names) % 256}"}
         )
@@ -181,7 +181,7 @@ async def test_every_response_matches_schema(sample_chain: SampleChain) -> None:
         covered.add(method)
     indexed = "eth_getTransactionByBlockHashAndIndex"
     assert_matches_schema(indexed, await call_as_new_client(indexed, sealed["hash"], "0x1"))
-    # The document has no form for one that waits here, but in the pool.
+    # For a queued transaction, the specification has a schema only under the txpool methods.
     waiting = {"$ref": "#/components/schemas/PendingTransactionInfo"}
     assert_matches_schema(
         "eth_getTransactionByHash",

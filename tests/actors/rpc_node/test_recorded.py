@@ -1,4 +1,4 @@
-"""Recorded examples of the public specification, sent to a chain with their accounts, height and time: same answers."""
+"""Test against the specification's recorded examples, on a chain with their accounts, height and time."""
 
 from pathlib import Path
 from typing import Any
@@ -16,7 +16,7 @@ HEAD, HEAD_TIME_S, BLOCK_TIME_S = 54, 540, 2
 
 
 def genesis() -> dict[str, Any]:
-    """Ours with their accounts."""
+    """Return the default genesis with the recorded examples' accounts added."""
     document = default_genesis(chain_id=RECORDED["chainId"], timestamp=HEAD_TIME_S - HEAD * BLOCK_TIME_S)
     ours = {address.removeprefix("0x").lower() for address in document["alloc"]}
     document["alloc"] |= {address: account for address, account in RECORDED["alloc"].items() if address not in ours}
@@ -24,7 +24,7 @@ def genesis() -> dict[str, Any]:
 
 
 async def call_in_recorded_format(wallet: RpcClient, method: str, params: list[Any], kind: str) -> Any:
-    """As it is recorded."""
+    """Call a method, and return the result or error in the format of the recorded examples."""
     try:
         result = await wallet.call(method, *params)
     except RpcRejected as rejected:
@@ -37,7 +37,7 @@ async def call_in_recorded_format(wallet: RpcClient, method: str, params: list[A
 
 
 def summarize_call(call: dict[str, Any]) -> list[Any]:
-    """What a simulated call did."""
+    """Return the status, return data, gas used, error code and logs of a simulated call."""
     logs = [[log["address"], log["topics"], log["data"]] for log in call.get("logs", [])]
     return [call["status"], call["returnData"], call["gasUsed"], call.get("error", {}).get("code"), logs]
 

@@ -1,4 +1,4 @@
-"""A chain that is taken back is so for everybody who may be asked next, when the caller has its answer."""
+"""Test that a rewind call returns only after every ingress and execution client has applied the rewind."""
 
 from types import SimpleNamespace
 

@@ -1,6 +1,7 @@
-"""What an ingress gives up is given up by the rpc-node, too: its nonce is free, and who waits for it is answered.
+"""Tests of the rpc-node's transaction forwarding.
 
-And what an ingress does not take in time is refused at the door.
+When an ingress drops a transaction, the rpc-node frees its nonce and fails the calls that wait for it. When the ingress
+is too slow, the rpc-node rejects new transactions.
 """
 
 import asyncio
@@ -26,7 +27,7 @@ ALICE = data(TEST_ACCOUNTS[0].address)
 
 
 class FakeIngress:
-    """An ingress that takes everything, until it is told to give it up."""
+    """A fake ingress that accepts every transaction and drops them all on request."""
 
     def __init__(self) -> None:
         self.received: list[bytes] = []
@@ -94,7 +95,7 @@ async def test_recovered_ingress_receives_bypassed_transactions(sequencer: Singl
 async def test_rejects_transactions_when_forwarding_is_overloaded(
     sequencer: SingleSequencer, ingress: FakeIngress, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for bound in ("TARGET_WAIT_S", "BACKLOG_S_MAX", "SHED_AFTER_S"):  # whatever is on its way is late
+    for bound in ("TARGET_WAIT_S", "BACKLOG_S_MAX", "SHED_AFTER_S"):  # make every in-flight transaction count as late
         monkeypatch.setattr(load_shedding, bound, 0.0)
     async with following_rpc_node(sequencer, ingress_urls=[ingress.server.url]) as node:
         wallet = RpcClient(node.server.url, timeout_s=30)

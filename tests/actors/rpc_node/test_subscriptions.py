@@ -21,7 +21,7 @@ from tests.waiting import until
 
 
 class WebSocketClient:
-    """A WebSocket client: calls, and notifications by subscription."""
+    """A JSON-RPC WebSocket client that collects notifications by subscription id."""
 
     def __init__(self, connection: websockets.ClientConnection) -> None:
         self._connection = connection
@@ -104,7 +104,7 @@ async def test_each_subscription_kind_emits_its_notifications(
 async def test_flashblock_transactions_include_receipt_and_filter_by_logs(
     socket: WebSocketClient, sequencer: SingleSequencer
 ) -> None:
-    """As apps written for Base read them."""
+    """The notifications have the format that apps written for Base expect."""
     full = await socket.call("eth_subscribe", "newFlashblockTransactions", True)
     transfers = {"address": data(TOKEN), "topics": [TRANSFER_TOPIC]}
     filtered = await socket.call("eth_subscribe", "newFlashblockTransactions", transfers)
@@ -128,7 +128,7 @@ async def test_flashblock_transactions_include_receipt_and_filter_by_logs(
 async def test_receipts_of_a_sealed_block_arrive_in_one_notification(
     socket: WebSocketClient, sequencer: SingleSequencer
 ) -> None:
-    """As go-ethereum's ethclient asks for them."""
+    """The subscription accepts the parameters that go-ethereum's ethclient sends."""
     wanted = [data(keccak256(token_transfer(1, 10)))]
     every = [await socket.call("eth_subscribe", "transactionReceipts", *criteria) for criteria in ((), ({},), (None,))]
     one = await socket.call("eth_subscribe", "transactionReceipts", {"transactionHashes": wanted})
@@ -193,7 +193,7 @@ async def test_subscriptions_are_limited_per_client(
     names = [await each.call("eth_subscribe", "newHeads") for each in (socket, second, second)]
     with pytest.raises(RpcRejected, match="too many subscriptions"):
         await socket.call("eth_subscribe", "newHeads")
-    elsewhere = {"X-Forwarded-For": "10.0.0.1"}  # behind a proxy that is trusted
+    elsewhere = {"X-Forwarded-For": "10.0.0.1"}  # forwarded by a trusted proxy
     other = WebSocketClient(
         await websockets.connect(f"ws://127.0.0.1:{node.server.port}", additional_headers=elsewhere)
     )
@@ -247,7 +247,7 @@ async def test_sync_send_returns_preconfirmed_receipt(node: RpcNode, sequencer: 
 
 
 async def test_concurrent_sync_sends_wait_for_earlier_nonces(node: RpcNode, sequencer: SingleSequencer) -> None:
-    """Whichever comes first; a time-out above the maximum is that, and one that is none the default."""
+    """Arrival order does not matter. A timeout above the maximum is capped, and an invalid one is the default."""
     client = RpcClient(node.server.url, timeout_s=10)
     sequencer.start_block()
     raws = [data(sequencer.forge.transfer(0, nonce)) for nonce in (2, 1, 0)]
@@ -290,7 +290,7 @@ async def test_early_receipt_request_waits_for_flashblock(node: RpcNode, sequenc
     request = asyncio.create_task(client.call("eth_getTransactionReceipt", tx_hash))
     assert (
         await client.call("eth_getTransactionReceipt", data(bytes(32))) is None
-    )  # nobody sent it: nothing to wait for
+    )  # an unknown transaction returns null without waiting
     await until(lambda: node._sender._waiter_count == 1, "it is held")
     sequencer.publish_flashblock()
     assert (await request)["transactionHash"] == tx_hash
@@ -304,7 +304,7 @@ async def test_receipt_wait_is_bounded_from_send_time(sequencer: SingleSequencer
         request = asyncio.create_task(client.call("eth_getTransactionReceipt", tx_hash))
         await until(lambda: sender._waiter_count, "it is held")
         assert await request is None
-        # Sent an hour ago, with as long to wait from then on: whoever waited from now on would not answer in time.
+        # Sent an hour ago, with a one-hour wait: a wait counted from now instead would time the test out.
         transaction, sent_at = node._sent._sent[to_bytes(tx_hash)]
         node._sent._sent[to_bytes(tx_hash)] = transaction, sent_at - 3600
         sender._receipt_s_max = 3600
@@ -341,7 +341,7 @@ async def test_disconnect_while_waiting_for_receipt_logs_no_error(
     sequencer.publish_flashblock()
     await until(lambda: (s := node.follower.pending()) and s.index == 1, "pending")
     await until(lambda: node._sender._waiter_count == 0, "nobody waits any more")
-    await node.server.close()  # its answers have ended
+    await node.server.close()  # waits for its request handlers to finish
     assert [record for record in caplog.records if record.name == "aiohttp.server"] == []
 
 

@@ -1,4 +1,4 @@
-"""What blocks are called by, for clients with and without a receipt of the open one; over real sockets."""
+"""Tests of block tags over real sockets, for clients with and without a receipt from the open block."""
 
 import asyncio
 import time
@@ -66,7 +66,7 @@ async def wait_for_pending(node: RpcNode, number: int, index: int) -> None:
 
 @pytest.fixture
 async def receipt(node: RpcNode, sequencer: SingleSequencer, client: RpcClient) -> dict[str, Any]:
-    """Of a token transfer in flashblock 1.1; the token itself is there since the same flashblock."""
+    """The receipt of a token transfer in flashblock 1.1, which also deploys the token."""
     sequencer.start_block()
     sequencer.publish_flashblock(DEPLOY_TX, TRANSFER_TX)
     await wait_for_pending(node, 1, 1)
@@ -76,7 +76,7 @@ async def receipt(node: RpcNode, sequencer: SingleSequencer, client: RpcClient) 
 
 
 async def test_latest_state_reflects_receipt_only_for_its_client(client: RpcClient, receipt: dict[str, Any]) -> None:
-    """Deploy, wait, call, send again, with nothing said about blocks: what every test suite does, and cast."""
+    """Test suites and cast deploy, wait, call and send again without naming a block; that must see the new state."""
     alice = data(ALICE.address)
     for method, params in {
         "eth_getTransactionCount": (alice,),
@@ -106,7 +106,7 @@ async def test_block_reads_after_a_receipt_wait_for_the_seal(
     name: str,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Also while the stream is silent, and through several connections at once."""
+    """The reads also wait while the stream is stale, and across several concurrent connections."""
     account = data(ALICE.address)
     range_of = {"fromBlock": "0x1", "toBlock": name}
     requests: dict[str, tuple[Any, ...]] = {
@@ -188,7 +188,7 @@ async def test_readable_block_appears_in_polled_filters(
     set_head = node.follower.chain.set_head
 
     def slowly(*hashes: bytes) -> Any:
-        """The thread that seals is not done when the new head can be read already."""
+        """Set the head, then stall the EVM thread, so that the head is readable before its update is published."""
         change = set_head(*hashes)
         time.sleep(0.2)
         return change

@@ -1,4 +1,4 @@
-"""A token whose transfers leave logs."""
+"""Signed transactions for a test token whose transfers emit logs."""
 
 from flashblocks.chaos.erc20 import DEPLOY_GAS, deployment_code, transfer_calldata
 from flashblocks.execution.accounts import TEST_ACCOUNTS

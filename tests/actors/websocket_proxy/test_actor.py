@@ -158,7 +158,7 @@ async def test_a_gap_is_filled_over_a_second_link_without_touching_the_first():
         conductor.committed.append(lost)
         conductor.publish(flashblock_frame(7, 2))
         assert [position_of(await client.recv()) for _ in range(3)] == [(7, 0), (7, 1), (7, 2)]
-        assert conductor.starts == [None, (0, 0), (7, 1)]  # its stream, the history of a fresh proxy, the gap
+        assert conductor.starts == [None, (0, 0), (7, 1)]  # the live stream, the startup history, the gap
         assert cluster.proxy.status()["stream"]["gaps_filled"] == 1
 
 
@@ -197,11 +197,11 @@ async def test_joining_mid_block_and_resuming():
 
 
 async def test_new_proxy_fetches_history_for_resuming_subscribers():
-    """So that a subscriber who resumes does not notice the restart of a proxy, whichever conductor it asks."""
+    """A subscriber can resume across a proxy restart, whichever conductor the proxy asks for the history."""
     conductors = [FakeConductor() for _ in range(3)]
     urls = [await conductor.start() for conductor in conductors]
     past = [flashblock_frame(n, i) for n in (5, 6, 7) for i in range(3)]
-    conductors[0].committed, conductors[1].committed = list(past), list(past)  # the third one has lost its memory
+    conductors[0].committed, conductors[1].committed = list(past), list(past)  # the third conductor has lost its log
     proxy = WebsocketProxy(Settings(port=0, upstream_ws=urls, backlog_blocks=3), structlog.get_logger())
     await proxy.start()
     async with connect(f"ws://127.0.0.1:{proxy.port}/ws?from=6.2") as resuming:
@@ -233,7 +233,7 @@ async def test_subscriber_resuming_ahead_of_proxy_gets_no_duplicates():
 
 async def test_a_slow_subscriber_is_closed_with_1013_and_can_resume():
     async with ProxyHarness(message_buffer_size=2) as cluster, connect(cluster.url, max_size=None) as quick:
-        # A subscriber whose buffers are full after a few messages, because nobody takes them out.
+        # This subscriber does not read, so its buffers fill up after a few messages.
         slow = await connect(cluster.url, max_queue=1, max_size=None, create_connection=LinkClientConnection)
         index = 0
         while not cluster.proxy.status()["serving"]["lagged_connections"]:

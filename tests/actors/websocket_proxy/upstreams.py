@@ -1,4 +1,4 @@
-"""Conductors as a proxy sees them, and a cluster of them with proxies that read it."""
+"""Test helpers: fake conductors, and a harness that connects a websocket-proxy to them."""
 
 import asyncio
 import urllib.error
@@ -54,7 +54,7 @@ def position_of(message):
 
 
 class FakeConductor:
-    """A real frame server over a ledger in memory: publishes, and replays with `?from=`."""
+    """A real frame server over an in-memory log. It publishes frames and replays them with `?from=`."""
 
     def __init__(self, resumable=True):
         self.committed = []
@@ -85,7 +85,7 @@ class FakeConductor:
 
 
 class ProxyHarness:
-    """Some conductors and one proxy in front of them."""
+    """Fake conductors and one websocket-proxy that reads from them."""
 
     def __init__(self, conductors=1, **settings):
         self.conductors = [FakeConductor() for _ in range(conductors)]
@@ -106,7 +106,7 @@ class ProxyHarness:
             await conductor.server.close()
 
     async def replace_proxy(self, url, dialect):
-        """Let another proxy, of that dialect, take the place of ours, behind a stream that is not ours."""
+        """Replace the proxy with one that serves `dialect` and reads from the third-party stream at `url`."""
         await self.proxy.close()
         settings = Settings(port=0, upstream_ws=[url], stream_dialect=dialect)
         self.proxy = WebsocketProxy(settings, structlog.get_logger())
