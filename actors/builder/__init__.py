@@ -1,1 +1,1 @@
-"""The builder as a process; when a flashblock is due and what fits into it is decided in `flashblocks/builder`."""
+"""The builder process. Its scheduling and transaction selection logic is in `flashblocks/builder`."""

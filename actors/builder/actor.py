@@ -1,7 +1,7 @@
-"""The builder: an execution client whose payloads grow in flashblocks, streamed as they are built.
+"""The builder: an execution client that builds its payloads as flashblocks and streams them.
 
-Everything but the source of payloads is the shared execution client.  What it adds: the WebSocket on which the
-flashblocks go out (frames to ours, JSON text to anybody else) and ``eth_sendBundle``.
+It adds three things to the shared execution client: the payload source, the flashblock WebSocket (binary frames for our
+components, JSON text for other subscribers) and ``eth_sendBundle``.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ DROPPED_CODE = -32000
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Every option of a builder; 0 means no limit.  The timing defaults are explained in ``builder/schedule.py``."""
+    """The builder's options. The timing defaults are explained in `flashblocks.builder.schedule`."""
 
     name: str = "sequencer-0"
     group: int = 0
@@ -72,7 +72,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
 
 
 class Builder:
-    """One builder; see the module's docstring."""
+    """The builder component: an execution client, a flashblock stream and a bundle pool."""
 
     def __init__(self, settings: Settings, log: Any) -> None:
         self.settings, self._log = settings, log
@@ -101,7 +101,7 @@ class Builder:
                 jwt_secret_path=settings.jwt_secret_path,
                 operator_addresses=settings.operator_addresses,
                 peer_urls=settings.peer_urls,
-                trust_senders=True,  # it only proposes; the fallback EL judges
+                trust_senders=True,  # the builder only proposes; the fallback EL validates
                 rewindable=settings.rewindable,
             ),
             log,
@@ -144,7 +144,7 @@ class Builder:
         return self.source
 
     def _on_build_started(self) -> None:
-        self.client.forwarding.notify_building()  # there is a client when the first block is begun
+        self.client.forwarding.notify_building()  # the client exists before the first build starts
 
     async def start(self) -> None:
         """Bind the three ports."""
@@ -153,18 +153,18 @@ class Builder:
         await self.client.start()
 
     async def run(self) -> None:
-        """Keep the client going; ends only with our own bug."""
+        """Run the client until cancelled. Raises if a background task fails with a bug."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self.client.run())
             tasks.create_task(self._tasks.wait())
 
     async def close(self) -> None:
-        """Let go of everything."""
+        """Close the client and the flashblock stream."""
         await self.client.close()
         await self.stream.close()
 
     def status(self) -> dict[str, Any]:
-        """What ``flashblocks status`` shows."""
+        """Return the status shown by ``flashblocks status``."""
         return self.client.status()
 
     def _status(self) -> dict[str, Any]:
@@ -180,7 +180,7 @@ class Builder:
         self.source.on_flashblock_applied(flashblock, committed)
 
     def _on_flashblock_validated(self, result: ValidationResult, took_s: float) -> None:
-        """A flashblock of another builder was executed here."""
+        """Record the validation result of another builder's flashblock in the metrics."""
         if result.status == "VALID":
             self.metrics.count("block_synced_success")
             self.metrics.observe("flashblock_sync_duration", took_s)
@@ -212,7 +212,7 @@ class Builder:
 
 
 def metric_flags(settings: Settings) -> dict[str, float]:
-    """The settings that op-rbuilder shows as ``op_rbuilder_flags_…``: numbers and switches."""
+    """Return the numeric and boolean settings, which op-rbuilder exports as ``op_rbuilder_flags_…``."""
     named = {name: getattr(settings, name) for name in settings.__struct_fields__}
     return {name: float(value) for name, value in named.items() if isinstance(value, bool | int | float)}
 

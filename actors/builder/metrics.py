@@ -1,4 +1,4 @@
-"""The builder's metrics under op-rbuilder's names, all of them there from the start; what each is measured by here."""
+"""The builder's metrics, under op-rbuilder's names. All are declared at startup."""
 
 from __future__ import annotations
 
@@ -72,12 +72,12 @@ SUMMARIES_WITH_GAUGE = (
     "total_block_built_duration",
     "transaction_pool_fetch_duration",
 )
-"""Summaries that have a gauge of the last value beside them."""
-# `engine_feedback_lagged`, `p2p_forward_lagged` and backruns are of things that are not here: they stay at zero.
+"""Summaries that also export their last value as a gauge."""
+# `engine_feedback_lagged`, `p2p_forward_lagged` and the backrun metrics stay at zero: those features do not exist here.
 
 
 def builder_metrics(flags: Mapping[str, float]) -> UpstreamMetrics:
-    """Metrics with every name declared; ``flags`` are shown as ``op_rbuilder_flags_…``."""
+    """Create the metrics with every name declared. ``flags`` are exported as ``op_rbuilder_flags_…``."""
     metrics = UpstreamMetrics(METRICS_PREFIX)
     gauges = (*GAUGES, *(f"{name}_gauge" for name in SUMMARIES_WITH_GAUGE))
     metrics.declare(counters=COUNTERS, gauges=gauges, summaries=(*SUMMARIES, *SUMMARIES_WITH_GAUGE))
@@ -87,7 +87,7 @@ def builder_metrics(flags: Mapping[str, float]) -> UpstreamMetrics:
 
 
 def observe_with_gauge(metrics: UpstreamMetrics, name: str, value: float) -> None:
-    """Observe a value of a summary that has a gauge."""
+    """Observe a value in a summary and set the summary's gauge."""
     metrics.observe(name, value)
     metrics.gauge(f"{name}_gauge", value)
 
@@ -99,7 +99,7 @@ def record_flashblock(
     took_s: float,
     execution_s: float,
 ) -> None:
-    """A flashblock that was published: what was tried for it, and what it took (seconds)."""
+    """Record a published flashblock: its transaction executions, and its build and execution times in seconds."""
     metrics.observe("flashblock_build_duration", took_s)
     observe_with_gauge(metrics, "payload_transaction_simulation_duration", execution_s)
     for name, amount in built.counts.items():
@@ -124,7 +124,13 @@ def record_block(
     usual: int,
     took_s: float,
 ) -> None:
-    """A block that was taken: its flashblocks beyond index 0, of how many scheduled, and how many there usually are."""
+    """Record a block returned by getPayload.
+
+    Args:
+        flashblocks: The number of flashblocks published after index 0.
+        scheduled: The number of triggers scheduled for this block.
+        usual: The number of flashblocks in an on-time block.
+    """
     size = sum(len(raw) for raw in transactions)
     metrics.count("block_built_success")
     observe_with_gauge(metrics, "total_block_built_duration", took_s)

@@ -1,7 +1,7 @@
-"""The builder's source of payloads: drives the job's rules with real time, builds in slices, publishes at the trigger.
+"""The builder's payload source: drives `BuilderCore` in real time, builds in slices and publishes at each trigger.
 
-Between two triggers a candidate grows, at the pace of `flashblocks.builder.pace`; at the trigger the one sealed last is
-published, whatever is going on.  Building yields to the loop every few milliseconds.
+Between two triggers a candidate grows as directed by `flashblocks.builder.pacing`. At the trigger the last sealed
+candidate is published, whatever work is in progress. Building yields to the event loop every few milliseconds.
 """
 
 from __future__ import annotations
@@ -67,11 +67,11 @@ from flashblocks.wire.flashblock import Flashblock, encode_body
 from flashblocks.wire.frames import FlashblockFrame, Frame, HealthFrame, build_frame
 
 FILL_AFTER_LONG_RUNNING_S_MIN = 0.040
-"""What is left of a flashblock after a transaction that took long: the others that came meanwhile are in it, too."""
+"""The fill time granted after a long-running transaction, so that transactions that arrived meanwhile fit too."""
 
 
 class _EncodedCandidate(msgspec.Struct, frozen=True):
-    """A candidate, encoded; when it was sealed (Unix seconds), and how much work it took."""
+    """An encoded candidate, with its seal time (Unix seconds) and the time spent building it."""
 
     built: BuiltFlashblock
     body: bytes
@@ -82,7 +82,7 @@ class _EncodedCandidate(msgspec.Struct, frozen=True):
 
 
 class FlashblockSource:
-    """Payloads made of flashblocks; published ones go to ``stream`` and are adopted by the client's follower."""
+    """Builds payloads as flashblocks. Published ones go to ``stream`` and are adopted by the client's follower."""
 
     def __init__(
         self,
@@ -98,7 +98,7 @@ class FlashblockSource:
         extra_deadline_s: float = EXTRA_DEADLINE_S_DEFAULT,
         on_build_started: Callable[[], None] = lambda: None,
     ) -> None:
-        """`on_begun` hears that a block is made here, unless the last one was taken from somebody else."""
+        """Create the source. `on_build_started` is called for each build, unless the previous block was foreign."""
         self.core = BuilderCore(timing, extra_deadline_s)
         self.published: list[FlashblockFrame] = []
         self._live, self._timing, self._stream = live, timing, stream
@@ -109,19 +109,19 @@ class FlashblockSource:
         self._attributes: PayloadAttributes | None = None
         self._candidate: _EncodedCandidate | None = None
         self._block_after_forced: tuple[OpenBlock, tuple[Transaction, ...]] | None = None
-        """A block that is made whole, after its forced transactions."""
+        """For a single-flashblock block: the open block after its forced transactions, and those transactions."""
         self._flashblock_builder: FlashblockBuilder | None = None
         self._build_task: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._costs, self._allowance = CostEstimates(), ExecutionAllowance(timing)
         self._began_s = 0.0
-        self._fees = 0  # of the candidate, in wei
-        self._last_block_was_ours = True  # the last block of a row of ours was made of what was published here
+        self._fees = 0  # priority fees of the candidate, in wei
+        self._last_block_was_ours = True  # the previous block consisted of flashblocks published here
         self._block_hashes: dict[int, bytes] = {}  # block hash after each index of the job's payload
         self._trace, self._on_bug, self._on_build_started = live.build_trace, on_bug, on_build_started
 
     def start(self, payload_id: bytes, parent: Header, attributes: PayloadAttributes) -> None:
-        """Begin a build, or go on behind what was followed of it; raises InvalidAttributes."""
+        """Start a build, or continue after the payload's followed flashblocks. Raises InvalidAttributes."""
         followed = self._live.follower.followed_block(payload_id)
         last = None if followed is None or followed.last_index < 0 else followed.last_index
         if self.core.payload_id != payload_id:
@@ -145,7 +145,7 @@ class FlashblockSource:
             self._on_build_started()
 
     async def get(self, payload_id: bytes) -> Envelope:
-        """The block of what was published, after which nothing more is; raises UnknownPayload."""
+        """Stop publishing and return the block made of the published flashblocks. Raises UnknownPayload."""
         ending = self.core.payload_id == payload_id
         scheduled, began_s = len(self.core.triggers), self._began_s
         self._dispatch(GetPayloadEvent(payload_id))
@@ -169,7 +169,7 @@ class FlashblockSource:
             await asyncio.wait([self._build_task])
 
     def on_flashblock_applied(self, flashblock: Flashblock, committed: bool) -> None:
-        """A flashblock came back from the ledger and was executed: if it is new here, go on behind it."""
+        """Handle a committed flashblock that was executed here. If another builder made it, continue after it."""
         index, block_hash = flashblock.index, flashblock.diff.block_hash
         if flashblock.payload_id != self.core.payload_id or self._block_hashes.get(index) == block_hash:
             return
@@ -179,7 +179,7 @@ class FlashblockSource:
         self._dispatch(FlashblockCommittedEvent(flashblock.payload_id, index, foreign=True))
 
     def on_head_changed(self, number: int, block_hash: bytes) -> None:
-        """The head reached the height of the job's block: whoever made it, building on is pointless."""
+        """End the job once the head reaches its block's number, whichever client built that block."""
         if self._parent is None or number != self._parent.number + 1:
             return
         self._last_block_was_ours = block_hash in self._block_hashes.values()
@@ -190,19 +190,19 @@ class FlashblockSource:
             self._dispatch(GetPayloadEvent(self.core.payload_id))
 
     def replay_to_subscriber(self, peer: Peer, joined: bool) -> None:
-        """Give a new subscriber of ours the flashblocks of the open block that it has missed."""
+        """Send a new binary-frame subscriber the open block's flashblocks that it has missed."""
         if joined and peer.frames:
             for frame in self.published:
                 self._stream.send(peer, frame)
 
-    # The job's door
+    # Driving the core
 
     def _dispatch(self, event: Event) -> None:
         try:
             for action in self.core.step(event, schedule_time()):
                 self._perform(action)
         except ExecutionError:
-            raise  # what the attributes ask for cannot be built
+            raise  # the attributes cannot be built, which is not a bug
         except Exception as bug:
             self._on_bug(bug)
             raise
@@ -280,7 +280,7 @@ class FlashblockSource:
         self._dispatch(CandidateBuiltEvent(action.payload_id, 0))
 
     async def _build_flashblock(self, build: BuildFlashblockAction) -> None:
-        """Grow a candidate until its trigger; ends early when another flashblock is begun instead."""
+        """Improve the candidate until its trigger. Ends early if another flashblock replaces it."""
         builder = self._create_flashblock_builder(build)
         if builder is None:
             self._dispatch(BuildFailedEvent(build.payload_id, build.index))
@@ -299,7 +299,7 @@ class FlashblockSource:
                         scanned_s = schedule_time()
                         pacer.record_scan(began_s, scanned_s, revision)
                         observe_with_gauge(self._metrics, "transaction_pool_fetch_duration", scanned_s - began_s)
-                    filling = time.thread_time()  # a machine that is busy with others is no reason for fewer
+                    filling = time.thread_time()  # CPU time, so that a busy machine does not shrink the flashblock
                     exhausted = builder.run(until_s, deadline_s)
                     took_s = time.thread_time() - filling
                     pacer.record_fill(took_s, exhausted=exhausted, unsealed=builder.has_unsealed_changes)
@@ -312,9 +312,10 @@ class FlashblockSource:
                     return
 
     async def _run_long_running(self, builder: FlashblockBuilder, due_s: float) -> float:
-        """Execute what takes longer than a flashblock, if there is such a thing; when the flashblock is due now.
+        """Execute a long-running transaction, if there is one, and return the flashblock's new due time.
 
-        In a thread, so that the loop hears and answers; rollup-boost is told that this builder is at work.
+        It runs in a thread, so that the event loop stays responsive. Health frames tell rollup-boost that the builder
+        is busy.
         """
         while self._flashblock_builder is builder and (long_running := builder.next_long_running()) is not None:
             self._log.info("a transaction needs longer than a flashblock", tx="0x" + long_running.hash.hex())
@@ -407,7 +408,7 @@ class FlashblockSource:
         return build_frame(flashblock, ready.body, self._parent.hash, traceparent=trace)
 
     def _record_build(self, ready: _EncodedCandidate, builder: FlashblockBuilder) -> None:
-        """Count what was done for a published flashblock, and give up what cannot be had."""
+        """Record the metrics of a published flashblock and log its dropped transactions."""
         built = ready.built
         record_flashblock(self._metrics, built, builder.executor.stats, ready.took_s, ready.execution_s)
         for candidate, reason in builder.packer.dropped:
@@ -459,7 +460,7 @@ class FlashblockSource:
         flashblock = built.flashblock
         known = self._live.follower.followed_block(flashblock.payload_id)
         if flashblock.index != (0 if known is None else known.last_index + 1):
-            return False  # no_tx_pool adopts at once; a chain that is past this block has forgotten it
+            return False  # already adopted (no_tx_pool), or the chain has passed this block and pruned it
         self._live.follower.adopt(
             flashblock.payload_id, flashblock, built.sealed, built.working, transactions=built.transactions
         )

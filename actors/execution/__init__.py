@@ -1,1 +1,1 @@
-"""The execution client that builder and fallback EL both are; its rules are in `flashblocks/execution`."""
+"""The execution client shared by the builder and the fallback EL. Its core logic is in `flashblocks/execution`."""

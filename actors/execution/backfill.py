@@ -1,4 +1,4 @@
-"""Fetching the blocks that a client missed from its peers (`debug_getRawBlock`), until it can follow again."""
+"""Backfill missed blocks from peer execution clients (`debug_getRawBlock`) until the client can follow again."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from flashblocks.execution.primitives.header import Block, Header
 from flashblocks.wire.engine import ForkchoiceState
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes
 
-WALK_BACK_BLOCKS_MAX = 64  # by parent hash from the target; a deeper gap is filled by number from our head
+WALK_BACK_BLOCKS_MAX = 64  # by parent hash from the target; a deeper gap is filled by number from the local head
 BATCH_BLOCKS = 32
 ORPHAN_BLOCKS_MAX = 64
 RETRY_S = 0.5
@@ -23,7 +23,10 @@ RETRIES_MAX = 20
 
 
 class ChainBackfill:
-    """One target at a time, the newest wanted wins; gives up after a bound and waits to be asked again."""
+    """Syncs to one target block at a time; the newest request wins.
+
+    Stops after `RETRIES_MAX` until the next request.
+    """
 
     def __init__(self, live: LiveChain, peer_urls: Sequence[str]) -> None:
         self._live, self._log = live, live.log
@@ -35,7 +38,7 @@ class ChainBackfill:
         self._wake = asyncio.Event()
 
     def request(self, block_hash: bytes, forkchoice: ForkchoiceState | None = None) -> None:
-        """Get this block and its ancestors; with `forkchoice`, make it the head when it is there."""
+        """Request this block and its ancestors. If `forkchoice` is given, apply it once the block is imported."""
         if forkchoice is not None:
             self._forkchoice = forkchoice
         if self._target != block_hash:
@@ -43,20 +46,20 @@ class ChainBackfill:
             self._wake.set()
 
     def add_orphan(self, block: Block) -> None:
-        """A block whose parent is missing: keep it, so that it need not be fetched, and get the parent."""
+        """Keep a block whose parent is missing, so that it need not be fetched, and request its ancestors."""
         while len(self._orphans) >= ORPHAN_BLOCKS_MAX:
             del self._orphans[next(iter(self._orphans))]
         self._orphans[block.hash] = block
         self.request(block.hash)
 
     def on_head_set(self, block_hash: bytes) -> None:
-        """Forkchoice chose a head that is here: an older wish is void."""
+        """Cancel the deferred forkchoice, because a newer one selected a head that is available locally."""
         self._forkchoice = None
         if self._target == block_hash:
             self._target = None
 
     async def run(self) -> None:
-        """Fetch whenever something is wanted, until cancelled."""
+        """Process backfill requests until cancelled."""
         while True:
             await self._wake.wait()
             self._wake.clear()
@@ -65,12 +68,12 @@ class ChainBackfill:
                     break
                 try:
                     async with asyncio.timeout(RETRY_S):
-                        await self._wake.wait()  # a newer target is tried at once
+                        await self._wake.wait()  # a newer target is tried immediately
                     self._wake.clear()
                 except TimeoutError:
                     pass
             else:
-                self._target = None  # given up: the next wish begins anew
+                self._target = None  # retries exhausted; the next request starts over
             self.target_number = None
 
     async def close(self) -> None:
@@ -78,7 +81,7 @@ class ChainBackfill:
         await self.peers.close()
 
     async def _sync_to(self, target: bytes) -> bool:
-        """Import everything up to `target`; False when it could not be had now."""
+        """Import all blocks up to `target`. Return False if this attempt failed."""
         try:
             done = await self._import_up_to(target)
         except (RpcRejected, RpcNoResponse, WireError, ExecutionError, StoreError) as error:
@@ -91,7 +94,7 @@ class ChainBackfill:
         return done
 
     def _apply_deferred_forkchoice(self) -> None:
-        """What the op-node chose while the block was missing holds now."""
+        """Apply the forkchoice that op-node sent while its head block was missing."""
         forkchoice, self._forkchoice = self._forkchoice, None
         if forkchoice is None or self._live.chain.block_in_memory(forkchoice.head) is None:
             return
@@ -118,7 +121,7 @@ class ChainBackfill:
         return self._live.follower.header_and_state(block.header.parent_hash) is not None
 
     async def _import_by_number(self, end: int) -> None:
-        """Import the peers' canonical blocks from where our chains part, up to but not including `end`."""
+        """Import the peers' canonical blocks after the common ancestor, up to but not including `end`."""
         number = await self._first_to_import(end)
         while number < end:
             count = min(BATCH_BLOCKS, end - number)
@@ -130,7 +133,7 @@ class ChainBackfill:
                 number = block.header.number + 1
 
     async def _first_to_import(self, end: int) -> int:
-        """The height above the newest block that the peers' chain and ours share, looking back ever further."""
+        """Return the number after a block shared with the peers, searching back with a doubling stride."""
         chain = self._live.chain
         number, stride = min(chain.head.number, end - 1), 1
         while number > chain.first.number:

@@ -1,7 +1,7 @@
-"""What strangers have executed, in threads beside the loop: nobody's long calls keep the others' short ones waiting.
+"""Run untrusted clients' calls in worker threads, so that long calls do not delay short ones.
 
-Only so many threads work at a time. The others stand in line, and who has worked for a turn goes to its end: a call of
-a millisecond waits for a few turns at most, whatever else runs. Each caller has a few threads, not all.
+Only a few threads are active at a time. The others queue, and a thread that has used its time slice goes to the back. A
+one-millisecond call therefore waits a few slices at most, whatever else is running. No caller can occupy all threads.
 """
 
 from __future__ import annotations
@@ -26,13 +26,16 @@ CONCURRENT_CALLS_PER_CALLER = 12
 CALLS_WAITING_PER_CALLER_MAX = 256
 CALLS_WAITING_MAX = 1_024
 TIME_SLICE_S = 0.020
-GIL_SWITCH_S = 0.001  # how long a thread that executes may keep the loop waiting
+GIL_SWITCH_S = 0.001  # how long an executing thread may block the event loop
 
 T = TypeVar("T")
 
 
 class CallExecutor:
-    """The threads. Where the process has more important work, each `rests` after a turn for as long as it took."""
+    """A thread pool for RPC calls, with round-robin scheduling and per-caller limits.
+
+    With `throttled`, a thread sleeps after each slice for as long as it ran, leaving time for more important work.
+    """
 
     def __init__(
         self,
@@ -49,11 +52,11 @@ class CallExecutor:
 
     @property
     def clock(self) -> Callable[[], float]:
-        """Monotonic seconds, for work that is run here: whoever looks at it may have to let others have their turn."""
+        """A monotonic clock (seconds) for work run by this executor. Reading it may block to let other threads run."""
         return self._scheduler.clock
 
     async def run(self, work: Callable[[], T]) -> T:
-        """The result of `work`; raises RpcError when too many wait."""
+        """Run `work` in a thread and return its result. Raises RpcError if too many calls are queued."""
         name = CALLER.get().client_ip(self._trusted_proxies)
         caller, loop = self._callers[name], asyncio.get_running_loop()
         for pending, limit in ((caller.pending, CALLS_WAITING_PER_CALLER_MAX), (self._pending, CALLS_WAITING_MAX)):
@@ -66,7 +69,7 @@ class CallExecutor:
             await caller.semaphore.acquire()
             caller.running += 1
             running = self._threads.submit(self._scheduler.run, work)
-            # Who goes away leaves the thread at work, and still counts for it.
+            # If the caller disconnects, the thread keeps running and still counts against that caller's limit.
             running.add_done_callback(lambda _: _call_on_loop(loop, lambda: self._on_call_finished(name)))
             return await asyncio.wrap_future(running)
         finally:
@@ -75,7 +78,7 @@ class CallExecutor:
             self._remove_if_idle(name)
 
     async def run_steps(self, steps: Steps[T]) -> T:
-        """As `run`, for work that has pauses: others may have their turn there."""
+        """Like `run`, for a step generator. Other threads may be scheduled between its steps."""
 
         def finish() -> T:
             while True:
@@ -100,12 +103,12 @@ class CallExecutor:
             del self._callers[name]
 
     def close(self) -> None:
-        """Take nothing new; what runs ends by itself (its time is bounded)."""
+        """Stop accepting work. Running calls end by themselves, because their time is bounded."""
         self._threads.shutdown(wait=False, cancel_futures=True)
 
 
 class _CallerState:
-    """What one caller has asked for, and how much of it is with the threads."""
+    """One caller's number of pending calls, and how many of them were submitted to the threads."""
 
     def __init__(self) -> None:
         self.pending = self.running = 0
@@ -113,7 +116,7 @@ class _CallerState:
 
 
 class _RoundRobinScheduler:
-    """Who works: at most `working_max` threads, in the order in which they came or had their last turn."""
+    """Lets at most `active_threads_max` threads run, in order of arrival or of their last time slice."""
 
     def __init__(self, active_threads_max: int, throttled: bool) -> None:
         self._free, self._throttled = active_threads_max, throttled
@@ -146,12 +149,13 @@ class _RoundRobinScheduler:
             else:
                 self._free -= 1
         if waits:
-            gate.acquire()  # until `_end` opens it
+            gate.acquire()  # blocks until `_release` wakes this thread
         self._slice.began_s = time.monotonic()
 
     def _release(self) -> None:
         if self._throttled:
-            time.sleep(min(TIME_SLICE_S, time.monotonic() - self._slice.began_s))  # nobody else works meanwhile
+            # The slot stays occupied during the sleep.
+            time.sleep(min(TIME_SLICE_S, time.monotonic() - self._slice.began_s))
         with self._lock:
             if self._queue:
                 self._queue.popleft().release()
@@ -160,5 +164,5 @@ class _RoundRobinScheduler:
 
 
 def _call_on_loop(loop: asyncio.AbstractEventLoop, callback: Callable[[], None]) -> None:
-    with suppress(RuntimeError):  # the loop is closed: the process ends
+    with suppress(RuntimeError):  # the event loop is closed: the process is exiting
         loop.call_soon_threadsafe(callback)

@@ -1,4 +1,4 @@
-"""What executes without a transaction – `eth_call` and its relatives –, on `pending` in its own environment."""
+"""`eth_call` and related methods, which execute a message without a transaction in a block's own environment."""
 
 from __future__ import annotations
 
@@ -35,13 +35,13 @@ T = TypeVar("T")
 
 
 class RpcCalls:
-    """eth_call, eth_estimateGas and eth_createAccessList over one view, executed beside the loop."""
+    """eth_call, eth_estimateGas and eth_createAccessList on one chain view, executed in worker threads."""
 
     def __init__(self, view: ChainView, executor: CallExecutor, limits: CallLimits) -> None:
         self._view, self._executor, self._limits = view, executor, limits
 
     def methods(self) -> dict[str, Method]:
-        """Name → coroutine, as `RpcServer` takes them."""
+        """Return the handlers by RPC method name."""
         return {
             "eth_call": self.call,
             "eth_estimateGas": self.estimate_gas,
@@ -51,7 +51,7 @@ class RpcCalls:
     async def call(
         self, message: Any, block: Any = None, state_overrides: Any = None, block_overrides: Any = None
     ) -> str:
-        """eth_call: the output; code 3 with the revert data when the contract refuses."""
+        """eth_call: return the output. A revert is error code 3 with the revert data."""
         header, state = await self._view.state(block)
         result = await self.execute(call, header, state, message, state_overrides, block_overrides)
         if result.error is not None:
@@ -61,10 +61,10 @@ class RpcCalls:
     async def estimate_gas(
         self, message: Any, block: Any = None, state_overrides: Any = None, block_overrides: Any = None
     ) -> str:
-        """eth_estimateGas on `pending`, which is what a transaction sent now will find.
+        """eth_estimateGas: estimate on `pending`, the state that a transaction sent now will see.
 
-        `latest` means `pending` too: libraries send it where the user said nothing, and an estimate that does not see
-        a contract deployed two hundred milliseconds ago makes the next transaction run out of gas.
+        `latest` is treated as `pending` too. Libraries send it by default, and an estimate that misses a contract
+        deployed 200 ms ago makes the next transaction run out of gas.
         """
         name = parse_block_id(block, PENDING)
         header, state = await self._view.state_of(PENDING if name == LATEST else name)
@@ -74,9 +74,9 @@ class RpcCalls:
             raise revert_error(str(reverted), reverted.revert_data) from None
 
     async def create_access_list(self, message: Any, block: Any = None, state_overrides: Any = None) -> dict[str, Any]:
-        """eth_createAccessList: what a message touches, and what it costs with that said before."""
+        """eth_createAccessList: return the state that a message touches, and its gas use with that access list."""
         header, state = await self._view.state(block, PENDING)
-        await asyncio.to_thread(backend.load_interpreter)  # not in the call's own time
+        await asyncio.to_thread(backend.load_interpreter)  # loading must not count against the call's timeout
         result = await self.execute(create_access_list, header, state, message, state_overrides)
         response = {"accessList": access_list_json(result.access_list), "gasUsed": quantity(result.gas_used)}
         return response if result.error is None else {**response, "error": result.error}
@@ -92,11 +92,11 @@ class RpcCalls:
         *,
         timeout_s: float | None = None,
     ) -> Any:
-        """What `work` finds when it runs a message on a block, with what the caller pretends about it."""
+        """Run `work` for a message on a block, with the caller's state and block overrides, and return its result."""
         hashes = self._view.block_hashes(header)
 
         def run(deadline: float, clock: Callable[[], float]) -> Any:
-            # Read here, beside the loop: a caller may pretend megabytes.
+            # Parse in the worker thread: the overrides may be megabytes.
             arguments, changed = parse_call_arguments(message), parse_state_overrides(state_overrides)
             header_override = parse_block_override(block_overrides)
             call_header = msgspec.structs.replace(header, **header_override.header)
@@ -116,7 +116,7 @@ class RpcCalls:
 async def run_with_timeout(
     executor: CallExecutor, timeout_s: float, work: Callable[[float, Callable[[], float]], T]
 ) -> T:
-    """The result of `work(deadline, clock)` beside the loop; raises RpcError in geth's words when its time is up."""
+    """Run `work(deadline, clock)` in a worker thread. On timeout, raise RpcError with geth's message."""
     clock = executor.clock
     try:
         return await executor.run(lambda: work(clock() + timeout_s, clock))

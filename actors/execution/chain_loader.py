@@ -1,7 +1,7 @@
-"""Opening a client's chain: wait for the process before us to let go, and put a damaged store aside.
+"""Open a client's chain: wait for the previous process to release the lock, and move a corrupt store aside.
 
-What a store holds can be fetched from the other clients, so a damaged one must not keep this one from coming back. It
-is kept beside the new one, for whoever wants to know what happened.
+A store's content can be fetched from other clients, so corruption must not prevent a restart. The corrupt store is kept
+next to the new one for diagnosis.
 """
 
 from __future__ import annotations
@@ -30,10 +30,15 @@ Genesis = tuple[ChainSpec, Block, WorldState]
 def open_chain(
     genesis: Genesis, data_dir: Path | None, log: Any, *, archive: bool = False
 ) -> tuple[ChainPersistence | None, Chain]:
-    """The chain under `data_dir`, at the head where it was left; a new one where there is none, or a damaged one.
+    """Open the chain under `data_dir` at its stored head, or start a new one if it is missing or corrupt.
 
-    Without a directory it is kept in memory only. An `archive` can make the state after every block again.
-    Raises StoreLocked when another process keeps it, StoreError when it is another chain's or the disk fails.
+    Args:
+        data_dir: None keeps the chain in memory only.
+        archive: Whether the state after every block can be rebuilt.
+
+    Raises:
+        StoreLocked: If another process keeps the store open.
+        StoreError: If the store belongs to another chain or the disk fails.
     """
     if data_dir is None:
         spec, block, state = genesis

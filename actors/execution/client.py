@@ -1,7 +1,7 @@
-"""An execution client: its living chain behind two ports – the Engine API with its JWT, and eth RPC.
+"""An execution client: a `LiveChain` behind two ports, the JWT-authenticated Engine API and the public RPC.
 
-The fallback EL and the builder are this client with different sources of payloads. This module only puts ports and
-parts together; what they work on is `LiveChain`.
+The fallback EL and the builder are both this client, with different payload sources. This module only wires the parts
+together.
 """
 
 from __future__ import annotations
@@ -43,11 +43,11 @@ from flashblocks.wire import transactions as handover
 from flashblocks.wire.hexadecimal import data, to_bytes
 
 RPC_LIMITS = ServerLimits(request_size_bytes_max=5 * 1024 * 1024)
-"""As on an rpc-node; only the Engine API carries whole blocks."""
+"""The same limits as on an rpc-node. Only the Engine API carries complete blocks."""
 
 
 class ClientOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """What an execution client needs to know; `data_dir` empty keeps the chain in memory only."""
+    """The configuration of an execution client. An empty `data_dir` keeps the chain in memory only."""
 
     component: str
     name: str
@@ -63,21 +63,21 @@ class ClientOptions(msgspec.Struct, frozen=True, kw_only=True):
     peer_urls: list[str]
     sync_every_block: bool = True
     archive: bool = False
-    rewindable: bool = False  # a development chain: what is withdrawn does not wait again
+    rewindable: bool = False  # development chain: rewound transactions do not return to the pool
     pool: PoolLimits = PoolLimits()
-    cross_check: bool = False  # on blocks, by the interpreter, which takes 15 MB
-    trust_senders: bool = False  # of transactions that a holder of the JWT hands over
+    cross_check: bool = False  # re-execute some blocks with the interpreter, which takes 15 MB
+    trust_senders: bool = False  # trust the senders claimed for transactions forwarded with a valid JWT
 
 
 class ExecutionClient:
-    """One execution client. `make_source` gets the opened chain and returns the source of payloads on it."""
+    """One execution client. `create_source` receives the opened chain and returns its payload source."""
 
     def __init__(
         self,
         options: ClientOptions,
         log: Any,
         create_source: Callable[[LiveChain], PayloadSource],
-        callbacks: ChainCallbacks = ChainCallbacks(),  # noqa: B008  it never changes
+        callbacks: ChainCallbacks = ChainCallbacks(),  # noqa: B008  immutable
         *,
         rpc_methods: Mapping[str, Method] | None = None,
         status: Callable[[], dict[str, Any]] | None = None,
@@ -133,7 +133,7 @@ class ExecutionClient:
         options, log = self.options, self._log
         genesis = load_genesis(read_genesis(options.genesis_path))
         data_dir = Path(options.data_dir) if options.data_dir else None
-        load_engine()  # before the chain, which executes blocks at opening
+        load_engine()  # first, because opening the chain may execute blocks
         persistence, chain = open_chain(genesis, data_dir, log, archive=options.archive or options.rewindable)
         stages = create_stage_recorder(options.component, options.name, options.data_dir, self.registry)
         return LiveChain(
@@ -170,7 +170,7 @@ class ExecutionClient:
         )
 
     async def run(self) -> None:
-        """Look after chain and store until cancelled."""
+        """Run maintenance, garbage collection and backfill until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self.live.maintain())
             group.create_task(collect_between_blocks(lambda: self.live.chain.head.number))
@@ -179,7 +179,7 @@ class ExecutionClient:
                 group.create_task(load_interpreter_when_idle())
 
     async def close(self) -> None:
-        """Close ports, tasks, threads and the store; idempotent."""
+        """Close the ports, tasks, threads and store. Idempotent."""
         await self.source.close()
         await self.engine_server.close()
         await self.rpc_server.close()
@@ -191,7 +191,7 @@ class ExecutionClient:
         await asyncio.to_thread(self.live.stages.close)
 
     def status(self) -> dict[str, Any]:
-        """What `flashblocks_status` answers."""
+        """Return the result of `flashblocks_status`."""
         head, followed = self.live.chain.head, self.live.follower.blocks()
         return {
             "component": self.options.component,
@@ -212,7 +212,7 @@ class ExecutionClient:
         return self.status()
 
     async def _execution_result(self, payload_id: str, index: int) -> str | None:
-        """What the long code of a flashblock did, for who follows the same block; null where there is none."""
+        """Return a flashblock's encoded execution result for another follower, or None if it has no long runs."""
         found = self.live.follower.execution_result(to_bytes(payload_id, 8, "payloadId"), index)
         return data(found.to_bytes()) if found.runs else None
 

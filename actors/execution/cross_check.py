@@ -1,4 +1,4 @@
-"""Some blocks are executed again in idle time, by an engine that has nothing in common with the first."""
+"""Cross-check the EVM in idle time by re-executing some blocks with an independent implementation."""
 
 from __future__ import annotations
 
@@ -16,18 +16,19 @@ from flashblocks.execution.evm import backend
 
 INTERVAL_S_MIN = 60.0
 IDLE_LOAD_MAX = 0.5
-"""Programs that run or wait to, for each processor, on average: with more the machine is not idle."""
+"""The highest load average per processor at which the machine counts as idle."""
 IDLE_TO_WORK_RATIO = 300
-"""So much longer than it worked it rests: a third of a percent of a core at most."""
+"""After a check, wait this many times its CPU time, to use at most a third of a percent of a core."""
 WORK_S_MAX = 5.0
 TIME_SLICE_S = 0.002
-PAUSE_RATIO = 10  # within a block, so that others have the interpreter's lock most of the time
+PAUSE_RATIO = 10  # sleep per unit of work within a check, so that other threads hold the GIL most of the time
 
 
 class CrossChecker:
-    """Looks at the head now and then; a difference is an error in the log and in `execution_second_opinions_total`.
+    """Cross-checks the head block periodically.
 
-    Where none is wanted it still tells of the engine's own faults.
+    A mismatch is logged as an error and counted in `execution_second_opinions_total`. Faults of the wasm engine are
+    reported even when cross-checks are disabled.
     """
 
     def __init__(self, chain: Chain, registry: CollectorRegistry, log: Any, *, enabled: bool = True) -> None:
@@ -43,11 +44,11 @@ class CrossChecker:
         self._next_s, self._checked_number = time.monotonic() + INTERVAL_S_MIN, 0
 
     def close(self) -> None:
-        """What runs ends by itself."""
+        """Stop the thread. A running check ends by itself."""
         self._thread.shutdown(wait=False, cancel_futures=True)
 
     def step(self) -> None:
-        """Tell what was found, begin anew when it is time; takes no time itself."""
+        """Report finished results and start a new check when one is due. Does not block."""
         while backend.revm_faults:
             self._results.labels("fault").inc()
             self._log.error("the EVM's engine failed, the interpreter took over", error=backend.revm_faults.popleft())
@@ -109,12 +110,12 @@ class CrossChecker:
 
 
 def _is_idle() -> bool:
-    """Whether the machine has had little to do for a minute."""
+    """Return whether the one-minute load average is low."""
     return os.getloadavg()[0] <= IDLE_LOAD_MAX * (os.cpu_count() or 1)
 
 
 class _YieldingClock:
-    """The thread's own time in seconds; who looks at it after a turn's work lets others work first."""
+    """A clock of the thread's CPU time in seconds. Reading it after a time slice sleeps to let other threads run."""
 
     def __init__(self) -> None:
         self._began_s = self._slice_started_s = time.thread_time()

@@ -1,4 +1,4 @@
-"""The encodings behind `debug_getRaw…`: of sealed blocks and of the open one, so far."""
+"""The `debug_getRaw…` methods, for sealed blocks and for the open block so far."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 
 
 class RpcDebugRaw:
-    """debug_getRawBlock, …Header, …Receipts and …Transaction over one view."""
+    """debug_getRawBlock, debug_getRawHeader, debug_getRawReceipts and debug_getRawTransaction on one chain view."""
 
     def __init__(self, view: ChainView) -> None:
         self._view = view
 
     def methods(self) -> dict[str, Method]:
-        """Name → coroutine, as `RpcServer` takes them."""
+        """Return the handlers by RPC method name."""
         return {
             "debug_getRawBlock": self.block,
             "debug_getRawHeader": self.header,
@@ -27,19 +27,19 @@ class RpcDebugRaw:
         }
 
     async def block(self, name: Any) -> str:
-        """A block's RLP; an error for an unknown one, as in geth."""
+        """debug_getRawBlock: return the block's RLP. An unknown block is an error, as in geth."""
         return data(raw_block(await self._require_block(name)))
 
     async def header(self, name: Any) -> str:
-        """A header's RLP."""
+        """debug_getRawHeader: return the header's RLP."""
         return data((await self._require_block(name)).header.rlp())
 
     async def receipts(self, name: Any) -> list[str]:
-        """The consensus encodings of a block's receipts."""
+        """debug_getRawReceipts: return the consensus encodings of the block's receipts."""
         return [data(receipt.consensus_rlp()) for receipt in (await self._require_block(name)).receipts]
 
     async def transaction(self, tx_hash: Any) -> str:
-        """The encoded transaction of a block; of one that is in none, no bytes, as in geth."""
+        """debug_getRawTransaction: return the encoded transaction, or "0x" if no block contains it, as in geth."""
         location = self._view.find_transaction_for_caller(to_bytes(tx_hash, 32, "transaction hash"))
         return "0x" if location is None else data(location[0].transactions[location[1]].raw)
 

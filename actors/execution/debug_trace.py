@@ -1,7 +1,7 @@
-"""The `debug_trace…` methods: transactions of any block run again, the open one's too, and messages that are none.
+"""The `debug_trace…` methods: re-execute the transactions of any block, including the open one, or trace a call.
 
-All of it happens beside the loop and has a bound in time and in size; only what is traced runs slowly. The first who
-asks waits a second longer, until py-evm is imported.
+Tracing runs in worker threads with limits on time and size. Only the traced transactions run slowly. The first request
+takes a second longer, while py-evm is imported.
 """
 
 from __future__ import annotations
@@ -33,13 +33,13 @@ from flashblocks.wire.jsonrpc import RESPONSE_TOO_LARGE, SERVER_ERROR, RpcError
 
 
 class RpcDebugTrace:
-    """debug_traceTransaction, debug_traceCall and debug_traceBlockBy… over one view."""
+    """debug_traceTransaction, debug_traceCall and debug_traceBlockBy… on one chain view."""
 
     def __init__(self, view: ChainView, executor: CallExecutor, limits: CallLimits, calls: RpcCalls) -> None:
         self._view, self._executor, self._limits, self._calls = view, executor, limits, calls
 
     def methods(self) -> dict[str, Method]:
-        """Name → coroutine, as `RpcServer` takes them."""
+        """Return the handlers by RPC method name."""
         return {
             "debug_traceTransaction": self.transaction,
             "debug_traceCall": self.call,
@@ -49,11 +49,11 @@ class RpcDebugTrace:
         }
 
     async def transaction(self, tx_hash: Any, config: Any = None) -> Any:
-        """debug_traceTransaction: of a mined or a preconfirmed one."""
+        """debug_traceTransaction: trace a sealed or preconfirmed transaction."""
         return await self._trace_transaction(*self._locate(tx_hash), parse_trace_options(config), lambda traces: traces)
 
     async def parity_trace(self, tx_hash: Any) -> Any:
-        """trace_transaction: Parity's list of calls, for `cast trace`."""
+        """trace_transaction: return Parity's flat list of calls, for `cast trace`."""
         block, position = self._locate(tx_hash)
         where = {
             "blockHash": data(block.hash),
@@ -121,7 +121,7 @@ class RpcDebugTrace:
         return await self._run_with_limits(options, lambda limit_s: run_with_timeout(self._executor, limit_s, work))
 
     async def _block_opener(self, block: RpcBlock) -> Callable[[], OpenBlock]:
-        """The block as it was before its first transaction."""
+        """Return a function that opens the block as it was before its first transaction."""
         if block.number == self._view.chain.genesis_number:
             raise RpcError(SERVER_ERROR, "genesis is not traceable")
         parent = self._view.chain.block(block.header.parent_hash)
@@ -138,7 +138,7 @@ class RpcDebugTrace:
         return opened
 
     async def call(self, message: Any, block: Any = None, config: Any = None) -> Any:
-        """debug_traceCall: after a block, or with `txIndex` before that transaction of it."""
+        """debug_traceCall: trace a call after a block or, with `txIndex`, before that transaction of the block."""
         options = parse_trace_options(config)
         more = {} if config is None else to_object(config, "trace config")
         header, state = await self._view.state(block)
@@ -183,7 +183,7 @@ class RpcDebugTrace:
 def _state_after(
     block: OpenBlock, transactions: Sequence[Transaction], deadline: float, clock: Callable[[], float]
 ) -> WorldState:
-    """The state after `transactions`, the first ones of `block`. Raises OutOfTime."""
+    """Return the state after `transactions`, the first ones of `block`. Raises OutOfTime."""
     for tx in transactions:
         block.append(tx, deadline=deadline, clock=clock)
     return block.state.world_state()
@@ -196,5 +196,5 @@ def _flat_call_tracer(size_budget: TraceSizeBudget, _: int) -> Any:
 
 
 def _encode_json(result: Any) -> orjson.Fragment:
-    """Made here, beside the loop, and only passed on there."""
+    """Serialize in the worker thread, so that the event loop only copies the bytes."""
     return orjson.Fragment(orjson.dumps(result))

@@ -1,7 +1,9 @@
-"""The Engine API of an execution client (execution-apis engine/; OP specs protocol/exec-engine), and the judge's door.
+"""The Engine API of an execution client (execution-apis engine/; OP specs protocol/exec-engine), plus flashblock
+endpoints.
 
-Method names, status values and error codes are the specification's. `POST /flashblocks/v1/apply` is ours: it takes a
-flashblock frame and answers what became of it; `POST /flashblocks/v1/payload` gives a payload as flashblocks.
+Method names, status values and error codes follow the specification. Two extensions: `POST /flashblocks/v1/apply`
+validates a flashblock frame and returns the result, and `POST /flashblocks/v1/payload` returns a payload as
+flashblocks.
 """
 
 from __future__ import annotations
@@ -78,7 +80,7 @@ WORKING = "WORKING"
 
 
 class EngineApi:
-    """The methods of the authenticated port."""
+    """The handlers of the JWT-authenticated engine port."""
 
     def __init__(self, live: LiveChain, source: PayloadSource, backfill: ChainBackfill) -> None:
         self._live, self._source, self._backfill = live, source, backfill
@@ -86,7 +88,7 @@ class EngineApi:
         self._fallback_jobs: LongPollTasks[Flashblock] = LongPollTasks()
 
     def methods(self) -> dict[str, Method]:
-        """Method name → handler."""
+        """Return the handlers by RPC method name."""
         return {
             "engine_exchangeCapabilities": self.exchange_capabilities,
             "engine_forkchoiceUpdatedV3": self.forkchoice_updated,
@@ -99,7 +101,7 @@ class EngineApi:
         }
 
     def posts(self) -> dict[str, Post]:
-        """Further paths of the same port, behind the same JWT."""
+        """Return the handlers of the binary POST endpoints, which share the engine port and its JWT."""
         return {
             APPLY_PATH: self.apply_flashblock,
             PAYLOAD_PATH: self.payload_flashblocks,
@@ -107,15 +109,15 @@ class EngineApi:
         }
 
     async def exchange_capabilities(self, peer_capabilities: Any = None) -> list[str]:
-        """What this client supports, whatever the other side does."""
+        """engine_exchangeCapabilities: return the supported methods, regardless of the peer's."""
         return list(CAPABILITIES)
 
     async def forkchoice_updated(self, state_json: Any, attributes_json: Any = None) -> dict[str, Any]:
-        """Choose the head and, with attributes, begin a build on it."""
+        """engine_forkchoiceUpdatedV3: set the head and, if attributes are given, start building on it."""
         state = ForkchoiceState.from_json(state_json)
         await self._live.restore_state(state.head)
         status = self._apply_forkchoice(state)
-        # The head moves even when the attributes are refused (engine spec, forkchoiceUpdated).
+        # The head moves even if the attributes are rejected (engine spec, forkchoiceUpdated).
         attributes = self._read_attributes(attributes_json)
         if status.status != VALID or attributes is None:
             return {"payloadStatus": status.to_json(), "payloadId": None}
@@ -132,7 +134,7 @@ class EngineApi:
         return {"payloadStatus": status.to_json(), "payloadId": data(name)}
 
     def _check_subsecond_time(self, head: Header, attributes: PayloadAttributes) -> None:
-        """Of several blocks of one second, the second transaction has to tell which one this is."""
+        """With sub-second blocks, check that the second transaction carries the expected millisecond offset."""
         state = self._live.chain.head.state
         assert state is not None, "the head always has its state"
         due = ExpectedBlockTime.for_child(self._live.spec, head, state, attributes.timestamp)
@@ -178,7 +180,7 @@ class EngineApi:
         return PayloadStatus(VALID, state.head)
 
     def _check_ancestors(self, state: ForkchoiceState) -> None:
-        """Safe and finalized must be known, and of the head's branch; zero says nothing."""
+        """Check that the safe and finalized blocks are known ancestors of the head. A zero hash is not checked."""
         chain = self._live.chain
         head = chain.block_in_memory(state.head)
         assert head is not None
@@ -192,15 +194,15 @@ class EngineApi:
                 raise UnknownBlock(f"{name} block not in canonical chain")
 
     async def get_payload_v3(self, payload: Any) -> dict[str, Any]:
-        """The payload begun under this id, before Isthmus."""
+        """engine_getPayloadV3: return the payload with this id, before Isthmus."""
         return await self._get_payload(payload, 3)
 
     async def get_payload_v4(self, payload: Any) -> dict[str, Any]:
-        """The payload begun under this id, from Isthmus until Karst."""
+        """engine_getPayloadV4: return the payload with this id, from Isthmus until Karst."""
         return await self._get_payload(payload, 4)
 
     async def get_payload_v5(self, payload: Any) -> dict[str, Any]:
-        """The payload begun under this id, since Karst: on OP the same object as V4's."""
+        """engine_getPayloadV5: return the payload with this id, since Karst. On OP it has the same shape as V4."""
         return await self._get_payload(payload, 5)
 
     async def _get_payload(self, payload: Any, version: int) -> dict[str, Any]:
@@ -214,17 +216,17 @@ class EngineApi:
         return envelope.to_get_payload_response(version)
 
     async def reject_obsolete_method(self, *_: Any) -> NoReturn:
-        """A method of before Ecotone: no chain here is so old, and a client that asks for it fails as it should."""
+        """Reject a pre-Ecotone method with "Unsupported fork". No supported chain is that old."""
         raise RpcError(UNSUPPORTED_FORK, "Unsupported fork")
 
     async def new_payload_v3(self, payload: Any, blob_hashes: Any, parent_beacon_root: Any) -> dict[str, Any]:
-        """Import a block of before Isthmus."""
+        """engine_newPayloadV3: import a pre-Isthmus block."""
         return await self._new_payload(payload, blob_hashes, parent_beacon_root, isthmus=False)
 
     async def new_payload_v4(
         self, payload: Any, blob_hashes: Any, parent_beacon_root: Any, requests: Any
     ) -> dict[str, Any]:
-        """Import a block of since Isthmus; execution requests must be empty on OP."""
+        """engine_newPayloadV4: import a block since Isthmus. Execution requests must be empty on OP."""
         if requests != []:
             raise RpcError(INVALID_PARAMS, "executionRequests must be an empty array")
         return await self._new_payload(payload, blob_hashes, parent_beacon_root, isthmus=True)
@@ -253,9 +255,10 @@ class EngineApi:
         return _to_payload_status(imported).to_json()
 
     async def apply_flashblock(self, body: bytes) -> PostResponse:
-        """Judge the flashblock frame in the body; the answer is a MessagePack map. 400 for what is no frame.
+        """Validate the flashblock frame in the body and respond with a MessagePack map, or 400 if it is malformed.
 
-        Its status is WORKING where a transaction takes long: who asks again is told the verdict when it is there.
+        The status is WORKING while a long-running transaction executes. Repeating the request returns the result once
+        it is ready.
         """
         try:
             frame, shared_result = decode_frame(body), EMPTY_RESULT
@@ -287,14 +290,18 @@ class EngineApi:
             "error": result.error,
             "execution_us": int(took_s * 1e6),
         }
-        if committed and shared_result == EMPTY_RESULT:  # the group's builder need not find it out again
+        # Share the result, so that this group's builder need not execute it again.
+        if committed and shared_result == EMPTY_RESULT:
             follower = self._live.follower
             get_result = follower.full_execution_result if result.status == VALID else follower.execution_result
             response["found"] = get_result(frame.payload_id, frame.index).to_bytes()
         return PostResponse(msgpack.packb(response))
 
     async def payload_flashblocks(self, body: bytes) -> PostResponse:
-        """The payload of the id in the body (8 bytes) as a MessagePack list of flashblock frames; 404 where unknown."""
+        """Respond with a payload as a MessagePack list of flashblock frames, or 404 if it is unknown.
+
+        The body is the 8-byte payload id.
+        """
         source = self._source
         if not isinstance(source, StreamablePayloadSource):
             return PostResponse.text(404, "this client streams its payloads itself")
@@ -309,9 +316,9 @@ class EngineApi:
         return PostResponse(msgpack.packb(frames))
 
     async def build_fallback_flashblock(self, body: bytes) -> PostResponse:
-        """The flashblock of (payload id, index) in the body, made here, as a frame; 404 for what cannot be made.
+        """Build the flashblock named by (payload id, index) in the body, and respond with its frame.
 
-        202 where a transaction takes long: to be asked again.
+        Responds 404 if it cannot be built, and 202 while a long-running transaction executes: repeat the request.
         """
         source = self._source
         if not isinstance(source, StreamablePayloadSource):
@@ -330,7 +337,7 @@ class EngineApi:
         return PostResponse(encode_frame(frame))
 
     def _to_traced_frame(self, built: Flashblock, parent_hash: bytes, began: float) -> FlashblockFrame:
-        """A flashblock made here in a builder's place, traced as a builder's is."""
+        """Frame a flashblock built in fallback mode, and record the same spans as a builder would."""
         trace, now = self._live.build_trace, time.time()
         hashes = tuple(built.metadata.receipts)
         context = trace.on_built(built.payload_id, built.number, built.index, began, now, hashes)

@@ -1,7 +1,7 @@
-"""The engine's machine code, made once on this machine: every later process maps it in a millisecond and shares it.
+"""A per-machine cache of the compiled EVM engine. Later processes map it in a millisecond and share its memory.
 
-The file lies in the user's cache directory. It is run as it is, so it is used only where nobody else can have written
-it; wasmtime itself refuses one that this processor cannot run, and then it is made again.
+The file is in the user's cache directory. It is executed as is, so it is used only if no other user can have written
+it. wasmtime rejects a file that this processor cannot run, and then it is recompiled.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ WRITABLE_BY_OTHERS = stat.S_IWGRP | stat.S_IWOTH
 
 
 def load_engine(directory: Path | None = None) -> None:
-    """Run code by the shared engine from now on; without the wheel `wasmtime`, by py-evm's interpreter.
+    """Select the compiled wasm engine as the EVM, or py-evm's interpreter if `wasmtime` is not installed.
 
-    Where the cache cannot be used, the engine is compiled for this process alone: a third of a second.
+    If the cache is unusable, the engine is compiled for this process only, which takes a third of a second.
     """
     if backend.is_selected():
         return
@@ -47,13 +47,13 @@ def load_engine(directory: Path | None = None) -> None:
 
 
 def cache_directory() -> Path:
-    """Where programs of this user keep what they can make again (XDG)."""
+    """Return this user's flashblocks cache directory, under `XDG_CACHE_HOME` or `~/.cache`."""
     return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "flashblocks"
 
 
 @contextmanager
 def _open_if_private(path: Path) -> Iterator[BinaryIO]:
-    """The open file; raises OSError where somebody else can have written it."""
+    """Open the file for reading. Raises OSError if another user could have written it."""
     with open(path, "rb", opener=lambda name, flags: os.open(name, flags | os.O_NOFOLLOW)) as file:
         for found in (os.stat(path.parent), os.fstat(file.fileno())):
             if found.st_uid != os.geteuid() or found.st_mode & WRITABLE_BY_OTHERS:
@@ -62,9 +62,9 @@ def _open_if_private(path: Path) -> Iterator[BinaryIO]:
 
 
 def _write_atomically(path: Path, code: bytes) -> None:
-    """Put the file there whole: another process may be about to load it."""
+    """Write the file atomically, because another process may be about to load it."""
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    with tempfile.NamedTemporaryFile(dir=path.parent, delete=False) as file:  # 0600
+    with tempfile.NamedTemporaryFile(dir=path.parent, delete=False) as file:  # mode 0600
         try:
             file.write(code)
             file.close()

@@ -1,4 +1,4 @@
-"""The Engine API's spans in an execution client: what it was asked about a block, in that block's trace."""
+"""Spans for an execution client's Engine API calls, recorded in the trace of the block that they concern."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ SPAN_NAMES = {
 
 
 def traced_methods(stages: StageRecorder, methods: Mapping[str, Method]) -> dict[str, Method]:
-    """The same methods, those of `SPANS` with a span for each call that names its block's trace."""
+    """Return the handlers, with those in `SPAN_NAMES` wrapped to record a span in their block's trace."""
     if not stages.tracer.enabled:
         return dict(methods)
     return {name: _traced(stages, name, serve) if name in SPAN_NAMES else serve for name, serve in methods.items()}
@@ -54,6 +54,6 @@ def _traced(stages: StageRecorder, method: str, serve: Method) -> Method:
 
 
 def _payload_error(response: Any) -> str | None:
-    """What is wrong with a payload, in the answer's own words; SYNCING is no error."""
+    """Return the validation error of an INVALID response, else None. SYNCING is not an error."""
     status = response.get("payloadStatus", response) if isinstance(response, dict) else {}
     return f"INVALID {status.get('validationError') or ''}".rstrip() if status.get("status") == "INVALID" else None

@@ -1,6 +1,6 @@
-"""Ethereum JSON-RPC of an execution client: what every node reads and calls, and beside it its own pool and miner.
+"""The Ethereum JSON-RPC of an execution client: the shared read and call methods, plus txpool and miner methods.
 
-`pending` is the latest block here: an execution client publishes no pending state of its own, the rpc-node does.
+Here `pending` is the latest block. Only the rpc-node serves a pending state.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ CLIENT_VERSION = "flashblocks/v0.1.0/python"
 
 
 class EthRpc:
-    """The methods of the public port; the engine port serves them too."""
+    """The handlers of the public RPC port. The engine port serves them too."""
 
     def __init__(self, live: LiveChain, backfill: ChainBackfill, executor: CallExecutor) -> None:
         self._live, self._backfill, self._executor = live, backfill, executor
@@ -48,7 +48,7 @@ class EthRpc:
         )
 
     def methods(self) -> dict[str, Method]:
-        """Method name → handler."""
+        """Return the handlers by RPC method name."""
         limits = CallLimits()
         calls = self._fork_loader.wrap_methods(RpcCalls(self._view, self._executor, limits))
         return {
@@ -79,7 +79,7 @@ class EthRpc:
         return self._live.pool.get(tx_hash)
 
     async def syncing(self) -> Any:
-        """False, or how far a backfill is."""
+        """eth_syncing: return False, or the progress of a running backfill."""
         target = self._backfill.target_number
         if target is None:
             return False
@@ -87,19 +87,19 @@ class EthRpc:
         return {"startingBlock": current, "currentBlock": current, "highestBlock": quantity(target)}
 
     async def send_raw_transaction(self, raw: Any) -> str:
-        """Put a transaction into the pool; geth's texts when it is refused."""
+        """eth_sendRawTransaction: add a transaction to the pool. Rejections use geth's messages."""
         try:
             return data(await self._live.submit(to_bytes(raw, None, "transaction")))
         except InvalidTransaction as error:
             raise RpcError(SERVER_ERROR, str(error)) from error
 
     async def pool_status(self) -> dict[str, str]:
-        """How many transactions are executable, how many wait for a nonce."""
+        """txpool_status: count the executable transactions and those behind a nonce gap."""
         counts = self._live.pool.counts()
         return {"pending": quantity(counts.pending), "queued": quantity(counts.queued)}
 
     async def pool_content(self) -> dict[str, Any]:
-        """Everything in the pool by sender and nonce."""
+        """txpool_content: return all pooled transactions by sender and nonce."""
         pool = self._live.pool
         content: dict[str, dict[str, Any]] = {"pending": {}, "queued": {}}
         for sender in {tx.sender for tx in pool.transactions()}:
@@ -109,11 +109,11 @@ class EthRpc:
         return content
 
     async def pool_content_from(self, account: Any) -> dict[str, Any]:
-        """One sender's part of the pool."""
+        """txpool_contentFrom: return one sender's pooled transactions."""
         return self._content_of(parse_address(account))
 
     async def pool_inspect(self) -> dict[str, Any]:
-        """Everything in the pool as one line each, in geth's words."""
+        """txpool_inspect: return a one-line summary of each pooled transaction, in geth's format."""
         content = await self.pool_content()
         return {
             kind: {
@@ -132,14 +132,14 @@ class EthRpc:
         return content
 
     async def bad_blocks(self) -> list[dict[str, Any]]:
-        """debug_getBadBlocks: the last ones that were found invalid here, the newest first."""
+        """debug_getBadBlocks: return the most recent invalid blocks, newest first."""
         return [
             {"hash": data(block.hash), "block": block_json(block, full=False), "rlp": data(raw_block(block))}
             for block in reversed(self._live.bad_blocks)
         ]
 
     async def state_deposits_for(self, transactions: Any) -> list[str]:
-        """What has to be in a forked chain before these deposits, as deposits of their own; else nothing."""
+        """flashblocks_partsFor: return deposits that import the fork state these deposits need; empty without a fork."""
         if not isinstance(transactions, list):
             raise RpcError(INVALID_PARAMS, "expected an array of raw transactions")
         try:
@@ -149,12 +149,12 @@ class EthRpc:
             raise RpcError(SERVER_ERROR, str(error)) from None
 
     async def set_max_da_size(self, transaction: Any, block: Any) -> bool:
-        """Bound the estimated DA size per transaction and per block, in bytes; 0 takes a bound away."""
+        """miner_setMaxDASize: limit the estimated DA size per transaction and per block, in bytes. 0 is no limit."""
         self._live.max_da_size = (to_int(transaction, "maxTxSize"), to_int(block, "maxBlockSize"))
         return True
 
     async def set_gas_limit(self, gas: Any) -> bool:
-        """Fill blocks only up to this much gas; the header keeps the attributes' limit."""
+        """miner_setGasLimit: fill blocks only up to this much gas. The header keeps the attributes' gas limit."""
         self._live.gas_limit_override = to_int(gas, "gas limit") or None
         return True
 

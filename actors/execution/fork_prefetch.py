@@ -1,7 +1,8 @@
-"""Reading what transactions need of a forked chain, beside the blocks: none of them waits for a network.
+"""Prefetch the fork state that transactions need, in the background, so that no block waits for the network.
 
-A transaction that lacks something is left out of the flashblock. Here it is tried out, what it touches is read, in as
-few round trips as it takes, and it is offered again. What it needs comes into the block before it.
+A transaction that touches unfetched state is left out of the flashblock. This module dry-runs it, fetches what it
+touches in as few round trips as possible, and makes it a candidate again. The fetched state enters the block as a
+deposit before the transaction.
 """
 
 from __future__ import annotations
@@ -22,21 +23,21 @@ from flashblocks.fork.state_cache import OPTIMISTIC_SLOT_VALUE, AccessRecorder, 
 from flashblocks.wire.hexadecimal import data, quantity
 
 DISCOVERY_ROUNDS_MAX: Final = 64
-"""Each finds what the one before led to: as deep as contracts call each other."""
+"""Each round discovers the state that the previous one led to, so this bounds the depth of contract calls."""
 PREFETCHES_MAX: Final = 256
 FORK_STATE_BYTES_MAX: Final = 192 * 1024
-"""Of a flashblock; the rest comes with the next one."""
+"""Fork state imported per flashblock. The rest goes into the next one."""
 PRECEDING_TRANSACTIONS_MAX: Final = 8
 ATTEMPTS_MAX: Final = 3
 RETRY_DELAY_S: Final = 2.0
 
 
 DryRunFactory = Callable[[Sequence[Transaction]], Callable[[ForkStateSource], None]]
-"""What executes transactions on the newest state, to no avail; `Behind` hears what they touch."""
+"""Prepares a dry run of transactions on the newest state. The `ForkStateSource` sees every key they touch."""
 
 
 class ForkStatePrefetcher:
-    """`flashblocks.builder.ahead.Ahead` of one execution client."""
+    """One execution client's implementation of `flashblocks.builder.prefetch.Prefetcher`."""
 
     def __init__(
         self,
@@ -55,16 +56,16 @@ class ForkStatePrefetcher:
         )
         self._tasks: dict[bytes, asyncio.Task[None]] = {}
         self._keys_to_import: dict[StateKey, None] = {}
-        self._awaiting_import: set[bytes] = set()  # transactions whose needs come in with the next flashblock
+        self._awaiting_import: set[bytes] = set()  # transactions whose state is imported by the next flashblock
         self._concurrency = asyncio.Semaphore(8)
 
     @property
     def cache(self) -> ForkStateCache:
-        """Everything that this process has read."""
+        """All fork state that this process has fetched."""
         return self._reader.cache
 
     async def close(self) -> None:
-        """Stop reading."""
+        """Cancel all prefetches and close the reader."""
         reading = list(self._tasks.values())
         for task in reading:
             task.cancel()
@@ -72,32 +73,36 @@ class ForkStatePrefetcher:
         await self._reader.close()
 
     async def fetch_accounts(self, transactions: Sequence[Transaction]) -> None:
-        """Read the accounts that a pool looks at; raises InvalidTransaction where nobody answers."""
+        """Fetch the senders and EIP-7702 authorities that the pool needs to validate these transactions.
+
+        Raises:
+            InvalidTransaction: If no endpoint responds.
+        """
         accounts = [StateKey(tx.sender) for tx in transactions]
         for tx in transactions:
             for authorization in tx.authorization_list:
                 try:
                     accounts.append(StateKey(authorization.authority()))
                 except InvalidTransaction:
-                    continue  # it sets nobody's code
+                    continue  # an invalid authorization sets no code
         try:
             await self._reader.read(accounts)
         except ForkFetchError as error:
             raise InvalidTransaction(f"the sender's account cannot be read: {error}") from None
 
     def is_prefetching(self, tx_hash: bytes) -> bool:
-        """Whether to try it is in vain for now."""
+        """Return whether the transaction is still waiting for its state, so that executing it would fail."""
         return tx_hash in self._tasks or tx_hash in self._awaiting_import
 
     def prefetch(self, transaction: Transaction) -> None:
-        """Begin to read for it."""
+        """Start fetching the transaction's state, unless that is in progress or too many prefetches are running."""
         if transaction.hash in self._tasks or len(self._tasks) >= PREFETCHES_MAX:
             return
         task = asyncio.ensure_future(self._prefetch_with_retries(transaction))
         self._tasks[transaction.hash] = task
 
     def state_deposits(self, state: WorldState) -> tuple[bytes, ...]:
-        """What was read and `state` does not have, as transactions that bring it in."""
+        """Return deposit transactions that import the fetched state that is missing from `state`."""
         if not self._keys_to_import:
             return ()
         pieces = self.cache.parts(self._keys_to_import).missing_in(state).split(FORK_STATE_BYTES_MAX)
@@ -110,7 +115,7 @@ class ForkStatePrefetcher:
         return (encode_import_deposit(first, token_bytes(8)),)
 
     async def state_deposits_for(self, transactions: Sequence[Transaction], state: WorldState) -> list[bytes]:
-        """What has to be in the chain before these deposits, as others; raises NoAnswer."""
+        """Return the deposits that import the fork state which these deposits need. Raises ForkFetchError."""
         missing = self.cache.parts(await self._fetch_touched_keys(transactions)).missing_in(state)
         return [encode_import_deposit(piece, token_bytes(8)) for piece in missing.split(FORK_STATE_BYTES_MAX // 2)]
 
@@ -120,7 +125,7 @@ class ForkStatePrefetcher:
             async with self._concurrency:
                 for attempt in range(ATTEMPTS_MAX):
                     try:
-                        # Those of the same sender before it come first: they may wait for the same.
+                        # Run the sender's earlier transactions first: they may be waiting for the same state.
                         queue = [tx for tx in self._sender_queue(transaction.sender) if tx.nonce < transaction.nonce]
                         together = [*queue[-PRECEDING_TRANSACTIONS_MAX:], transaction]
                         hint = _as_call_object(transaction) if attempt == 0 else None
@@ -139,7 +144,10 @@ class ForkStatePrefetcher:
     async def _fetch_touched_keys(
         self, transactions: Sequence[Transaction], message: dict[str, Any] | None = None
     ) -> dict[StateKey, None]:
-        """Everything of the fork that they need, read; endpoints may have a word on `message`. Raises NoAnswer."""
+        """Fetch and return every fork state key that the transactions touch. Raises ForkFetchError.
+
+        If `message` is given, an endpoint is also asked for an access hint for it.
+        """
         for round_number in range(DISCOVERY_ROUNDS_MAX):
             recorder, optimistic = AccessRecorder(self.cache), AccessRecorder(self.cache, OPTIMISTIC_SLOT_VALUE)
             await asyncio.to_thread(self._dry_run(transactions), recorder)
@@ -159,7 +167,7 @@ class ForkStatePrefetcher:
 
 
 def _as_call_object(transaction: Transaction) -> dict[str, Any]:
-    """As eth_createAccessList takes it."""
+    """Convert a transaction to the call object of eth_createAccessList."""
     to = {} if transaction.to is None else {"to": data(transaction.to)}
     return {
         "from": data(transaction.sender),

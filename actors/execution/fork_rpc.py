@@ -1,7 +1,7 @@
-"""Answers about a forked chain: what was never touched here is read of the live one first, in few round trips.
+"""RPC reads on a forked chain: fetch the state that a method needs from the live chain, in few round trips.
 
-Methods run as ever, on a state that takes the unknown for nothing and remembers it. What it remembers is read, and the
-method runs again: its answer counts when nothing was missing.
+A method runs unchanged on a state that treats unknown keys as empty and records them. The recorded keys are fetched and
+the method runs again, until a run finds nothing missing.
 """
 
 from __future__ import annotations
@@ -29,29 +29,29 @@ NO_PROOF_MESSAGE: Final = (
 
 
 class HasMethods(Protocol):
-    """A part of an RPC server whose methods only look."""
+    """A group of read-only RPC handlers."""
 
     def methods(self) -> dict[str, Method]:
-        """Name → coroutine."""
+        """Return the handlers by RPC method name."""
 
 
 T = TypeVar("T", bound=HasMethods)
 
 
 class ForkStateLoader:
-    """Makes the reading parts of an RPC server know the forked chain; without a reader they stay as they are."""
+    """Makes read-only RPC handlers fetch missing fork state on demand. Without a reader it changes nothing."""
 
     def __init__(self, reader: ForkReader | None) -> None:
         self._reader = reader
 
     def with_fork_state(self, state: WorldState) -> WorldState:
-        """The state as a method shall see it."""
+        """Return the state backed by the fork cache, or by the current request's access recorder."""
         if self._reader is None:
             return state
         return state.with_fork_source(_RECORDER.get() or self._reader.cache)
 
     def wrap_methods(self, handlers: T) -> T:
-        """The same part, whose methods read what they need; others of ours may call them, too."""
+        """Wrap the handlers in place so that they fetch the state they need, also when other handlers call them."""
         if self._reader is not None:
             for method in set(handlers.methods().values()):
                 name = getattr(method, "__name__", "")
@@ -63,7 +63,7 @@ class ForkStateLoader:
     def _fetch_and_retry(reader: ForkReader, method: Callable[..., Awaitable[Any]]) -> Callable[..., Awaitable[Any]]:
         @functools.wraps(method)
         async def wrapper(*arguments: Any, **named: Any) -> Any:
-            if _RECORDER.get() is not None:  # asked by another one, which runs again
+            if _RECORDER.get() is not None:  # nested call: the outer handler fetches and retries
                 return await method(*arguments, **named)
             for _ in range(DISCOVERY_ROUNDS_MAX):
                 recorder, error, result = AccessRecorder(reader.cache), None, None

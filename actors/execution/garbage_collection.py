@@ -1,9 +1,9 @@
-"""Python's cyclic collector, kept off the hot path: it runs between blocks, mostly over what the last block left.
+"""Run Python's cyclic garbage collector between blocks, to keep it off the hot path.
 
-The state is made of acyclic nodes that reference counting frees; what the collector finds are exceptions and frames.
-Left to itself it walks hundreds of thousands of trie nodes in the middle of a flashblock. After each block the young
-generations are collected, which costs little however large the state is; the old one follows every half an hour, or
-when many connections have ended: they leave circles, too, and most are older than a block.
+The state consists of acyclic nodes that reference counting frees; the collector mostly finds exceptions and frames.
+Left automatic, it walks hundreds of thousands of trie nodes in the middle of a flashblock. Instead, the young
+generations are collected after each block, which is cheap however large the state is. The old generation is collected
+every half hour, or after many connections have closed: they leave reference cycles too, and most outlive a block.
 """
 
 from __future__ import annotations
@@ -17,15 +17,15 @@ from flashblocks.actors.links.memory_budget import ClosedConnections
 
 FULL_COLLECTION_EVERY_S = 1800.0
 FULL_COLLECTION_EVERY_CONNECTIONS = 4096
-"""Of some 12 KB each."""
+"""A closed connection leaves about 12 KB in reference cycles."""
 POLL_INTERVAL_S = 1.0
-COLLECTION_INTERVAL_S_MAX = 10.0  # also where there are no blocks
+COLLECTION_INTERVAL_S_MAX = 10.0  # applies even when no blocks arrive
 YOUNG_GENERATION = 1
 OLD_GENERATION = 2
 
 
 class ManualCollector:
-    """Switches the automatic collector off while it is entered; `between_blocks` does its work."""
+    """A context manager that disables automatic garbage collection. Call `collect` instead."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._was_enabled, self._was_frozen = False, False
@@ -35,12 +35,12 @@ class ManualCollector:
     def __enter__(self) -> ManualCollector:
         self._was_enabled, self._was_frozen = gc.isenabled(), gc.get_freeze_count() > 0
         gc.collect()
-        gc.freeze()  # modules and the opened chain: nothing of them becomes garbage
+        gc.freeze()  # modules and the opened chain never become garbage
         gc.disable()
         return self
 
     def collect(self) -> int:
-        """Free what is left in cycles; returns how many objects that were."""
+        """Collect the young generations, or all when a full collection is due. Return the number of objects freed."""
         now = self._clock()
         if (
             now < self._full_at_s
@@ -51,14 +51,14 @@ class ManualCollector:
         return gc.collect(OLD_GENERATION)
 
     def __exit__(self, *_: object) -> None:
-        if not self._was_frozen:  # else others' objects would be looked through again: a part cannot be taken back
+        if not self._was_frozen:  # unfreezing is all or nothing, and would also expose objects frozen by others
             gc.unfreeze()
         if self._was_enabled:
             gc.enable()
 
 
 async def collect_between_blocks(head: Callable[[], int]) -> None:
-    """Do so whenever the height of the head has changed, until cancelled."""
+    """Collect garbage whenever the head's number changes, until cancelled."""
     seen, collected_at_s = head(), time.monotonic()
     with ManualCollector() as collector:
         while True:

@@ -1,4 +1,4 @@
-"""States that the chain has let go of, made anew beside the loop; who asks for one that is being made waits for it."""
+"""Rebuild pruned states in worker threads. Concurrent requests for the same state share one rebuild."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 
 
 class HistoricalStateReader:
-    """The past of one chain, for all who ask its ports."""
+    """Serves the historical states of one chain to its RPC handlers."""
 
     def __init__(self, chain: Chain, states: HistoricalStates, executor: CallExecutor) -> None:
         self._chain, self._states, self._executor = chain, states, executor
         self._in_progress: dict[bytes, asyncio.Future[WorldState]] = {}
 
     async def state_after(self, block: RpcBlock) -> WorldState:
-        """The state that the block left; raises RpcError."""
+        """Return the state after the block, rebuilding it if necessary. Raises RpcError."""
         assert isinstance(block, ChainBlock), "open blocks have their states"
         known = self._states.cached(block.hash)
         if known is not None:

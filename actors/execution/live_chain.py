@@ -1,7 +1,7 @@
-"""The living chain of an execution client: what takes transactions and blocks in, moves the head, and looks after all.
+"""The I/O layer around an execution client's chain: accepts transactions and blocks, moves the head, runs maintenance.
 
-The rules are in `flashblocks.execution`; here are the clock, the threads, and the turns that others get on the loop.
-Everything else of the client – its ports, its payloads, its backfill – works on this and is not known here.
+The core logic is in `flashblocks.execution`. This module adds the clock, threads, and yielding to the event loop. The
+client's ports, payload source and backfill depend on this module, not the other way round.
 """
 
 from __future__ import annotations
@@ -40,26 +40,27 @@ from flashblocks.wire.flashblock import Flashblock
 from flashblocks.wire.payload_id import payload_era
 
 BAD_BLOCKS_KEPT = 10
-DRY_RUN_S_MAX = 1.0  # to see what of a forked chain transactions touch
+DRY_RUN_S_MAX = 1.0  # for the dry run that discovers which fork state transactions touch
 MAINTENANCE_IDLE_S = 1.0
 MAINTENANCE_BUSY_S = 0.05
 EXECUTION_BUCKETS_S = (0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1, 2, 5)
 
 
 class ChainCallbacks(NamedTuple):
-    """What the component around a chain is told of it."""
+    """Callbacks through which a `LiveChain` notifies the component that owns it."""
 
     on_applied: Callable[[Flashblock, bool], None] = lambda flashblock, committed: None
-    """A flashblock of others was applied."""
+    """Called after a received flashblock was applied."""
     on_validated: Callable[[ValidationResult, float], None] = lambda result, took_s: None
     on_head_changed: Callable[[HeadChange], None] = lambda change: None
-    """Forkchoice moved the head."""
+    """Called after forkchoice moved the head."""
 
 
 class LiveChain:
-    """Chain, follower, pool and store of one execution client. `keeper` None keeps the chain in memory only.
+    """The chain, flashblock follower, transaction pool and persistence of one execution client.
 
-    `want(block_hash)` is called when a flashblock came whose parent is not here.
+    If `persistence` is None, the chain is kept in memory only. `request_block(block_hash)` is called when a flashblock
+    arrives whose parent is unknown.
     """
 
     def __init__(
@@ -98,15 +99,15 @@ class LiveChain:
         self.store_error: str | None = None
         self._rewindable, self._era = rewindable, -1
         self._stagger = ExecutionStagger(group, LONG_RUNNING_GAS_MIN)
-        self.has_received_flashblocks = False  # whether flashblocks of others have come
-        self.apply_lock = asyncio.Lock()  # one flashblock at a time is executed, or made
-        self._import_lock = asyncio.Lock()  # one block at a time
+        self.has_received_flashblocks = False
+        self.apply_lock = asyncio.Lock()  # flashblocks are executed or built one at a time
+        self._import_lock = asyncio.Lock()  # blocks are imported one at a time
         self.persistence, self._sync_every_block = persistence, sync_every_block
         self._create_metrics(registry)
         self._cross_checker = CrossChecker(chain, registry, log, enabled=cross_check)
 
     def close(self) -> None:
-        """Let go of threads and store; idempotent."""
+        """Stop the threads and close the store. Idempotent."""
         self._cross_checker.close()
         if self.persistence is not None:
             self.persistence.close()
@@ -114,7 +115,7 @@ class LiveChain:
     # Transactions
 
     async def submit(self, raw: bytes) -> bytes:
-        """Check a client's transaction and put it into the pool; raises InvalidTransaction. Returns its hash."""
+        """Validate a transaction, add it to the pool and return its hash. Raises InvalidTransaction."""
         tx = decode_for_pool(raw, self.pool.limits.transaction_size_bytes_max)
         if tx.hash not in self.pool:
             await self.recover_senders([tx])
@@ -124,12 +125,12 @@ class LiveChain:
         return tx.hash
 
     async def fetch_accounts(self, transactions: Sequence[Transaction]) -> None:
-        """On a forked chain, have the accounts read that the pool looks at; raises InvalidTransaction."""
+        """On a forked chain, fetch the accounts that the pool needs for validation. Raises InvalidTransaction."""
         if self.prefetcher is not None:
             await self.prefetcher.fetch_accounts(transactions)
 
     def prepare_dry_run(self, transactions: Sequence[Transaction]) -> Callable[[ForkStateSource], None]:
-        """What executes them on what is there now; `Behind` hears what of the forked chain they touch."""
+        """Return a function that dry-runs the transactions on the newest state, reading from a `ForkStateSource`."""
         followed = next((each for each in reversed(self.follower.blocks()) if each.steps), None)
         head = self.chain.head
         header, state = (head.header, head.state) if followed is None else followed.header_and_state()
@@ -149,34 +150,34 @@ class LiveChain:
         return self.pool.queue(sender)
 
     async def state_deposits_for(self, transactions: Sequence[Transaction]) -> list[bytes]:
-        """Deposits that bring in what others need of a forked chain, to be before them in the same block."""
+        """Return the deposits that import the fork state these transactions need. They go first in the same block."""
         state = self._pending_state() or self.chain.head.state
         if self.prefetcher is None or state is None:
             return []
         return await self.prefetcher.state_deposits_for(transactions, state)
 
     def on_prefetch_done(self, tx_hash: bytes, failure: str = "") -> None:
-        """What a transaction needs of the forked chain is here; or nobody can read it, and it never runs."""
+        """Wake the builder after a transaction's prefetch ended. If `failure` is set, drop the transaction."""
         if failure:
             self.pool.drop_permanently(tx_hash, failure)
         self.pool.revision += 1
 
     def on_submitted(self, tx_hash: bytes) -> None:
-        """The pool took a transaction: its trace begins here, unless it came from outside."""
-        if CALLER.get().traceparent:  # from one of ours, who records the root of its trace
+        """Record in the transaction's trace that the pool accepted it, if the sender passed a trace context."""
+        if CALLER.get().traceparent:  # sent by one of our components, which records the trace's root span
             self.build_trace.on_transaction_received(tx_hash, time.time())
 
     async def recover_senders(self, transactions: Sequence[Transaction]) -> None:
-        """Recover senders; raises InvalidTransaction for the first signature that is none.
+        """Recover the transactions' senders. Raises InvalidTransaction at the first invalid signature.
 
-        In slices: in another thread each would take a fifth longer.
+        Runs in slices on the event loop: in another thread each recovery would take a fifth longer.
         """
         await run_in_slices(_recover_senders_steps(transactions))
 
     async def decode(
         self, raws: Iterable[bytes], shared_result: ExecutionResult = EMPTY_RESULT
     ) -> tuple[Transaction, ...]:
-        """Decode transactions with their senders, using the pool's copy where it has one; raises InvalidTransaction."""
+        """Decode transactions and recover their senders, reusing the pool's copies. Raises InvalidTransaction."""
         known = [self.pool.get(tx.hash) or tx for tx in map(decode_transaction, raws)]
         shared_result.assign_senders(known)
         fresh = [tx for tx in known if tx.sender_unknown]
@@ -189,9 +190,13 @@ class LiveChain:
     async def apply(
         self, flashblock: Flashblock, *, committed: bool, shared_result: ExecutionResult = EMPTY_RESULT
     ) -> tuple[ValidationResult, float]:
-        """Judge a flashblock of others in turn; the verdict, and the seconds its execution took.
+        """Execute and validate a received flashblock, one at a time.
 
-        `found` is what another client has found in it.
+        Args:
+            shared_result: Another client's execution result for this flashblock.
+
+        Returns:
+            The validation result and the execution time in seconds.
         """
         self.has_received_flashblocks = True
         async with self.apply_lock:
@@ -206,7 +211,7 @@ class LiveChain:
                 return ValidationResult("INVALID", expected, b"", str(error)), 0.0
             if committed and decoded and not shared_result.runs:
                 longest = self.follower.max_transaction_gas(flashblock)
-                await asyncio.sleep(self._stagger.delay_s(time.monotonic(), longest))  # others go first
+                await asyncio.sleep(self._stagger.delay_s(time.monotonic(), longest))  # stagger the groups
             began = time.perf_counter()
             steps = self.follower.apply_steps(
                 flashblock, committed=committed, decoded=decoded, shared_result=shared_result
@@ -229,21 +234,21 @@ class LiveChain:
         self.log.warning("what was found elsewhere is not so", error=error, number=number)
 
     def _is_duplicate(self, flashblock: Flashblock) -> bool:
-        """Whether applying it will find it a duplicate."""
+        """Return whether this exact flashblock was already applied."""
         followed = self.follower.followed_block(flashblock.payload_id)
         if followed is None or flashblock.index > followed.last_index:
             return False
         return followed.flashblock(flashblock.index) == flashblock
 
     def enter_era(self, payload_id: bytes) -> None:
-        """A block is begun under this id. On a development chain, nothing of before a rewind waits after it."""
+        """Record the era (rewind count) of a new payload. On a rewindable chain, a new era empties the pool."""
         era, before = payload_era(payload_id), self._era
         self._era = era
         if self._rewindable and before not in (-1, era):
             self.pool.drop_by_operator([tx.hash for tx in self.pool.transactions()])
 
     async def restore_state(self, block_hash: bytes) -> None:
-        """Make the state after an old block again, so that a development chain can go back to it."""
+        """Rebuild the state after an old block, so that a development chain can rewind to it."""
         historical_states, known = (
             None if self.persistence is None else self.persistence.historical_states,
             self.chain.block(block_hash),
@@ -258,15 +263,19 @@ class LiveChain:
         self.chain.restore_state(known, await run_in_slices(historical_states.rebuild_steps(self.chain, known)))
 
     async def import_block(self, block: Block) -> ImportResult:
-        """Take a whole block; the loop gets a turn every few milliseconds. Raises StoreError: nothing has changed."""
+        """Import a complete block, yielding to the event loop every few milliseconds.
+
+        Raises:
+            StoreError: If the block cannot be persisted. Nothing has changed.
+        """
         known = self._known_status(block)
         if known is not None:
             return known
-        async with self._import_lock:  # who asks again, as it took long, is answered when it is done
+        async with self._import_lock:  # a retry of a slow import waits here for the first attempt's result
             return self._known_status(block) or await self._import(block)
 
     def _known_status(self, block: Block) -> ImportResult | None:
-        """What can be said of it without executing it."""
+        """Return the block's import result if it is known without executing the block, else None."""
         known = self.chain.known_status(block.header)
         here = known is not None and known.status != "SYNCING"
         return known if here or self.follower.header_and_state(block.header.parent_hash) is None else None
@@ -274,7 +283,7 @@ class LiveChain:
     async def _import(self, block: Block) -> ImportResult:
         began = time.perf_counter()
         try:
-            if self.follower.insert_into_chain(block.header.hash):  # nothing need be decoded
+            if self.follower.insert_into_chain(block.header.hash):  # fully followed: nothing has to be decoded
                 result = ImportResult("VALID", block.header.hash)
             else:
                 decoded = self.follower.decoded_prefix(block)
@@ -300,7 +309,7 @@ class LiveChain:
         return result
 
     def set_head(self, head: bytes, safe: bytes, finalized: bytes) -> HeadChange:
-        """Move the head and all that depends on it. Raises UnknownBlock, StoreError."""
+        """Move the head and update the pool, the follower and the callbacks. Raises UnknownBlock or StoreError."""
         try:
             self.follower.insert_into_chain(head)
             change = self.chain.set_head(head, safe, finalized)
@@ -310,7 +319,7 @@ class LiveChain:
         if change.added or change.removed:
             now = time.time()
             joined = {tx_hash for block in change.added for tx_hash in block.transaction_hashes()}
-            relevant_blocks = change.added if len(self.pool) else ()  # a follower's is mostly empty
+            relevant_blocks = change.added if len(self.pool) else ()  # a follower's pool is usually empty
             signed = [tx for block in relevant_blocks for tx in block.transactions if tx.is_signed]
             senders = {tx.sender for tx in signed} | {each for tx in signed for each in authorities_of(tx)}
             self.pool.set_head(self._pool_head(), now, senders)
@@ -329,7 +338,7 @@ class LiveChain:
         return PoolHead.from_header(self.spec, head.header, self._with_fork_cache(head.state))
 
     def _pending_state(self) -> WorldState | None:
-        """The state after the flashblocks that lie on the head, of the payload begun last."""
+        """Return the state after the flashblocks of the newest payload on top of the head, or None."""
         for followed in reversed(self.follower.blocks()):
             if followed.parent_hash == self.chain.head.hash and followed.steps:
                 return self._with_fork_cache(followed.header_and_state()[1])
@@ -343,10 +352,10 @@ class LiveChain:
             self.log.error("the chain store refuses blocks", error=str(error))
         self.store_error = str(error)
 
-    # Between blocks
+    # Background maintenance
 
     async def maintain(self) -> None:
-        """Snapshots and index slice by slice, and the log's sync – while nothing waits."""
+        """Write snapshots and the transaction index in small steps, and fsync the log, until cancelled."""
         seen = self.chain.head.number
         while True:
             busy = self.persistence is not None and self.persistence.maintain(self.chain)

@@ -1,4 +1,4 @@
-"""Work that may outlast a caller's patience: it is answered that the work goes on, asks again, and hears the end."""
+"""Long polling for work that may outlast a caller's timeout: the caller repeats its request until the result is ready."""
 
 from __future__ import annotations
 
@@ -8,18 +8,21 @@ from typing import Any, Generic, TypeVar
 
 T = TypeVar("T")
 
-POLL_WAIT_S_MAX = 0.4  # callers of ours wait for a second
-RESULT_TTL_S = 5.0  # a result that nobody has asked for again
+POLL_WAIT_S_MAX = 0.4  # our callers time out after one second
+RESULT_TTL_S = 5.0  # how long an unclaimed result is kept
 
 
 class LongPollTasks(Generic[T]):
-    """Pieces of work by key. The same key again joins the work that is under way, or hears its result."""
+    """Running tasks by key. Polling a key again joins its running task or returns its result."""
 
     def __init__(self) -> None:
         self._tasks: dict[object, asyncio.Task[T]] = {}
 
     async def poll(self, key: object, start: Callable[[], Coroutine[Any, Any, T]]) -> T | None:
-        """The result of `begin`, or None while it is not there; raises what the work raises."""
+        """Start the task for `key` if needed, and return its result, or None if it is still running.
+
+        Re-raises the task's exception.
+        """
         task = self._tasks.get(key)
         if task is None:
             task = self._tasks[key] = asyncio.create_task(start())
@@ -36,4 +39,4 @@ class LongPollTasks(Generic[T]):
         if self._tasks.get(key) is task:
             del self._tasks[key]
             if not task.cancelled():
-                task.exception()  # nobody need have asked for it
+                task.exception()  # mark it as retrieved: no caller may have polled again

@@ -1,4 +1,4 @@
-"""Where an execution client's payloads come from: the one thing in which a builder differs from a fallback EL."""
+"""The interface of an execution client's payload source, the only part in which builder and fallback EL differ."""
 
 from __future__ import annotations
 
@@ -10,21 +10,21 @@ from flashblocks.wire.flashblock import Flashblock
 
 
 class UnknownPayload(LookupError):
-    """No payload was begun under this id, or it was forgotten."""
+    """No payload was started with this id, or it was evicted."""
 
 
 class UnexpectedIndex(LookupError):
-    """A flashblock was asked for that is not the next one."""
+    """The requested flashblock is not the payload's next index."""
 
 
 class PayloadSource(Protocol):
-    """Plain blocks in the fallback EL, flashblocks in the builder."""
+    """Builds payloads: as regular blocks in the fallback EL, as flashblocks in the builder."""
 
     def start(self, payload_id: bytes, parent: Header, attributes: PayloadAttributes) -> None:
-        """Begin a build on the head; a known id goes on as it is. Raises InvalidAttributes, InvalidTransaction."""
+        """Start building on the head. A known id is not restarted. Raises InvalidAttributes or InvalidTransaction."""
 
     async def get(self, payload_id: bytes) -> Envelope:
-        """The best payload by now; raises UnknownPayload."""
+        """Return the best payload built so far. Raises UnknownPayload."""
 
     async def close(self) -> None:
         """Stop all builds."""
@@ -32,10 +32,10 @@ class PayloadSource(Protocol):
 
 @runtime_checkable
 class StreamablePayloadSource(Protocol):
-    """A source whose finished payload can also be had as flashblocks: the stream goes on where there is no builder."""
+    """A payload source that can also produce flashblocks, so that the stream continues without a builder."""
 
     def flashblocks(self, payload_id: bytes) -> list[Flashblock]:
-        """The payload as `PayloadSource.get` answers it, as flashblocks; raises UnknownPayload."""
+        """Return the payload of `PayloadSource.get` as flashblocks. Raises UnknownPayload."""
 
     async def build_fallback_flashblock(self, payload_id: bytes, index: int) -> Flashblock:
-        """The next flashblock of a payload, made here in a builder's place; raises UnknownPayload, OutOfStep."""
+        """Build a payload's next flashblock in place of the builder. Raises UnknownPayload or UnexpectedIndex."""

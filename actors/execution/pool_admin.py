@@ -1,4 +1,4 @@
-"""`admin_drop…` of an execution client: a transaction that is stuck leaves the pool because the operator says so."""
+"""The `admin_drop…` methods of an execution client, with which an operator removes stuck transactions from the pool."""
 
 from __future__ import annotations
 
@@ -12,22 +12,22 @@ from flashblocks.wire.hexadecimal import data, to_bytes
 
 
 class PoolAdmin(DropMethods):
-    """The methods. What a flashblock on top of the head holds was promised: it stays in the pool until it is sealed."""
+    """The pool's drop methods. A preconfirmed transaction is never dropped: it stays until its block is sealed."""
 
     def __init__(self, live: LiveChain) -> None:
         self._live = live
 
     async def drop_transaction(self, tx_hash: str) -> bool:
-        """Whether the pool had it and has it no more."""
+        """Drop one transaction, and return whether it was in the pool and was dropped."""
         return bool(self._drop((to_bytes(tx_hash, 32, "transaction hash"),)))
 
     async def drop_sender_transactions(self, account: str) -> list[str]:
-        """All of one account's: the hashes of what was dropped, by nonce."""
+        """Drop all transactions of one account, and return their hashes in nonce order."""
         queue = self._live.pool.queue(parse_address(account))
         return [data(tx.hash) for tx in self._drop(tx.hash for tx in queue)]
 
     async def clear(self) -> int:
-        """Everything: how many were dropped."""
+        """Drop all transactions, and return how many were dropped."""
         return len(self._drop([tx.hash for tx in self._live.pool.transactions()]))
 
     def _drop(self, hashes: Iterable[bytes]) -> list[Transaction]:

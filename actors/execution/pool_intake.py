@@ -1,4 +1,4 @@
-"""How handed-over transactions get into a pool: decoded, their senders known or recovered, a message at a time."""
+"""Add forwarded transactions to the pool, one batch at a time: decode them, then trust or recover their senders."""
 
 from __future__ import annotations
 
@@ -18,16 +18,18 @@ from flashblocks.wire.transactions import ForwardedTransaction, ForwardResult
 
 
 async def skip_account_fetch(transactions: Sequence[Transaction]) -> None:
-    """What has to be known of senders before a pool judges them, where the chain is no fork."""
+    """Do nothing: a chain that is not forked has no accounts to fetch before validation."""
 
 
 class PoolIntake:
-    """The `Take` of a pool's handover port.
+    """The `BatchHandler` behind a pool's forwarding endpoint.
 
-    `recover` finds the senders of several transactions, `know` reads their accounts where the chain is a fork.
-    `on_submitted(tx_hash)` hears of each that the pool took, with the caller's trace in CALLER. A client that
-    `believes` takes a trusted giver's word for the senders. Builders do: they only propose. A client that judges what
-    builders propose recovers every sender itself.
+    Args:
+        recover: Recovers the senders of several transactions.
+        on_submitted: Called with the hash of each accepted transaction, with the caller's trace in CALLER.
+        trust_senders: Whether to accept the senders claimed by an authenticated forwarder. Builders do, because they
+            only propose. A client that validates their proposals recovers every sender itself.
+        fetch_accounts: Fetches the senders' accounts on a forked chain.
     """
 
     def __init__(
@@ -48,16 +50,16 @@ class PoolIntake:
         trusted: bool,
         respond: Callable[[Sequence[ForwardResult]], None],
     ) -> None:
-        """Decode, recover, add – in the order in which they were handed over."""
+        """Decode a forwarded batch, recover its senders, add it to the pool in order, and respond with the results."""
         decoded = await run_in_slices(self._decode_all(forwarded, trusted and self._trust_senders))
         unrecovered = [tx for tx in decoded if isinstance(tx, Transaction) and tx.sender_unknown]
         if unrecovered:
             try:
                 await self._recover(unrecovered)
             except InvalidTransaction:
-                pass  # each is asked again below, and the bad one answers for itself
+                pass  # each is recovered again below, where only the invalid one is rejected
         await self._fetch_accounts([tx for tx in decoded if isinstance(tx, Transaction)])
-        # Says to the hooks that these have a trace: each has its own, derived from its hash.
+        # Signal to the callbacks that this batch is traced. Each transaction has its own trace, derived from its hash.
         traced = next((transaction_root(tx.hash) for tx in decoded if isinstance(tx, Transaction)), None)
         CALLER.set(CALLER.get()._replace(traceparent=traced.traceparent if traced and forwarded[0].traced else ""))
         respond(await run_in_slices(self._add_all(forwarded, decoded)))
@@ -84,10 +86,10 @@ class PoolIntake:
         return outcomes
 
     def _decode(self, forwarded: ForwardedTransaction, trust_sender: bool) -> Transaction | str:
-        """The transaction, or why it is none."""
+        """Return the decoded transaction, or the rejection reason."""
         try:
             validate_size(forwarded.raw, self._pool.limits.transaction_size_bytes_max)
-            # Sent again because no block has taken it yet: that must cost next to nothing.
+            # Transactions are resent until a block includes them, so a duplicate must be rejected cheaply.
             self._pool.reject_known(keccak256(forwarded.raw))
             tx = decode_for_pool(forwarded.raw, self._pool.limits.transaction_size_bytes_max)
         except InvalidTransaction as error:
@@ -97,7 +99,7 @@ class PoolIntake:
         return tx
 
     def _add(self, tx: Transaction) -> str | None:
-        """Why the pool refuses it, or None."""
+        """Add the transaction to the pool. Return the rejection reason, or None if it was accepted."""
         try:
             self._pool.add(tx, time.time())
         except InvalidTransaction as error:

@@ -1,4 +1,4 @@
-"""What was before a fork: questions about the live chain's own blocks and transactions go on to its endpoints."""
+"""Forward queries about blocks and transactions from before the fork to the live chain's endpoints."""
 
 from __future__ import annotations
 
@@ -24,21 +24,24 @@ BLOCK_PARAMETER_INDEX: Final = {
     "eth_getBlockTransactionCountByNumber": 0,
     "eth_getHeaderByNumber": 0,
 }
-"""Methods about one block, and which parameter names it."""
+"""For each method that names a block, the index of that parameter."""
 HASH_LOOKUP_S_MAX: Final = 2.0
 BY_HASH_METHODS: Final = ("eth_getBlockByHash", "eth_getTransactionByHash", "eth_getTransactionReceipt")
 UNKNOWN_HASHES_CACHED_MAX: Final = 10_000
 
 
 class PreForkProxy:
-    """The live chain below `first`. `is_ours(tx_hash)` says of a transaction that it was sent here."""
+    """Proxies queries for blocks below `first` to the live chain.
+
+    `is_local(tx_hash)` returns whether a transaction was sent to this chain.
+    """
 
     def __init__(self, reader: ForkReader, first: int, is_local: Callable[[str], bool]) -> None:
         self._reader, self._first, self._is_local = reader, first, is_local
         self._unknown: dict[str, None] = {}
 
     def wrap_methods(self, methods: dict[str, Method]) -> dict[str, Method]:
-        """The methods, which know what was before the fork, too."""
+        """Return the handlers, wrapped so that they also serve pre-fork data."""
         by_number = {
             name: self._wrap_by_number(name, methods[name], at)
             for name, at in BLOCK_PARAMETER_INDEX.items()
@@ -58,7 +61,7 @@ class PreForkProxy:
         return handler
 
     def _wrap_by_hash(self, name: str, method: Method) -> Method:
-        """Nobody here knows it: then the live chain may, and is asked once."""
+        """Wrap a lookup by hash: if the hash is unknown locally, query the live chain once."""
 
         async def handler(wanted: Any = None, *more: Any) -> Any:
             found = await method(wanted, *more)
@@ -68,7 +71,7 @@ class PreForkProxy:
                 async with asyncio.timeout(HASH_LOOKUP_S_MAX):
                     found = await self._reader.forward_request(name, [wanted, *more])
             except (TimeoutError, ForkFetchError):
-                pass  # somebody waits for a receipt, and may have sent it elsewhere: that is no error
+                pass  # not an error: the caller may be polling for a transaction sent to another node
             if found is None:
                 self._unknown[wanted] = None
                 if len(self._unknown) > UNKNOWN_HASHES_CACHED_MAX:
@@ -78,7 +81,7 @@ class PreForkProxy:
         return handler
 
     def _wrap_get_logs(self, method: Method) -> Method:
-        """A range that begins before the fork has both chains' logs."""
+        """Wrap eth_getLogs: a range that starts before the fork returns the logs of both chains."""
 
         async def handler(criteria: Any = None) -> Any:
             if not isinstance(criteria, dict) or not self._is_before_fork(criteria.get("fromBlock")):
@@ -96,7 +99,7 @@ class PreForkProxy:
         try:
             return to_int(block) < self._first
         except WireError:
-            return False  # the method itself has the words for it
+            return False  # the wrapped method reports the malformed parameter
 
     async def _forward(self, name: str, *arguments: Any) -> Any:
         try:

@@ -1,6 +1,6 @@
-"""The `eth_*` methods that read: blocks, transactions, receipts, accounts, logs, fees; each knows `pending`.
+"""The read-only `eth_*` methods for blocks, transactions, receipts, accounts, logs and fees.
 
-An execution client and the rpc-node answer with the same ones; what is pending, their views know.
+Execution clients and the rpc-node share these handlers. Their chain views decide what `pending` means.
 """
 
 from __future__ import annotations
@@ -56,10 +56,12 @@ LOGS_S_MAX = 5.0
 
 
 class RpcReads:
-    """The reading methods over one view. `run` does long work, in slices on the loop or beside it.
+    """The read-only RPC handlers on one chain view.
 
-    `pool_nonce(sender, nonce)` is the first nonce from `nonce` on that nothing in the pool has, `waiting(tx_hash)` a
-    transaction that no block holds yet.
+    Args:
+        run: Runs long work, in slices on the event loop or in a worker thread.
+        pool_nonce: Given a sender and a nonce, returns the first nonce from there on that the pool does not have.
+        pooled_transaction: Returns a transaction that no block contains yet, by hash.
     """
 
     def __init__(
@@ -73,7 +75,7 @@ class RpcReads:
         self._cached_tip = (b"", 0)
 
     def methods(self) -> dict[str, Method]:
-        """Name → coroutine, as `RpcServer` takes them."""
+        """Return the handlers by RPC method name."""
         return {
             "web3_sha3": self.sha3,
             "net_version": self.net_version,
@@ -115,56 +117,56 @@ class RpcReads:
             "eth_getLogs": self.logs,
         }
 
-    # The chain
+    # Chain information
 
     async def sha3(self, value: str) -> str:
-        """Keccak-256 of the bytes."""
+        """web3_sha3: return the Keccak-256 hash of the bytes."""
         raw = to_bytes(value)
         if len(raw) > HASHED_BYTES_MAX:
             raise RpcError(INVALID_PARAMS, f"data too large: at most {HASHED_BYTES_MAX} bytes")
         return data(keccak256(raw))
 
     async def net_version(self) -> str:
-        """The chain id in decimal."""
+        """net_version: return the chain id in decimal."""
         return str(self._view.spec.chain_id)
 
     async def listening(self) -> bool:
-        """Always: this node has no peers to listen for, but serves."""
+        """net_listening: always true. The node has no peer-to-peer network, but it is serving."""
         return True
 
     async def peer_count(self) -> str:
-        """None: blocks come from execution clients by RPC."""
+        """net_peerCount: always zero, because blocks come from execution clients over RPC."""
         return "0x0"
 
     async def chain_id(self) -> str:
-        """EIP-695."""
+        """eth_chainId (EIP-695)."""
         return quantity(self._view.spec.chain_id)
 
     async def config(self) -> dict[str, Any]:
-        """EIP-7910: the rules at the head, and those that are planned."""
+        """eth_config (EIP-7910): return the fork rules at the head and the scheduled ones."""
         chain = self._view.chain
         genesis = chain.by_number(chain.genesis_number)
         assert genesis is not None, "every chain keeps its first block"
         return chain_config(chain.spec, genesis.header, chain.head.header.timestamp)
 
     async def syncing(self) -> bool:
-        """False: what is answered is followed; `/readyz` tells how closely."""
+        """eth_syncing: always false. `/readyz` reports how closely the node follows the chain."""
         return False
 
     async def accounts(self) -> list[str]:
-        """None: an execution client holds no keys."""
+        """eth_accounts: always empty, because an execution client holds no keys."""
         return []
 
     async def block_number(self) -> str:
-        """The height of `latest`."""
+        """eth_blockNumber: return the number of the `latest` block."""
         return quantity((await self._view.latest()).number)
 
     async def coinbase(self) -> str:
-        """Where the fees of the newest block went."""
+        """eth_coinbase: return the fee recipient of the head block."""
         return data(self._view.chain.head.header.fee_recipient)
 
     async def capabilities(self) -> dict[str, Any]:
-        """eth_capabilities: from which block on what is here; only states go, where there is no archive."""
+        """eth_capabilities: return the oldest block for each kind of data. Only states are pruned, unless archived."""
         head, kept = await self._view.latest(), self._view.states_kept
         always: dict[str, Any] = {"disabled": False, "oldestBlock": "0x0"}
         states = always
@@ -180,30 +182,30 @@ class RpcReads:
     # Fees
 
     async def gas_price(self) -> str:
-        """The next block's base fee, and the suggested tip on it."""
+        """eth_gasPrice: return the next block's base fee plus the suggested tip."""
         return quantity(next_base_fee(self._view.spec, self._view.chain.head.header) + self._tip())
 
     async def base_fee(self) -> str:
-        """eth_baseFee: of the next block."""
+        """eth_baseFee: return the next block's base fee."""
         return quantity(next_base_fee(self._view.spec, self._view.chain.head.header))
 
     async def max_priority_fee(self) -> str:
-        """A tip that gets in."""
+        """eth_maxPriorityFeePerGas: return a tip that is likely to be included."""
         return quantity(self._tip())
 
     async def blob_base_fee(self) -> str:
-        """The least there is: OP chains have no blob transactions."""
+        """eth_blobBaseFee: always the minimum, because OP chains have no blob transactions."""
         return "0x1"
 
     def _tip(self) -> int:
-        """Looked for once per block: there may be thousands of transactions in it."""
+        """Return the suggested tip, computed once per block because a block may have thousands of transactions."""
         head = self._view.chain.head
         if self._cached_tip[0] != head.hash:
             self._cached_tip = head.hash, suggested_tip(head)
         return self._cached_tip[1]
 
     async def fee_history(self, count: Any, newest: Any = "latest", percentiles: Any = None) -> dict[str, Any]:
-        """eth_feeHistory; where the open block is the last one, it is as full as it is by now."""
+        """eth_feeHistory. If the last block is the open one, its gas usage so far is reported."""
         wanted = count if isinstance(count, int) and not isinstance(count, bool) else to_int(count)
         values = read_percentiles(percentiles)
         found = await self._view.find_state_block(parse_block_id(newest))
@@ -236,7 +238,7 @@ class RpcReads:
         return None if found is None else await self._format_block(found, lambda: block_json(found, full=full))
 
     async def block_by_hash(self, block_hash: str, full: bool = False) -> dict[str, Any] | None:
-        """eth_getBlockByHash; an open block has none yet."""
+        """eth_getBlockByHash. The open block has no hash yet and is not found."""
         found = self._view.chain.block(to_bytes(block_hash, 32))
         return None if found is None else await self._format_block(found, lambda: block_json(found, full=full))
 
@@ -257,11 +259,11 @@ class RpcReads:
         return _count(self._view.chain.block(to_bytes(block_hash, 32)))
 
     async def uncle_count_by_number(self, number: Any) -> str | None:
-        """None ever."""
+        """eth_getUncleCountByBlockNumber: zero for every known block."""
         return None if await self._view.block(number) is None else "0x0"
 
     async def uncle_count_by_hash(self, block_hash: str) -> str | None:
-        """None ever."""
+        """eth_getUncleCountByBlockHash: zero for every known block."""
         return None if self._view.chain.block(to_bytes(block_hash, 32)) is None else "0x0"
 
     async def block_receipts(self, number: Any) -> list[dict[str, Any]] | None:
@@ -272,7 +274,7 @@ class RpcReads:
         return None if found is None else await self._format_block(found, lambda: receipts_json(found))
 
     async def _format_block(self, block: RpcBlock, to_json: Callable[[], T]) -> T:
-        """A block with many transactions is written down where its callers take turns, not one after the other here."""
+        """Format a small block inline, and a large one through `run`, where it is scheduled fairly with other calls."""
         if block.transaction_count <= INLINE_FORMAT_TRANSACTIONS_MAX:
             return to_json()
         result: T = await self._run(as_single_step(to_json))
@@ -281,19 +283,20 @@ class RpcReads:
     # Transactions
 
     async def transaction_by_hash(self, tx_hash: str) -> dict[str, Any] | None:
-        """eth_getTransactionByHash: sealed, then preconfirmed, then sent and waiting."""
+        """eth_getTransactionByHash: search sealed, then preconfirmed, then pooled transactions."""
         wanted = to_bytes(tx_hash, 32)
         location = self._view.find_transaction_for_caller(wanted)
         if location is not None:
             return included_transaction_json(*location)
         pooled = await self._pooled_transaction(wanted)
-        location = self._view.find_transaction_for_caller(wanted)  # it may have come in while the ingress was asked
+        # It may have been included while the ingress was queried.
+        location = self._view.find_transaction_for_caller(wanted)
         if location is not None:
             return included_transaction_json(*location)
         return None if pooled is None else transaction_json(pooled)
 
     async def raw_transaction_by_hash(self, tx_hash: str) -> str | None:
-        """The bytes of a transaction."""
+        """eth_getRawTransactionByHash: return the encoded transaction."""
         wanted = to_bytes(tx_hash, 32)
         location = self._view.find_transaction(wanted)
         found = await self._pooled_transaction(wanted) if location is None else location[0].transactions[location[1]]
@@ -308,7 +311,7 @@ class RpcReads:
         return _transaction_at(self._view.chain.block(to_bytes(block_hash, 32)), to_int(index))
 
     async def receipt(self, tx_hash: str) -> dict[str, Any] | None:
-        """eth_getTransactionReceipt: the sealed one first, then the preconfirmed one."""
+        """eth_getTransactionReceipt: return the sealed receipt, or else the preconfirmed one."""
         location = self._view.find_transaction_for_caller(to_bytes(tx_hash, 32))
         return None if location is None else receipt_json(*location)
 
@@ -320,7 +323,7 @@ class RpcReads:
         return quantity(state.balance(parse_address(account)))
 
     async def nonce(self, account: str, block: Any = None) -> str:
-        """eth_getTransactionCount; `pending` counts what is preconfirmed and what waits in the pool."""
+        """eth_getTransactionCount. `pending` includes preconfirmed and pooled transactions."""
         owner = parse_address(account)
         _, state = await self._view.state(block)
         nonce = state.nonce(owner)
@@ -339,7 +342,7 @@ class RpcReads:
         return data(state.storage(parse_address(account), parse_slot(position)).to_bytes(32, "big"))
 
     async def storage_values(self, wanted: Any, block: Any = None) -> dict[str, list[str]]:
-        """eth_getStorageValues: slots of several accounts at once."""
+        """eth_getStorageValues: return storage slots of several accounts at once."""
         requested = {
             owner: (parse_address(owner), parse_slots(keys)) for owner, keys in to_object(wanted, "requests").items()
         }
@@ -355,7 +358,7 @@ class RpcReads:
         }
 
     async def account_info(self, account: str, block: Any = None) -> dict[str, str]:
-        """eth_getAccountInfo, which Foundry asks for instead of three others."""
+        """eth_getAccountInfo: return balance, nonce and code. Foundry uses it instead of three separate calls."""
         owner = parse_address(account)
         _, state = await self._view.state(block)
         return {
@@ -365,9 +368,10 @@ class RpcReads:
         }
 
     async def proof(self, account: str, keys: Any, block: Any = None) -> dict[str, Any]:
-        """Account and slots with the nodes that prove them under the block's state root (EIP-1186), pending too."""
+        """eth_getProof (EIP-1186): return the account and slots with their Merkle proofs, also for `pending`."""
         owner, requested = parse_address(account), parse_proof_keys(keys)
-        found = await self._view.block(block)  # not as other state: a proof is checked against the root of that block
+        # Unlike other state reads, a proof must match the root of exactly this block.
+        found = await self._view.block(block)
         if found is None:
             raise RpcError(SERVER_ERROR, "header not found")
         state = await self._view.state_after(found)
@@ -376,9 +380,10 @@ class RpcReads:
     # Logs
 
     async def logs(self, criteria: Any = None) -> list[dict[str, Any]]:
-        """eth_getLogs; a range that ends in `pending` has the preconfirmed logs after the sealed ones.
+        """eth_getLogs. A range that ends at `pending` returns the preconfirmed logs after the sealed ones.
 
-        Pollers go on from the block after their last one: above a named end there is nothing yet.
+        A numeric start above a tag such as `latest` gives an empty list, because pollers continue from the block after
+        their last one.
         """
         wanted = parse_log_filter(criteria)
         if wanted.block_hash is not None:
@@ -418,7 +423,7 @@ class RpcReads:
 
 
 def _suggested_range(first: int, last: int) -> str:
-    """Indexers (Ponder, for one) look for these words, and ask again in ranges of that length."""
+    """Return the error suffix that indexers such as Ponder parse to retry with a smaller range."""
     return f"; this block range should work: [{first:#x}, {last:#x}]" if last >= first else ""
 
 
@@ -435,7 +440,7 @@ def _transaction_at(found: RpcBlock | None, position: int) -> dict[str, Any] | N
 
 
 def _height(found: RpcBlock | None, name: BlockId, head: int) -> int:
-    """Of a block, or of one that is still to come; raises RpcError for one that is gone."""
+    """Return the number of a found or future block. Raises RpcError for any other missing block."""
     if found is not None:
         return found.number
     if name.number is not None and name.number > head:

@@ -1,4 +1,4 @@
-"""Long work as steps with pauses between them: on the event loop everybody gets a turn there."""
+"""Run step generators cooperatively, yielding to the event loop between steps."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ __all__ = ["StepRunner", "Steps", "as_single_step", "run_in_slices"]
 
 T = TypeVar("T")
 
-SLICE_S = 0.010  # after this much work the sockets have a turn
-NICENESS = 10  # of work that nobody waits for
+SLICE_S = 0.010  # yield to the event loop after this much work
+NICENESS = 10  # for low-priority work
 
 StepRunner = Callable[[Steps[Any]], Awaitable[Any]]
 
@@ -31,14 +31,15 @@ _LOW_PRIORITY_EXECUTOR = ThreadPoolExecutor(1, thread_name_prefix="behind", init
 
 
 async def run_in_slices(steps: Steps[T], *, low_priority: bool = False) -> T:
-    """Go through the pauses of long work, giving the loop a turn every few milliseconds; the result.
+    """Run a step generator and return its result, yielding to the event loop every few milliseconds.
 
-    `behind_others`: what takes long gets the processor when other threads and processes leave it.
+    Args:
+        low_priority: Run long steps in a niced thread, so that other threads and processes get the CPU first.
     """
     threads = _LOW_PRIORITY_EXECUTOR if low_priority else None
     paused, gas = time.perf_counter(), None
     while True:
-        use_thread = gas is not None and gas >= LONG_RUNNING_GAS_MIN  # it has no pause in it, and is done in a thread
+        use_thread = gas is not None and gas >= LONG_RUNNING_GAS_MIN  # a long step cannot yield, so it runs in a thread
         if use_thread:
             end, gas = await asyncio.get_running_loop().run_in_executor(threads, _advance, steps)
         else:
@@ -51,7 +52,7 @@ async def run_in_slices(steps: Steps[T], *, low_priority: bool = False) -> T:
 
 
 class _Finished(Generic[T]):
-    """A StopIteration cannot leave a thread."""
+    """The result of a finished generator, wrapped because StopIteration cannot propagate out of a future."""
 
     def __init__(self, result: T) -> None:
         self.result = result
@@ -65,6 +66,6 @@ def _advance(steps: Steps[T]) -> tuple[_Finished[T] | None, int | None]:
 
 
 def as_single_step(work: Callable[[], T]) -> Steps[T]:
-    """Work that knows no pause."""
+    """Wrap a function as a step generator that never yields."""
     return work()
     yield

@@ -1,6 +1,6 @@
-"""The first transaction of a process costs a second: the EVM's modules are imported and its tables made then.
+"""Warm up the EVM. The first transaction of a process costs a second for importing modules and building tables.
 
-A client that starts building or judging must not pay that in its first block, whose answers have deadlines.
+A client that starts building or validating must not pay that in its first block, which has deadlines.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from flashblocks.wire.engine import PayloadAttributes
 
 INTERPRETER_LOAD_DELAY_S = 20.0
 IDLE_CPU_SHARE_MAX = 0.1
-"""Of a second: a process that computes for less has time to load something."""
+"""A process that uses less than this fraction of a CPU second counts as idle."""
 
 
 def warm_up(chain: Chain) -> None:
-    """Execute a block on the head that nobody will ever see; takes about a second of CPU once per process."""
+    """Execute a throwaway block on the head. Takes about a second of CPU, once per process."""
     load_engine()
     backend.warm_up()
     head = chain.head
@@ -52,17 +52,17 @@ def warm_up(chain: Chain) -> None:
         block.append(deposit)
         block.seal()
     except ExecutionError:
-        pass  # only the modules were wanted
+        pass  # the block only serves to load the modules
 
 
 def warm_up_process() -> None:
-    """Warm this process up on a chain made for it alone: what is forked from it afterwards is warm too."""
+    """Warm up this process on a throwaway chain, so that processes forked from it are warm too."""
     spec, block, state = load_genesis(default_genesis())
     warm_up(Chain(spec, ChainBlock(block.header, (), (), state)))
 
 
 async def load_interpreter_when_idle() -> None:
-    """In a quiet moment: no trace shall wait for it, nor the start of a cluster, nor anybody who sends transactions."""
+    """Load py-evm once the process is idle, so that it delays no trace, cluster start or transaction."""
     await asyncio.sleep(INTERPRETER_LOAD_DELAY_S)
     used_s = float("-inf")
     while time.process_time() - used_s > IDLE_CPU_SHARE_MAX:

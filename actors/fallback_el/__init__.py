@@ -1,1 +1,1 @@
-"""The fallback execution client as a process; its rules are in `flashblocks/execution` and `flashblocks/builder`."""
+"""The fallback EL process. Its core logic is in `flashblocks/execution` and `flashblocks/builder`."""

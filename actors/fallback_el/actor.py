@@ -1,4 +1,4 @@
-"""The fallback EL, op-geth's job: an execution client that judges the builder's flashblocks and stands in for it."""
+"""The fallback EL, in op-geth's role: validates the builder's flashblocks, and builds when the builder is down."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from flashblocks.actors.fallback_el.payloads import FallbackPayloadSource
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Every option of a fallback EL."""
+    """The fallback EL's options."""
 
     name: str
     group: int = 0
@@ -42,7 +42,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
 
 
 class FallbackEl:
-    """One fallback EL; `start` serves at once, at the head where it was stopped or killed."""
+    """The fallback EL component. After `start` it serves immediately, at the head where it was stopped or killed."""
 
     def __init__(self, settings: Settings, log: Any) -> None:
         self.settings = settings
@@ -72,13 +72,13 @@ class FallbackEl:
         await self.client.start()
 
     async def run(self) -> None:
-        """Work until cancelled."""
+        """Run the execution client until cancelled."""
         await self.client.run()
 
     async def close(self) -> None:
-        """Let go of ports and files; idempotent."""
+        """Close the ports and files. Idempotent."""
         await self.client.close()
 
     def status(self) -> dict[str, Any]:
-        """What `flashblocks status` shows."""
+        """Return the status shown by `flashblocks status`."""
         return self.client.status()

@@ -1,4 +1,4 @@
-"""The fallback EL in the builder's place: single flashblocks on whatever it has followed, from its own pool."""
+"""Fallback building: the fallback EL builds flashblocks from its own pool, on top of those it has followed."""
 
 from __future__ import annotations
 
@@ -16,16 +16,21 @@ from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.wire.flashblock import Flashblock
 
 EXECUTION_S_MAX = 0.060
-SLICE_S = 0.004  # then the sockets get a turn
+SLICE_S = 0.004  # yield to the event loop after this much work
 
 
 async def build_fallback_flashblock(
     live: LiveChain, payload_id: bytes, index: int, base_flashblock: Callable[[], BuiltFlashblock | FlashblockBuilder]
 ) -> Flashblock:
-    """Make flashblock `index` of a payload, adopt it and return it; `opening` gives index 0, or what makes it.
+    """Build flashblock `index` of a payload, add it to the follower and return it.
 
-    Filled for at most EXECUTION_S_MAX; the first one behind index 0 may have something that takes longer before that.
-    Raises OutOfStep when another index is next, and what `opening` raises.
+    Filling takes at most EXECUTION_S_MAX. Index 1 may run a long-running transaction before that.
+
+    Args:
+        base_flashblock: Returns index 0, either built or as a builder to fill. Its exceptions propagate.
+
+    Raises:
+        UnexpectedIndex: If `index` is not the payload's next index.
     """
     async with live.apply_lock:
         followed = live.follower.followed_block(payload_id)
@@ -37,7 +42,7 @@ async def build_fallback_flashblock(
             built = opened if isinstance(opened, BuiltFlashblock) else await _fill_and_seal(opened)
         else:
             builder = create_flashblock_builder(live, payload_id, index, followed.fork_open_block())
-            if index == 1:  # the block has just begun
+            if index == 1:  # early enough in the block to afford a delay
                 await run_long_running(builder)
             built = await _fill_and_seal(builder)
         live.follower.adopt(payload_id, built.flashblock, built.sealed, built.working, transactions=built.transactions)
@@ -47,9 +52,9 @@ async def build_fallback_flashblock(
 def create_flashblock_builder(
     live: LiveChain, payload_id: bytes, index: int, block: OpenBlock, forced: tuple[Transaction, ...] = ()
 ) -> FlashblockBuilder:
-    """A flashblock to be filled from the client's own pool; the whole gas limit is allowed, nobody else fills it.
+    """Create a builder that fills from the client's pool, with the block's full gas limit as its budget.
 
-    `forced`: transactions of the block that are the flashblock's, too (see `Building`).
+    `forced` are transactions already in `block` that also belong to this flashblock (see `FlashblockBuilder`).
     """
     limits = BlockLimits(gas_limit=block.gas_limit)
     limits = limits.with_da_size(*live.max_da_size).with_gas_limit(live.gas_limit_override)
@@ -60,7 +65,7 @@ def create_flashblock_builder(
 
 
 async def run_long_running(builder: FlashblockBuilder) -> None:
-    """Execute one transaction that takes longer than a flashblock, if there is such a thing, in a thread."""
+    """Execute one long-running transaction in a thread, if there is one."""
     while (long_running := builder.next_long_running()) is not None:
         await asyncio.to_thread(builder.run_long_running, long_running)
         builder.report_to_pool()

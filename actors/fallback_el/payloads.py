@@ -1,4 +1,4 @@
-"""Plain payloads: the forced transactions, then what pays best, more of it until the payload is asked for."""
+"""The fallback EL's payload source: the forced transactions, then the best-paying ones until getPayload is called."""
 
 from __future__ import annotations
 
@@ -25,18 +25,18 @@ from flashblocks.wire.engine import Envelope, PayloadAttributes
 from flashblocks.wire.flashblock import Flashblock
 
 BUILDS_MAX = 4
-FILL_SLICE_S = 0.010  # the sockets get a turn after this much work
-FILL_PAUSE_S = 0.200  # between looks at the pool
+FILL_SLICE_S = 0.010  # yield to the event loop after this much work
+FILL_PAUSE_S = 0.200  # between scans of the pool
 FINAL_FILL_S = 0.030
 TRANSACTION_S_MAX = 0.200
 BUILD_LIFETIME_S = 20.0
 
 
 class BlockBuild:
-    """One block being filled: what each look at the pool brings is a flashblock, and stays."""
+    """One block being filled. Each scan of the pool appends one flashblock, which is never reordered."""
 
     def __init__(self, live: LiveChain, payload_id: bytes, parent: Header, attributes: PayloadAttributes) -> None:
-        """Execute the forced transactions; raises InvalidAttributes when one of them cannot be executed."""
+        """Execute the forced transactions. Raises InvalidAttributes if one of them cannot be executed."""
         state = live.chain.state(parent.hash)
         assert state is not None, "builds begin on the head"
         hashes = live.chain.ancestor_hashes(parent.hash)
@@ -51,9 +51,9 @@ class BlockBuild:
         self._live, self._payload_id = live, payload_id
 
     async def fill(self) -> None:
-        """Add from the pool whenever it has changed, until cancelled or too old.
+        """Add transactions whenever the pool changes, until cancelled or `BUILD_LIFETIME_S` has passed.
 
-        While flashblocks of the same payload come in, the builder fills the block and this one would go unused.
+        Filling is skipped while the builder's flashblocks for this payload arrive, because this block would go unused.
         """
         pool, seen, deadline_s = self._live.pool, -1, time.monotonic() + BUILD_LIFETIME_S
         while time.monotonic() < deadline_s:
@@ -65,13 +65,13 @@ class BlockBuild:
                     exhausted = builder.run(now + FILL_SLICE_S, now + TRANSACTION_S_MAX)
                     await asyncio.sleep(0)
                 if not builder.packer.included:
-                    seen = revision  # else there may be more than one flashblock holds
+                    seen = revision  # otherwise the pool may hold more than one flashblock's worth
 
     async def run_long_running(self) -> None:
-        """Execute what takes longer than a flashblock, if there is such a thing: the block is late by that much.
+        """Execute a long-running transaction, if there is one, which delays the block by its duration.
 
-        Who asks again meanwhile waits for the same. Where flashblocks come, a block of this client's own is the way out
-        of some trouble and must not be late; what takes long is in the next flashblocks.
+        Concurrent calls wait for the same execution. A client that receives flashblocks skips it: its own block is then
+        a recovery measure and must not be late, and later flashblocks will include the transaction.
         """
         async with self._long_running_lock:
             if not self._long_running_done:
@@ -81,31 +81,31 @@ class BlockBuild:
                 self._long_running_done = True
 
     def stop(self) -> None:
-        """Add nothing more."""
+        """Stop filling in the background."""
         if self.task is not None:
             self.task.cancel()
 
     def final_fill(self) -> None:
-        """Add from the pool for a last short time, without a pause: the payload is about to be taken."""
+        """Fill from the pool for one last short period, without yielding, just before the payload is returned."""
         if not self.uses_pool:
             return
         builder = self._start_flashblock()
         until_s = time.monotonic() + FINAL_FILL_S
-        builder.run(until_s, until_s + FINAL_FILL_S)  # what was begun in time may end
+        builder.run(until_s, until_s + FINAL_FILL_S)  # a transaction started in time may finish
 
     def _start_flashblock(self) -> FlashblockBuilder:
-        """What the pool has now, as a flashblock behind those that there are."""
+        """Start the next flashblock with a new snapshot of the pool."""
         builder = create_flashblock_builder(self._live, self._payload_id, len(self.flashblocks()), self.block)
         builder.refresh_candidates()
         self._flashblock_builder = builder
         return builder
 
     def sealed(self) -> SealedBlock:
-        """The block so far."""
+        """Return the block so far, sealed."""
         return self.block.seal()
 
     def flashblocks(self) -> list[Flashblock]:
-        """The block so far as flashblocks: index 0 with the forced transactions, the others with some of the pool's."""
+        """Return the block so far as flashblocks: index 0 with the forced transactions, then those from the pool."""
         builder, self._flashblock_builder = self._flashblock_builder, None
         if builder is not None and builder.packer.included:
             self._flashblocks.append(builder.seal().flashblock)
@@ -113,9 +113,9 @@ class BlockBuild:
 
 
 class SingleFlashblockBuild:
-    """One of several blocks of a second, with a single flashblock; executed only where somebody asks for it.
+    """A sub-second block with a single flashblock, executed only on request.
 
-    Five are begun each second, and the builder's are the chain's.
+    Five such builds start every second, and normally the builder's blocks are used instead.
     """
 
     def __init__(self, live: LiveChain, payload_id: bytes, parent: Header, attributes: PayloadAttributes) -> None:
@@ -130,7 +130,7 @@ class SingleFlashblockBuild:
 
     @property
     def base_flashblock(self) -> FlashblockBuilder:
-        """The block's flashblock, to be filled. Raises InvalidAttributes."""
+        """A new builder for the block's only flashblock, with the forced transactions. Raises InvalidAttributes."""
         parent, state, attributes = self._inputs
         hashes = self._live.chain.ancestor_hashes(parent.hash)
         block = OpenBlock.start(self._live.spec, parent, state, attributes, block_hashes=hashes)
@@ -139,36 +139,36 @@ class SingleFlashblockBuild:
         )
 
     async def run_long_running(self) -> None:
-        """Begin the block that is about to be taken with what takes longer than it has, if there is such a thing."""
+        """Start the block with a long-running transaction, if there is one, just before the payload is returned."""
         async with self._long_running_lock:
             if self._flashblock_builder is None:
                 self._flashblock_builder = self.base_flashblock
                 await run_long_running(self._flashblock_builder)
 
     def stop(self) -> None:
-        """Nothing runs unasked."""
+        """Do nothing: this build has no background work."""
 
     def final_fill(self) -> None:
-        """Make the block from what the pool has, for a short time: it is about to be taken."""
+        """Fill the block from the pool for a short period and seal it, just before the payload is returned."""
         builder = self._flashblock_builder or self.base_flashblock
         builder.refresh_candidates()
         until_s = time.monotonic() + FINAL_FILL_S
-        builder.run(until_s, until_s + FINAL_FILL_S)  # what was begun in time may end
+        builder.run(until_s, until_s + FINAL_FILL_S)  # a transaction started in time may finish
         self._built = builder.seal()
 
     def sealed(self) -> SealedBlock:
-        """The block."""
+        """Return the sealed block."""
         assert self._built is not None, "filled before"
         return self._built.sealed
 
     def flashblocks(self) -> list[Flashblock]:
-        """The block as its one flashblock."""
+        """Return the block's single flashblock."""
         assert self._built is not None, "filled before"
         return [self._built.flashblock]
 
 
 class FallbackPayloadSource:
-    """The builds of one client, by payload id; the oldest is forgotten when there are too many."""
+    """The fallback EL's builds, by payload id. The oldest is evicted beyond `BUILDS_MAX`."""
 
     def __init__(self, live: LiveChain) -> None:
         self._live = live
@@ -176,7 +176,7 @@ class FallbackPayloadSource:
         self._finished: dict[bytes, BlockBuild | SingleFlashblockBuild] = {}
 
     def start(self, payload_id: bytes, parent: Header, attributes: PayloadAttributes) -> None:
-        """Begin a build; raises InvalidAttributes."""
+        """Start a build unless its id is known. Raises InvalidAttributes."""
         if payload_id in self._builds or payload_id in self._finished:
             return
         kind = SingleFlashblockBuild if attributes.is_single_flashblock and not attributes.no_tx_pool else BlockBuild
@@ -188,7 +188,7 @@ class FallbackPayloadSource:
             build.task = asyncio.get_running_loop().create_task(build.fill())
 
     async def get(self, payload_id: bytes) -> Envelope:
-        """The payload as it is now; asked again, the same one. Raises UnknownPayload."""
+        """Finish and return the payload. Repeated calls return the same one. Raises UnknownPayload."""
         build = self._builds.get(payload_id)
         if build is not None and build.uses_pool:
             await build.run_long_running()
@@ -196,11 +196,11 @@ class FallbackPayloadSource:
         return envelope_from_block(sealed.block, sealed.receipts)
 
     def flashblocks(self, payload_id: bytes) -> list[Flashblock]:
-        """The same payload as flashblocks, for a stream without a builder. Raises UnknownPayload."""
+        """Return the finished payload as flashblocks, for streaming without a builder. Raises UnknownPayload."""
         return self._finish(payload_id).flashblocks()
 
     async def build_fallback_flashblock(self, payload_id: bytes, index: int) -> Flashblock:
-        """The next flashblock, made in a builder's place. Raises UnknownPayload, OutOfStep."""
+        """Build the next flashblock in place of the builder. Raises UnknownPayload or UnexpectedIndex."""
         return await build_fallback_flashblock(
             self._live, payload_id, index, lambda: self._active_build(payload_id).base_flashblock
         )

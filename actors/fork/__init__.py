@@ -1,1 +1,1 @@
-"""Reading a live chain's state: its endpoints, and what was read of them on this machine's disk."""
+"""Fetch a live chain's state from its RPC endpoints, and cache it on this machine's disk."""

@@ -1,4 +1,4 @@
-"""Forking a live chain: choosing the block, reading what every block needs, and a genesis that goes on from it."""
+"""Prepare a fork of a live chain: pin a block, fetch the state that every block needs, and build the genesis."""
 
 from __future__ import annotations
 
@@ -24,13 +24,16 @@ from flashblocks.wire.hexadecimal import WireError, data, quantity, to_int
 
 DISCOVERY_ROUNDS_MAX: Final = 32
 INITIAL_ATTEMPTS_MAX: Final = 4
-"""Of each endpoint: a URL that is wrong is said soon."""
+"""Attempts per endpoint when pinning the block, so that a wrong URL is reported quickly."""
 
 
 class ForkOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """What to fork. `block`: a number, a hash, a tag, or empty for the newest. What is read stays in `directory`.
+    """The options for forking a live chain.
 
-    `whole_blocks`: the fork has a block every 200 ms.
+    Attributes:
+        block: A number, a hash, a tag, or empty for the latest block.
+        single_flashblock: Whether the fork has a block every 200 ms.
+        directory: The root of the cache for fetched state.
     """
 
     urls: tuple[str, ...]
@@ -43,20 +46,21 @@ class ForkOptions(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class PreparedFork(msgspec.Struct, frozen=True, kw_only=True):
-    """A chain that can begin. `usable` are those of anvil's accounts that nobody has put code on."""
+    """A fork that is ready to start. `usable_accounts` are anvil's test accounts that have no code on this chain."""
 
     genesis: dict[str, Any]
     file: ForkFile
     block: PinnedBlock
     usable_accounts: tuple[bytes, ...]
     requests: int
-    """Round trips that it took."""
+    """The number of HTTP round trips that the preparation took."""
 
 
 async def prepare_fork(options: ForkOptions, now: int, fresh: Sequence[bytes] = ()) -> PreparedFork:
-    """Pin a block and make its successor of today. Raises NoAnswer, CannotFork.
+    """Pin a block and build a genesis on top of it with the timestamp `now`. Raises ForkFetchError or CannotFork.
 
-    Each of anvil's ten has 10,000 ether that no stranger has put code on; where there are such, the `fresh` ones, too.
+    Each of anvil's ten accounts that has no code gets 10,000 ether. If any has code, the `fresh` accounts are funded
+    too.
     """
     block, requests = (_find_cached_block(options), 0) if options.offline else await _fetch_pinned_block(options)
     directory = block_directory(options.directory, block) if options.offline else save_block(options.directory, block)
@@ -86,7 +90,7 @@ async def prepare_fork(options: ForkOptions, now: int, fresh: Sequence[bytes] = 
 async def _fetch_initial_state(
     reader: ForkReader, block: PinnedBlock, now: int, single_flashblock: bool
 ) -> FetchedState:
-    """Everything that a block touches before anybody sends anything."""
+    """Fetch all state that a block without user transactions touches."""
     used = dict.fromkeys(initial_keys(single_flashblock=single_flashblock))
     await reader.read(used)
     history_contract = reader.cache.account(HISTORY_ADDRESS)
@@ -127,7 +131,7 @@ async def _fetch_pinned_block(options: ForkOptions) -> tuple[PinnedBlock, int]:
 
 
 def _find_cached_block(options: ForkOptions) -> PinnedBlock:
-    """The block out of what is on this disk: the one that is named, else the one that was forked last."""
+    """Return the requested block from the disk cache, or else the most recently forked one."""
     for block in reversed(cached_blocks(options.directory)):
         if options.block in ("", "safe", "finalized", str(block.number), data(block.hash)):
             return block

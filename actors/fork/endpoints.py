@@ -1,4 +1,4 @@
-"""Asking a live chain's endpoints: in as few requests as they take, again where they are busy, elsewhere where not."""
+"""The client for a live chain's RPC endpoints, with batching, retries, rate limiting and failover."""
 
 from __future__ import annotations
 
@@ -29,11 +29,11 @@ CONCURRENT_REQUESTS_MAX: Final = 8
 RESPONSE_BYTES_MAX: Final = 64 * 1024 * 1024
 LATE_S: Final = 0.5
 OPTIONAL_METHODS: Final = ("eth_createAccessList", "debug_traceCall", "eth_getProof")
-"""Methods that only save round trips."""
+"""Methods that only save round trips, so their failure is not an error."""
 
 
 class ForkFetchError(Exception):
-    """No endpoint gives the value; the text says why and what to do, without any key of a URL."""
+    """No endpoint returned the requested data. The message gives cause and remedy, with URL secrets removed."""
 
 
 class _RequestFailed(Exception):
@@ -43,7 +43,10 @@ class _RequestFailed(Exception):
 
 
 class EndpointPool:
-    """The endpoints of one chain. `book(calls)` gives seconds to wait before so many calls, where a rate is kept."""
+    """The RPC endpoints of one live chain.
+
+    `reserve_calls(calls)` returns the seconds to wait before making that many calls, to enforce a rate limit.
+    """
 
     def __init__(
         self,
@@ -55,7 +58,7 @@ class EndpointPool:
         self._attempts_max = attempts_max
         self.urls = list(urls)
         self.requests = 0
-        """Round trips so far."""
+        """The number of HTTP round trips so far."""
         self._endpoints = [Endpoint(url) for url in urls]
         self._block, self._reserve_calls = block, reserve_calls
         self._session: aiohttp.ClientSession | None = None
@@ -68,9 +71,14 @@ class EndpointPool:
             self._session = None
 
     async def query(self, build_requests: Callable[[Endpoint], Sequence[RpcRequest]]) -> tuple[Endpoint, list[Any]]:
-        """The results of what `make` wants to know of an endpoint, and which one told. Raises NoAnswer.
+        """Send the requests that `build_requests` creates for an endpoint, retrying and failing over.
 
-        All results are of one endpoint, so that they belong together. For a method that it may lack it gives None then.
+        Returns:
+            The endpoint that responded, and its results. All results come from that endpoint, so they are consistent.
+                The result of an unsupported optional method is None.
+
+        Raises:
+            ForkFetchError: If no endpoint responds.
         """
         lagging_attempts = 0
         text = ""
@@ -169,11 +177,11 @@ def _unwrap_result(request: RpcRequest, reply: Any) -> Any:
     code, text = error
     kind = classify_failure(text, code=code)
     if request.method in OPTIONAL_METHODS and kind is not FailureKind.RATE_LIMITED:
-        # Without the method nobody asks for it again. Else the transaction is why: its sender has no money there, say.
+        # None marks the method as unsupported. {} means that this transaction failed, for example for lack of funds.
         return None if kind in (FailureKind.METHOD_UNSUPPORTED, FailureKind.UNAUTHORIZED) else {}
     raise _RequestFailed(kind, f"{request.method}: {text}")
 
 
 def display_names(urls: Sequence[str]) -> list[str]:
-    """The endpoints by host alone, for people and files."""
+    """Return the endpoints' URLs without paths or credentials, safe for output and files."""
     return [url_origin(url) for url in urls]

@@ -1,7 +1,7 @@
-"""Reading parts of the forked block: from memory, from disk, from an endpoint, each only once.
+"""Read the forked block's state from memory, then disk, then an endpoint, fetching each key only once.
 
-What a process needs to read is in `fork.json` beside its genesis file. It is readable by its owner alone, as the URLs
-in it may have keys.
+A process finds its configuration in `fork.json` next to its genesis file. Only the owner can read that file, because
+its URLs may contain API keys.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ HASH_MISMATCH_ATTEMPTS: Final = 5
 
 
 class ForkFile(msgspec.Struct, frozen=True, kw_only=True):
-    """Where a chain was forked, and how to read more of it. `calls_per_s` 0: as fast as the endpoints answer."""
+    """The content of `fork.json`: the forked block and how to fetch its state. `calls_per_s` 0 is no rate limit."""
 
     chain_id: int
     number: int
@@ -51,12 +51,12 @@ class ForkFile(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def pin(self) -> BlockRef:
-        """The block."""
+        """The forked block's number and hash."""
         return BlockRef(self.number, self.hash)
 
 
 def read_fork_file(genesis_path: str) -> ForkFile | None:
-    """The one beside a genesis file; None where the chain is no fork."""
+    """Read the `fork.json` next to a genesis file. Return None if the chain is not a fork."""
     try:
         return msgspec.json.decode(Path(genesis_path).with_name(FORK_FILE).read_bytes(), type=ForkFile)
     except FileNotFoundError:
@@ -64,13 +64,13 @@ def read_fork_file(genesis_path: str) -> ForkFile | None:
 
 
 def open_reader(genesis_path: str) -> ForkReader | None:
-    """What a process with this genesis reads the forked chain with; None where it is no fork."""
+    """Open the fork reader for this genesis file. Return None if the chain is not a fork."""
     file = read_fork_file(genesis_path)
     return None if file is None else ForkReader(file)
 
 
 class ForkReader:
-    """Reads parts into `known`."""
+    """Loads fork state into `cache`, from the disk store or the endpoints."""
 
     def __init__(self, file: ForkFile) -> None:
         self.file, self.cache = file, ForkStateCache()
@@ -80,23 +80,23 @@ class ForkReader:
 
     @property
     def requests(self) -> int:
-        """Round trips to the endpoints so far."""
+        """The number of HTTP round trips to the endpoints so far."""
         return self._endpoints.requests
 
     async def close(self) -> None:
-        """Close connections and store."""
+        """Close the connections and the store."""
         await self._endpoints.close()
         self._store.close()
 
     def load_from_disk(self, keys: Iterable[StateKey]) -> list[StateKey]:
-        """Have those in `known` that are on disk; the others."""
+        """Load these keys from disk into `cache`, and return those that are still missing."""
         wanted = [key for key in dict.fromkeys(keys) if key not in self.cache]
         if wanted:
             self.cache.add(self._store.find(wanted))
         return [key for key in wanted if key not in self.cache]
 
     async def read(self, keys: Iterable[StateKey]) -> None:
-        """Have these in `known`; whoever asks for the same meanwhile waits for the same answer. Raises NoAnswer."""
+        """Ensure that these keys are in `cache`. Concurrent reads of a key share one fetch. Raises ForkFetchError."""
         wanted = self.load_from_disk(keys)
         others = [self._in_flight[key] for key in wanted if key in self._in_flight]
         fresh = [key for key in wanted if key not in self._in_flight]
@@ -113,10 +113,10 @@ class ForkReader:
         if others:
             await asyncio.wait(others)
             if any(key not in self.cache for key in wanted):
-                await self.read(wanted)  # who read it failed: now it is our turn
+                await self.read(wanted)  # the concurrent fetch failed, so fetch the keys here
 
     async def read_ancestors(self) -> list[StateKey]:
-        """Have the hashes of the blocks before the forked one, of a chain that does not keep them; raises NoAnswer."""
+        """Fetch the hashes of the blocks before the fork, for a chain without EIP-2935. Raises ForkFetchError."""
         keys = ancestor_hash_keys(self.file.pin)
         if self.load_from_disk(keys) and self.file.urls:
             endpoint, results = await self._endpoints.query(lambda _: ancestor_requests(self.file.pin))
@@ -129,14 +129,14 @@ class ForkReader:
         return keys
 
     async def forward_request(self, method: str, parameters: list[Any]) -> Any:
-        """What an endpoint answers about an older block; raises NoAnswer."""
+        """Forward a request about pre-fork data to an endpoint and return its result. Raises ForkFetchError."""
         if not self.file.urls:
             raise ForkFetchError(f"that block is older than the fork at {self.file.number}, which runs offline")
         _, results = await self._endpoints.query(lambda _: [RpcRequest(method, parameters)])
         return results[0]
 
     async def access_hint(self, transaction: dict[str, Any]) -> list[StateKey]:
-        """What an endpoint thinks that a transaction touches; nothing where none says."""
+        """Return the keys that an endpoint predicts the transaction will touch, or none if no endpoint can tell."""
         if not self.file.urls:
             return []
 

@@ -1,6 +1,6 @@
-"""What was read of a forked block, on disk: under the chain's id and the block's hash, for all processes alike.
+"""The disk cache of fetched fork state, keyed by chain id and block hash and shared by all processes.
 
-Nothing there ever changes, so whoever writes an entry again writes the same. SQLite keeps several writers apart.
+Entries are immutable, so writing one again writes the same value. SQLite serializes concurrent writers.
 """
 
 from __future__ import annotations
@@ -27,17 +27,17 @@ KEYS_PER_QUERY: Final = 500
 
 
 def default_directory() -> Path:
-    """Where forked chains are kept unless somebody says otherwise: with what other programs can fetch again."""
+    """Return the default root of the fork cache, in the user's cache directory."""
     return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "flashblocks" / "forks"
 
 
 def block_directory(root: Path, block: PinnedBlock) -> Path:
-    """The block's own place under `root`."""
+    """Return the block's cache directory under `root`."""
     return root / str(block.chain_id) / data(block.hash)
 
 
 def save_block(root: Path, block: PinnedBlock) -> Path:
-    """Write the block down; its directory."""
+    """Write the pinned block to its cache directory and return that directory."""
     directory = block_directory(root, block)
     directory.mkdir(parents=True, exist_ok=True)
     fresh = directory / f".{BLOCK_FILE}.{os.getpid()}"
@@ -47,19 +47,19 @@ def save_block(root: Path, block: PinnedBlock) -> Path:
 
 
 def cached_blocks(root: Path) -> list[PinnedBlock]:
-    """Every block of which something is kept, the one that was forked last at the end."""
+    """Return all cached pinned blocks, the most recently forked one last."""
     found = []
     for path in root.glob(f"*/0x*/{BLOCK_FILE}"):
         try:
             block = orjson.loads(path.read_bytes())
             found.append((path.stat().st_mtime, parse_pinned_block(int(block["chainId"], 16), block)))
         except (OSError, ValueError, KeyError, WireError):
-            continue  # half a cache is none
+            continue  # skip an incomplete or corrupt cache entry
     return [block for _, block in sorted(found, key=lambda one: one[0])]
 
 
 class ForkStateStore:
-    """The parts of one block. Raises sqlite3.Error where the disk fails."""
+    """The fetched state of one forked block, in SQLite. Raises sqlite3.Error if the disk fails."""
 
     def __init__(self, directory: Path) -> None:
         directory.mkdir(parents=True, exist_ok=True)
@@ -79,7 +79,7 @@ class ForkStateStore:
             return int(rows.fetchone()[0])
 
     def find(self, keys: Iterable[StateKey]) -> FetchedState:
-        """Those that are there."""
+        """Return the stored values of these keys, omitting unknown ones."""
         accounts: dict[bytes, FetchedAccount] = {}
         slots: dict[bytes, dict[bytes, bytes]] = {}
         wanted = [_encode_key(key) for key in keys]
@@ -94,7 +94,7 @@ class ForkStateStore:
         return FetchedState(accounts, slots)
 
     def save(self, parts: FetchedState) -> None:
-        """Write them down."""
+        """Store fetched accounts and slots."""
         rows: list[tuple[bytes, Any]] = [(key, msgspec.msgpack.encode(read)) for key, read in parts.accounts.items()]
         rows += [(key + slot, value) for key, values in parts.slots.items() for slot, value in values.items()]
         self._database.execute("BEGIN IMMEDIATE")
@@ -102,7 +102,7 @@ class ForkStateStore:
         self._database.execute("COMMIT")
 
     def reserve_calls(self, calls: int, per_s: float, now: float) -> float:
-        """Book so many calls; the seconds to wait before them, where all processes together make `per_s` at most."""
+        """Reserve `calls` under a limit of `per_s` shared by all processes. Return the seconds to wait first."""
         self._database.execute("BEGIN IMMEDIATE")
         row = self._database.execute("SELECT next_s FROM pace").fetchone()
         begins_s = now if row is None else min(max(now, row[0]), now + calls / per_s + LOCK_S_MAX)

@@ -1,1 +1,1 @@
-"""The builder's rules: when a flashblock is due, what fits into it in which order, and what a building job does."""
+"""The builder's sans-I/O logic: flashblock scheduling, transaction selection and the payload job's state machine."""

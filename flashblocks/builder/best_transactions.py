@@ -1,7 +1,7 @@
-"""What a flashblock can be filled with: transactions of the pool and bundles, as one row, the best tip first.
+"""Iterators over the transactions that can fill a flashblock: pool and bundles merged, highest tip first.
 
-Every look at the pool starts a fresh row.  What does not fit is put aside together with its sender's later nonces, for
-this row only.
+Every scan of the pool starts a new iterator. A transaction that does not fit is skipped with its sender's later nonces,
+for that iterator only.
 """
 
 import heapq
@@ -17,7 +17,7 @@ from flashblocks.execution.primitives.transaction import Transaction
 
 
 class CandidateTransaction(msgspec.Struct, frozen=True):
-    """A transaction of the pool as the packer sees it; tip in wei per gas, sizes in bytes, ``arrival`` breaks ties."""
+    """A pool or bundle transaction as the packer sees it. The tip is in wei per gas; ``arrival`` breaks ties."""
 
     hash: bytes
     sender: bytes
@@ -34,17 +34,17 @@ class CandidateTransaction(msgspec.Struct, frozen=True):
 
 
 class BestTransactions(Protocol):
-    """Candidates, the best first; the one taken last counts as included unless its sender is put aside."""
+    """An iterator of candidates, best first. The last one counts as included unless its sender is skipped."""
 
     def pop_best(self) -> CandidateTransaction | None:
-        """The best candidate left, or None."""
+        """Remove and return the best remaining candidate, or None."""
 
     def skip_sender(self, sender: bytes) -> None:
-        """Leave out the rest of this sender's transactions in this iteration."""
+        """Skip this sender's remaining transactions in this iteration."""
 
 
 class CandidateQueue:
-    """A few candidates in the order of the effective tip, highest first, each sender's in nonce order."""
+    """A small set of candidates ordered by effective tip, highest first, and by nonce within a sender."""
 
     def __init__(self, candidates: Iterable[CandidateTransaction]) -> None:
         queues: defaultdict[bytes, list[CandidateTransaction]] = defaultdict(list)
@@ -64,7 +64,7 @@ class CandidateQueue:
             heapq.heappush(self._heads, (-queue[-1].tip, queue[-1].arrival, sender))
 
     def pop_best(self) -> CandidateTransaction | None:
-        """The best transaction left, or None; the sender's next nonce becomes a candidate in its turn."""
+        """Remove and return the best remaining candidate, or None. Its sender's next nonce becomes eligible."""
         while self._heads:
             _, _, sender = heapq.heappop(self._heads)
             queue = self._queues[sender]
@@ -75,7 +75,7 @@ class CandidateQueue:
         return None
 
     def skip_sender(self, sender: bytes) -> None:
-        """Leave out the rest of this sender's transactions in this iteration."""
+        """Skip this sender's remaining transactions in this iteration."""
         if sender in self._queues:
             self._queues[sender] = []
 
@@ -84,14 +84,14 @@ class PoolIterator(Protocol):
     """The pool's own iterator (``TransactionPool.best``)."""
 
     def __next__(self) -> Transaction:
-        """The best transaction left; raises StopIteration."""
+        """Return the best remaining transaction. Raises StopIteration."""
 
     def invalidate(self, sender: bytes) -> None:
-        """The last one was not included: leave out its sender."""
+        """Skip this sender, because its last transaction was not included."""
 
 
 class MergedBestTransactions:
-    """The pool and the bundles as one row of offers, the better tip first and the pool first at the same tip."""
+    """Merges pool and bundle candidates, highest tip first. The pool wins ties."""
 
     def __init__(self, pool: PoolIterator, bundles: CandidateQueue, base_fee: int) -> None:
         self._pool = pool
@@ -102,9 +102,9 @@ class MergedBestTransactions:
         self._pool_needs_advance = self._bundle_was_last = False
 
     def pop_best(self) -> CandidateTransaction | None:
-        """The best candidate left, or None."""
+        """Remove and return the best remaining candidate, or None."""
         if self._pool_needs_advance:
-            # Asked for only now: whether the one before it was included decides what the pool offers next.
+            # Advance lazily: the pool's next transaction depends on whether the previous one was included.
             self._from_pool, self._pool_needs_advance = self._next_from_pool(), False
         pooled, bundled = self._from_pool, self._from_bundles
         if bundled is not None and (pooled is None or bundled.tip > pooled.tip):
@@ -114,9 +114,9 @@ class MergedBestTransactions:
         return pooled
 
     def skip_sender(self, sender: bytes) -> None:
-        """Leave out the rest of this sender's transactions: of the bundles, and of the pool if the last was from it.
+        """Skip this sender's remaining bundles, and its pool transactions if the last candidate came from the pool.
 
-        A bundle that has to wait says nothing about what the sender has in the pool under the same nonce.
+        A deferred bundle says nothing about the sender's pool transaction with the same nonce.
         """
         if not self._bundle_was_last:
             self._pool.invalidate(sender)
@@ -139,7 +139,7 @@ def to_candidate(
     arrival: int = 0,
     bundle: tuple[int, int | None, bool] | None = None,
 ) -> CandidateTransaction:
-    """Describe a transaction; ``bundle`` is (first index, last index, revert protection) of one sent as a bundle."""
+    """Create the candidate for a transaction. For a bundle, pass (first index, last index, revert protection)."""
     index_min, index_max, revert_protected = bundle or (0, None, False)
     return CandidateTransaction(
         hash=tx.hash,
@@ -158,5 +158,5 @@ def to_candidate(
 
 
 def estimated_da_bytes(tx: Transaction) -> int:
-    """The transaction's share of an L1 batch in bytes, by Fjord's estimate; deposits are not in the batch."""
+    """Return the transaction's size in an L1 batch in bytes, by Fjord's estimate. Deposits are not batched."""
     return estimated_l1_size(tx.fee_size) // MILLION if tx.is_signed else 0

@@ -1,8 +1,8 @@
-"""How much fits into the next flashblock.
+"""The gas, data-availability (DA) and size budgets of the next flashblock.
 
-All limits are cumulative over the block: flashblock j of F may fill the block up to j/F of each limit, so what an
-earlier flashblock left unused carries over by itself, and the deposits of index 0 count against the first share.
-A transaction is admitted by its gas *limit*; what it used is what counts afterwards.
+All limits are cumulative over the block: flashblock j of F may fill the block up to j/F of each limit. Unused budget
+therefore carries over, and the deposits of index 0 count against the first share. A transaction is admitted by its gas
+*limit*; afterwards its gas *used* counts.
 """
 
 import enum
@@ -11,15 +11,15 @@ from dataclasses import dataclass, replace
 import msgspec
 
 FLASHBLOCK_BYTES_MAX = 512 * 1024
-"""Of a flashblock's transactions and receipts as they are encoded.
+"""The maximum encoded size of a flashblock's transactions and receipts.
 
-The leader sends each flashblock to four others at once. At 100 Mbit/s this one takes 170 ms: less than the time until
-the next, and than the others wait before they elect somebody else.
+The leader sends each flashblock to four followers at once. At 100 Mbit/s this size takes 170 ms, which is less than
+both the flashblock interval and the election timeout.
 """
 
 
 class ExceededLimit(enum.Enum):
-    """Why a transaction does not fit now; the value is the name of the builder's counter for it."""
+    """The limit that a transaction would exceed. The value is the name of the builder's counter for it."""
 
     TRANSACTION_DA = "tx_da_size_exceeded_total"
     BLOCK_DA = "block_da_size_exceeded_total"
@@ -30,7 +30,7 @@ class ExceededLimit(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class BlockLimits:
-    """Limits of one block; None means unlimited.  The operator's ``miner_set…`` calls replace fields of it."""
+    """The limits of one block; None means unlimited. The operator's ``miner_set…`` calls override some of them."""
 
     gas_limit: int
     da_bytes_per_transaction: int | None = None
@@ -41,7 +41,7 @@ class BlockLimits:
     flashblock_bytes: int = FLASHBLOCK_BYTES_MAX
 
     def with_da_size(self, per_transaction: int, per_block: int) -> "BlockLimits":
-        """Apply ``miner_setMaxDASize(maxTx, maxBlock)``, bytes; 0 means unlimited."""
+        """Apply ``miner_setMaxDASize(maxTx, maxBlock)``, in bytes. 0 means unlimited."""
         return replace(self, da_bytes_per_transaction=per_transaction or None, da_bytes_per_block=per_block or None)
 
     def with_gas_limit(self, gas_limit: int | None) -> "BlockLimits":
@@ -50,20 +50,20 @@ class BlockLimits:
 
 
 class BlockUsage(msgspec.Struct, frozen=True):
-    """What the block so far has used, deposits included: gas, estimated compressed bytes, encoded bytes."""
+    """Resources used by the block so far, deposits included: gas, estimated compressed bytes and encoded bytes."""
 
     gas: int = 0
     da_bytes: int = 0
     uncompressed_bytes: int = 0
 
     def plus(self, gas: int, da_bytes: int, uncompressed_bytes: int) -> "BlockUsage":
-        """The usage after one more transaction."""
+        """Return the usage after one more transaction."""
         return BlockUsage(self.gas + gas, self.da_bytes + da_bytes, self.uncompressed_bytes + uncompressed_bytes)
 
 
 @dataclass(frozen=True, slots=True)
 class FlashblockBudget:
-    """The cumulative targets of one flashblock."""
+    """How much of each block limit may be used by the end of one flashblock."""
 
     limits: BlockLimits
     gas: int
@@ -71,17 +71,20 @@ class FlashblockBudget:
     da_footprint_gas: int | None
 
     def minus_bytes(self, size_bytes: int) -> "FlashblockBudget":
-        """The same with so much of the flashblock taken already."""
+        """Return this budget with the flashblock's size limit reduced by ``size_bytes``."""
         remaining = self.limits.flashblock_bytes - size_bytes
         return replace(self, limits=replace(self.limits, flashblock_bytes=remaining))
 
     def exceeded_limit(
         self, usage: BlockUsage, gas_limit: int, da_bytes: int, size_bytes: int, *, may_overdraw: bool = False
     ) -> ExceededLimit | None:
-        """Say why a transaction with these figures does not fit after ``usage``, in the field's order of checks.
+        """Return the first limit that a transaction would exceed after ``usage``, or None if it fits.
 
-        The first of a flashblock ``may_overdraw``, on the shares of those to come: one that is larger than a share
-        would otherwise wait for ever where the blocks are full.
+        The checks run in op-rbuilder's order.
+
+        Args:
+            may_overdraw: Allow using the shares of later flashblocks. Meant for a flashblock's first transaction: one
+                larger than a share would otherwise starve while blocks are full.
         """
         limits = self.limits
         if may_overdraw:
@@ -105,12 +108,12 @@ class FlashblockBudget:
 
 
 def flashblock_budget(limits: BlockLimits, share: int, shares: int) -> FlashblockBudget:
-    """The targets of flashblock number ``share`` of ``shares``, counted from 1 (index 0 takes no pool transaction)."""
+    """Return the budget of flashblock ``share`` of ``shares``, counted from 1 (index 0 has no pool transactions)."""
     if not 1 <= share <= shares:
         raise ValueError(f"share {share} of {shares}")
 
     def part(limit: int) -> int:
-        # The last share gets the whole limit: what integer division loses is not lost to the block.
+        # The last share gets the full limit, so that rounding down wastes nothing.
         return limit if share == shares else limit // shares * share
 
     return FlashblockBudget(

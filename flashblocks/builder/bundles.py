@@ -1,7 +1,7 @@
-"""``eth_sendBundle``: one transaction with conditions on block, flashblock and time, and protection against reverting.
+"""``eth_sendBundle``: one transaction with block, flashblock and time ranges, and optional revert protection.
 
-The rules and limits are op-rbuilder's.  Bundles live apart from the pool: they are candidates for their blocks only,
-and one that could not land is dropped when its last block has passed.
+Rules and limits follow op-rbuilder. Bundles are kept apart from the pool. A bundle is a candidate only within its block
+range, and is dropped once its last block has passed.
 """
 
 from collections.abc import Mapping
@@ -23,7 +23,7 @@ DROPPED_HASHES_MAX = 4_096
 
 
 class Bundle(msgspec.Struct, frozen=True):
-    """A checked bundle; block and flashblock ranges are inclusive and independent, timestamps are seconds."""
+    """A validated bundle. Block and flashblock ranges are inclusive and independent; timestamps are seconds."""
 
     transaction: Transaction
     revert_protected: bool
@@ -35,15 +35,15 @@ class Bundle(msgspec.Struct, frozen=True):
     timestamp_max: int | None = None
 
     def is_valid_for_block(self, number: int, timestamp: int) -> bool:
-        """Say whether it may land in the block of this number and time."""
+        """Return whether the bundle may be included in a block with this number and timestamp."""
         in_time = timestamp >= self.timestamp_min and (self.timestamp_max is None or timestamp <= self.timestamp_max)
         return in_time and self.block_min <= number <= self.block_max
 
 
 def parse_bundle(obj: Any, head_number: int) -> Bundle:
-    """Read and check the parameter of eth_sendBundle; raises RpcError (invalid params) with the reason.
+    """Parse and validate the parameter of eth_sendBundle. Raises RpcError (invalid params) with the reason.
 
-    Members that it does not know are ignored: apps send other builders' too.
+    Unknown fields are ignored, because apps also send fields meant for other builders.
     """
     if not isinstance(obj, Mapping):
         raise _invalid_bundle_error("expected an object")
@@ -77,7 +77,7 @@ def parse_bundle(obj: Any, head_number: int) -> Bundle:
 
 
 class BundlePool:
-    """The bundles that may still land, in the order in which they came."""
+    """The bundles that can still be included, in arrival order."""
 
     def __init__(self) -> None:
         self._bundles: dict[bytes, tuple[int, Bundle]] = {}
@@ -92,11 +92,15 @@ class BundlePool:
 
     @property
     def revision(self) -> int:
-        """Grows with every bundle that comes."""
+        """A counter that increases with every added bundle."""
         return self._arrivals
 
     def add(self, bundle: Bundle) -> bytes:
-        """Take a bundle in (the same transaction again replaces it) and return its hash: that of its transaction."""
+        """Add a bundle, replacing one with the same transaction, and return the transaction hash.
+
+        Raises:
+            RpcError: If the bundle pool is full.
+        """
         if bundle.transaction.hash not in self._bundles:
             size_bytes = self._size_bytes + len(bundle.transaction.raw)
             if len(self._bundles) >= BUNDLES_MAX or size_bytes > BUNDLES_BYTES_MAX:
@@ -108,7 +112,7 @@ class BundlePool:
         return bundle.transaction.hash
 
     def candidates(self, number: int, timestamp: int, base_fee: int) -> list[CandidateTransaction]:
-        """The bundles that may land in this block and pay its base fee (wei)."""
+        """Return the bundles that are valid for this block and pay its base fee (wei)."""
         found = [
             to_candidate(
                 bundle.transaction,
@@ -122,11 +126,11 @@ class BundlePool:
         return [candidate for candidate in found if candidate.tip >= 0]
 
     def remove_included(self, transaction_hash: bytes) -> None:
-        """Forget a bundle whose transaction is in a block."""
+        """Remove a bundle whose transaction was included in a block."""
         self._remove(transaction_hash)
 
     def drop(self, transaction_hash: bytes) -> None:
-        """Drop a bundle that cannot land, and remember that it was dropped."""
+        """Drop a bundle that cannot be included, and remember that it was dropped."""
         if self._remove(transaction_hash):
             self._dropped[transaction_hash] = None
             while len(self._dropped) > DROPPED_HASHES_MAX:
@@ -139,14 +143,14 @@ class BundlePool:
         return found is not None
 
     def expire(self, head_number: int) -> list[bytes]:
-        """Drop what cannot land after this head any more; returns the hashes."""
+        """Drop the bundles whose last block is at or below the head, and return their hashes."""
         old = [key for key, (_, bundle) in self._bundles.items() if bundle.block_max <= head_number]
         for key in old:
             self.drop(key)
         return old
 
     def was_dropped(self, transaction_hash: bytes) -> bool:
-        """Say whether a bundle with this transaction was dropped (its receipt will never come)."""
+        """Return whether the bundle with this transaction was dropped, so that it will never have a receipt."""
         return transaction_hash in self._dropped
 
 

@@ -1,16 +1,16 @@
-"""The life of one building job: index 0 at once, then one flashblock per trigger, resumed where others left off.
+"""The builder's sans-I/O state machine for a payload job: index 0 immediately, then one flashblock per trigger.
 
-The next flashblock is begun as soon as the one before it is published; how candidates of it are made until its trigger
-is `pace`'s.
+Events go into ``step`` with the current time, and actions come out. Times are Unix seconds. Each flashblock is started
+as soon as the previous one is published; `pacing` decides how its candidates are built until its trigger.
 
-One job at a time, as in op-rbuilder: a new payload id cancels the old job, the same id again never restarts it.
-Facts go into ``step`` with the time; decisions come out.  Times are Unix seconds.
+There is one job at a time, as in op-rbuilder: a new payload id cancels the old job, and a repeated id never restarts
+it.
 
-A block that is one of several to its second is made whole: its only flashblock is index 0, published at the last
-trigger with the forced transactions and all others.
+A sub-second block is a single-flashblock block: its only flashblock is index 0, published at the last trigger with the
+forced transactions and all others.
 
-A job can begin in the middle of its block.  When the committed flashblocks 0..k of its payload were already executed
-here (this node followed a leader that died), building goes on at k+1 and nothing is streamed twice.
+A job can start in the middle of its block. If the payload's committed flashblocks 0..k were already executed here (this
+node followed a leader that died), building continues at k+1 and nothing is streamed twice.
 """
 
 import enum
@@ -20,12 +20,12 @@ import msgspec
 from flashblocks.builder.schedule import FlashblockTiming, is_in_first_half, trigger_times_s
 
 RECENT_PAYLOADS_MAX = 16
-COMMIT_LATENCY_S = 0.03  # about what a flashblock takes until it is committed
-EXTRA_DEADLINE_S_DEFAULT = 20.0  # how long after its timestamp a payload may still be asked for
+COMMIT_LATENCY_S = 0.03  # about how long a flashblock takes to be committed
+EXTRA_DEADLINE_S_DEFAULT = 20.0  # how long after its timestamp a payload may still be requested
 
 
 class JobPhase(enum.Enum):
-    """What the job is doing."""
+    """The phase of the payload job. OPENING means that index 0 is being built."""
 
     IDLE = "idle"
     OPENING = "opening"
@@ -34,7 +34,7 @@ class JobPhase(enum.Enum):
 
 
 class CancelReason(enum.Enum):
-    """Why a job ended; the value is the metric's label."""
+    """Why a payload job ended. The value is the suffix of the cancellation metric."""
 
     RESOLVED = "resolved"
     NEW_FCU = "new_fcu"
@@ -44,7 +44,10 @@ class CancelReason(enum.Enum):
 
 
 class PayloadAttributesEvent(msgspec.Struct, frozen=True):
-    """A forkchoice update with attributes; ``followed_index``: the last index of it already executed here, or None."""
+    """A forkchoice update with payload attributes arrived.
+
+    ``followed_index`` is the last index of this payload that was already executed here, or None.
+    """
 
     payload_id: bytes
     timestamp_s: float
@@ -54,21 +57,21 @@ class PayloadAttributesEvent(msgspec.Struct, frozen=True):
 
 
 class CandidateBuiltEvent(msgspec.Struct, frozen=True):
-    """There is a sealed candidate of the flashblock asked for, or a better one than before."""
+    """The requested flashblock has a sealed candidate, or a better one than before."""
 
     payload_id: bytes
     index: int
 
 
 class BuildFailedEvent(msgspec.Struct, frozen=True):
-    """The flashblock asked for could not be built."""
+    """The requested flashblock could not be built."""
 
     payload_id: bytes
     index: int
 
 
 class FlashblockCommittedEvent(msgspec.Struct, frozen=True):
-    """A committed flashblock was executed here; ``foreign`` when it is not the one this builder made."""
+    """A committed flashblock was executed here. ``foreign`` is true if it differs from this builder's own."""
 
     payload_id: bytes
     index: int
@@ -76,13 +79,13 @@ class FlashblockCommittedEvent(msgspec.Struct, frozen=True):
 
 
 class GetPayloadEvent(msgspec.Struct, frozen=True):
-    """getPayload: what was published is the block, nothing may follow."""
+    """getPayload was called: the published flashblocks are the block, and no more may follow."""
 
     payload_id: bytes
 
 
 class TickEvent(msgspec.Struct, frozen=True):
-    """The time asked for by ``WakeAt`` has come."""
+    """The time requested by ``ScheduleTickAction`` has come."""
 
 
 Event = (
@@ -96,19 +99,21 @@ Event = (
 
 
 class BuildBaseFlashblockAction(msgspec.Struct, frozen=True):
-    """Build index 0 of this payload now: the forced transactions and nothing else.
+    """Build index 0 of this payload now, with only the forced transactions.
 
-    Where the block is made whole, they are executed, and index 0 is built upon them later.
+    For a single-flashblock block, only execute them: index 0 is built on top of them later.
     """
 
     payload_id: bytes
 
 
 class BuildFlashblockAction(msgspec.Struct, frozen=True):
-    """Have candidates of this flashblock, instead of any other, ready until ``due_s``, when the last one is published.
+    """Build candidates of this flashblock, replacing any other build, until the last one is published at ``due_s``.
 
-    It may fill ``share``/``shares`` of the budgets; ``last`` is the block's last flashblock. ``may_be_late``: a
-    transaction may have longer than a flashblock's time, as the block is young or begins here.
+    Attributes:
+        share, shares: The block may be filled up to ``share``/``shares`` of its limits.
+        last: Whether this is the block's last flashblock.
+        may_be_late: Whether a long-running transaction may delay it, because it is early in the block or the only one.
     """
 
     payload_id: bytes
@@ -121,9 +126,9 @@ class BuildFlashblockAction(msgspec.Struct, frozen=True):
 
 
 class PublishAction(msgspec.Struct, frozen=True):
-    """Stream the candidate; ``late_s`` is the delay after its trigger (0 for index 0).
+    """Publish the candidate. ``late_s`` is the delay after its trigger (0 for index 0).
 
-    ``waited``: there was none at the trigger, and this is the first one.
+    ``waited`` is true if there was no candidate at the trigger and this is the first one.
     """
 
     payload_id: bytes
@@ -133,13 +138,13 @@ class PublishAction(msgspec.Struct, frozen=True):
 
 
 class ScheduleTickAction(msgspec.Struct, frozen=True):
-    """Call ``step`` with a Tick at this time; replaces an earlier request."""
+    """Call ``step`` with a ``TickEvent`` at this time. Replaces an earlier request."""
 
     at_s: float
 
 
 class CancelJobAction(msgspec.Struct, frozen=True):
-    """Stop all work for this payload and forget what was built but not published."""
+    """Stop all work on this payload and discard whatever was built but not published."""
 
     payload_id: bytes
     reason: CancelReason
@@ -150,16 +155,16 @@ Action = BuildBaseFlashblockAction | BuildFlashblockAction | PublishAction | Sch
 
 
 class BuilderCore:
-    """The builder's one job; see the module's docstring."""
+    """The state machine of the builder's current payload job. See the module docstring."""
 
     def __init__(self, timing: FlashblockTiming, extra_deadline_s: float = EXTRA_DEADLINE_S_DEFAULT) -> None:
         self._timing, self._extra_deadline_s = timing, extra_deadline_s
         self._resolved: list[bytes] = []
         self.phase = JobPhase.IDLE
         self.has_candidate = False
-        """There is a candidate of the flashblock being built."""
+        """Whether the flashblock being built has a sealed candidate."""
         self.failed = False
-        """It cannot be built: the next try begins at its trigger."""
+        """Whether building the flashblock failed. It is retried at its trigger."""
         self.payload_id = b""
         self.timestamp_s = 0.0
         self.no_tx_pool = self.single_flashblock = False
@@ -170,11 +175,11 @@ class BuilderCore:
 
     @property
     def shares(self) -> int:
-        """Into how many parts the budgets are divided: the flashblocks resumed after and those still to come."""
+        """The number of budget shares: the flashblocks before the takeover plus the scheduled triggers."""
         return self.resumed_after_index + len(self.triggers)
 
     def step(self, event: Event, now_s: float) -> list[Action]:
-        """Take in one fact and say what to do."""
+        """Process one event and return the actions to perform."""
         match event:
             case PayloadAttributesEvent():
                 return self._on_payload_attributes(event, now_s)
@@ -190,7 +195,7 @@ class BuilderCore:
                 return self._advance(now_s)
 
     def check_invariants(self) -> None:
-        """Assert what must hold between any two steps."""
+        """Assert the invariants that hold between any two steps."""
         assert self.used_triggers <= len(self.triggers)
         assert (self.phase is JobPhase.IDLE) == (not self.payload_id)
         assert self.phase is not JobPhase.OPENING or self.index == 0
@@ -205,7 +210,7 @@ class BuilderCore:
 
     def _on_payload_attributes(self, event: PayloadAttributesEvent, now_s: float) -> list[Action]:
         if self._is_current(event.payload_id) or event.payload_id in self._resolved:
-            # The same update again: a job of that id is running, or was stopped by getPayload; neither starts over.
+            # A repeated update: the job with this id is running or was stopped by getPayload. Neither restarts.
             return []
         actions = self._end_job(CancelReason.NEW_FCU)
         self.payload_id, self.timestamp_s, self.no_tx_pool = event.payload_id, event.timestamp_s, event.no_tx_pool
@@ -222,7 +227,7 @@ class BuilderCore:
         return [*actions, *self._schedule(event.followed_index + 1, now_s, taken_over=True)]
 
     def _schedule(self, next_index: int, now_s: float, *, taken_over: bool = False) -> list[Action]:
-        """Fix the triggers, after index 0 is built: its building time comes out of the slot."""
+        """Compute the triggers once index 0 is built, so that its build time comes out of the slot."""
         self.index = next_index
         if self.no_tx_pool or self._is_single_flashblock_done:
             return self._complete()
@@ -234,23 +239,23 @@ class BuilderCore:
             and self.shares < self._timing.flashblocks_per_block
             and self.triggers[0] > now_s + COMMIT_LATENCY_S
         ):
-            self.triggers = (now_s, *self.triggers)  # one fell due while nobody led: it does not wait for the next beat
+            self.triggers = (now_s, *self.triggers)  # a trigger passed without a leader, so publish now
         return self._start_next_flashblock()
 
     @property
     def _is_single_flashblock_done(self) -> bool:
-        """Whether a block that is made whole has its only flashblock."""
+        """Whether this is a single-flashblock block whose flashblock already exists."""
         return self.single_flashblock and self.index > 0
 
     def _start_next_flashblock(self) -> list[Action]:
-        """Begin to build the next flashblock, at once: its trigger shall find it ready."""
+        """Start building the next flashblock immediately, so that it is ready at its trigger."""
         self.has_candidate = self.failed = False
         if self.used_triggers == len(self.triggers) or self._is_single_flashblock_done:
             return self._complete()
         self.phase = JobPhase.BUILDING
         due_s, last = self.triggers[self.used_triggers], self.used_triggers == len(self.triggers) - 1
         share = min(self.resumed_after_index + self.used_triggers + 1, self.shares)
-        # Others have had a flashblock by then, whatever becomes of this one; some blocks have no more than one.
+        # The first flashblock must be on time, so that other transactions get one, unless it is the only one.
         may_be_late = last if self.used_triggers == 0 else is_in_first_half(self._timing, self.timestamp_s, due_s)
         return [
             BuildFlashblockAction(self.payload_id, self.index, share, self.shares, due_s, last, may_be_late),
@@ -258,7 +263,7 @@ class BuilderCore:
         ]
 
     def _complete(self) -> list[Action]:
-        """Nothing more to build; a payload that nobody asks for ends with its deadline."""
+        """Stop building. A payload that is never requested is cancelled at its deadline."""
         self.phase = JobPhase.COMPLETE
         return [ScheduleTickAction(self._deadline_s)]
 
@@ -278,14 +283,14 @@ class BuilderCore:
             self._consume_trigger(now_s)
             return self._start_next_flashblock()
         if not self.has_candidate:
-            return []  # published when there is something
+            return []  # published as soon as there is a candidate
         published = PublishAction(self.payload_id, self.index, now_s - due_s, waited)
         self._consume_trigger(now_s)
         self.index += 1
         return [published, *self._start_next_flashblock()]
 
     def _consume_trigger(self, now_s: float) -> None:
-        """Go to the next trigger; those already past are skipped, their share of the budgets goes to the next one."""
+        """Advance to the next trigger, skipping past ones. Their budget shares carry over."""
         self.used_triggers += 1
         while self.used_triggers < len(self.triggers) - 1 and self.triggers[self.used_triggers] <= now_s:
             self.used_triggers += 1
@@ -317,7 +322,7 @@ class BuilderCore:
     def _on_flashblock_committed(self, event: FlashblockCommittedEvent, now_s: float) -> list[Action]:
         if not self._is_current(event.payload_id) or not event.foreign:
             return []
-        # Another builder's flashblock took this index or a later one: what was built here on other ground is void.
+        # Another builder's flashblock was committed at this index or later, so the local candidate is obsolete.
         if self.phase is JobPhase.OPENING:
             self.resumed_after_index = event.index
             return self._schedule(event.index + 1, now_s)

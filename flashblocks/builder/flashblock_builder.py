@@ -1,7 +1,7 @@
-"""One flashblock from the open block to the wire: forced transactions at index 0, the best offers afterwards.
+"""Build one flashblock: the forced transactions at index 0, the best pool and bundle transactions afterwards.
 
-A build works on a fork of the block as it was published last.  Only what is published becomes the block: a build that
-is given up leaves no trace.
+A build works on a copy of the block as last published. Only published flashblocks become part of the block, so an
+abandoned build has no effect.
 """
 
 from collections import Counter
@@ -23,15 +23,15 @@ from flashblocks.execution.primitives.receipt import Receipt
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction
 from flashblocks.wire.flashblock import Flashblock
 
-# In a flashblock's body at most: a receipt without its logs, a log without topics and data, a topic.
+# Upper bounds on encoded sizes in a flashblock: a receipt without logs, a log without topics and data, a topic.
 RECEIPT_BYTES, LOG_BYTES, TOPIC_BYTES = 64, 32, 34
 
 
 @dataclass(frozen=True, slots=True)
 class BuiltFlashblock:
-    """A sealed flashblock; ``working`` is the open block standing after it, to be forked for the next one.
+    """A sealed flashblock. ``working`` is the open block positioned after it, to be forked for the next one.
 
-    Without ``working`` the transactions are executed once more when the next one begins.
+    If ``working`` is None, the open block is reconstructed when the next flashblock starts.
     """
 
     flashblock: Flashblock
@@ -42,7 +42,7 @@ class BuiltFlashblock:
 
 
 class ExecutionStats(msgspec.Struct, frozen=True):
-    """One execution: gas used, whether it reverted, how long it took (seconds), and its encoded size."""
+    """Statistics of one transaction execution: gas used, whether it reverted, duration and encoded size."""
 
     gas_used: int
     reverted: bool
@@ -51,19 +51,19 @@ class ExecutionStats(msgspec.Struct, frozen=True):
 
 
 class OpenBlockExecutor:
-    """The open block as the packer's workbench; a transaction still running at ``deadline_s`` is stopped."""
+    """The packer's `TransactionExecutor` on an open block. Aborts a transaction still running at ``deadline_s``."""
 
     def __init__(self, block: OpenBlock, clock: Callable[[], float], prefetcher: Prefetcher) -> None:
         self.block, self._prefetcher = block, prefetcher
         self.deadline_s: float | None = None
-        self.timed_out: list[Transaction] = []  # what was stopped
-        self.missing_state: list[Transaction] = []  # what touches parts of a forked chain that are not here
+        self.timed_out: list[Transaction] = []  # aborted at the deadline
+        self.missing_state: list[Transaction] = []  # touched fork state that is not imported yet
         self.stats: list[ExecutionStats] = []
         self._clock = clock
-        self._marks: list[BlockCheckpoint] = []  # before each transaction that was kept
+        self._marks: list[BlockCheckpoint] = []  # a checkpoint before each included transaction
 
     def execute(self, candidate: CandidateTransaction) -> Executed | Unexecutable:
-        """Append the transaction, or leave the block as it was and say why not."""
+        """Append the transaction, or leave the block unchanged and return the reason."""
         transaction = candidate.transaction
         if self._prefetcher.is_prefetching(transaction.hash):
             return Unexecutable("what it needs is being read")
@@ -84,22 +84,22 @@ class OpenBlockExecutor:
         return Executed(receipt.gas_used, reverted, candidate.size_bytes + size_of_receipt(receipt))
 
     def undo(self) -> None:
-        """Take back the transaction executed last."""
+        """Roll back the last executed transaction."""
         self.block.rollback(self._marks.pop())
 
     def rollback_to(self, count: int) -> None:
-        """Take back all but the first ``count`` transactions of this flashblock."""
+        """Roll back all but the first ``count`` transactions of this flashblock."""
         self.block.rollback(self._marks[count])
         del self._marks[count:]
 
 
 def build_base_flashblock(block: OpenBlock, payload_id: bytes, forced: tuple[bytes, ...]) -> BuiltFlashblock:
-    """Build index 0: the forced transactions of the attributes, and nothing else; raises InvalidAttributes."""
+    """Build index 0, which contains only the attributes' forced transactions. Raises InvalidAttributes."""
     return _seal(block, payload_id, 0, 0, execute_forced(block, forced))
 
 
 def execute_forced(block: OpenBlock, forced: tuple[bytes, ...]) -> tuple[Transaction, ...]:
-    """Begin the block with the forced transactions of its attributes; raises InvalidAttributes."""
+    """Execute the attributes' forced transactions at the start of the block. Raises InvalidAttributes."""
     transactions = []
     for position, raw in enumerate(forced):
         try:
@@ -112,13 +112,15 @@ def execute_forced(block: OpenBlock, forced: tuple[bytes, ...]) -> tuple[Transac
 
 
 class FlashblockBuilder:
-    """One flashblock growing between two triggers; what was sealed last is the candidate.
+    """Builds one flashblock incrementally between two triggers. The last sealed version is the candidate.
 
-    It is index 1 or later, or all of its block: then it has the forced transactions too, which `block` has as `forced`.
+    The flashblock is index 1 or later, or the only one of a single-flashblock block. In that case it also contains
+    ``forced``, the forced transactions already executed in ``block``.
 
-    ``look`` takes a picture of the pool, ``run`` executes what is in it, ``seal`` makes a candidate, and ``freeze``
-    gives it out, without what was executed after it. What needs longer than a flashblock has is left out by ``run``;
-    where the flashblock may be late, ``run_longest`` goes first and gives one such transaction all the time it needs.
+    ``refresh_candidates`` snapshots the pool, ``run`` executes transactions from that snapshot, ``seal`` creates a
+    candidate, and ``freeze`` returns it without anything executed since. ``run`` skips long-running transactions, which
+    need more than a flashblock interval. If the flashblock may be late, ``run_long_running`` goes first and runs one of
+    them without a deadline.
     """
 
     def __init__(
@@ -144,48 +146,45 @@ class FlashblockBuilder:
         for transaction in state_deposits:
             block.append(transaction)
             budget = budget.minus_bytes(len(transaction.raw))
-        self._leading_transactions = (*forced, *state_deposits)  # of its transactions
+        self._leading_transactions = (*forced, *state_deposits)  # forced transactions and fork state deposits
         usage = BlockUsage(block.gas_used, block.da_size, sum(len(raw) for raw in block.transactions))
         self.packer = TransactionPacker(index, budget, usage, CandidateQueue(()), self.executor, pool.is_long_running)
         self.candidate: BuiltFlashblock | None = None
         self._sealed_count = 0
         self._sealed_mark: BlockCheckpoint | None = block.checkpoint()
-        self._order_pinned = False  # what is sealed stays, whoever pays more: it took long
-        self._dropped_reported = self._timed_out_reported = (
-            0  # how many of the dropped and the stopped the pool knows of
-        )
+        self._order_pinned = False  # a long-running transaction is included: higher tips no longer reorder sealed ones
+        self._dropped_reported = self._timed_out_reported = 0  # entries already reported to the pool
 
     @property
     def has_unsealed_changes(self) -> bool:
-        """Whether the block is another than the candidate's, or there is none."""
+        """Whether there is no candidate yet, or the block has changed since it was sealed."""
         sealed = self.candidate is not None and self._sealed_mark is not None
         return not sealed or len(self.packer.included) != self._sealed_count
 
     def refresh_candidates(self) -> None:
-        """Take a picture of the pool and the bundles: ``run`` goes on with what is in it.
+        """Take a new snapshot of the pool and the bundles for ``run``.
 
-        Where something new pays more than what is included already, that is taken back as far as it should come
-        before it, and put in again in its order.
+        If a new transaction pays more than some included ones, those are rolled back and re-executed in tip order.
         """
         packer = self.packer
         if packer.included:
             newcomer = self._best_new_candidate()
             insert_at = len(packer.included) if newcomer is None else _insertion_position(newcomer, packer.included)
             if self._order_pinned:
-                insert_at = max(insert_at, self._sealed_count, 1)  # else what took long would be executed again
+                insert_at = max(insert_at, self._sealed_count, 1)  # avoid re-executing the long-running transaction
             for position, candidate in enumerate(packer.included[:insert_at]):
                 if candidate.hash in self._pool.operator_dropped:
-                    insert_at = position  # the operator wants it gone
+                    insert_at = position  # the operator dropped this transaction
                     break
             if insert_at < self._sealed_count:
-                self._sealed_mark = None  # the candidate is good, but the block does not lead to it any more
+                self._sealed_mark = None  # the candidate stays valid, but the open block no longer extends it
             packer.rollback_to(insert_at)
         packer.best = self._best_transactions()
 
     def next_long_running(self) -> CandidateTransaction | None:
-        """The best offer of those that need longer than a flashblock has, to be run now.
+        """Return the best long-running transaction that should run now.
 
-        None when there is none, when one is done, or when others have their turn first.
+        Returns None if there is none, if the flashblock already has transactions, or if all of them are backing off.
         """
         pool, bundles = self._pool, self._bundles
         if self.packer.included or not any(each in pool or each in bundles for each in pool.long_running_hashes()):
@@ -200,9 +199,9 @@ class FlashblockBuilder:
         return None
 
     def run_long_running(self, candidate: CandidateTransaction) -> None:
-        """Execute it before all others, however long it takes: nothing stops it, and nobody puts it in again.
+        """Execute a long-running transaction first, without a deadline, and pin it so that it is not re-executed.
 
-        To be called in a thread, while nobody else touches this object. ``learn`` tells the pool what came of it.
+        Call this in a thread, while nothing else uses this object. Afterwards call ``report_to_pool``.
         """
         self.executor.deadline_s = None
         self.packer.best = CandidateQueue((candidate,))
@@ -210,10 +209,14 @@ class FlashblockBuilder:
         self._order_pinned = bool(self.packer.included)
 
     def run(self, until_s: float, deadline_s: float) -> bool:
-        """Append transactions until none is left (True), or until ``until_s``, a pause, or the deadline (False).
+        """Append transactions until none is left (return True) or time is up (return False).
 
-        A transaction begun before ``until_s`` may run on until ``deadline_s``, when it is stopped and taken back. What
-        was executed and can never be included leaves the pool, so that it costs no other flashblock its time.
+        Transactions that turn out never to be includable are dropped from the pool, so that they cost no later
+        flashblock any time.
+
+        Args:
+            until_s: No transaction is started after this time.
+            deadline_s: A transaction still running at this time is aborted and rolled back.
         """
         self.executor.deadline_s = deadline_s
         stop_s = min(until_s, deadline_s)
@@ -222,7 +225,7 @@ class FlashblockBuilder:
         return exhausted
 
     def report_to_pool(self) -> None:
-        """Have pool and bundles forget what can never be included, and others hear what needs more time or state."""
+        """Report timed-out and dropped transactions to the pools, and missing state to the prefetcher."""
         for transaction in self.executor.timed_out[self._timed_out_reported :]:
             self._pool.record_overrun(transaction)
         self._timed_out_reported = len(self.executor.timed_out)
@@ -237,7 +240,7 @@ class FlashblockBuilder:
         self._dropped_reported = len(dropped)
 
     def seal(self) -> BuiltFlashblock:
-        """Make what is there, be it nothing, the candidate."""
+        """Seal the current transactions, even if there are none, as the new candidate."""
         packer = self.packer
         transactions = (*self._leading_transactions, *(candidate.transaction for candidate in packer.included))
         self.candidate = _seal(
@@ -252,7 +255,7 @@ class FlashblockBuilder:
         return self.candidate
 
     def freeze(self) -> BuiltFlashblock | None:
-        """The candidate, with the block taken back to where it stood then; None before the first ``seal``."""
+        """Roll the block back to the candidate and return the candidate, or None before the first ``seal``."""
         if self.candidate is None:
             return None
         if self._sealed_mark is None:
@@ -271,11 +274,11 @@ class FlashblockBuilder:
     def _nonce_of(self, sender: bytes) -> int:
         try:
             return self._block.state.get_nonce(sender)
-        except StateNotFetched:  # it has done nothing here yet: the pool knows the nonce it came with
+        except StateNotFetched:  # the sender is not imported yet, so use its nonce from the fork cache
             return self._pool.head.state.nonce(sender)
 
     def _best_new_candidate(self) -> CandidateTransaction | None:
-        """The best offer that was never looked at in this flashblock, of senders whose next one is new."""
+        """Return the best next-in-nonce-order transaction that this flashblock has not considered yet, or None."""
         best_transactions = self._best_transactions()
         while (candidate := best_transactions.pop_best()) is not None:
             if candidate.hash not in self.packer.considered:
@@ -285,13 +288,13 @@ class FlashblockBuilder:
 
 
 def size_of_receipt(receipt: Receipt) -> int:
-    """Bytes that a receipt adds to a flashblock, at most."""
+    """Return an upper bound on the bytes that a receipt adds to a flashblock."""
     logs = sum(LOG_BYTES + TOPIC_BYTES * len(log.topics) + len(log.data) for log in receipt.logs)
     return RECEIPT_BYTES + logs
 
 
 def _insertion_position(newcomer: CandidateTransaction, included: list[CandidateTransaction]) -> int:
-    """Before how many of the included it belongs: behind its sender's own, before the first that pays less."""
+    """Return the newcomer's position: after its sender's transactions, before the first that pays less."""
     insert_at = len(included)
     for position in range(len(included) - 1, -1, -1):
         if included[position].sender == newcomer.sender:

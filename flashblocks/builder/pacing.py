@@ -1,42 +1,45 @@
-"""What a builder does between two triggers, so that a candidate is ready at the next one.
+"""Pace the work between two triggers, so that a candidate is ready at the next one. Times are seconds.
 
-The naive way builds when the trigger comes, or once, timed to end there: whatever makes that one build slow makes the
-flashblock late.  Here the candidate grows from the last publication on, in short passes; it is sealed once in between –
-that one is always there – and again just before the trigger, when nearly everything in it has been executed already.
+Building at the trigger, or once and timed to end there, would make the flashblock late whenever that one build is slow.
+Instead the candidate grows in short passes from the previous publication on. It is sealed once in between, so that
+there always is one, and again just before the trigger, when nearly all of its transactions are already executed.
 
-How much is executed for one flashblock is bounded, because somebody else has to execute it again before it can be
-committed.  When a block comes back shorter than what was published (the judge or the ledger did not keep up), the bound
-is halved; with every block that comes back whole it grows again.  The last flashblock has far less time for its way
-than the others: where it alone is missing, only its own bound is halved.  Times are seconds.
+The execution time per flashblock is bounded, because the validator must re-execute it before it can be committed. If a
+sealed block lacks published flashblocks (validation or Raft did not keep up), the bound is halved; with every complete
+block it grows again. The last flashblock has far less time to be committed than the others, so if only that one is
+missing, only its own bound is halved.
 """
 
 import msgspec
 
 from flashblocks.builder.schedule import FlashblockTiming
 
-SLICE_S = 0.004  # of uninterrupted work; then the sockets get a turn
-FIRST_SCAN_DELAY_S = 0.020  # what was just published is being judged, perhaps on the same processor
-FILL_S_MIN = 0.008  # however near the trigger is: a block that is begun late need not be empty
+SLICE_S = 0.004  # of uninterrupted work before yielding to the event loop
+FIRST_SCAN_DELAY_S = 0.020  # the flashblock just published is being validated, perhaps on the same processor
+FILL_S_MIN = 0.008  # however near the trigger is, so that a block started late need not be empty
 CATCH_UP_LAG_S, CATCH_UP_FILL_S = 0.100, 0.100
-"""Blocks that are so late are being made up: what waits came in meanwhile, and empty ones would gain nothing."""
-SCAN_PAUSE_S_MIN = 0.025  # between two looks at a pool that goes on changing
-SCAN_PAUSE_FACTOR = 4  # looking at the pool may take a quarter of the time
+"""A block this late is catching up. It gets longer to fill: transactions have queued, and empty blocks gain nothing."""
+SCAN_PAUSE_S_MIN = 0.025  # between two scans of a pool that keeps changing
+SCAN_PAUSE_FACTOR = 4  # pause this many times a scan's duration before the next scan
 SEAL_EVERY_S = 0.090
 MARGIN_S = 0.002
-RESEAL_DELAY_S_MAX = 0.004  # what a fresher candidate may cost; later than that the older one is published
+RESEAL_DELAY_S_MAX = 0.004  # if sealing again would be later than this, the older candidate is published
 INITIAL_SEAL_COST_S = 0.005
 INITIAL_PASS_COST_S, PASS_COST_S_MAX = 0.003, 0.020
 COST_DECAY = 0.9
 
-EXECUTION_TIME_DIVISOR = 2  # of the flashblock time: half of it
-COMMIT_LATENCY_S = 0.020  # from the last verdict to the committed flashblock
-GET_PAYLOAD_LEAD_S = 0.050  # op-node asks for the payload this long before the timestamp
+EXECUTION_TIME_DIVISOR = 2  # execution may take half of the flashblock interval
+COMMIT_LATENCY_S = 0.020  # from the last flashblock's validation to its commit
+GET_PAYLOAD_LEAD_S = 0.050  # op-node calls getPayload this long before the timestamp
 ALLOWANCE_S_MIN = 0.010
 ALLOWANCE_GROWTH = 1.25
 
 
 class FillStep(msgspec.Struct, frozen=True):
-    """Execute until ``until_s``; what still runs at ``deadline_s`` is stopped. ``renew``: look at the pool first."""
+    """Execute transactions until ``until_s``, and abort any still running at ``deadline_s``.
+
+    If ``rescan`` is set, scan the pool first.
+    """
 
     until_s: float
     deadline_s: float
@@ -44,54 +47,54 @@ class FillStep(msgspec.Struct, frozen=True):
 
 
 class SealStep(msgspec.Struct, frozen=True):
-    """Seal what is there: it is the candidate."""
+    """Seal the current transactions as the candidate."""
 
 
 class SleepStep(msgspec.Struct, frozen=True):
-    """Nothing to do until then."""
+    """Sleep until ``until_s``."""
 
     until_s: float
 
 
 class DoneStep(msgspec.Struct, frozen=True):
-    """The candidate is what it will be."""
+    """Stop: the candidate is final."""
 
 
 PacerStep = FillStep | SealStep | SleepStep | DoneStep
 
 
 class CostEstimates:
-    """What the steps have cost lately: slowly forgetting maxima."""
+    """Estimated durations of sealing and of a fill pass, as slowly decaying maxima."""
 
     def __init__(self) -> None:
         self.seal_s = INITIAL_SEAL_COST_S
         self.pass_s = INITIAL_PASS_COST_S
 
     def record_seal(self, took_s: float) -> None:
-        """Learn from one more sealing."""
+        """Record the duration of one sealing."""
         self.seal_s = max(took_s, COST_DECAY * self.seal_s)
 
     def record_pass(self, took_s: float) -> None:
-        """Learn from one more look at the pool and what was executed after it."""
+        """Record the duration of one pool scan plus the execution that followed it."""
         self.pass_s = min(PASS_COST_S_MAX, max(took_s, COST_DECAY * self.pass_s))
 
 
 class ExecutionAllowance:
-    """How long the transactions of one flashblock may take to execute here."""
+    """The adaptive limit on the time spent executing one flashblock's transactions."""
 
     def __init__(self, timing: FlashblockTiming) -> None:
         self._max_s = timing.flashblock_time_ms / 1000 / EXECUTION_TIME_DIVISOR
-        # The last one has only the time until the payload is asked for to be judged and committed.
+        # The last flashblock must be validated and committed before getPayload is called.
         rest_s = (timing.end_buffer_ms - timing.send_offset_ms) / 1000 - GET_PAYLOAD_LEAD_S - COMMIT_LATENCY_S
         self._last_share = min(1.0, max(ALLOWANCE_S_MIN, rest_s) / self._max_s)
         self._current_s = self._last_s = self._max_s
 
     def seconds(self, *, last: bool) -> float:
-        """Seconds for a flashblock, or for the last one of a block."""
+        """Return the execution time allowed for a regular flashblock, or for the last one of a block."""
         return max(ALLOWANCE_S_MIN, self._last_s * self._last_share if last else self._current_s)
 
     def on_block_sealed(self, *, missing: int) -> None:
-        """A block was made of what was published, but for so many flashblocks that were not committed in time."""
+        """Adapt the limits to a sealed block. ``missing`` counts the published flashblocks not committed in time."""
         self._current_s = self._adapted(self._current_s, in_time=missing <= 1)
         self._last_s = self._adapted(self._last_s, in_time=not missing)
 
@@ -100,7 +103,7 @@ class ExecutionAllowance:
 
 
 class BuildPacer:
-    """The work on one flashblock, from its beginning until the trigger at ``due_s``."""
+    """Schedules the scanning, filling and sealing of one flashblock until its trigger at ``due_s``."""
 
     def __init__(
         self, began_s: float, due_s: float, allowance_s: float, costs: CostEstimates, *, last: bool = False
@@ -119,24 +122,24 @@ class BuildPacer:
 
     @property
     def freeze_s(self) -> float:
-        """When the last sealing has to begin."""
+        """The time at which the final sealing must start."""
         fill_s = CATCH_UP_FILL_S if self._due_s <= self._began_s - CATCH_UP_LAG_S else FILL_S_MIN
         return max(self._due_s - self._costs.seal_s - MARGIN_S, self._began_s + fill_s)
 
     def next_step(self, now_s: float, revision: int) -> PacerStep:
-        """Say what to do now; ``revision`` is the pool's, it moves with every change."""
+        """Return the next step. ``revision`` is the pool's change counter."""
         if now_s >= self.freeze_s:
             late = now_s + self._costs.seal_s > self._due_s + RESEAL_DELAY_S_MAX
             return SealStep() if self.has_unsealed_changes and not (late and self.sealed_any) else DoneStep()
         left_s = self._allowance_s - self.executed_s
         if now_s + left_s <= now_s:
-            left_s = 0.0  # also when it is less than the clock can tell: no work fits into that, and it would never end
+            left_s = 0.0  # also if it is below the clock's resolution: no work would fit, and the loop would spin
         if self._is_overdue and self._revision >= 0 and (self._exhausted or left_s <= 0):
             return SealStep() if self.has_unsealed_changes else DoneStep()
         rescan = revision != self._revision and now_s >= min(self._scan_at_s, self._last_scan_s)
         if (rescan or not self._exhausted) and left_s > 0:
             stop_s = min(self.freeze_s, now_s + left_s)
-            # A single long transaction may use up what is left until the trigger, where the judge has the time for it.
+            # One long transaction may run until the freeze, except in the last flashblock: validation needs that time.
             deadline_s = stop_s if self.last else self.freeze_s
             return FillStep(min(now_s + SLICE_S, stop_s), deadline_s, rescan)
         if self.has_unsealed_changes and now_s >= self._sealed_at_s + SEAL_EVERY_S:
@@ -145,7 +148,7 @@ class BuildPacer:
 
     @property
     def _last_scan_s(self) -> float:
-        """What arrived since the look before comes in by one more, which is over just before the end."""
+        """The time of the final scan, which picks up late arrivals and finishes just before the freeze."""
         return self.freeze_s - self._costs.pass_s
 
     def _next_scan_s(self, now_s: float, revision: int, left_s: float) -> float:
@@ -158,12 +161,12 @@ class BuildPacer:
         return self._sealed_at_s + SEAL_EVERY_S if self.has_unsealed_changes else self.freeze_s
 
     def record_scan(self, began_s: float, ended_s: float, revision: int) -> None:
-        """The pool was looked at as of this revision; an expensive look is not repeated soon."""
+        """Record a pool scan at this revision. An expensive scan postpones the next one."""
         self._revision, self._pass_s = revision, ended_s - began_s
         self._scan_at_s = ended_s + max(SCAN_PAUSE_S_MIN, SCAN_PAUSE_FACTOR * (ended_s - began_s))
 
     def record_fill(self, took_s: float, *, exhausted: bool, unsealed: bool) -> None:
-        """A pass ended: whether it came to the end of what was on offer, and whether the candidate is outdated."""
+        """Record a fill pass: whether it ran out of transactions, and whether the candidate is now outdated."""
         self.executed_s += took_s
         self._pass_s += took_s
         self._exhausted = exhausted
@@ -172,7 +175,7 @@ class BuildPacer:
         self.has_unsealed_changes = unsealed or not self.sealed_any
 
     def record_seal(self, began_s: float, ended_s: float) -> None:
-        """There is a candidate."""
+        """Record that a candidate was sealed."""
         self._costs.record_seal(ended_s - began_s)
         self.sealing_s += ended_s - began_s
         self.sealed_any, self.has_unsealed_changes, self._sealed_at_s = True, False, ended_s

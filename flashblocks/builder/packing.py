@@ -1,7 +1,7 @@
-"""Filling a flashblock: the best transaction first, each sender's nonces in order, nothing over budget.
+"""Pack transactions into a flashblock: highest tip first, each sender's nonces in order, within the budget.
 
-Every flashblock starts a fresh iteration over the pool.  A transaction that does not fit now is put aside together
-with its sender's later nonces for this iteration only; the next flashblock, with its larger target, considers it again.
+Every flashblock starts a new iteration over the pool. A transaction that does not fit is skipped with its sender's
+later nonces for this iteration only. The next flashblock has a larger budget and considers it again.
 """
 
 from collections import Counter
@@ -16,56 +16,54 @@ from flashblocks.builder.budget import BlockUsage, ExceededLimit, FlashblockBudg
 
 
 class Executed(msgspec.Struct, frozen=True):
-    """The transaction ran and is part of the block: its gas used, whether it reverted, its bytes in the flashblock."""
+    """A transaction was executed and appended: its gas used, whether it reverted, and its size in the flashblock."""
 
     gas_used: int
     reverted: bool
-    size_bytes: int  # with its receipt
+    size_bytes: int  # including its receipt
 
 
 class Unexecutable(msgspec.Struct, frozen=True):
-    """The transaction is invalid on this state and left no trace; ``stale`` when its nonce is already used."""
+    """A transaction cannot run on this state and had no effect. ``stale`` means that its nonce is already used."""
 
     reason: str
     stale: bool = False
 
 
 class TransactionExecutor(Protocol):
-    """The open block the packer appends to."""
+    """The open block that the packer appends transactions to."""
 
     def execute(self, candidate: CandidateTransaction) -> Executed | Unexecutable:
-        """Append the transaction, or leave the block as it was and say why not."""
+        """Append the transaction, or leave the block unchanged and return the reason."""
 
     def undo(self) -> None:
-        """Take back the transaction executed last."""
+        """Roll back the last executed transaction."""
 
     def rollback_to(self, count: int) -> None:
-        """Take back all but the first ``count`` of those that were executed and kept."""
+        """Roll back all but the first ``count`` included transactions."""
 
 
 @dataclass(slots=True)
 class TransactionPacker:
-    """One flashblock being filled; ``run`` may be called repeatedly, so that the shell can do other work in between."""
+    """Fills one flashblock. ``run`` may be called repeatedly, so that the I/O layer can interleave other work."""
 
     index: int
     budget: FlashblockBudget
     usage: BlockUsage
     best: BestTransactions
     executor: TransactionExecutor
-    is_long_running: Callable[[bytes], bool] = lambda tx_hash: (
-        False
-    )  # more than this flashblock has, as far as is known
+    is_long_running: Callable[[bytes], bool] = lambda tx_hash: False  # known to need more than a flashblock interval
     included: list[CandidateTransaction] = field(default_factory=list)
     dropped: list[tuple[CandidateTransaction, str]] = field(default_factory=list)
     counts: Counter[str] = field(default_factory=Counter)
     considered: set[bytes] = field(default_factory=set)
-    _usages: list[BlockUsage] = field(default_factory=list)  # before each of the included
-    _fees: list[int] = field(default_factory=list)  # of each of the included
-    _sizes: list[int] = field(default_factory=list)  # of the flashblock in bytes, after each of the included
-    _rolled_back: set[bytes] = field(default_factory=set)  # executed to no avail: not once more in this flashblock
+    _usages: list[BlockUsage] = field(default_factory=list)  # usage before each included transaction
+    _fees: list[int] = field(default_factory=list)  # priority fee of each included transaction
+    _sizes: list[int] = field(default_factory=list)  # flashblock size in bytes after each included transaction
+    _rolled_back: set[bytes] = field(default_factory=set)  # executed and undone; not retried in this flashblock
 
     def rollback_to(self, count: int) -> None:
-        """Take back all but the first ``count`` included transactions; ``best`` must be offered anew."""
+        """Roll back all but the first ``count`` included transactions. The caller must then replace ``best``."""
         if count < len(self.included):
             self.executor.rollback_to(count)
             self.usage = self._usages[count]
@@ -73,18 +71,19 @@ class TransactionPacker:
 
     @property
     def fees(self) -> int:
-        """What the included ones pay beyond the base fee, in wei."""
+        """The priority fees of the included transactions, in wei."""
         return sum(self._fees)
 
     @property
     def size_bytes(self) -> int:
-        """The included ones as they are encoded in the flashblock, receipts and all."""
+        """The encoded size of the included transactions and their receipts."""
         return self._sizes[-1] if self._sizes else 0
 
     def run(self, out_of_time: Callable[[], bool], *, allow_long_running: bool = False) -> bool:
-        """Append transactions until none is left (True) or ``out_of_time()``, asked before each, says so (False).
+        """Append transactions until none is left (return True) or ``out_of_time()`` is true (return False).
 
-        ``patient``: also those that need more time than a flashblock has.
+        ``out_of_time`` is checked before each transaction. With ``allow_long_running``, transactions that need more
+        than a flashblock interval are executed too.
         """
         while not out_of_time():
             candidate = self.best.pop_best()
@@ -103,7 +102,7 @@ class TransactionPacker:
             self.best.skip_sender(candidate.sender)
             return
         if candidate.index_min > self.index:
-            # Its descendants need its nonce, so they cannot run either; the execution would refuse them one by one.
+            # The sender's later transactions need this nonce, so execution would reject them one by one.
             self.best.skip_sender(candidate.sender)
             return
         may_overdraw = not self.included and (allow_long_running or self.index > 1)
@@ -131,7 +130,7 @@ class TransactionPacker:
             self._undo_and_drop(candidate, f"its result has {outcome.size_bytes} bytes, limit {size_bytes_max}")
         elif not self._fits(outcome.size_bytes):
             self.counts[ExceededLimit.UNCOMPRESSED.value] += 1
-            self._undo(candidate)  # the next flashblock has room
+            self._undo(candidate)  # it can fit into the next flashblock
         elif gas_cap is not None and outcome.gas_used > gas_cap:
             self._undo_and_drop(candidate, "max gas per transaction exceeded")
         elif outcome.reverted and candidate.revert_protected:

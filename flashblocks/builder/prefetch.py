@@ -1,4 +1,4 @@
-"""Where a chain was forked: who reads what transactions need of it, while flashblocks go on without them."""
+"""The builder's interface for prefetching fork state while flashblocks continue without the waiting transactions."""
 
 from typing import Protocol
 
@@ -7,29 +7,29 @@ from flashblocks.execution.state.world import WorldState
 
 
 class Prefetcher(Protocol):
-    """The reader, as the builder knows it."""
+    """Fetches the fork state that transactions need."""
 
     def prefetch(self, transaction: Transaction) -> None:
-        """It cannot run yet. What it needs is read, and then it is offered again."""
+        """Start fetching the state that the transaction is missing. Afterwards it becomes a candidate again."""
 
     def is_prefetching(self, tx_hash: bytes) -> bool:
-        """Whether to try it is in vain for now."""
+        """Return whether the transaction is still waiting for its state, so that executing it would fail."""
 
     def state_deposits(self, state: WorldState) -> tuple[bytes, ...]:
-        """What was read and `state` does not have, as transactions that bring it in."""
+        """Return deposit transactions that import the fetched state that is missing from `state`."""
 
 
 class NullPrefetcher:
-    """On every other chain: nothing is ever missing."""
+    """The prefetcher of a chain that is not forked, where no state is ever missing."""
 
     def prefetch(self, transaction: Transaction) -> None:
-        """Cannot happen."""
+        """Fail: a chain that is not forked has nothing to prefetch."""
         raise AssertionError(f"0x{transaction.hash.hex()} lacks something of a chain that was not forked")
 
     def is_prefetching(self, tx_hash: bytes) -> bool:
-        """No."""
+        """Return False."""
         return False
 
     def state_deposits(self, state: WorldState) -> tuple[bytes, ...]:
-        """None."""
+        """Return no deposits."""
         return ()

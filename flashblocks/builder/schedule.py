@@ -1,12 +1,12 @@
-"""When the flashblocks of a block are published.
+"""The publication times (triggers) of a block's flashblocks.
 
 The formula is op-rbuilder's: triggers are anchored to the block's timestamp, so a late forkchoice update costs
-flashblocks, never the cadence.  Times here are whole milliseconds counted from the moment the schedule is made.
+flashblocks, never the cadence. Times here are whole milliseconds from the moment the schedule is computed.
 
-The defaults make the cadence uniform *across* blocks.  op-node asks for the payload 50 ms before the timestamp T and
-sends the next forkchoice update at about T.  With an offset of -110 ms the ten triggers of an on-time 2 s block lie at
-90, 290, … 1890 ms: the last one has 60 ms to be judged and committed before getPayload, and the first one of the next
-block (T + 90 ms) comes 200 ms after it.  Without the offset the last trigger would lie at T itself and race getPayload.
+The defaults make the cadence uniform *across* blocks. op-node calls getPayload 50 ms before the timestamp T and sends
+the next forkchoice update at about T. With an offset of -110 ms the ten triggers of an on-time 2 s block are at 90,
+290, … 1890 ms. The last one has 60 ms to be validated and committed before getPayload, and the first one of the next
+block (T + 90 ms) comes 200 ms after it. Without the offset the last trigger would be at T itself and race getPayload.
 """
 
 from dataclasses import dataclass
@@ -19,7 +19,11 @@ END_BUFFER_MS_DEFAULT = 0
 
 @dataclass(frozen=True, slots=True)
 class FlashblockTiming:
-    """The cadence of a chain in ms; the offset moves every trigger (negative: earlier), the buffer is a quiet end."""
+    """A chain's block and flashblock cadence, in milliseconds.
+
+    The send offset shifts every trigger (negative: earlier). The end buffer is time without triggers at the end of a
+    block.
+    """
 
     block_time_ms: int = BLOCK_TIME_MS_DEFAULT
     flashblock_time_ms: int = FLASHBLOCK_TIME_MS_DEFAULT
@@ -38,17 +42,17 @@ class FlashblockTiming:
 
     @property
     def flashblocks_per_block(self) -> int:
-        """Flashblocks of an on-time block, the opening one (index 0) not counted."""
+        """The number of flashblocks in an on-time block, not counting index 0."""
         return self.block_time_ms // self.flashblock_time_ms
 
 
 def remaining_ms(timing: FlashblockTiming, timestamp_s: float, now_s: float) -> int:
-    """Milliseconds left until the block's timestamp: at most a block time, 0 when it is past (a late update)."""
+    """Return the milliseconds until the block's timestamp: at most one block time, and 0 if it has passed."""
     return max(0, min(round(timestamp_s * 1000) - round(now_s * 1000), timing.block_time_ms))
 
 
 def triggers_ms(timing: FlashblockTiming, remaining: int) -> tuple[int, ...]:
-    """Publish times of indices 1, 2, … in ms from now when ``remaining`` ms are left until the block's timestamp."""
+    """Return the triggers of indices 1, 2, … in ms from now, given ``remaining`` ms until the block's timestamp."""
     interval = timing.flashblock_time_ms
     trigger = max(0, max(0, remaining - 1) % interval + 1 + timing.send_offset_ms)
     deadline = max(0, max(0, remaining - timing.end_buffer_ms) + timing.send_offset_ms)
@@ -61,10 +65,10 @@ def triggers_ms(timing: FlashblockTiming, remaining: int) -> tuple[int, ...]:
 
 
 def trigger_times_s(timing: FlashblockTiming, timestamp_s: float, now_s: float) -> tuple[float, ...]:
-    """The same as points in time (Unix seconds)."""
+    """Return the triggers of indices 1, 2, … as Unix times in seconds."""
     return tuple(now_s + trigger / 1000 for trigger in triggers_ms(timing, remaining_ms(timing, timestamp_s, now_s)))
 
 
 def is_in_first_half(timing: FlashblockTiming, timestamp_s: float, at_s: float) -> bool:
-    """Whether half of the block or more is left at this time (Unix seconds): then a flashblock may be late."""
+    """Return whether at least half of the block time remains at ``at_s`` (Unix seconds), so a flashblock may be late."""
     return at_s + timing.block_time_ms / 2000 <= timestamp_s

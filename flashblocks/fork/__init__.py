@@ -1,1 +1,1 @@
-"""Beginning a chain with the state of a live one: what to ask of its endpoints, and what its first block is."""
+"""Forking a live chain, without I/O: the requests to its endpoints, the state cache and the fork's genesis."""

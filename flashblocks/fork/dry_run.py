@@ -1,4 +1,4 @@
-"""Trying out transactions on a state, to find out what of the forked chain they need."""
+"""Dry-run transactions to discover which fork state they need."""
 
 from __future__ import annotations
 
@@ -26,9 +26,9 @@ def dry_run(
     deadline: float | None = None,
     clock: Callable[[], float] | None = None,
 ) -> None:
-    """Execute them one after the other in a block of their own on `parent`; `behind` hears what they touch.
+    """Execute the transactions in a throwaway block on `parent`, reading fork state through `fork_source`.
 
-    One that cannot run at all is passed over: it finds out nothing more.
+    A transaction that is invalid or runs out of time is skipped.
     """
     header = msgspec.structs.replace(
         parent,

@@ -1,7 +1,7 @@
-"""What can be wrong with an endpoint, and what to do then: ask again, ask more simply, ask another one, or give up.
+"""Classify a fork endpoint's failures and decide whether to retry, simplify the request, fail over or stop.
 
-Providers agree on few codes. They are told by the words that geth, reth, erigon, nethermind, anvil and the large
-providers use, the most telling first.
+Providers agree on few error codes. Failures are recognized by the messages of geth, reth, erigon, nethermind, anvil and
+the large providers, most specific first.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ CALLS_PER_BATCH_MAX: Final = 100
 INITIAL_BACKOFF_S: Final = 0.1
 BACKOFF_S_MAX: Final = 10.0
 ATTEMPTS_MAX: Final = 9
-"""Of one question at all endpoints together: about half a minute."""
+"""Attempts per query across all endpoints, which take about half a minute."""
 LAGGING_ATTEMPTS_MAX: Final = 12
 SECRET_LENGTH_MIN: Final = 6
 
 
 class FailureKind(enum.Enum):
-    """Why an endpoint gave no value."""
+    """Why a request to an endpoint failed. The value is the text shown to the user."""
 
     RATE_LIMITED = "it asks to be asked less often"
     DOWN = "it does not answer"
@@ -61,7 +61,7 @@ _LIMIT_EXCEEDED: Final = -32005
 
 
 def classify_failure(text: str, *, status: int = 200, code: int = 0) -> FailureKind:
-    """What an HTTP status other than 200, or a JSON-RPC error, means."""
+    """Classify a JSON-RPC error, or an HTTP status other than 200."""
     if status in _HTTP_STATUS_KINDS:
         return _HTTP_STATUS_KINDS[status]
     if code == _METHOD_NOT_FOUND:
@@ -75,35 +75,35 @@ def classify_failure(text: str, *, status: int = 200, code: int = 0) -> FailureK
 
 
 class Endpoint(msgspec.Struct):
-    """What is known of one endpoint: how it wants to be asked, and since when it is left alone."""
+    """The known capabilities and the backoff state of one fork endpoint."""
 
     url: str
     calls_per_batch: int = CALLS_PER_BATCH_MAX
     by_hash: bool = True
     hint_methods: tuple[str, ...] = ("eth_createAccessList", "debug_traceCall")
-    """Methods it may have that say what a transaction touches, the cheapest first."""
+    """Methods the endpoint may support that predict which state a transaction touches, cheapest first."""
     has_proofs: bool = True
     backoff_until_s: float = 0.0
     failures: int = 0
     disabled_reason: FailureKind | None = None
-    """Why it is not asked any more."""
+    """Why the endpoint is permanently disabled, or None."""
 
     @property
     def display_name(self) -> str:
-        """Its name without anything that may be a key."""
+        """The endpoint's URL without the parts that may contain an API key."""
         return url_origin(self.url)
 
     @property
     def prefers_proofs(self) -> bool:
-        """Whether proofs save round trips: where it takes one call at once."""
+        """Whether eth_getProof saves round trips, which it does if the endpoint accepts no batches."""
         return self.has_proofs and self.calls_per_batch == 1
 
     def record_success(self) -> None:
-        """It gave values."""
+        """Reset the failure count after a successful query."""
         self.failures = 0
 
     def record_failure(self, kind: FailureKind, now: float, wait_s: float = 0.0) -> None:
-        """Learn from it; with `wait_s` where the endpoint said how long."""
+        """Simplify future requests, back off or disable the endpoint. `wait_s` is its Retry-After, if any."""
         self.failures += 1
         match kind:
             case FailureKind.BATCH_TOO_LARGE if self.calls_per_batch > 1:
@@ -120,9 +120,9 @@ class Endpoint(msgspec.Struct):
 
 
 def choose_endpoint(endpoints: list[Endpoint], now: float) -> tuple[Endpoint, float] | None:
-    """The endpoint to ask next, and how long to wait before (seconds); None when none is left.
+    """Return the endpoint to query next and the seconds to wait first, or None if all are disabled.
 
-    The first one named is asked as long as it answers.
+    The first endpoint in the list is preferred as long as it responds.
     """
     usable = [endpoint for endpoint in endpoints if endpoint.disabled_reason is None]
     if not usable:
@@ -132,7 +132,7 @@ def choose_endpoint(endpoints: list[Endpoint], now: float) -> tuple[Endpoint, fl
 
 
 def no_endpoint_message(endpoints: list[Endpoint], block: str) -> str:
-    """What to say when none is left, with the way out."""
+    """Return the error message for when all endpoints are disabled, with advice where there is any."""
     reasons = "; ".join(
         f"{each.display_name}: {each.disabled_reason.value}" for each in endpoints if each.disabled_reason is not None
     )
@@ -145,7 +145,7 @@ def no_endpoint_message(endpoints: list[Endpoint], block: str) -> str:
 
 
 def url_origin(url: str) -> str:
-    """`https://host:port` of a URL. What comes after it, or before an @, may be a key."""
+    """Return `scheme://host:port` of a URL, omitting the path, query and credentials, which may contain a key."""
     parts = urlsplit(url)
     host = parts.hostname or "?"
     host = f"[{host}]" if ":" in host else host
@@ -153,7 +153,7 @@ def url_origin(url: str) -> str:
 
 
 def redact_secrets(text: str, urls: list[str]) -> str:
-    """A text of somebody else's, in which a URL, or a key out of one, may stand."""
+    """Remove these URLs' secret parts from a third party's text, such as an error message."""
     for url in urls:
         text = text.replace(url, url_origin(url))
         parts = urlsplit(url)
@@ -166,7 +166,7 @@ def redact_secrets(text: str, urls: list[str]) -> str:
 
 
 def parse_rpc_error(response: Any) -> tuple[int, str] | None:
-    """Code and text of a JSON-RPC error; None for a result."""
+    """Return the code and message of a JSON-RPC error response, or None for a successful one."""
     if not isinstance(response, dict):
         return 0, "no JSON-RPC answer"
     error = response.get("error")

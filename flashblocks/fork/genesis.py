@@ -1,7 +1,7 @@
-"""The first block of a forked chain: a genesis of today on the pinned block, with the few accounts that blocks need.
+"""The genesis of a forked chain: a block on top of the pinned one, with today's time and a few system accounts.
 
-Everything else comes when somebody touches it. What the protocol itself touches in every block must be there: so a
-block is tried out on what was read, until nothing is missing.
+All other state is imported when a transaction touches it. The state that the protocol touches in every block must be
+present from the start, so a block is dry-run on the fetched state until nothing is missing.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ L1_BLOCK_SLOTS: Final = 10
 
 
 def initial_keys(*, single_flashblock: bool = False) -> list[StateKey]:
-    """What every fork begins with, and what its first question is."""
+    """Return the accounts and slots that every fork fetches first."""
     accounts = [
         *SYSTEM_CONTRACTS,
         L1_INFO_DEPOSITOR,
@@ -66,7 +66,7 @@ def initial_keys(*, single_flashblock: bool = False) -> list[StateKey]:
 
 
 def usable_accounts(parts: FetchedState) -> tuple[bytes, ...]:
-    """Of anvil's ten those without code: on live chains strangers have made most of them pass on what they get."""
+    """Return anvil's test accounts that have no code. On live chains most are delegated to sweeper contracts."""
     return tuple(each.address for each in TEST_ACCOUNTS if not parts.accounts[each.address].code)
 
 
@@ -79,10 +79,16 @@ def fork_genesis(
     funded: Sequence[bytes] = (),
     single_flashblock: bool = False,
 ) -> dict[str, Any]:
-    """A genesis file for the chain that goes on from `block`, whose first block has the time `now` (seconds).
+    """Return the genesis file of a chain that continues from `block`.
 
-    `parts` are what was read; `funded` accounts have 10,000 ether, whatever they had. `whole_blocks`: one every 200 ms,
-    with a tenth of the gas. Raises CannotFork where the block's rules have none.
+    Args:
+        parts: The fetched state.
+        now: The genesis timestamp, in seconds.
+        funded: Accounts whose balance is set to 10,000 ether.
+        single_flashblock: Whether the fork has a block every 200 ms, with a tenth of the gas.
+
+    Raises:
+        CannotFork: If the block's rules do not allow 200 ms blocks.
     """
     new_chain_id = chain_id or block.chain_id
     base = default_genesis(
@@ -98,7 +104,7 @@ def fork_genesis(
     alloc[data(HISTORY_ADDRESS)] = {**kept, "storage": kept.get("storage", {}) | _storage_json(history)}
     if single_flashblock and not block.single_flashblock:
         alloc |= {name: base["alloc"][name] for name in map(data, (BASE_TIME, BASE_TIME_CODE))}
-    elif single_flashblock:  # the contract is there, and tells the milliseconds of the forked block
+    elif single_flashblock:  # the contract exists and holds the forked block's milliseconds: reset them
         contract = alloc[data(BASE_TIME)]
         whole_second = _storage_json({MILLIS_PART_SLOT.to_bytes(32, "big"): b""})
         alloc[data(BASE_TIME)] = {**contract, "storage": contract["storage"] | whole_second}
@@ -121,14 +127,14 @@ def fork_genesis(
 
 
 def system_transactions(block: PinnedBlock, *, single_flashblock: bool = False) -> list[Transaction]:
-    """What every block begins with, to be tried out on the first one."""
+    """Return the system transactions that start every block, for a dry run on the genesis."""
     first = [] if block.l1 is None else [encode_l1_info(block.l1)]
     first += [encode_base_time(block.number + 2, 0)] if single_flashblock else []
     return [decode_transaction(raw) for raw in first]
 
 
 def _op_fields(block: PinnedBlock, base: dict[str, Any]) -> dict[str, Any]:
-    """Rules, fees and L1 attributes as that chain has them."""
+    """Return the genesis fields that carry over an OP chain's fork rules, fees and L1 attributes."""
     l1 = block.l1
     assert l1 is not None
     denominator, elasticity = (int.from_bytes(block.extra_data[at : at + 4], "big") for at in (1, 5))
@@ -201,7 +207,7 @@ def _header(block: PinnedBlock) -> Header:
 
 
 def _fork_marker_account(block: PinnedBlock) -> dict[str, Any]:
-    """The account that marks the state as a fork's; whoever reads its slots learns of which block."""
+    """Return the account that marks the state as forked. Its slots hold the block's hash, number and chain id."""
     words = (int.from_bytes(block.hash, "big"), block.number, block.chain_id)
     return {
         "balance": "0x0",
@@ -211,7 +217,7 @@ def _fork_marker_account(block: PinnedBlock) -> dict[str, Any]:
 
 
 def _alloc_entries(parts: FetchedState) -> Iterable[tuple[str, dict[str, Any]]]:
-    """Accounts as a genesis file has them; `part` says that slots may be missing."""
+    """Yield the fetched accounts as genesis alloc entries. `part` marks storage that may be incomplete."""
     for address, read in parts.accounts.items():
         yield data(address), _alloc_entry(read, parts.slots.get(address, {}))
 

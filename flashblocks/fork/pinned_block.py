@@ -1,4 +1,4 @@
-"""The block that a chain goes on from: its header, its L1 attributes, and which rules held in it."""
+"""The live chain's block that a fork continues from: its header, L1 attributes and active hard forks."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ OP_MAINNET: Final = 10
 
 
 class PinnedBlock(msgspec.Struct, frozen=True, kw_only=True):
-    """What is taken over from the block. Fees in wei, `extra_data` as in the header."""
+    """The fields that a fork inherits from the live block. Fees are in wei; `extra_data` is as in the header."""
 
     chain_id: int
     number: int
@@ -32,17 +32,17 @@ class PinnedBlock(msgspec.Struct, frozen=True, kw_only=True):
     blob_gas_used: int
     forks: tuple[str, ...]
     l1: L1Info | None
-    """None: a chain that is not an OP chain."""
+    """None if the chain is not an OP chain."""
     single_flashblock: bool = False
-    """It is one of several to its second, as Base's are since Denim."""
+    """Whether the chain has sub-second blocks, as Base does since Denim."""
 
     @property
     def pin(self) -> BlockRef:
-        """Its number and hash."""
+        """The block's number and hash."""
         return BlockRef(self.number, self.hash)
 
     def to_json(self) -> dict[str, Any]:
-        """For the disk: what `read_block` reads."""
+        """Return the JSON form for the disk cache, which `parse_pinned_block` reads."""
         first = [] if self.l1 is None else [{"to": data(L1_BLOCK_PREDEPLOY), "input": data(self.l1.to_calldata())}]
         first += [{"to": data(BASE_TIME), "input": data(SET_MILLIS_PART_SELECTOR)}] if self.single_flashblock else []
         return {
@@ -61,11 +61,11 @@ class PinnedBlock(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class CannotFork(ValueError):
-    """A chain, or a block, that no chain of ours can go on from; the text says what can be forked."""
+    """The chain or block cannot be forked. The message says what can be forked instead."""
 
 
 def parse_pinned_block(chain_id: int, block: Mapping[str, Any]) -> PinnedBlock:
-    """Out of `eth_getBlockBy…(…, true)`. Raises WireError, CannotFork."""
+    """Parse the result of `eth_getBlockBy…(…, true)`. Raises WireError or CannotFork."""
     number, timestamp = (to_int(block.get(name), name) for name in ("number", "timestamp"))
     extra_data = to_bytes(block.get("extraData", "0x"), None, "extraData")
     l1 = _l1_attributes(block)
@@ -90,7 +90,7 @@ def parse_pinned_block(chain_id: int, block: Mapping[str, Any]) -> PinnedBlock:
 
 
 def _has_subsecond_time(block: Mapping[str, Any]) -> bool:
-    """Whether its second transaction says which part of the second it is."""
+    """Return whether the block's second transaction sets the millisecond part of its time."""
     second = [*block["transactions"], None, None][1]
     if not isinstance(second, dict) or second.get("to") is None:
         return False
@@ -99,7 +99,7 @@ def _has_subsecond_time(block: Mapping[str, Any]) -> bool:
 
 
 def _l1_attributes(block: Mapping[str, Any]) -> L1Info | None:
-    """Those of an OP block's first transaction; None for another chain's."""
+    """Return the L1 attributes from an OP block's first transaction, or None for another kind of chain."""
     transactions = block.get("transactions") or [None]
     first = transactions[0]
     if not isinstance(first, dict) or first.get("to") is None:
@@ -113,7 +113,10 @@ def _l1_attributes(block: Mapping[str, Any]) -> L1Info | None:
 
 
 def _active_forks(chain_id: int, timestamp: int, block: Mapping[str, Any], extra_data: bytes) -> tuple[str, ...]:
-    """The block shows Isthmus and Jovian itself. Later ones are known of some chains; others follow OP Mainnet."""
+    """Return the hard forks active in the block.
+
+    Isthmus and Jovian are visible in the header. Later forks use the chain's known schedule, or else OP Mainnet's.
+    """
     found = []
     if block.get("requestsHash") is not None:
         found.append("isthmus")

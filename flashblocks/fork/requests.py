@@ -1,6 +1,7 @@
-"""What to ask an endpoint for parts of the forked block's state, and what its answers say.
+"""The JSON-RPC requests that fetch the forked block's state, and the parsers for their responses.
 
-Four methods are enough, which every endpoint has. All of a round go into as few requests as the endpoint takes.
+Four methods suffice, and every endpoint supports them. The calls of one round go into as few batches as the endpoint
+accepts.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to
 
 ACCOUNT_METHODS: Final = ("eth_getBalance", "eth_getTransactionCount", "eth_getCode")
 IMPLEMENTATION_SLOT: Final = 0x360894A13BA1A3210667C828492DB98DCA3E2076CC3735A920A3CA505D382BBC
-"""EIP-1967."""
+"""The EIP-1967 slot that holds a proxy's implementation address."""
 CODE_BYTES_MAX: Final = 64 * 1024
 
 
@@ -28,7 +29,7 @@ class StateKey(NamedTuple):
 
 
 def with_likely_keys(missing: Iterable[StateKey], guessed: Iterable[StateKey] = ()) -> list[StateKey]:
-    """These, and what comes next in most cases: where a contract is a proxy, the one behind it."""
+    """Return the missing and guessed keys, plus each missing account's proxy slot, which is often needed next."""
     keys = dict.fromkeys(missing)
     keys |= {StateKey(key.address, IMPLEMENTATION_SLOT): None for key in keys if key.slot is None}
     return list(keys | dict.fromkeys(guessed))
@@ -42,21 +43,21 @@ class RpcRequest(NamedTuple):
 
 
 class BlockRef(msgspec.Struct, frozen=True):
-    """The block whose state is read."""
+    """The number and hash of the block whose state is fetched."""
 
     number: int
     hash: bytes
 
     def block_parameter(self, *, by_hash: bool) -> Any:
-        """As the last parameter of a reading method: by hash (EIP-1898), which no reorg and no lagging node changes."""
+        """Return the block parameter for a state read. A hash (EIP-1898) is immune to reorgs and lagging nodes."""
         return {"blockHash": data(self.hash)} if by_hash else quantity(self.number)
 
 
 def state_requests(keys: Iterable[StateKey], pin: BlockRef, *, by_hash: bool, proofs: bool = False) -> list[RpcRequest]:
-    """What has to be asked for these: three calls an account, one a slot.
+    """Return the requests that fetch these keys: three per account and one per slot.
 
-    By number, the first one asks whether the endpoint has the same block there. With *proofs* it is one call for an
-    account with all its slots, and one for its code: for an endpoint that takes one call a request.
+    If the block is named by number, the first request checks that the endpoint has the same block there. With `proofs`,
+    an account with all its slots takes one request, plus one for its code. That suits endpoints without batching.
     """
     name = pin.block_parameter(by_hash=by_hash)
     requests = [] if by_hash else [RpcRequest("eth_getBlockByNumber", [name, False])]
@@ -76,7 +77,7 @@ def state_requests(keys: Iterable[StateKey], pin: BlockRef, *, by_hash: bool, pr
 
 
 def _by_account(keys: Iterable[StateKey]) -> dict[bytes, tuple[list[int], bool]]:
-    """Each account's slots, and whether the account itself is wanted."""
+    """Group keys by address: the requested slots, and whether the account itself is requested."""
     found: dict[bytes, tuple[list[int], bool]] = {}
     for address, slot in keys:
         slots, with_account = found.get(address, ([], False))
@@ -87,7 +88,7 @@ def _by_account(keys: Iterable[StateKey]) -> dict[bytes, tuple[list[int], bool]]
 def parse_state_responses(
     keys: Iterable[StateKey], pin: BlockRef, responses: Sequence[Any], *, by_hash: bool, proofs: bool = False
 ) -> FetchedState:
-    """The results of `questions`, in their order, as parts; raises WireError for what they cannot be."""
+    """Parse the results of `state_requests`, in the same order. Raises WireError if they are malformed."""
     rest = iter(responses)
     if not by_hash:
         block = next(rest)
@@ -129,32 +130,32 @@ def _parse_account(address: bytes, balance: Any, nonce: Any, code: Any) -> Fetch
 
 
 class BlockHashMismatch(WireError):
-    """An endpoint that is asked by number has another block there: one of another branch, or none yet."""
+    """An endpoint queried by block number has a different block there (another branch), or none yet."""
 
 
 class ProofUnavailable(WireError):
-    """The endpoint has no usable `eth_getProof` for this block; the plain methods tell the same."""
+    """The endpoint has no usable `eth_getProof` for this block. The basic methods return the same values."""
 
 
 def history_slot(number: int) -> bytes:
-    """Where the chain itself keeps the hash of that block, since Isthmus (EIP-2935)."""
+    """Return the slot in which the history contract stores this block's hash (EIP-2935, since Isthmus)."""
     return (number % HISTORY_RING).to_bytes(32, "big")
 
 
 def ancestor_hash_keys(pin: BlockRef) -> list[StateKey]:
-    """The slots with the hashes of the blocks that BLOCKHASH reaches from the pinned one."""
+    """Return the history contract's slots for the blocks that BLOCKHASH reaches from the pinned block."""
     numbers = range(max(0, pin.number - BLOCK_HASH_WINDOW_BLOCKS), pin.number)
     return [StateKey(HISTORY_ADDRESS, int.from_bytes(history_slot(number), "big")) for number in numbers]
 
 
 def ancestor_requests(pin: BlockRef) -> list[RpcRequest]:
-    """What to ask for `ancestors`: every second block, which tells its own hash and its parent's."""
+    """Return the requests for the ancestor hashes: every second block, since each also names its parent."""
     numbers = range(pin.number - 1, max(-1, pin.number - BLOCK_HASH_WINDOW_BLOCKS - 1), -2)
     return [RpcRequest("eth_getBlockByNumber", [quantity(number), False]) for number in numbers]
 
 
 def parse_ancestor_responses(responses: Iterable[Any]) -> FetchedState:
-    """Their hashes as `ancestors`; raises WireError."""
+    """Parse the ancestor blocks into the slots of `ancestor_hash_keys`. Raises WireError."""
     slots: dict[bytes, bytes] = {}
     for block in responses:
         if not isinstance(block, dict):
@@ -166,13 +167,13 @@ def parse_ancestor_responses(responses: Iterable[Any]) -> FetchedState:
 
 
 def access_hint_request(method: str, transaction: dict[str, Any], pin: BlockRef, *, by_hash: bool) -> RpcRequest:
-    """What a transaction would touch, by the endpoint's own word: a hint, as its state is older than ours."""
+    """Return a request for the state that a transaction touches. It is only a hint: the endpoint's state is older."""
     more = [{"tracer": "prestateTracer"}] if method == "debug_traceCall" else []
     return RpcRequest(method, [transaction, pin.block_parameter(by_hash=by_hash), *more])
 
 
 def parse_access_hint(response: Any) -> list[StateKey]:
-    """The keys of an access list, or of what prestateTracer answers; none where the answer is something else."""
+    """Return the keys in an access list or a prestateTracer result, or no keys if the response is malformed."""
     keys = []
     try:
         if "accessList" in response:
@@ -189,7 +190,7 @@ def parse_access_hint(response: Any) -> list[StateKey]:
 
 
 def _parse_word(value: Any) -> int:
-    """A storage word: 32 bytes, though some endpoints leave zeros out."""
+    """Parse a 32-byte storage word. Some endpoints omit leading zeros."""
     raw = to_bytes(value if not isinstance(value, str) or len(value) % 2 == 0 else "0x0" + value[2:], None, "slot")
     if len(raw) > 32:
         raise WireError(f"slot: {len(raw)} bytes")

@@ -1,4 +1,4 @@
-"""What a process knows of the forked block beyond what its chain has: for looking, and to find out what is needed."""
+"""The in-memory cache of fetched fork state, used for reads and to discover which state a transaction needs."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ SLOTS_MAX: Final = 1_000_000
 
 
 class ForkStateCache:
-    """Parts in memory; the oldest go first. Other threads may read meanwhile."""
+    """Fetched accounts and slots in memory, evicted oldest first. Other threads may read concurrently."""
 
     def __init__(self) -> None:
         self._accounts = OrderedDict[bytes, tuple[FetchedAccount, Account | None]]()
@@ -26,7 +26,7 @@ class ForkStateCache:
         return key.address in self._accounts if key.slot is None else key in self._slots
 
     def add(self, parts: FetchedState) -> None:
-        """Take in what was read."""
+        """Add fetched state to the cache."""
         for address, read in parts.accounts.items():
             self._accounts[address] = read, read.to_account(address)
         for address, values in parts.slots.items():
@@ -38,7 +38,7 @@ class ForkStateCache:
             self._slots.popitem(last=False)
 
     def parts(self, keys: Iterable[StateKey]) -> FetchedState:
-        """These, as far as they are known."""
+        """Return the cached values of these keys, omitting unknown ones."""
         accounts: dict[bytes, FetchedAccount] = {}
         slots: dict[bytes, dict[bytes, bytes]] = {}
         for key in keys:
@@ -50,14 +50,14 @@ class ForkStateCache:
         return FetchedState(accounts, slots)
 
     def account(self, address: bytes) -> Account | None:
-        """As `Behind` has it."""
+        """Return the cached account, or None if it does not exist. Raises StateNotFetched."""
         found = self._accounts.get(address)
         if found is None:
             raise StateNotFetched(address)
         return found[1]
 
     def slot(self, address: bytes, slot: int) -> int:
-        """As `Behind` has it."""
+        """Return the cached storage value. Raises StateNotFetched."""
         found = self._slots.get(StateKey(address, slot))
         if found is None:
             raise StateNotFetched(address, slot)
@@ -65,14 +65,14 @@ class ForkStateCache:
 
 
 OPTIMISTIC_SLOT_VALUE: Final = 1 << 96
-"""A guess with which a balance, or an allowance, is enough: what comes after that check is found as well."""
+"""A guess large enough to pass balance and allowance checks, so that the state behind them is discovered too."""
 
 
 class AccessRecorder:
-    """`Behind` for an execution that only finds out what it touches.
+    """A `ForkStateSource` that records which keys an execution touches.
 
-    What is unknown is taken for nothing, or for a `guess`, and the execution goes on: it finds most of what it needs at
-    once, not one thing each time. Its result counts only when nothing was `missing`.
+    An unknown account reads as absent and an unknown slot as `guess`, so the execution continues and discovers most of
+    its keys in one run. Its result is valid only if `missing` is empty.
     """
 
     def __init__(self, cache: ForkStateCache, guess: int = 0) -> None:
@@ -81,7 +81,7 @@ class AccessRecorder:
         self.missing: dict[StateKey, None] = {}
 
     def account(self, address: bytes) -> Account | None:
-        """The account, or nobody."""
+        """Record the access and return the account, or None if it is absent or not cached."""
         self.used[StateKey(address)] = None
         try:
             return self._cache.account(address)
@@ -90,7 +90,7 @@ class AccessRecorder:
             return None
 
     def slot(self, address: bytes, slot: int) -> int:
-        """The word, or zero."""
+        """Record the access and return the slot's value, or the guess if it is not cached."""
         self.used[StateKey(address, slot)] = None
         try:
             return self._cache.slot(address, slot)
@@ -99,5 +99,5 @@ class AccessRecorder:
             return self._guess
 
     def missing_slots(self) -> list[StateKey]:
-        """Missing slots alone: a guess in the place of an address leads to accounts that nobody means."""
+        """Return only the missing slots. A guessed value used as an address leads to irrelevant accounts."""
         return [key for key in self.missing if key.slot is not None]

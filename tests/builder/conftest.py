@@ -19,7 +19,7 @@ from flashblocks.wire.engine import PayloadAttributes
 from flashblocks.wire.payload_id import payload_id
 
 REVERTER = bytes.fromhex("5f5ffd")  # runtime: revert(0, 0)
-SPINNER = bytes.fromhex("5b5f56")  # runtime: for ever
+SPINNER = bytes.fromhex("5b5f56")  # runtime: infinite loop
 
 
 @pytest.fixture(scope="session")
@@ -69,7 +69,7 @@ def open_block(genesis: SimpleNamespace, attributes: PayloadAttributes) -> OpenB
 
 @pytest.fixture
 def validator(genesis: SimpleNamespace) -> PayloadFollower:
-    """The fallback execution client's own judge, on the same genesis."""
+    """The fallback EL's flashblock validator, on the same genesis."""
     return PayloadFollower(Chain(genesis.spec, ChainBlock(genesis.header, (), (), genesis.state)))
 
 

@@ -28,7 +28,7 @@ T0 = 1_700_000_000
 
 
 def drive(core: BuilderCore, actions: list[Action], now: float, until: float) -> list[Action]:
-    """Play the shell: have a candidate at once, wake when asked; return everything decided."""
+    """Act as the I/O layer: report candidates immediately and tick on request. Return all actions."""
     log, pending, wake = [], list(actions), None
     while True:
         while pending:
@@ -188,7 +188,7 @@ def test_failed_base_flashblock_ends_the_job_and_later_failure_skips_one_trigger
 
 
 class RandomEventsMachine(RuleBasedStateMachine):
-    """Whatever arrives in whatever order: indices of a payload are published once each, without a hole."""
+    """Under any order of events, a payload's indices are published once each and without gaps."""
 
     def __init__(self) -> None:
         super().__init__()

@@ -24,7 +24,7 @@ NEVER = float("inf")
 
 
 class SteppingClock:
-    """Time that passes by being looked at."""
+    """A fake clock that advances by `step_s` each time it is read."""
 
     def __init__(self, step_s: float = 0.0) -> None:
         self.ticks, self.step_s = count(), step_s

@@ -28,7 +28,7 @@ ALLOWANCE = 0.1
 
 
 class FakeBuildLoop:
-    """Plays the shell with costs of its own: a transaction, a look and a sealing take this long."""
+    """A simulated build loop with fixed costs for a transaction, a pool scan and a sealing."""
 
     def __init__(
         self, pacer: BuildPacer, transaction_s: float = 0.0005, seal_s: float = 0.004, look_s: float = 0.0001
@@ -40,7 +40,7 @@ class FakeBuildLoop:
         self.log: list[PacerStep] = []
 
     def run(self, arrivals: list[float]) -> float:
-        """Until Done; returns when that was."""
+        """Run until `DoneStep` and return that time."""
         arrivals = list(arrivals)
         while True:
             while arrivals and arrivals[0] <= self.now:

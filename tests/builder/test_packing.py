@@ -19,7 +19,7 @@ def candidate(sender: int, nonce: int, tip: int, gas: int = 100, **more: object)
 
 
 class FakeExecutor:
-    """A bench that executes by the rules of nonces alone: enough of a state to see the packer's order."""
+    """An executor that only checks nonces, which is enough to observe the packer's order."""
 
     def __init__(
         self,

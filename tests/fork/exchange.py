@@ -1,4 +1,4 @@
-"""A live chain with a Uniswap-V2-like exchange on it: tokens, a pool, a router, and holders who may trade at once."""
+"""A fake live chain with a Uniswap-V2-like exchange: tokens, a pool, a router and accounts ready to trade."""
 
 from dataclasses import dataclass
 from typing import Any
@@ -22,7 +22,7 @@ GAS = 5_000_000
 
 @dataclass
 class Exchange:
-    """The contracts' addresses, and the chain."""
+    """The exchange's contract addresses and the endpoint of its chain."""
 
     live: FakeEndpoint
     tokens: list[str]
@@ -30,18 +30,18 @@ class Exchange:
     pool: bytes
 
     def swap(self, amount: int, to: str) -> tuple[str, str]:
-        """Address and calldata: wrapped ether for the token."""
+        """Return the address and calldata of a swap of wrapped ether for the token."""
         arguments = [amount, 0, self.tokens, to, NEVER]
         router = contracts.interface("router", self.router)
         return self.router, router.encode_abi("swapExactTokensForTokens", args=arguments)
 
     def balance_of(self, token: int, holder: str) -> tuple[str, str]:
-        """Address and calldata."""
+        """Return the address and calldata of a balanceOf call."""
         interface = contracts.interface("token", self.tokens[token])
         return self.tokens[token], interface.encode_abi("balanceOf", args=[Web3.to_checksum_address(holder)])
 
     def transfer(self, token: int, to: str, amount: int) -> tuple[str, str]:
-        """Address and calldata."""
+        """Return the address and calldata of a token transfer."""
         interface = contracts.interface("token", self.tokens[token])
         arguments = [Web3.to_checksum_address(to), amount]
         return self.tokens[token], interface.encode_abi("transfer", args=arguments)
@@ -52,7 +52,7 @@ def address_of(account: int) -> str:
 
 
 def live_exchange(**options: Any) -> Exchange:
-    """Deployed and funded in blocks of its own; the head is the block to fork."""
+    """Deploy and fund the exchange on a new chain, whose head is the block to fork."""
     chain, emitters, blocks = Chain.new(jovian_time=0, karst_time=0), list[bytes](), list[SealedBlock]()
 
     def block(*transactions: bytes) -> list[str]:
@@ -90,4 +90,4 @@ def live_exchange(**options: Any) -> Exchange:
     live = FakeEndpoint(chain.spec.chain_id, chain.head, chain.state, decode_l1_info(chain.l1_deposit()), **options)
     last = blocks[-1]
     live.block = ChainBlock(last.header, tuple(map(decode_transaction, last.transactions)), last.receipts, last.state)
-    return Exchange(live, tokens, router, emitters[-1])  # the pool has the last word
+    return Exchange(live, tokens, router, emitters[-1])  # the pool emits the last log

@@ -1,4 +1,4 @@
-"""A live chain's endpoint on loopback, made of a state at hand: what tests fork instead of somebody's network."""
+"""A fake RPC endpoint on loopback that serves a given state, so that tests can fork without a network."""
 
 import asyncio
 from collections.abc import Callable
@@ -20,7 +20,7 @@ from flashblocks.wire.hexadecimal import data, quantity
 
 
 class EndpointPause:
-    """The endpoint takes questions and does not answer, until it goes on."""
+    """Holds back the endpoint's responses until it is resumed."""
 
     def __init__(self) -> None:
         self.resumed, self.waiting = asyncio.Event(), 0
@@ -33,7 +33,7 @@ class EndpointPause:
 
 
 class FakeEndpoint:
-    """One block, its state, and the moods of an endpoint. What a recording does not have is nothing there."""
+    """An endpoint for one block and its state, with configurable faults. State missing from a fixture is empty."""
 
     def __init__(
         self,
@@ -47,9 +47,9 @@ class FakeEndpoint:
         self.address = address
         self.chain_id, self.header, self.state, self.l1, self.delay_s = chain_id, header, state, l1, delay_s
         self.block: ChainBlock | None = None
-        """The whole block, where there is more than a header: other forks want to see it."""
+        """The complete block, if there is more than a header. Other forking tools request it."""
         self.codes: dict[bytes, bytes] = {}
-        """What strangers have put on accounts, by address."""
+        """Code overrides by address, to simulate accounts delegated by third parties."""
         self.called_methods: list[str] = []
         self.requests = 0
         self.rounds: list[list[dict[str, Any]]] = []
@@ -62,7 +62,7 @@ class FakeEndpoint:
 
     @staticmethod
     def from_fixture(fixture: BlockFixture, **more: Any) -> "FakeEndpoint":
-        """The chain as it stood before a recorded block."""
+        """Create an endpoint that serves the state before a recorded block."""
         state = WorldState.from_witness(fixture.parent.state_root, fixture.witness)
         return FakeEndpoint(fixture.spec.chain_id, fixture.parent, state, read_l1_info(state), **more)
 
@@ -120,10 +120,10 @@ class FakeEndpoint:
         return quantity(self.header.number)
 
     def eth_getTransactionReceipt(self, _: str) -> None:
-        """Nobody has sent anything here."""
+        """Return None: this chain has no transactions to look up."""
 
     def eth_getTransactionByHash(self, _: str) -> None:
-        """As the receipt."""
+        """Return None: this chain has no transactions to look up."""
 
     def eth_getLogs(self, _: Any) -> Any:
         assert self.block is not None
@@ -160,7 +160,7 @@ class FakeEndpoint:
         return data(value.to_bytes(32, "big"))
 
     def _ancestor(self, number: int) -> Any:
-        """A block before the recorded one, of which nobody knows more than its hash."""
+        """Return a stub of a block before the recorded one, with only its number and hashes."""
         if number >= self.header.number:
             return None
         found = self.header.parent_hash if number + 1 == self.header.number else fake_block_hash(number)
@@ -175,12 +175,12 @@ class FakeEndpoint:
 
 
 def fake_block_hash(number: int) -> bytes:
-    """What stands for the hash of a block that no recording has."""
+    """Return a made-up hash for a block that no fixture contains."""
     return keccak256(quantity(number).encode())
 
 
 def read_l1_info(state: WorldState) -> L1Info:
-    """The L1 attributes that the last block brought, as the contract keeps them (Ecotone's layout)."""
+    """Read the last block's L1 attributes from the L1Block contract's storage (Ecotone layout)."""
     first, base_fee, l1_hash, scalars, batcher, blob_base_fee = (state.storage(L1_BLOCK, n) for n in (0, 1, 2, 3, 4, 7))
     return L1Info(
         number=first & (1 << 64) - 1,

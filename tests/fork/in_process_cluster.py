@@ -1,4 +1,4 @@
-"""A whole system in one process: the components of the cluster's own plan, on one event loop, without Ray."""
+"""A complete cluster in one process: the components of the real cluster plan on one event loop, without Ray."""
 
 import asyncio
 import random
@@ -23,7 +23,7 @@ PORT_ATTEMPTS = 200
 
 
 class InProcessCluster:
-    """What runs: components by name (`sequencer-0/builder`), and the RPC that wallets use."""
+    """The running components by name (`sequencer-0/builder`), and a client of the public RPC."""
 
     def __init__(self, components: dict[str, Any], tasks: dict[str, asyncio.Task[None]], rpc_url: str) -> None:
         self.components, self._tasks, self.rpc_url = components, tasks, rpc_url
@@ -31,13 +31,13 @@ class InProcessCluster:
 
     @property
     def leader(self) -> str | None:
-        """The group that leads."""
+        """The name of the leading group, or None."""
         conductors = [name for name in self.components if name.endswith("/conductor")]
         leading = [name for name in conductors if self.components[name].control.core.epoch is not None]
         return leading[0].partition("/")[0] if leading else None
 
     async def stop_group(self, group: str) -> None:
-        """All of a group's components, at once."""
+        """Stop all components of a group."""
         for name in [name for name in self.components if name.startswith(group + "/")]:
             await _cancel_and_wait(self._tasks.pop(name))
             await self.components.pop(name).close()
@@ -45,7 +45,7 @@ class InProcessCluster:
 
 @asynccontextmanager
 async def in_process_cluster(data_dir: Path, now: int, **options: Any) -> AsyncIterator[InProcessCluster]:
-    """Run the chain of a data directory; the first group leads."""
+    """Run a cluster on the chain in a data directory. The first group leads."""
     chosen = ClusterOptions(
         **{
             "groups": 1,
@@ -75,7 +75,7 @@ async def in_process_cluster(data_dir: Path, now: int, **options: Any) -> AsyncI
 
 
 def _free_ports(shape: dict[str, int], stack: AsyncExitStack) -> ClusterPorts:
-    """Nobody else's until the stack ends: below those that connections get, and above those of real clusters."""
+    """Reserve ports until the stack closes, below the ephemeral range and above those of real clusters."""
     for _ in range(PORT_ATTEMPTS):
         ports = cluster_ports(**shape, offset=random.randrange(11_000, 22_000))
         with suppress(OSError):
@@ -86,7 +86,7 @@ def _free_ports(shape: dict[str, int], stack: AsyncExitStack) -> ClusterPorts:
 
 
 async def eventually(poll: Callable[[], Awaitable[Any]], what: str = "an answer") -> Any:
-    """What `ask` answers as soon as that is something."""
+    """Poll until the result is truthy, and return it."""
     deadline = time.monotonic() + WAIT_S_MAX
     while not (result := await poll()):
         assert time.monotonic() < deadline, f"nothing after {WAIT_S_MAX:.0f} s: {what}"

@@ -1,4 +1,4 @@
-"""The live chain with an exchange, on an address of a host: `python -m tests.fork.serve ADDRESS` says what to know."""
+"""Serve the fake exchange chain: `python -m tests.fork.serve ADDRESS` prints its URL and a swap call as JSON."""
 
 import asyncio
 import json
@@ -8,7 +8,7 @@ from tests.fork.exchange import BOB, address_of, live_exchange
 
 
 async def serve(address: str) -> None:
-    """Until somebody ends it."""
+    """Serve until the process is killed."""
     exchange = live_exchange(address=address)
     async with exchange.live as live:
         print(json.dumps({"url": live.url, "swap": exchange.swap(10**18, address_of(BOB))}), flush=True)

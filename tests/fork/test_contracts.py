@@ -1,4 +1,4 @@
-"""Contracts that look back, empty slots and stand behind accounts do on a fork what they do on the live chain."""
+"""Block hash lookups, storage clearing and EIP-7702 delegation behave on a fork as on the live chain."""
 
 from pathlib import Path
 from typing import Any
@@ -24,7 +24,7 @@ pytestmark = pytest.mark.cluster
 
 STORE, HASH_LOGGER = b"\x7a" * 20, b"\x7b" * 20
 DELEGATED, DELEGATING = 3, 5
-# Logs the hash of the block whose number it is given, as BLOCKHASH and as EIP-2935's contract say it.
+# Logs the hash of the given block number, from both BLOCKHASH and the EIP-2935 contract.
 HASH_LOGGER_CODE = assemble(
     "push0 calldataload dup1 32 mstore blockhash push0 mstore "
     f"32 64 32 32 0x{HISTORY_ADDRESS.hex()} gas staticcall pop 96 push0 log0 stop"
@@ -36,7 +36,7 @@ def word(number: int) -> bytes:
 
 
 def live_contracts() -> tuple[Chain, FakeEndpoint, list[bytes]]:
-    """The chain, its endpoint, and the hashes of its blocks."""
+    """Return the chain, its endpoint and its block hashes."""
     slots = {hashed_slot(slot): slot + 1 for slot in range(8)}
     chain = Chain.new(
         {
@@ -69,8 +69,8 @@ async def test_storage_and_delegation_results_match_the_live_chain(tmp_path: Pat
         return chain.send(4, to, data=word(slot), gas_limit=300_000, **more)
 
     raws = [
-        *(store(STORE, slot) for slot in (0, 1, 20, 0, 1)),  # emptied, filled, and the other way round
-        *(store(delegated, slot) for slot in (2, 2)),  # the account's own slots, by the contract's code
+        *(store(STORE, slot) for slot in (0, 1, 20, 0, 1)),  # clear and set slots, then the reverse
+        *(store(delegated, slot) for slot in (2, 2)),  # the account's own slots, through the delegated code
         store(fresh.address, 7, kind=4, authorization_list=[authorization]),
         store(fresh.address, 7),
         store(fresh.address, 7, kind=4, authorization_list=[revocation]),

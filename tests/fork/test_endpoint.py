@@ -1,4 +1,4 @@
-"""What providers say, and what is done then."""
+"""Classification of provider errors, and the resulting backoff and failover."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Whole systems on forks, in one process: what their users see, and what the forked chain is asked for."""
+"""In-process clusters on forks: what their users see, and which requests reach the live chain."""
 
 import asyncio
 import sys
@@ -38,11 +38,11 @@ class User:
         return int(await self.call(method, *params), 16)
 
     async def send_and_wait(self, account: int, to: str, calldata: str = "0x", value: int = 0) -> dict[str, Any]:
-        """Its receipt, when that is there."""
+        """Send a transaction and wait for its receipt."""
         return await self.receipt(await self.submit(account, to, calldata, value))
 
     async def submit(self, account: int, to: str, calldata: str = "0x", value: int = 0) -> str:
-        """Its hash."""
+        """Sign and send a transaction, and return its hash."""
         sender = TEST_ACCOUNTS[account]
         raw = sign_transaction(
             sender.private_key,
@@ -63,7 +63,7 @@ class User:
 
 
 class Endpoint(NamedTuple):
-    """Of a chain that somebody else runs."""
+    """The URL of a chain that is served by another cluster."""
 
     url: str
 
@@ -72,7 +72,7 @@ class Endpoint(NamedTuple):
 async def forked_cluster(
     live: FakeEndpoint | Endpoint, directory: Path, *, offline: bool = False, **options: Any
 ) -> AsyncIterator[User]:
-    """A system on a fork of `live`, with a first block."""
+    """Run a cluster on a fork of `live`, and wait for its first block."""
     now = int(time.time())
     single_flashblock = options.get("block_time_s") == SINGLE_FLASHBLOCK_BLOCK_TIME_S
     wanted = ForkOptions(
@@ -89,7 +89,7 @@ async def forked_cluster(
 
 
 async def assert_clients_agree(user: User, number: int) -> None:
-    """The builder and the fallback client tell the same block, transaction by transaction."""
+    """Assert that the builder and the fallback EL have the same transactions in this block."""
     clients = [user.system.components[f"sequencer-0/{name}"].client for name in ("builder", "fallback-el")]
     blocks = []
     for client in clients:
@@ -111,7 +111,7 @@ async def test_swap_on_a_forked_exchange(tmp_path: Path):
 
         assert await owned() == 0
         first = await user.send_and_wait(BOB, *exchange.swap(10**18, bob))
-        # 1 of 100 against 400, less 0.3 %: as the live chain's own router would say.
+        # 1 ether into reserves of 100 and 400, less the 0.3 % fee, as on the live chain.
         assert first["status"] == "0x1"
         assert await owned() == 10**18 * 997 * 4 * 10**20 // (10**20 * 1000 + 10**18 * 997)
         asked = live.requests
@@ -123,7 +123,7 @@ async def test_swap_on_a_forked_exchange(tmp_path: Path):
 
 
 async def test_swap_with_single_flashblock_blocks(tmp_path: Path):
-    """Five blocks a second: what is read comes into the block before the transaction that wants it."""
+    """With five blocks a second, fetched state still enters the block before the transaction that needs it."""
     exchange = live_exchange()
     async with (
         exchange.live as live,
@@ -141,7 +141,7 @@ async def test_swap_with_single_flashblock_blocks(tmp_path: Path):
 
 
 async def test_fork_of_single_flashblock_chain_keeps_gas_per_second(tmp_path: Path):
-    """As Base is one: its fork has the same gas in a second, in blocks of either kind."""
+    """A fork of a chain like Base has the same gas per second with either block time."""
     exchange = live_exchange()
     async with (
         exchange.live as live,
@@ -158,7 +158,7 @@ async def test_fork_of_single_flashblock_chain_keeps_gas_per_second(tmp_path: Pa
 
 
 async def test_offline_fork_uses_only_the_cache(tmp_path: Path):
-    """As in CI: everything is on the disk that the first time needed, and the rest is refused with the reason."""
+    """As in CI: the first run cached all that it needed, and other reads are rejected with the reason."""
     exchange = live_exchange()
     async with exchange.live as live:
         async with forked_cluster(live, tmp_path, block_time_s=SINGLE_FLASHBLOCK_BLOCK_TIME_S) as user:
@@ -190,7 +190,7 @@ async def test_swap_example_runs(tmp_path: Path):
 
 
 async def test_contracts_of_a_recorded_block_of_op_sepolia(block_vectors: list[Path], tmp_path: Path):  # noqa: F811
-    """They answer as then, and take new transactions."""
+    """The recorded contracts return their original state and accept new transactions."""
     async with (
         FakeEndpoint.from_fixture(load_fixture(block_vectors[0])) as live,
         forked_cluster(live, tmp_path) as user,
@@ -204,7 +204,7 @@ async def test_contracts_of_a_recorded_block_of_op_sepolia(block_vectors: list[P
 
 
 async def test_dev_methods_work_on_untouched_accounts(tmp_path: Path):
-    """Being a rich holder nobody has the key of, and money out of nothing, for accounts that were never touched."""
+    """Impersonation and anvil_setBalance work for accounts that were never imported."""
     exchange = live_exchange()
     async with (
         exchange.live as live,
@@ -264,7 +264,7 @@ async def test_failed_endpoint_does_not_block_other_transactions(tmp_path: Path)
 
 
 async def test_forks_a_flashblocks_chain(tmp_path: Path):
-    """Its RPC node is an endpoint like any other; what happened there is there, and what happens here is not."""
+    """An rpc-node works as a fork endpoint. The fork sees the source's state, and the source is unaffected."""
     exchange = live_exchange()
     async with exchange.live as live, forked_cluster(live, tmp_path / "source") as source:
         assert (await source.send_and_wait(BOB, *exchange.swap(10**18, address_of(BOB))))["status"] == "0x1"
@@ -279,7 +279,7 @@ async def test_forks_a_flashblocks_chain(tmp_path: Path):
 
 
 async def test_new_leader_needs_no_endpoint_for_imported_state(tmp_path: Path):
-    """What the first leader read is in the chain: its successor goes on with it while every endpoint is silent."""
+    """State fetched by the first leader is in the chain, so its successor continues while all endpoints fail."""
     exchange = live_exchange()
     async with exchange.live as live, forked_cluster(live, tmp_path, groups=3) as user:
         first = await user.send_and_wait(BOB, *exchange.swap(10**18, address_of(BOB)))
@@ -296,7 +296,7 @@ async def test_new_leader_needs_no_endpoint_for_imported_state(tmp_path: Path):
 
 
 async def test_other_transactions_are_preconfirmed_during_a_prefetch(tmp_path: Path):
-    """A swap waits for an endpoint that does not answer yet; who needs nothing of it does not."""
+    """A swap waits for a stalled endpoint, while transactions that need no fork state do not."""
     exchange = live_exchange()
     async with exchange.live as live, forked_cluster(live, tmp_path) as user:
         first = await user.submit(BOB, data(TEST_ACCOUNTS[ALICE].address), value=1)
@@ -312,7 +312,7 @@ async def test_other_transactions_are_preconfirmed_during_a_prefetch(tmp_path: P
 
 
 async def test_snapshots_and_deposits_work_and_the_api_key_stays_private(tmp_path: Path):
-    """A fork that may be taken back; a deposit from L1 to nobody known; and no key of the URL anywhere."""
+    """A rewindable fork reverts snapshots and takes an L1 deposit to a new account. Only fork.json has the API key."""
     exchange = live_exchange()
     async with (
         exchange.live as live,
@@ -338,5 +338,5 @@ async def test_snapshots_and_deposits_work_and_the_api_key_stays_private(tmp_pat
 
 
 def files_containing_api_key(directory: Path) -> list[Path]:
-    """Files in which the key of the endpoint's URL stands."""
+    """Return the files that contain the API key of the endpoint's URL."""
     return [path for path in directory.rglob("*") if path.is_file() and b"secret-key-1234" in path.read_bytes()]

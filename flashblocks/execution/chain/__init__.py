@@ -1,1 +1,1 @@
-"""The tree of blocks: followed by flashblocks, kept on disk, found again."""
+"""The block tree of an execution client: flashblock following, persistence and recovery."""

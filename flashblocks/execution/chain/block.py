@@ -1,7 +1,7 @@
-"""A block of the chain, in the form in which it came: its transactions and receipts are decoded when somebody asks.
+"""An executed block whose transactions and receipts are decoded lazily.
 
-Of most blocks nobody does. A builder that follows only stores them, and whoever asks for an old one mostly wants its
-header. Decoded, a transaction with its receipt takes over a kilobyte, so older blocks let go of them.
+Most blocks are never decoded: a follower's builder only stores them, and most queries for an old block need only its
+header. A decoded transaction with its receipt takes over a kilobyte, so older blocks evict their bodies.
 """
 
 from collections.abc import Callable, Collection, Iterable, Sequence
@@ -20,22 +20,22 @@ HASH_BYTES, ADDRESS_BYTES = 32, 20
 
 
 class EncodedBody(NamedTuple):
-    """Transactions and receipts as bytes, for a disk or a wire."""
+    """The encoded transactions and receipts of a block, for storage or transfer."""
 
     transactions: tuple[bytes, ...]
-    receipts: tuple[bytes, ...]  # `pack_receipt`
+    receipts: tuple[bytes, ...]  # encoded with `pack_receipt`
 
 
 class BlockSummary(NamedTuple):
-    """What is told of a block beside its header where its transactions are only named."""
+    """The data, besides the header, needed to serve a block with transaction hashes only."""
 
     joined_hashes: bytes
     size_bytes: int
-    subsecond_ms: int | None  # of its second, where it is one of several
+    subsecond_ms: int | None  # offset within the timestamp's second; None unless blocks are shorter than 1 s
 
     @staticmethod
     def from_transactions(header: Header, transactions: Sequence[Transaction]) -> "BlockSummary":
-        """That of a block whose transactions are decoded."""
+        """Summarize a block whose transactions are already decoded."""
         return _summarize(Block(header, tuple([tx.raw for tx in transactions])), [tx.hash for tx in transactions])
 
 
@@ -45,9 +45,10 @@ class _DecodedBody(NamedTuple):
 
 
 class ChainBlock:
-    """An executed block. `state` is None once the block is too old.
+    """An executed block. `state` is None once the block's state has been pruned.
 
-    What is read back from the store may raise StoreCorrupt. One thread may read while another one calls `shed`.
+    Accessors that reload the body from the store may raise StoreCorrupt. One thread may read while another calls
+    `evict_body`.
     """
 
     __slots__ = ("_decoded", "_emitters", "_listing", "_read", "_senders", "header", "state", "transaction_count")
@@ -61,8 +62,8 @@ class ChainBlock:
     ) -> None:
         self.header, self.state, self.transaction_count = header, state, len(transactions)
         self._decoded: _DecodedBody | None = _DecodedBody(transactions, receipts)
-        self._read: Callable[[bytes], EncodedBody]  # by the block's hash, where it is not decoded
-        self._senders = b""  # joined, where known: to recover them takes longer than all the rest
+        self._read: Callable[[bytes], EncodedBody]  # loads the body by block hash when it is not decoded
+        self._senders = b""  # concatenated addresses, if known: sender recovery costs more than decoding
         self._listing: BlockSummary | None = None
         self._emitters: Collection[bytes] | None = None
 
@@ -74,7 +75,12 @@ class ChainBlock:
         senders: Sequence[bytes] = (),
         emitters: Collection[bytes] | None = None,
     ) -> "ChainBlock":
-        """One of which nothing is decoded yet; who knows its `senders` or `emitters` tells them."""
+        """Create a block from its encoded body without decoding it.
+
+        Args:
+            senders: The transactions' senders, if known. Avoids signature recovery later.
+            emitters: The addresses that emitted logs, if known.
+        """
         block = ChainBlock(header, (), (), state)
         block.transaction_count, block._decoded, block._read = len(body.transactions), None, lambda _: body
         block._senders, block._emitters = b"".join(senders), emitters
@@ -87,22 +93,22 @@ class ChainBlock:
 
     @property
     def number(self) -> int:
-        """The height."""
+        """The block number."""
         return self.header.number
 
     @property
     def transactions(self) -> tuple[Transaction, ...]:
-        """In order."""
+        """The block's transactions, decoded on first access."""
         return (self._decoded or self._decode()).transactions
 
     @property
     def receipts(self) -> tuple[Receipt, ...]:
-        """One for each."""
+        """The block's receipts, one per transaction, decoded on first access."""
         return (self._decoded or self._decode()).receipts
 
     @property
     def listing(self) -> BlockSummary:
-        """It stays in memory."""
+        """The block's summary, which stays in memory after the body is evicted."""
         if self._listing is None:
             if (decoded := self._decoded) is not None:
                 self._listing = BlockSummary.from_transactions(self.header, decoded.transactions)
@@ -112,30 +118,30 @@ class ChainBlock:
         return self._listing
 
     def transaction_hashes(self) -> list[bytes]:
-        """Of its transactions."""
+        """Return the hashes of the block's transactions, in order."""
         return _split_fixed(self.listing.joined_hashes, HASH_BYTES)
 
     def log_addresses(self) -> Collection[bytes]:
-        """The contracts of which it has logs."""
+        """Return the addresses of the contracts that emitted logs in this block."""
         if self._emitters is None:
             self._emitters = tuple({log.address for receipt in self.receipts for log in receipt.logs})
         return self._emitters
 
     def block(self) -> Block:
-        """Header and encoded transactions."""
+        """Return the header with the encoded transactions."""
         decoded = self._decoded
         raws = tuple([tx.raw for tx in decoded.transactions]) if decoded else self.body().transactions
         return Block(self.header, raws)
 
     def body(self) -> EncodedBody:
-        """Transactions and receipts as bytes."""
+        """Return the encoded transactions and receipts."""
         decoded = self._decoded
         if decoded is None:
             return self._read(self.hash)
         return EncodedBody(tuple([tx.raw for tx in decoded.transactions]), tuple(map(pack_receipt, decoded.receipts)))
 
     def evict_body(self, read: Callable[[bytes], EncodedBody]) -> None:
-        """Let go of transactions and receipts, which `read` finds by the block's hash."""
+        """Release the transactions and receipts from memory. `read` reloads them by block hash."""
         decoded = self._decoded
         if decoded is not None:
             self.log_addresses()

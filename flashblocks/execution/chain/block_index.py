@@ -1,7 +1,7 @@
-"""Two indexes over all blocks of a chain that cost tens of bytes per block where dictionaries cost hundreds.
+"""Two compact in-memory block indexes that cost tens of bytes per block, where a dict costs hundreds.
 
-A week of two-second blocks is 302,400 of them, and an execution client keeps them all on disk. What it must have in
-memory to find them are the canonical hash of each height (32 bytes) and the place of each hash in the log (24 to 48).
+A week of two-second blocks is 302,400 blocks, and an execution client keeps them all on disk. To find them it needs the
+canonical hash of each number (32 bytes) and the log position of each hash (24 to 48 bytes).
 """
 
 from array import array
@@ -10,23 +10,23 @@ from collections.abc import Callable, Iterable
 HASH_BYTES = 32
 KEY_BYTES = 8
 INITIAL_CAPACITY = 1 << 10  # slots; a power of two
-LOAD_FACTOR_NUMERATOR, LOAD_FACTOR_DENOMINATOR = 2, 3  # grow when more than this part of the slots is taken
-REHASH_BATCH_SLOTS = 64  # slots; all at once would stop a client, and every other one at the same block, for a second
+LOAD_FACTOR_NUMERATOR, LOAD_FACTOR_DENOMINATOR = 2, 3  # grow when more than this fraction of the slots is used
+REHASH_BATCH_SLOTS = 64  # rehashing all at once would stall every client for a second, at the same block
 
 
 Table = tuple["array[int]", "array[int]"]
 
 
 class BlockPositionIndex:
-    """Hash → place in the log, by open addressing on the first eight bytes of the hash.
+    """Block hash → position in the log, by open addressing on the first eight bytes of the hash.
 
-    Only these bytes are kept: `hash_at(place)` tells the whole hash, so that hashes with one beginning are told apart.
+    Only those bytes are stored. `hash_at(position)` reads the full hash to tell apart hashes with the same prefix.
     """
 
     def __init__(self, hash_at: Callable[[int], bytes]) -> None:
         self._hash_at = hash_at
-        # Keys, and places plus one (0 is an empty slot), then the smaller ones that they take over from, if any:
-        # exchanged together, as other threads look things up here.
+        # Each table is (keys, positions + 1), where 0 marks an empty slot. While rehashing, the smaller old table comes
+        # second. The tuple is replaced atomically because other threads read it.
         self._tables: tuple[Table, ...] = (_empty_table(INITIAL_CAPACITY),)
         self._count = self._rehashed = 0
 
@@ -34,7 +34,7 @@ class BlockPositionIndex:
         return self._count
 
     def get(self, block_hash: bytes) -> int | None:
-        """The place of a hash, or None."""
+        """Return the log position of a block hash, or None."""
         key = int.from_bytes(block_hash[:KEY_BYTES], "big")
         for keys, positions in self._tables:
             mask = len(keys) - 1
@@ -49,7 +49,7 @@ class BlockPositionIndex:
         return self.get(block_hash) is not None
 
     def add(self, block_hash: bytes, position: int) -> None:
-        """Add a hash that is not there yet; its record must already be readable."""
+        """Add a new hash. Its record must already be readable."""
         newest = self._tables[0]
         if (self._count + 1) * LOAD_FACTOR_DENOMINATOR > len(newest[0]) * LOAD_FACTOR_NUMERATOR:
             newest = _empty_table(2 * len(newest[0]))
@@ -70,7 +70,7 @@ class BlockPositionIndex:
 
     @property
     def size_bytes(self) -> int:
-        """What the tables take."""
+        """The memory used by the tables."""
         return sum(2 * KEY_BYTES * len(keys) for keys, _ in self._tables)
 
 
@@ -85,11 +85,14 @@ def _put(table: Table, key: int, position: int) -> None:
     while positions[slot]:
         slot = (slot + 1) & mask
     keys[slot] = key
-    positions[slot] = position  # last: whoever looks meanwhile takes the slot for empty until then
+    positions[slot] = position  # written last: a concurrent reader sees an empty slot until then
 
 
 class CanonicalHashes:
-    """Height → hash of one unbroken chain: it grows and shrinks at its end, and once, at opening, at its beginning."""
+    """Block number → hash of the canonical chain, as one contiguous byte array.
+
+    The array grows and shrinks at its end. It is extended at its start only once, when the chain is opened.
+    """
 
     def __init__(self, number: int, block_hash: bytes) -> None:
         self._first = number
@@ -97,37 +100,37 @@ class CanonicalHashes:
 
     @property
     def first(self) -> int:
-        """The lowest number."""
+        """The lowest block number."""
         return self._first
 
     @property
     def last(self) -> int:
-        """The highest number."""
+        """The highest block number."""
         return self._first + len(self._hashes) // HASH_BYTES - 1
 
     def get(self, number: int) -> bytes | None:
-        """The hash at this height, or None outside the chain."""
+        """Return the hash of this block number, or None if it is out of range."""
         if not self._first <= number <= self.last:
             return None
         at = (number - self._first) * HASH_BYTES
         return bytes(self._hashes[at : at + HASH_BYTES])
 
     def append(self, number: int, block_hash: bytes) -> None:
-        """The next height."""
+        """Append the hash of the next block number."""
         assert number == self.last + 1 and len(block_hash) == HASH_BYTES
         self._hashes += block_hash
 
     def truncate_to(self, number: int) -> None:
-        """Forget everything above this height."""
+        """Remove all hashes above this block number."""
         assert self._first <= number <= self.last
         del self._hashes[(number - self._first + 1) * HASH_BYTES :]
 
     def prepend(self, ancestors: Iterable[tuple[int, bytes]]) -> None:
-        """Add what lies before the first height, newest first, without a gap."""
+        """Add the contiguous (number, hash) pairs below the first number, newest first."""
         backwards = bytearray()
         for number, block_hash in ancestors:
             assert number == self._first - 1
             self._first = number
             backwards += block_hash[::-1]
-        backwards.reverse()  # of hashes written backwards each one is forwards again
+        backwards.reverse()  # each hash was appended reversed, so this restores its byte order too
         self._hashes = backwards + self._hashes

@@ -1,7 +1,8 @@
-"""The tree of blocks of one execution client: which are known, which are canonical, and the state after each.
+"""The block tree of one execution client: known blocks, the canonical chain, and each block's state.
 
-Blocks come in already executed (`insert`) or to be executed (`import_block`); forkchoice alone says what is canonical.
-Recent blocks and their states are in memory, older blocks come back from the store, older states are gone.
+Blocks arrive already executed (`insert`) or still to be executed (`import_block`). Only forkchoice decides which are
+canonical. Recent blocks and their states are in memory. Older blocks are reloaded from storage; older states are
+pruned.
 """
 
 from collections import OrderedDict
@@ -20,39 +21,39 @@ from flashblocks.execution.primitives.receipt import Receipt
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction
 from flashblocks.execution.state.world import WorldState
 
-BLOCKS_IN_MEMORY_MAX = 300  # per branch, counted from the head; more than the 256 that BLOCKHASH sees
+BLOCKS_IN_MEMORY_MAX = 300  # per branch, counted from the head; exceeds the 256 that BLOCKHASH can reach
 STATES_IN_MEMORY_MAX = 128  # per branch, counted from the head: how deep a reorg or an eth_call can reach
 INVALID_BLOCKS_CACHED_MAX = 64
-TRANSACTIONS_IN_MEMORY_MAX = 50_000  # as many as the fullest blocks have until the archive knows them
+TRANSACTIONS_IN_MEMORY_MAX = 50_000  # enough to cover the fullest blocks until storage has indexed them
 BLOCK_NUMBERS_CACHED_MAX = 8
 DECODED_TRANSACTIONS_MAX = 1_024
-"""The head and the blocks below it are whole in memory up to so many; older ones are read back when asked for."""
+"""Blocks stay decoded, from the head down, up to this many transactions. Older ones are reloaded on demand."""
 
 
 class ChainStorage(Protocol):
-    """Where blocks go when they are inserted, and come from when memory no longer has them."""
+    """Persistent storage that receives inserted blocks and returns those pruned from memory."""
 
     def store_block(self, block: ChainBlock, parent_state: WorldState) -> None:
-        """Make the block durable; raises StoreError, and then the block is not part of the chain."""
+        """Persist the block. On StoreError the block must not become part of the chain."""
 
     def store_forkchoice(self, head: bytes, safe: bytes, finalized: bytes) -> None:
-        """Make the chosen head durable; raises StoreError."""
+        """Persist the forkchoice state. Raises StoreError."""
 
     def load_block(self, block_hash: bytes) -> ChainBlock | None:
-        """A block without its state."""
+        """Return the stored block without its state, or None if it is unknown."""
 
     def load_body(self, block_hash: bytes) -> EncodedBody:
-        """Of a block that was kept; raises StoreError."""
+        """Return the encoded body of a stored block. Raises StoreError."""
 
     def find_transaction(self, tx_hash: bytes) -> int | None:
-        """The height at which an older transaction may be."""
+        """Return the number of the block that may contain the transaction, or None."""
 
     def heights_with_logs(self, chain: "Chain", emitters: Collection[bytes], first: int, last: int) -> Iterator[int]:
-        """The heights from `first` to `last` at which there may be logs of these contracts, of any if none is named."""
+        """Yield the block numbers in `first..last` that may have logs of `emitters` (any address if empty)."""
 
 
 class ImportResult(msgspec.Struct, frozen=True):
-    """What became of a block: the status and latestValidHash of the Engine API."""
+    """The result of importing a block: the Engine API's status and latestValidHash."""
 
     status: str  # VALID | INVALID | SYNCING
     latest_valid_hash: bytes | None = None
@@ -60,18 +61,18 @@ class ImportResult(msgspec.Struct, frozen=True):
 
 
 class HeadChange(msgspec.Struct, frozen=True):
-    """The way from the old head to the new one: blocks that left the canonical chain and those that joined it."""
+    """The blocks that left and joined the canonical chain when the head moved."""
 
     removed: tuple[ChainBlock, ...]  # newest first
     added: tuple[ChainBlock, ...]  # oldest first
 
 
 class UnknownBlock(ExecutionError):
-    """A hash that the chain does not know, or a block whose state is gone."""
+    """The block hash is unknown, or the block's state has been pruned."""
 
 
 class Chain:
-    """The chain of one client, from a trusted first block on (genesis, or where it was opened)."""
+    """The block tree of one client, rooted at a trusted first block (genesis or a snapshot's block)."""
 
     def __init__(self, spec: ChainSpec, first: ChainBlock, storage: ChainStorage | None = None) -> None:
         self.spec = spec
@@ -86,7 +87,8 @@ class Chain:
         self._canonical = CanonicalHashes(first.number, first.hash)
         self._transactions = OrderedDict[bytes, bytes]()  # transaction hash → hash of its canonical block, oldest first
         self._invalid: dict[bytes, ImportResult] = {}
-        self._numbers: dict[bytes, int] = {}  # of old blocks that are asked for again and again: the finalized one
+        # Caches the numbers of old blocks that are queried repeatedly, such as the finalized one.
+        self._numbers: dict[bytes, int] = {}
 
     # Lookups
 
@@ -94,14 +96,14 @@ class Chain:
         return self.block(block_hash) is not None
 
     def block(self, block_hash: bytes) -> ChainBlock | None:
-        """The block of this hash on whatever branch, or None."""
+        """Return the block with this hash on any branch, or None."""
         known = self._blocks.get(block_hash)
         if known is None and self.storage is not None:
             return self.storage.load_block(block_hash)
         return known
 
     def number_of(self, block_hash: bytes) -> int | None:
-        """The height of a block on whatever branch, or None; what was asked for lately is not read from disk again."""
+        """Return the number of a block on any branch, or None. Recent lookups are cached to avoid disk reads."""
         known = self._blocks.get(block_hash)
         if known is not None:
             return known.number
@@ -115,30 +117,30 @@ class Chain:
         return self._numbers[block_hash]
 
     def state(self, block_hash: bytes) -> WorldState | None:
-        """The state after the block, while it is recent; else None."""
+        """Return the state after the block, or None if the block is unknown or its state was pruned."""
         known = self._blocks.get(block_hash)
         return known.state if known else None
 
     @property
     def genesis_number(self) -> int:
-        """The height of the first block there ever was: 0, but for a forked chain."""
+        """The number of the genesis block: 0, except on a forked chain."""
         return self._canonical.first
 
     def canonical_hash(self, number: int) -> bytes | None:
-        """The hash of the canonical block at this height."""
+        """Return the hash of the canonical block with this number, or None."""
         return self._canonical.get(number)
 
     def by_number(self, number: int) -> ChainBlock | None:
-        """The canonical block at this height."""
+        """Return the canonical block with this number, or None."""
         block_hash = self._canonical.get(number)
         return None if block_hash is None else self.block(block_hash)
 
     def is_canonical(self, block: ChainBlock) -> bool:
-        """Whether the block is on the chosen branch."""
+        """Return whether the block is on the canonical chain."""
         return self._canonical.get(block.number) == block.hash
 
     def find_transaction(self, tx_hash: bytes) -> tuple[ChainBlock, int] | None:
-        """The canonical block that holds the transaction, and its place in it."""
+        """Return the canonical block that contains the transaction and its index in that block, or None."""
         block_hash = self._transactions.get(tx_hash)
         if block_hash is None and self.storage is not None:
             number = self.storage.find_transaction(tx_hash)
@@ -152,14 +154,14 @@ class Chain:
         return None
 
     def heights_with_logs(self, emitters: Collection[bytes], first: int, last: int) -> Iterator[int]:
-        """The heights from `first` to `last` at which there may be logs of these contracts, of any if none is named."""
+        """Yield the block numbers in `first..last` that may have logs of `emitters` (any address if empty)."""
         everywhere = iter(range(first, last + 1))
         return everywhere if self.storage is None else self.storage.heights_with_logs(self, emitters, first, last)
 
     def ancestor_hashes(self, block_hash: bytes) -> Callable[[int], bytes | None]:
-        """The function behind BLOCKHASH for a child of this block: number → hash along its own branch.
+        """Return the BLOCKHASH lookup (number → hash) for a child of this block, along the block's own branch.
 
-        It walks only as far as the canonical chain, whose hashes are in memory at any depth.
+        The lookup walks back only until it meets the canonical chain, whose hashes are in memory at any depth.
         """
         known: dict[int, bytes] = {}
         walked = self.block(block_hash)
@@ -178,9 +180,13 @@ class Chain:
     # Blocks
 
     def import_block(self, block: Block, decoded: tuple[Transaction, ...] | None = None) -> ImportResult:
-        """Check and execute a block on its parent, wherever that is; does not move the head. Raises StoreError.
+        """Validate and execute a block on its parent, on any branch, without moving the head.
 
-        `decoded` may hold the block's transactions already decoded, their senders recovered.
+        Args:
+            decoded: The block's transactions, if they are already decoded with their senders recovered.
+
+        Raises:
+            StoreError: If the block cannot be persisted.
         """
         header = block.header
         known = self.known_status(header)
@@ -201,9 +207,10 @@ class Chain:
         return ImportResult("VALID", header.hash)
 
     def known_status(self, header: Header) -> ImportResult | None:
-        """What is known about a block before executing it: VALID, INVALID, or SYNCING for a parent without state.
+        """Return the block's import result if it is known without executing the block.
 
-        None: the parent is there and the block must be executed.
+        Returns:
+            VALID, INVALID, SYNCING (the parent has no state here), or None if the block must be executed.
         """
         if header.hash in self:
             return ImportResult("VALID", header.hash)
@@ -216,17 +223,17 @@ class Chain:
         return ImportResult("SYNCING") if self.state(header.parent_hash) is None else None
 
     def reject(self, header: Header, error: str) -> ImportResult:
-        """Remember that this block is bad; its parent is the latest valid one."""
+        """Record the block as invalid, with its parent as the latest valid block."""
         return self._cache_invalid(header.hash, header.parent_hash, error)
 
     def insert(
         self, header: Header, transactions: Iterable[Transaction], receipts: Iterable[Receipt], state: WorldState
     ) -> ChainBlock:
-        """Add a block that was executed here. Raises StoreError (and adds nothing) when the archive cannot keep it."""
+        """Add a block that was executed locally. Raises StoreError, adding nothing, if it cannot be persisted."""
         return self.add(ChainBlock(header, tuple(transactions), tuple(receipts), state))
 
     def add(self, block: ChainBlock) -> ChainBlock:
-        """As `insert`, of a block that is put together."""
+        """Add an assembled `ChainBlock`, like `insert`. Raises UnknownBlock if the parent's state is missing."""
         header = block.header
         known = self._blocks.get(header.hash)
         if known is not None:
@@ -240,15 +247,15 @@ class Chain:
         return block
 
     def block_in_memory(self, block_hash: bytes) -> ChainBlock | None:
-        """The block if it is in memory; never asks the archive."""
+        """Return the block if it is in memory, without reading storage."""
         return self._blocks.get(block_hash)
 
     def restore(self, block: ChainBlock) -> None:
-        """Put back a block that the archive already holds, when the chain is opened."""
+        """Add a block that storage already holds. Used while opening the chain."""
         self._add_to_memory(block)
 
     def restore_state(self, block: ChainBlock, state: WorldState) -> None:
-        """An old block can be built on again."""
+        """Attach a rebuilt state to an old block, so that new blocks can be built on it again."""
         known = self._blocks.get(block.hash)
         if known is None:
             self._add_to_memory(block)
@@ -265,13 +272,18 @@ class Chain:
         return result
 
     def cached_rejection(self, block_hash: bytes) -> ImportResult | None:
-        """The verdict on a block that was refused lately."""
+        """Return the INVALID result of a recently rejected block, or None."""
         return self._invalid.get(block_hash)
 
     # Forkchoice
 
     def set_head(self, head: bytes, safe: bytes = ZERO_HASH, finalized: bytes = ZERO_HASH) -> HeadChange:
-        """Make `head` canonical; raises UnknownBlock when it, or its state, is not here, and StoreError."""
+        """Make `head` the canonical head.
+
+        Raises:
+            UnknownBlock: If the block or its state is not in memory.
+            StoreError: If the forkchoice cannot be persisted.
+        """
         block = self._blocks.get(head)
         if block is None or block.state is None:
             raise UnknownBlock(f"unknown head block 0x{head.hex()}, or one too old to build on")
@@ -312,12 +324,12 @@ class Chain:
         self._evict_old_bodies()
 
     def restore_forkchoice(self, head: ChainBlock, safe: bytes, finalized: bytes) -> None:
-        """Stand where the archive says the chain stood, when it is opened. Raises UnknownBlock."""
+        """Apply the stored forkchoice while opening the chain. Raises UnknownBlock."""
         self._apply_head_change(self._head_change_to(head), head)
         self.safe_hash, self.finalized_hash = safe, finalized
 
     def prepend_canonical_hashes(self, ancestors: Iterable[tuple[int, bytes]]) -> None:
-        """Take over canonical hashes (number, hash) below the first block, newest first, when the chain is opened."""
+        """Add the (number, hash) pairs below the first block, newest first. Used while opening the chain."""
         self._canonical.prepend(ancestors)
 
     def _index_transactions(self, block: ChainBlock) -> None:
@@ -325,12 +337,13 @@ class Chain:
         for tx_hash in block.transaction_hashes():
             index[tx_hash] = block_hash
         while len(index) > TRANSACTIONS_IN_MEMORY_MAX:
-            index.popitem(last=False)  # of a plain dict the first key is behind all that were deleted before
+            index.popitem(last=False)  # a plain dict would have to skip all deleted entries to find its first key
 
     def _prune_old_blocks(self) -> None:
-        """Drop blocks and states that are too far behind the head to be built on.
+        """Prune blocks and states that are too far behind the head to be built on.
 
-        Full blocks take much room: then only those stay of which there are states, if the others can be read back.
+        Full blocks take much memory. When blocks are full and can be reloaded from storage, only those that still have
+        a state are kept.
         """
         is_full = self.storage is not None and len(self._transactions) >= TRANSACTIONS_IN_MEMORY_MAX
         blocks_max = STATES_IN_MEMORY_MAX if is_full else BLOCKS_IN_MEMORY_MAX
@@ -343,7 +356,7 @@ class Chain:
                 self._blocks[block_hash].state = None
 
     def _evict_old_bodies(self) -> None:
-        """Have older blocks let go of what the archive has, also those that were read back since the last time."""
+        """Evict the bodies of older stored blocks, including bodies reloaded since the last call."""
         capacity = self.decoded_transactions_max
         if self.storage is None or len(self._transactions) < min(capacity, TRANSACTIONS_IN_MEMORY_MAX):
             return

@@ -1,4 +1,4 @@
-"""A block executed twice in step, by revm and by py-evm's interpreter: where do they part?"""
+"""Execute a block in lockstep with revm and with py-evm's interpreter, and report the first mismatch."""
 
 from collections.abc import Callable
 from typing import Any
@@ -16,11 +16,11 @@ from flashblocks.execution.state.block_state import BlockHashes, BlockState
 from flashblocks.execution.state.world import WorldState
 
 StateKey = tuple[bytes, int | None]
-"""An account and a slot; None for nonce, balance and code."""
+"""An address and a storage slot. The slot is None for the account's nonce, balance and code."""
 
 
 class EngineMismatch(msgspec.Struct, frozen=True):
-    """The first transaction of which the two think differently, about what, and what each of them says."""
+    """The first transaction on which the two EVMs disagree, the differing field or slot, and both values."""
 
     transaction: bytes
     index: int
@@ -39,7 +39,7 @@ def cross_check_block(
     deadline: float,
     clock: Callable[[], float],
 ) -> EngineMismatch | None:
-    """Execute `block` on `parent` with both; None when they agree. Raises OutOfTime."""
+    """Execute `block` on `parent` with both EVMs. Return None if they agree. Raises OutOfTime."""
     both = []
     for is_interpreted in (False, True):
         working = OpenBlock.from_header(spec, parent, block.header, parent_state, block_hashes=block_hashes)

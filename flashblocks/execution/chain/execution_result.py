@@ -1,9 +1,9 @@
-"""What one execution client found when it executed a flashblock, for another of the same group to go on from.
+"""The result of executing a flashblock, shared with other clients of the same group to save them work.
 
-One judge per group executes everything by itself. Whoever else runs code takes over who signed and what long code did,
-and has the same roots and the same hash only if it was true. A builder takes over all of it, as long as another one
-builds: it writes what has changed into its state when the block is done, or when it is to go on with it. That gives the
-root that the header tells, or everything is executed after all.
+One validator per group executes everything itself. Other clients that execute reuse its senders and its long EVM runs,
+and reach the same roots and hash only if those were correct. A builder that is following another builder reuses the
+full outcome: it applies the state diff when the block is complete, or when it has to continue the block. If that does
+not give the header's state root, it executes everything after all.
 """
 
 from collections.abc import Mapping, Sequence
@@ -16,40 +16,40 @@ from flashblocks.execution.primitives.transaction import Transaction, set_truste
 from flashblocks.execution.state.world import StateDiff
 from flashblocks.wire.flashblock import Flashblock
 
-SHARED_RUN_GAS_MIN = 500_000  # what takes less is executed as quickly as it is told
-SHARED_RUNS_BYTES_MAX = 1 << 20  # of one flashblock's together
+SHARED_RUN_GAS_MIN = 500_000  # a smaller run is executed as quickly as it is transferred
+SHARED_RUNS_BYTES_MAX = 1 << 20  # total per flashblock
 
 
 class FlashblockOutcome(msgspec.Struct, frozen=True, array_like=True):
-    """What a flashblock made of the block."""
+    """The complete effect of one flashblock on its block."""
 
-    header: bytes  # of the block so far, RLP
-    changes: StateDiff  # since the flashblock before
-    receipts: tuple[bytes, ...]  # of its own transactions, packed
+    header: bytes  # RLP of the block's header so far
+    changes: StateDiff  # since the previous flashblock
+    receipts: tuple[bytes, ...]  # packed receipts of this flashblock's transactions
 
 
 class ExecutionResult(msgspec.Struct, frozen=True, array_like=True):
-    """Of a flashblock's transactions, in their order: who signed each, and what the code of long ones did.
+    """The senders of a flashblock's transactions, in order, and the recorded EVM runs of the long ones.
 
-    With the `outcome` nothing need be run at all.
+    If `outcome` is set, the receiver does not have to execute anything.
     """
 
     senders: tuple[bytes, ...] = ()
-    runs: dict[int, bytes] = {}  # by place: `OpenBlock.ran`
+    runs: dict[int, bytes] = {}  # transaction index → encoded EVM run, as recorded by `OpenBlock`
     outcome: FlashblockOutcome | None = None
 
     @staticmethod
     def from_transactions(transactions: Sequence[Transaction], runs: dict[int, bytes]) -> "ExecutionResult":
-        """What executing these transactions gave."""
+        """Create the result for these executed transactions."""
         return ExecutionResult(tuple([tx.sender for tx in transactions]), runs)
 
     def assign_senders(self, transactions: Sequence[Transaction]) -> None:
-        """Take its word for who signed."""
+        """Set the transactions' senders from this result, without checking signatures."""
         for tx, sender in zip(transactions, self.senders, strict=False):
             set_trusted_sender(tx, sender)
 
     def has_outcome_for(self, flashblock: Flashblock) -> bool:
-        """Whether it has the outcome of just this flashblock."""
+        """Return whether this result carries the outcome of exactly this flashblock."""
         outcome = self.outcome
         return (
             outcome is not None
@@ -58,12 +58,12 @@ class ExecutionResult(msgspec.Struct, frozen=True, array_like=True):
         )
 
     def to_bytes(self) -> bytes:
-        """The form on the wire (MessagePack)."""
+        """Encode this result as MessagePack."""
         return msgspec.msgpack.encode(self)
 
     @staticmethod
     def from_bytes(encoded: bytes) -> "ExecutionResult":
-        """Read `to_bytes`; raises ExecutionError for anything else."""
+        """Decode the output of `to_bytes`. Raises ExecutionError if the input is malformed."""
         try:
             found = msgspec.msgpack.decode(encoded, type=ExecutionResult)
         except msgspec.DecodeError as error:
@@ -77,5 +77,5 @@ EMPTY_RESULT = ExecutionResult()
 
 
 def should_share_run(gas_used: int, run: bytes, shared: Mapping[int, bytes]) -> bool:
-    """Whether somebody else had better not run this code again, and there is room for it beside what is `told`."""
+    """Return whether an EVM run is expensive enough to share and fits next to the runs already `shared`."""
     return gas_used >= SHARED_RUN_GAS_MIN and len(run) + sum(map(len, shared.values())) <= SHARED_RUNS_BYTES_MAX

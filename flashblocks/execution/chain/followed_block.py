@@ -1,7 +1,8 @@
-"""One block that is followed: its flashblocks, and the valid block that each of them ends.
+"""One followed block: its flashblocks, and the valid block prefix that ends with each of them.
 
-A flashblock was executed here, or its judge has told what came of it. What was only told is written into the state when
-somebody asks for that, all flashblocks at once: most blocks are asked for once, when they are whole.
+A flashblock is either executed locally or accepted with the validator's shared outcome. Shared outcomes are applied to
+the state lazily, all at once, when the state is first needed. For most blocks that happens once, when they are
+complete.
 """
 
 from collections.abc import Callable
@@ -22,20 +23,20 @@ from flashblocks.wire.flashblock import Flashblock, FlashblockBase
 
 @dataclass(slots=True, eq=False)
 class FlashblockStep:
-    """The block after one more flashblock. `working` stands there and is never changed: fork it to go on."""
+    """The block after one more flashblock. `working` is never modified: fork it to continue."""
 
     flashblock: Flashblock
-    sealed: SealedBlock | None  # None: only told, see `FollowedBlock.sealed`
-    transactions: tuple[Transaction, ...] = ()  # of this flashblock
+    sealed: SealedBlock | None  # None if only a shared outcome is known; see `FollowedBlock.sealed`
+    transactions: tuple[Transaction, ...] = ()  # of this flashblock only
     working: OpenBlock | None = None
     committed: bool = False
-    runs: dict[int, bytes] = field(default_factory=dict)  # see `Found`
+    runs: dict[int, bytes] = field(default_factory=dict)  # see `ExecutionResult`
     shared_result: ExecutionResult | None = None
-    materialized: ChainBlock | None = None  # what was told, once it is in the state
+    materialized: ChainBlock | None = None  # the block built from shared outcomes, once they are applied to the state
 
     @property
     def execution_result(self) -> ExecutionResult:
-        """What others need not find out again."""
+        """The senders and long runs of this flashblock, which other clients need not recompute."""
         return (
             ExecutionResult.from_transactions(self.transactions, self.runs)
             if self.shared_result is None
@@ -44,7 +45,7 @@ class FlashblockStep:
 
     @property
     def block_hash(self) -> bytes:
-        """That of the block so far."""
+        """The hash of the block up to and including this flashblock."""
         return self.flashblock.diff.block_hash if self.sealed is None else self.sealed.header.hash
 
 
@@ -53,22 +54,22 @@ class FollowedBlock:
     """A block of which flashblocks 0..last_index are known."""
 
     payload_id: bytes
-    start: Callable[[], OpenBlock]  # the block before index 0
+    start: Callable[[], OpenBlock]  # creates the open block as it is before index 0
     base: FlashblockBase
     parent_state: WorldState
-    """The state after the block before."""
+    """The state after the parent block."""
     on_bad_shared_result: Callable[[int, str], None]
-    """Hears the height, and what was told and is not so."""
+    """Called with the block number and the error when a shared outcome fails verification."""
     steps: list[FlashblockStep] = field(default_factory=list)
 
     @property
     def number(self) -> int:
-        """The height of the block."""
+        """The block number."""
         return self.base.block_number
 
     @property
     def parent_hash(self) -> bytes:
-        """The block it is built on."""
+        """The hash of the parent block."""
         return self.base.parent_hash
 
     @property
@@ -78,19 +79,19 @@ class FollowedBlock:
 
     @property
     def committed_index(self) -> int:
-        """The highest index that a majority holds; -1 when none."""
+        """The highest index committed to the Raft log, or -1 if there is none."""
         return max((index for index, step in enumerate(self.steps) if step.committed), default=-1)
 
     def flashblock(self, index: int) -> Flashblock:
-        """Flashblock `index`; raises IndexError beyond the last."""
+        """Return flashblock `index`. Raises IndexError beyond the last one."""
         return self.steps[index].flashblock
 
     def flashblocks(self) -> list[Flashblock]:
-        """Flashblocks 0..last_index."""
+        """Return flashblocks 0..last_index."""
         return [step.flashblock for step in self.steps]
 
     def sealed(self, index: int = -1) -> SealedBlock:
-        """The valid block of flashblocks 0..index, and the state after it; the last by default."""
+        """Return the sealed block made of flashblocks 0..index (default: all), with its state."""
         step = self.steps[index]
         if step.sealed is None:
             block = self.block(index)
@@ -99,7 +100,7 @@ class FollowedBlock:
         return step.sealed
 
     def block(self, index: int = -1) -> ChainBlock:
-        """The same as a block of the chain; of what was only told, nothing is decoded for it."""
+        """Return flashblocks 0..index as a `ChainBlock`. Transactions with a shared outcome stay undecoded."""
         index %= len(self.steps)
         step = self.steps[index]
         if step.sealed is None and step.materialized is None:
@@ -112,13 +113,13 @@ class FollowedBlock:
         return ChainBlock(sealed.header, (*transactions, *post_exec), sealed.receipts, sealed.state)
 
     def header_and_state(self, index: int = -1) -> tuple[Header, WorldState]:
-        """Its header and state alone."""
+        """Return the header and the state after flashblocks 0..index."""
         block = self.steps[index].sealed or self.block(index)
         assert block.state is not None
         return block.header, block.state
 
     def transactions(self, index: int | None = None) -> tuple[Transaction, ...]:
-        """The decoded transactions of flashblocks 0..index, without one that gives gas back."""
+        """Return the decoded transactions of flashblocks 0..index, without the post-exec (refund) transaction."""
         until = len(self.steps) if index is None else index + 1
         steps = self.steps[:until]
         if steps and steps[-1].materialized is not None:
@@ -126,11 +127,14 @@ class FollowedBlock:
         return tuple(chain.from_iterable(map(_decoded_transactions, steps)))
 
     def fork_open_block(self, index: int | None = None) -> OpenBlock:
-        """An open block standing after `index` (the last by default), for the caller to go on with."""
+        """Return a private copy of the open block after `index` (default: the last), for the caller to extend."""
         return self._open_block_at(self.last_index if index is None else index).fork()
 
     def outcome(self, index: int) -> FlashblockOutcome | None:
-        """What the flashblock made of the block, for somebody who takes our word; None where that does not tell all."""
+        """Return the flashblock's outcome for a client that trusts this one.
+
+        Returns None if an outcome cannot describe the flashblock completely (post-exec transaction, forked chain).
+        """
         step, sealed = self.steps[index], self.sealed(index)
         before = self.header_and_state(index - 1)[1] if index else self.parent_state
         if step.flashblock.diff.post_exec_tx is not None or sealed.state.is_forked:
@@ -148,7 +152,7 @@ class FollowedBlock:
         return step.working
 
     def _materialize(self, index: int) -> None:
-        """Make what was told up to `index` the state here; where it does not fit, execute everything."""
+        """Apply the shared outcomes up to `index` to the state. If they fail verification, execute everything."""
         known = index
         while known >= 0 and self.steps[known].sealed is None and self.steps[known].materialized is None:
             known -= 1
@@ -162,7 +166,7 @@ class FollowedBlock:
             self.steps[index].sealed = block.seal()
 
     def _block_from_shared_results(self, known: int, index: int) -> ChainBlock:
-        """The block after `index`, from the one after `known`; raises ExecutionError, ValueError."""
+        """Build the block after `index` from the block after `known`. Raises ExecutionError or ValueError."""
         steps = self.steps[: index + 1]
         before, receipts, emitters = self.parent_state, tuple[bytes, ...](), set[bytes]()
         if known >= 0:

@@ -1,9 +1,9 @@
-"""Following a block flashblock by flashblock: each is executed on the state after the one before it, and judged.
+"""Execute and validate a block flashblock by flashblock, each on the state left by the previous one.
 
-The same code is the judge in the fallback execution client, the warm standby in the builder and the pending state in
-the rpc-node. A flashblock is valid when executing its transactions gives exactly what it claims: every root, the
-bloom, the gas, the block hash, the receipts and the balances. The state after each index is kept, so that a committed
-flashblock can replace one that was only seen, and the finished block joins the chain without being executed again.
+The same code is the validator in the fallback EL, the warm standby in the builder and the pending state in the
+rpc-node. A flashblock is valid if executing its transactions gives exactly its claimed results: every root, the bloom,
+the gas, the block hash, the receipts and the balances. The state after each index is kept, so that a committed
+flashblock can replace an uncommitted one and the finished block joins the chain without re-execution.
 """
 
 from collections.abc import Callable, Generator, Mapping, Sequence
@@ -43,25 +43,30 @@ VALID, DUPLICATE, INVALID, GAP, UNKNOWN_PARENT = "VALID", "DUPLICATE", "INVALID"
 
 
 class ValidationResult(msgspec.Struct, frozen=True):
-    """The judgement on one flashblock.
+    """The result of validating one flashblock.
 
-    VALID: executed, kept. DUPLICATE: the same is already here. INVALID: a claim is false or a transaction cannot run;
-    nothing changed. GAP: `expected_index` must come first. UNKNOWN_PARENT: the parent block is not here (yet).
-    `error` says why it is INVALID; with VALID, why what another client had found in it was not believed.
+    Statuses:
+        VALID: The flashblock was executed and stored.
+        DUPLICATE: The same flashblock is already stored.
+        INVALID: A claimed result is wrong or a transaction cannot run. Nothing changed.
+        GAP: `expected_index` must be applied first.
+        UNKNOWN_PARENT: The parent block is not known (yet).
+
+    With INVALID, `error` is the reason. With VALID, it says why another client's shared execution result was discarded.
     """
 
     status: str
     expected_index: int  # the next index of this payload that can be applied
-    block_hash: bytes = b""  # of the block so far, as computed here
+    block_hash: bytes = b""  # of the block so far, computed locally
     error: str | None = None
 
 
 def _open_block_after(followed: FollowedBlock, index: int, refunds: Mapping[int, int]) -> OpenBlock:
-    """An open block standing after `index`, in which these refunds are settled (Lagoon)."""
+    """Return an open block positioned after flashblock `index`, with these gas refunds applied (Lagoon)."""
     working = followed.fork_open_block(index)
     try:
         working.expect_refunds(refunds)
-    except InvalidTransaction:  # that of an earlier transaction has changed: everything after it may be otherwise
+    except InvalidTransaction:  # an earlier transaction's refund changed, so everything after it may differ
         working = followed.start()
         working.expect_refunds(refunds)
         for tx in followed.transactions(index):
@@ -71,11 +76,11 @@ def _open_block_after(followed: FollowedBlock, index: int, refunds: Mapping[int,
 
 T = TypeVar("T")
 Steps = Generator[int | None, None, T]
-"""Work with pauses; each may tell how much gas the work up to the next one may take."""
+"""A generator that does work in steps. Each yield may give an upper bound on the gas of the next step."""
 
 
 def run_to_completion(steps: Steps[T]) -> T:
-    """Go through all pauses at once; the result."""
+    """Run all steps without pausing and return the generator's result."""
     while True:
         try:
             next(steps)
@@ -85,9 +90,9 @@ def run_to_completion(steps: Steps[T]) -> T:
 
 
 class PayloadFollower:
-    """All blocks that are being followed on top of one chain.
+    """Tracks the blocks being assembled from flashblocks on top of one chain.
 
-    A judge wants every hash; who only follows takes streams that tell none, too (`untold`).
+    A validator requires every hash in a flashblock. With `hashes_optional`, streams that omit them are accepted too.
     """
 
     def __init__(self, chain: Chain, *, hashes_optional: bool = False) -> None:
@@ -95,23 +100,26 @@ class PayloadFollower:
         self._hashes_optional = hashes_optional
         self._followed: dict[bytes, FollowedBlock] = {}
         self.on_bad_shared_result: Callable[[int, str], None] = lambda number, error: None
-        """Hears of a flashblock of which a judge has told what is not so, when all of it was executed here."""
+        """Called with the block number and the error when a shared execution result fails verification."""
 
     def followed_block(self, payload_id: bytes) -> FollowedBlock | None:
-        """The block followed under this payload id, or None."""
+        """Return the block followed under this payload id, or None."""
         return self._followed.get(payload_id)
 
     def blocks(self) -> list[FollowedBlock]:
-        """Every block followed at the moment, the most lately begun last."""
+        """Return all followed blocks, the most recently updated one last."""
         return list(self._followed.values())
 
     def apply(
         self, flashblock: Flashblock, *, committed: bool = False, decoded: Sequence[Transaction] | None = None
     ) -> ValidationResult:
-        """Execute a flashblock and judge it; on anything but VALID nothing has changed.
+        """Execute and validate a flashblock. Only a VALID result changes the followed blocks.
 
-        A committed flashblock replaces a different uncommitted one at its index, and what came after that; an
-        uncommitted one never replaces a committed one. `decoded` may hold its transactions already decoded.
+        A committed flashblock replaces a different uncommitted one at its index, and all later ones. An uncommitted
+        flashblock never replaces a committed one.
+
+        Args:
+            decoded: The flashblock's transactions, if they are already decoded.
         """
         return run_to_completion(self.apply_steps(flashblock, committed=committed, decoded=decoded))
 
@@ -123,9 +131,11 @@ class PayloadFollower:
         decoded: Sequence[Transaction] | None = None,
         shared_result: ExecutionResult = EMPTY_RESULT,
     ) -> Steps[ValidationResult]:
-        """`apply`, pausing before every transaction so that a caller can do something else in between.
+        """Like `apply`, but yield before every transaction so that the caller can interleave other work.
 
-        `found` is what another client has found in it. Where the block's hash does not prove it, all is executed here.
+        Args:
+            shared_result: Another client's execution result for this flashblock. If the block hash does not confirm it,
+                the flashblock is executed in full.
         """
         followed = self._followed.get(flashblock.payload_id)
         last = followed.last_index if followed else -1
@@ -161,13 +171,13 @@ class PayloadFollower:
                 else msgspec.structs.replace(reexecuted, error=f"found elsewhere: {error}")
             )
         if before is not None and before not in opened.steps:
-            return ValidationResult(GAP, opened.last_index + 1)  # rolled back in one of the pauses
+            return ValidationResult(GAP, opened.last_index + 1)  # the block was rolled back between two steps
         step.committed = committed
         self._record_step(opened, step)
         return ValidationResult(VALID, step.flashblock.index + 1, step.block_hash)
 
     def max_transaction_gas(self, flashblock: Flashblock) -> int:
-        """The gas of its heaviest transaction; of all together where it does not tell their receipts."""
+        """Return the gas used by the flashblock's heaviest transaction, or by all of them if it has no receipts."""
         followed, gas = self._followed.get(flashblock.payload_id), 0
         if followed is not None and 0 < flashblock.index <= len(followed.steps):
             gas = followed.flashblock(flashblock.index - 1).diff.gas_used
@@ -178,13 +188,13 @@ class PayloadFollower:
         return longest
 
     def execution_result(self, payload_id: bytes, index: int) -> ExecutionResult:
-        """What executing a flashblock has found here, as long as it is followed."""
+        """Return the senders and long runs of a followed flashblock, or an empty result if it is not followed."""
         followed = self._followed.get(payload_id)
         known = followed is not None and 0 <= index <= followed.last_index
         return followed.steps[index].execution_result if followed is not None and known else EMPTY_RESULT
 
     def full_execution_result(self, payload_id: bytes, index: int) -> ExecutionResult:
-        """The same for the own group's builder, with all that the flashblock changed."""
+        """Like `execution_result`, but with the flashblock's full outcome, for this group's builder."""
         found, followed = self.execution_result(payload_id, index), self._followed.get(payload_id)
         outcome = None if followed is None or index > followed.last_index else followed.outcome(index)
         return found if outcome is None else ExecutionResult(found.senders, outcome=outcome)
@@ -197,10 +207,14 @@ class PayloadFollower:
         working: OpenBlock | None = None,
         transactions: Sequence[Transaction] | None = None,
     ) -> FollowedBlock:
-        """Take over a flashblock that was built here, without executing it again; it must be the next index.
+        """Record a locally built flashblock without executing it again.
 
-        `working` is the open block standing after it, where the caller has it. Raises UnknownBlock, WireError,
-        ValueError.
+        Args:
+            working: The open block positioned after the flashblock, if the caller has it.
+
+        Raises:
+            ValueError: If the flashblock is not the payload's next index.
+            UnknownBlock, WireError: If the flashblock cannot start a block.
         """
         opened = self._start_block(flashblock) if flashblock.index == 0 else self._followed.get(payload_id)
         if opened is None or opened.payload_id != payload_id or flashblock.index != opened.last_index + 1:
@@ -211,11 +225,11 @@ class PayloadFollower:
         return opened
 
     def import_block(self, block: Block, decoded: tuple[Transaction, ...] | None = None) -> ImportResult:
-        """Import a whole block, executing only what was not followed. Raises StoreError."""
+        """Import a complete block, executing only the transactions that were not followed. Raises StoreError."""
         return run_to_completion(self.import_block_steps(block, decoded))
 
     def import_block_steps(self, block: Block, decoded: tuple[Transaction, ...] | None = None) -> Steps[ImportResult]:
-        """`take`, pausing before every transaction so that a caller can do something else in between."""
+        """Like `import_block`, but yield before every transaction so that the caller can interleave other work."""
         header = block.header
         self.insert_into_chain(header.parent_hash)
         if self.insert_into_chain(header.hash):
@@ -234,7 +248,7 @@ class PayloadFollower:
             if working.needs_base_time_deposit:
                 raise InvalidBlock("no milliseconds")
         except (InvalidTransaction, InvalidBlock):
-            return self.chain.import_block(block, decoded)  # finds the same fault and words it
+            return self.chain.import_block(block, decoded)  # hits the same failure and reports it
         sealed = working.seal()
         if sealed.header.hash != header.hash:
             return self.chain.import_block(block, decoded)
@@ -242,14 +256,14 @@ class PayloadFollower:
         return ImportResult("VALID", header.hash)
 
     def decoded_prefix(self, block: Block) -> tuple[Transaction, ...]:
-        """The first transactions of a block, as far as it was followed."""
+        """Return the block's leading transactions that were already decoded while following it."""
         known = self._followed_prefix(block)
         return () if known is None else known[0].transactions(known[1])
 
     def insert_into_chain(self, block_hash: bytes) -> bool:
-        """Make a followed block part of the chain, if its hash is that of a block so far; whether it is there now.
+        """Add the followed prefix with this hash to the chain, and return whether the chain now has the block.
 
-        Its ancestors, where they too were only followed, come first. Raises StoreError.
+        Ancestors that were also only followed are added first. Raises StoreError.
         """
         if self.chain.block_in_memory(block_hash) is not None:
             return True
@@ -263,12 +277,12 @@ class PayloadFollower:
         return True
 
     def prune_below(self, number: int) -> None:
-        """Drop blocks of lower height than `number`: the chain has moved past them."""
+        """Drop the followed blocks below `number`, which the chain has passed."""
         for payload_id in [each.payload_id for each in self._followed.values() if each.number < number]:
             del self._followed[payload_id]
 
     def header_and_state(self, block_hash: bytes) -> tuple[Header, WorldState] | None:
-        """Header and state of a block that can be built on: of the chain, or a followed block as it stands."""
+        """Return the header and state of a chain block or followed prefix to build on, or None if unavailable."""
         block = self.chain.block_in_memory(block_hash)
         if block is not None:
             return None if block.state is None else (block.header, block.state)
@@ -276,7 +290,7 @@ class PayloadFollower:
         return None if found is None else found[0].header_and_state(found[1])
 
     def transactions_root(self, payload: ExecutionPayload) -> bytes | None:
-        """The root of the payload's transactions, where they are those of a block followed here."""
+        """Return the payload's transactions root if its transactions match a followed block, else None."""
         found = self._find(payload.block_hash)
         if found is None:
             return None
@@ -284,7 +298,7 @@ class PayloadFollower:
         return block.header.transactions_root if block.transactions == payload.transactions else None
 
     def ancestor_hashes(self, block_hash: bytes) -> Callable[[int], bytes | None]:
-        """The function behind BLOCKHASH for a child of this block, whether the chain has it or it is followed."""
+        """Return the BLOCKHASH lookup for a child of this block, which may be in the chain or only followed."""
         above: dict[int, bytes] = {}
         while self.chain.block_in_memory(block_hash) is None and (found := self._find(block_hash)) is not None:
             above[found[0].number] = block_hash
@@ -322,7 +336,11 @@ class PayloadFollower:
         decoded: Sequence[Transaction] | None,
         shared_result: ExecutionResult,
     ) -> Steps[FlashblockStep]:
-        """Run the flashblock after the index before it; raises Refused, InvalidTransaction or InvalidAttributes."""
+        """Execute the flashblock on the state after the previous index.
+
+        Raises:
+            RejectedFlashblock, InvalidTransaction, InvalidAttributes: If the flashblock is invalid.
+        """
         if decoded is None:
             decoded = [decode_transaction(raw) for raw in flashblock.diff.transactions]
         post_exec = flashblock.diff.post_exec_tx
@@ -348,7 +366,7 @@ class PayloadFollower:
         if post_exec is not None:
             working.append(post_exec)
         sealed = working.seal()
-        if post_exec is not None:  # the next flashblock has another one, or none
+        if post_exec is not None:  # the next flashblock brings its own post-exec transaction, or none
             working.rollback(end)
         balances = working.new_account_balances()
         computed = build_flashblock(flashblock.payload_id, flashblock.index, sealed, balances, before)
@@ -368,14 +386,14 @@ class PayloadFollower:
             del self._followed[next(iter(self._followed))]
 
     def _drop_rewound_blocks(self, started: FollowedBlock) -> None:
-        """A block of another era is begun: the chain went back, and what an earlier era had there or above is gone."""
+        """Drop the blocks of other eras at or above the started block: a new era means the chain was rewound."""
         era = payload_era(started.payload_id)
         for other in [each for each in self._followed.values() if payload_era(each.payload_id) != era]:
             if other.number >= started.number:
                 del self._followed[other.payload_id]
 
     def _open_at_followed_prefix(self, block: Block) -> tuple[OpenBlock, int]:
-        """An open block that already holds as much of `block` as was followed, and how many transactions that is."""
+        """Return an open block holding the followed prefix of `block`, and the prefix's transaction count."""
         known = self._followed_prefix(block)
         if known is not None:
             followed, index, count = known
@@ -388,7 +406,7 @@ class PayloadFollower:
         return OpenBlock.from_header(self.chain.spec, parent.header, header, parent.state, block_hashes=hashes), 0
 
     def _followed_prefix(self, block: Block) -> tuple[FollowedBlock, int, int] | None:
-        """Who was followed with the same transactions, up to which index, and how many of them that is."""
+        """Find the longest followed prefix of `block`: the followed block, its index and its transaction count."""
         best: tuple[FollowedBlock, int, int] | None = None
         for followed in self._followed.values():
             if followed.base != flashblock_base(block.header):

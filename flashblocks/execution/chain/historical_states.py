@@ -1,8 +1,8 @@
-"""The state after any block since genesis, made anew out of what each block changed.
+"""Rebuild the state after any canonical block from the state diffs in the block log.
 
-The log has every block's changes, so history costs no disk of its own: the changes since the nearest state that is kept
-– genesis, a snapshot, a state made lately – are put together, later ones over earlier, and written at once. Old
-snapshots are kept as far apart as bounds that work and their size alike (`ChainKeeper`).
+The log holds every block's diff, so history needs no extra disk. The diffs since the nearest available state (genesis,
+a snapshot or a recently rebuilt state) are merged, later over earlier, and applied at once. `ChainPersistence` spaces
+old snapshots so that both this work and their total size stay bounded.
 """
 
 from collections.abc import Generator, Iterable
@@ -20,19 +20,19 @@ BLOCKS_PER_STEP = 16
 
 
 class HistoricalStates:
-    """States of canonical blocks that the chain has let go of. Safe to use in several threads."""
+    """Rebuilds and caches the pruned states of canonical blocks. Thread-safe."""
 
     def __init__(self, store: ChainStore, genesis: Snapshot) -> None:
         self._store, self._genesis = store, genesis
-        self._cache: dict[bytes, Snapshot] = {}  # by block hash, the one used last at the end
+        self._cache: dict[bytes, Snapshot] = {}  # by block hash, most recently used last
 
     def cached(self, block_hash: bytes) -> WorldState | None:
-        """The state after a block, if it was made lately."""
+        """Return the state after a block if it was rebuilt recently, else None."""
         snapshot = self._cache.get(block_hash)
         return None if snapshot is None else snapshot.state
 
     def rebuild_steps(self, chain: Chain, block: ChainBlock) -> Generator[None, None, WorldState]:
-        """The state after `block`, with pauses. Raises MissingState, StoreError."""
+        """Rebuild the state after `block`, yielding between steps. Raises MissingState or StoreError."""
         if chain.canonical_hash(block.number) != block.hash:
             raise MissingState(f"block {block.number} 0x{block.hash.hex()} is on an abandoned branch")
         near = self._nearest_snapshot(chain, block.number)
@@ -66,7 +66,7 @@ class HistoricalStates:
                 try:
                     loaded = usable([load_snapshot(path)])
                 except (StoreError, ExecutionError, OSError):
-                    continue  # an older one gives the same state, with more work
+                    continue  # an older snapshot gives the same state, with more work
                 if loaded:
                     self._add_to_cache(loaded[0])
                     return loaded[0]

@@ -1,7 +1,7 @@
-"""The chain and its store together: every inserted block is kept, and opening the store again gives the same chain.
+"""Chain persistence: store every inserted block, and recover the same chain from the store at startup.
 
-Opening takes the newest whole snapshot that the chosen head descends from, applies the state changes of the blocks
-after it, and compares every root on the way with the block's header. Without a usable snapshot it starts at genesis.
+Recovery loads the newest intact snapshot that the stored head descends from, applies the state diffs of the later
+blocks, and checks each resulting root against the block's header. Without a usable snapshot it starts at genesis.
 """
 
 from collections.abc import Collection, Generator, Iterator
@@ -33,16 +33,16 @@ from flashblocks.execution.primitives.header import Block
 from flashblocks.execution.state.world import StateDiff, WorldState
 
 SNAPSHOT_EVERY_BLOCKS = 512
-SNAPSHOT_DEPTH_BLOCKS = 32  # behind the head, where a reorg no longer reaches
+SNAPSHOT_DEPTH_BLOCKS = 32  # behind the head, beyond the reach of a reorg
 RECENT_SNAPSHOTS_KEPT = 2
-LOG_TO_SNAPSHOT_SIZE_RATIO = 4  # bytes of log per byte of the snapshots that an archive keeps
-INDEX_BATCH_BLOCKS_MIN = 12  # at least: the more at once, the less each costs; the chain's memory has as many
+LOG_TO_SNAPSHOT_SIZE_RATIO = 4  # bytes of log per byte of the snapshots that an archive node keeps
+INDEX_BATCH_BLOCKS_MIN = 12  # larger batches cost less per block; the chain's in-memory index covers the wait
 INDEX_BATCH_BLOCKS_MAX = 32
-STARTUP_INDEX_BATCHES_MAX = 64  # times as many; what an empty index lacks beyond them is made between blocks
+STARTUP_INDEX_BATCHES_MAX = 64  # an empty index catches up with the rest in the background
 
 
 class ChainPersistence:
-    """Writes a chain to its store (it is the chain's `archive`) and takes snapshots of it, a slice at a time."""
+    """The chain's `ChainStorage`: writes blocks to the store, and builds snapshots and indexes in small steps."""
 
     def __init__(
         self, store: ChainStore, *, snapshot_every_blocks: int = SNAPSHOT_EVERY_BLOCKS, archive: bool = False
@@ -50,44 +50,44 @@ class ChainPersistence:
         self.store = store
         self.transaction_index = TransactionIndex(store.directory)
         self.historical_states: HistoricalStates | None = None
-        """The states of all older blocks, with `archive`."""
+        """Rebuilds the states of old blocks. Set only in archive mode."""
         self.snapshot_number = 0
         self.snapshot_error: str | None = None
         self._snapshot_every_blocks = snapshot_every_blocks
         self._writer: SnapshotWriter | None = None
         self._archive = archive
         self._indexing: Generator[None] | None = None
-        # Not in the same moment as all other clients of the machine.
+        # Jitter the batch size, so that the clients on one machine do not all index at the same moment.
         self._index_batch_blocks_min = INDEX_BATCH_BLOCKS_MIN + crc32(bytes(store.directory)) % INDEX_BATCH_BLOCKS_MIN
         self._indexed_hash: bytes | None = None
 
     def store_block(self, block: ChainBlock, parent_state: WorldState) -> None:
-        """Append the block with what it changed. Raises StoreError."""
+        """Append the block and its state diff to the log. Raises StoreError."""
         assert block.state is not None
         self.store.append_block(_to_stored_block(block, block.state.diff(parent_state)))
 
     def store_forkchoice(self, head: bytes, safe: bytes, finalized: bytes) -> None:
-        """Append the choice. Raises StoreError."""
+        """Append the forkchoice state to the log. Raises StoreError."""
         self.store.append_forkchoice(StoredForkchoice(head, safe, finalized))
 
     def load_block(self, block_hash: bytes) -> ChainBlock | None:
-        """Read a block back; its state is not rebuilt. Raises StoreCorrupt."""
+        """Load a block from the log, without its state. Raises StoreCorrupt."""
         stored = self.store.read_block(block_hash)
         return None if stored is None else _from_stored_block(stored, None)
 
     def load_body(self, block_hash: bytes) -> EncodedBody:
-        """Read back what a block has let go of. Raises StoreCorrupt."""
+        """Load an evicted block body from the log. Raises StoreCorrupt."""
         block = self.load_block(block_hash)
         if block is None:
             raise StoreCorrupt(f"{self.store.directory}: block 0x{block_hash.hex()} is gone")
         return block.body()
 
     def find_transaction(self, tx_hash: bytes) -> int | None:
-        """The height at which a transaction may be, however old."""
+        """Return the number of the block that may contain the transaction, however old, or None."""
         return self.transaction_index.find(tx_hash)
 
     def heights_with_logs(self, chain: Chain, emitters: Collection[bytes], first: int, last: int) -> Iterator[int]:
-        """The heights from `first` to `last` at which there may be logs of these contracts, of any if none is named."""
+        """Yield the block numbers in `first..last` that may have logs of `emitters` (any address if empty)."""
         index = self.transaction_index
         known = range(0)
         if self._indexed_hash is not None and self._indexed_hash == chain.canonical_hash(index.last_indexed):
@@ -102,15 +102,15 @@ class ChainPersistence:
                 yield number
             first = known.stop
         except StoreError:
-            pass  # every block is looked at
+            pass  # fall back to scanning every remaining block
         yield from range(max(first, known.start), last + 1)
 
     def maintain(self, chain: Chain) -> bool:
-        """Do a few milliseconds of work that no block waits for; False when there is none left for now."""
+        """Do a few milliseconds of background indexing or snapshot work. Return False if there is none left."""
         return self._step_index(chain) or self._step_snapshot(chain)
 
     def close(self) -> None:
-        """Give up what is unfinished and close the store."""
+        """Abort unfinished background work and close the store."""
         if self._indexing is not None:
             self._indexing.close()
             self._indexing = None
@@ -136,7 +136,7 @@ class ChainPersistence:
             mark = SnapshotMetadata(number, block.hash, block.header.state_root)
             self._writer = SnapshotWriter(self.store.directory, mark, block.state)
         except StoreError as error:
-            # A snapshot only shortens the next start: the chain goes on without it, and it is tried again later.
+            # A snapshot only speeds up the next start, so the chain continues without it and retries later.
             self._writer = None
             self.snapshot_number += self._snapshot_every_blocks
             self.snapshot_error = str(error)
@@ -144,10 +144,10 @@ class ChainPersistence:
         return True
 
     def _prune_snapshots(self, chain: Chain) -> None:
-        """Remove older snapshots but for those that an archive needs.
+        """Delete older snapshots, except those that an archive node needs.
 
-        Between two that stay, the log has grown by four times their size: so they take a quarter of its size at most,
-        and a state between them is made from changes that are a few times as large as itself.
+        Between two retained snapshots the log has grown by four times their size. Snapshots therefore take at most a
+        quarter of the log's size, and a state between them is rebuilt from diffs only a few times its own size.
         """
         reached = 0
         for number, path in snapshots_on_disk(self.store.directory)[:-RECENT_SNAPSHOTS_KEPT]:
@@ -163,7 +163,7 @@ class ChainPersistence:
                 path.unlink(missing_ok=True)
 
     def _step_index(self, chain: Chain) -> bool:
-        """Make the transactions of the next blocks findable for good, as soon as there are enough of these."""
+        """Advance the transaction index by one step, once a full batch of blocks is waiting."""
         if self._indexing is None:
             if chain.head.number - self._indexed_upto(chain) < self._index_batch_blocks_min:
                 return False
@@ -174,15 +174,15 @@ class ChainPersistence:
             self._indexing = None
         except StoreError:
             self._indexing = None
-            return False  # it is tried again; until then the newest transactions are found in memory
+            return False  # retried later; meanwhile recent transactions are found in memory
         return True
 
     def _indexed_upto(self, chain: Chain) -> int:
-        """The height up to which the index is that of this chain, as far as is known."""
+        """Return the block number up to which the index is known to match the canonical chain."""
         upto = self.transaction_index.last_indexed
         if self._indexed_hash == chain.canonical_hash(upto):
             return upto
-        # Just opened, or other blocks took their place.
+        # The store was just opened, or a reorg replaced the indexed blocks.
         return max(chain.genesis_number, min(upto, chain.head.number) - STATES_IN_MEMORY_MAX)
 
     def _index_batch(self, chain: Chain) -> Generator[None]:
@@ -195,14 +195,18 @@ class ChainPersistence:
 
     def _index_entry(self, chain: Chain, number: int, block_hash: bytes | None) -> IndexEntry:
         assert block_hash is not None, "the canonical chain has no gap"
-        with suppress(StoreCorrupt):  # whoever asks for the block is told
+        with suppress(StoreCorrupt):  # the corruption is reported when the block itself is requested
             block = chain.block_in_memory(block_hash) or self.load_block(block_hash)
             if block is not None:
                 return IndexEntry(number, block.transaction_hashes(), block.log_addresses())
         return IndexEntry(number, (), ())
 
     def open(self, spec: ChainSpec, genesis: Block, genesis_state: WorldState) -> Chain:
-        """Build the chain that the store holds; raises StoreError when it is another chain's, or damaged throughout."""
+        """Recover the chain from the store, or start a new one if the store is empty.
+
+        Raises:
+            StoreError: If the store belongs to another chain, or is too damaged to reach the head.
+        """
         store = self.store
         remove_temporary_files(store.directory)
         self.snapshot_number = genesis.header.number
@@ -227,7 +231,7 @@ class ChainPersistence:
         raise StoreCorrupt(f"{store.directory}: no snapshot and no block leads to the head")
 
     def _open_from(self, spec: ChainSpec, snapshot: Snapshot) -> Chain | None:
-        """The chain from this snapshot on; None when the head does not descend from it."""
+        """Replay the log from this snapshot. Return None if the head does not descend from it."""
         position = self.store.position_of(snapshot.metadata.block_hash)
         found = None if position is None else self.store.read_block(snapshot.metadata.block_hash)
         if position is None or found is None:
@@ -246,15 +250,15 @@ class ChainPersistence:
             return chain
         head = chain.block_in_memory(forkchoice.head)
         if head is None:
-            # Nothing after the snapshot is the head: it lies on a branch that the snapshot is not part of.
+            # The head is not among the replayed blocks: unless it is the snapshot's own block, it is on another branch.
             return chain if forkchoice.head == first.hash else None
         chain.restore_forkchoice(head, forkchoice.safe, forkchoice.finalized)
         return chain
 
     def _load_ancestors(self, chain: Chain) -> None:
-        """Tell the chain the canonical hashes below its first block, whose last transactions may need indexing."""
+        """Load the canonical hashes below the chain's first block, and index their remaining transactions."""
         chain.prepend_canonical_hashes(self._ancestors(chain.first))
-        with suppress(StoreError):  # it is tried again
+        with suppress(StoreError):  # retried in the background
             for _ in range(STARTUP_INDEX_BATCHES_MAX):
                 if self.transaction_index.last_indexed >= chain.first.number:
                     break
@@ -269,10 +273,10 @@ class ChainPersistence:
 
 
 def _replay(chain: Chain, record: StoredBlock) -> bool:
-    """Apply one block of the log; False when its changes do not fit the state before it."""
+    """Apply one block of the log. Return False if its diff does not match the parent's state."""
     parent_state = chain.state(record.parent_hash)
     if parent_state is None or chain.block_in_memory(record.hash) is not None:
-        return True  # a branch from below the snapshot, or one that was already too deep
+        return True  # a branch from below the snapshot, or one whose parent state was already pruned
     try:
         block = _from_stored_block(record, parent_state.apply_diff(record.diff))
     except ExecutionError:
@@ -291,7 +295,7 @@ def _to_stored_block(block: ChainBlock, diff: StateDiff) -> StoredBlock:
 
 
 def _from_stored_block(stored: StoredBlock, state: WorldState | None) -> ChainBlock:
-    """The block out of its record. Raises StoreCorrupt when it does not hash to its name or does not decode."""
+    """Decode a stored block. Raises StoreCorrupt if it is malformed or does not match its hash."""
     try:
         block = Block.from_rlp(stored.block)
     except (ExecutionError, ValueError) as error:

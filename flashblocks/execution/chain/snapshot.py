@@ -1,7 +1,8 @@
-"""Snapshots of a state beside the chain log, written in slices between blocks so that no block waits for one.
+"""State snapshots, stored next to the block log and written in slices so that no block waits for one.
 
-A state is immutable, so a snapshot taken over many seconds is still the state of one block. It is written to a
-temporary file and renamed when complete; a half-written one is never seen. Loading checks every record and the root.
+States are immutable, so a snapshot written over many seconds is still the state of one block. It goes to a temporary
+file that is renamed when complete, so a partial snapshot is never loaded. Loading verifies every record and the state
+root.
 """
 
 import os
@@ -27,7 +28,7 @@ _NAME = re.compile(r"snapshot-(\d{12})\.bin")
 
 
 class SnapshotMetadata(msgspec.Struct, frozen=True, array_like=True):
-    """The last record of a snapshot: the block after which the state is as told."""
+    """The final record of a snapshot: the block it belongs to, and its state root."""
 
     number: int
     block_hash: bytes
@@ -42,7 +43,7 @@ class Snapshot(NamedTuple):
 
 
 class SnapshotWriter:
-    """Writes one state; call `step` until it returns True. A failure raises StoreError and leaves nothing."""
+    """Writes one snapshot: call `step` until it returns True. A failure raises StoreError and leaves no file."""
 
     def __init__(self, directory: Path, metadata: SnapshotMetadata, state: WorldState) -> None:
         self.metadata = metadata
@@ -56,7 +57,7 @@ class SnapshotWriter:
             raise StoreError(f"{self._temporary}: {error.strerror}") from error
 
     def step(self) -> bool:
-        """Write the next slice; True when the snapshot is complete and in place."""
+        """Write the next slice. Return True once the snapshot is complete and renamed."""
         try:
             piece = next(self._slices, None)
             if piece is not None:
@@ -73,37 +74,37 @@ class SnapshotWriter:
         return True
 
     def abort(self) -> None:
-        """Give up and remove the temporary file."""
+        """Stop writing and remove the temporary file."""
         try:
             self._file.close()
         except OSError:
-            pass  # buffered bytes that a full disk does not take are of no use any more
+            pass  # flushing may fail on a full disk, but the data is being discarded anyway
         self._temporary.unlink(missing_ok=True)
 
 
 def load_snapshots(directory: Path) -> Iterator[Snapshot]:
-    """Every whole snapshot, newest first, each read when it is asked for; damaged ones are passed over."""
+    """Load the intact snapshots lazily, newest first, skipping corrupt ones."""
     for _, path in reversed(snapshots_on_disk(directory)):
         try:
             yield load_snapshot(path)
         except (StoreError, ExecutionError):
-            continue  # an older one, or a replay from the genesis block, gives the same state
+            continue  # an older snapshot, or a replay from genesis, gives the same state
 
 
 def snapshots_on_disk(directory: Path) -> list[tuple[int, Path]]:
-    """Height and file of every finished snapshot, the oldest first."""
+    """Return the block number and path of every finished snapshot, oldest first."""
     names = ((_NAME.fullmatch(path.name), path) for path in directory.glob("snapshot-*.bin"))
     return sorted((int(name[1]), path) for name, path in names if name is not None)
 
 
 def remove_temporary_files(directory: Path) -> None:
-    """Remove what a killed process left half written."""
+    """Remove the partial snapshots left by a killed process."""
     for path in directory.glob("snapshot-*.tmp"):
         path.unlink(missing_ok=True)
 
 
 def _slices(state: WorldState) -> Iterator[tuple[list[AccountDiff], dict[bytes, bytes]]]:
-    """The whole state as account diffs against nothing; an account with many slots is spread over several."""
+    """Yield the state as account diffs against the empty state. A large account spans several slices."""
     written_codes: set[bytes] = set()
     accounts: list[AccountDiff] = []
     codes: dict[bytes, bytes] = {}
@@ -137,7 +138,7 @@ def _account_diff(key: bytes, nonce: int, balance: int, code_hash: bytes, slots:
 
 
 def load_snapshot(path: Path) -> Snapshot:
-    """Read one whole; raises StoreError or ExecutionError when it is damaged, OSError when it is gone."""
+    """Load one snapshot. Raises StoreError or ExecutionError if it is corrupt, OSError if it is missing."""
     accounts: dict[bytes, AccountDiff] = {}
     codes: dict[bytes, bytes] = {}
     file = os.open(path, os.O_RDONLY | os.O_CLOEXEC)

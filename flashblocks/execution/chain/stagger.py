@@ -1,16 +1,17 @@
-"""When a follower executes what takes long, so that it is in nobody's way where groups share processors.
+"""Stagger the followers' execution of heavy flashblocks, for groups that share processors.
 
-All groups would begin at the same moment, and whoever makes the next flashblock or serves users would wait with them.
+Otherwise all groups would start at the same moment, delaying the process that builds the next flashblock and those that
+serve users.
 """
 
 BASE_DELAY_S, DELAY_PER_GROUP_S = 0.3, 0.2
-"""The first group, and each further one after the one before it."""
+"""The delay of group 0, and the extra delay of each further group."""
 DELAY_INTERVAL_S_MIN = 4.0
-"""Who follows must not fall behind where every flashblock takes long."""
+"""The minimum time between two delays, so that a follower does not fall behind when every flashblock is heavy."""
 
 
 class ExecutionStagger:
-    """One group's turn; `long_gas` and more takes long. Times in seconds of one clock."""
+    """One group's delay before executing a transaction of `long_gas` or more. Times are seconds on one clock."""
 
     def __init__(self, group: int, long_gas: int) -> None:
         self._long_gas = long_gas
@@ -18,9 +19,10 @@ class ExecutionStagger:
         self._delayed_at_s = float("-inf")
 
     def delay_s(self, now: float, longest_gas: int) -> float:
-        """How long to let others go first with a committed flashblock; to be asked once for each.
+        """Return how long to wait before executing a committed flashblock. Call once per flashblock.
 
-        `longest_gas`: what its heaviest transaction used.
+        Args:
+            longest_gas: The gas used by the flashblock's heaviest transaction.
         """
         if longest_gas < self._long_gas or now < self._delayed_at_s + DELAY_INTERVAL_S_MIN:
             return 0.0

@@ -1,11 +1,11 @@
-"""The chain on disk: an append-only log of blocks with their state changes, and snapshots that shorten the replay.
+"""The chain on disk: an append-only log of blocks with their state diffs, plus snapshots that shorten the replay.
 
-A record is written whole or, after a crash, dropped whole: each carries its length and a CRC-32, and reopening cuts the
-log at the first record that does not check. Writing a block costs one `write`; nothing is ever rewritten in place.
-This is the one module of the rules that touches a disk. It knows nothing of consensus: blocks and receipts are bytes.
+Records are atomic across crashes: each carries its length and a CRC-32, and reopening truncates the log at the first
+record that fails the check. Writing a block costs one `write`; nothing is rewritten in place. Unlike the sans-I/O code
+around it, this module does disk I/O. It knows nothing of consensus: blocks and receipts are bytes.
 
     <directory>/LOCK                      held with flock(2) while the store is open
-    <directory>/blocks-00000000.log       magic, then records; a new segment begins when one is full
+    <directory>/blocks-00000000.log       magic, then records; a new segment starts when one is full
     <directory>/snapshot-000000000512.bin magic, then the accounts of one state in slices, then an end record
 """
 
@@ -25,34 +25,34 @@ from flashblocks.execution.state.world import StateDiff
 
 SEGMENT_MAGIC = b"FBCHAIN2"
 SEGMENT_SIZE_BYTES_MAX = 64 << 20
-RECORD_SIZE_BYTES_MAX = 256 << 20  # far above any block; a larger length on disk is damage
+RECORD_SIZE_BYTES_MAX = 256 << 20  # far above any block; a larger length on disk means corruption
 COMPRESSION_LEVEL = 1  # receipts and diffs shrink to a third; higher levels cost more than they save
 
 KIND_BLOCK = 1
 KIND_FORKCHOICE = 2
-KIND_DELTA_BLOCK = 3  # a block, compressed by what it has in common with an earlier one
-KIND_HEAD = 4  # a forkchoice without content: the block written last is the head, the rest is as it was
+KIND_DELTA_BLOCK = 3  # a block compressed with an earlier block as the zlib dictionary
+KIND_HEAD = 4  # an empty forkchoice: the last block written is the head; safe and finalized are unchanged
 
 FULL_FORKCHOICE_EVERY_BLOCKS = 16
-"""After so many blocks a forkchoice is written whole: who reads on from a snapshot, which lies deeper, finds one."""
+"""A full forkchoice is written at least this often, so that a replay from a (deeper) snapshot finds one."""
 
 DELTA_RUN_BLOCKS_MAX = 64
-"""So many in a row hang on one that stands for itself. Blocks without users' transactions shrink to a third by it."""
-DELTA_DEPTH_MAX = 8  # to be taken from one to the other before a block is read
-DELTA_BASE_BYTES_MAX = 32 << 10  # as far as zlib looks back
+"""Consecutive blocks that depend on one self-contained block. Blocks without user transactions shrink to a third."""
+DELTA_DEPTH_MAX = 8  # base blocks that must be decompressed to read one block
+DELTA_BASE_BYTES_MAX = 32 << 10  # the size of zlib's window
 
 _FRAME = struct.Struct(">IIB")  # payload length in bytes, CRC-32 over kind and payload, kind
-_BLOCK_KEY = struct.Struct(">Q32s32s")  # number, hash, parent hash: lets old segments be indexed without decoding
+_BLOCK_KEY = struct.Struct(">Q32s32s")  # number, hash, parent hash: allows indexing old segments without decoding
 _POSITION = struct.Struct(">Q")
 _OFFSET_BITS = 40
 
 
 class StoreError(Exception):
-    """The disk did not do what was asked; the text says what and where."""
+    """A chain store operation failed. The message names the path and the cause."""
 
 
 class StoreFull(StoreError):
-    """No space is left: the record was not written, everything written before is intact."""
+    """The disk is full. The record was not written; all earlier records are intact."""
 
 
 class StoreLocked(StoreError):
@@ -60,11 +60,11 @@ class StoreLocked(StoreError):
 
 
 class StoreCorrupt(StoreError):
-    """A record that was once whole no longer matches its checksum."""
+    """Stored data is corrupt, for example a complete record that no longer matches its checksum."""
 
 
 class StoredBlock(msgspec.Struct, frozen=True, array_like=True):
-    """One executed block: RLP of the block, consensus encodings of its receipts, and what it changed in the state."""
+    """One executed block as stored: the block's RLP, its encoded receipts and its state diff."""
 
     number: int
     hash: bytes
@@ -86,29 +86,29 @@ Record = StoredBlock | StoredForkchoice
 
 
 class ParentLink(NamedTuple):
-    """A stored block's place in the chain."""
+    """The number and parent hash of a stored block."""
 
     number: int
     parent_hash: bytes
 
 
 class ChainStore:
-    """The log of one execution client. Not thread-safe but for `sync`, which may run beside everything else."""
+    """The append-only block log of one execution client. Not thread-safe, except for `sync`."""
 
     def __init__(self, directory: Path, *, segment_size_bytes_max: int = SEGMENT_SIZE_BYTES_MAX) -> None:
-        """Open or create; raises StoreLocked, StoreCorrupt, StoreFull or StoreError."""
+        """Open or create the store. Raises StoreLocked, StoreCorrupt, StoreFull or StoreError."""
         self.directory = directory
-        self.dropped_bytes = 0  # torn or damaged bytes cut off at the end of the log when it was opened
+        self.dropped_bytes = 0  # torn or corrupt bytes truncated from the end of the log at opening
         self._segment_size_bytes_max = segment_size_bytes_max
         self._positions = BlockPositionIndex(lambda position: self._key_at(position)[1])
         self._files: list[int] = []
         self._end = 0
         self._delta_bases: list[
             tuple[int, bytes]
-        ] = []  # place and content of the last blocks, from one that stands alone
-        self._content_cache: dict[int, bytes] = {}  # by place, of blocks read lately
-        self._last_block = b""  # the hash of the one written last
-        self._forkchoice: StoredForkchoice | None = None  # the last one that was written whole
+        ] = []  # (position, content) of the blocks since the last self-contained one
+        self._content_cache: dict[int, bytes] = {}  # decompressed content of recently read blocks, by position
+        self._last_block = b""  # hash of the last block written
+        self._forkchoice: StoredForkchoice | None = None  # the last forkchoice written in full
         self._blocks_since_forkchoice = 0
         self._last_key_read: tuple[int, tuple[int, bytes, bytes]] = -1, (0, b"", b"")
         directory.mkdir(parents=True, exist_ok=True)
@@ -132,11 +132,11 @@ class ChainStore:
         return block_hash in self._positions
 
     def __len__(self) -> int:
-        """The number of distinct blocks in the log."""
+        """Return the number of distinct blocks in the log."""
         return len(self._positions)
 
     def append_block(self, block: StoredBlock) -> None:
-        """Write one block; a block that is already there is left alone. Raises StoreFull or StoreError."""
+        """Append a block unless it is already stored. Raises StoreFull or StoreError."""
         if block.hash in self._positions:
             return
         key, content = _BLOCK_KEY.pack(block.number, block.hash, block.parent_hash), _encode_content(block)
@@ -155,14 +155,17 @@ class ChainStore:
             self._delta_bases.append((position, content))
 
     def _next_delta_base(self) -> tuple[int, bytes] | None:
-        """Place and content of the block that the next one refers to: the last one, or the first after a few steps."""
+        """Return the position and content of the next block's delta base, or None to start a new run.
+
+        The base is the previous block, or the run's first block every `DELTA_DEPTH_MAX` blocks.
+        """
         bases = self._delta_bases
         if not bases or len(bases) >= DELTA_RUN_BLOCKS_MAX:
             return None
         return bases[-1 if len(bases) % DELTA_DEPTH_MAX else 0]
 
     def append_forkchoice(self, forkchoice: StoredForkchoice) -> None:
-        """Write where the chain stands now. Raises StoreFull or StoreError."""
+        """Append the current forkchoice state. Raises StoreFull or StoreError."""
         last = self._forkchoice
         if (
             last is not None
@@ -175,7 +178,7 @@ class ChainStore:
         self._forkchoice, self._blocks_since_forkchoice = forkchoice, 0
 
     def read_block(self, block_hash: bytes) -> StoredBlock | None:
-        """The block, or None when it was never written. Raises StoreCorrupt when its bytes have changed since."""
+        """Return the block, or None if it was never written. Raises StoreCorrupt if its record is corrupt."""
         position = self._positions.get(block_hash)
         if position is None:
             return None
@@ -185,7 +188,7 @@ class ChainStore:
         return record
 
     def parent_link(self, block_hash: bytes) -> ParentLink | None:
-        """The height and the parent of a stored block, without reading the block."""
+        """Return the number and parent hash of a stored block without decoding it, or None."""
         position = self._positions.get(block_hash)
         if position is None:
             return None
@@ -193,8 +196,8 @@ class ChainStore:
         return ParentLink(number, parent_hash)
 
     def _key_at(self, position: int) -> tuple[int, bytes, bytes]:
-        """Number, hash and parent hash of the block whose record lies at `place`."""
-        latest, found = self._last_key_read  # who looks for a hash is told its place by it
+        """Return the number, hash and parent hash of the block record at `position`."""
+        latest, found = self._last_key_read  # an index lookup has usually just read this key
         if latest != position:
             segment, offset = position >> _OFFSET_BITS, position & ((1 << _OFFSET_BITS) - 1)
             found = _BLOCK_KEY.unpack(os.pread(self._files[segment], _BLOCK_KEY.size, offset + _FRAME.size))
@@ -202,18 +205,18 @@ class ChainStore:
         return found
 
     def position_of(self, block_hash: bytes) -> int | None:
-        """Where the block lies in the log, for `records_from`."""
+        """Return the block's position in the log, for `records_from`, or None."""
         return self._positions.get(block_hash)
 
     def size_before(self, block_hash: bytes) -> int | None:
-        """How many bytes of log, about, lie before a block's record."""
+        """Return the approximate size of the log, in bytes, before a block's record, or None."""
         position = self._positions.get(block_hash)
         if position is None:
             return None
         return (position >> _OFFSET_BITS) * self._segment_size_bytes_max + (position & ((1 << _OFFSET_BITS) - 1))
 
     def records_from(self, position: int = 0) -> Iterator[Record]:
-        """Every record from `place` (0: the beginning) to the end, in the order of writing. Raises StoreCorrupt."""
+        """Yield the records from `position` (0: the start) to the end, in write order. Raises StoreCorrupt."""
         segment, offset = position >> _OFFSET_BITS, position & ((1 << _OFFSET_BITS) - 1)
         offset = max(offset, len(SEGMENT_MAGIC))
         last_block, forkchoice = b"", StoredForkchoice(b"", bytes(32), bytes(32))
@@ -229,7 +232,10 @@ class ChainStore:
             segment, offset = segment + 1, len(SEGMENT_MAGIC)
 
     def sync(self) -> None:
-        """Force the log to the medium, for power loss; a killed process needs none of it. May run in another thread."""
+        """Flush the log to disk so that it survives a power loss. May run in another thread.
+
+        Written data survives a killed process without this.
+        """
         if self._files:
             os.fdatasync(self._files[-1])
 
@@ -245,13 +251,16 @@ class ChainStore:
             self._start_segment()
 
     def _index_segment(self, segment: int, is_last: bool) -> int:
-        """Learn where each block lies; the last segment is checked byte by byte and cut at the first bad record."""
+        """Index a segment's blocks and return its end offset.
+
+        The last segment is also checksummed, and truncated at the first bad record.
+        """
         file = self._files[segment]
         size = os.fstat(file).st_size
         if os.pread(file, len(SEGMENT_MAGIC), 0) != SEGMENT_MAGIC:
             if not is_last or size > len(SEGMENT_MAGIC):
                 raise StoreCorrupt(f"{self.directory / _segment_name(segment)}: not a chain log")
-            _write_at(file, SEGMENT_MAGIC, 0)  # the process died between creating the file and writing its first bytes
+            _write_at(file, SEGMENT_MAGIC, 0)  # the process died between creating the file and writing its magic
             return len(SEGMENT_MAGIC)
         data, offset = _read_all(file, size), len(SEGMENT_MAGIC)
         while offset < size:
@@ -297,12 +306,12 @@ class ChainStore:
             try:
                 os.ftruncate(file, offset)
             except OSError:
-                pass  # the next opening cuts the torn record by its checksum
+                pass  # the next opening detects the torn record by its checksum
             raise _store_error(self.directory, error) from error
         return (len(self._files) - 1) << _OFFSET_BITS | offset
 
     def _read(self, position: int) -> tuple[Record | None, int]:
-        """The record at `place`, None for a KIND_HEAD, and the offset behind it."""
+        """Return the record at `position` (None for KIND_HEAD) and the offset of the next record."""
         segment, offset = position >> _OFFSET_BITS, position & ((1 << _OFFSET_BITS) - 1)
         file = self._files[segment]
         found = read_frame(file, offset, os.fstat(file).st_size)
@@ -314,7 +323,7 @@ class ChainStore:
         return _decode_block(payload, self._content_at(position, kind, payload)), next_offset
 
     def _content_at(self, position: int, kind: int, payload: bytes) -> bytes:
-        """What a block's record holds besides its key."""
+        """Return the decompressed content of a block record, without its key."""
         known = self._content_cache.get(position)
         if known is None:
             known = _decompress(
@@ -326,7 +335,7 @@ class ChainStore:
         return known
 
     def _delta_base_content(self, position: int, payload: bytes) -> bytes:
-        """The content of the earlier block that this one refers to."""
+        """Return the content of the earlier block that this record uses as its delta base."""
         try:
             (earlier,) = _POSITION.unpack_from(payload, _BLOCK_KEY.size)
         except struct.error as error:
@@ -341,12 +350,12 @@ class ChainStore:
 
 
 def frame_record(kind: int, payload: bytes) -> bytes:
-    """A record as it lies on disk."""
+    """Encode a record for disk: length, CRC-32, kind and payload."""
     return _FRAME.pack(len(payload), zlib.crc32(payload, kind), kind) + payload
 
 
 def read_frame(file: int, offset: int, size: int) -> tuple[int, bytes, int] | None:
-    """Kind, payload and the offset behind the record at `offset`; None when it is torn or damaged."""
+    """Read the record at `offset`: its kind, its payload and the next offset. Return None if torn or corrupt."""
     head = os.pread(file, _FRAME.size, offset)
     if len(head) < _FRAME.size:
         return None
@@ -369,7 +378,10 @@ def _read_all(file: int, size: int) -> bytes:
 
 
 def _scan_record(data: bytes, offset: int, *, checked: bool) -> tuple[int, bytes | None] | None:
-    """The offset behind the record and, for a block, its hash; None when it is torn or, if `checked`, damaged."""
+    """Return the next offset and, for a block record, its hash.
+
+    Returns None if the record is torn or, with `checked`, fails its checksum.
+    """
     begin = offset + _FRAME.size
     if begin > len(data):
         return None
@@ -418,7 +430,7 @@ def _decode_block(payload: bytes, content: bytes) -> StoredBlock:
 
 
 def _write_at(file: int, data: bytes, offset: int) -> int:
-    """Write all of `data`; returns the offset behind it. Raises OSError (a short write at a full disk included)."""
+    """Write all of `data` and return the end offset. Raises OSError, also for a short write on a full disk."""
     view = memoryview(data)
     while view:
         written = os.pwrite(file, view, offset)

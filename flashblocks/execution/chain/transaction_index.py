@@ -1,9 +1,9 @@
-"""Which block holds a transaction, and which have logs of a contract, for all there ever were: a small database.
+"""A SQLite index of the whole chain: transaction hash → block number, and log address → block numbers.
 
-A dictionary of them costs 150 bytes of memory each and is gone with the process; here it is some 20 bytes on disk. Most
-blocks have no logs where five come in a second, and whoever looks for some reads none of these.
-What it says is a hint – the block itself is looked at –, so nothing is forced to the medium: a damaged or missing
-database is made anew out of the log. SQLite itself keeps threads apart.
+A dict would cost 150 bytes of memory per transaction and be lost on restart; this costs about 20 bytes on disk. With
+five blocks a second most blocks have no logs, and the index lets a log query skip them. Results are hints that the
+caller checks against the block, so nothing is fsynced: a corrupt or missing database is rebuilt from the block log.
+SQLite handles concurrent threads.
 """
 
 import sqlite3
@@ -15,18 +15,18 @@ from typing import NamedTuple
 from flashblocks.execution.chain.store import StoreError
 
 DATABASE_FILE = "transactions.db"
-WAL_PAGES_MAX = 64  # of 4 KiB: a block writes a few
+WAL_PAGES_MAX = 64  # pages of 4 KiB; a block writes a few
 ROW_LAST_INDEXED, ROW_LOGS_FROM = -1, -2
-"""The rows of the block that was indexed last and of the first one whose logs were; the others have keys of 63 bits."""
+"""Metadata rows: the last indexed block, and the first block with indexed logs. Other keys are 63-bit hashes."""
 ANY_ADDRESS_KEY = 0
-"""Stands for all contracts."""
+"""The log index key that matches every contract."""
 QUERY_PAGE_ROWS = 1_000
 ROWS_PER_STEP = 1_000
 UPSERT_SQL = "REPLACE INTO places VALUES (?, ?)"
 
 
 class IndexEntry(NamedTuple):
-    """What is kept of a block: its height, the hashes of its transactions, and whose logs it has."""
+    """The indexed data of one block: its number, its transaction hashes and the addresses that emitted logs."""
 
     number: int
     transactions: Sequence[bytes]
@@ -34,10 +34,10 @@ class IndexEntry(NamedTuple):
 
 
 class TransactionIndex:
-    """Transaction hash → height. Of each hash eight bytes are kept, as in the index of blocks."""
+    """Transaction hash → block number. Like the block index, it stores eight bytes of each hash."""
 
     def __init__(self, directory: Path) -> None:
-        """Open or create. Where the disk does not let us – it is full, say – it is in memory until the next start."""
+        """Open or create the index. If the disk fails (when full, say), keep it in memory until the next start."""
         self._path = directory / DATABASE_FILE
         try:
             self._database = _open(str(self._path))
@@ -48,9 +48,9 @@ class TransactionIndex:
             except sqlite3.Error:
                 self._database = _open(":memory:")
         self.last_indexed = self._read_metadata(ROW_LAST_INDEXED, 0)
-        """The height up to which everything is in it."""
+        """The block number up to which every block is indexed."""
         self.logs_from = self._read_metadata(ROW_LOGS_FROM, self.last_indexed + 1 if self.last_indexed else 0)
-        """The height from which on logs are: earlier releases did not keep them."""
+        """The first block whose logs are indexed. Earlier releases did not index logs."""
 
     def _read_metadata(self, row: int, default: int) -> int:
         found = self._database.execute("SELECT number FROM places WHERE key = ?", (row,)).fetchone()
@@ -63,9 +63,10 @@ class TransactionIndex:
                 path.unlink()
 
     def add(self, blocks: Iterable[IndexEntry]) -> Iterator[None]:
-        """Take in the next blocks, a few milliseconds at a time. Raises StoreError, having none of them.
+        """Index the next blocks, yielding every few milliseconds. On StoreError none of them is indexed.
 
-        Keys are spread over the whole file: many at once, in their order, write each page once instead of every time.
+        Keys are spread over the whole file. Inserting many in sorted order writes each page once instead of once per
+        key.
         """
         rows: list[tuple[int, int]] = []
         logs: set[tuple[int, int]] = set()
@@ -91,7 +92,7 @@ class TransactionIndex:
         self.last_indexed = last
 
     def find(self, tx_hash: bytes) -> int | None:
-        """The height at which the transaction may be; None when there is none, or when the database is out of order."""
+        """Return the number of the block that may contain the transaction. None if unknown or on a database error."""
         try:
             row = self._database.execute(
                 "SELECT number FROM places WHERE key = ?", (_transaction_key(tx_hash),)
@@ -101,7 +102,7 @@ class TransactionIndex:
         return row[0] if row else None
 
     def heights_with_logs(self, emitters: Iterable[bytes], first: int, last: int) -> Iterator[int]:
-        """The heights from `first` to `last` at which there may be logs of these contracts, of any if none is named.
+        """Yield the block numbers in `first..last` that may have logs of `emitters` (any address if empty).
 
         Raises StoreError.
         """
@@ -118,7 +119,7 @@ class TransactionIndex:
             yield from (number for (number,) in found)
 
     def close(self) -> None:
-        """Let go of the file; idempotent."""
+        """Close the database. Idempotent."""
         self._database.close()
 
 
@@ -142,5 +143,5 @@ def _transaction_key(tx_hash: bytes) -> int:
 
 
 def _address_key(address: bytes) -> int:
-    """Of the end: known contracts begin alike. 0 is not taken by it."""
+    """Derive a non-zero key from the end of the address, because well-known contracts share a prefix."""
     return int.from_bytes(address[-8:], "big") >> 1 or 1

@@ -1,4 +1,4 @@
-"""The builder on real sockets, driven by the Engine API and watched by subscribers of both kinds."""
+"""The builder on real sockets, driven through the Engine API and observed by binary and JSON subscribers."""
 
 import asyncio
 import time
@@ -35,7 +35,7 @@ ZERO_HASH = bytes(32)
 
 
 class Driver:
-    """A builder, an op-node's calls to it, and its stream as ours and as a foreign tool's."""
+    """A builder with an op-node's calls to it, a binary-frame subscriber and a JSON subscriber."""
 
     def __init__(self, files: ChainFiles, **settings: Any) -> None:
         self.files = files
@@ -95,7 +95,7 @@ class Driver:
         return await self.engine.start_build(state, attributes or self.attributes())
 
     async def on_time_attributes(self) -> PayloadAttributes:
-        """Attributes of a block that begins now."""
+        """Wait for the next whole second and return the attributes of a block that starts then."""
         now = time.time()
         await asyncio.sleep(int(now) + 1 - now)
         return self.attributes(timestamp=round(time.time()) + 1)
@@ -122,7 +122,7 @@ class Driver:
         return PayloadFollower(Chain(self.spec, ChainBlock(self.head, (), (), self.state)))
 
     def foreign_frames(self, attributes: PayloadAttributes, *pieces: list[bytes]) -> list[FlashblockFrame]:
-        """Committed frames of the same payload as another leader's builder made them."""
+        """Return committed frames of the same payload, as another leader's builder would have built them."""
         block = OpenBlock.start(self.spec, self.head, self.state, attributes)
         identifier, frames = payload_id(self.head.hash, attributes), []
         for index, piece in enumerate((list(attributes.transactions), *pieces)):
@@ -311,7 +311,7 @@ async def test_builder_survives_the_chain_passing_the_block_being_built(
         source, adopted = driver.builder.source, list[bool]()
         adopt = source._adopt
         monkeypatch.setattr(source, "_adopt", lambda built: adopted.append(adopt(built)) or adopted[-1])
-        driver.builder.client.live.follower.prune_below(100)  # as when blocks derived from L1 are chosen
+        driver.builder.client.live.follower.prune_below(100)  # as when blocks derived from L1 become the head
         streamed = len(source.published)
         await until(lambda: adopted, "another one is made")
         assert (adopted, len(source.published)) == ([False], streamed)
@@ -340,7 +340,7 @@ async def test_operator_limits_throttle_filling(tmp_path: Path) -> None:
         await driver.build(await driver.on_time_attributes())
         await until(lambda: driver.builder.source.core.phase.value == "complete", "the block is full")
         included = [len(one.diff.transactions) for one in driver.frames]
-        # On a busy machine a flashblock may be cut short; more than its share it never gets.
+        # On a busy machine a flashblock may be cut short, but it never exceeds its share.
         assert 1 <= sum(included) <= 5
         assert included[1] <= 1, "a fifth of the limit in the first flashblock"
         assert driver.frames[0].base is not None

@@ -1,4 +1,4 @@
-"""A scripted op-node and builder for one execution client on real sockets: what drives it in tests."""
+"""A scripted op-node and builder that drive one execution client over real sockets."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ SECRET = b"\x5a" * 32
 
 
 class Driver:
-    """Speaks to one client: Engine API with the JWT, flashblock frames, plain RPC."""
+    """A test client for one execution client: the Engine API with the JWT, flashblock frames and public RPC."""
 
     def __init__(self, forge: BlockFactory, engine_url: str, rpc_url: str) -> None:
         self.forge = forge
@@ -65,14 +65,14 @@ class Driver:
         return [await self.rpc.call("eth_sendRawTransaction", data(raw)) for raw in raws]
 
     async def next_attributes(self, *, no_tx_pool: bool = False) -> tuple[bytes, PayloadAttributes]:
-        """The head's hash and what the op-node would ask for on it."""
+        """Return the head's hash and the attributes that op-node would send for the next block."""
         head = await self.head()
         number, timestamp = int(head["number"], 16), int(head["timestamp"], 16)
         attributes = self.forge.attributes_at(number + 1, timestamp + 2, no_tx_pool=no_tx_pool)
         return to_bytes(head["hash"], 32), attributes
 
     async def build_block(self, *, no_tx_pool: bool = False) -> Envelope:
-        """One whole block as an op-node makes it."""
+        """Build, import and select one block, as op-node does."""
         head, attributes = await self.next_attributes(no_tx_pool=no_tx_pool)
         started = await self.forkchoice_updated(head, attributes)
         assert started["payloadStatus"]["status"] == "VALID", started
@@ -97,7 +97,7 @@ class Driver:
 
 
 def write_files(directory: Path, forge: BlockFactory) -> dict[str, str]:
-    """Genesis and secret on disk, as settings."""
+    """Write the genesis and JWT secret files, and return their paths as settings."""
     genesis, secret = directory / "genesis.json", directory / "jwt.hex"
     genesis.write_text(json.dumps(forge.genesis))
     secret.write_text(SECRET.hex())
@@ -108,7 +108,7 @@ def write_files(directory: Path, forge: BlockFactory) -> dict[str, str]:
 async def running_fallback_el(
     directory: Path, forge: BlockFactory, *, data_dir: str = "", peers: Sequence[str] = ()
 ) -> AsyncIterator[tuple[FallbackEl, Driver]]:
-    """A fallback EL in this process, on free ports."""
+    """Run a fallback EL in this process, on free ports."""
     settings = Settings(
         name="sequencer-0",
         engine_port=0,

@@ -1,4 +1,4 @@
-"""Small execution clients on real sockets, as an ingress sees one: the product's own pool, sealed blocks by number."""
+"""A fake execution client on real sockets for ingress tests, with the real transaction pool."""
 
 import time
 from collections.abc import Sequence
@@ -39,7 +39,7 @@ def signed_transfer_hex(nonce: int = 0, **changes: Any) -> str:
 
 
 class FakeExecutionClient:
-    """An execution client as the ingress sees one: a pool, accounts at the genesis block, sealed blocks by number."""
+    """The parts of an execution client that the ingress uses: a pool, genesis accounts and sealed blocks by number."""
 
     def __init__(self, port: int = 0, *, linked: bool = True, secret: bytes | None = None) -> None:
         self.spec, self.genesis, self.state = load_genesis(default_genesis())
@@ -70,7 +70,7 @@ class FakeExecutionClient:
             recover_sender(transaction)
 
     async def drop(self, tx_hash: str) -> bool:
-        """A client of ours has it as admin_dropTransaction."""
+        """Drop a transaction, like a real client's admin_dropTransaction."""
         return bool(self.pool.drop_by_operator((to_bytes(tx_hash),)))
 
     async def chain_id(self) -> str:

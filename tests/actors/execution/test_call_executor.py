@@ -1,4 +1,4 @@
-"""Calls beside the loop: everybody has a turn, whatever the others have executed."""
+"""The call executor schedules every caller fairly, whatever other callers are running."""
 
 import asyncio
 import threading
@@ -27,7 +27,7 @@ async def executor() -> AsyncIterator[CallExecutor]:
 
 
 def spin(clock: Callable[[], float], seconds: float) -> None:
-    """Work that looks at the clock, as the EVM does."""
+    """Busy-loop while reading the clock, as the EVM does."""
     until_s = clock() + seconds
     while clock() < until_s:
         pass
@@ -39,7 +39,7 @@ async def call_as(executor: CallExecutor, caller: str, work: Callable[[], object
 
 
 class LongCalls:
-    """Calls that work until they are released, each looking at the clock now and then."""
+    """Calls that keep running and reading the clock until they are released."""
 
     def __init__(self, executor: CallExecutor) -> None:
         self._executor, self._released = executor, threading.Event()
@@ -50,7 +50,7 @@ class LongCalls:
             self._executor.clock()
 
     async def start(self, caller: str, count: int) -> None:
-        """Ask so many times; returns when all have been taken in and as many work as may."""
+        """Submit `count` calls, and return once all are accepted and the allowed number are running."""
         self.calls += [asyncio.create_task(call_as(self._executor, caller, self.work)) for _ in range(count)]
         at_once = min(count, CONCURRENT_CALLS_PER_CALLER)
         await until(lambda: self._executor._callers[caller].pending >= count, "all are taken in")

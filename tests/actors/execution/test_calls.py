@@ -1,4 +1,4 @@
-"""What a stranger has executed without a transaction ends: by gas, by time, in memory that gas pays for."""
+"""Calls from untrusted clients are bounded by gas, by time, and in memory by what gas pays for."""
 
 import subprocess
 import sys
@@ -24,7 +24,7 @@ ALL_GAS = hex(2**64 - 1)
 
 
 class CallHarness:
-    """The methods of a port that executes, without the port."""
+    """The call and simulation handlers of an RPC port, without a server."""
 
     def __init__(self, **limits: Any) -> None:
         self.executor, view = CallExecutor(), ChainView(FORGE.chain())
@@ -33,7 +33,7 @@ class CallHarness:
         self.methods = calls | RpcSimulation(view, self.executor, self.limits).methods()
 
     async def run(self, method: str, code: str, callee: str = "0x00") -> Any:
-        """Have `code` executed with all the gas that a number may say."""
+        """Execute `code` with the largest possible gas limit."""
         message, accounts = {"to": CONTRACT, "gas": ALL_GAS}, {CONTRACT: {"code": code}, OTHER: {"code": callee}}
         if method == "eth_simulateV1":
             block = {"stateOverrides": accounts, "calls": [{"to": CONTRACT}], "blockOverrides": {"gasLimit": ALL_GAS}}
@@ -43,7 +43,7 @@ class CallHarness:
 
 @pytest.fixture
 async def timeout_harness() -> AsyncIterator[CallHarness]:
-    """Time ends it, not gas: no machine is through with all the gas of a block so soon."""
+    """A harness with so much gas and so short a timeout that the timeout always ends a loop."""
     harness = CallHarness(call_gas_max=2**62, call_s_max=0.02)
     yield harness
     harness.executor.close()
@@ -77,7 +77,7 @@ def test_default_limits_match_geth() -> None:
 
 
 def test_memory_is_not_allocated_before_gas_is_charged() -> None:
-    """In a process of its own, which may not have more than a gigabyte."""
+    """Runs in a subprocess limited to one gigabyte of memory."""
     subprocess.run([sys.executable, "-P", "-c", LOW_MEMORY_SCRIPT], check=True, timeout=60)
 
 

@@ -1,4 +1,4 @@
-"""Opening a chain: a damaged store is put aside, a locked one waited for, a foreign one refused."""
+"""Opening a chain moves a corrupt store aside, waits for a locked one and rejects another chain's."""
 
 import threading
 from pathlib import Path

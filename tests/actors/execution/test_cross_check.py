@@ -1,4 +1,4 @@
-"""The head is executed again when it is time, and what comes of it is told."""
+"""The cross-checker re-executes the head when a check is due, and logs and counts the result."""
 
 import os
 import time

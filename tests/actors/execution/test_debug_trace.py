@@ -1,4 +1,4 @@
-"""`debug_trace…` over real blocks: what ran, runs again the same, whatever block it is in."""
+"""`debug_trace…` on real blocks: re-execution gives the original results, in any block."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -34,7 +34,7 @@ def signed(nonce: int, **fields: Any) -> bytes:
 
 
 class TraceHarness:
-    """Block 1 deploys a token; block 2 moves some of it twice, and then some ether."""
+    """The trace handlers on a chain where block 1 deploys a token and block 2 has two token and one ether transfer."""
 
     def __init__(self, **limits: Any) -> None:
         self.chain: Chain = FORGE.chain()
@@ -69,7 +69,7 @@ async def harness() -> AsyncIterator[TraceHarness]:
 
 
 async def test_block_trace_matches_receipts(harness: TraceHarness) -> None:
-    """Every transaction of it, the deposit too, uses what its receipt says and changes what its block changed."""
+    """Every traced transaction, including the deposit, reports the gas and status of its receipt."""
     head = harness.chain.head
     by_number = await harness.call("debug_traceBlockByNumber", "latest", CALLS)
     assert by_number == await harness.call("debug_traceBlockByHash", data(head.hash), CALLS)

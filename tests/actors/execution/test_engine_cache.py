@@ -1,4 +1,4 @@
-"""The engine's machine code: made once for all processes, and trusted only where nobody else can write."""
+"""The compiled EVM engine is cached once for all processes, and trusted only if no other user can write it."""
 
 import os
 from pathlib import Path
@@ -15,7 +15,7 @@ from flashblocks.execution.evm.wasm import Module
 
 @pytest.fixture(autouse=True)
 def compiled(monkeypatch: pytest.MonkeyPatch) -> list[int]:
-    """As in a new process; how often the engine was compiled."""
+    """Reset the engine as in a new process, and return a list with one entry per compilation."""
     times: list[int] = []
     compile_it = Module.compile
 

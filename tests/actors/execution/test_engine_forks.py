@@ -24,7 +24,7 @@ MIN_BASE_FEE_WEI = 3_000_000
 
 
 class PreIsthmusForge(BlockFactory):
-    """A chain whose forks lie ahead."""
+    """A chain on which Isthmus, Jovian and Karst activate after genesis."""
 
     def __init__(self) -> None:
         self.genesis = default_genesis(timestamp=START_S, jovian_time=JOVIAN_S, karst_time=KARST_S)
@@ -44,7 +44,7 @@ async def assert_rejected(driver: Driver, code: int, method: str, *arguments: An
 
 
 async def next_block(driver: Driver, isthmus: bool, karst: bool = False) -> dict[str, Any]:
-    """One block through the methods of its fork; those of all other forks are refused."""
+    """Build one block with its fork's Engine API methods, and check that the other versions are rejected."""
     version_in_force, other = ("V4", "V3") if isthmus else ("V3", "V4")
     head, attributes = await driver.next_attributes()
     started = await driver.forkchoice_updated(head, attributes)

@@ -1,4 +1,4 @@
-"""The Engine API's spans of an execution client: in the caller's trace, with what the conventions want."""
+"""An execution client's Engine API spans join the caller's trace and follow the OpenTelemetry conventions."""
 
 from pathlib import Path
 from typing import Any
@@ -81,7 +81,7 @@ def test_methods_are_not_wrapped_when_tracing_is_off():
 
 
 async def test_calls_without_traceparent_join_the_trace_of_their_payload(tmp_path):
-    """As those of upstream's op-node: the first comes before any flashblock, the last has a block's hash only."""
+    """Like upstream op-node's calls: the first precedes any flashblock, and the last has only a block hash."""
     payload, block_hash = bytes([3] * 8), bytes([5] * 32)
     stages = StageRecorder(create_tracer("fallback-el", "sequencer-0", tmp_path, {}))
 

@@ -1,4 +1,4 @@
-"""Ethereum JSON-RPC of an execution client, read with web3.py and by hand, over blocks with a real ERC-20."""
+"""The Ethereum JSON-RPC of an execution client, through web3.py and raw calls, on blocks with a real ERC-20."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -36,7 +36,7 @@ def signed(nonce: int, **fields: Any) -> bytes:
 
 @asynccontextmanager
 async def chain_with_token(tmp_path: Path) -> AsyncIterator[tuple[FallbackEl, Driver, str]]:
-    """Block 1 deploys the token, block 2 moves 5 and 7 of it, block 3 is empty."""
+    """Run a client where block 1 deploys the token, block 2 transfers 5 and 7 of it, and block 3 is empty."""
     async with running_fallback_el(tmp_path, FORGE) as (component, driver):
         (deployed,) = await driver.send(signed(0, data=erc20.deployment_code(), gas_limit=erc20.DEPLOY_GAS))
         await driver.build_block()
@@ -232,7 +232,7 @@ async def test_proofs_and_access_lists(tmp_path: Path) -> None:
         root = (await call("eth_getBlockByNumber", "latest", False))["stateRoot"]
         assert data(keccak256(to_bytes(proof["accountProof"][0]))) == root
         await asyncio.to_thread(web3_proof, component.client.rpc_server.url, token, proof["storageHash"])
-        failing = {"to": token, "data": data(erc20.transfer_calldata(BOB.address, 1))}  # from nobody, who owns nothing
+        failing = {"to": token, "data": data(erc20.transfer_calldata(BOB.address, 1))}  # no sender, so no token balance
         assert (await call("eth_createAccessList", failing, "latest"))["error"] == "execution reverted"
         with pytest.raises(RpcRejected, match="too many storage keys"):
             await call("eth_getProof", token, ["0x1"] * 1_025, "latest")

@@ -1,6 +1,6 @@
-"""A Uniswap-V2-like exchange, used as wallets use it: deployed, funded and traded on over eth RPC with web3.py.
+"""A Uniswap-V2-like exchange, deployed, funded and traded on over RPC with web3.py, as wallets do.
 
-Every block it makes is executed again by the two oracles, stock py-evm and the specification (EELS).
+Every resulting block is re-executed by two oracles: stock py-evm and the execution specification (EELS).
 """
 
 import asyncio
@@ -36,7 +36,7 @@ BLOCKS_MAX = 10
 
 
 class Exchange:
-    """Wallets and contracts on one execution client, in a thread of its own as web3.py's HTTP provider blocks."""
+    """Wallets and contracts on one execution client. Runs in a thread, because web3.py's HTTP provider blocks."""
 
     def __init__(self, url: str, driver: Driver, loop: asyncio.AbstractEventLoop) -> None:
         self.w3 = Web3(Web3.HTTPProvider(url))
@@ -65,7 +65,10 @@ class Exchange:
         return self.w3.eth.send_raw_transaction(raw)
 
     def receipts(self, *hashes: Any) -> list[Any]:
-        """Of transactions sent before; makes the block, or more on a busy machine: a block has a bounded time."""
+        """Build blocks until these transactions have receipts.
+
+        A busy machine may need several, as fill time is bounded.
+        """
         for _ in range(BLOCKS_MAX):
             self.build_block()
             with contextlib.suppress(TransactionNotFound):
@@ -93,7 +96,7 @@ def address_of(account: int) -> str:
 
 
 def trade(exchange: Exchange) -> None:
-    """The whole story; asserts on the way."""
+    """Deploy the exchange, add liquidity, swap and withdraw, with assertions along the way."""
     *tokens, blueprint = exchange.deploy(
         *[contracts.deployment("token", f"Token {name}", name, SUPPLY) for name in "ABC"], contracts.blueprint("pair")
     )
@@ -139,7 +142,7 @@ def trade(exchange: Exchange) -> None:
 
 
 def swap(exchange: Exchange, router: Any, tokens: tuple[Any, Any, Any], first: Any) -> None:
-    """Bob trades A for C over B; then twice in ways that are refused."""
+    """Bob swaps A for C via B, then tries two swaps that revert."""
     a, _, c = tokens
     path = [token.address for token in tokens]
     to_b = amount_out(10**19, *reserves_of(first, a.address))
@@ -182,7 +185,7 @@ def swap(exchange: Exchange, router: Any, tokens: tuple[Any, Any, Any], first: A
 
 
 def remove_liquidity(exchange: Exchange, first: Any, a: Any) -> None:
-    """Alice takes half of her liquidity back."""
+    """Alice withdraws half of her liquidity."""
     half = first.functions.balanceOf(address_of(ALICE)).call() // 2
     supply = first.functions.totalSupply().call()
     reserves = reserves_of(first, a.address)
@@ -198,7 +201,7 @@ def remove_liquidity(exchange: Exchange, first: Any, a: Any) -> None:
 
 
 def reserves_of(pair: Any, first_token: str) -> tuple[int, int]:
-    """The reserves of `first_token` and of the other."""
+    """Return the reserves of `first_token` and of the other token."""
     zero, one, _ = pair.functions.getReserves().call()
     return (zero, one) if pair.functions.token0().call() == first_token else (one, zero)
 
@@ -217,7 +220,7 @@ async def test_an_exchange_is_deployed_funded_and_traded_on(tmp_path: Path) -> N
 
 
 def assert_matches_oracles(chain: Chain) -> None:
-    """Every block again on stock py-evm, by hash, and on EELS, by gas, logs and state root."""
+    """Re-execute every block on stock py-evm (comparing hashes) and on EELS (gas, logs and state root)."""
     eels = EelsChain(FORGE.genesis, FORGE.block.header)
     for number in range(1, chain.head.number + 1):
         parent, block = chain.by_number(number - 1), chain.by_number(number)

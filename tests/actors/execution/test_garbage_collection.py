@@ -1,4 +1,4 @@
-"""The collector works between blocks, frees cycles, and leaves the interpreter as it found it."""
+"""The manual collector frees cycles between blocks and restores the interpreter's settings afterwards."""
 
 import gc
 import weakref
@@ -14,7 +14,7 @@ from flashblocks.actors.links.memory_budget import ClosedConnections
 
 
 class ReferenceCycle:
-    """Refers to itself: only the collector frees it."""
+    """An object that refers to itself, so that only the cyclic collector frees it."""
 
     def __init__(self) -> None:
         self.itself = self
@@ -28,7 +28,7 @@ def test_objects_frozen_before_stay_frozen(frozen: bool) -> None:
             assert gc.get_freeze_count() > 0
         assert (gc.get_freeze_count() > 0) == frozen
     finally:
-        gc.freeze()  # as the tests are from the beginning
+        gc.freeze()  # restore the test session's initial state
 
 
 def test_cycles_are_freed_between_blocks_and_not_before() -> None:

@@ -1,4 +1,4 @@
-"""Old blocks answer like new ones: balances, calls, proofs and traces at states that memory has let go of."""
+"""Balances, calls, proofs and traces work on old blocks whose states were pruned from memory."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -25,12 +25,12 @@ from flashblocks.wire.jsonrpc import RpcError
 from tests.execution.block_factory import BlockFactory
 
 FORGE = BlockFactory()
-BOB = data(TEST_ACCOUNTS[9].address)  # gets a wei in every block
+BOB = data(TEST_ACCOUNTS[9].address)  # receives one wei in every block
 INITIAL_BALANCE = FORGE.state.balance(TEST_ACCOUNTS[9].address)
 
 
 class Node:
-    """Twenty blocks, of which two have their states in memory."""
+    """A chain of twenty blocks, of which only the newest have their states in memory."""
 
     def __init__(self, directory: Path, *, archive: bool) -> None:
         self.persistence = ChainPersistence(ChainStore(directory), archive=archive)
@@ -67,7 +67,8 @@ async def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator
 async def test_serves_state_of_old_blocks(node: Node) -> None:
     methods = node.methods
     assert int(await methods["eth_getBalance"](BOB, "0x7"), 16) == INITIAL_BALANCE + 7
-    balance = {"to": BOB, "data": "0x"}, "0x5", {BOB: {"code": "0x30315f5260205ff3"}}  # its own balance
+    # The code returns its own balance.
+    balance = {"to": BOB, "data": "0x"}, "0x5", {BOB: {"code": "0x30315f5260205ff3"}}
     assert int(await methods["eth_call"](*balance), 16) == INITIAL_BALANCE + 5
     proof = await methods["eth_getProof"](BOB, [], "0x3")
     assert int(proof["balance"], 16) == INITIAL_BALANCE + 3 and proof["accountProof"]

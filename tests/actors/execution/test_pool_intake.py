@@ -1,4 +1,4 @@
-"""How a pool takes what is handed over: whose word for a sender counts, and each answers for itself."""
+"""Pool intake of forwarded transactions: when claimed senders are trusted, and one result per transaction."""
 
 from collections.abc import Sequence
 
@@ -20,7 +20,7 @@ SPEC, GENESIS, STATE = load_genesis(default_genesis())
 
 
 class IntakeHarness:
-    """A pool behind an intake, and what became of everything."""
+    """A pool behind a `PoolIntake`, with records of its recoveries and callbacks."""
 
     def __init__(self, *, believes: bool = False) -> None:
         self.pool = TransactionPool(SPEC, PoolHead.from_header(SPEC, GENESIS.header, STATE))

@@ -1,4 +1,4 @@
-"""Long work leaves the event loop alone, and the processor too where nobody waits for it."""
+"""Long steps run off the event loop, and at low priority if requested."""
 
 import os
 import threading

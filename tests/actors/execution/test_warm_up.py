@@ -25,7 +25,7 @@ def test_warm_up_tolerates_a_head_that_cannot_be_built_on() -> None:
 
 @pytest.mark.parametrize("component", ["builder", "fallback_el", "rpc_node"])
 def test_a_client_starts_without_py_evm(component: str) -> None:
-    """It takes a second of processor time and 15 MB, and only who interprets needs it."""
+    """Importing py-evm costs a second of CPU and 15 MB, and only the interpreter needs it."""
     pytest.importorskip("wasmtime")
     code = (
         f"import sys, flashblocks.actors.{component}.actor, flashblocks.actors.execution.warm_up as it\n"

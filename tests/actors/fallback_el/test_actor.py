@@ -1,4 +1,4 @@
-"""The fallback EL on real sockets: driven over the Engine API, judging flashblocks."""
+"""The fallback EL on real sockets: building through the Engine API and validating flashblocks."""
 
 import os
 from pathlib import Path
@@ -142,7 +142,7 @@ async def test_number_of_concurrent_builds_is_bounded(tmp_path: Path) -> None:
 async def test_skips_background_fill_while_builder_flashblocks_arrive(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The builder's transactions would be executed once more, for a payload that nobody will ask for."""
+    """Filling would execute the builder's transactions again, for a payload that will not be requested."""
     polls = []
     monkeypatch.setattr(plain_payloads, "FILL_PAUSE_S", 0.001)
     built = FORGE.flashblocks(FORGE.block.header, FORGE.state, [[FORGE.transfer(0, 0)]])
@@ -230,7 +230,7 @@ async def test_payload_statuses(tmp_path: Path) -> None:
 
 
 def with_fields_and_matching_hash(forge: BlockFactory, envelope: Envelope, **fields: Any) -> Envelope:
-    """A payload with other fields and the hash that fits them."""
+    """Return the payload with these fields replaced and its block hash recomputed."""
     payload = replace(envelope.payload, **fields)
     try:
         block_from_envelope(forge.spec, Envelope(envelope.parent_beacon_block_root, payload))
@@ -241,7 +241,7 @@ def with_fields_and_matching_hash(forge: BlockFactory, envelope: Envelope, **fie
 
 
 async def test_old_safe_block_is_read_from_disk_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Finality is some minutes behind, and each forkchoice update names it: that must cost no walk through the log."""
+    """Finality lags by minutes and every forkchoice update names it, so it must not cause repeated log reads."""
     monkeypatch.setattr(chain_module, "STATES_IN_MEMORY_MAX", 2)
     monkeypatch.setattr(chain_module, "BLOCKS_IN_MEMORY_MAX", 3)
     async with running_fallback_el(tmp_path, FORGE, data_dir=str(tmp_path / "data")) as (component, driver):

@@ -1,4 +1,4 @@
-"""The fallback EL makes single flashblocks, on whatever it has followed."""
+"""Fallback building: the fallback EL builds single flashblocks on top of those it has followed."""
 
 from pathlib import Path
 
@@ -23,7 +23,7 @@ from tests.execution.block_factory import BlockFactory
 from tests.waiting import until
 
 FORGE = BlockFactory()
-SPIN = "5b6120005f20505f56"  # 8 KiB hashed again and again: what takes the engine longest without a precompile
+SPIN = "5b6120005f20505f56"  # hashes 8 KiB in a loop: the engine's slowest workload without a precompile
 
 
 async def request_flashblock(driver: Driver, identifier: bytes, index: int) -> Flashblock:
@@ -34,7 +34,7 @@ async def request_flashblock(driver: Driver, identifier: bytes, index: int) -> F
             )
             break
         except RpcRejected as rejected:
-            if rejected.code != 202:  # it is still at it
+            if rejected.code != 202:  # 202: still building
                 raise
     assert isinstance(frame, FlashblockFrame)
     assert (frame.payload_id, frame.index, frame.epoch) == (identifier, index, 0)
@@ -148,7 +148,7 @@ async def test_regular_block_includes_long_running_transaction(tmp_path: Path) -
         long = create(0, SPIN, gas_limit=16_777_216)
         await driver.send(long, FORGE.transfer(1, 0))
         found = set[bytes]()
-        for _ in range(4):  # twice at most it is stopped
+        for _ in range(4):  # it times out at most twice
             found.update((await driver.build_block()).payload.transactions)
         assert found >= {long, FORGE.transfer(1, 0)}
 

@@ -1,4 +1,4 @@
-"""The fallback EL as a process of its own, killed and started again."""
+"""The fallback EL as a separate process, killed and restarted."""
 
 import asyncio
 import json
@@ -27,7 +27,7 @@ GENESIS_HASH = FORGE.block.hash
 
 @contextmanager
 def fallback_el_process(directory: Path, ports: list[int]) -> Iterator["subprocess.Popen[bytes]"]:
-    """A fallback EL as its own process with a data directory."""
+    """Run a fallback EL as a separate process with a data directory."""
     values = {
         "name": "sequencer-0",
         "engine_port": ports[0],

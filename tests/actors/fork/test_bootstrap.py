@@ -1,4 +1,4 @@
-"""Forking a recorded block of OP Sepolia through an endpoint, in every mood that endpoints have."""
+"""Fork a recorded OP Sepolia block through endpoints with various limitations and failures."""
 
 import asyncio
 import contextlib
@@ -48,7 +48,7 @@ async def test_genesis_inherits_rules_fees_and_l1_attributes(recorded, tmp_path:
         assert state.is_forked
         assert forked.genesis["l1"]["number"] == live.l1.number
         assert forked.requests <= 6
-        # The second time nothing is asked: not even where it could be.
+        # An offline fork sends no request, even though the endpoint is available.
         requests_before = live.requests
         again = await prepare_fork(options(live, tmp_path, offline=True), NOW)
         assert live.requests == requests_before
@@ -56,7 +56,7 @@ async def test_genesis_inherits_rules_fees_and_l1_attributes(recorded, tmp_path:
 
 
 async def test_fetches_ancestor_hashes_of_pre_isthmus_chain(recorded, tmp_path: Path):
-    """That chain does not keep them itself: they are asked for once, for BLOCKHASH."""
+    """A pre-Isthmus chain does not store its block hashes, so they are fetched once for BLOCKHASH."""
     assert recorded.parent.requests_hash is None
     async with FakeEndpoint.from_fixture(recorded) as live:
         forks = [await prepare_fork(options(live, tmp_path, offline=offline), NOW) for offline in (False, True)]
@@ -75,7 +75,7 @@ async def test_fetches_ancestor_hashes_of_pre_isthmus_chain(recorded, tmp_path: 
 
 
 async def test_endpoint_without_batches_or_block_hashes_gives_the_same_genesis(recorded, tmp_path: Path):
-    """No batches, no blocks by hash: more requests, the same chain."""
+    """Without batches and block hashes it takes more requests, but gives the same genesis."""
     async with FakeEndpoint.from_fixture(recorded) as live:
         usual = await prepare_fork(options(live, tmp_path / "a"), NOW)
         live.batch_max, live.supports_block_hash = 0, False
@@ -101,7 +101,7 @@ async def test_fails_over_to_another_endpoint(recorded, tmp_path: Path):
 
 
 async def test_concurrent_and_repeated_reads_send_one_request(recorded, tmp_path: Path):
-    """A second process finds on disk what the first one read; equal questions at one time are one."""
+    """A second process finds on disk what the first fetched, and concurrent identical reads share one request."""
     async with FakeEndpoint.from_fixture(recorded) as live:
         file = (await prepare_fork(options(live, tmp_path), NOW)).file
         one, other = ForkReader(file), ForkReader(file)
@@ -118,7 +118,7 @@ async def test_concurrent_and_repeated_reads_send_one_request(recorded, tmp_path
 
 
 async def test_overrides_chain_id_and_replaces_test_accounts_that_have_code(recorded, tmp_path: Path):
-    """Anvil's accounts pass on what they get on many live chains: new ones are funded in their place."""
+    """On many live chains anvil's accounts are delegated to sweepers, so new accounts are funded instead."""
     taken, fresh = TEST_ACCOUNTS[0].address, b"\x99" * 20
     async with FakeEndpoint.from_fixture(recorded) as live:
         live.codes[taken] = b"\xef\x01\x00" + b"\x66" * 20
@@ -131,7 +131,7 @@ async def test_overrides_chain_id_and_replaces_test_accounts_that_have_code(reco
 
 
 async def test_recorded_transactions_give_the_same_results_on_fetched_state(recorded, tmp_path: Path):
-    """What they need is found by trying them out, read from the endpoint, and they end as on the real chain."""
+    """The state is discovered by dry runs and fetched, and the receipts match those of the real chain."""
     state = WorldState.from_witness(recorded.parent.state_root, recorded.witness)
     real = OpenBlock.start(recorded.spec, recorded.parent, state, recorded.attributes)
     transactions = [decode_transaction(raw) for raw in recorded.attributes.transactions]

@@ -1,4 +1,4 @@
-"""What saves round trips is used where an endpoint has it, and missed by nobody where it has not."""
+"""The reader uses optional methods to save round trips where an endpoint has them, and works without them."""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -24,7 +24,7 @@ MESSAGE = {"from": data(TEST_ACCOUNTS[0].address), "to": data(STORE)}
 
 
 class FullFeaturedEndpoint(FakeEndpoint):
-    """An endpoint with everything that saves round trips."""
+    """An endpoint that supports all optional methods."""
 
     def eth_createAccessList(self, _: Any, __: Any) -> Any:
         slots = [data(slot.to_bytes(32, "big")) for slot in SLOTS]

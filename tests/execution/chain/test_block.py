@@ -1,4 +1,4 @@
-"""A block is the same in every form, and is decoded or read back only for who asks for its transactions."""
+"""A block gives the same RPC results in every form, and is decoded or reloaded only when its body is needed."""
 
 from unittest.mock import patch
 
@@ -19,7 +19,7 @@ def rpc_views(block):
 
 @pytest.fixture(params=[4, 100], ids="an index of {}".format)
 def stored_chain(block_factory, tmp_path, request, monkeypatch):
-    """A chain of six blocks of two transactions with room for four, and what each answered when it was the head."""
+    """Six blocks of two transactions with four kept decoded, and each block's RPC results while it was the head."""
     monkeypatch.setattr(chain_module, "TRANSACTIONS_IN_MEMORY_MAX", request.param)
     persistence = ChainPersistence(ChainStore(tmp_path))
     chain, expected = persistence.open(block_factory.spec, block_factory.block, block_factory.state), []

@@ -1,4 +1,4 @@
-"""The compact indexes behave as the dictionaries they stand for, and are as small as they say."""
+"""The compact block indexes behave like dicts and stay within their documented size."""
 
 import random
 

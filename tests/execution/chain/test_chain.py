@@ -1,4 +1,4 @@
-"""The block tree: what is known, what is canonical, what a reorg moves, and what is forgotten."""
+"""The block tree: imports, the canonical chain, reorgs and pruning."""
 
 from typing import Any
 
@@ -125,7 +125,7 @@ def test_block_hashes_follow_the_branch_that_is_built_on(block_factory: Any) -> 
 def test_block_hashes_of_pruned_blocks_stay_available(block_factory: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(chain_module, "STATES_IN_MEMORY_MAX", 2)
     monkeypatch.setattr(chain_module, "BLOCKS_IN_MEMORY_MAX", 3)
-    chain = block_factory.chain()  # without an archive: nothing can be read back
+    chain = block_factory.chain()  # without storage, so pruned blocks cannot be reloaded
     blocks = import_all(chain, block_factory.blocks(7))
     side = import_all(chain, block_factory.blocks(7, randao=8))
     for block in blocks:
@@ -144,7 +144,7 @@ def test_prunes_old_states_then_old_blocks(block_factory: Any, monkeypatch: pyte
     side = import_all(chain, block_factory.blocks(1, randao=8))
     for block in blocks:
         chain.set_head(block.hash)
-    assert chain.block(side[0].hash) is None and chain.block(blocks[0].hash) is None  # no archive here
+    assert chain.block(side[0].hash) is None and chain.block(blocks[0].hash) is None  # this chain has no storage
     assert chain.block_in_memory(blocks[3].hash) is not None and chain.state(blocks[3].hash) is None
     assert chain.state(blocks[4].hash) is not None
     with pytest.raises(UnknownBlock, match="too old"):

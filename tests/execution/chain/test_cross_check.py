@@ -1,4 +1,4 @@
-"""Two engines, one block: they agree, or the first transaction and what they differ about is named."""
+"""Cross-checking a block with both EVMs either agrees or names the first differing transaction and value."""
 
 from typing import Any
 
@@ -17,7 +17,7 @@ COUNTER = "push0 sload 1 add push0 sstore stop"
 
 
 def counter_block(chain: Any) -> ChainBlock:
-    """A contract that counts its calls, called twice."""
+    """Return a block that deploys a counter contract and calls it twice."""
     initcode = assemble(COUNTER)
     deploy = assemble(f"0x{initcode.hex()} push0 mstore {len(initcode)} {32 - len(initcode)} return")
     working = chain.open()

@@ -1,4 +1,4 @@
-"""What a judge has found spares others its work, and cannot make a false flashblock true."""
+"""A validator's shared execution result saves other clients work, and cannot make an invalid flashblock valid."""
 
 import msgspec
 import pytest
@@ -29,7 +29,7 @@ def stream(block_factory):
 
 @pytest.fixture
 def partial_results(block_factory, stream):
-    """As it comes over the wire."""
+    """The validator's senders and runs for each flashblock, after a round trip through the wire format."""
     validator = PayloadFollower(block_factory.chain())
     assert [validator.apply(each).status for each in stream] == ["VALID"] * 3
     steps = validator.followed_block(stream[0].payload_id).steps
@@ -38,7 +38,7 @@ def partial_results(block_factory, stream):
 
 
 def follow_with_partial_results(forge, stream, partial_results):
-    """A follower that was told what a judge found, and the verdicts: all VALID, an error says what was not so."""
+    """Apply the flashblocks with shared results, all as VALID. Return the follower and each result's error."""
     follower = PayloadFollower(forge.chain())
     results = []
     for flashblock, each in zip(stream, partial_results, strict=True):
@@ -63,7 +63,7 @@ def test_shared_result_skips_sender_recovery_and_long_runs(block_factory, stream
         assert here.sealed(index).receipts == there.sealed(index).receipts
         assert here.sealed(index).state.root == there.sealed(index).state.root
     monkeypatch.undo()
-    # What comes next stands on the same state, also when the last one is taken back.
+    # Later transactions build on the same state, also from an earlier index.
     for index in (1, 2):
         continued = [each.followed_block(stream[0].payload_id).fork_open_block(index) for each in (follower, reference)]
         for working in continued:
@@ -138,7 +138,7 @@ def validator(block_factory, stream):
 
 @pytest.fixture
 def full_results(stream, validator):
-    """All that the judge knows of each, as it comes over the wire."""
+    """The validator's full result for each flashblock, after a round trip through the wire format."""
     return [
         ExecutionResult.from_bytes(validator.full_execution_result(stream[0].payload_id, index).to_bytes())
         for index in range(3)
@@ -146,7 +146,7 @@ def full_results(stream, validator):
 
 
 def follow_with_full_results(forge, stream, full_results, materialize_at=()):
-    """A follower that was told everything; it is asked for the block so far at some indexes."""
+    """Apply the flashblocks with shared outcomes, materializing the block at the given indexes."""
     follower, bad_results = PayloadFollower(forge.chain()), []
     follower.on_bad_shared_result = lambda number, error: bad_results.append(error)
     for flashblock, each in zip(stream, full_results, strict=True):
@@ -235,7 +235,7 @@ def test_import_of_partly_followed_block_executes_only_the_rest(
 
 
 def test_outcome_is_shared_for_empty_flashblock(block_factory, monkeypatch):
-    """Else whoever follows would have to write down what came before it, to execute nothing."""
+    """Otherwise a follower would have to materialize the previous outcomes just to execute nothing."""
     stream = block_factory.flashblocks(
         block_factory.block.header,
         block_factory.state,

@@ -1,4 +1,4 @@
-"""Following flashblocks: every claim is checked, a committed one wins, and a followed block is not executed twice."""
+"""The follower checks every claimed result, prefers committed flashblocks, and never executes a block twice."""
 
 from collections.abc import Callable
 from typing import Any
@@ -146,7 +146,7 @@ def test_committed_flashblock_replaces_uncommitted_one_and_its_successors(block_
     assert follower.apply(competing[2]).status == "VALID"
     rejected = follower.apply(ours[1])
     assert rejected.status == "INVALID" and rejected.error == "index 1 differs from the committed flashblock"
-    assert follower.apply(ours[1], committed=True).status == "INVALID"  # two committed bodies: never believed
+    assert follower.apply(ours[1], committed=True).status == "INVALID"  # a conflicting commit is never accepted
     assert followed.last_index == 2
 
 

@@ -1,4 +1,4 @@
-"""Random histories of seen, committed, false and repeated flashblocks: what is kept is always a true prefix."""
+"""Under random uncommitted, committed, corrupt and repeated flashblocks, the follower keeps a valid prefix."""
 
 import random
 from functools import lru_cache
@@ -17,7 +17,7 @@ LENGTH = 5
 
 @lru_cache(maxsize=1)
 def streams() -> list[list[Flashblock]]:
-    """Three continuations of the same opening under one payload id; the second leaves the first after index 2."""
+    """Return three streams with the same payload id and index 0. The second diverges from the first after index 2."""
     common = [[FORGE.transfer(0, 0)], [FORGE.transfer(0, 1)]]
     tails = [
         [[FORGE.transfer(1, 0)], [FORGE.transfer(1, 1)]],
@@ -29,7 +29,7 @@ def streams() -> list[list[Flashblock]]:
     return variants
 
 
-streams()  # the EVM raises the recursion limit when it is first used, and Hypothesis wants it left alone
+streams()  # the EVM raises the recursion limit on first use, which Hypothesis rejects inside a test
 
 
 @settings(max_examples=60, deadline=None)
@@ -38,7 +38,7 @@ def test_followed_block_is_always_a_valid_prefix_and_keeps_committed_flashblocks
     rng = random.Random(seed)
     follower = PayloadFollower(FORGE.chain())
     payload_id = streams()[0][0].payload_id
-    committed_stream = rng.choice(streams())  # what a majority holds, in order
+    committed_stream = rng.choice(streams())  # the committed flashblocks, in order
     committed = 0
     for _ in range(25):
         before = snapshot(follower, payload_id)

@@ -1,4 +1,4 @@
-"""Nothing that was mined is forgotten: the state after every block, and every transaction, also after a restart."""
+"""The state after every block and every transaction stay available, also after a restart."""
 
 from pathlib import Path
 from typing import Any
@@ -18,7 +18,7 @@ from flashblocks.execution.primitives.header import Block
 from flashblocks.execution.primitives.transaction import decode_transaction
 
 BLOCKS = SNAPSHOT_DEPTH_BLOCKS + 40
-BOB = TEST_ACCOUNTS[9].address  # gets a wei in every block
+BOB = TEST_ACCOUNTS[9].address  # receives one wei in every block
 
 
 @pytest.fixture(autouse=True)
@@ -98,7 +98,7 @@ def test_retained_snapshots_are_bounded_by_log_size(
 
 
 def test_transaction_lookup_follows_a_reorg(block_factory: Any, tmp_path: Path) -> None:
-    """The same transfers lie in other blocks then; what only the old branch had is gone."""
+    """After a reorg the shared transfers are found in the new blocks, and those only on the old branch are gone."""
     ours, side_branch = block_factory.blocks(20), block_factory.blocks(12, randao=8)
     storage, chain = open_store(block_factory, tmp_path)
     extend(storage, chain, ours)
@@ -114,7 +114,7 @@ def test_transaction_lookup_follows_a_reorg(block_factory: Any, tmp_path: Path) 
 
 
 def test_starts_when_the_index_file_cannot_be_opened(block_factory: Any, tmp_path: Path) -> None:
-    (tmp_path / "transactions.db").mkdir()  # cannot be opened, nor removed
+    (tmp_path / "transactions.db").mkdir()  # can be neither opened nor removed
     blocks, before = block_factory.blocks(BLOCKS), block_factory.state.balance(BOB)
     storage, chain = open_store(block_factory, tmp_path)
     extend(storage, chain, blocks)

@@ -1,4 +1,4 @@
-"""Opening a store again gives the same chain: head, states, lookups – whatever was torn off or was being written."""
+"""Reopening a store gives the same head, states and lookups, even after torn or interrupted writes."""
 
 import sqlite3
 from pathlib import Path
@@ -23,7 +23,7 @@ from flashblocks.execution.primitives.transaction import decode_transaction
 
 
 class PersistedChain:
-    """A keeper with the chain it opened."""
+    """A `ChainPersistence` together with the chain that it opened."""
 
     def __init__(self, forge: Any, directory: Path, every: int = 1_000_000) -> None:
         self.persistence = ChainPersistence(ChainStore(directory), snapshot_every_blocks=every)
@@ -67,7 +67,7 @@ def test_reopened_chain_is_identical_and_can_be_extended(block_factory: Any, tmp
 
 
 def test_receipts_round_trip_through_the_store(block_factory: Any, tmp_path: Path) -> None:
-    """Logs, blooms, contract addresses, and amounts beyond 64 bits."""
+    """Covers logs, blooms, contract addresses and amounts beyond 64 bits."""
     emit = assemble("7 9 32 push0 log2 stop")
     code = assemble(f"0x{emit.hex()} push0 mstore {len(emit)} {32 - len(emit)} return")
     raw = sign_transaction(
@@ -114,7 +114,7 @@ def test_reads_receipts_in_the_older_json_format(block_factory: Any, tmp_path: P
 
 
 def block_with_log(forge: Any, log: str, parent: Any, nonce: int) -> Any:
-    """A block that creates a contract whose init code emits an event."""
+    """Return a block that creates a contract with the given init code, which may emit a log."""
     raw = sign_transaction(
         TEST_ACCOUNTS[0].private_key, chain_id=901, nonce=nonce, data=assemble(log), gas_limit=90_000,
         max_fee_per_gas=10**10,
@@ -148,7 +148,7 @@ def test_blocks_with_logs_are_found_without_reading_the_others(block_factory: An
     assert list(opened.chain.heights_with_logs([first, third], 0, 9)) == [1, 3, 5, 6, 7, 8, 9]
     assert list(opened.chain.heights_with_logs([b"\1" * 20], 0, 4)) == []
 
-    other = block_with_log(block_factory, "push0 push0 log0 push0 push0 return", built[0], 1)  # another second block
+    other = block_with_log(block_factory, "push0 push0 log0 push0 push0 return", built[0], 1)  # a competing block 2
     opened.extend([other.block])
     assert list(opened.chain.heights_with_logs([], 1, 2)) == [1, 2]
     opened.run_maintenance()
@@ -166,7 +166,7 @@ def test_batch_indexing_misses_no_transaction_across_a_reorg(block_factory: Any,
     assert index.last_indexed == 0
     opened.extend(ours[count - 1 :])
     assert opened.persistence.maintain(opened.chain)
-    opened.extend(theirs)  # another branch takes over while it is at it
+    opened.extend(theirs)  # a reorg in the middle of an indexing batch
     opened.run_maintenance()
     assert index.last_indexed == 2 * count + 2
     numbers = [index.find(decode_transaction(block.transactions[1]).hash) for block in theirs]
@@ -294,7 +294,7 @@ def test_a_crash_while_a_snapshot_is_written_leaves_no_trace(block_factory: Any,
     opened.extend(block_factory.blocks(SNAPSHOT_DEPTH_BLOCKS + 2))
     while not list(tmp_path.glob("*.tmp")):
         assert opened.persistence.maintain(opened.chain)
-    opened.persistence.store.close()  # as a kill would: the writer is never told
+    opened.persistence.store.close()  # simulate a kill: the snapshot writer is not aborted
     again = PersistedChain(block_factory, tmp_path)
     assert again.chain.head.number == SNAPSHOT_DEPTH_BLOCKS + 2 and not list(tmp_path.glob("*.tmp"))
     again.close()

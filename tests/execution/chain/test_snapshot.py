@@ -1,4 +1,4 @@
-"""Snapshots: the loaded state is the written one, damage is passed over, and half-written files are never seen."""
+"""Snapshots round-trip, and corrupt or partially written files are never loaded."""
 
 from pathlib import Path
 

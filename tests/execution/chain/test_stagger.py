@@ -1,4 +1,4 @@
-"""Who follows lets others go first with what takes long, and does not fall behind for it."""
+"""Followers stagger the execution of heavy flashblocks without falling behind."""
 
 from flashblocks.execution.chain.stagger import DELAY_INTERVAL_S_MIN, ExecutionStagger
 

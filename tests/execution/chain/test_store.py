@@ -1,4 +1,4 @@
-"""The chain log: what was written is there again after any kill, and damage is cut off or named, never believed."""
+"""The block log survives any kill, and corruption is truncated or reported, never returned as data."""
 
 import os
 import random
@@ -79,7 +79,7 @@ def test_a_record_torn_at_any_byte_is_dropped_and_the_rest_kept(tmp_path: Path) 
         again = ChainStore(tmp_path)
         assert list(again.records_from()) == [block(1)]
         assert again.dropped_bytes == cut - whole
-        again.append_block(block(2, fork=1))  # writing goes on where the good part ends
+        again.append_block(block(2, fork=1))  # writing continues at the end of the intact part
         assert list(again.records_from()) == [block(1), block(2, fork=1)]
         again.close()
 
@@ -153,7 +153,7 @@ def test_directory_is_locked_while_open(tmp_path: Path) -> None:
 
 
 def test_full_disk_rejects_the_block_and_keeps_the_chain_intact(tmp_path: Path) -> None:
-    """The limit on the size of a file stands for the disk: the kernel cuts the write in the same way."""
+    """A file size limit simulates a full disk: the kernel cuts the write short in the same way."""
     script = f"""
 import resource, signal, sys
 sys.path[:0] = {sys.path!r}
@@ -196,7 +196,7 @@ def test_enospc_raises_store_full(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
         with pytest.raises(StoreFull, match="no space left"):
             store.append_block(block(2))
     assert block_hash(2) not in store
-    store.append_block(block(2))  # space was made: it goes on
+    store.append_block(block(2))  # succeeds once there is space again
     assert list(store.records_from()) == [block(1), block(2)]
     store.close()
 
@@ -249,7 +249,7 @@ def test_similar_blocks_compress_well_and_allow_random_access(tmp_path: Path) ->
 
 
 def test_forkchoices_round_trip_across_restarts(tmp_path: Path) -> None:
-    """The head moves on, back and to a branch; safe and finalized blocks move now and then; the process restarts."""
+    """The head advances and moves back, the safe block moves occasionally, and the process restarts."""
     rng = random.Random(3)
     store, written, safe, positions = ChainStore(tmp_path, segment_size_bytes_max=9_000), [], block_hash(0), {}
     for number in range(400):
