@@ -1,7 +1,7 @@
-"""What a core took in last and what it decided, kept so that an incident can be read, and told again to another core.
+"""A core's story: a record of its recent events and actions, for reading an incident or replaying it.
 
-A story begins with the core as it was then. Its file has one JSON object a line: the core first, then each moment. What
-is the same object in the core is the same number in the file, as an answer is known by the very question it answers.
+A story starts with a copy of the core's state. Its file has one JSON value per line: the core first, then each step.
+Object identity is preserved by numbering objects, because cores match a response to its request by identity.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import msgspec
 
 STEPS_PER_SEGMENT: Final = 2048
 SEGMENT_BYTES_MAX: Final = 8 * 1024 * 1024
-"""Flashblocks and payloads that a part may hold on to; there are two parts."""
+"""Maximum bytes of flashblocks and payloads that one segment keeps in memory. Two segments are kept."""
 SIZE_CHECK_INTERVAL_STEPS: Final = 16
 VERSION: Final = 1
 CORE_PACKAGES: Final = (
@@ -26,16 +26,16 @@ CORE_PACKAGES: Final = (
     "flashblocks.rollup_boost.",
     "flashblocks.websocket_proxy.",
 )
-"""Whose objects change from step to step."""
+"""Packages whose objects are mutable core state and are copied at the start of a segment."""
 ALLOWED_PACKAGES: Final = (*CORE_PACKAGES, "flashblocks.replicated_state.", "flashblocks.wire.")
-"""Whose types a file may name."""
+"""Packages whose types a story file may name."""
 REQUEST_FIELDS: Final = ("asked", "request")
-"""The fields of facts that are answers."""
+"""Names of the event fields that refer to the request being answered."""
 INT_MAX: Final = 2**63 - 1
 
 
 class Step(NamedTuple):
-    """One fact at `now`, what the core was told besides (None: nothing), the numbers it drew, and its decisions."""
+    """One step of a core: its time, event, extra argument (or None), random numbers used and resulting actions."""
 
     now: float
     event: Any
@@ -45,10 +45,12 @@ class Step(NamedTuple):
 
 
 class Story:
-    """The last few thousand moments of one core, which has this as its `story`.
+    """The last few thousand steps of one core, which holds this object as its `story` attribute.
 
-    `weigh` tells how many bytes a fact holds on to, `draw` gives numbers from 0 to 1. Fields in `left_out` are not
-    written, as the rules do not look into them.
+    Args:
+        size_of: Returns the number of bytes that an event keeps in memory.
+        random: Returns random numbers from 0 to 1.
+        omitted_fields: Fields that are not written to the file because the core never reads them.
     """
 
     def __init__(
@@ -64,20 +66,20 @@ class Story:
         self._steps: list[tuple[Any, ...]] = []
         self._bytes = 0
         self.is_full = True
-        """A new part is to begin before the next step."""
+        """Whether a new segment must be started before the next step."""
 
     def random(self) -> float:
-        """A number from 0 to 1, remembered."""
+        """Return a random number from 0 to 1 and record it for replay."""
         self._random_values = *self._random_values, self._random()
         return self._random_values[-1]
 
     def start_segment(self) -> None:
-        """Keep the core as it is now, and forget what is older than the part before."""
+        """Start a new segment with a copy of the core, dropping all but the previous segment."""
         self._steps, self._bytes, self.is_full = [], 0, False
         self._segments = [*self._segments[-1:], (_copy(self._core, {}), self._steps)]
 
     def record(self, now: float, event: Any, context: Any, actions: list[Any]) -> None:
-        """A step was taken."""
+        """Record one step."""
         steps = self._steps
         steps.append((now, event, context, self._random_values, actions))
         if self._random_values:
@@ -87,9 +89,9 @@ class Story:
             self.is_full = len(steps) >= STEPS_PER_SEGMENT or self._bytes > SEGMENT_BYTES_MAX
 
     def encode_lines(self, clock_offset_s: float = 0.0) -> Iterator[bytes]:
-        """Its file up to now, `ahead_s` being how far the wall clock is ahead of the moments'.
+        """Return the lines of the story file. `clock_offset_s` is the wall clock minus the clock of the steps.
 
-        What is written does not change any more, so that may be done in another thread.
+        The iterator reads only immutable data, so another thread may consume it.
         """
         if not self._segments:
             self.start_segment()
@@ -106,7 +108,11 @@ def _encode_lines(
 
 
 def read_story(lines: Iterable[bytes | str]) -> tuple[Any, list[Step], float]:
-    """The core as it was at first, every moment since, and `ahead_s`. Raises ValueError for what is no such file."""
+    """Decode a story file into the initial core, the steps, and the wall clock offset in seconds.
+
+    Raises:
+        ValueError: If the lines are not a story file of the supported version.
+    """
     decoded: list[Any] = [msgspec.json.decode(line) for line in lines if line.strip()]
     first, rest = decoded[:1], decoded[1:]
     if not first or not isinstance(first[0], dict) or first[0].get("version") != VERSION:
@@ -117,9 +123,9 @@ def read_story(lines: Iterable[bytes | str]) -> tuple[Any, list[Step], float]:
 
 
 def replay(core: Any, steps: Iterable[Step]) -> Iterator[tuple[Step, list[Any]]]:
-    """Tell a core all of it again: each moment, and what the core decides now.
+    """Replay recorded steps on a core, yielding each step with the actions that the core returns now.
 
-    Its questions are new objects: what answers one of the story's is given as the answer to the core's own.
+    The core creates new request objects, so recorded responses are rewritten to refer to those.
     """
     requests: dict[int, Any] = {}
     for step in steps:
@@ -135,7 +141,7 @@ def replay(core: Any, steps: Iterable[Step]) -> Iterator[tuple[Step, list[Any]]]
 
 
 class NullStory:
-    """In the place of a core's story where nobody will ask for it: it keeps nothing."""
+    """A story that records nothing, for cores whose story is never read."""
 
     is_full = False
 
@@ -143,18 +149,18 @@ class NullStory:
         self.random = random
 
     def record(self, now: float, event: Any, context: Any, actions: list[Any]) -> None:
-        """Nothing is kept."""
+        """Discard the step."""
 
 
 def _attributes(value: Any) -> Iterator[tuple[str, Any]]:
-    """As pickle has them, so that a class may leave out what it computes again."""
+    """Return an object's attributes as pickle sees them, so that a class can omit values that it recomputes."""
     state: Any = value.__getstate__()
     attributes = state[1] if isinstance(state, tuple) else state or {}
     return ((name, each) for name, each in attributes.items() if name != "story")
 
 
 def _is_mutable_state(value: Any) -> bool:
-    """Whether it is a part of the core that changes; whatever else there is does not."""
+    """Return whether the value is mutable core state that must be copied; all other values are immutable."""
     if isinstance(value, msgspec.Struct):
         return not value.__struct_config__.frozen
     return (
@@ -184,7 +190,7 @@ def _copy(value: Any, known: dict[int, Any]) -> Any:
 
 
 class _Encoder:
-    """Values as JSON has them; an object that comes again is its number."""
+    """Convert values to JSON-compatible form. An object that occurs again is written as its number."""
 
     def __init__(self, omitted_fields: Sequence[str]) -> None:
         self._omitted_fields = omitted_fields
@@ -233,7 +239,7 @@ class _Encoder:
 
 
 class _Decoder:
-    """The way back."""
+    """Rebuild values from the output of `_Encoder`."""
 
     def __init__(self) -> None:
         self._known: dict[int, Any] = {}

@@ -1,1 +1,1 @@
-"""One log on five members: elections, journal, transport. What the log means is `flashblocks/ledger`."""
+"""Raft log replication: elections, journal and transport. `flashblocks.replicated_state` interprets the log."""

@@ -1,10 +1,10 @@
-"""The authenticated channel under every Raft link, without IO: bytes in, messages out.
+"""The authenticated, encrypted channel under every Raft link. Sans-I/O: bytes in, messages out.
 
-Both ends know the cluster's secret. Each sends a hello with a fresh nonce; two keys, one per direction, are derived
-from secret, context and both nonces (HKDF-SHA256), and every frame is sealed with AES-256-GCM under a counter. So a
-frame can be neither read, forged, altered, dropped, reordered nor replayed, in this connection or from another one,
-and nothing of a stranger is decoded beyond 40 bytes of hello. It replaces PySyncObj's own encryption, which costs
-several times more (see benchmarks/raft_commit.py), and its pickled messages.
+Both ends know the cluster's secret. Each sends a hello with a fresh nonce. Two keys, one per direction, are derived
+from the secret, the context and both nonces (HKDF-SHA256), and every frame is encrypted with AES-256-GCM using a
+counter as its nonce. A frame therefore cannot be read, forged, altered, dropped, reordered or replayed, within a
+connection or across connections, and nothing from an unauthenticated peer is decoded beyond the 40-byte hello. This
+replaces PySyncObj's pickled messages and its encryption, which is several times slower (see benchmarks/raft_commit.py).
 """
 
 from __future__ import annotations
@@ -23,20 +23,20 @@ LENGTH_BYTES: Final = 4
 TAG_BYTES: Final = 16
 KEY_BYTES: Final = 32
 FRAME_BYTES_MAX: Final = 96 * 1024 * 1024
-"""Largest sealed frame from a peer that proved itself: one full batch of log entries and its envelope."""
+"""Maximum encrypted frame size from an authenticated peer: one full batch of log entries and its envelope."""
 BUFFER_BYTES: Final = 256 * 1024
-"""Receive buffer of a connection; it grows to the frame being received and shrinks again."""
+"""Initial size of a connection's receive buffer, which grows to fit a frame and shrinks afterwards."""
 BUFFER_KEPT_BYTES_MAX: Final = 4 * 1024 * 1024
 FIRST_FRAME_BYTES_MAX: Final = 1024
-"""Largest first frame, the introduction: a stranger cannot make us wait for more."""
+"""Maximum size of the first frame (the handshake), which bounds buffering for an unauthenticated peer."""
 
 
 class ChannelError(ValueError):
-    """The peer does not speak our protocol, does not know the secret, or sent a forged frame: close the link."""
+    """The peer uses another protocol, does not know the secret, or sent a forged frame. The link must be closed."""
 
 
 class Channel:
-    """One end of one connection. `nonce` is 32 fresh random bytes; `context` must be equal on both ends."""
+    """One end of an encrypted connection. `nonce` is 32 fresh random bytes; `context` must match on both ends."""
 
     def __init__(self, secret: bytes, context: bytes, nonce: bytes, initiator: bool) -> None:
         if len(nonce) != NONCE_BYTES:
@@ -54,20 +54,20 @@ class Channel:
 
     @property
     def has_keys(self) -> bool:
-        """Whether the peer's hello has arrived, so that frames can be sealed."""
+        """Whether the peer's hello has arrived, so that frames can be encrypted."""
         return self._encryptor is not None
 
     @property
     def authenticated(self) -> bool:
-        """Whether the peer has sealed at least one frame correctly, that is: knows the secret."""
+        """Whether the peer has sent a valid frame, which proves that it knows the secret."""
         return self._received_frames > 0
 
     def hello(self) -> bytes:
-        """The first bytes to send, once."""
+        """Return the hello, which must be sent first and only once."""
         return MAGIC + self._nonce
 
     def encrypt(self, message: bytes) -> tuple[bytes, bytes]:
-        """(length prefix, sealed message), to be sent in this order."""
+        """Encrypt a message and return (length prefix, ciphertext), to be sent in this order."""
         assert self._encryptor is not None, "seal before the peer's hello"
         length = (len(message) + TAG_BYTES).to_bytes(LENGTH_BYTES, "big")
         sealed = self._encryptor.encrypt(self._sent_frames.to_bytes(12, "big"), message, length)
@@ -75,11 +75,11 @@ class Channel:
         return length, sealed
 
     def receive_buffer(self) -> memoryview:
-        """Where to receive the next bytes; never empty. Report what was written there with `advance`."""
+        """Return the non-empty buffer to receive into. Report the bytes written with `advance`."""
         return memoryview(self._buffer)[self._filled :]
 
     def feed(self, data: bytes) -> list[bytes]:
-        """Take received bytes from elsewhere; see `advance`."""
+        """Copy received bytes into the buffer and return the completed messages, like `advance`."""
         messages = []
         rest = memoryview(data)
         while rest:
@@ -91,7 +91,11 @@ class Channel:
         return messages
 
     def advance(self, count: int) -> list[bytes]:
-        """`count` more bytes were received; the messages that became complete, in order. Raises ChannelError."""
+        """Process `count` newly received bytes and return the completed messages in order.
+
+        Raises:
+            ChannelError: If the hello or a frame is invalid.
+        """
         self._filled += count
         position = 0
         if self._encryptor is None:
@@ -104,7 +108,7 @@ class Channel:
         return messages
 
     def _compact_buffer(self, position: int, end: int | None) -> None:
-        """Keep what is left from `position` on at the front of a buffer that holds the frame up to `end`."""
+        """Move the unread bytes from `position` to the front of a buffer large enough for the frame ending at `end`."""
         left = self._filled - position
         needed = max(BUFFER_BYTES, 0 if end is None else end - position)
         size = len(self._buffer)
@@ -117,7 +121,7 @@ class Channel:
         self._filled = left
 
     def _read_hello(self) -> int:
-        """Check as much of the peer's hello as is there, make the keys once it is whole; how many bytes it took."""
+        """Validate the peer's hello so far, derive the keys once it is complete, and return the bytes consumed."""
         start = bytes(self._buffer[: min(self._filled, len(MAGIC))])
         if start != MAGIC[: len(start)]:
             raise ChannelError("not a raft link of this version")
@@ -136,7 +140,7 @@ class Channel:
         return HELLO_BYTES
 
     def _frame_end(self, position: int) -> int | None:
-        """Where the frame at `position` ends, or None while its length (or a key) is missing."""
+        """Return the end offset of the frame at `position`, or None until its length and the keys are known."""
         start = position + LENGTH_BYTES
         if self._decryptor is None or self._filled < start:
             return None

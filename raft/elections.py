@@ -1,7 +1,7 @@
-"""When a member stands for election: the part of the consensus that decides it, over the library's state.
+"""Election timing: when a member starts an election, implemented on top of PySyncObj's state.
 
-Elections begin with a pre-vote, so that a node that was cut off does not depose a healthy leader on its return, and
-begin at once when the leader's connection breaks, one survivor after the other.
+Elections start with a pre-vote, so that a node returning from a partition does not depose a healthy leader. When the
+leader's connection breaks, the remaining members start elections immediately, in staggered order.
 """
 
 from __future__ import annotations
@@ -22,35 +22,37 @@ CANDIDATE: Final = 1
 LEADER: Final = 2
 
 PREVOTE_RETRY_S: Final = (0.04, 0.08)
-"""A pre-vote that failed is repeated after a random time of this range; it disturbs nobody."""
+"""Range of the random delay before a failed pre-vote is retried. A pre-vote does not disrupt other members."""
 PREVOTE_FAST_ROUNDS: Final = 3
 PREVOTE_DOUBLINGS_MAX: Final = 3
-"""After so many rounds in vain the next ones wait longer, twice as long each time: the answers to a round come a round
-trip later, and between far hosts that is longer than the first rounds wait. The last wait is up to 0.64 s."""
+"""How often the retry delay doubles after the fast rounds have failed, up to a delay of 0.64 s.
+
+Responses take a round trip, which between distant hosts is longer than the fast rounds wait.
+"""
 LOW_PRIORITY_DELAY_S: Final = 0.25
-"""How much longer a member that had better not lead waits before it stands; about what the others' election takes."""
+"""Extra delay before a low-priority member starts an election; about the time another member needs to win."""
 PREVOTE_HOLD_S: Final = 0.05
-"""How long a pre-vote binds: about as long as the election that it allows takes on a busy machine."""
+"""How long a granted pre-vote excludes other candidates; about the length of an election on a busy machine."""
 
 
 def prevote_retry_s(rounds: int) -> tuple[float, float]:
-    """Within which time the next round of pre-votes begins, seconds, after so many without a leader."""
+    """Return the range of the delay, in seconds, before the next pre-vote after `rounds` without a leader."""
     longer = 2 ** min(max(0, rounds - PREVOTE_FAST_ROUNDS), PREVOTE_DOUBLINGS_MAX)
     return PREVOTE_RETRY_S[0] * longer, PREVOTE_RETRY_S[1] * longer
 
 
 class ConsensusListener(Protocol):
-    """Whom the consensus tells what happened; called on the Raft thread."""
+    """Receiver of notifications from `Consensus`; called on the Raft thread."""
 
     def on_change_applied(self, change: StateChange, replayed: bool) -> None:
-        """The ledger applied something."""
+        """Handle a change applied by the state machine."""
 
     def on_role_changed(self, leading: bool, term: int) -> None:
-        """This node became leader or ceased to be it."""
+        """Handle this node gaining or losing leadership."""
 
 
 class ElectionMixin:
-    """Mixed into the consensus: what begins, allows and forbids an election. Runs on the Raft thread."""
+    """The part of `Consensus` that starts, permits and suppresses elections. Runs on the Raft thread."""
 
     _settings: RaftSettings
     _journal: Journal
@@ -62,10 +64,8 @@ class ElectionMixin:
     membership: Membership
     rejoining: bool
     low_priority = False
-    """Whether others had better lead: this one stands later, but it stands, as its log may be the only whole one."""
-    _deferred_for_contact_at: float | None = (
-        None  # when a leader was last heard of before this member let the others go first
-    )
+    """Whether to let other members campaign first. This one still campaigns, as it may have the only complete log."""
+    _deferred_for_contact_at: float | None = None  # the last leader contact for which this member has already deferred
     leader_lost_at: float | None
     _SyncObj__raftElectionDeadline: float
     _SyncObj__raftState: int
@@ -78,15 +78,15 @@ class ElectionMixin:
     _SyncObj__setState: Any
 
     def clock(self) -> float:
-        """Monotonic seconds."""
+        """Return the monotonic time in seconds."""
         raise NotImplementedError
 
     def leader_name(self) -> str | None:
-        """The leader this node follows and has a link to, or itself, or None."""
+        """Return the name of the leader if it is this node or is connected, otherwise None."""
         raise NotImplementedError
 
     def _request_log_statuses(self, now: float) -> None:
-        """See `rejoining`: what a member without memory does instead of standing for election."""
+        """Query the peers' log statuses, which a rejoining member does instead of campaigning; see `rejoin`."""
         raise NotImplementedError
 
     def _on_state_changed(self, old: int, new: int) -> None:
@@ -96,7 +96,7 @@ class ElectionMixin:
             self._listener.on_role_changed(new == LEADER, self._SyncObj__raftCurrentTerm)
 
     def _on_peer_death(self, node: Peer) -> None:
-        """The leader's connection broke: stand for election soon, one survivor after the other."""
+        """Schedule an early election, staggered by rank, if the leader's connection broke."""
         if self._SyncObj__raftState != FOLLOWER or node != self._SyncObj__raftLeader:
             return
         self.leader_lost_at = time.time()
@@ -106,9 +106,9 @@ class ElectionMixin:
         self._SyncObj__raftElectionDeadline = min(self._deadline, soon)
 
     def _may_start_election(self, now: float) -> bool:
-        """Whether the library may stand for election in this tick: its deadline has passed and pre-votes were won.
+        """Return whether PySyncObj may start an election in this tick: the deadline passed and a pre-vote was won.
 
-        If the deadline has passed without them, they are asked for.
+        If the deadline has passed without a won pre-vote, request pre-votes.
         """
         if self._SyncObj__raftState == LEADER or self._SyncObj__raftElectionDeadline >= now:
             return False
@@ -126,7 +126,7 @@ class ElectionMixin:
             return False
         if (len(self._SyncObj__connectedNodes) + 1) * 2 > len(self.membership.addresses):
             self._request_pre_votes(now)
-        else:  # nobody could win: the first to be linked to a majority shall not have grown tired of asking
+        else:  # no quorum is connected: do not count a round, so that the backoff is still short when one connects
             self._SyncObj__raftElectionDeadline = now + random.uniform(*PREVOTE_RETRY_S)
         return False
 
@@ -168,7 +168,7 @@ class ElectionMixin:
             self._SyncObj__raftElectionDeadline = 0.0
 
     def _step_down(self, term: int) -> None:
-        """Somebody is in a later term: follow into it (Raft, section 5.1)."""
+        """Become a follower in a higher term that a peer reported (Raft, section 5.1)."""
         self._SyncObj__setCurrentTerm(term, None)
         self._SyncObj__setState(FOLLOWER)
         self._SyncObj__raftLeader = None

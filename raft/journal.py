@@ -1,13 +1,14 @@
-"""The Raft log on disk, behind the interface that PySyncObj expects of a journal (hence the camel case).
+"""The on-disk Raft log, implementing PySyncObj's journal interface (hence the camel case).
 
-The log is kept in memory as well, as the library needs it. On disk it is a row of preallocated segment files of
-checksummed records (`records.py`) that are only ever appended to; cutting and compacting the log are records too,
-and whole segments are removed once compaction passed them. Term and vote are a file of one sector, written in place.
-Everything survives the process's sudden end as soon as it is written, and a power cut after `sync`, which comes before
-any message that rests on it leaves the node.
+The log is also kept in memory, as the library requires. On disk it is a sequence of preallocated, append-only segment
+files of checksummed records (`records.py`). Truncation and compaction are records too, and a segment is deleted once
+compaction has passed it. Term and vote are stored in a one-sector file that is overwritten in place. A write survives a
+process crash immediately, and a power cut after `sync`, which is called before any message that depends on the write is
+sent.
 
-What may fail fails clearly: `JournalDamaged` at opening (then `move_aside` and rejoin from the peers), `JournalFull`
-when a record finds no room. Nothing is written through a memory map, so a full disk is an error and not a signal.
+Failures are explicit: `JournalDamaged` on opening (call `quarantine_journal` and rejoin from the peers), and
+`JournalFull` when there is no space for a record. Nothing is written through a memory map, so a full disk raises an
+error instead of a signal.
 """
 
 from __future__ import annotations
@@ -35,15 +36,15 @@ from flashblocks.raft.records import (
 )
 
 LogEntry = tuple[bytes, int, int]
-"""(command, index, term)."""
+"""A log entry: (command, index, term)."""
 
 VOTE_FILE: Final = "vote"
 SLOW_WRITE_S: Final = 0.08
-"""A disk that is well takes a few milliseconds; a flashblock is due every 200."""
+"""Duration above which a write counts as slow. A healthy disk takes milliseconds; a flashblock is due every 200."""
 SLOW_WRITES: Final = 3
-"""So many in a row are no accident."""
+"""Number of consecutive slow writes after which the disk counts as slow."""
 VOTE_BYTES: Final = 512
-"""One sector: a disk that loses its power has written it whole or not at all."""
+"""Size of the vote file: one sector, which a disk writes atomically even on power loss."""
 REJOINING_FILE: Final = "rejoining"
 LOCK_FILE: Final = "lock"
 SNAPSHOT_FILE: Final = "snapshot"
@@ -51,19 +52,19 @@ _DISK_FULL: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
 
 class StorageError(RuntimeError):
-    """The node cannot go on with what is, or is not, on its disk."""
+    """The node cannot continue because of a storage failure."""
 
 
 class JournalDamaged(StorageError):
-    """Journal, vote or snapshot hold bytes that were never written so; the node must rejoin from its peers."""
+    """The journal, vote or snapshot is corrupt; the node must rejoin from its peers."""
 
 
 class JournalFull(StorageError):
-    """There is no room for the next record."""
+    """There is no disk space for the next record."""
 
 
 def is_disk_full(error: BaseException) -> bool:
-    """Whether somebody has to make room before it can go on."""
+    """Return whether the error means that disk space must be freed."""
     return isinstance(error, JournalFull) or (isinstance(error, OSError) and error.errno in _DISK_FULL)
 
 
@@ -73,7 +74,7 @@ class _Vote(msgspec.Struct, array_like=True):
 
 
 class _Segment:
-    """One open or finished segment file."""
+    """One segment file, either the current one or a finished one."""
 
     def __init__(self, path: Path, sequence: int, size: int, end: int, last_index: int) -> None:
         self.path = path
@@ -81,14 +82,20 @@ class _Segment:
         self.size = size
         self.end = end
         self.last_index = last_index
-        """Highest index of an entry ever written here; the file is needed while the log begins at or below it."""
+        """Highest entry index ever written to this file. The file is needed while the log starts at or below it."""
 
 
 class Journal:
-    """The log of one node in one directory, locked against a second process while open."""
+    """One node's Raft log in a directory, which is locked against other processes while open."""
 
     def __init__(self, directory: Path, segment_bytes: int, free_space_bytes_min: int) -> None:
-        """Open or create. Raises JournalDamaged, JournalFull, or OSError (the directory is in use, no permission)."""
+        """Open or create the journal.
+
+        Raises:
+            JournalDamaged: If the stored data is corrupt.
+            JournalFull: If there is no space for the first segment.
+            OSError: If the directory is in use or not accessible.
+        """
         self._directory = directory
         self._segment_bytes = segment_bytes
         self._free_space_bytes_min = free_space_bytes_min
@@ -99,7 +106,7 @@ class Journal:
         self._segments: list[_Segment] = []
         self._file = self._vote_file = -1
         self._unsynced: set[int] = set()
-        """Descriptors of the files whose last writes a power cut may still take."""
+        """Descriptors of the files with writes that have not been synced yet."""
         self._write_time_s = 0.0
         self._slow_writes = 0
         self._on_added: Callable[[bytes, int], None] = lambda command, index: None
@@ -107,7 +114,7 @@ class Journal:
         self.keep_suffix = False
         """While True, `deleteEntriesFrom` does nothing (see `replication.repair_append`)."""
         self.fresh = False
-        """Whether there was no log in the directory when it was opened."""
+        """Whether the directory contained no log when it was opened."""
         directory.mkdir(parents=True, exist_ok=True)
         self._lock = _lock(directory)
         try:
@@ -115,38 +122,38 @@ class Journal:
             if self._vote is not None:
                 self._vote_file = os.open(directory / VOTE_FILE, os.O_WRONLY)
             self._load()
-            self._unsynced = {self._file, self._vote_file} - {-1}  # a process that was killed may not have come so far
+            self._unsynced = {self._file, self._vote_file} - {-1}  # a killed process may not have synced them
         except BaseException:
             self._destroy()
             raise
 
     @property
     def entry_bytes(self) -> int:
-        """Bytes of all commands in the log."""
+        """Total size in bytes of all commands in the log."""
         return self._bytes
 
     @property
     def last_index(self) -> int:
-        """Index of the last entry, 0 if there is none (any thread)."""
+        """Index of the last entry, or 0 if the log is empty. Thread-safe."""
         last = self._entries[-1:]
         return last[0][1] if last else 0
 
     @property
     def has_stored_vote(self) -> bool:
-        """Whether a term was ever stored here; otherwise it is not known in which terms this node voted."""
+        """Whether a term was ever stored. If not, this node cannot know in which terms it has voted."""
         return self._vote is not None
 
     @property
     def slow(self) -> bool:
-        """Whether the disk holds up what waits for it (any thread)."""
+        """Whether the last several writes were slow. Thread-safe."""
         return self._slow_writes >= SLOW_WRITES
 
     def set_callbacks(self, on_added: Callable[[bytes, int], None], on_truncated: Callable[[int], None]) -> None:
-        """Call `added` with command and index of every further entry, `cut` with the index from which some vanish."""
+        """Register callbacks: `on_added(command, index)` for new entries, `on_truncated(index)` for truncations."""
         self._on_added, self._on_truncated = on_added, on_truncated
 
     def sync(self) -> None:
-        """Force entries and vote to the disk, if there are new ones; before this member's word on them counts."""
+        """Flush new entries and the vote to disk. Must be called before this member acknowledges them."""
         if not self._unsynced:
             return
         started_at = time.monotonic()
@@ -156,10 +163,10 @@ class Journal:
         took_s, self._write_time_s = self._write_time_s + time.monotonic() - started_at, 0.0
         self._slow_writes = self._slow_writes + 1 if took_s > SLOW_WRITE_S else 0
 
-    # The rest is the interface PySyncObj calls; positions count from the log's first entry, indices are Raft's.
+    # PySyncObj's journal interface. Positions count from the log's first entry; indices are Raft indices.
 
     def add(self, command: bytes, idx: int, term: int) -> None:
-        """Append one entry; raises JournalFull and changes nothing if there is no room."""
+        """Append one entry. Raises JournalFull, leaving the log unchanged, if there is no space."""
         self._write(RecordKind.ENTRY, idx, term, command)
         segment = self._segments[-1]
         segment.last_index = max(segment.last_index, idx)
@@ -174,7 +181,7 @@ class Journal:
         self._bytes = 0
 
     def deleteEntriesFrom(self, entryFrom: int) -> None:
-        """Remove the entries from a position on."""
+        """Remove the entries from a position onward."""
         if self.keep_suffix or entryFrom >= len(self._entries):
             return
         index = self._entries[entryFrom][1]
@@ -184,7 +191,7 @@ class Journal:
         self._on_truncated(index)
 
     def deleteEntriesTo(self, entryTo: int) -> None:
-        """Remove the entries before a position, and the segments that only held such."""
+        """Remove the entries before a position, and delete the segments that are no longer needed."""
         if entryTo <= 0:
             return
         first = self._entries[entryTo][1]
@@ -200,23 +207,23 @@ class Journal:
     @overload
     def __getitem__(self, item: slice) -> list[LogEntry]: ...
     def __getitem__(self, item: int | slice) -> LogEntry | list[LogEntry]:
-        """Entry or entries by position."""
+        """Return the entry or entries at a position or slice."""
         return self._entries[item]
 
     def __len__(self) -> int:
-        """Number of entries."""
+        """Return the number of entries."""
         return len(self._entries)
 
     def setRaftCommitIndex(self, raftCommitIndex: int) -> None:
-        """Remember how far the log is committed; written once a second."""
+        """Set the commit index, which is written to disk once per second."""
         self._commit_index = raftCommitIndex
 
     def getRaftCommitIndex(self) -> int:
-        """How far the log was known to be committed, never beyond its end."""
+        """Return the last known commit index, which is never beyond the end of the log."""
         return self._commit_index
 
     def setCurrentTerm(self, term: int, votedForNodeId: str | None) -> None:
-        """Replace term and vote, before the library answers or asks for a vote."""
+        """Store the term and vote. The library calls this before it grants or requests a vote."""
         self._vote = _Vote(term, votedForNodeId)
         encoded = msgspec.msgpack.encode(self._vote).ljust(VOTE_BYTES - 4, b"\0")
         encoded += zlib.crc32(encoded).to_bytes(4, "big")
@@ -231,21 +238,21 @@ class Journal:
         self._unsynced.add(self._vote_file)
 
     def getCurrentTerm(self) -> int:
-        """The last term stored."""
+        """Return the last stored term."""
         return self._vote.term if self._vote is not None else 0
 
     def getVotedForNodeId(self) -> str | None:
-        """Whom this node voted for in that term."""
+        """Return the node that this node voted for in the stored term."""
         return self._vote.voted_for if self._vote is not None else None
 
     def onOneSecondTimer(self) -> None:
-        """Write the commit index, so that a restart need not wait for the leader to apply what it has."""
+        """Write the commit index, so that a restarted node can apply its log without waiting for a leader."""
         if self._commit_saved != self._commit_index:
             self._write(RecordKind.COMMIT, self._commit_index, 0)
             self._commit_saved = self._commit_index
 
     def _destroy(self) -> None:
-        """Close files and release the directory; idempotent."""
+        """Close the files and release the directory lock; idempotent."""
         for descriptor in {self._file, self._vote_file, self._lock} - {-1}:
             os.close(descriptor)
         self._file = self._vote_file = self._lock = -1
@@ -271,7 +278,7 @@ class Journal:
         sequence = self._segments[-1].sequence + 1 if self._segments else 1
         size = max(self._segment_bytes, SEGMENT_HEADER_BYTES + needed)
         self._check_free_space(size)
-        self.sync()  # only the last segment may end in what a power cut left of a record
+        self.sync()  # only the last segment may end in a torn record
         path = self._directory / f"log-{sequence:08d}.segment"
         temporary = path.with_suffix(".new")
         try:
@@ -355,10 +362,10 @@ class Journal:
 
 
 def quarantine_journal(directory: Path) -> Path:
-    """Put a damaged journal and snapshot out of the way, and mark the node as rejoining; returns where they went.
+    """Move a damaged journal and snapshot to a subdirectory, mark the node as rejoining, and return that path.
 
-    The vote stays unless it is what is damaged. A rejoining node neither votes nor stands for election until it has
-    caught up with a leader, because it no longer knows what it acknowledged (`rejoining.py`).
+    The vote file stays unless it is damaged itself. A rejoining node neither votes nor campaigns until it has caught up
+    with a leader, because it no longer knows what it acknowledged (`rejoin.py`).
     """
     number = 1
     while (target := directory / f"damaged-{number}").exists():
@@ -378,7 +385,7 @@ def quarantine_journal(directory: Path) -> Path:
 
 
 def replace_file(path: Path, parts: list[bytes]) -> None:
-    """Write a file and put it in place atomically and durably; raises OSError and leaves the old one in place."""
+    """Replace a file atomically and durably. On OSError the old file is left in place."""
     temporary = path.with_suffix(".tmp")
     try:
         with temporary.open("wb") as file:
@@ -425,7 +432,7 @@ def _read_vote(path: Path) -> _Vote | None:
 
 
 def _zero_range(path: Path, start: int, end: int) -> None:
-    """Overwrite a torn record with zeros, so that what is appended next is read up to its own end."""
+    """Overwrite a torn record with zeros, so that its remains are not read after the next record."""
     with path.open("r+b") as file:
         file.seek(start)
         file.write(bytes(end - start))

@@ -1,4 +1,4 @@
-"""One TCP connection between two members: a non-blocking socket around a `Channel`, driven by the Raft thread."""
+"""A TCP connection between two members: a non-blocking socket around a `Channel`, run by the Raft thread."""
 
 from __future__ import annotations
 
@@ -16,30 +16,30 @@ ERROR: Final = 4
 """Event bits of the poller."""
 
 READ_BYTES_MAX: Final = 4 * 1024 * 1024
-"""Most bytes taken from one link before another one gets its turn."""
+"""Maximum bytes read from one link before other links are served."""
 COALESCE_BYTES_MAX: Final = 256 * 1024
-"""Smaller frames are sent with their length in one call."""
+"""Frames below this size are sent together with their length prefix in one call."""
 KEEPALIVE: Final = b""
-"""The empty message: it only says that the sender lives."""
+"""The keepalive: an empty message."""
 
 _WOULD_BLOCK: Final = (errno.EAGAIN, errno.EWOULDBLOCK, errno.EINPROGRESS)
 
 
 class Poller(Protocol):
-    """What a link needs of the consensus library's poller: callbacks by file descriptor."""
+    """The part of PySyncObj's poller that a link uses: callbacks by file descriptor."""
 
     def subscribe(self, descr: int, callback: Callable[[int, int], None], eventMask: int) -> None:
-        """Watch `descr` for the events of the mask; replaces an earlier subscription."""
+        """Watch `descr` for the events in the mask, replacing any earlier subscription."""
 
     def unsubscribe(self, descr: int) -> None:
         """Stop watching `descr`."""
 
 
 class Link:
-    """A connection that is connecting, shaking hands, or open. It reports every message and, once, its end.
+    """A connection that is connecting, handshaking or open. It reports each message, and its closing once.
 
-    `on_end(link, peer_closed)`: `peer_closed` is True if the other side closed or reset an established
-    connection (its process most likely died), False for anything that this side decided.
+    In `on_closed(link, peer_closed)`, `peer_closed` is True if the other side closed or reset an established connection
+    (its process has probably died), and False if this side closed it.
     """
 
     def __init__(
@@ -69,7 +69,7 @@ class Link:
         self.received_at = now
         self.sent_at = now
         self.peer: str | None = None
-        """The member at the other end, once it introduced itself."""
+        """The name of the member at the other end, once its handshake has arrived."""
         self.failure = ""
         if connecting:
             poller.subscribe(self._descriptor, self._on_ready, READ | WRITE | ERROR)
@@ -83,7 +83,7 @@ class Link:
         return self._socket is not None
 
     def send(self, message: bytes, now: float) -> None:
-        """Seal and send, or keep for later what the socket does not take now."""
+        """Encrypt and send a message, buffering whatever the socket does not accept immediately."""
         if self._socket is None:
             return
         self.sent_at = now
@@ -97,7 +97,7 @@ class Link:
             self._write(length, sealed)
 
     def close(self, failure: str, peer_closed: bool = False) -> None:
-        """Close the socket and report it; nothing happens the second time."""
+        """Close the socket and call `on_closed`; idempotent."""
         if self._socket is None:
             return
         self._poller.unsubscribe(self._descriptor)

@@ -1,9 +1,8 @@
-"""Who the members are: the settings' peers, overlaid with the changes in the log.
+"""Raft cluster membership: the configured peers, overlaid with the membership changes in the log.
 
-One member is added or removed at a time, by a log entry that counts from the moment it stands in a node's log and not
-only once it is committed (Raft dissertation, section 4.1); an entry that is cut again takes its change with it.
-PySyncObj has such changes too, but rolls them back with every overlap of two messages; here the members are always what
-the log says, however it came to say so.
+One member is added or removed at a time. A change takes effect as soon as its entry is in a node's log, even before it
+is committed (Raft dissertation, section 4.1), and is undone if the entry is truncated. PySyncObj has its own membership
+changes but rolls them back whenever two messages overlap; here, membership is always derived from the current log.
 """
 
 from __future__ import annotations
@@ -20,29 +19,29 @@ MEMBERSHIP_ENTRY_PREFIX: Final = b"\x02"
 """First byte of a log entry that adds or removes a member."""
 
 NON_MEMBER_MESSAGE_TYPES: Final = ("append_entries", "pre_vote", "request_vote")
-"""What is heard from a node that is no member by this node's log: it may lead, or stand, all the same."""
+"""Message types accepted from a non-member, which may be a leader or candidate that this log does not know yet."""
 
 
 class MemberChange(msgspec.Struct, frozen=True, array_like=True):
-    """The member `node` has this "host:port" from now on, or is none any more (None)."""
+    """Set the "host:port" address of member `node`, or remove the member if `address` is None."""
 
     node: str
     address: str | None
 
 
 class MembershipOverlay(msgspec.Struct, frozen=True, array_like=True):
-    """All changes up to some point of the log: the last word on each member, and how many there were."""
+    """The membership changes up to some log index: the latest change per member, and the total count."""
 
     changed: dict[str, str | None] = {}
     count: int = 0
 
     def with_change(self, change: MemberChange) -> MembershipOverlay:
-        """One change later."""
+        """Return a copy with one more change applied."""
         return MembershipOverlay({**self.changed, change.node: change.address}, self.count + 1)
 
 
 class MemberChangeRejected(Exception):
-    """Why a change of the members is not possible now; nothing was changed."""
+    """A membership change is not allowed now; the membership is unchanged."""
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -50,39 +49,39 @@ _decode = msgspec.msgpack.Decoder(MemberChange).decode
 
 
 def encode_change(change: MemberChange) -> bytes:
-    """As a log entry."""
+    """Encode a membership change as a log entry."""
     return MEMBERSHIP_ENTRY_PREFIX + _encode(change)
 
 
 class Membership:
-    """The members as one node's log has them. `base` are the settings' peers: name → "host:port"."""
+    """The cluster members according to one node's log. `base` maps the configured peers to "host:port"."""
 
     def __init__(self, base: Mapping[str, str]) -> None:
         self._base = dict(base)
         self._snapshot_overlay = MembershipOverlay()
         self._entries: list[tuple[int, MemberChange]] = []
         self.addresses: Mapping[str, str] = {}
-        """Name → address of all members."""
+        """The address of every member, by name."""
         self.version = 1
-        """Grows with every change; equal versions of one log mean equal members."""
+        """Increases with every change. Within one log, equal versions mean equal members."""
         self._refresh()
 
     def on_entry(self, command: bytes, index: int) -> bool:
-        """An entry was added to the log; whether the members may be others now."""
+        """Process an appended log entry and return whether the members changed."""
         if command[:1] != MEMBERSHIP_ENTRY_PREFIX:
             return False
         self._entries.append((index, _decode(command[1:])))
         return self._refresh()
 
     def on_truncate(self, index: int) -> bool:
-        """The log was cut from this index on; whether the members may be others now."""
+        """Undo the changes from `index` onward after a truncation and return whether the members changed."""
         if not self._entries or self._entries[-1][0] < index:
             return False
         self._entries = [entry for entry in self._entries if entry[0] < index]
         return self._refresh()
 
     def restore(self, snapshot_overlay: MembershipOverlay, index: int, log: Log) -> bool:
-        """A snapshot up to `index` with `before` in it, then the log behind it; whether the members may be others."""
+        """Rebuild from a snapshot that ends at `index` and the log after it; return whether the members changed."""
         self._snapshot_overlay = snapshot_overlay
         behind = (log[position] for position in range(len(log)))
         self._entries = [
@@ -93,7 +92,7 @@ class Membership:
         return self._refresh()
 
     def overlay(self, index: int) -> MembershipOverlay:
-        """The changes up to an index, as a snapshot that ends there keeps them."""
+        """Return the changes up to `index`, for a snapshot that ends there."""
         found = self._snapshot_overlay
         for at, change in self._entries:
             if at <= index:
@@ -101,9 +100,13 @@ class Membership:
         return found
 
     def validate_change(self, change: MemberChange, leader_id: str, connected: set[str], commit_index: int) -> None:
-        """Whether the leader `own` may propose this change now; raises ChangeRefused.
+        """Check that the leader may propose this change now.
 
-        `connected` are the other members it has links to.
+        Args:
+            connected: The other members to which the leader has a link.
+
+        Raises:
+            MemberChangeRejected: If the change is not allowed.
         """
         if self._entries and self._entries[-1][0] > commit_index:
             raise MemberChangeRejected("the change before is not committed yet: try again")

@@ -1,8 +1,8 @@
-"""One member of the Raft group, as an asyncio program sees it: propose, be told, hand leadership on.
+"""The asyncio interface of a Raft member: propose commands, receive callbacks and transfer leadership.
 
-The consensus itself runs in a thread of its own; everything public here belongs to the event loop that called
-`start`. A proposal has three outcomes that are never folded into each other: done (Accepted), refused
-(Refused: certainly no effect), and unknown (Unknown: it may or may not take effect, now or later).
+Consensus runs in its own thread; the public API must be used from the event loop that called `start`. A proposal has
+three distinct outcomes: `Accepted`, `Rejected` (it never takes effect) and `UnknownOutcome` (it may take effect, now or
+later).
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ from flashblocks.replicated_state.state import ReplicatedState
 from flashblocks.replicated_state.state_machine import StateMachine
 
 TRANSFER_RETRY_S: Final = 0.002
-"""How often a transfer looks whether its target is level, and whether leadership has moved."""
+"""Interval at which a transfer checks whether its target has caught up and whether leadership has moved."""
 TRANSFER_RESEND_S: Final = 0.1
 UNKNOWN_REASONS: Final = {DISCARDED: "discarded"}
 
@@ -56,14 +56,14 @@ _log = logging.getLogger(__name__)
 
 
 class LeadershipTransferred(msgspec.Struct, frozen=True):
-    """Leadership is elsewhere now: `leader` leads in `term`."""
+    """A successful leadership transfer: `leader` now leads in `term`."""
 
     leader: str
     term: int
 
 
 class Member(msgspec.Struct, frozen=True):
-    """One member as this node sees it. `match_index` and `lag_entries` are known to the leader only."""
+    """A member as seen by this node. Only the leader knows `match_index` and `lag_entries`."""
 
     id: str
     address: str
@@ -74,18 +74,21 @@ class Member(msgspec.Struct, frozen=True):
 
 
 StateChangeCallback = Callable[[StateChange, bool], None]
-"""(event, replayed): `replayed` is True for what the majority had committed before it reached this process:
-journal replay at start, catching up after an absence, a snapshot. False for what is committed live."""
+"""Called with (change, replayed).
+
+`replayed` is True if the change was committed before it reached this process (journal replay at startup, catching up, a
+snapshot), and False if it was committed live.
+"""
 
 LeadershipCallback = Callable[[bool, int], None]
-"""(leading, term), called whenever this node becomes leader or ceases to be it."""
+"""Called with (leading, term) whenever this node gains or loses leadership."""
 
 FaultCallback = Callable[[str], None]
-"""Why the node stopped taking part (disk full, damaged journal, a bug); the shell restarts or gives up."""
+"""Called with the reason why the node stopped (full disk, damaged journal, a bug). The owner restarts it or exits."""
 
 
 class RaftNode:
-    """A voting member. Construct it, register callbacks, `await start()`; `await close()` leaves nothing behind."""
+    """A voting Raft member. Register callbacks, then `await start()`; `await close()` releases all resources."""
 
     def __init__(self, settings: RaftSettings) -> None:
         self._settings = settings
@@ -106,10 +109,12 @@ class RaftNode:
         self._disk_full = False
 
     async def start(self) -> None:
-        """Open journal and snapshot, bind the port, start the thread; does not wait for other members.
+        """Open the journal and snapshot, bind the port and start the Raft thread, without waiting for peers.
 
-        Raises JournalDamaged (then `journal.move_aside` and start again), JournalFull, or OSError (port in use,
-        directory locked by another process).
+        Raises:
+            JournalDamaged: If stored data is corrupt. Call `journal.quarantine_journal` and start again.
+            JournalFull: If the disk is full.
+            OSError: If the port is in use or another process has locked the directory.
         """
         if self._thread is not None:
             raise RuntimeError("the node is already started")
@@ -138,24 +143,24 @@ class RaftNode:
         return Journal(settings.data_dir, settings.segment_bytes, settings.free_space_bytes_min)
 
     async def close(self) -> None:
-        """Stop; outstanding proposals end as Unknown("closed"). Idempotent; leaves no thread, port or task."""
+        """Stop the node and release its thread and port; idempotent. Pending proposals get an unknown outcome."""
         thread, self._thread = self._thread, None
         if thread is None:
             return
-        self._stop.set()  # seen within a tick; waking the thread now could write into a pipe that it just closed
+        self._stop.set()  # noticed within a tick; waking the thread could write to a descriptor that it just closed
         await asyncio.to_thread(thread.join)
         self._resolve_outstanding(UnknownOutcome("closed"))
 
     def set_low_priority(self, low_priority: bool) -> None:
-        """Say whether other members had better lead: this one then stands for election later than they do."""
+        """Set whether this node delays its candidacy in elections so that other members win."""
         self._low_priority = low_priority
         if self._consensus is not None:
             self._consensus.low_priority = low_priority
 
     async def propose(self, command: Command, timeout_s: float) -> ProposalOutcome:
-        """Have the command committed and applied; its answer, decided by the ledger on a majority.
+        """Propose a command and wait until it is committed and applied, then return the state machine's result.
 
-        On a node that does not lead the answer is Refused(not_leader): a command is never forwarded.
+        A follower rejects the command with `not_leader`; commands are never forwarded.
         """
         consensus = self._consensus
         if consensus is None or self._loop is None or not self.is_leader:
@@ -178,11 +183,11 @@ class RaftNode:
 
     @property
     def replicated_state(self) -> ReplicatedState:
-        """The ledger as applied on this node so far, frozen. Callbacks may lag behind it, never run ahead of it."""
+        """The state applied on this node so far (immutable). Callbacks may lag behind it but never run ahead."""
         return self._consensus.state_machine.state if self._consensus is not None else self._genesis
 
     async def state_and_unapplied_commands(self) -> tuple[ReplicatedState, list[Command]]:
-        """The ledger, and what this node's log has after it: a majority may have committed that too, or may never."""
+        """Return the applied state and the later commands in this node's log, which may or may not be committed."""
         loop, consensus = self._loop, self._consensus
         if loop is None or consensus is None or not self._running:
             return self.replicated_state, []
@@ -197,46 +202,46 @@ class RaftNode:
 
     @property
     def node_id(self) -> str:
-        """This node's name among the members."""
+        """This node's member name."""
         return self._settings.node_id
 
     @property
     def is_leader(self) -> bool:
-        """Whether this node believes to lead. Two nodes may for a moment: only a claimed epoch proves anything."""
+        """Whether this node considers itself leader. Two nodes may do so briefly; only a claimed epoch is proof."""
         return self._running and self._consensus is not None and self._consensus.role() == LEADER
 
     def leader(self) -> str | None:
-        """The member this node believes to lead, or None."""
+        """Return the name of the leader as known to this node, or None."""
         return self._consensus.leader_name() if self._running and self._consensus is not None else None
 
     @property
     def term(self) -> int:
-        """The current Raft term; a fresh leader may claim an epoch equal to it (terms only grow)."""
+        """The current Raft term. Terms only increase, so a new leader may use its term as its epoch."""
         return int(self._consensus.stats()["term"]) if self._consensus is not None else 0
 
     @property
     def leader_lost_at(self) -> float | None:
-        """When the connection to a leader broke last (Unix seconds), None if it never did; for traces only."""
+        """Unix time at which the connection to a leader last broke, or None; used only for tracing."""
         return self._consensus.leader_lost_at if self._consensus is not None else None
 
     @property
     def caught_up(self) -> bool:
-        """Whether this node has applied everything that its leader, with whom it is in contact, had committed."""
+        """Whether this node is connected to the leader and has applied everything that the leader has committed."""
         return self._running and self._consensus is not None and self._consensus.is_caught_up()
 
     @property
     def fault(self) -> str | None:
-        """Why the node stopped taking part, or None while it does."""
+        """The reason why the node stopped, or None while it is running."""
         return self._fault
 
     @property
     def disk_full(self) -> bool:
-        """Whether the node stopped because there is no room: then it can be closed and started again."""
+        """Whether the node stopped because the disk is full, in which case it can be closed and started again."""
         return self._disk_full
 
     @property
     def disk_slow(self) -> bool:
-        """Whether its disk holds up each flashblock that this node leads."""
+        """Whether this node's disk is slow enough to delay every flashblock that it commits as leader."""
         return self._running and self._journal is not None and self._journal.slow
 
     @property
@@ -244,25 +249,27 @@ class RaftNode:
         return self._thread is not None and self._fault is None
 
     def on_state_change(self, callback: StateChangeCallback) -> None:
-        """Call back for every event applied on this node, in order, on the event loop. Register before `start`."""
+        """Register a callback for each state change, called in order on the event loop. Call this before `start`."""
         self._change_callbacks.append(callback)
 
     def on_leadership(self, callback: LeadershipCallback) -> None:
-        """Call back on every change of leadership of this node, on the event loop, in order with the events."""
+        """Register a callback for this node's leadership changes, called on the event loop in order with state changes."""
         self._leadership_callbacks.append(callback)
 
     def on_fault(self, callback: FaultCallback) -> None:
-        """Call back once if the node stops taking part by itself, on the event loop."""
+        """Register a callback that is called once, on the event loop, if the node stops because of a fault."""
         self._fault_callbacks.append(callback)
 
     async def transfer_leadership(
         self, target: str | None, timeout_s: float
     ) -> LeadershipTransferred | Rejected | UnknownOutcome:
-        """Hand leadership to `target` (None: the most caught-up connected member) and wait until it is elsewhere.
+        """Transfer leadership to `target` (None: the most caught-up connected member) and wait until it has moved.
 
-        New proposals are refused (transferring) meanwhile, so that the target can catch up; outstanding
-        ones end first. Refused: not_leader, unknown_target, not_caught_up (leadership stays here).
-        Unknown("timeout"): look at `leader()`.
+        Pending proposals finish first. New ones are rejected with `transferring`, so that the target can catch up.
+
+        Returns:
+            `LeadershipTransferred` on success. `Rejected` (not_leader, unknown_target, not_caught_up) if leadership has
+                not moved. `UnknownOutcome` after a timeout; check `leader()` then.
         """
         if not self.is_leader:
             return Rejected(RejectionReason.NOT_LEADER, f"leader is {self.leader()}")
@@ -305,7 +312,7 @@ class RaftNode:
         return max(candidates, key=lambda member: (member.match_index or 0, member.id)).id if candidates else None
 
     async def _request_takeover(self, target: str) -> bool:
-        """Send the request if the target's log is level now; whether it was sent."""
+        """Ask the target to start an election if its log has caught up; return whether the request was sent."""
         assert self._loop is not None and self._consensus is not None
         loop, sent = self._loop, self._loop.create_future()
 
@@ -317,7 +324,7 @@ class RaftNode:
         return bool(await sent)
 
     def members(self) -> list[Member]:
-        """All members, by name."""
+        """Return all members, sorted by name."""
         return [self._member(name, address) for name, address in sorted(self._addresses().items())]
 
     def _addresses(self) -> Mapping[str, str]:
@@ -325,14 +332,15 @@ class RaftNode:
 
     @property
     def membership_version(self) -> int:
-        """1 for the members of the settings; grows with every change in this node's log."""
+        """The membership version: 1 for the configured members, increased by each change in this node's log."""
         return self._consensus.membership.version if self._consensus is not None else 1
 
     async def change_member(self, change: MemberChange, timeout_s: float) -> Rejected | UnknownOutcome | None:
-        """Add a member (which may start before or after) or remove one; None once a majority has agreed.
+        """Add or remove a member and return None once the change is committed.
 
-        Only the leader can, and not while an earlier change is on its way: Refused(not_leader, membership).
-        A removed member is not told: it goes on as a follower that nobody listens to, and should be stopped.
+        A new member may start before or after it is added. The change is rejected on a follower (not_leader) and while
+        an earlier change is pending (membership). A removed member is not notified: it keeps running as an ignored
+        follower and should be stopped.
         """
         if not self.is_leader or self._loop is None or self._consensus is None:
             return Rejected(RejectionReason.NOT_LEADER, f"leader is {self.leader()}")
@@ -369,7 +377,7 @@ class RaftNode:
         return Member(name, address, True, connected, match, None if match is None else max(0, last - match))
 
     def status(self) -> dict[str, Any]:
-        """JSON-able: node, role, leader, term, commit_index, last_applied, log entries and bytes, connected, fault …"""
+        """Return a JSON-serializable status: role, leader, term, log positions and size, connected peers and fault."""
         consensus, state = self._consensus, self.replicated_state
         status: dict[str, Any] = {
             "node": self.node_id,
@@ -389,7 +397,7 @@ class RaftNode:
             status |= consensus.stats()
         return status
 
-    # The Raft thread.
+    # Methods that run on the Raft thread.
 
     def _run(self, consensus: Consensus) -> None:
         fault: str | None = None
@@ -413,11 +421,11 @@ class RaftNode:
                 self._call_on_loop(self._on_fault, fault)
 
     def on_change_applied(self, change: StateChange, replayed: bool) -> None:
-        """Raft thread: the ledger applied something."""
+        """Forward a state change from the Raft thread to the event loop."""
         self._call_on_loop(self._notify_state_change, change, replayed)
 
     def on_role_changed(self, leading: bool, term: int) -> None:
-        """Raft thread: leadership of this node changed."""
+        """Forward a leadership change from the Raft thread to the event loop."""
         self._call_on_loop(self._notify_leadership, leading, term)
 
     def _on_result(self, future: asyncio.Future[ProposalOutcome], result: CommandResult | None, reason: int) -> None:
@@ -428,7 +436,7 @@ class RaftNode:
         try:
             self._loop.call_soon_threadsafe(function, *arguments)
         except RuntimeError:
-            # The loop is closed: nobody is left to be told.
+            # The event loop is closed, so no callback can be delivered any more.
             self._stop.set()
 
     def _unapplied_commands(self, consensus: Consensus) -> list[Command]:
@@ -437,7 +445,7 @@ class RaftNode:
         entries = [log[position] for position in range(len(log)) if log[position][1] > applied]
         return [decode_command(entry[0][1:]) for entry in entries if entry[0][:1] == COMMAND_ENTRY_PREFIX]
 
-    # Back on the event loop.
+    # Methods that run on the event loop.
 
     def _notify_state_change(self, change: StateChange, replayed: bool) -> None:
         for callback in self._change_callbacks:
@@ -467,7 +475,7 @@ def _resolve(future: asyncio.Future[Any], outcome: Any) -> None:
 
 
 def _to_outcome(result: CommandResult | None, reason: int) -> ProposalOutcome:
-    """The library's callback as one of the three outcomes."""
+    """Convert the arguments of PySyncObj's callback to a proposal outcome."""
     if reason == SUCCESS and result is not None:
         return result
     if reason == QUEUE_FULL:

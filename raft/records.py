@@ -1,15 +1,14 @@
-"""The journal's bytes: records with checksums in preallocated segments. Pure: no file is opened here.
+"""The journal's binary format: checksummed records in preallocated segments. This module does no I/O.
 
-A record is `header · payload · trailer`. The header has its own checksum, so a length is never trusted blindly; the
-trailer ends with a mark that is not zero. Segments are preallocated with zeros. That tells apart what a reader
-must tell apart:
+A record is `header · payload · trailer`. The header has its own checksum, so a corrupt length is never used, and the
+trailer ends with a non-zero marker. Segments are preallocated with zeros. A reader can thus distinguish four cases:
 
-- zeros up to the end: the log ends here;
-- a record whose end is zeros, with only zeros after it: it was being written when the process died (torn). It was
-  never acknowledged, and is dropped;
-- a record with a sector of zeros in it: the power failed before all of it was on the disk, as disks write sectors whole
-  and in any order. Nothing from there on was acknowledged, and all of it is dropped;
-- anything else that does not fit: bytes were altered. The journal is refused; altered bytes are never applied.
+- only zeros remain: the log ends here;
+- a record ends in zeros and only zeros follow: the process died while writing it (a torn record). It was never
+  acknowledged and is dropped;
+- a record contains a sector of zeros: power failed before it was fully on disk, as disks write whole sectors in any
+  order. Nothing from there on was acknowledged, and all of it is dropped;
+- any other mismatch is corruption. The journal is rejected, so corrupt bytes are never applied.
 """
 
 from __future__ import annotations
@@ -33,20 +32,20 @@ RECORD_OVERHEAD_BYTES: Final = _HEADER.size + _TRAILER.size
 
 
 class CorruptSegment(ValueError):
-    """A segment holds bytes that were never written so."""
+    """A segment's bytes are corrupt."""
 
 
 class RecordKind(IntEnum):
-    """What a record means for the log read so far."""
+    """The operation that a record applies to the log."""
 
     ENTRY = 1
     """Append the entry (index, term, payload)."""
     TRUNCATE = 2
-    """Remove all entries from `index` on."""
+    """Remove all entries from `index` onward."""
     COMPACT = 3
     """Remove all entries before `index`."""
     COMMIT = 4
-    """Entries up to `index` were known to be committed."""
+    """Mark the entries up to `index` as committed."""
 
 
 class Record(msgspec.Struct, frozen=True):
@@ -60,13 +59,13 @@ class Record(msgspec.Struct, frozen=True):
 
 
 def segment_header(sequence: int, size: int) -> bytes:
-    """First bytes of a segment file of `size` bytes; a file that became shorter is damaged."""
+    """Return the header of a segment file of `size` bytes. The size is stored so that truncation is detected."""
     head = _SEGMENT.pack(MAGIC, sequence, size, 0)[:-4]
     return head + zlib.crc32(head).to_bytes(4, "big")
 
 
 def encode_record(kind: RecordKind, index: int, term: int, payload: bytes = b"") -> tuple[bytes, bytes, bytes]:
-    """(header, payload, trailer), to be written one after the other."""
+    """Encode a record as (header, payload, trailer), to be written in this order."""
     head = _HEADER.pack(kind, len(payload), index, term, 0)[:-4]
     head_checksum = zlib.crc32(head)
     header = head + head_checksum.to_bytes(4, "big")
@@ -74,7 +73,11 @@ def encode_record(kind: RecordKind, index: int, term: int, payload: bytes = b"")
 
 
 def read_segment(data: bytes, sequence: int, last: bool) -> Iterator[Record]:
-    """All records of a segment; only the `last` segment may end in a torn record. Raises DamagedBytes."""
+    """Yield all records of a segment. Only the `last` segment may end in a torn record.
+
+    Raises:
+        CorruptSegment: If the segment is corrupt.
+    """
     if data[:SEGMENT_HEADER_BYTES] != segment_header(sequence, len(data)):
         raise CorruptSegment("segment header is damaged, or the file is not as long as it was made")
     offset = SEGMENT_HEADER_BYTES
@@ -109,7 +112,7 @@ def _read_record(data: bytes, offset: int) -> Record | None:
 
 
 def _is_torn(data: bytes, offset: int) -> bool:
-    """Whether the bytes at `offset` are the beginning of one record, followed by zeros only."""
+    """Return whether the bytes at `offset` are an incomplete record followed only by zeros."""
     body = offset + _HEADER.size
     if body > len(data):
         return False
@@ -122,14 +125,14 @@ def _is_torn(data: bytes, offset: int) -> bool:
 
 
 def _has_unwritten_sector(data: bytes, offset: int) -> bool:
-    """Whether of the record at `offset` a whole sector, or all that lies in its first one, is zeros."""
+    """Return whether the record at `offset` has an all-zero sector, counting its part of the first sector."""
     body = offset + _HEADER.size
     if body > len(data):
         return False
     _, length, _, _, head_checksum = _HEADER.unpack_from(data, offset)
     second = offset + SECTOR_BYTES - offset % SECTOR_BYTES
     if _all_zeros(data, offset, second):
-        # Little of it may lie there: then a single altered byte, its kind, would look the same.
+        # If only one byte lies in that sector, a corrupted kind byte would look the same, so rule that out.
         return all(zlib.crc32(bytes([kind]) + data[offset + 1 : body - 4]) != head_checksum for kind in RecordKind)
     whole_header = zlib.crc32(data[offset : body - 4]) == head_checksum
     end = body + length + _TRAILER.size if whole_header else body
@@ -138,7 +141,7 @@ def _has_unwritten_sector(data: bytes, offset: int) -> bool:
 
 
 def _is_zero_padded_prefix(found: bytes, whole: bytes) -> bool:
-    """Whether `found` is a proper beginning of `whole`, then zeros."""
+    """Return whether `found` is a proper prefix of `whole` followed by zeros."""
     return any(found == whole[:length] + bytes(len(whole) - length) for length in range(len(whole)))
 
 

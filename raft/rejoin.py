@@ -1,16 +1,16 @@
-"""What a member does whose disk does not know what it acknowledged and voted: it takes no part in elections at first.
+"""Safe rejoin of a member that may have lost its log or its votes. It abstains from elections at first.
 
-Its journal was damaged and put aside, or its disk is empty: new, or lost. The disk cannot tell a member that was never
-there from one that forgot, so an empty one counts as forgetful, too. Three rules bring such a member back:
+This applies when the journal was quarantined or the disk is empty. An empty disk may be new or wiped, and the two
+cannot be told apart, so both are treated as data loss. Three rules apply:
 
-- Until it knows a term in which, or after which, all its votes were, it hears no leader: a leader of an earlier term
-  than those votes could otherwise count it for a majority against the one it had helped to elect. So many others are
-  asked that every majority it ever belonged to has one of them in it. (A journal put aside leaves the vote behind.)
-- It votes, and stands for election, once it is level with a leader that has committed in its own term: then whatever
-  was acknowledged here before is back.
-- Or once every other member has said that its log is empty as well: then nothing was ever acknowledged, and this is the
-  first start of the whole group. It needs all members, once; a majority would not do, as members that lost their disks
-  could pass for such that never had anything.
+- The member ignores leaders until it knows a term at least as high as any that it voted in. Otherwise a leader of an
+  earlier term could count it toward a quorum against the leader that it helped elect. It queries enough peers to
+  intersect every quorum that it was part of. (A quarantined journal keeps its vote file.)
+- It votes and campaigns again once it has caught up with a leader that has committed an entry in its own term, because
+  everything that it acknowledged is then restored.
+- Alternatively, it does so once every other member has reported an empty log: nothing was ever acknowledged, so this is
+  the cluster's first start. That requires all members, once. A majority is not enough, because members with wiped disks
+  look like new ones.
 """
 
 from __future__ import annotations
@@ -33,17 +33,17 @@ if TYPE_CHECKING:
     from flashblocks.raft.membership import Membership
 
 EMPTY_LOG_INDEX: Final = 1
-"""The entry that every log begins with stands for nothing."""
+"""Index of the placeholder entry that every log starts with."""
 MESSAGES_REQUIRING_STORED_TERM: Final = ("append_entries", "higher_term")
-"""What is not heard by a member that does not know in which terms it may have voted."""
+"""Message types that a member ignores until it knows in which terms it may have voted."""
 WAIT_LOG_INTERVAL_ROUNDS: Final = 64
-"""After so many rounds of questions, some 40 s, the log says again whom a member waits for."""
+"""Query rounds (about 40 s) between log messages that name the members still being waited for."""
 
 _log = logging.getLogger(__name__)
 
 
 class LogStatus(msgspec.Struct, frozen=True):
-    """One member's word: its term, the end of its log, and whether it knows all that it ever acknowledged."""
+    """A member's report of its term, its last log index, and whether it still has all that it acknowledged."""
 
     term: int
     last_index: int
@@ -51,20 +51,20 @@ class LogStatus(msgspec.Struct, frozen=True):
 
 
 class PeerLogStatuses:
-    """What the others told, each its latest word."""
+    """The latest log status reported by each peer."""
 
     def __init__(self) -> None:
         self._statuses: dict[str, LogStatus] = {}
 
     def record(self, member: str, status: LogStatus) -> None:
-        """A member said this."""
+        """Store a member's status, replacing any earlier one."""
         self._statuses[member] = status
 
     def safe_term(self, others: Collection[str]) -> int | None:
-        """A term no earlier than any this member voted in; None while too few have told theirs.
+        """Return a term at least as high as any that this member voted in, or None until enough peers have reported.
 
-        A majority that it belonged to has `majority - 1` of the others: all but fewer than so many must have spoken,
-        and those who forgot do not count.
+        Every quorum that included this member contains `majority - 1` peers, so fewer than that many may be missing.
+        Peers that lost data themselves do not count.
         """
         members = len(others) + 1
         needed = min(members - members // 2, len(others))
@@ -73,20 +73,20 @@ class PeerLogStatuses:
         return self.highest_term()
 
     def highest_term(self) -> int:
-        """The highest term anybody told, 0 if nobody did."""
+        """Return the highest reported term, or 0 if there are no reports."""
         return max((status.term for status in self._statuses.values()), default=0)
 
     def all_empty(self, others: Collection[str]) -> bool:
-        """Whether every other member has said that its log is empty."""
+        """Return whether every other member has reported an empty log."""
         return all(name in self._statuses and self._statuses[name].last_index <= EMPTY_LOG_INDEX for name in others)
 
     def unreported(self, others: Collection[str]) -> list[str]:
-        """Who has not said anything yet."""
+        """Return the peers that have not reported yet."""
         return sorted(set(others) - set(self._statuses))
 
 
 def needs_rejoin(directory: Path, journal: Journal) -> bool:
-    """Whether the disk may have forgotten what this member acknowledged; from now on it says so itself."""
+    """Return whether the disk may have lost acknowledged data, and record that in a marker file."""
     marker = directory / REJOINING_FILE
     if not marker.exists() and (journal.fresh or not journal.has_stored_vote):
         replace_file(marker, [b"rejoining\n"])
@@ -94,7 +94,7 @@ def needs_rejoin(directory: Path, journal: Journal) -> bool:
 
 
 class RejoinMixin:
-    """Mixed into the consensus: how a member without memory comes back. Runs on the Raft thread."""
+    """The part of `Consensus` that rejoins a member after data loss. Runs on the Raft thread."""
 
     _settings: RaftSettings
     _journal: Journal
@@ -110,7 +110,7 @@ class RejoinMixin:
     _SyncObj__setCurrentTerm: Any
 
     def clock(self) -> float:
-        """Monotonic seconds."""
+        """Return the monotonic time in seconds."""
         raise NotImplementedError
 
     def _init_rejoin_state(self) -> None:
@@ -121,7 +121,7 @@ class RejoinMixin:
         return set(self.membership.addresses) - {self._settings.node_id}
 
     def _request_log_statuses(self, now: float) -> None:
-        """Ask all others what they know, again and again."""
+        """Request the log status of all peers and schedule the next round."""
         self._log_status_rounds += 1
         self._SyncObj__raftElectionDeadline = now + random.uniform(*prevote_retry_s(self._log_status_rounds))
         for node in self._SyncObj__otherNodes:
@@ -162,23 +162,23 @@ class RejoinMixin:
         if empty or not others:
             self._forfeit_votes_up_to(self._peer_log_statuses.highest_term())
             self._finish_rejoin()
-            # Nobody has led yet: the first member, whose group a cluster starts first, stands first.
+            # First start: the first member campaigns first, because a cluster starts that member's group first.
             rank = election_rank(self._settings.node_id, "", others)
             self._SyncObj__raftElectionDeadline = self.clock() + rank * self._settings.election_stagger_s
 
     def _forfeit_votes_up_to(self, term: int) -> None:
-        """It may have been given already: it is stored as if it were."""
+        """Store a vote for this node in `term`, because it may already have voted in any term up to that one."""
         self._SyncObj__setCurrentTerm(max(term, self._SyncObj__raftCurrentTerm), self._settings.node_id)
 
     def _finish_rejoin_if_caught_up(self, message: Message) -> None:
-        """After a leader's message: whether this member is level with it, and it has committed in its own term."""
+        """Finish rejoining if this member has caught up with a leader that has committed in its own term."""
         committed = self._SyncObj__raftCommitIndex
         if committed >= message["commit_index"] and term_at(self._journal, committed) == message["term"]:
             self._forfeit_votes_up_to(message["term"])
             self._finish_rejoin()
 
     def _finish_rejoin(self) -> None:
-        self._journal.sync()  # before the mark is gone
+        self._journal.sync()  # must be durable before the marker is removed
         (self._settings.data_dir / REJOINING_FILE).unlink(missing_ok=True)
         sync_directory(self._settings.data_dir)
         self.rejoining = False

@@ -1,8 +1,8 @@
-"""Pure rules that repair what the consensus library does with replicated entries and votes.
+"""Sans-I/O corrections to PySyncObj's log replication and voting.
 
-PySyncObj cuts a follower's log wherever a message ends, even if the rest is the same log a little further on; it lets
-a piece of a snapshot commit whatever log the follower has; and it has no pre-vote. These are small decisions over a
-message and a log, so they are made here and tested as such.
+PySyncObj truncates a follower's log at the end of each message even if the following entries match the leader's, lets a
+snapshot chunk commit whatever the follower's log holds, and has no pre-vote. Each correction depends only on a message
+and a log, so it is implemented and tested as a plain function or class.
 """
 
 from __future__ import annotations
@@ -13,27 +13,27 @@ from typing import Any, Final, Protocol
 import msgspec
 
 LogEntry = tuple[bytes, int, int]
-"""(command, index, term), as the library stores it."""
+"""A log entry as PySyncObj stores it: (command, index, term)."""
 
 Message = dict[str, Any]
 
 
 class Log(Protocol):
-    """What is needed of a journal: a sequence of entries with consecutive indices."""
+    """A read-only journal: a sequence of entries with consecutive indices."""
 
     def __len__(self) -> int:
-        """Number of entries."""
+        """Return the number of entries."""
 
     def __getitem__(self, position: int) -> LogEntry:
-        """Entry at a position (not an index)."""
+        """Return the entry at a position (not a Raft index)."""
 
 
 TERM_STEP_MAX: Final = 2**32
-"""How far a member may be ahead of another: elections in a row would take decades. Nobody uses the terms up."""
+"""Maximum lead of a peer's term, so that terms cannot be exhausted. Real elections would need decades to reach it."""
 
 
 class RepairedAppend(msgspec.Struct, frozen=True):
-    """What to do with an append message: hand `message` on; `keep_suffix`: do not cut the log after it."""
+    """An append message to pass to PySyncObj. `keep_suffix` means that the log must not be truncated after it."""
 
     message: Message
     keep_suffix: bool
@@ -51,11 +51,11 @@ _FIELDS: Final[dict[str, dict[str, type]]] = {
     "ask_memory": {},
     "memory": {"term": int, "last_log_index": int, "whole": bool},
 }
-"""Every message members exchange; `apply_command` (forwarding to the leader) is not among them on purpose."""
+"""Required fields of each message type. `apply_command` (forwarding to the leader) is deliberately omitted."""
 
 
 def is_well_formed(message: Message, own_term: int = 0) -> bool:
-    """Whether a decoded message is one of ours, with fields of the right types, from a term that can be believed."""
+    """Return whether a decoded message has a known type, correctly typed fields and a plausible term."""
     kind = message.get("type")
     fields = _FIELDS.get(kind) if isinstance(kind, str) else None
     if fields is None or not all(type(message.get(name)) is expected for name, expected in fields.items()):
@@ -84,7 +84,7 @@ def _types(values: object) -> tuple[type, ...]:
 
 
 def term_at(log: Log, index: int) -> int | None:
-    """Term of the entry with that index, or None if the log does not hold it."""
+    """Return the term of the entry with that index, or None if it is not in the log."""
     position = index - log[0][1]
     if not 0 <= position < len(log):
         return None
@@ -92,14 +92,14 @@ def term_at(log: Log, index: int) -> int | None:
 
 
 def repair_append(message: Message, log: Log) -> RepairedAppend:
-    """Skip the entries the log already holds; cut only at a real conflict (Raft, section 5.3, receiver rule 3).
+    """Skip entries that the log already has, and truncate only at a conflict (Raft, section 5.3, receiver rule 3).
 
-    What a majority has acknowledged must not vanish even for a moment: an old message, a retransmission of a part
-    or a heartbeat with an older position must leave the log after it alone. The commit index of a message counts
-    only up to where the message itself proves that both logs agree.
+    Entries acknowledged by a quorum must never disappear, even briefly, so a delayed message, a partial retransmission
+    or a heartbeat with an older position must leave later entries alone. A message's commit index applies only as far
+    as the message proves that the two logs match.
     """
     if "prevLogIdx" not in message:
-        # A piece of a snapshot proves nothing about our log, yet the library would commit it as far as it goes.
+        # A snapshot chunk proves nothing about this log, but PySyncObj would commit the log up to its index.
         return RepairedAppend({**message, "commit_index": 0}, keep_suffix=False)
     previous, previous_term = message["prevLogIdx"], message["prevLogTerm"]
     if previous is None or "transmission" in message or term_at(log, previous) != previous_term:
@@ -114,28 +114,29 @@ def repair_append(message: Message, log: Log) -> RepairedAppend:
     if known < len(entries) or log[-1][1] == previous:
         return RepairedAppend(message, keep_suffix=False)
     if log[-1][2] == message["term"]:
-        # The rest was written by the same leader, who never cuts its own log: it agrees up to our last entry.
+        # The same leader wrote the remaining entries and never truncates its own log, so they all match.
         message = {**message, "prevLogIdx": log[-1][1], "prevLogTerm": log[-1][2]}
         return RepairedAppend(message, keep_suffix=False)
     return RepairedAppend({**message, "commit_index": min(message["commit_index"], previous)}, keep_suffix=True)
 
 
 def is_log_up_to_date(last_term: int, last_index: int, log: Log) -> bool:
-    """Whether a candidate's log is at least as complete as ours (Raft, section 5.4.1)."""
+    """Return whether a candidate's log is at least as up to date as this node's (Raft, section 5.4.1)."""
     return (last_term, last_index) >= (log[-1][2], log[-1][1])
 
 
 def election_rank(self_id: str, leader: str, connected: set[str]) -> int:
-    """Position of this node among the survivors of a leader: how many stand for election before it."""
+    """Return how many of the surviving members campaign before this node after the leader fails."""
     survivors = sorted((connected | {self_id}) - {leader})
     return survivors.index(self_id)
 
 
 class PreVotes:
-    """One node's pre-votes, asked for and given.
+    """One node's pre-vote state, both as candidate and as voter.
 
-    A round is won by a majority, unless a leader was heard of since it began. A node favours one candidate for a
-    moment, so that of several that ask at once only one can win, and none deposes the other in its first breath.
+    A round is won with a majority, unless a leader made contact after it started. A node grants its pre-vote to one
+    candidate for `hold_s`, so that only one of several concurrent candidates wins and none deposes a newly elected
+    leader.
     """
 
     def __init__(self, members: int, hold_s: float) -> None:
@@ -149,10 +150,10 @@ class PreVotes:
         self._granted: set[str] = set()
         self._won = False
         self.rounds = 0
-        """How many rounds were begun since a leader was last there."""
+        """Number of rounds started since a leader was last seen."""
 
     def start_round(self, now: float, node_id: str) -> int:
-        """Start a round with one's own vote; its number, to be quoted by the answers."""
+        """Start a round with this node's own vote and return the round number, which responses must carry."""
         self._node_id = node_id
         self.rounds += 1
         self._round += 1
@@ -162,7 +163,7 @@ class PreVotes:
         return self._round
 
     def record_grant(self, node: str, round_: int, leader_contact_at: float) -> bool:
-        """Count an answer; True exactly when it completes a majority."""
+        """Count a granted pre-vote and return True only if it completes a majority."""
         if round_ != self._round or self._won or leader_contact_at > self._started_at:
             return False
         self._granted.add(node)
@@ -170,9 +171,9 @@ class PreVotes:
         return self._won
 
     def try_grant(self, candidate: str, now: float) -> bool:
-        """Whether to give another node one's pre-vote; False while somebody else has it.
+        """Grant this node's pre-vote to a candidate; return False while another candidate holds it.
 
-        Of two that ask each other, the one whose name sorts first goes ahead and the other one withdraws.
+        If two candidates ask each other, the one whose name sorts first proceeds and the other withdraws.
         """
         if now - self._started_at < self._hold_s and self._granted:
             if self._won or candidate > self._node_id:
@@ -185,11 +186,11 @@ class PreVotes:
         return True
 
     def abandon(self) -> None:
-        """A leader is there: a victory that was not used yet is void."""
+        """Discard any unused win and reset the round count, because a leader exists."""
         self._won = False
         self.rounds = 0
 
     def consume_win(self) -> bool:
-        """Whether a round was won and not yet used; it is used now."""
+        """Return whether a round was won and not yet used, and mark it as used."""
         won, self._won = self._won, False
         return won

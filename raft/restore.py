@@ -1,4 +1,4 @@
-"""Where a member begins: with the snapshot and the journal on its disk, or with the snapshot that a leader sent it."""
+"""Restore a member's state from its own snapshot and journal, or from a snapshot sent by the leader."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from flashblocks.replicated_state.state_machine import SnapshotError, StateMachi
 
 
 class RestoreMixin:
-    """Mixed into the consensus: log, ledger and members as a snapshot has them. Runs on the Raft thread."""
+    """The part of `Consensus` that restores log, state and membership from a snapshot. Runs on the Raft thread."""
 
     state_machine: StateMachine
     membership: Membership
@@ -77,7 +77,8 @@ class RestoreMixin:
         assert snapshot is not None and clearJournal
         applied = self._SyncObj__raftLastApplied
         if snapshot.header.last[1] <= applied:
-            # Older than what is applied here. The library reports our log's end as agreed next: keep only what is.
+            # The snapshot is older than the applied state. PySyncObj next reports the log's end as matching, so keep
+            # only the entries known to match.
             self._journal.deleteEntriesFrom(applied + 1 - self._journal[0][1])
             return
         self._install_snapshot(snapshot)

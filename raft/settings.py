@@ -1,4 +1,4 @@
-"""Settings of one Raft node: names with units, defaults that were measured, constraints checked once."""
+"""Settings of a Raft node, with defaults based on measurements, validated on construction."""
 
 from __future__ import annotations
 
@@ -12,33 +12,34 @@ from flashblocks.wire.files import BYTE_ORDER_MARKS, decode_text
 PASSWORD_BYTES_MIN: Final = 32
 MEMBERS_MAX: Final = 9
 
-# Between far hosts no answer is in time for a neighbour's patience.  Each of these time-outs, measured for neighbours,
-# grows by as many round trips as the exchange it waits for takes, and by one more for a packet lost and sent again.
+# The default timeouts were measured between nearby hosts and are too short for distant ones. Each timeout grows by the
+# round trips of the exchange that it waits for, plus one for a retransmitted packet.
 ROUND_TRIPS_PER_TIMEOUT: Final = {
-    "raft_min_timeout_s": 2.0,  # a heartbeat that was lost, and sent again after a round trip and more
-    "raft_max_timeout_s": 3.0,  # apart from the minimum by one, so that two candidates seldom meet
-    "leader_fallback_timeout_s": 2.0,  # an entry there, its acknowledgement back, once again
+    "raft_min_timeout_s": 2.0,  # a lost heartbeat is retransmitted after more than a round trip
+    "raft_max_timeout_s": 3.0,  # one more than the minimum, so that split votes are rare
+    "leader_fallback_timeout_s": 2.0,  # an entry and its acknowledgement, and one retry
     "connection_timeout_s": 4.0,
-    "handshake_timeout_s": 4.0,  # TCP's own, and two of ours
-    "election_stagger_s": 2.0,  # pre-vote and vote of the first survivor, before the second one stands
+    "handshake_timeout_s": 4.0,  # TCP's handshake and the link's two
+    "election_stagger_s": 2.0,  # the first survivor's pre-vote and vote, before the second campaigns
 }
 
 
 class RaftSettingsError(ValueError):
-    """A setting is missing or contradicts another one; the text names both."""
+    """A setting is missing or conflicts with another one; the message names the settings."""
 
 
 def read_password(path: Path) -> bytes:
-    """The cluster's shared secret, as raw bytes without surrounding white space.
+    """Read the cluster's shared secret as raw bytes without surrounding whitespace.
 
-    Raises RaftSettingsError if the file is absent or holds fewer than 32 bytes: without a strong secret
-    anybody who reaches the port could vote, append and forge status.
+    Raises:
+        RaftSettingsError: If the file is missing or has fewer than 32 bytes. With a weak secret, anyone who can reach
+            the port could vote, append entries and forge status.
     """
     try:
         content = path.read_bytes()
     except OSError as error:
         raise RaftSettingsError(f"cannot read the raft password file {path}: {error.strerror}") from error
-    if content.startswith(BYTE_ORDER_MARKS):  # an editor's: the other members' files have none
+    if content.startswith(BYTE_ORDER_MARKS):  # added by an editor; the other members' files have none
         content = decode_text(content, str(path)).encode()
     secret = content.strip()
     if len(secret) < PASSWORD_BYTES_MIN:
@@ -49,22 +50,22 @@ def read_password(path: Path) -> bytes:
 
 
 class RaftSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Everything a node needs to know before it starts. `peers` names all members, this one included.
+    """The configuration of one Raft node. `peers` lists all members, including this one.
 
-    The time-outs are the measured working set: an election on a lost connection takes a few milliseconds
-    (`election_stagger_s` per rank), a hang is noticed within `raft_max_timeout_s`, and an isolated leader
-    stops believing in itself after `leader_fallback_timeout_s`.
+    The default timeouts are based on measurements: an election after a broken connection takes a few milliseconds
+    (`election_stagger_s` per rank), a hung leader is detected within `raft_max_timeout_s`, and an isolated leader steps
+    down after `leader_fallback_timeout_s`.
     """
 
     node_id: str
     peers: dict[str, str]
-    """Node id → "host:port"; the same on every node."""
+    """The "host:port" of each member by node id; identical on all nodes."""
     data_dir: Path
     password: bytes
     genesis_number: int
     genesis_hash: bytes
     listen: str | None = None
-    """"host:port" to bind, where it differs from this node's address in `peers`."""
+    """The "host:port" to bind, if it differs from this node's address in `peers`."""
 
     raft_min_timeout_s: float = 0.3
     raft_max_timeout_s: float = 0.4
@@ -74,15 +75,15 @@ class RaftSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     connection_retry_s: float = 0.2
     handshake_timeout_s: float = 1.0
     tick_period_s: float = 0.02
-    """Longest wait of the Raft thread without a leader or as one; messages, proposals and due elections end it."""
+    """Maximum poll time of a leader or a leaderless node; messages, proposals and due elections end it early."""
     election_stagger_s: float = 0.03
-    """How much later each further survivor stands for election after the leader's connection broke."""
+    """Delay between the candidacies of successive members after the leader's connection breaks."""
 
     commands_queue_max: int = 1024
     append_batch_bytes_max: int = 64 * 1024 * 1024
     socket_buffer_bytes: int = 4 * 1024 * 1024
     link_backlog_bytes_max: int = 256 * 1024 * 1024
-    """Unsent bytes towards one peer after which its connection is given up."""
+    """Unsent bytes to one peer above which the connection is closed."""
 
     segment_bytes: int = 32 * 1024 * 1024
     free_space_bytes_min: int = 64 * 1024 * 1024
@@ -90,16 +91,16 @@ class RaftSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     compaction_bytes: int = 128 * 1024 * 1024
     compaction_interval_s: float = 300.0
     trailing_entries: int = 500
-    """Log entries kept behind a snapshot so that a node that was away shortly needs no snapshot."""
+    """Log entries kept before a snapshot, so that a briefly offline node can catch up without one."""
     trailing_bytes_max: int = 32 * 1024 * 1024
 
     @property
     def required_free_bytes(self) -> int:
-        """What has to be free on the disk for a journal to begin, or to go on after the disk was full."""
+        """Free disk space in bytes that is needed to create a journal, or to resume after a full disk."""
         return self.segment_bytes + self.free_space_bytes_min
 
     def __repr__(self) -> str:
-        """Without the password, which must not end up in a log."""
+        """Return a representation without the password, which must not appear in logs."""
         return f"RaftSettings(node_id={self.node_id!r}, peers={self.peers!r}, data_dir={str(self.data_dir)!r}, …)"
 
     def __post_init__(self) -> None:
@@ -161,7 +162,7 @@ class RaftSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
 
 
 def split_address(address: str, label: str) -> tuple[str, int]:
-    """ "host:port" → (host, port); raises RaftSettingsError naming `of` for anything else."""
+    """Split "host:port" into (host, port). Raises RaftSettingsError, naming `label`, if the address is invalid."""
     host, colon, port = address.rpartition(":")
     if not colon or not host or not port.isdigit() or not 0 < int(port) < 65536:
         raise RaftSettingsError(f"address of {label} is {address!r}, expected host:port")
@@ -169,10 +170,10 @@ def split_address(address: str, label: str) -> tuple[str, int]:
 
 
 def library_options(settings: RaftSettings) -> dict[str, Any]:
-    """The settings under the consensus library's names; what is fixed here was measured, not chosen.
+    """Translate the settings to PySyncObj's options. The fixed values are based on measurements.
 
-    With batching an entry waits up to a period; entries above the batch size go through a faulty path; forking a
-    process full of threads is not safe; a command that waits for a leader would reach another one than meant.
+    Batching would delay an entry by up to one period. Entries above the batch size take a buggy code path. Forking a
+    multi-threaded process is unsafe. A command that waited for a leader could reach a different one than intended.
     """
     return {
         "autoTick": False,
@@ -195,12 +196,12 @@ def library_options(settings: RaftSettings) -> dict[str, Any]:
 
 
 def scale_for_round_trip(settings: RaftSettings, round_trip_ms: int) -> RaftSettings:
-    """The same settings for hosts so far from each other."""
+    """Return the settings with timeouts scaled for the given round-trip time between hosts."""
     return msgspec.structs.replace(settings, **timeouts_for_round_trip(round_trip_ms))
 
 
 def timeouts_for_round_trip(round_trip_ms: int) -> dict[str, float]:
-    """The settings of `RaftSettings` that depend on the distance, for the longest round trip between two hosts."""
+    """Return the distance-dependent `RaftSettings` timeouts, in seconds, for the longest round trip between hosts."""
     defaults = {field.name: field.default for field in msgspec.structs.fields(RaftSettings)}
     return {
         name: round(defaults[name] + trips * round_trip_ms / 1000, 3) for name, trips in ROUND_TRIPS_PER_TIMEOUT.items()

@@ -1,8 +1,8 @@
-"""Snapshots of the ledger on disk and over the wire, behind the interface that PySyncObj expects of a serializer.
+"""Storage and transfer of state snapshots, implementing PySyncObj's serializer interface.
 
-The ledger's view is immutable, so a snapshot is written by a short-lived thread while commands go on: a leader never
-pauses for it, and nothing is forked. A file is a header (the last two log entries it covers), the ledger's parts,
-and a SHA-256 of all that; it is put in place atomically, and read back only if the checksum fits.
+The replicated state is immutable, so a short-lived thread writes the snapshot while commands continue; the leader never
+pauses and nothing is forked. A file consists of a header (the last two log entries that it covers), the state's parts,
+and a SHA-256 of both. It is installed atomically and loaded only if the checksum matches.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ from flashblocks.replicated_state.state import ReplicatedState, snapshot_parts
 MAGIC: Final = b"FBRSNAP\x01"
 CHUNK_BYTES: Final = 256 * 1024
 LINK_BACKLOG_BYTES_MAX: Final = 4 * 1024 * 1024
-"""A snapshot is sent on only while less than this waits on the link, so that it does not hold up live entries."""
+"""Snapshot chunks are sent only while the link's backlog is below this, so that they do not delay live entries."""
 RETRY_S: Final = 5.0
-"""How long to wait after a snapshot could not be written."""
+"""Delay before retrying after a snapshot could not be written."""
 _LENGTH_BYTES: Final = 8
 _DIGEST_BYTES: Final = 32
 
@@ -40,8 +40,7 @@ _log = logging.getLogger(__name__)
 
 
 class SnapshotHeader(msgspec.Struct, frozen=True, array_like=True):
-    """Where in the log a snapshot stands: the entry before the last applied one, and that one; and who the members
-    are by then, as changes to every node's settings."""
+    """A snapshot's log position (the last two applied entries) and the membership changes up to that point."""
 
     previous: LogEntry
     last: LogEntry
@@ -49,7 +48,7 @@ class SnapshotHeader(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Snapshot(msgspec.Struct, frozen=True):
-    """A snapshot read back: header, and the ledger's bytes for `Ledger.restore`."""
+    """A decoded snapshot: its header, and the state's bytes for `StateMachine.restore`."""
 
     header: SnapshotHeader
     state_bytes: bytes
@@ -62,7 +61,7 @@ class _OutgoingTransfer:
 
 
 class SnapshotStore:
-    """The newest snapshot of one node. The camel-case methods are the ones the library calls, on the Raft thread."""
+    """One node's newest snapshot. PySyncObj calls the camel-case methods on the Raft thread."""
 
     def __init__(
         self,
@@ -86,10 +85,10 @@ class SnapshotStore:
         self._sending: dict[str, _OutgoingTransfer] = {}
         self._receiving: BinaryIO | None = None
         self.failure: str | None = None
-        """Why the last snapshot could not be written, or None."""
+        """The reason why the last snapshot could not be written, or None."""
 
     def load(self) -> Snapshot | None:
-        """The stored snapshot, None if there is none; raises JournalDamaged if its checksum does not fit."""
+        """Return the stored snapshot, or None if there is none. Raises JournalDamaged on a checksum mismatch."""
         try:
             data = self._path.read_bytes()
         except FileNotFoundError:
@@ -97,7 +96,7 @@ class SnapshotStore:
         return _decode(data, self._path)
 
     def close(self) -> None:
-        """Wait for a snapshot being written, and close all files."""
+        """Wait for any snapshot write to finish and close all files."""
         if self._writer is not None:
             self._writer.join()
         self._stop_sending_all()
@@ -106,7 +105,7 @@ class SnapshotStore:
             self._receiving = None
 
     def serialize(self, data: tuple[Any, LogEntry, LogEntry, Any], id_: int) -> None:
-        """Begin to write a snapshot of the ledger as it is now."""
+        """Start writing a snapshot of the current state in a background thread."""
         if self._writer is not None:
             return
         _, last, previous, _ = data
@@ -118,7 +117,7 @@ class SnapshotStore:
         self._writer.start()
 
     def checkSerializing(self) -> tuple[int, int | None]:
-        """(state, index up to which the log may be dropped)."""
+        """Return the write status and the index up to which the log may be compacted."""
         if self._write_status == IDLE:
             return IDLE, None
         writing = self._write_status == WRITING
@@ -156,7 +155,7 @@ class SnapshotStore:
             self._write_status = WRITTEN
 
     def getTransmissionData(self, node: Any) -> tuple[bytes, bool, bool] | None:
-        """Next (chunk, is first, is last) for a member, or None while its link is busy or a snapshot is written."""
+        """Return the next (chunk, is_first, is_last) for a member; None while its link is busy or a write is running."""
         if self._write_status == WRITING or self._backlog_bytes(node.id) > LINK_BACKLOG_BYTES_MAX:
             return None
         sending = self._sending.get(node.id)
@@ -173,7 +172,7 @@ class SnapshotStore:
         return chunk, first, not chunk
 
     def setTransmissionData(self, data: tuple[bytes, bool, bool] | None) -> bool:
-        """Take a chunk; True once a whole, undamaged snapshot is in place."""
+        """Store a received chunk and return True once a complete, valid snapshot is installed."""
         if data is None:
             return False
         chunk, first, last = data
@@ -201,7 +200,7 @@ class SnapshotStore:
         return True
 
     def cancelTransmisstion(self, node: Any) -> None:
-        """Stop sending to a member; it will begin anew."""
+        """Cancel the transfer to a member; the next transfer restarts from the first chunk."""
         sending = self._sending.pop(node.id, None)
         if sending is not None:
             sending.file.close()
@@ -213,7 +212,7 @@ class SnapshotStore:
 
 
 def first_index_to_keep(log: Journal, applied_index: int, entries_max: int, bytes_max: int) -> int:
-    """First index to keep when everything up to `applied_index` is in a snapshot: a bounded tail stays in the log."""
+    """Return the first log index to keep after a snapshot at `applied_index`, retaining a bounded tail."""
     position = applied_index - log[0][1]
     kept_bytes = 0
     oldest = max(0, position - entries_max)

@@ -1,22 +1,21 @@
-"""The consensus: PySyncObj with our transport, journal and rules around it. The only module that imports it.
+"""Raft consensus: PySyncObj with a custom transport, journal and corrections. No other module imports it.
 
-The library keeps Raft's state in private attributes and offers no hooks, so the rules here and in `elections`,
-`rejoining` and `restoring` read and set them by the names that they have outside of its class: `_SyncObj__raftState` is
-its `self.__raftState`. `_PRIVATE` lists them, and a library that lacks one is refused at the start. A method of such a
-name takes the place of the library's own.
+The library keeps its Raft state in private attributes and has no hooks, so this module, `elections`, `rejoin` and
+`restore` access them by their mangled names: `_SyncObj__raftState` is its `self.__raftState`. A method with such a name
+overrides the library's. The private names are listed below, and startup fails if the installed version lacks one.
 
-What is changed, and why:
+Differences from PySyncObj:
 
-- The log holds our own MessagePack commands; nothing is pickled, neither on the wire nor on disk.
-- A follower never forwards a command: a proposal on a node that does not lead is refused.
-- A follower's log is cut only at a real conflict (`replication.repair_append`).
-- A piece of a snapshot commits nothing (the library committed whatever a follower's log held there).
-- A position report of an earlier term is ignored: it could count entries that were overwritten since.
-- Elections begin with a pre-vote, and at once when the leader's connection breaks (`elections.py`).
-- The members are what the log says, through overlaps of messages, cuts and snapshots (`membership.py`).
-- A node whose disk is empty or damaged does not vote until it has caught up (`rejoining.py`).
+- The log holds MessagePack commands; nothing is pickled, on the wire or on disk.
+- A follower rejects proposals instead of forwarding them.
+- A follower's log is truncated only at a real conflict (`replication.repair_append`).
+- A snapshot chunk commits nothing (the library commits whatever the follower's log holds at those indices).
+- A position report from an earlier term is ignored, because it could count entries overwritten since.
+- Elections start with a pre-vote, and immediately when the leader's connection breaks (`elections.py`).
+- Membership follows the log across overlapping messages, truncations and snapshots (`membership.py`).
+- A node with an empty or damaged disk does not vote until it has caught up (`rejoin.py`).
 
-All methods but `submit` run on the Raft thread.
+Methods run on the Raft thread unless they are documented as thread-safe.
 """
 
 from __future__ import annotations
@@ -72,16 +71,16 @@ DISCARDED: Final[int] = FAIL_REASON.DISCARDED
 NOT_LEADER: Final[int] = FAIL_REASON.NOT_LEADER
 
 COMMAND_ENTRY_PREFIX: Final = b"\x00"
-"""First byte of a log entry that holds a ledger command."""
+"""First byte of a log entry that holds a state machine command."""
 
 STALL_S: Final = 0.1
-"""If the thread was away for so long, received messages are read before an election is considered."""
+"""If the Raft thread was stalled this long, it reads pending messages before considering an election."""
 
 FOLLOWER_WAIT_S: Final = 0.08
-"""Longest wait of a follower's thread: messages and proposals wake it, and its election deadline is waited for."""
+"""Maximum poll time of a follower. Messages, proposals and the election deadline end the wait early."""
 
 REPORT_INTERVAL_S: Final = 0.09
-"""A follower whose log has not changed answers a leader's heartbeats so often: a third of its time-out."""
+"""Interval at which a follower with an unchanged log responds to heartbeats: a third of the leader's timeout."""
 
 NEVER: Final = float("inf")
 
@@ -112,11 +111,11 @@ _REQUIRED_PRIVATE_NAMES: Final = (
 )
 
 ProposalCallback = Callable[[CommandResult | None, int], None]
-"""(answer, reason): reason is one of the library's FAIL_REASON codes, SUCCESS with an answer."""
+"""Called with (result, reason). `reason` is one of PySyncObj's FAIL_REASON codes; SUCCESS comes with a result."""
 
 
 class UnsupportedLibrary(RuntimeError):
-    """The installed PySyncObj is not the one whose internals were read."""
+    """The installed PySyncObj lacks the internals or the fixes that this module depends on."""
 
 
 if tuple(int(part) for part in VERSION.split(".")) < (0, 3, 17):
@@ -130,7 +129,7 @@ def _close_pipe(notifier: Any, poller: Poller) -> None:
 
 
 class MemberNode(Node):  # type: ignore[misc]
-    """A member as the library knows it, by name, and where it listens."""
+    """A PySyncObj node identified by member name, with its listen address."""
 
     def __init__(self, name: str, address: str) -> None:
         super().__init__(name)
@@ -142,11 +141,11 @@ def _use_given_journal(journal: object) -> object:
 
 
 library.createJournal = _use_given_journal
-"""The library makes its journal from a file name; ours is opened before, because opening it may fail clearly."""
+"""PySyncObj creates its journal from a file name. Ours is opened beforehand, so that errors surface clearly."""
 
 
 class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ignore[misc]
-    """One member's consensus. Construct it, `transport.listen()`, then `tick` for ever, then `shut_down`."""
+    """One member's Raft state. Construct it, call `transport.listen()`, call `tick` in a loop, then `shut_down`."""
 
     _SyncObj__raftCommitIndex: int
     _SyncObj__pipeNotifier: Any
@@ -170,7 +169,10 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
         self._replayed_to = journal[-1][1] if len(journal) else 0
         self._last_report: tuple[tuple[int, int] | None, float] = None, 0.0
         self._leader_commit_index: int | None = None
-        """The commit index the current leader announced last; the library's own notion is only what is proven."""
+        """The commit index last announced by the leader.
+
+        PySyncObj's own covers only what this log is proven to match.
+        """
         self._pre_votes = PreVotes(len(settings.peers), PREVOTE_HOLD_S)
         self.malformed_messages = 0
         self.membership = Membership(settings.peers)
@@ -199,7 +201,7 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
         self._SyncObj__pipeNotifier = self._waker = Waker(self._poller)
         self._restore_from_disk()
         journal.set_callbacks(self._on_entry_added, self._on_log_truncated)
-        # A fresh node knows of no leader; a pre-vote disturbs nobody, so it need not wait a whole time-out for one.
+        # A new node knows no leader. A pre-vote is not disruptive, so it need not wait a full election timeout.
         self._SyncObj__raftElectionDeadline = monotonic() + random.uniform(*PREVOTE_RETRY_S)
 
     def _create_transport(self, _library: object, _own: Node, others: set[Node]) -> InterceptedTransport:
@@ -209,22 +211,25 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
         for node in others:
             self.transport.addNode(node)
         self.addOnTickCallback(self.transport.maintain_links)
-        self.addOnTickCallback(self._journal.sync)  # while new entries are on their way to the others
+        self.addOnTickCallback(self._journal.sync)  # fsync while the new entries are in flight to the followers
         return InterceptedTransport(self.transport, self)
 
-    # What the node calls.
+    # Methods called by RaftNode.
 
     def submit(self, command: bytes, callback: ProposalCallback) -> None:
-        """Queue an encoded command (any thread); the callback comes on the Raft thread, or at once if full."""
+        """Queue an encoded command.
+
+        Thread-safe; the callback runs on the Raft thread, or at once if the queue is full.
+        """
         self._applyCommand(COMMAND_ENTRY_PREFIX + command, callback)
 
     def wake(self) -> None:
-        """End the wait of a running `tick` (any thread)."""
+        """Interrupt the wait in `tick`. Thread-safe."""
         self._waker.notify()
 
     def tick(self) -> None:
-        """One round: elections, commits, sending, and a bounded wait for messages."""
-        self._journal.sync()  # a leader counts itself among those who have an entry
+        """Run one iteration: elections, commits, sending, and a bounded wait for messages."""
+        self._journal.sync()  # the leader counts its own log toward the quorum
         now = monotonic()
         if now - self._ticked_at > STALL_S:
             self._poller.poll(0.0)
@@ -243,14 +248,14 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
         if may_campaign:
             self.doTick(wait)
             return
-        # However long this thread is held up between here and there, the library must not stand for election.
+        # Prevent PySyncObj from starting an election, however long this thread stalls before doTick checks.
         self._SyncObj__raftElectionDeadline = NEVER
         self.doTick(wait)
         if self._SyncObj__raftElectionDeadline == NEVER:
             self._SyncObj__raftElectionDeadline = self._deadline
 
     def _discount_own_stall(self, stalled_s: float) -> None:
-        """While this thread was away nobody could answer it: a leader still linked to a majority counts from now."""
+        """Exclude this thread's own stall from the followers' response times, if this leader still has a quorum."""
         linked = len(self._SyncObj__connectedNodes) + 1
         if self._SyncObj__raftState == LEADER and linked * 2 > len(self.membership.addresses):
             last_response_at = self._SyncObj__lastResponseTime
@@ -258,13 +263,13 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
                 last_response_at[node] += stalled_s
 
     def shut_down(self) -> None:
-        """Close port, links, files and pipes."""
+        """Close the port, links, files and pipes."""
         self._snapshots.close()
         self.destroy()
         self._waker.close()
 
     def transfer_leadership(self, target: str, callback: ProposalCallback) -> None:
-        """Ask a connected and fully caught-up member to stand for election now; SUCCESS says that it was asked."""
+        """Ask a connected, fully caught-up member to start an election now. SUCCESS means that the request was sent."""
         node = self._nodes.get(target)
         if node is not None and node in self._SyncObj__connectedNodes:
             self.transferLeadership(node, callback)
@@ -272,11 +277,15 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
             callback(None, FAIL_REASON.REQUEST_DENIED)
 
     def clock(self) -> float:
-        """The library's clock: monotonic seconds."""
+        """Return PySyncObj's monotonic time in seconds."""
         return float(monotonic())
 
     def propose_change(self, change: MemberChange, callback: ProposalCallback) -> None:
-        """Add or remove one member; on the Raft thread. Raises ChangeRefused; the callback comes as after `submit`."""
+        """Propose adding or removing one member. The callback is called as for `submit`.
+
+        Raises:
+            MemberChangeRejected: If the change is not allowed now.
+        """
         if self._SyncObj__raftState != LEADER:
             raise MemberChangeRejected("this node does not lead")
         if self._SyncObj__raftLastApplied < self._SyncObj__noopIDx:
@@ -294,18 +303,18 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
         self._applyCommand(encode_change(change), on_result)
 
     def role(self) -> int:
-        """FOLLOWER, CANDIDATE or LEADER (any thread)."""
+        """Return FOLLOWER, CANDIDATE or LEADER. Thread-safe."""
         return int(self._SyncObj__raftState)
 
     def leader_name(self) -> str | None:
-        """The leader this node follows and has a link to, or itself, or None (any thread)."""
+        """Return the name of the leader if it is this node or is connected, otherwise None. Thread-safe."""
         leader = self._SyncObj__raftLeader
         if leader is None or (leader.id != self._settings.node_id and leader not in self._SyncObj__connectedNodes):
             return None
         return str(leader.id)
 
     def is_caught_up(self) -> bool:
-        """Whether everything known to be committed is applied, and the leader is known (any thread)."""
+        """Return whether the leader is known and all entries known to be committed are applied. Thread-safe."""
         applied = self._SyncObj__raftLastApplied
         if self.role() == LEADER:
             first_own = self._SyncObj__noopIDx
@@ -314,13 +323,13 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
         return self.leader_name() is not None and committed is not None and bool(applied >= committed)
 
     def match_index(self, node: str) -> int | None:
-        """How far a member's log is known to agree with this leader's; None if this node does not lead (any thread)."""
+        """Return the highest index known to be replicated on a member, or None if not leader. Thread-safe."""
         if self.role() != LEADER:
             return None
         return int(self._SyncObj__raftMatchIndex.get(self._nodes.get(node), 0))
 
     def stats(self) -> dict[str, Any]:
-        """Counters and positions for the status (any thread)."""
+        """Return counters and log positions for the status. Thread-safe."""
         return {
             "term": self._SyncObj__raftCurrentTerm,
             "commit_index": self._SyncObj__raftCommitIndex,
@@ -334,7 +343,7 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
             "snapshot_failure": self._snapshots.failure,
         }
 
-    # What the library calls, replaced.
+    # Overrides of PySyncObj methods.
 
     def _SyncObj__doApplyCommand(self, entry: bytes) -> CommandResult | None:
         if entry[:1] != COMMAND_ENTRY_PREFIX:
@@ -356,7 +365,7 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
                 return
             callback(None, NOT_LEADER)
 
-    # Members.
+    # Membership.
 
     def _on_entry_added(self, command: bytes, index: int) -> None:
         if command[:1] == MEMBERSHIP_ENTRY_PREFIX:
@@ -370,7 +379,7 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
             self._apply_membership()
 
     def _apply_membership(self) -> None:
-        """Have links to the members as they are now, and count majorities of them."""
+        """Update the links and the quorum size to match the current membership."""
         addresses, own = self.membership.addresses, self._settings.node_id
         for name, node in list(self._nodes.items()):
             if addresses.get(name) != node.address and name != own:
@@ -395,10 +404,10 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
     # Messages.
 
     def intercept_outgoing(self, message: Message) -> Message | None:
-        """Before anything leaves: what it rests on is on disk; position reports carry their term.
+        """Sync the journal before a message is sent, and add the term to position reports.
 
-        A leader's entries promise nothing yet: they go out while its own disk still writes them (`tick`).
-        None: it need not leave, as the leader has just heard the same.
+        A leader's entries acknowledge nothing, so they are sent while its own disk is still writing them (see `tick`).
+        Return None to suppress a report that the leader has just received.
         """
         if message["type"] == "next_node_idx" and self._is_duplicate_report(message):
             return None
@@ -418,7 +427,7 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
         return False
 
     def intercept_incoming(self, deliver: Callable[[Peer, Message], None], node: Peer, message: Message) -> None:
-        """Every message of an authenticated member, before the library sees it."""
+        """Validate and route a message from an authenticated member before PySyncObj sees it."""
         term = self._SyncObj__raftCurrentTerm
         if not is_well_formed(message, term):
             self.malformed_messages += 1
@@ -469,14 +478,14 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
             self._finish_rejoin_if_caught_up(message)
 
     def _acknowledge_snapshot_chunk(self, node: Peer) -> None:
-        """The library answers only the last piece of a snapshot; a leader that hears nothing would step down."""
+        """Acknowledge a snapshot chunk. PySyncObj acknowledges only the last one, so the leader would step down."""
         next_index = self._journal[-1][1] + 1
         report = {"type": "next_node_idx", "next_node_idx": next_index, "reset": False, "success": False}
         if (outgoing := self.intercept_outgoing(report)) is not None:
             self.transport.send(node, outgoing)
 
     def intercept_connected(self, deliver: Callable[[Peer], None], node: Peer) -> None:
-        """A member is back, perhaps without the end of its log: it must report its position again."""
+        """Reset a reconnected member's match index, because it may have lost the end of its log."""
         self._last_report = None, 0.0
         if node.id not in self._nodes:
             return

@@ -1,9 +1,9 @@
-"""The transport under the consensus library: one authenticated link to every other member.
+"""The Raft transport: one authenticated link to every other member.
 
-It offers the interface that PySyncObj expects of a transport (hence the camel case) and replaces the one it ships:
-messages are MessagePack maps instead of pickles, links are sealed (`channel.py`), silent links are kept alive, and
-a broken link is told apart from a silent one, which makes the election after a leader's death fast. Everything
-here runs on the Raft thread.
+It implements PySyncObj's transport interface (hence the camel case) and replaces the built-in one. Messages are
+MessagePack maps instead of pickles, links are encrypted (`channel.py`), idle links send keepalives, and a broken link
+is distinguished from a timed-out one, which allows a fast election when the leader dies. Everything here runs on the
+Raft thread.
 """
 
 from __future__ import annotations
@@ -26,27 +26,30 @@ from flashblocks.wire.hexadecimal import DECODE_ERRORS
 
 LISTEN_BACKLOG: Final = 64
 UNAUTHENTICATED_LINKS_MAX: Final = 32
-"""Accepted connections that have not introduced themselves yet; further ones are closed at once."""
+"""Maximum number of accepted connections that have not sent a handshake; further ones are closed immediately."""
 NON_MEMBERS_MAX: Final = 8
-"""Nodes that hold the secret and are no members by this node's log: it may not have heard yet that they are."""
+"""Maximum number of authenticated nodes that are not members according to this node's possibly outdated log."""
 REVERSE_DIAL_AFTER_S: Final = 1.0
-"""The member whose turn it is to dial may not know of this one yet: after so long this one dials."""
+"""Delay after which this node dials a member that should have dialled it, but may not know of it yet."""
 KEEPALIVES_PER_TIMEOUT: Final = 4
 FOLLOWER_LINK_TIMEOUT_FACTOR: Final = 4
-"""So much longer two followers may be silent towards each other. A hang of one of them is noticed by the leader, and a
-hang of the leader by all; another follower believed to live only costs an election one `election_stagger_s`."""
+"""Factor by which the idle timeout between two followers is longer.
+
+The leader detects a hung follower, and all members detect a hung leader. Mistaking another follower for alive only
+delays an election by one `election_stagger_s`.
+"""
 MAINTENANCE_PERIOD_S: Final = 0.02
 STALL_S: Final = 0.15
-"""If upkeep comes this late, the silence of the others may be our own fault: nobody is judged this time."""
+"""If maintenance runs this late, this thread itself was stalled, so no link is timed out in that round."""
 
 Message = dict[str, Any]
 
 
 class Peer(Protocol):
-    """A member as the consensus library knows it; its id is the member's name."""
+    """A member as PySyncObj represents it; its id is the member's name."""
 
     address: str
-    """Where it listens: "host:port"."""
+    """The member's listen address, "host:port"."""
 
     @property
     def id(self) -> str:
@@ -54,8 +57,7 @@ class Peer(Protocol):
 
 
 class Handshake(msgspec.Struct, frozen=True, array_like=True, tag="hi"):
-    """First sealed message of either side: who speaks, to whom it believes to speak, and who it believes the members
-    are, by which version of the membership."""
+    """The first encrypted message in each direction: sender, intended recipient, member list and its version."""
 
     node: str
     recipient: str
@@ -69,10 +71,10 @@ _decode_handshake = msgspec.msgpack.Decoder(Handshake).decode
 
 
 class Transport:
-    """Links to all other members. Of two members, the one whose name sorts later connects, the other one listens.
+    """Links to all other members. In each pair, the member whose name sorts later dials and the other listens.
 
-    A node that is not a member by our log is let in as a guest: members may have changed without our having heard of
-    it, and an election may need our vote all the same (Raft dissertation, section 4.1).
+    An authenticated node that is not a member according to this node's log is still accepted: the membership may have
+    changed without this node's knowledge, and an election may need its vote (Raft dissertation, section 4.1).
     """
 
     ready = True
@@ -102,25 +104,25 @@ class Transport:
         self._connected_callback: Callable[[Peer], None] | None = None
         self._disconnected_callback: Callable[[Peer], None] | None = None
         self.on_peer_death: Callable[[Peer], None] | None = None
-        """Called after the disconnected callback if the peer's side ended the connection."""
+        """Called after the disconnected callback if the peer closed the connection."""
         self.create_non_member: Callable[[str], Peer] | None = None
-        """How a node that is no member looks to the library; without it there are no guests."""
+        """Creates the PySyncObj node for a non-member. If unset, non-members are rejected."""
         self.rejected_connections = 0
-        """Connections ended because the other side was no authenticated member."""
+        """Number of connections closed because the other side did not authenticate as a member."""
 
     def set_membership(self, members: list[str], version: int) -> None:
-        """Tell new links who the members are, in order, and by which version of the membership."""
+        """Set the sorted member list and the membership version that new links send in their handshake."""
         self._members, self._version = members, version
 
     def set_leader(self, leader: str | None) -> None:
-        """Say who leads: it and its followers hear each other all the time, two followers do not."""
+        """Set the current leader. Links to the leader carry constant traffic and get a shorter idle timeout."""
         if leader == self._self_id != self._leader:
             for link in self._links.values():
-                link.received_at = self._clock()  # until now these were followers, and might be silent
+                link.received_at = self._clock()  # these were follower-to-follower links, which may have been idle
         self._leader = leader
 
     def listen(self) -> None:
-        """Bind and listen; raises OSError. Called once, before the Raft thread starts."""
+        """Bind and listen; raises OSError on failure. Call once, before the Raft thread starts."""
         own = self._settings.listen or self._settings.peers[self._self_id]
         family, address = resolve(own, label=self._self_id)
         listener = socket.socket(family, socket.SOCK_STREAM)
@@ -138,21 +140,21 @@ class Transport:
 
     @property
     def port(self) -> int:
-        """The port listened on."""
+        """The listening port."""
         assert self._listener is not None
         return int(self._listener.getsockname()[1])
 
     def connected(self) -> set[str]:
-        """Names of the members with an open, authenticated link."""
+        """Return the names of the members with an open, authenticated link."""
         return set(self._links)
 
     def backlog_bytes(self, node: str) -> int:
-        """Bytes not yet taken by the socket towards `node`; 0 where there is no link."""
+        """Return the number of bytes waiting to be sent to `node`; 0 if there is no link."""
         link = self._links.get(node)
         return link.backlog_bytes if link is not None else 0
 
     def send(self, node: Peer, message: Message) -> bool:
-        """Send one message; False if there is no open link. Arrival is not promised."""
+        """Send a message, without a delivery guarantee. Return False if there is no open link."""
         link = self._links.get(node.id)
         if link is None:
             return False
@@ -160,9 +162,9 @@ class Transport:
         return link.alive
 
     def _encode(self, message: Message) -> bytes:
-        """The leader sends the same entries to each follower: encode them once.
+        """Encode a message, caching the result because the leader sends the same entries to every follower.
 
-        Log entries with equal index and term are equal, so the key below identifies the message's bytes.
+        Log entries with the same index and term are equal, so the cache key identifies the encoded bytes.
         """
         entries = message.get("entries")
         if not entries:
@@ -174,7 +176,7 @@ class Transport:
         return self._encoded[1]
 
     def maintain_links(self) -> None:
-        """Dial missing members, keep silent links alive, end dead ones; called on every tick."""
+        """Dial missing members, send keepalives and close timed-out links. Called on every tick."""
         now = self._clock()
         if now - self._maintained_at < MAINTENANCE_PERIOD_S:
             return
@@ -214,7 +216,7 @@ class Transport:
             threading.Thread(target=self._resolve, args=(name,), name=f"raft-resolve-{name}", daemon=True).start()
 
     def _resolve(self, name: str) -> None:
-        """Look a member's address up beside the Raft thread: a slow name server must not cost the leader."""
+        """Resolve a member's address in a background thread, so that slow DNS cannot make the leader time out."""
         try:
             peer = self._peers[name]
             found = resolve(peer.address, label=name)
@@ -306,7 +308,7 @@ class Transport:
             link.close(f"introduction of {name!r} to {handshake.recipient!r} is not expected here")
             return
         if handshake.version == self._version and handshake.members != self._members:
-            # One of the two was configured with other members: with two ideas of a majority nothing is safe.
+            # The two nodes were configured with different members. Disagreeing about the quorum is unsafe.
             link.close(f"{name!r} believes the members to be {handshake.members}")
             return
         link.peer = name
@@ -325,7 +327,7 @@ class Transport:
             self._connected_callback(self._peer(name))
 
     def _is_expected(self, link: Link, name: str) -> bool:
-        """Of two that dial each other, the call of the one whose name sorts later counts."""
+        """Return whether to keep this link. If both sides dial, the one dialled by the later name is kept."""
         if link not in self._unauthenticated:
             return self._dialling.get(name) is link
         return name > self._self_id or (name != self._self_id and name not in self._dialling)
@@ -348,7 +350,7 @@ class Transport:
                     del self._dialling[name]
                     peer = self._peers.get(name)
                     if peer is not None and not is_ip_address(peer.address, label=name):
-                        self._addresses.pop(name, None)  # the name may stand for another machine by now
+                        self._addresses.pop(name, None)  # the host name may now resolve to another machine
             return
         if self._links.get(link.peer) is link:
             del self._links[link.peer]
@@ -361,37 +363,37 @@ class Transport:
         if peer_closed and self.on_peer_death is not None:
             self.on_peer_death(peer)
 
-    # The rest is the interface PySyncObj calls.
+    # PySyncObj's transport interface.
 
     def setOnMessageReceivedCallback(self, callback: Callable[[Peer, Message], None] | None) -> None:
-        """Whom to hand received messages."""
+        """Set the callback for received messages."""
         self._message_callback = callback
 
     def setOnNodeConnectedCallback(self, callback: Callable[[Peer], None] | None) -> None:
-        """Whom to tell of a new link."""
+        """Set the callback for new links."""
         self._connected_callback = callback
 
     def setOnNodeDisconnectedCallback(self, callback: Callable[[Peer], None] | None) -> None:
-        """Whom to tell of a lost link."""
+        """Set the callback for lost links."""
         self._disconnected_callback = callback
 
     def setOnReadonlyNodeConnectedCallback(self, callback: object) -> None:
-        """There are no read-only members."""
+        """Do nothing; read-only members are not supported."""
 
     def setOnReadonlyNodeDisconnectedCallback(self, callback: object) -> None:
-        """There are no read-only members."""
+        """Do nothing; read-only members are not supported."""
 
     def setOnUtilityMessageCallback(self, message: str, callback: object) -> None:
-        """Status, transfer and membership requests from the network are not offered."""
+        """Do nothing; status, transfer and membership requests are not accepted over the Raft port."""
 
     def tryGetReady(self) -> None:
-        """The port is bound by `listen`."""
+        """Do nothing; `listen` binds the port."""
 
     def waitReady(self) -> None:
-        """The port is bound by `listen`."""
+        """Do nothing; `listen` binds the port."""
 
     def addNode(self, node: Peer) -> None:
-        """Keep a link to this member; a guest that becomes one keeps the link it has."""
+        """Start maintaining a link to this member, reusing its link if it was connected as a non-member."""
         self._peers[node.id] = node
         if self._non_members.pop(node.id, None) is not None and self._connected_callback is not None:
             self._connected_callback(node)
@@ -399,7 +401,7 @@ class Transport:
             self._addresses[node.id] = resolve(node.address, label=node.id)
 
     def dropNode(self, node: Peer) -> None:
-        """Forget this member."""
+        """Remove this member and close its links."""
         self._peers.pop(node.id, None)
         self._addresses.pop(node.id, None)
         for link in (self._links.pop(node.id, None), self._dialling.get(node.id)):
@@ -407,7 +409,7 @@ class Transport:
                 link.close("member dropped")
 
     def destroy(self) -> None:
-        """Close the port and all links; no callback is called any more."""
+        """Close the port and all links without calling any callback."""
         self._message_callback = self._connected_callback = self._disconnected_callback = self.on_peer_death = None
         if self._listener is not None:
             self._poller.unsubscribe(self._listener.fileno())
@@ -418,20 +420,20 @@ class Transport:
 
 
 class Interceptor(Protocol):
-    """Who sees every message and every new link before the library does."""
+    """A hook that sees every message and every new link before PySyncObj does."""
 
     def intercept_outgoing(self, message: Message) -> Message | None:
-        """What to send instead of `message`; None for nothing."""
+        """Return the message to send in place of `message`, or None to drop it."""
 
     def intercept_incoming(self, deliver: Callable[[Peer, Message], None], node: Peer, message: Message) -> None:
-        """Deliver a received message, another one, or none."""
+        """Pass a received message to `deliver`, modify it first, or drop it."""
 
     def intercept_connected(self, deliver: Callable[[Peer], None], node: Peer) -> None:
-        """Deliver the news of a link."""
+        """Report a new link by calling `deliver`."""
 
 
 class InterceptedTransport:
-    """What the library takes for its transport: ours, with a watcher in between."""
+    """The transport given to PySyncObj: a `Transport` with an `Interceptor` in between."""
 
     def __init__(self, transport: Transport, interceptor: Interceptor) -> None:
         self._transport = transport
@@ -441,27 +443,27 @@ class InterceptedTransport:
         return getattr(self._transport, name)
 
     def send(self, node: Peer, message: Message) -> bool:
-        """See `Transport.send`."""
+        """Send a message through the interceptor; see `Transport.send`."""
         outgoing = self._interceptor.intercept_outgoing(message)
         return outgoing is None or self._transport.send(node, outgoing)
 
     def setOnMessageReceivedCallback(self, callback: Callable[[Peer, Message], None]) -> None:
-        """Whom to hand received messages, after the watcher."""
+        """Set the callback for received messages, which pass through the interceptor first."""
         self._transport.setOnMessageReceivedCallback(partial(self._interceptor.intercept_incoming, callback))
 
     def setOnNodeConnectedCallback(self, callback: Callable[[Peer], None]) -> None:
-        """Whom to tell of a new link, after the watcher."""
+        """Set the callback for new links, which pass through the interceptor first."""
         self._transport.setOnNodeConnectedCallback(partial(self._interceptor.intercept_connected, callback))
 
 
 def cluster_context(settings: RaftSettings) -> bytes:
-    """What all members must agree on to talk at all, beside the secret: the genesis block."""
+    """Return the key derivation context, which ensures that only members with the same genesis can connect."""
     text = f"flashblocks raft\n{settings.genesis_number}"
     return sha256(text.encode() + settings.genesis_hash).digest()
 
 
 def is_ip_address(address: str, label: str) -> bool:
-    """Whether an address names an IP directly, so that resolving it asks nobody."""
+    """Return whether the address has a literal IP, so that resolving it needs no DNS lookup."""
     try:
         ipaddress.ip_address(split_address(address, label)[0])
     except ValueError:
@@ -470,7 +472,7 @@ def is_ip_address(address: str, label: str) -> bool:
 
 
 def resolve(address: str, label: str) -> tuple[int, Any]:
-    """ "host:port" → (address family, socket address); raises OSError if the name does not resolve."""
+    """Resolve "host:port" to (address family, socket address). Raises OSError if the name does not resolve."""
     host, port = split_address(address, label)
     family, _, _, _, found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0]
     return family, found

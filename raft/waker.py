@@ -1,4 +1,4 @@
-"""Waking the Raft thread out of its wait from any other thread, safely even while the node is being closed."""
+"""Wake the Raft thread from any other thread, safely even while the node is closing."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from flashblocks.raft.link import READ, Poller
 
 
 class Waker:
-    """An event descriptor in the poller. It replaces the library's pipe, which fills up and is never closed."""
+    """An eventfd registered with the poller. It replaces PySyncObj's pipe, which fills up and is never closed."""
 
     def __init__(self, poller: Poller) -> None:
         self._poller = poller
@@ -18,7 +18,7 @@ class Waker:
         poller.subscribe(self._descriptor, self._drain, READ)
 
     def notify(self) -> None:
-        """End the current or the next wait; nothing happens after `close`."""
+        """Interrupt the current or the next wait; a no-op after `close`."""
         with self._lock:
             if self._descriptor is not None:
                 os.eventfd_write(self._descriptor, 1)

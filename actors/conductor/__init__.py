@@ -1,1 +1,1 @@
-"""The conductor as a process; who leads and what is published is decided in `flashblocks/conductor`."""
+"""The conductor's I/O layer. The leadership and publishing logic is in `flashblocks.conductor`."""

@@ -1,6 +1,6 @@
-"""The conductor: leader election, health, the control loop, and the only door of the public stream.
+"""The conductor process: leader election, health checks, the control loop, and the source of the public stream.
 
-The rules are in `flashblocks.conductor`, the ledger in `flashblocks.ledger`; here are the sockets around them.
+This module connects the sans-I/O logic in `flashblocks.conductor` and `flashblocks.replicated_state` to sockets.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ RAFT_DIRECTORY = "raft"
 
 
 class Conductor:
-    """One conductor; `start` serves at once, everybody else may come later and in any order."""
+    """One conductor. It serves as soon as `start` returns; other components may start later, in any order."""
 
     def __init__(
         self, settings: Settings, log: Any, platform: Platform = REAL_PLATFORM, journal: RaftSupervisor | None = None
@@ -143,14 +143,14 @@ class Conductor:
         )
 
     async def start(self) -> None:
-        """Open the journal, join the group, bind the ports."""
+        """Open the Raft journal, join the Raft cluster and bind the ports."""
         await self.journal.open()
         await self.stream_server.start()
         await self.server.start()
         self.log.info("conductor serves", rpc=self.server.url, ws=self.stream_server.port)
 
     async def run(self) -> None:
-        """Conduct until cancelled; a bug in the Raft node ends the process, which is then restarted."""
+        """Run until cancelled. A bug in the Raft node raises here, so that the process exits and is restarted."""
         self._lifeline.start()
         await self.rollup_boost.start()
         for name, loop in {
@@ -169,7 +169,7 @@ class Conductor:
             self.control.dispatch(RunningChangedEvent(False))
 
     async def close(self) -> None:
-        """Leave: a leader hands on first, so that nobody has to notice its death. Bounded, idempotent."""
+        """Shut down in bounded time; idempotent. A leader first transfers leadership, which avoids a failover."""
         if self.raft.is_leader:
             with contextlib.suppress(Exception):
                 async with asyncio.timeout(SHUTDOWN_TRANSFER_S_MAX):
@@ -184,7 +184,7 @@ class Conductor:
         await self.raft.close()
         await asyncio.to_thread(self.trace.stages.close)
 
-    # Links
+    # Callbacks
 
     def _on_leadership(self, leading: bool, term: int) -> None:
         if not self.state_selector.override_active:
@@ -198,13 +198,13 @@ class Conductor:
     def _on_rollup_boost_frame(self, frame: Frame) -> None:
         self.control.on_rollup_boost_frame(frame)
 
-    # What others see
+    # Status and probes
 
     async def _status_method(self) -> dict[str, Any]:
         return self.status()
 
     def status(self) -> dict[str, Any]:
-        """Role, health, epoch and position."""
+        """Return the conductor's role, health, leader epoch and chain position."""
         state, core, control = self.state_selector.replicated_state, self.control.core, self.control.core.control
         open_block = state.open_block
         return {
@@ -236,7 +236,7 @@ class Conductor:
         }
 
     def check(self) -> None:
-        """Assert what must hold between any two events."""
+        """Assert the invariants that hold between events."""
         self.control.core.check_invariants()
 
     def _probes(self) -> Probes:
@@ -247,7 +247,7 @@ class Conductor:
 
 
 def create_raft_supervisor(settings: Settings, log: Any) -> RaftSupervisor:
-    """The Raft node of these settings, over its directory."""
+    """Create the Raft node for these settings, wrapped in its supervisor."""
     base_settings = RaftSettings(
         node_id=settings.name,
         peers=settings.raft_peers,

@@ -1,4 +1,4 @@
-"""What went on without a majority, after a disaster: taken into the ledger once there is a majority again."""
+"""Disaster recovery: commit the blocks that were built without a quorum once a quorum is back."""
 
 from __future__ import annotations
 
@@ -21,8 +21,10 @@ from flashblocks.wire.engine import Envelope
 
 ADOPTED_BLOCKS_MAX = 4096
 READMITTED_WITH_FLASHBLOCKS_MAX = 16
-"""How many of the newest blocks made alone are committed flashblock by flashblock, for listeners that come back; the
-older ones whole, but for the first one, whose beginning is committed already."""
+"""How many of the newest standalone blocks are committed flashblock by flashblock, for resuming subscribers.
+
+Older blocks are committed as full payloads, except the first, whose initial flashblocks are already committed.
+"""
 
 
 async def readmission_commands(
@@ -32,10 +34,13 @@ async def readmission_commands(
     node: str,
     fetch: Callable[[int], Awaitable[Envelope | None]],
 ) -> AsyncIterator[tuple[int, Command | None]]:
-    """What a majority has to commit to have the chain of a ledger that went on alone, from block `first` on.
+    """Yield the commands that commit a standalone chain from block `first` onward, in order.
 
-    Block number and command, in order; None where a block is kept nowhere. `fetch` has the blocks of the execution
-    client, for those that the ledger's window has lost.
+    Args:
+        fetch: Fetches a block from the execution client if the standalone state no longer retains it.
+
+    Yields:
+        The block number and the command; the command is None if the block is not available.
     """
     last = standalone.state.head_number
     for number in range(first, last + 1):
@@ -54,18 +59,18 @@ async def readmission_commands(
 
 
 class BlockAdopter:
-    """Takes blocks into the ledger that the own execution client has beyond it.
+    """Commit blocks that the local execution client has beyond the committed head.
 
-    They can only be there because an operator overrode the leader while there was no majority. Once this node leads
-    again they become the chain, in order, each under the ledger's own rules. A block that contradicts a committed
-    flashblock is refused: then somebody else has to lead, until the ledger is beyond it and it can be replaced.
+    Such blocks exist only after an operator overrode the leader while there was no quorum. Once this node leads again,
+    they are committed in order under the normal state machine rules. A block that conflicts with a committed flashblock
+    is rejected; another node must then lead until the committed head passes that block and it can be replaced.
     """
 
     def __init__(self, raft: RaftNode, node: str, blocks: PayloadBackfill, log: Any) -> None:
         self._raft, self._node, self._blocks, self._log = raft, node, blocks, log
 
     async def adopt(self, request: AdoptBlocksAction) -> AdoptBlocksResultEvent:
-        """Seal everything up to that block under our epoch."""
+        """Seal all blocks up to the requested one in this node's epoch."""
         first = self._raft.replicated_state.head_number + 1
         for number in range(first, min(request.number, first + ADOPTED_BLOCKS_MAX - 1) + 1):
             envelope = await self._blocks.fetch(number)
@@ -86,11 +91,11 @@ class BlockAdopter:
         return AdoptBlocksResultEvent(request, ok=True)
 
     async def fetch(self, number: int) -> Envelope | None:
-        """A block of the own execution client."""
+        """Fetch a block from the local execution client; None if it is not available."""
         return await self._blocks.fetch(number)
 
     async def hash_at(self, number: int) -> bytes | None:
-        """The hash of the own execution client's block of that height, or None."""
+        """Return the hash of the local execution client's block at that height, or None."""
         envelope = await self._blocks.fetch(number)
         return None if envelope is None else envelope.payload.block_hash
 

@@ -1,4 +1,4 @@
-"""The door of the conductor's core: what happens becomes a fact, what the core decides is done."""
+"""The I/O driver of the conductor's core: turns I/O into events and executes the resulting actions."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ from flashblocks.wire.frames import FlashblockFrame, Frame, HealthFrame
 
 
 class ControlLoop:
-    """Runs one core on the event loop."""
+    """Run a `ConductorCore` on the event loop."""
 
     def __init__(
         self,
@@ -113,20 +113,20 @@ class ControlLoop:
         self._health = self.core.control.health
 
     async def run_ticker(self) -> None:
-        """Tell the core that time passes, for ever."""
+        """Send periodic ticks to the core until cancelled."""
         while True:
             await asyncio.sleep(self.core.tick_s)
             self.dispatch(TickEvent())
 
     async def close(self) -> None:
-        """End what is under way."""
+        """Cancel pending timers and tasks and close the connections."""
         if self._timer is not None:
             self._timer.cancel()
         await self.tasks.close()
         await asyncio.gather(self._rollup_boost.close(), self.adopter.close())
 
     def dispatch(self, event: Event) -> list[Action]:
-        """Give the core a fact and carry out what it decides."""
+        """Pass an event to the core, execute the resulting actions and return them."""
         actions = self.core.step(event, self._state_selector.raft_status(), self._now())
         for action in actions:
             self._execute(action)
@@ -217,7 +217,7 @@ class ControlLoop:
     # Raft
 
     def on_state_change(self, change: StateChange, replayed: bool) -> None:
-        """The ledger that counts applied something."""
+        """Dispatch a change of the replicated state (or of the standalone state, during an override)."""
         if isinstance(change, ChainRewound) and not replayed:
             fields = {"above": change.number, "by": change.node, "epoch": change.epoch, "reason": change.reason}
             self._log.error("REWIND: a majority withdraws what came after a block", **fields)
@@ -228,7 +228,7 @@ class ControlLoop:
             self._log.info("epoch claimed", epoch=change.epoch, republished=republished, trace_id=trace_id)
 
     def on_leadership(self, leading: bool, term: int) -> None:
-        """Raft gave or took leadership."""
+        """Dispatch gaining or losing Raft leadership."""
         self._log.info("leadership", leading=leading, term=term, epoch=self._raft.replicated_state.epoch)
         self.dispatch(LeadershipChangedEvent(leading))
 
@@ -255,17 +255,17 @@ class ControlLoop:
         self.dispatch(TransferResultEvent(request, ok))
 
     async def transfer(self, target: str | None) -> bool:
-        """Hand leadership to `target`, or to the fittest voter; True when it is elsewhere."""
+        """Transfer leadership to `target` (None: the best candidate) and return whether it has moved."""
         token = next(self._tokens)
         self._transfers[token] = asyncio.get_running_loop().create_future()
         finished = self._transfers[token]
         self.dispatch(TransferRequestedEvent(token, target))
         return await finished
 
-    # The op-node
+    # Op-node
 
     def on_op_node_connection(self, up: bool) -> None:
-        """The op-node is there, or gone."""
+        """Dispatch the opening or closing of the op-node connection."""
         self._log.info("op-node up" if up else "op-node down")
         self.dispatch(OpNodeConnectionEvent(up))
 
@@ -280,7 +280,7 @@ class ControlLoop:
         self.dispatch(StopSequencerResultEvent(request, await self.stop_sequencer()))
 
     async def stop_sequencer(self) -> bool:
-        """Stop the own op-node; a dead one is stopped."""
+        """Stop the local sequencer and return whether it is stopped. A dead op-node counts as stopped."""
         ok = not self.core.op_node_up or await self._op_node.stop()
         self._metrics.record_sequencer_stop(ok)
         return ok
@@ -329,15 +329,15 @@ class ControlLoop:
         standalone.reset_to_block(request.number, request.block_hash)
         self.dispatch(AdoptBlocksResultEvent(request, ok=True))
 
-    # rollup-boost
+    # Rollup-boost
 
     def on_rollup_boost_connection(self, up: bool) -> None:
-        """The link to rollup-boost came up or was lost."""
+        """Dispatch the opening or closing of the rollup-boost connection."""
         self._log.info("rollup-boost up" if up else "rollup-boost down")
         self.dispatch(RollupBoostConnectionEvent(up))
 
     def on_rollup_boost_frame(self, frame: Frame) -> None:
-        """What rollup-boost says."""
+        """Dispatch a flashblock or health frame from rollup-boost."""
         if isinstance(frame, FlashblockFrame):
             self.dispatch(FlashblockSubmittedEvent(frame))
         elif isinstance(frame, HealthFrame):
@@ -353,11 +353,11 @@ class ControlLoop:
 
 
 MISSED_CHECKS_MAX = 3
-"""So many in a row are silence; op-conductor's shortest interval is a second."""
+"""Consecutive unanswered health checks that count as a timeout; op-conductor's shortest interval is 1 s."""
 
 
 def health_limits(settings: Settings) -> HealthLimits:
-    """op-conductor's limits as they were set."""
+    """Build the health check thresholds from the settings."""
     return HealthLimits(
         unsafe_interval_s=settings.healthcheck_unsafe_interval_s,
         silence_s_max=max(settings.healthcheck_silence_s_max, MISSED_CHECKS_MAX * settings.healthcheck_interval_s),

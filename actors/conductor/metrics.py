@@ -1,4 +1,4 @@
-"""The conductor's metrics under op-conductor's names and labels, and the few that are ours."""
+"""The conductor's Prometheus metrics: op-conductor's names and labels, plus a few additional ones."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from flashblocks.tracing.upstream_metrics import UpstreamMetrics, package_versio
 
 PREFIX = "op_conductor_"
 LOOP_BUCKETS_S = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
-"""op-conductor's, which are the Go client's."""
+"""op-conductor's histogram buckets, which are the Go client's defaults."""
 
 
 class ConductorMetrics(Collector):
-    """Counts what one conductor does; what is kept elsewhere is read when the metrics are."""
+    """The metrics of one conductor. Values owned by other objects are read at scrape time."""
 
     def __init__(
         self,
@@ -69,25 +69,25 @@ class ConductorMetrics(Collector):
             Gauge(name, text, registry=registry).set_function(value)
 
     def record_transfer(self, ok: bool) -> None:
-        """Leadership was to be handed on."""
+        """Count a leadership transfer attempt."""
         self._upstream.count("leader_transfers_count", success=_bool_label(ok))
 
     def record_sequencer_start(self, ok: bool) -> None:
-        """The sequencer was to be started."""
+        """Count an attempt to start the sequencer."""
         self._upstream.count("sequencer_starts_count", success=_bool_label(ok))
 
     def record_sequencer_stop(self, ok: bool) -> None:
-        """The sequencer was to be stopped."""
+        """Count an attempt to stop the sequencer."""
         self._upstream.count("sequencer_stops_count", success=_bool_label(ok))
 
     def record_health_check(self, health: Health) -> None:
-        """One turn of the health check ended with that verdict."""
+        """Count a health check by its result."""
         self._upstream.count(
             "healthchecks_count", success=_bool_label(health.healthy), error=health.unhealthy_reason.value
         )
 
     def record_control_flags(self, leader: bool, healthy: bool, active: bool) -> None:
-        """The control loop looked at its three flags; a change of them is counted under what they are now."""
+        """Count a change of the control table's three flags, labelled with their new values."""
         state = (leader, healthy, active)
         if self._state is not None and state != self._state:
             flags = _bool_label(leader), _bool_label(healthy), _bool_label(active)
@@ -95,11 +95,11 @@ class ConductorMetrics(Collector):
         self._state = state
 
     def record_operation_duration(self, seconds: float) -> None:
-        """One action of the control loop took that long."""
+        """Record the duration of one control operation."""
         self._loop_duration.observe(seconds)
 
     def collect(self) -> Iterable[Metric]:
-        """Write everything under op-conductor's names; called by the registry."""
+        """Return the metrics that use op-conductor's names; called by the registry."""
         links = self._rollup_boost.counters
         for success, number in ((True, links.connects), (False, max(0, links.attempts - links.connects))):
             labels = {"success": _bool_label(success), "source": self._rollup_boost.url}

@@ -1,4 +1,4 @@
-"""The op-node's RPC, as its conductor calls it."""
+"""The conductor's JSON-RPC client for its op-node."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes
 from flashblocks.wire.jsonrpc import METHOD_NOT_FOUND
 
 START_S_MAX = 0.5
-"""An op-node that is well answers in a few milliseconds; one that does not must not hold the chain for a second."""
+"""Timeout for a start. A healthy op-node responds in milliseconds; a hung one must not stall the chain for 1 s."""
 STOP_S_MAX = 1.0
 QUERY_S_MAX = 0.5
 PUSH_S_MAX = 10.0
@@ -25,8 +25,13 @@ STATUS_METHODS = ("optimism_syncStatus", "admin_sequencerActive", "optimism_roll
 
 
 class OpNodeClient:
-    """One op-node. `headers(payload_id, payload)`: what a call about it carries; `beat_time`: the clock of blocks;
-    `took(number)` hears of the blocks that it has taken."""
+    """RPC client for one op-node.
+
+    Args:
+        headers: Returns the HTTP headers for a call about a payload, given its payload id and the payload.
+        block_clock: Returns the current time on the clock of block timestamps.
+        on_imported: Called with the number of each block that the op-node accepts.
+    """
 
     def __init__(
         self,
@@ -41,24 +46,24 @@ class OpNodeClient:
         self._methods: tuple[str, ...] = STATUS_METHODS
         self._rollup_config: Any = None
         self._fork_schedule = ""
-        """`forks_of` that configuration, which is the same each time."""
+        """The formatted fork schedule of the cached rollup config, which rarely changes."""
 
     async def close(self) -> None:
         """Close the connections."""
         await self.client.close()
 
     async def status(self) -> OpNodeStatus | None:
-        """Head, peers and activity in one request; None where it does not answer."""
+        """Fetch head, peer count and sequencer state in one batch request; None if the op-node does not respond."""
         try:
             responses = await call_batch(self.client, [(method, ()) for method in self._methods])
             status = _parse_status(
                 responses, asyncio.get_running_loop().time() - self._block_clock(), self._cached_fork_schedule
             )
-            if status.peers is None:  # op-node logs every question that it does not understand
+            if status.peers is None:  # op-node logs every call of an unknown method
                 self._methods = STATUS_METHODS[:-1]
             return status
         except (RpcRejected, RpcNoResponse, WireError) as error:
-            self._methods = STATUS_METHODS  # it may be started again with other flags
+            self._methods = STATUS_METHODS  # it may be restarted with different flags
             self._log.debug("op-node did not answer", error=str(error))
             return None
 
@@ -68,7 +73,7 @@ class OpNodeClient:
         return self._fork_schedule
 
     async def start(self, block_hash: bytes) -> tuple[str | None, bool]:
-        """Start the sequencer on that block: its refusal, or None; and whether it was silent."""
+        """Start the sequencer on that block. Return the error message (None on success) and whether it timed out."""
         try:
             await self.client.call("admin_startSequencer", data(block_hash), timeout_s=START_S_MAX)
         except RpcRejected as error:
@@ -80,7 +85,7 @@ class OpNodeClient:
         return None, False
 
     async def stop(self) -> bool:
-        """Stop the sequencer; bounded. Whether it stands still."""
+        """Stop the sequencer, with a timeout, and return whether it is stopped."""
         try:
             head = await self.client.call("admin_stopSequencer", timeout_s=STOP_S_MAX)
         except (RpcRejected, RpcNoResponse) as error:
@@ -92,7 +97,7 @@ class OpNodeClient:
         return True
 
     async def active(self) -> bool | None:
-        """Whether the op-node sequences; None when it does not answer."""
+        """Return whether the op-node is sequencing, or None if it does not respond."""
         try:
             return bool(await self.client.call("admin_sequencerActive"))
         except (RpcRejected, RpcNoResponse):
@@ -101,7 +106,7 @@ class OpNodeClient:
     async def push_block(
         self, envelope: Envelope, payload_id: bytes | None = None, ancestors: Sequence[Envelope] = ()
     ) -> bool:
-        """Hand over a sealed block, and those `before` it that the engine has executed; whether it was taken."""
+        """Push a sealed block, with `ancestors` that the engine has already executed; return whether it was accepted."""
         payload, headers = envelope.to_json(), self._headers(payload_id, envelope.payload)
         ancestor_payloads = [each.to_json() for each in ancestors]
         try:
@@ -119,7 +124,7 @@ class OpNodeClient:
         return True
 
     async def reset(self) -> bool:
-        """Have it look at its engine's head again; whether it does."""
+        """Reset the derivation pipeline so that the op-node rereads its engine's head; return whether that succeeded."""
         try:
             await self.client.call("admin_resetDerivationPipeline")
         except (RpcRejected, RpcNoResponse) as error:
@@ -128,7 +133,7 @@ class OpNodeClient:
         return True
 
     async def rewind(self, number: int, block_hash: bytes) -> bool | None:
-        """Make that block the op-node's head again; whether it is. None where it does not know how."""
+        """Reset the op-node's head to that block. Return whether that succeeded, or None if it lacks the method."""
         try:
             await self.client.call("flashblocks_goBack", quantity(number), data(block_hash), timeout_s=PUSH_S_MAX)
         except (RpcRejected, RpcNoResponse) as error:
@@ -140,7 +145,11 @@ class OpNodeClient:
 
 
 def _parse_status(responses: list[Any], clock_offset_s: float, fork_schedule_of: Callable[[Any], str]) -> OpNodeStatus:
-    """`ahead_s` puts block times on our clock: a jump of the wall clock must not look like silence."""
+    """Parse the batch response to a status query.
+
+    `clock_offset_s` converts block timestamps to the monotonic clock, so that a wall clock jump is not mistaken for a
+    stall.
+    """
     for method, response in zip(STATUS_METHODS, responses, strict=False):
         rpc_error = None if response is None else response[1]
         without_p2p = method == PEERS_METHOD and rpc_error is not None and rpc_error.get("code") == METHOD_NOT_FOUND
@@ -151,7 +160,7 @@ def _parse_status(responses: list[Any], clock_offset_s: float, fork_schedule_of:
     try:
         unsafe = status["unsafe_l2"]
         head_hash = to_bytes(unsafe["hash"], 32, "hash")
-        if not any(head_hash):  # so upstream's begins; it is not at the genesis
+        if not any(head_hash):  # upstream's op-node reports a zero hash at startup; it does not mean genesis
             raise WireError("the engine's head is not known yet")
         return OpNodeStatus(
             head_number=int(unsafe["number"]),

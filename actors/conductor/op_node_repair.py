@@ -1,4 +1,4 @@
-"""What upstream's op-nodes and execution clients do not do by themselves: fetch what they lost, and go back."""
+"""Backfill and rewind for upstream op-nodes and execution clients, which do neither by themselves."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from flashblocks.wire.hexadecimal import WireError, quantity, to_int
 
 BACKFILL_BATCH_BLOCKS: Final = 256
 STALL_S_MAX: Final = 15.0
-"""So long an op-node may stay where it is, once it has what it needs to move."""
+"""How long to wait for the op-node's head to move once it has the blocks that it needs."""
 POLL_S: Final = 0.1
-ZERO_HASH: Final = bytes(32)  # says nothing about safe and finalized
+ZERO_HASH: Final = bytes(32)  # leaves the safe and finalized heads unspecified
 
 
 class OpNodeRepair:
-    """Of one op-node and its execution client, with the `blocks` that the other groups have."""
+    """Repair one op-node and its execution client, using `blocks` fetched from the other groups."""
 
     def __init__(
         self, op_node: OpNodeClient, engine: EngineClient, execution: RpcClient, blocks: PayloadBackfill, log: Any
@@ -28,11 +28,11 @@ class OpNodeRepair:
         self._op_node, self._engine, self._execution, self._blocks, self._log = op_node, engine, execution, blocks, log
 
     async def close(self) -> None:
-        """Close the connections to the others."""
+        """Close the connections to the other groups."""
         await self._blocks.close()
 
     async def backfill(self, below_number: int) -> None:
-        """Have the op-node look at its engine again, and hand it every block that it lacks below this one."""
+        """Reset the op-node to its engine's head and push every block that it lacks below `below_number`."""
         await self._op_node.reset()
         head = await self._head_number()
         self._log.warning("the op-node stands still and is filled up", block=head, below=below_number)
@@ -45,11 +45,12 @@ class OpNodeRepair:
             head = await self._wait_for_import(last)
 
     async def rewind(self, number: int, block_hash: bytes) -> bool:
-        """Make that block the head of the execution client, and have the op-node look there; whether it is there."""
+        """Set the execution client's head to that block and reset the op-node; return whether the op-node followed."""
         head = await self._head_number()
         try:
             await self._engine.set_head(ForkchoiceState(block_hash, ZERO_HASH, ZERO_HASH))
-            if to_int(await self._execution.call("eth_blockNumber")) > number:  # op-geth goes on from there, no more
+            # op-geth builds on that block but keeps its head
+            if to_int(await self._execution.call("eth_blockNumber")) > number:
                 await self._execution.call("debug_setHead", quantity(number), timeout_s=STALL_S_MAX)
         except (EngineRejected, EngineNoResponse, RpcRejected, RpcNoResponse, WireError) as error:
             self._log.warning("the engine did not go back", error=str(error))
@@ -58,7 +59,7 @@ class OpNodeRepair:
             return False
         for _ in range(int(STALL_S_MAX / POLL_S)):
             if head is None or head <= number:
-                break  # it was there, and may go on: it has dropped what it built
+                break  # the op-node reached the block and dropped what it had built; it may continue
             await asyncio.sleep(POLL_S)
             head = await self._head_number()
         return head is not None and head <= number
@@ -68,7 +69,7 @@ class OpNodeRepair:
         return None if status is None else status.head_number
 
     async def _wait_for_import(self, last: int) -> int | None:
-        """The op-node's head once it has that block; None where it stands below it."""
+        """Wait until the op-node has imported block `last` and return its head number; None if it stalls first."""
         head, waited_s = await self._head_number(), 0.0
         while head is not None and head < last:
             if waited_s >= STALL_S_MAX:

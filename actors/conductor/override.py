@@ -1,12 +1,12 @@
-"""`conductor_overrideLeader`: the operator's word that this group goes on without a majority, and the way back.
+"""`conductor_overrideLeader`: let this group lead without a quorum, and rejoin the quorum afterwards.
 
-While an override is in force, a copy of the ledger of this node alone counts: flashblocks and blocks are accepted by
-the same rules and published in the epoch of the last majority, continuing what was streamed, and every later leader's
-claim fences them. They are safe against nothing: one process has them.
+While an override is active, this node uses a standalone copy of the state machine. Flashblocks and blocks are validated
+by the same rules and published in the last quorum's epoch, continuing the stream, so any later leader's claim fences
+them. They have no durability guarantee, because only this process has them.
 
-When a majority is back, its leader hands leadership here before it claims an epoch (`flashblocks.conductor.claiming`),
-and what was made alone is committed under this node's own claim. If another one claims nevertheless, its word counts:
-what it contradicts is replaced, which is logged block by block.
+When a quorum returns, its leader transfers leadership to this node before claiming an epoch
+(`flashblocks.conductor.epoch_claim`), and the standalone blocks are committed under this node's claim. If another node
+claims an epoch anyway, the quorum wins: conflicting blocks are replaced and logged.
 """
 
 from __future__ import annotations
@@ -23,15 +23,18 @@ from flashblocks.replicated_state.commands import Accepted, EpochClaimed, StateC
 from flashblocks.replicated_state.standalone import StandaloneStateMachine
 
 REMINDER_INTERVAL_S: Final = 10.0
-"""How often the log says that no majority stands behind what is published."""
+"""Interval between log messages warning that published flashblocks are not backed by a quorum."""
 ACTIVATION_WAIT_S_MAX: Final = 3.0
-"""How long a leader that lost its majority may take to notice: the lease is well below a second."""
+"""How long to wait for a leader to notice that it lost its quorum; its lease is well below a second."""
 ACTIVATION_POLL_S: Final = 0.05
 RETRY_S: Final = 0.05
 
 
 class LeaderOverride:
-    """One conductor's override. `wanted` is what the operator said last; the ledgers know whether it is in force."""
+    """One conductor's leader override.
+
+    `requested` is the operator's last setting; `StateSelector.override_active` is whether it is in effect.
+    """
 
     def __init__(self, state_selector: StateSelector, control: ControlLoop, log: Any) -> None:
         self._state_selector, self._raft, self._control, self._log = state_selector, state_selector.raft, control, log
@@ -40,10 +43,10 @@ class LeaderOverride:
         self.readmitting = False
         self._raft.on_state_change(self._on_state_change)
 
-    # The operator's word
+    # Operator requests
 
     async def set(self, requested: bool) -> None:
-        """What `conductor_overrideLeader` says; returns when it has its effect."""
+        """Enable or disable the override, returning once the change has taken effect."""
         async with self._state_selector.override_lock:
             self._log.error("LEADER OVERRIDE: no majority stands behind this node's answers", override=requested)
             if requested and not self._state_selector.override_active:
@@ -63,7 +66,7 @@ class LeaderOverride:
         self._lead_standalone()
 
     async def _has_quorum(self) -> bool:
-        """Whether somebody leads with a majority; a leader that has just lost it gets the time to notice."""
+        """Return whether a leader with a quorum exists, giving one that just lost it time to step down."""
         now = asyncio.get_running_loop().time
         deadline = now() + ACTIVATION_WAIT_S_MAX
         while self._raft.leader() is not None:
@@ -74,7 +77,7 @@ class LeaderOverride:
         return False
 
     def _lead_standalone(self) -> None:
-        """Lead alone: everybody in this group hears what it would hear of a claim."""
+        """Activate the standalone state and notify the group as if an epoch had been claimed."""
         assert self._state_selector.standalone is not None
         self._state_selector.override_active = True
         state = self._state_selector.standalone.state
@@ -84,7 +87,7 @@ class LeaderOverride:
         self._state_selector.notify(EpochClaimed(self._state_selector.standalone.epoch, self._node))
 
     async def _deactivate(self) -> None:
-        """Stop; what was made alone is kept until a majority takes it in, or contradicts it."""
+        """End the override. Standalone blocks are kept until a quorum commits or replaces them."""
         if self._state_selector.override_active:
             await self._control.stop_sequencer()
             self._state_selector.override_active = False
@@ -94,7 +97,7 @@ class LeaderOverride:
         self._log.error("OVERRIDE ENDED", kept_to=None if standalone is None else standalone.state.head_number)
 
     async def run_reminder(self) -> None:
-        """Say from time to time that the override is still in force."""
+        """Log a periodic warning while the override is active."""
         while True:
             await asyncio.sleep(REMINDER_INTERVAL_S)
             if self._state_selector.override_active:
@@ -104,7 +107,7 @@ class LeaderOverride:
                 )
                 self._log.error("OVERRIDE STILL IN FORCE: no majority has this", sealed=sealed, epoch=epoch)
 
-    # Raft's word
+    # Changes committed by Raft
 
     def _on_state_change(self, change: StateChange, replayed: bool) -> None:
         if self._state_selector.standalone is None:
@@ -115,13 +118,13 @@ class LeaderOverride:
                     self._rejoin_quorum(change, self._state_selector.standalone), "end the override"
                 )
         elif change.node == self._node and self.readmitting:
-            pass  # what is taken in here was published long ago
+            pass  # the readmitted blocks were already published
         elif not self._state_selector.standalone.is_consistent_with(change):
             self._discard_standalone_state(change, self._state_selector.standalone)
             self._state_selector.notify(change, replayed)
 
     def _discard_standalone_state(self, change: StateChange, standalone: StandaloneStateMachine) -> None:
-        """A majority goes on without what was made here: its word counts."""
+        """Discard the standalone state because a quorum committed a conflicting change."""
         was_active = self._state_selector.override_active
         self._state_selector.standalone, self._state_selector.override_active, self.requested = None, False, False
         self._log.error(
@@ -136,7 +139,7 @@ class LeaderOverride:
             self._control.dispatch(OverrideEndedEvent(sequencer_stopped=False))  # the control loop stops the op-node
 
     async def _rejoin_quorum(self, claimed: EpochClaimed, standalone: StandaloneStateMachine) -> None:
-        """Our claim is committed by a majority: have it take in what was made alone, and lead as anybody does."""
+        """Commit the standalone blocks after a quorum accepted this node's claim, then lead normally."""
         async with self._state_selector.override_lock:
             if self._state_selector.standalone is not standalone or self.readmitting:
                 return
@@ -163,7 +166,7 @@ class LeaderOverride:
             self._state_selector.notify(claimed)
 
     async def _commit_standalone_blocks(self, epoch: int, standalone: StandaloneStateMachine) -> bool | None:
-        """Whether all of it is committed now; None where that is not known and may be tried again."""
+        """Return whether all standalone blocks were committed, or None if the outcome is unknown and may be retried."""
         first = self._raft.replicated_state.head_number + 1
         async for number, command in readmission_commands(
             standalone, first, epoch, self._node, self._control.adopter.fetch

@@ -1,4 +1,4 @@
-"""What the other conductors say of their groups, so that leadership finds a fit successor."""
+"""Poll the other conductors for their groups' health, so that a suitable successor can be chosen."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from flashblocks.conductor.health import Readiness
 
 POLL_INTERVAL_S = 1.0
 FOLLOWER_POLL_INTERVAL_S = 2.5
-"""A follower hands nothing on: it asks those who answered less often, and all of them when it begins to lead."""
+"""A follower's poll interval for responsive peers. It polls all peers immediately when it becomes leader."""
 QUERY_S_MAX = 0.4
 
 
 class PeerPoller:
-    """The other conductors by name."""
+    """Poll the other conductors, given as RPC clients by name, and dispatch their reports."""
 
     def __init__(
         self,
@@ -32,14 +32,14 @@ class PeerPoller:
         self._is_leader = asyncio.Event()
 
     def on_leadership(self, leading: bool) -> None:
-        """This node leads, or does not any more."""
+        """Switch between the leader's and the follower's poll interval."""
         if leading:
             self._is_leader.set()
         else:
             self._is_leader.clear()
 
     async def run(self) -> None:
-        """Ask everybody in turn, for ever."""
+        """Poll all peers until cancelled."""
         async with asyncio.TaskGroup() as group:
             for node, client in self._clients.items():
                 group.create_task(self._poll_peer(node, client))

@@ -1,8 +1,8 @@
-"""What becomes of a conductor whose Raft journal is damaged, or whose disk is full.
+"""Recovery from a damaged Raft journal or a full disk.
 
-A damaged journal is put aside: the peers have it all. A full disk stops the Raft node, so that others lead and this
-group sequences nothing; it is said in one clear line and waited for, and when there is room again the node comes back
-in the same process. To end instead would help nobody: Ray would start the process again and again, into the same disk.
+A damaged journal is quarantined and rebuilt from the peers. A full disk stops the Raft node, so another group leads and
+this one does not sequence. The supervisor logs the problem, waits for free space and restarts the node in the same
+process. Exiting would not help: Ray would keep restarting the process on the same full disk.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ LOG_REPEAT_S = 60.0
 
 
 class RaftSupervisor:
-    """Starts the Raft node over its directory, and again after a full disk. `room_bytes` is what it needs free then."""
+    """Start the Raft node, and restart it after a full disk once `required_free_bytes` are free."""
 
     def __init__(self, raft: RaftNode, directory: Path, required_free_bytes: int, log: Any) -> None:
         self.raft, self._directory, self._required_free_bytes, self._log = raft, directory, required_free_bytes, log
@@ -29,7 +29,7 @@ class RaftSupervisor:
         raft.on_fault(self._on_fault)
 
     async def open(self) -> None:
-        """Start the Raft node; on a full disk it stays stopped until `keep` finds room."""
+        """Start the Raft node. On a full disk it stays stopped until `supervise` finds free space."""
         self._directory.mkdir(parents=True, exist_ok=True)
         try:
             await self._open()
@@ -47,7 +47,11 @@ class RaftSupervisor:
             await self.raft.start()
 
     async def supervise(self) -> None:
-        """Wait for room whenever the disk is full; raises RuntimeError when the Raft node stops for another reason."""
+        """Restart the Raft node whenever it stops on a full disk, as soon as there is space.
+
+        Raises:
+            RuntimeError: If the node stops for any other reason.
+        """
         while True:
             await self._stopped.wait()
             self._stopped.clear()
@@ -69,7 +73,7 @@ class RaftSupervisor:
                     needed_bytes=self._required_free_bytes,
                 )
             await asyncio.sleep(DISK_POLL_S)
-        await asyncio.sleep(DISK_POLL_S)  # if it is full again at once, this is not repeated without a pause
+        await asyncio.sleep(DISK_POLL_S)  # avoids a busy loop if the disk fills up again immediately
         self._log.info("there is room on the disk: Raft starts again", after_s=round(time.monotonic() - started_at, 1))
 
     def _free_bytes(self) -> int:

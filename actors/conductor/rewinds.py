@@ -1,4 +1,4 @@
-"""`conductor_rewind`: an operator's word, or a development chain's, that a majority goes back to an earlier block."""
+"""`conductor_rewind`: rewind the committed chain to an earlier block, for operators and development chains."""
 
 from __future__ import annotations
 
@@ -14,19 +14,19 @@ from flashblocks.wire.jsonrpc import INVALID_PARAMS, SERVER_ERROR, RpcError
 
 
 class RewindRpc:
-    """The method, for a port that asks for a token: it takes back what people were promised."""
+    """The `conductor_rewind` method. It must be served behind a token, because it reverts preconfirmations."""
 
     def __init__(self, node: str, state_selector: StateSelector, control: ControlLoop, log: Any) -> None:
         self._node, self._state_selector, self._control, self._log = node, state_selector, control, log
 
     def methods(self) -> dict[str, Method]:
-        """Name → coroutine."""
+        """Return the RPC handlers by method name."""
         return {"conductor_rewind": self.rewind}
 
     async def rewind(self, number: Any, block_hash: Any, reason: Any) -> str:
-        """Withdraw whatever came after this block, the open one included; the epoch since which it is so.
+        """Drop all blocks after the given one, including the open block, and return the new leader epoch.
 
-        `block_hash` may be null for a block that this conductor knows. The leader's alone, and only with a majority.
+        `block_hash` may be null if this conductor still knows the block. Only a leader with a quorum can rewind.
         """
         state, target_number = self._state_selector.replicated_state, to_int(number, "number")
         target_hash = state.hash_at(target_number) if block_hash is None else to_bytes(block_hash, 32, "hash")

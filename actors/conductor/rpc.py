@@ -1,4 +1,7 @@
-"""`conductor_*` with op-conductor's names, parameters, results and texts; the leader-only proxies; private methods."""
+"""The conductor's JSON-RPC API: op-conductor's `conductor_*` methods, leader-only proxies and internal methods.
+
+Names, parameters, results and error messages match op-conductor's.
+"""
 
 from __future__ import annotations
 
@@ -49,7 +52,7 @@ NON_LEADER_PROXY_ERROR = "refusing to proxy request to non-leader sequencer"
 
 
 class ConductorRpc:
-    """The methods of one conductor."""
+    """The JSON-RPC methods of one conductor."""
 
     def __init__(
         self,
@@ -69,7 +72,7 @@ class ConductorRpc:
         self._op_node, self._execution, self._engine = op_node, execution, engine
 
     def methods(self) -> dict[str, Method]:
-        """Name → coroutine, as `RpcServer` takes them."""
+        """Return the RPC handlers by method name, for `RpcServer`."""
         own: dict[str, Method] = {
             "overrideLeader": self.override_leader,
             "leaderOverridden": self.leader_overridden,
@@ -110,20 +113,20 @@ class ConductorRpc:
             "miner_setMaxDASize": self._plain_proxy(execution, "miner_setMaxDASize"),
         }
 
-    # Leadership and the loop
+    # Leadership and the control loop
 
     async def override_leader(self, override: bool) -> None:
-        """Disaster recovery: lead without a majority. This gives up what a majority guarantees."""
+        """Enable or disable leading without a quorum, for disaster recovery. This gives up the quorum's guarantees."""
         if not isinstance(override, bool):
             raise RpcError(SERVER_ERROR, "overrideLeader: expected a boolean")
         await self._override.set(override)
 
     async def leader_overridden(self) -> bool:
-        """Whether an operator has overridden the leader."""
+        """Return whether an operator has overridden the leader."""
         return self._override.requested
 
     async def pause(self) -> None:
-        """Let the control loop act on nothing; returns when what was under way is through."""
+        """Pause the control loop and wait for the operation in progress to finish."""
         self._control.dispatch(ConductorPausedEvent())
         now = asyncio.get_running_loop().time
         deadline = now() + PAUSE_S_MAX
@@ -133,13 +136,13 @@ class ConductorRpc:
             await asyncio.sleep(0.01)
 
     async def resume(self) -> None:
-        """Let the control loop act again, on what the op-node says now."""
+        """Resume the control loop, starting from the op-node's current sequencer state."""
         if self._control.core.control.stopped:
             raise RpcError(SERVER_ERROR, "cannot resume a stopped conductor")
         self._control.dispatch(ConductorResumedEvent(await self._op_node.active()))
 
     async def stop(self) -> None:
-        """Stop acting for good; a leader hands on first. The node goes on voting and replicating."""
+        """Stop the control loop permanently, transferring leadership first. The node keeps voting and replicating."""
         self._control.dispatch(ConductorStoppedEvent())
         if self._state_selector.override_active:
             await self._override.set(False)
@@ -148,27 +151,27 @@ class ConductorRpc:
             await self._control.stop_sequencer()
 
     async def paused(self) -> bool:
-        """Whether the control loop is paused."""
+        """Return whether the control loop is paused."""
         return self._control.core.control.paused
 
     async def stopped(self) -> bool:
-        """Whether the conductor was stopped."""
+        """Return whether the conductor was stopped."""
         return self._control.core.control.stopped
 
     async def active(self) -> bool:
-        """Neither paused nor stopped."""
+        """Return whether the control loop is neither paused nor stopped."""
         return not (self._control.core.control.paused or self._control.core.control.stopped)
 
     async def sequencer_healthy(self) -> bool:
-        """The last verdict on the own group."""
+        """Return the result of the local group's latest health check."""
         return self._control.core.control.health.healthy
 
     async def leader(self) -> bool:
-        """Whether this node leads, by its own view or by an operator's word."""
+        """Return whether this node considers itself the Raft leader or is overridden to lead."""
         return self._is_leader()
 
     async def leader_with_id(self) -> dict[str, Any]:
-        """The leader as this node sees it."""
+        """Return the id and address of the leader as known to this node."""
         if self._override.requested:
             return {"id": "N/A (Leader overridden)", "addr": "N/A", "suffrage": 0}
         leader = self._raft.leader()
@@ -177,13 +180,13 @@ class ConductorRpc:
         return {"id": leader, "addr": self._addresses().get(leader, ""), "suffrage": 0}
 
     async def transfer_leader(self) -> None:
-        """Hand leadership to the fittest voter; nothing to do for a follower."""
+        """Transfer leadership to the best candidate; a no-op on a follower."""
         if self._raft.is_leader and self._control.core.transfers.no_eligible_target:
             raise RpcError(SERVER_ERROR, NO_ELIGIBLE_TARGET)
         await self._transfer(None)
 
     async def transfer_leader_to_server(self, server_id: str, addr: str) -> None:
-        """Hand leadership to that member."""
+        """Transfer leadership to the named member."""
         peers = self._addresses()
         if not self._raft.is_leader:
             raise RpcError(SERVER_ERROR, NOT_LEADER)
@@ -201,29 +204,29 @@ class ConductorRpc:
         return {member.id: member.address for member in self._raft.members()}
 
     async def cluster_membership(self) -> dict[str, Any]:
-        """All members; every one of them votes. The version grows with every change."""
+        """Return all members, which are all voters, and a version that increases with every membership change."""
         servers = [{"id": name, "addr": addr, "suffrage": 0} for name, addr in self._addresses().items()]
         return {"servers": servers, "version": self._raft.membership_version}
 
     async def add_server(self, server_id: str, addr: str, version: int = 0) -> None:
-        """Add a voter, whose conductor must be up (upstream dials first, too); a member already there is a success."""
+        """Add a voter. Its conductor must be reachable, as in op-conductor. Adding an existing member succeeds."""
         await self._dial(addr)
         self._validate_membership_change(version)
         if self._addresses().get(str(server_id)) != addr:
             await self._change_membership(MemberChange(str(server_id), str(addr)))
 
     async def remove_server(self, server_id: str, version: int = 0) -> None:
-        """Remove a member other than the leader; what is no member is a success."""
+        """Remove a member other than the leader. Removing a non-member succeeds."""
         self._validate_membership_change(version)
         if str(server_id) in self._addresses():
             await self._change_membership(MemberChange(server_id, None))
 
     async def add_nonvoter(self, server_id: str, addr: str, version: int = 0) -> None:
-        """Refused with the reason."""
+        """Always fail, because non-voting members are not supported."""
         raise RpcError(SERVER_ERROR, f"cannot add {server_id} at {addr}: {NO_NONVOTERS}")
 
     async def demote_voter(self, server_id: str, version: int = 0) -> None:
-        """Refused with the reason."""
+        """Always fail, because non-voting members are not supported."""
         raise RpcError(SERVER_ERROR, f"cannot demote {server_id}: {NO_NONVOTERS}")
 
     def _validate_membership_change(self, version: int) -> None:
@@ -253,10 +256,10 @@ class ConductorRpc:
         except (OSError, ValueError, OverflowError, TimeoutError) as error:
             raise RpcError(SERVER_ERROR, f"failed to dial server: {error or 'timed out'}") from None
 
-    # The ledger
+    # Replicated state
 
     async def commit_unsafe_payload(self, obj: Any) -> None:
-        """Have a payload committed; an error text that begins with `prefix mismatch` asks for another seal."""
+        """Commit a payload. An error that starts with `prefix mismatch` asks the op-node to seal the block again."""
         envelope = Envelope.from_json(obj)
         epoch, state = self._control.core.sealing_epoch, self._state_selector.replicated_state
         if epoch is None:
@@ -282,9 +285,10 @@ class ConductorRpc:
             raise RpcError(SERVER_ERROR, error_message)
 
     async def _validate_payload(self, envelope: Envelope) -> None:
-        """Flashblocks were judged before they were committed; a block without any has to be VALID here first.
+        """Require the engine to report a block without flashblocks as VALID before it is committed.
 
-        Whoever asks: what a majority seals stays, and a block that nobody can execute would be the end of the chain.
+        Flashblocks are validated before they are submitted. This check applies to every caller: a sealed block is
+        permanent, and one that cannot be executed would halt the chain.
         """
         try:
             await self._engine.new_payload(envelope)
@@ -294,9 +298,9 @@ class ConductorRpc:
             raise RpcError(SERVER_ERROR, f"payload not judged VALID: {error}") from None
 
     async def open_block(self) -> dict[str, Any] | None:
-        """The open block as its op-node has to resume it, or the era in which to begin one; null for the first era.
+        """Return the open block for the leader's op-node to resume; fails on a follower.
 
-        For the leader's op-node only.
+        If no block is open, return the era (rewind count) in which to start one, or null before the first rewind.
         """
         if self._control.core.epoch is None:
             raise RpcError(SERVER_ERROR, NOT_LEADER)
@@ -311,10 +315,10 @@ class ConductorRpc:
             "lastIndex": quantity(block.last_index),
         }
 
-    # For the other conductors
+    # Methods for other conductors and tools
 
     async def readiness(self) -> dict[str, Any]:
-        """How fit this group is to lead."""
+        """Return this group's readiness to lead."""
         core = self._control.core
         return {
             "node": self._settings.name,
@@ -327,7 +331,7 @@ class ConductorRpc:
         }
 
     async def story(self) -> list[str]:
-        """What the core took in last and decided: the lines of a file that `flashblocks incident` reads."""
+        """Return the core's recent events and actions as the lines of a story file for `flashblocks incident`."""
         return await story_lines(self._control.core.story, time.time() - asyncio.get_running_loop().time())
 
     # Proxies
@@ -336,7 +340,7 @@ class ConductorRpc:
         return self._override.requested or self._raft.is_leader
 
     def _leader_only_proxy(self, client: RpcClient, method: str) -> Callable[..., Awaitable[Any]]:
-        """Ask the backend first and look at leadership then, so that nothing is served after it is lost."""
+        """Create a proxy that checks leadership after the backend responds, so a deposed leader serves nothing."""
 
         async def proxy(*params: Any) -> Any:
             response = await _forward(client, method, params)

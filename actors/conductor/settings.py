@@ -1,4 +1,4 @@
-"""Every setting of a conductor."""
+"""The conductor's settings."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import msgspec
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Every option of a conductor; `healthcheck_…` are op-conductor's."""
+    """Options of a conductor. The `healthcheck_…` options correspond to op-conductor's."""
 
     name: str
     group: int = 0

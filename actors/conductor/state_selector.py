@@ -1,4 +1,4 @@
-"""Which ledger counts here: Raft's or, by an operator's word, that of this node alone. `override` switches it."""
+"""Select the state in effect: Raft's replicated state, or the standalone copy during a leader override."""
 
 from __future__ import annotations
 
@@ -13,32 +13,32 @@ from flashblocks.replicated_state.state import ReplicatedState
 
 
 class StateSelector:
-    """Everything of the conductor that reads the ledger or has something committed goes through here."""
+    """Route all of the conductor's state reads and proposals to Raft or to the standalone state machine."""
 
     def __init__(self, raft: RaftNode) -> None:
         self.raft = raft
         self.standalone: StandaloneStateMachine | None = None
-        """What was made without a majority and is not yet taken in by one; kept when the override ends before that."""
+        """Blocks built without a quorum and not yet committed by one; kept if the override ends first."""
         self.override_active = False
-        """This node leads by the operator's word, and `alone` counts."""
+        """Whether this node leads under an operator override, so that `standalone` is in effect."""
         self.override_lock = asyncio.Lock()
-        """Held while an override begins or ends."""
+        """Held while an override starts or ends."""
         self._cached_follower_status: RaftStatus | None = None
-        """That of an ordinary follower, made once for each ledger: it is asked for at every fact."""
+        """A plain follower's status, cached per state because it is read for every event."""
         self._callbacks: list[StateChangeCallback] = []
 
     def on_state_change(self, callback: StateChangeCallback) -> None:
-        """Call back for every event of the ledger that counts."""
+        """Register a callback for every change of the state in effect."""
         self._callbacks.append(callback)
 
     def notify(self, change: StateChange, replayed: bool = False) -> None:
-        """Something happened in the ledger that counts."""
+        """Call the registered callbacks with a state change."""
         for callback in self._callbacks:
             callback(change, replayed)
 
     @property
     def replicated_state(self) -> ReplicatedState:
-        """The ledger that counts here."""
+        """The state in effect: the standalone state during an override, otherwise Raft's."""
         return (
             self.standalone.state
             if self.standalone is not None and self.override_active
@@ -46,7 +46,7 @@ class StateSelector:
         )
 
     def raft_status(self) -> RaftStatus:
-        """Where this node stands now."""
+        """Return this node's current Raft role and state."""
         raft, standalone = self.raft, self.standalone
         is_raft_leader = raft.is_leader
         if not is_raft_leader and standalone is None and not raft.disk_slow and not self.override_lock.locked():
@@ -79,8 +79,10 @@ class StateSelector:
         )
 
     async def propose(self, command: Command, timeout_s: float) -> ProposalOutcome:
-        """Have a command committed; alone, it is as soon as the ledger's rules accept it. Claims and rewinds are for
-        a majority."""
+        """Propose a command.
+
+        During an override it is applied locally, except claims and rewinds, which need a quorum.
+        """
         if self.standalone is None or not self.override_active or isinstance(command, Claim | Rewind):
             return await self.raft.propose(command, timeout_s)
         result, changes = self.standalone.apply(command)

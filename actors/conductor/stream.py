@@ -1,4 +1,4 @@
-"""The conductor's data path, with its traces and the places where a drill may end the process."""
+"""The conductor's outgoing frames, with tracing and the fault points at which a drill may kill the process."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ from flashblocks.wire.frames import FlashblockFrame, Frame, RewindFrame, SealedF
 
 
 class StreamOutput:
-    """The public stream and the link to the own rollup-boost; `reach` says where a drill may end the process."""
+    """Write frames to the public stream and to the local rollup-boost.
+
+    `reach_fault_point` is called with the name of each point at which a drill may kill the process.
+    """
 
     def __init__(
         self,
@@ -34,7 +37,7 @@ class StreamOutput:
         self._untraced: list[tuple[FlashblockFrame, float, float]] = []
 
     def publish(self, publish: PublishAction) -> None:
-        """Give a flashblock to every subscriber."""
+        """Send a flashblock to every subscriber."""
         self.published_count += 1
         if publish.republished:
             self._server.publish(publish.frame, known=publish.known_duplicate)
@@ -46,28 +49,31 @@ class StreamOutput:
         self._untraced.append((publish.frame, started_at, time.time()))
 
     def announce_rewind(self, frame: RewindFrame) -> None:
-        """Tell every subscriber what was withdrawn."""
+        """Send a rewind to every subscriber."""
         self._server.publish(frame)
 
     def send_to_rollup_boost(self, frame: Frame) -> None:
-        """Say something to rollup-boost; nothing happens when the link is down."""
+        """Send a frame to rollup-boost; the frame is dropped if the connection is down."""
         if isinstance(frame, SealedFrame):
             self._reach_fault_point(fault_points.DURING_SEAL)
         self._rollup_boost.send(frame)
 
     def trace_published(self) -> None:
-        """Record what was published, after everybody was told."""
+        """Record spans for the published flashblocks.
+
+        Called after all frames are sent, to keep tracing off that path.
+        """
         for frame, started_at, ended_at in self._untraced:
             self._trace.on_published(frame, started_at, ended_at)
         self._untraced.clear()
 
     def on_proposing(self, frame: FlashblockFrame) -> None:
-        """A judged flashblock is proposed now."""
+        """Record that a validated flashblock is about to be proposed."""
         self._trace.on_proposed(frame)
         self._reach_fault_point(fault_points.BEFORE_APPEND)
 
     def on_proposal_result(self, frame: FlashblockFrame, outcome: ProposalOutcome) -> None:
-        """What became of it."""
+        """Log and trace a flashblock proposal that was not accepted."""
         if isinstance(outcome, Accepted):
             return
         fields = {

@@ -1,4 +1,4 @@
-"""The conductor's traces: it hears the ledger's events and Raft's word on leadership, and records what they mean."""
+"""The conductor's tracing: turns state changes and leadership changes into spans."""
 
 from __future__ import annotations
 
@@ -26,7 +26,10 @@ PENDING_PROPOSALS_MAX = 1024
 
 
 class ConductorTrace:
-    """Spans of one conductor. Register it with `RaftNode.on_event` and `.on_leadership`; everything is on the loop."""
+    """Record the spans of one conductor.
+
+    Register it for the Raft node's state changes and leadership changes. All methods run on the event loop.
+    """
 
     def __init__(
         self, raft: RaftNode, stages: StageRecorder, node: str, genesis_path: str, block_time_s: float
@@ -35,13 +38,13 @@ class ConductorTrace:
         chain_id = read_chain_id(genesis_path)
         self.blocks = BlockTrace(self.stages, chain_id, node, block_time_s)
         self.last_imported = (0, 0.0)
-        """The newest block that our op-node has taken from us, and when it had it."""
+        """Number of the newest block that the local op-node accepted from this conductor, and when it did."""
         self.failover = FailoverTrace(self.stages, chain_id)
         self._raft, self._node = raft, node
         self._proposed_at: dict[tuple[int, int], float] = {}
 
     def on_state_change(self, change: StateChange, replayed: bool) -> None:
-        """The ledger applied something on this node."""
+        """Record the block and failover spans for a live state change."""
         if replayed:
             return
         now, is_own = time.time(), change.node == self._node
@@ -62,42 +65,42 @@ class ConductorTrace:
             self.failover.on_local_claim(change.epoch, now, change.node)
 
     def on_leadership(self, leading: bool, term: int) -> None:
-        """Raft made this node the leader, or no longer."""
+        """Record that this node gained or lost Raft leadership."""
         self.failover.on_leadership_changed(leading, self._raft.leader_lost_at, time.time())
 
     def on_proposed(self, frame: FlashblockFrame) -> None:
-        """A judged flashblock is proposed now."""
+        """Record when a validated flashblock was proposed."""
         now = time.time()
         self.blocks.on_block_started(frame.number, now)
         self._proposed_at[frame.key] = now
-        if len(self._proposed_at) > PENDING_PROPOSALS_MAX:  # of some nobody ever learns what became of them
+        if len(self._proposed_at) > PENDING_PROPOSALS_MAX:  # some proposals never get an outcome
             del self._proposed_at[next(iter(self._proposed_at))]
 
     def on_rejected(self, frame: FlashblockFrame, reason: str) -> None:
-        """It was not committed."""
+        """Record a failed commit span for a rejected flashblock."""
         proposed_at = self._proposed_at.pop(frame.key, None)
         if proposed_at is not None:
             self.stages.record_frame(frame, names.COMMIT, time.time() - proposed_at, reason)
 
     def on_published(self, frame: FlashblockFrame, committed: float, ended: float) -> None:
-        """It was committed at the one moment, and was published by the other."""
+        """Record the commit and publish spans of a flashblock, given the Unix times at which each ended."""
         proposed_at, more = self._proposed_at.pop(frame.key, None), {names.EPOCH: frame.epoch}
         if proposed_at is not None:
             self.stages.record_frame(frame, names.COMMIT, committed - proposed_at, ended=committed, extra=dict(more))
         self.stages.record_frame(frame, names.PUBLISH, ended - committed, ended=ended, extra=dict(more))
 
     def on_seal_requested(self, number: int, slot_start: float) -> None:
-        """The op-node asks for this block's seal; its call names the block's trace."""
+        """Record the op-node's request to seal a block; the call's trace context identifies the block's trace."""
         caller = parse_traceparent(CALLER.get().traceparent)
         self.blocks.on_seal_requested(number, None if caller is None else root_context(caller), slot_start, time.time())
 
     def on_imported(self, number: int) -> None:
-        """Our op-node has this block now."""
+        """Record that the local op-node imported this block."""
         self.last_imported = (number, time.time())
         self.blocks.on_imported(*self.last_imported)
 
     def headers(self, payload_id: bytes | None, payload: ExecutionPayload) -> dict[str, str] | None:
-        """What a call about this payload carries."""
+        """Return the trace headers for an RPC call about this payload."""
         if payload_id is None:
             return None
         root = self.blocks.payload_root(payload_id)

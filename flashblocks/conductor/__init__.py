@@ -1,1 +1,1 @@
-"""The conductor's rules: control table, health, watchdog, what to publish, and how a node catches up."""
+"""The conductor's sans-I/O logic: control table, health checks, watchdog, publishing and op-node sync."""

@@ -1,4 +1,4 @@
-"""Who should lead instead: the healthy, caught-up voter with a builder first."""
+"""Selection of a leadership transfer target: a healthy, in-sync voter with a builder is preferred."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ import msgspec
 from flashblocks.conductor.health import Readiness
 
 REPORT_AGE_S_MAX: Final = 3.0
-"""A report older than this says nothing any more."""
+"""Age after which a peer's report is ignored."""
 TARGET_COOLDOWN_S: Final = 5.0
-"""A voter that did not take, or gave back, what we handed it is not asked again for this long."""
+"""How long a voter is skipped after a transfer attempt, in case it declined or returned leadership."""
 
 
 class PeerReport(msgspec.Struct, frozen=True, kw_only=True):
-    """What another conductor said about its group at `received_at`."""
+    """Another conductor's report on the health of its group, received at `received_at`."""
 
     node: str
     readiness: Readiness
@@ -25,13 +25,13 @@ class PeerReport(msgspec.Struct, frozen=True, kw_only=True):
     paused: bool
     received_at: float
     standalone: bool = False
-    """It went on without a majority, and nobody has taken in yet what it made."""
+    """Whether the peer built blocks without a quorum that no quorum has committed yet."""
     fork_schedule: str = ""
-    """`forks_of` its op-node; empty where that is not known."""
+    """The fork schedule of the peer's op-node (see `format_fork_schedule`); empty if unknown."""
 
 
 class Voter(msgspec.Struct, frozen=True, kw_only=True):
-    """What Raft knows of another member; `lag_entries` None where unknown."""
+    """Raft's view of another member. `lag_entries` is None if unknown."""
 
     node: str
     connected: bool
@@ -39,7 +39,7 @@ class Voter(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Candidate(msgspec.Struct, frozen=True):
-    """A voter with its readiness as far as known now."""
+    """A voter that could become leader, with its last known readiness."""
 
     node: str
     readiness: Readiness
@@ -48,13 +48,13 @@ class Candidate(msgspec.Struct, frozen=True):
 
 
 def format_fork_schedule(rollup: Mapping[str, Any]) -> str:
-    """`jovian 0, karst 1782000000`: which rules begin when, by a rollup.json; alike for all that agree."""
+    """Format the fork activation times of a rollup.json canonically, such as `jovian 0, karst 1782000000`."""
     times = {name.removesuffix("_time"): time for name, time in rollup.items() if name.endswith("_time")}
     return ", ".join(f"{fork} {time}" for fork, time in sorted(times.items()) if time is not None and fork != "block")
 
 
 def rank_candidates(now: float, voters: Iterable[Voter], reports: Iterable[PeerReport]) -> list[Candidate]:
-    """Judge every connected voter, best first; a voter without a fresh report is UNKNOWN, a paused one UNABLE."""
+    """Rank the connected voters, best first. A voter without a recent report is UNKNOWN, a paused one UNABLE."""
     by_node = {report.node: report for report in reports if now - report.received_at <= REPORT_AGE_S_MAX}
     ranked = [_to_candidate(voter, by_node.get(voter.node)) for voter in voters if voter.connected]
     return sorted(ranked, key=lambda one: (-one.readiness.value, -one.head_number, one.lag_entries, one.node))
@@ -69,20 +69,24 @@ def _to_candidate(voter: Voter, report: PeerReport | None) -> Candidate:
 
 
 class PeerReports:
-    """What the other conductors said of their groups; `nodes` are their names."""
+    """The latest health reports from the other conductors, whose names are `nodes`."""
 
     def __init__(self, nodes: Iterable[str]) -> None:
         self.unqueried = set(nodes)
-        """Those that neither answered nor failed to yet."""
+        """Peers whose first query has neither succeeded nor failed yet."""
         self._member_count = len(self.unqueried) + 1
         self.standalone_node: str | None = None
-        """One that went on without a majority by an operator's word, or None."""
+        """A peer that has been leading without a quorum under an operator override, or None."""
         self._reports: dict[str, PeerReport] = {}
         self._majority_fork_schedule = ""
-        """What a majority of all members says that its op-nodes have; empty where there is none."""
+        """The fork schedule reported by a majority of all members; empty if there is no such majority."""
 
     def on_report(self, node: str, report: PeerReport | None) -> bool:
-        """A peer answered; one that did not has no report. True when everybody has been asked for the first time."""
+        """Record a peer's report (None if it did not respond).
+
+        Returns:
+            True if this completes the first round of queries to all peers.
+        """
         was_unqueried = node in self.unqueried
         self.unqueried.discard(node)
         if report is None:
@@ -97,28 +101,28 @@ class PeerReports:
         return was_unqueried and not self.unqueried
 
     def majority_disagrees_with(self, fork_schedule: str) -> bool:
-        """Whether a majority of all members agrees on other fork times than these."""
+        """Return whether a majority of all members reports a fork schedule other than this one."""
         return "" not in (fork_schedule, self._majority_fork_schedule) and self._majority_fork_schedule != fork_schedule
 
     def ranked_candidates(self, now: float, voters: Iterable[Voter]) -> list[Candidate]:
-        """Every other voter in contact, the fittest first."""
+        """Return all other connected voters, best candidate first."""
         return rank_candidates(now, voters, self._reports.values())
 
 
 class SuccessorSelector:
-    """Chooses whom to hand leadership to, and remembers whom that did not help with."""
+    """Choose the target of a leadership transfer, skipping targets that were tried recently."""
 
     def __init__(self) -> None:
         self._attempted_at: dict[str, float] = {}
 
     def on_transfer_attempt(self, now: float, node: str) -> None:
-        """Leadership was offered to `node`."""
+        """Record an attempt to transfer leadership to `node`."""
         self._attempted_at[node] = now
 
     def choose(self, now: float, own_readiness: Readiness, ranked: Iterable[Candidate]) -> Candidate | None:
-        """The best candidate that is strictly fitter than we are; None where nobody is.
+        """Return the best candidate whose readiness is strictly higher than this node's, or None.
 
-        Strictly: two groups of equal fitness would otherwise hand leadership to and fro.
+        The comparison is strict because two equally ready groups would otherwise pass leadership back and forth.
         """
         for candidate in ranked:
             if candidate.readiness.value <= own_readiness.value:

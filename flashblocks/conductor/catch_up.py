@@ -1,4 +1,7 @@
-"""Bringing the own op-node level with the ledger, over a gap of any size (#22094: upstream keeps one block only)."""
+"""Plan how to bring the local op-node to the committed head, across a gap of any size.
+
+op-conductor retains only the latest block and can close only a one-block gap (ethereum-optimism/optimism#22094).
+"""
 
 from __future__ import annotations
 
@@ -16,30 +19,35 @@ CATCH_UP_BATCH_BLOCKS: Final = 16
 
 
 class InSync(msgspec.Struct, frozen=True):
-    """The op-node stands on the ledger's head: it may sequence."""
+    """The op-node's head is the committed head, so it may start sequencing."""
 
 
 class PushBlocks(msgspec.Struct, frozen=True):
-    """Hand these sealed blocks to the op-node, in order. `backfill`: it must fetch what lies below the first itself."""
+    """Push these sealed blocks to the op-node in order.
+
+    `needs_backfill` means that the op-node must fetch the blocks below the first one itself.
+    """
 
     blocks: tuple[SealedBlock, ...]
     needs_backfill: bool
     replaces_head: bool = False
-    """The op-node's head is not the committed block: perhaps blocks below it are not either."""
+    """Whether the op-node's head differs from the committed block at its height. Its ancestors may differ too."""
 
 
 class AheadOfLog(msgspec.Struct, frozen=True):
-    """The op-node's head is not in the ledger yet: this node's ledger is behind, or the head was never committed."""
+    """The op-node's head is not in the replicated state: this node's log lags, or the head was never committed."""
 
 
 CatchUpPlan = InSync | PushBlocks | AheadOfLog
 
 
 def plan_catch_up(head_number: int, head_hash: bytes, state: ReplicatedState, reorg_depth: int = 0) -> CatchUpPlan:
-    """What to do with an op-node whose head is that block.
+    """Return the next catch-up step for an op-node with the given head.
 
-    `back`: how many blocks below a head that is not the committed one to begin with. The op-node knows what it has in
-    common with the ledger; where that ends below the first block, it cannot take it and more blocks are wanted.
+    Args:
+        reorg_depth: If the op-node's head is not the committed block, how many blocks below it to start. If the common
+            ancestor is deeper than that, the op-node rejects the first block and the caller must retry with a greater
+            depth.
     """
     if (head_number, head_hash) == (state.head_number, state.head_hash):
         return InSync()
@@ -47,14 +55,15 @@ def plan_catch_up(head_number: int, head_hash: bytes, state: ReplicatedState, re
         return AheadOfLog()
     window = state.sealed_blocks
     if not window:
-        return AheadOfLog()  # another genesis, or a ledger that was just restored: nothing to hand out
+        return AheadOfLog()  # a different genesis, or a state that was just restored: no blocks to push
     first, replaces = head_number + 1, False
     if head_number >= window[0].number:
         own = window[head_number - window[0].number]
         if own.block_hash != head_hash:
             first, replaces = max(head_number - reorg_depth, window[0].number), True
     if first < window[0].number:
-        return PushBlocks((window[0],), needs_backfill=True)  # one is enough to tell it how much it lacks
+        # One block is enough to show the op-node how far behind it is.
+        return PushBlocks((window[0],), needs_backfill=True)
     start = first - window[0].number
     return PushBlocks(
         tuple(window[start : start + CATCH_UP_BATCH_BLOCKS]), needs_backfill=False, replaces_head=replaces
@@ -62,7 +71,11 @@ def plan_catch_up(head_number: int, head_hash: bytes, state: ReplicatedState, re
 
 
 def envelope_of(block: SealedBlock) -> Envelope:
-    """The payload of a sealed block, put together from its flashblocks where it has some; raises WireError."""
+    """Return the payload of a sealed block, assembling it from its flashblocks if it has any.
+
+    Raises:
+        WireError: If the payload cannot be decoded or does not have the block's hash.
+    """
     if block.payload is not None:
         envelope = envelope_from_bytes(block.payload)
     else:

@@ -1,4 +1,4 @@
-"""What all parts of the core look at and write to."""
+"""The mutable context shared by all parts of the conductor's core."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from flashblocks.conductor.events import Action, RaftStatus
 
 @dataclass(slots=True)
 class StepContext:
-    """`standing` and `now` are those of the fact being dealt with; `out` are the decisions so far."""
+    """State shared during a step: the event's `raft_status` and time `now`, and the `actions` produced so far."""
 
     node: str
     peers: PeerReports
@@ -18,12 +18,12 @@ class StepContext:
     now: float = 0.0
     actions: list[Action] = field(default_factory=list)
     finalized_number: int = 0
-    """The newest block that derivation made final: what is sealed says so."""
+    """Number of the newest finalized block, which is recorded in seals."""
     rewinding: bool = False
-    """The chain went back and the own op-node has not followed: what this group makes is of the chain before."""
+    """Whether the op-node has yet to follow a chain rewind, so that its output belongs to the old chain."""
     next_tick_at: float = float("inf")
-    """When something becomes possible by time alone."""
+    """The earliest time at which a timer expires."""
 
     def schedule_tick(self, at_s: float) -> None:
-        """Look again at that time."""
+        """Request a tick no later than `at_s`."""
         self.next_tick_at = min(self.next_tick_at, at_s)

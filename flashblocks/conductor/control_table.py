@@ -1,13 +1,13 @@
-"""op-conductor's control table over (leader, healthy, active), with its exceptions and our additions.
+"""op-conductor's control table over (leader, healthy, active), with its special cases and some extensions.
 
-The table (op-conductor, conductor/service.go `action`) is `decide`; `Control` keeps the flags, hands out one action at
-a time and bounds every wait. Our additions:
+`decide` implements the table (op-conductor, conductor/service.go `action`). `ControlState` holds the flags, runs one
+operation at a time and bounds every wait. The extensions are:
 
-- leadership goes only to a voter that is strictly fitter (`candidates`), so there is no hand-over to and fro;
-- an unhealthy leader that nobody can relieve goes on as well as it can, instead of handing on to the next sick one;
-- waiting for recovery has a cap, a failing start is retried with back-off and then handed on;
-- a leader without a claimed epoch does not start: everything it made would be refused;
-- a paused or stopped conductor acts on nothing, so leadership that comes to it is handed on.
+- leadership goes only to a voter with strictly higher readiness (`candidates`), which prevents flapping;
+- an unhealthy leader without a better successor keeps sequencing instead of transferring to an unhealthy peer;
+- the wait for recovery is capped; a failed start is retried with backoff, then leadership is transferred;
+- a leader does not start sequencing before it has claimed an epoch, as all its output would be rejected;
+- a paused or stopped conductor does not sequence, so it transfers any leadership that it receives.
 """
 
 from __future__ import annotations
@@ -21,19 +21,22 @@ from flashblocks.conductor.candidates import Candidate, SuccessorSelector
 from flashblocks.conductor.health import Health, Readiness, UnhealthyReason
 
 RECOVERY_WAIT_S_MAX: Final = 5.0
-"""How long a fresh leader that started on a stalled chain may stay unhealthy (#16558: upstream waits for ever)."""
+"""How long a new leader that started on a stalled chain may stay unhealthy.
+
+op-conductor waits indefinitely (ethereum-optimism/optimism#16558).
+"""
 START_FAILURES_MAX: Final = 2
-"""Failed starts after which a fitter or equal voter is asked to lead; one suffices where nothing was answered."""
+"""Failed starts after which leadership is transferred to an equal or better voter. One timeout is enough."""
 TRANSFER_COOLDOWN_S: Final = 5.0
-"""Pause between hand-overs of a leader that still can make blocks; one that cannot hands on at once."""
+"""Minimum time between transfers by a leader that can still build blocks. Other leaders transfer immediately."""
 TRANSFER_RETRY_S: Final = 0.25
 RETRY_S_FIRST: Final = 0.05
 RETRY_S_MAX: Final = 2.0
-"""op-conductor draws its retry from 0 to 2000 ms; ours begins short and doubles up to the same."""
+"""Maximum retry delay. op-conductor picks 0 to 2 s at random; here the delay doubles up to the same limit."""
 
 
 class Operation(Enum):
-    """What the shell does; TRANSFER names its target in the decision."""
+    """An operation prescribed by the control table. `PlannedOperation` adds the target of a transfer."""
 
     NOTHING = "nothing"
     WAIT = "wait"
@@ -44,51 +47,51 @@ class Operation(Enum):
 
 
 class ControlFlags(msgspec.Struct, frozen=True, kw_only=True):
-    """The three flags of the table and what its exceptions look at."""
+    """The control table's three flags, and the extra inputs of its special cases."""
 
     leader: bool
     healthy: bool
     active: bool
     unhealthy_reason: UnhealthyReason = UnhealthyReason.NONE
     claimed: bool = True
-    """Our claim of this leadership's epoch is committed."""
+    """Whether this leader's epoch claim is committed."""
     recovering: bool = False
-    """We started on a stalled chain less than RECOVERY_WAIT_S_MAX ago."""
+    """Whether the sequencer started on a stalled chain less than RECOVERY_WAIT_S_MAX ago."""
     start_failed: bool = False
-    """START_FAILURES_MAX starts in a row failed."""
+    """Whether START_FAILURES_MAX consecutive starts failed."""
     has_successor: bool = False
-    """A voter that is strictly fitter is there (any other one, when starts fail)."""
+    """Whether a voter with strictly higher readiness exists (any able voter, once starts have failed)."""
 
 
 def decide(flags: ControlFlags) -> Operation:
-    """The table, row by row."""
+    """Return the operation that the control table prescribes for these flags."""
     match (flags.leader, flags.healthy, flags.active):
         case (False, False, False):
-            return Operation.NOTHING  # a sick follower has nothing to give away
+            return Operation.NOTHING  # an unhealthy follower has no leadership to transfer
         case (False, True, False):
-            return Operation.NOTHING  # the normal follower
+            return Operation.NOTHING  # healthy follower
         case (False, _, True):
-            return Operation.STOP  # stepped down, or restarted while its node went on; it cannot commit anyway
+            return Operation.STOP  # stepped down, or restarted while its op-node kept running; it cannot commit anyway
         case (True, True, True):
-            return Operation.NOTHING  # the normal leader
+            return Operation.NOTHING  # healthy leader
         case (True, True, False):
-            return _decide_start(flags)  # a new leader
+            return _decide_start(flags)  # new leader
         case (True, False, False):
             if flags.has_successor:
-                return Operation.TRANSFER  # never began: hand on at once to somebody fitter
+                return Operation.TRANSFER  # not sequencing yet: transfer to the healthier peer immediately
             if flags.unhealthy_reason in (UnhealthyReason.CONNECTION_DOWN, UnhealthyReason.STARTING):
-                return Operation.WAIT  # no op-node to start, nobody to take over
+                return Operation.WAIT  # no op-node to start and no successor
             if flags.unhealthy_reason is UnhealthyReason.OTHER_FORKS:
-                return Operation.WAIT  # a chain that stands can go on; one that goes on by a minority's rules cannot
-            return _decide_start(flags)  # everybody looks sick when the chain stands still: somebody has to begin
+                return Operation.WAIT  # a stalled chain can resume; one built under a minority's fork rules cannot
+            return _decide_start(flags)  # all groups look unhealthy when the chain is stalled, so one must start anyway
         case _:
             if flags.recovering and flags.unhealthy_reason is UnhealthyReason.CHAIN_STALLED:
-                return Operation.WAIT  # it will look healthy with the first block
+                return Operation.WAIT  # the first block will make the group healthy
             if flags.has_successor:
                 return Operation.STOP_AND_TRANSFER
             if flags.unhealthy_reason is UnhealthyReason.OTHER_FORKS:
                 return Operation.STOP
-            return Operation.WAIT  # nobody is fitter: go on as well as possible
+            return Operation.WAIT  # no healthier peer: keep sequencing
 
 
 def _decide_start(flags: ControlFlags) -> Operation:
@@ -100,14 +103,14 @@ def _decide_start(flags: ControlFlags) -> Operation:
 
 
 class PlannedOperation(msgspec.Struct, frozen=True):
-    """An action and, for a transfer, its target."""
+    """A control operation and, for a transfer, its target."""
 
     operation: Operation
     target: str | None = None
 
 
 class ControlState:
-    """The flags and the loop around the table; one action is under way at a time."""
+    """The control loop's state: the table's flags, retry backoff, and the one operation in progress."""
 
     def __init__(self, paused: bool = False) -> None:
         self.leader = False
@@ -118,7 +121,7 @@ class ControlState:
         self.health = Health(UnhealthyReason.STARTING, Readiness.UNKNOWN)
         self.state_changes = 0
         self.operation_count = 0
-        """Actions begun so far: a question asked before one began has nothing to say after it."""
+        """Number of operations started so far; a status query that predates an operation is stale after it."""
         self._successor_selector = SuccessorSelector()
         self._in_progress: PlannedOperation | None = None
         self._not_before = float("-inf")
@@ -130,7 +133,7 @@ class ControlState:
         self._leadership_updates_at_start = 0
 
     def on_leadership(self, leading: bool) -> None:
-        """Raft gave or took leadership; an epoch has to be claimed anew each time."""
+        """Record gaining or losing Raft leadership. Each leadership needs a new epoch claim."""
         if leading != self.leader:
             self.state_changes += 1
         self._leadership_updates += 1
@@ -140,24 +143,24 @@ class ControlState:
         self._not_before = float("-inf")
 
     def on_claimed(self) -> None:
-        """Our claim is committed: what we propose from now on counts."""
+        """Record that this node's claim is committed, so its proposals are accepted from now on."""
         self.claimed = True
         self._not_before = float("-inf")
 
     def on_rewound(self, now: float) -> None:
-        """The chain went back: its head is old again, and looks healthy with the first blocks."""
+        """Restart the recovery period after a rewind, because the head is old until new blocks are built."""
         if self.active:
             self._started_at = now
 
     def on_health(self, health: Health) -> None:
-        """A new verdict; a change is acted on at once, whatever the back-off says."""
+        """Record the group's health. A change cancels the retry backoff."""
         if health != self.health:
             self.state_changes += health.healthy != self.health.healthy
             self._not_before = float("-inf")
         self.health = health
 
     def on_active(self, active: bool) -> None:
-        """The op-node told, or showed, whether it sequences."""
+        """Record whether the op-node is sequencing."""
         if active != self.active:
             self.state_changes += 1
             self._not_before = float("-inf")
@@ -165,20 +168,21 @@ class ControlState:
 
     @property
     def readiness(self) -> Readiness:
-        """How fit this group is to lead, as the others are told."""
+        """This group's readiness to lead, as reported to peers."""
         if self.paused or self.stopped:
             return Readiness.UNABLE
         return self.health.readiness
 
     @property
     def is_steady(self) -> bool:
-        """Whether there is nothing to do whoever else is there: a follower that stands still, a leader that is well."""
+        """Whether no operation is needed regardless of peers: an idle follower, or a healthy sequencing leader."""
         return self.leader == self.active and (not self.leader or self.health.healthy)
 
     def next_operation(self, now: float, ranked: list[Candidate]) -> PlannedOperation | None:
-        """The action to take now; None while one is under way, until a retry is due, or with nothing to do.
+        """Return the operation to start now; None if one is in progress, a backoff is pending, or none is needed.
 
-        `judged` are the other voters, best first (`candidates`).
+        Args:
+            ranked: The other voters, best first (see `rank_candidates`).
         """
         if self._in_progress is not None or now < self._not_before:
             return None
@@ -199,11 +203,13 @@ class ControlState:
         return self._in_progress
 
     def on_operation_finished(self, now: float, ok: bool, jitter: float = 1.0, *, timed_out: bool = False) -> None:
-        """The action under way ended. After a failure the table is looked at again after a back-off.
+        """Finish the operation in progress. After a failure, the table is consulted again after a backoff.
 
-        STOP_AND_TRANSFER is ok when leadership is elsewhere; whether the sequencer stopped comes with `on_active`.
-        `jitter` in 0..1 spreads the retries of several nodes. `silent`: the op-node did not answer a start in time; a
-        second try would cost the chain as much again.
+        Args:
+            ok: Whether it succeeded. STOP_AND_TRANSFER succeeds once another node leads; `on_active` reports whether
+                the sequencer stopped.
+            jitter: A random number from 0 to 1 that spreads the retries of different nodes.
+            timed_out: The op-node did not respond to a start. A second attempt would stall the chain just as long.
         """
         assert self._in_progress is not None, "no action is under way"
         operation, self._in_progress = self._in_progress.operation, None
@@ -221,7 +227,7 @@ class ControlState:
 
     @property
     def in_progress(self) -> PlannedOperation | None:
-        """The action under way."""
+        """The operation in progress, or None."""
         return self._in_progress
 
     def _record_success(self, now: float, operation: Operation) -> None:
@@ -233,12 +239,15 @@ class ControlState:
             self.active = False
         transferred = operation in (Operation.TRANSFER, Operation.STOP_AND_TRANSFER)
         if transferred and self._leadership_updates == self._leadership_updates_at_start:
-            self.leader = self.claimed = False  # Raft's word comes a moment later; do not begin anew until then
+            self.leader = self.claimed = False  # Raft reports the change slightly later; do not restart until then
 
     @property
     def _is_idle_leader(self) -> bool:
-        """Whether we lead, may not act on it, and nobody meant it so: a sequencer that was ours before the pause, and
-        whatever the operator does with it, are the operator's business; conductor_stop gives leadership away."""
+        """Whether this paused or stopped conductor leads without sequencing and should transfer leadership.
+
+        A sequencer that was started before the pause is left to the operator. After conductor_stop, leadership is
+        always transferred.
+        """
         return self.leader and not self.active and (self.stopped or self._started_at is None)
 
     def _flags(self, now: float, has_successor: bool) -> ControlFlags:
@@ -264,7 +273,7 @@ class ControlState:
         return self._successor_selector.choose(now, own, ranked)
 
     def _own_readiness(self, now: float) -> Readiness:
-        """What we are worth as a leader: one that cannot start, or leads a standing chain for long, is worth little."""
+        """Return this node's readiness, lowered if it cannot start or has led a stalled chain for too long."""
         if self.paused or self.stopped or self._start_failures >= START_FAILURES_MAX:
             return Readiness.UNABLE
         stalled = self.active and self.health.unhealthy_reason is UnhealthyReason.CHAIN_STALLED

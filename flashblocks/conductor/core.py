@@ -1,9 +1,9 @@
-"""The conductor's core: one door, facts in, decisions out.
+"""The conductor's sans-I/O core: `ConductorCore.step` takes an event and returns actions.
 
-Leadership, claims, closed sockets and commits are facts, and after each of them everything is looked at again
-(level-triggered): whether an epoch is to be claimed, what the control table says, whether the op-node is level with the
-ledger. So nothing on the way from a lost leader to the next flashblock waits for a timer; a slow tick tells what only
-time can tell (silence, the watchdog).
+Leadership changes, claims, closed sockets and commits are all events. The core is level-triggered: after each event it
+re-evaluates whether to claim an epoch, what the control table prescribes, and whether the op-node is in sync with the
+replicated state. No step between losing a leader and publishing the next flashblock waits for a timer. A slow tick only
+detects timeouts (unresponsive components, the watchdog).
 """
 
 from __future__ import annotations
@@ -78,14 +78,17 @@ from flashblocks.replicated_state.commands import (
 from flashblocks.story import Story
 
 CONTROL_LOOP_TOKEN: Final = 0
-"""The token of the control loop's own transfers."""
+"""The token of leadership transfers that the control loop requests itself."""
 NEVER: Final = float("inf")
 
 
 class ConductorCore:
-    """See the module's docstring. `cadence_s`: of flashblocks and blocks; `draw` gives numbers from 0 to 1.
+    """The conductor's decision logic: leader epochs, health, sequencer control and publishing.
 
-    `rewindable`: a development chain, of which no block is ever final.
+    Args:
+        cadence_s: The flashblock time and the block time, in seconds.
+        random: Returns random numbers from 0 to 1.
+        rewindable: Whether this is a development chain, on which no block is ever finalized.
     """
 
     def __init__(
@@ -112,7 +115,7 @@ class ConductorCore:
         self._op_node_sync = OpNodeSync(self.context)
         self._reorgs = ReorgRecovery(self.context, enabled=follows_reorgs)
         self.story = Story(self, _retained_bytes, random, omitted_fields=("body",))
-        """Its last facts and decisions."""
+        """The record of recent events and actions."""
         self.poller = HealthPoller(self.context, check_interval_s, limits.silence_s_max)
         self._running = False
         self.op_node_up = self._rollup_boost_up = False
@@ -123,17 +126,17 @@ class ConductorCore:
         self._next_tick_at = NEVER
         self._rewinding = False
         self.fork_schedule = ""
-        """Which rules begin when, by the own op-node."""
+        """The fork activation times reported by the local op-node."""
         self._rewindable = rewindable
 
     @property
     def epoch(self) -> int | None:
-        """The epoch in which this node publishes, or None."""
+        """The leader epoch in which this node publishes, or None."""
         return self.router.publisher.epoch
 
     @property
     def tick_s(self) -> float:
-        """When to say again that time has passed."""
+        """Seconds until the next `TickEvent` is due."""
         return FOLLOWER_TICK_S if self._is_idle_follower else TICK_S
 
     @property
@@ -142,16 +145,16 @@ class ConductorCore:
 
     @property
     def finalized_number(self) -> int:
-        """The newest block that the op-node knows to be final, as blocks are sealed; 0 where none ever is."""
+        """The finalized block number to record in seals, as reported by the op-node; 0 on a rewindable chain."""
         return self.context.finalized_number
 
     @property
     def sealing_epoch(self) -> int | None:
-        """The epoch in which payloads of the own op-node may be sealed, or None."""
+        """The leader epoch in which the local op-node's payloads may be sealed, or None."""
         return None if self.context.rewinding else self.epoch
 
     def step(self, event: Event, raft_status: RaftStatus, now: float) -> list[Action]:
-        """Take in one fact at this time (seconds, of a clock that never jumps) and say what to do, in order."""
+        """Handle one event at monotonic time `now` (seconds) and return the actions to execute, in order."""
         if self.story.is_full:
             self.story.start_segment()
         context = self.context
@@ -163,13 +166,13 @@ class ConductorCore:
         return actions
 
     def check_invariants(self) -> None:
-        """Assert what must hold between any two steps."""
+        """Assert the invariants that hold between steps."""
         in_progress = self.control.in_progress
         assert self._start_attempt is None or (in_progress is not None and in_progress.operation is Operation.START)
         assert self.epoch is None or self.epoch <= self.context.raft_status.replicated_state.epoch
 
     def _handle_event(self, event: Event, now: float) -> bool:
-        """Whether something may have become possible by it."""
+        """Dispatch an event to its handler and return whether the core must be re-evaluated."""
         match event:
             case TickEvent():
                 pass
@@ -239,7 +242,7 @@ class ConductorCore:
                 self._become_follower()
                 self._op_node_sync.needed = True
 
-    # Ledger and leadership
+    # Replicated state and leadership
 
     def _on_state_change(self, change: StateChange, replayed: bool, now: float) -> None:
         self.router.on_state_change(change, replayed)
@@ -263,17 +266,18 @@ class ConductorCore:
             return
         self.control.on_claimed()
         if self.context.raft_status.overridden:
-            self.router.send_full_state()  # what only this node's log has is new to rollup-boost
+            self.router.send_full_state()  # rollup-boost has not seen the uncommitted entries of this node's log
 
     def _on_leadership(self, leading: bool) -> None:
         self._epoch_claimer.on_leadership(leading)
         if self.context.raft_status.overridden:
-            return  # the operator's word counts; a claim is made all the same, so that a majority takes in what is here
+            # The override takes precedence; an epoch is still claimed, so that a quorum commits the standalone blocks.
+            return
         in_progress = self.control.in_progress
         if leading and in_progress is not None and in_progress.operation is Operation.STOP:
             self.context.actions.append(
                 CancelStopSequencerAction()
-            )  # a hung op-node takes its time-out; leading is more urgent now
+            )  # do not wait for a hung op-node to time out; leading is more urgent
             self._pending_stop = None
             self._finish_operation(False)
         self.control.on_leadership(leading)
@@ -284,7 +288,7 @@ class ConductorCore:
         self.router.on_leadership_lost()
         self.watchdog.on_leadership_lost()
 
-    # The group
+    # Op-node and rollup-boost
 
     def _on_op_node_connection(self, up: bool, now: float) -> None:
         self.op_node_up = up
@@ -294,7 +298,7 @@ class ConductorCore:
             self.poller.on_op_node_connected()
             self._op_node_sync.needed = True
         else:
-            self.control.on_active(False)  # a dead op-node does not sequence, and a new one starts stopped
+            self.control.on_active(False)  # a dead op-node does not sequence, and a restarted one starts stopped
 
     def _on_op_node_status(self, event: OpNodeStatusEvent, now: float) -> None:
         status = event.status
@@ -315,7 +319,7 @@ class ConductorCore:
             self._op_node_sync.needed = self._op_node_sync.needed or behind
         else:
             adopts = self._reorgs.adopting or not self.control.active
-            epoch = self.epoch if adopts else None  # our claim proves that the ledger is complete
+            epoch = self.epoch if adopts else None  # this node's committed claim proves that its state is up to date
             self._on_sync_result(self._op_node_sync.on_status(status, epoch, self.control.operation_count))
 
     def _on_op_node_result(self, event: Event, now: float) -> None:
@@ -350,7 +354,7 @@ class ConductorCore:
     def _on_sync_result(self, in_sync: bool | None) -> None:
         if in_sync and self._reorgs.adopting:
             self._reorgs.adopting = False
-            self.router.send_leadership()  # what it built meanwhile had no place yet
+            self.router.send_leadership()  # makes rollup-boost resubmit the flashblocks built in the meantime
         if in_sync is None or self._start_attempt is None or not self._start_attempt.awaiting_sync:
             return
         if in_sync:
@@ -375,7 +379,7 @@ class ConductorCore:
             self.health.on_rollup_boost_health(now, event.status)
             self.watchdog.has_builder = event.status == 200
 
-    # Actions
+    # Control table operations
 
     def _start_operation(self, planned: PlannedOperation) -> None:
         self.context.actions.append(RecordOperationStartAction(planned))
@@ -409,7 +413,7 @@ class ConductorCore:
             return
         token, ok = self.transfers.on_result(event)
         if not ok:
-            self.router.send_full_state()  # its offers were refused meanwhile: we still lead
+            self.router.send_full_state()  # this node still leads, but submissions were rejected during the attempt
         self._on_transfer_finished(token, ok)
 
     def _on_transfer_finished(self, token: int, ok: bool) -> None:
@@ -417,7 +421,7 @@ class ConductorCore:
         if token != CONTROL_LOOP_TOKEN:
             self.context.actions.append(CompleteTransferRequestAction(token, ok))
         elif ok and in_progress is not None and in_progress.operation is Operation.STOP_AND_TRANSFER:
-            # Leadership first: our op-node can commit nothing from here on, and its successor need not wait for it.
+            # Transfer first, then stop: the op-node can no longer commit, so the successor need not wait for it.
             self._request_sequencer_stop()
         else:
             self._finish_operation(ok)
@@ -428,13 +432,13 @@ class ConductorCore:
         self.control.on_operation_finished(self.context.now, ok, self.story.random(), timed_out=timed_out)
         self.context.actions.append(RecordOperationEndAction(in_progress, ok))
 
-    # What has become possible
+    # Re-evaluation after an event
 
     def _advance(self, now: float) -> None:
         context, raft_status = self.context, self.context.raft_status
         context.next_tick_at = NEVER
         if self._rewinding and not context.rewinding:
-            self.router.send_leadership()  # what was refused meanwhile is offered again
+            self.router.send_leadership()  # makes rollup-boost resubmit the flashblocks rejected during the rewind
         self._rewinding = context.rewinding
         self.health.on_committed_head(now, raft_status.replicated_state.head_number)
         self.control.on_health(self._evaluate_health(now))
@@ -462,11 +466,13 @@ class ConductorCore:
     def _evaluate_health(self, now: float) -> Health:
         health = self.health.evaluate(now)
         if self.context.peers.majority_disagrees_with(self.fork_schedule):
-            reason = UnhealthyReason.OTHER_FORKS  # after one of them its blocks would be nobody else's
+            # After a fork that it schedules differently, no peer would accept its blocks.
+            reason = UnhealthyReason.OTHER_FORKS
         elif self.watchdog.is_stuck(now) and not self.control.paused:
             reason = UnhealthyReason.NO_PROGRESS
         elif self.context.raft_status.replicated_state.head_number < self._unadopted_head_number:
-            reason = UnhealthyReason.LAGGING  # on blocks that a majority did not take, until the ledger is beyond them
+            # The op-node has blocks that the quorum rejected; lasts until the committed head passes them.
+            reason = UnhealthyReason.LAGGING
         elif self.context.raft_status.disk_slow:
             reason = UnhealthyReason.DISK_SLOW
         else:
@@ -504,7 +510,7 @@ class ConductorCore:
 
 
 def _retained_bytes(event: Event) -> int:
-    """How many bytes of flashblocks a fact holds on to."""
+    """Return the number of flashblock bytes that an event keeps in memory."""
     match event:
         case FlashblockSubmittedEvent(frame):
             return len(frame.body)

@@ -1,4 +1,4 @@
-"""After an election: the next epoch is claimed, until it is ours or leadership is gone."""
+"""Claim the next leader epoch after an election, retrying until it is committed or leadership is lost."""
 
 from __future__ import annotations
 
@@ -11,42 +11,42 @@ from flashblocks.replicated_state.commands import Accepted, Claim, ProposalOutco
 CLAIM_S_MAX: Final = 1.0
 CLAIM_RETRY_S: Final = 0.05
 PEER_REPORTS_WAIT_S_MAX: Final = 0.4
-"""How long a claim waits for peers that were never asked yet."""
+"""How long a claim waits for the first report from every peer."""
 STANDALONE_PRIORITY_S_MAX: Final = 5.0
-"""How long leadership is offered to a group that went on without a majority, before we claim all the same."""
+"""How long a new leader tries to transfer leadership to a standalone peer before it claims an epoch anyway."""
 STANDALONE_TRANSFER_S_MAX: Final = 0.5
 
 
 class EpochClaimer:
-    """One claim is under way at a time; a new leadership begins anew."""
+    """Claim a leader epoch, with one request in flight at a time. Each leadership change resets it."""
 
     def __init__(self, context: StepContext) -> None:
         self._context = context
         self.needed = False
-        """This leadership's epoch is not ours yet."""
+        """Whether this node is the Raft leader and has yet to claim an epoch."""
         self._leader_since = 0.0
         self._not_before = float("-inf")
         self._pending: ProposeAction | TransferLeadershipAction | None = None
 
     def on_leadership(self, leading: bool) -> None:
-        """Raft gave or took leadership."""
+        """Reset after this node gained or lost Raft leadership."""
         self.needed, self._leader_since = leading, self._context.now
         self._not_before, self._pending = float("-inf"), None
 
     def on_result(self, request: ProposeAction | TransferLeadershipAction, outcome: ProposalOutcome | None) -> None:
-        """A claim, or an offer of leadership, is through."""
+        """Handle the result of a claim, or of a leadership transfer to a standalone peer."""
         if request is not self._pending:
-            return  # of an earlier leadership
+            return  # the request belongs to an earlier leadership
         self._pending = None
-        # A duplicate is a claim that this node made before it was started again: nobody here has heard of that epoch.
+        # A duplicate is a claim that this node made before a restart; this process never saw that epoch start.
         self.needed = not isinstance(outcome, Accepted) or outcome.duplicate
         stale = isinstance(outcome, Rejected) and outcome.reason is RejectionReason.STALE_EPOCH
         if self.needed and not stale and not isinstance(outcome, Accepted):
-            # Other refusals come at once (a hand-over under way, say): never spin on them.
+            # Other rejections (during a transfer, for example) return immediately, so delay to avoid a busy loop.
             self._not_before = self._context.now + CLAIM_RETRY_S
 
     def advance(self) -> None:
-        """A claim is wanted: make it, if it is time to."""
+        """Propose the claim unless a request is in flight or the retry delay has not passed."""
         context, raft_status = self._context, self._context.raft_status
         if self._pending is not None or not raft_status.is_raft_leader:
             return
@@ -60,8 +60,11 @@ class EpochClaimer:
         context.actions.append(self._pending)
 
     def _defer_to_standalone_peer(self) -> bool:
-        """Whether a group that went on alone leads first, or may exist: a majority has to take in what that group
-        streamed before anybody continues the ledger otherwise."""
+        """Return whether the claim must wait because a peer is, or may be, standalone.
+
+        A standalone peer gets leadership first, so that a quorum commits the flashblocks it published before any other
+        leader extends the chain differently.
+        """
         context = self._context
         if context.peers.unqueried and context.now < self._leader_since + PEER_REPORTS_WAIT_S_MAX:
             context.schedule_tick(self._leader_since + PEER_REPORTS_WAIT_S_MAX)

@@ -1,4 +1,4 @@
-"""What the conductor's core is told, and what it wants done. An answer carries the decision that it answers."""
+"""Events (inputs) and actions (outputs) of the conductor's core. A result event carries its request."""
 
 from __future__ import annotations
 
@@ -13,55 +13,58 @@ from flashblocks.wire.frames import FlashblockFrame, Frame, RewindFrame
 
 
 class RaftStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """Where this node stands at the moment of a fact. The last three fields are about an operator's override."""
+    """This node's Raft role and replicated state at the time of an event.
+
+    The last three fields describe an operator's leader override.
+    """
 
     replicated_state: ReplicatedState
-    """The ledger that counts here."""
+    """The state in effect: Raft's, or the standalone copy during an override."""
     is_raft_leader: bool
-    """Whether Raft says that this node leads."""
+    """Whether this node is the Raft leader."""
     epoch_min: int
-    """The lowest epoch that is above everything published from here."""
+    """The lowest leader epoch above all epochs in which this node has published."""
     voters: tuple[Voter, ...] = ()
-    """Every other member; a node that does not lead need not know them."""
+    """All other members; may be empty on a follower."""
     disk_slow: bool = False
-    """The disk of this node holds up each flashblock."""
+    """Whether this node's disk is slow enough to delay every flashblock."""
     overridden: bool = False
-    """This node leads without a majority, by the operator's word."""
+    """Whether this node leads without a quorum under an operator override."""
     standalone: bool = False
-    """It has made blocks without a majority that none has taken in yet."""
+    """Whether this node has built blocks without a quorum that no quorum has committed yet."""
     override_changing: bool = False
-    """An override begins or ends just now: the control loop waits."""
+    """Whether an override is starting or ending; the control loop waits meanwhile."""
 
     @property
     def is_leader(self) -> bool:
-        """Whether this node leads, by Raft's word or by the operator's."""
+        """Whether this node leads, as Raft leader or under an override."""
         return self.overridden or self.is_raft_leader
 
 
 class OpNodeStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """What an op-node says of itself; times on the conductor's clock, in seconds."""
+    """The status reported by an op-node. Timestamps are in seconds on the conductor's clock."""
 
     head_number: int
     head_hash: bytes
     head_timestamp: float
     safe_timestamp: float
     finalized_number: int = 0
-    """The newest block that derivation made final."""
+    """Number of the newest block finalized by derivation."""
     safe_number: int = 0
     safe_hash: bytes = b""
-    """The newest block that derivation found on L1; empty where it is not told."""
+    """Hash of the safe head (the newest block derived from L1); empty if not reported."""
     peers: int | None
-    """None where its p2p is off: blocks reach it through its conductor."""
+    """The p2p peer count; None if p2p is disabled and blocks arrive only from the conductor."""
     active: bool
     fork_schedule: str = ""
-    """`flashblocks.conductor.candidates.forks_of` its configuration."""
+    """The fork activation times of its configuration; see `candidates.format_fork_schedule`."""
 
 
-# Decisions
+# Actions
 
 
 class ProposeAction(msgspec.Struct, frozen=True):
-    """Have a command committed. `frame` is the flashblock where it is one that rollup-boost offered."""
+    """Propose a command to Raft. `frame` is set if the command appends a flashblock submitted by rollup-boost."""
 
     command: Command
     timeout_s: float
@@ -69,9 +72,12 @@ class ProposeAction(msgspec.Struct, frozen=True):
 
 
 class PublishAction(msgspec.Struct, frozen=True):
-    """Give a committed flashblock to the public stream. `repeated`: an earlier leader may have done so already.
+    """Publish a committed flashblock on the public stream.
 
-    `known`: it certainly has. Only peers that tell repeats apart hear it again, not listeners of plain JSON.
+    Attributes:
+        republished: An earlier leader may already have published it.
+        known_duplicate: An earlier leader certainly published it. It is sent only to subscribers that drop duplicates,
+            not to plain JSON subscribers.
     """
 
     frame: FlashblockFrame
@@ -80,45 +86,48 @@ class PublishAction(msgspec.Struct, frozen=True):
 
 
 class SendToRollupBoostAction(msgspec.Struct, frozen=True):
-    """Say this to the own rollup-boost, if it is there."""
+    """Send a frame to the local rollup-boost, if it is connected."""
 
     frame: Frame
 
 
 class AnnounceRewindAction(msgspec.Struct, frozen=True):
-    """Tell every subscriber of the public stream, on whatever node, what a majority has withdrawn."""
+    """Announce a committed rewind to all subscribers of the public stream, on leader and followers alike."""
 
     frame: RewindFrame
 
 
 class QueryOpNodeAction(msgspec.Struct, frozen=True):
-    """Ask the op-node how it is. `actions`: how many actions had begun by then."""
+    """Query the op-node's status. `operation_count` is the number of control operations started so far."""
 
     operation_count: int
 
 
 class QueryRollupBoostAction(msgspec.Struct, frozen=True):
-    """Ask rollup-boost for its health."""
+    """Query rollup-boost's health."""
 
 
 class StartSequencerAction(msgspec.Struct, frozen=True):
-    """Have the op-node sequence upon this block."""
+    """Start the op-node's sequencer on top of this block."""
 
     block_hash: bytes
 
 
 class StopSequencerAction(msgspec.Struct, frozen=True):
-    """Have the op-node stop sequencing."""
+    """Stop the op-node's sequencer."""
 
 
 class CancelStopSequencerAction(msgspec.Struct, frozen=True):
-    """Do not wait for the sequencer to stop any longer."""
+    """Cancel the pending request to stop the sequencer."""
 
 
 class PushBlockAction(msgspec.Struct, frozen=True):
-    """Hand the op-node a sealed block, the first of `batch` (0: one of those that follow it).
+    """Push a sealed block to the op-node.
 
-    `before`: blocks right below it that go along. Its engine has executed them, and need hear of the last one alone.
+    Attributes:
+        batch_size: The number of blocks in the batch that this block starts; 0 for later blocks of a batch.
+        ancestors: The blocks directly below `block`, sent in the same call. The engine has already executed them and
+            only needs to be notified of the last block.
     """
 
     block: SealedBlock
@@ -127,26 +136,26 @@ class PushBlockAction(msgspec.Struct, frozen=True):
 
 
 class BackfillOpNodeAction(msgspec.Struct, frozen=True):
-    """The op-node stands still: have it look at its engine again, and hand it what it lacks below this block."""
+    """Reset a stalled op-node to its engine's head and push the blocks that it lacks below `below_number`."""
 
     below_number: int
 
 
 class RewindOpNodeAction(msgspec.Struct, frozen=True):
-    """Have the op-node make this block its head again: what it has above it was withdrawn."""
+    """Reset the op-node's head to this block, because the blocks above it were rewound."""
 
     number: int
     block_hash: bytes
 
 
 class FindCommonAncestorAction(msgspec.Struct, frozen=True):
-    """Find the newest block below this one that the op-node's chain and the ledger have in common."""
+    """Find the newest block below `number` that the op-node's chain and the committed chain share."""
 
     number: int
 
 
 class AdoptBlocksAction(msgspec.Struct, frozen=True):
-    """Take the op-node's blocks up to this one into the ledger: they were made without a majority."""
+    """Commit the op-node's blocks up to this one, which were built without a quorum."""
 
     epoch: int
     number: int
@@ -154,48 +163,48 @@ class AdoptBlocksAction(msgspec.Struct, frozen=True):
 
 
 class TransferLeadershipAction(msgspec.Struct, frozen=True):
-    """Hand leadership to `target` (None: to whoever is most level) and wait until it is elsewhere."""
+    """Transfer leadership to `target` (None: the most caught-up member) and wait for the result."""
 
     target: str | None
     timeout_s: float
     before_claim: bool = False
-    """The target went on without a majority and leads first, before an epoch is claimed here."""
+    """Whether the target is a standalone peer, which must lead before this node claims an epoch."""
 
 
 class CompleteTransferRequestAction(msgspec.Struct, frozen=True):
-    """Answer who asked for a transfer: whether leadership is elsewhere."""
+    """Complete the transfer request with this token. `ok` means that this node no longer leads."""
 
     token: int
     ok: bool
 
 
 class SetElectionPriorityAction(msgspec.Struct, frozen=True):
-    """Say to Raft whether other members had better lead."""
+    """Set whether this node delays its candidacy in Raft elections so that other members win."""
 
     low_priority: bool
 
 
 class RecordOperationStartAction(msgspec.Struct, frozen=True):
-    """The control loop acts, for logs, traces and metrics."""
+    """Record the start of a control operation in logs, traces and metrics."""
 
     planned: PlannedOperation
 
 
 class RecordOperationEndAction(msgspec.Struct, frozen=True):
-    """What it did is through."""
+    """Record the end of a control operation in logs, traces and metrics."""
 
     planned: PlannedOperation
     ok: bool
 
 
 class RecordHealthCheckAction(msgspec.Struct, frozen=True):
-    """One turn of the health check, for the metrics."""
+    """Record the result of one health check in the metrics."""
 
     health: Health
 
 
 class ScheduleTickAction(msgspec.Struct, frozen=True):
-    """Call `step` with a Tick at this time; replaces an earlier request."""
+    """Deliver a `TickEvent` at this time, replacing any tick scheduled earlier."""
 
     at_s: float
 
@@ -225,54 +234,54 @@ Action = (
 )
 
 
-# Facts
+# Events
 
 
 class TickEvent(msgspec.Struct, frozen=True):
-    """Time has passed."""
+    """A timer tick."""
 
 
 class RunningChangedEvent(msgspec.Struct, frozen=True):
-    """The conductor begins to act, or ends."""
+    """The conductor started or stopped running."""
 
     running: bool
 
 
 class StateChangedEvent(msgspec.Struct, frozen=True):
-    """The ledger applied something. `replayed`: it was committed before it reached this process."""
+    """The state machine applied a change. `replayed` means that it was committed before it reached this process."""
 
     change: StateChange
     replayed: bool
 
 
 class LeadershipChangedEvent(msgspec.Struct, frozen=True):
-    """Raft gave or took leadership."""
+    """This node gained or lost Raft leadership."""
 
     leading: bool
 
 
 class ProposalResultEvent(msgspec.Struct, frozen=True):
-    """What became of a proposal."""
+    """The outcome of a Raft proposal."""
 
     request: ProposeAction
     outcome: ProposalOutcome
 
 
 class OpNodeConnectionEvent(msgspec.Struct, frozen=True):
-    """The op-node is there, or gone."""
+    """The connection to the op-node opened or closed."""
 
     up: bool
 
 
 class OpNodeStatusEvent(msgspec.Struct, frozen=True):
-    """The op-node's answer; None where it gave none."""
+    """The op-node's response to a status query; `status` is None if it did not respond."""
 
     request: QueryOpNodeAction
     status: OpNodeStatus | None
 
 
 class StartSequencerResultEvent(msgspec.Struct, frozen=True):
-    """The op-node's answer to a start: its refusal, or None. `silent`: it gave no answer at all."""
+    """The result of starting the sequencer. `error` is None on success; `timed_out` means no response."""
 
     request: StartSequencerAction
     error: str | None
@@ -280,34 +289,34 @@ class StartSequencerResultEvent(msgspec.Struct, frozen=True):
 
 
 class StopSequencerResultEvent(msgspec.Struct, frozen=True):
-    """Whether the sequencer stands still."""
+    """The result of stopping the sequencer. `ok` means that it is no longer running."""
 
     request: StopSequencerAction
     ok: bool
 
 
 class PushBlockResultEvent(msgspec.Struct, frozen=True):
-    """Whether the op-node took the block."""
+    """The result of pushing a block. `ok` means that the op-node accepted it."""
 
     request: PushBlockAction
     ok: bool
 
 
 class BackfillFinishedEvent(msgspec.Struct, frozen=True):
-    """What could be done is done."""
+    """The op-node backfill finished, successfully or not."""
 
     request: BackfillOpNodeAction
 
 
 class RewindOpNodeResultEvent(msgspec.Struct, frozen=True):
-    """Whether the op-node did."""
+    """The result of rewinding the op-node. `ok` means that its head is now the requested block."""
 
     request: RewindOpNodeAction
     ok: bool
 
 
 class CommonAncestorResultEvent(msgspec.Struct, frozen=True):
-    """The block after which the two differ; None where that cannot be told."""
+    """The last block shared by the op-node's chain and the committed chain; `block_hash` is None if not found."""
 
     request: FindCommonAncestorAction
     number: int = 0
@@ -315,7 +324,7 @@ class CommonAncestorResultEvent(msgspec.Struct, frozen=True):
 
 
 class AdoptBlocksResultEvent(msgspec.Struct, frozen=True):
-    """Whether the ledger has the op-node's blocks now. `final`: it refused them for good."""
+    """The result of committing the op-node's blocks. `permanent` means that a retry cannot succeed."""
 
     request: AdoptBlocksAction
     ok: bool
@@ -323,15 +332,18 @@ class AdoptBlocksResultEvent(msgspec.Struct, frozen=True):
 
 
 class RollupBoostConnectionEvent(msgspec.Struct, frozen=True):
-    """The link to rollup-boost came up or was lost."""
+    """The connection to rollup-boost opened or closed."""
 
     up: bool
 
 
 class RollupBoostHealthEvent(msgspec.Struct, frozen=True):
-    """Rollup-boost's health (200, 206, 503); None where it did not answer. `asked`: the question, if there was one.
+    """A health report from rollup-boost.
 
-    `silent`: there are no flashblocks of the block being built; told by itself alone, not as an answer.
+    Attributes:
+        status: The HTTP health status (200, 206 or 503), or None if rollup-boost did not respond.
+        request: The query that this responds to, or None for an unsolicited report.
+        no_flashblocks: The block being built has no flashblocks. Set only in unsolicited reports.
     """
 
     status: int | None
@@ -340,52 +352,58 @@ class RollupBoostHealthEvent(msgspec.Struct, frozen=True):
 
 
 class FlashblockSubmittedEvent(msgspec.Struct, frozen=True):
-    """Rollup-boost offers a judged flashblock."""
+    """Rollup-boost submitted a validated flashblock for commit."""
 
     frame: FlashblockFrame
 
 
 class PeerReportEvent(msgspec.Struct, frozen=True):
-    """Another conductor's report on its group; None where it did not answer."""
+    """Another conductor's health report; `report` is None if it did not respond."""
 
     node: str
     report: PeerReport | None
 
 
 class TransferRequestedEvent(msgspec.Struct, frozen=True):
-    """Somebody wants leadership handed to `target`, or to the fittest; answered with the same token, above 0."""
+    """A request to transfer leadership to `target` (None: the best candidate).
+
+    The core replies with a `CompleteTransferRequestAction` that carries the same `token`, which must be above 0.
+    """
 
     token: int
     target: str | None
 
 
 class TransferResultEvent(msgspec.Struct, frozen=True):
-    """A hand-over ended; `ok`: another member leads."""
+    """The result of a leadership transfer. `ok` means that another member leads."""
 
     request: TransferLeadershipAction
     ok: bool
 
 
 class ConductorPausedEvent(msgspec.Struct, frozen=True):
-    """An operator wants the control loop to act on nothing."""
+    """An operator paused the control loop."""
 
 
 class ConductorResumedEvent(msgspec.Struct, frozen=True):
-    """It may act again. `active`: whether the op-node sequences, None where it does not say."""
+    """An operator resumed the control loop. `active` is whether the op-node is sequencing, or None if unknown."""
 
     active: bool | None
 
 
 class ConductorStoppedEvent(msgspec.Struct, frozen=True):
-    """It is never to act again."""
+    """An operator stopped the control loop permanently."""
 
 
 class OverrideStartedEvent(msgspec.Struct, frozen=True):
-    """This node leads by the operator's word, and the ledger that counts is its own."""
+    """A leader override started: this node leads without a quorum, using its standalone state."""
 
 
 class OverrideEndedEvent(msgspec.Struct, frozen=True):
-    """Raft's word counts again. `stopped`: the op-node was stopped before."""
+    """The leader override ended, so Raft decides leadership again.
+
+    `sequencer_stopped` means that the op-node was stopped beforehand.
+    """
 
     sequencer_stopped: bool
 

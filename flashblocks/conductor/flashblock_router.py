@@ -1,6 +1,6 @@
-"""The data path: rollup-boost's flashblocks into the ledger, the ledger's commits out to the world.
+"""The flashblock data path: from rollup-boost into the Raft log, and from the log to subscribers.
 
-The public stream is fed from the ledger's events and from nothing else: what is published is committed.
+The public stream is fed only by state changes, so every published flashblock is committed.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ APPEND_S_MAX: Final = 2.0
 
 
 class FlashblockRouter:
-    """What is published, refused, and told to the own rollup-boost."""
+    """Propose or reject submitted flashblocks, publish committed ones, and keep rollup-boost informed."""
 
     def __init__(self, context: StepContext) -> None:
         self.publisher = Publisher(context.node)
@@ -51,7 +51,7 @@ class FlashblockRouter:
         self._recent_commits = RecentCommits()
 
     def on_state_change(self, change: StateChange, replayed: bool) -> None:
-        """The ledger applied something on this node."""
+        """Publish a state change if this node leads, and forward it to rollup-boost."""
         if replayed:
             self._replaying = True
             return
@@ -74,7 +74,7 @@ class FlashblockRouter:
             self._send_to_rollup_boost(SealedFrame(change.number, change.block_hash))
 
     def _announce_rewinds(self) -> None:
-        """Every node does: a leader that dies right after a rewind must not leave anybody on what was withdrawn."""
+        """Announce rewinds. Every node does so, in case the leader dies before its subscribers are notified."""
         for frame in self._context.raft_status.replicated_state.rewinds:
             self._context.actions.append(AnnounceRewindAction(frame))
 
@@ -90,12 +90,12 @@ class FlashblockRouter:
         self.send_leadership()
 
     def on_leadership_lost(self) -> None:
-        """Stop publishing and stop taking offers, at once."""
+        """Stop publishing and accepting submissions immediately."""
         self.publisher.on_leadership_lost()
         self.send_leadership()
 
     def on_submitted(self, frame: FlashblockFrame) -> None:
-        """Rollup-boost offers a judged flashblock: propose it in our epoch, or refuse it."""
+        """Propose a validated flashblock from rollup-boost in this node's epoch, or reject it."""
         epoch = self.publisher.epoch
         if epoch is None:
             self._reject(frame, "not_leader")
@@ -106,25 +106,31 @@ class FlashblockRouter:
             self._context.actions.append(ProposeAction(command, APPEND_S_MAX, frame))
 
     def on_proposal_result(self, event: ProposalResultEvent) -> None:
-        """What became of an offer. Unknown is not refused: the commit, or the next leadership, will tell."""
+        """Report a submission's outcome to rollup-boost.
+
+        An unknown outcome is not reported as a rejection; the commit or the next leadership change resolves it.
+        """
         frame, outcome = event.request.frame, event.outcome
         assert frame is not None
         if isinstance(outcome, Rejected):
             self._reject(frame, outcome.reason.value)
-        elif isinstance(outcome, Accepted) and outcome.duplicate:  # there is no event for what was committed before
+        elif isinstance(outcome, Accepted) and outcome.duplicate:  # a duplicate causes no state change
             self._send_to_rollup_boost(
                 CommittedFrame(msgspec.structs.replace(frame, epoch=event.request.command.epoch))
             )
 
     def initial_frames(self, state: ReplicatedState, start: tuple[int, int] | None) -> list[Frame]:
-        """What a new subscriber gets: what was withdrawn, then what it asked for, or the open block from the node that
-        publishes it."""
+        """Return the frames for a new subscriber.
+
+        These are all rewinds, followed by the flashblocks from `start`. Without `start`, only the publishing node adds
+        the open block.
+        """
         if start is not None:
             return [*state.rewinds, *frames_from(state, *start)]
         return [*state.rewinds, *(open_block_frames(state) if self.publisher.epoch is not None else [])]
 
     def send_full_state(self) -> None:
-        """What was withdrawn, who leads, and what is committed of the open block."""
+        """Send rollup-boost the rewinds, the leadership status and the open block's committed flashblocks."""
         for rewind in self._context.raft_status.replicated_state.rewinds:
             self._send_to_rollup_boost(rewind)
         self.send_leadership()
@@ -132,7 +138,7 @@ class FlashblockRouter:
             self._send_to_rollup_boost(CommittedFrame(frame))
 
     def send_leadership(self) -> None:
-        """Who leads."""
+        """Send rollup-boost the current epoch and whether this node publishes in it."""
         epoch = self.publisher.epoch
         known = self._context.raft_status.replicated_state.epoch if epoch is None else epoch
         self._send_to_rollup_boost(LeadershipFrame(known, epoch is not None))

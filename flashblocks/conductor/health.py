@@ -1,7 +1,8 @@
-"""Whether this group can sequence: its own sickness, told apart from a chain that stands still for everybody.
+"""Health of the local group, distinguishing its own faults from a chain that is stalled for every group.
 
-op-conductor looks at its own node only, so when a leader stalls every follower looks sick too. Here a head that is old
-while the ledger has nothing newer is the chain's trouble, not this group's; a head behind the ledger is our own.
+op-conductor checks only its own node, so all followers look unhealthy when the leader stalls. Here, an old head is
+attributed to the chain if the replicated state has no newer block, and to this group only if the head is behind the
+committed head.
 """
 
 from __future__ import annotations
@@ -12,13 +13,13 @@ from typing import Final
 import msgspec
 
 LAG_BLOCKS_MAX: Final = 30
-"""Six seconds of the shortest blocks."""
+"""Lag at which the op-node is unhealthy immediately: six seconds at the shortest block time."""
 ROLLUP_BOOST_HEALTHY: Final = 200
 ROLLUP_BOOST_PARTIAL: Final = 206
 
 
 class UnhealthyReason(Enum):
-    """Why a group is unhealthy; the value is op-conductor's error text where it has one."""
+    """Why a group is unhealthy. The value is op-conductor's error text where one exists."""
 
     NONE = ""
     STARTING = "nothing is known about the sequencer yet"
@@ -36,16 +37,16 @@ class UnhealthyReason(Enum):
 
 
 class Readiness(Enum):
-    """How well a group could lead, best first; `order` grows with it."""
+    """How suitable a group is to lead; a higher value is better."""
 
     UNABLE = 0
-    """Known to be sick: op-node, rollup-boost or execution client gone, paused, or not in contact."""
+    """Known to be unable to lead: paused, disconnected, or its op-node, rollup-boost or execution client is down."""
     BEHIND = 1
-    """Alive, but behind the ledger, or stuck."""
+    """Running, but behind the committed head or stuck."""
     UNKNOWN = 2
-    """In contact, but nothing is known about it."""
+    """Connected, but its health is unknown."""
     WITHOUT_BUILDER = 3
-    """Makes blocks, but no flashblocks, or all of them late."""
+    """Builds blocks, but no flashblocks or only late ones."""
     READY = 4
 
 
@@ -67,28 +68,28 @@ READINESS_BY_REASON: Final = {
 
 
 class Health(msgspec.Struct, frozen=True):
-    """The verdict: the reason, and how fit the group is to lead."""
+    """The result of a health check: the unhealthy reason, if any, and the group's readiness to lead."""
 
     unhealthy_reason: UnhealthyReason
     readiness: Readiness
 
     @property
     def healthy(self) -> bool:
-        """Whether nothing is wrong: the answer of `conductor_sequencerHealthy`."""
+        """Whether the group is healthy; the result of `conductor_sequencerHealthy`."""
         return self.unhealthy_reason is UnhealthyReason.NONE
 
 
 class HealthLimits(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """op-conductor's limits, in seconds, and ours.
+    """Health check thresholds: op-conductor's and a few additional ones. Durations are in seconds.
 
-    A socket that closes is noticed at once; a peer that is silent, after `silence_s_max`. A group that recovers counts
-    as healthy after `recovery_s` without trouble, so that it does not flap.
+    A closed socket is detected immediately, an unresponsive component after `silence_s_max`. To prevent flapping, a
+    recovering group counts as healthy only after `recovery_s` without faults.
     """
 
     unsafe_interval_s: float = 5.0
     silence_s_max: float = 0.75
     safe_interval_s: float | None = None
-    """Largest age of the safe head; None leaves it unchecked (healthcheck.safe-enabled=false)."""
+    """Maximum age of the safe head; None disables the check (healthcheck.safe-enabled=false)."""
     min_peer_count: int = 1
     partial_tolerance_limit: int = 0
     partial_tolerance_interval_s: float = 0.0
@@ -101,9 +102,9 @@ class HealthLimits(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
 
 
 class HealthMonitor:
-    """Keeps what is known and gives the verdict.
+    """Track the status of the op-node and rollup-boost and evaluate the group's health.
 
-    Every time is in seconds of one clock that never jumps; the shell converts block times to it.
+    All times are seconds on one monotonic clock; the I/O layer converts block timestamps to it.
     """
 
     def __init__(self, limits: HealthLimits) -> None:
@@ -126,10 +127,10 @@ class HealthMonitor:
         self._last_health = Health(UnhealthyReason.STARTING, Readiness.UNKNOWN)
 
     def on_op_node_connection(self, now: float, up: bool) -> None:
-        """The lifeline to the op-node opened or closed."""
+        """Record that the liveness connection to the op-node opened or closed."""
         self._op_node_up = up
         if up:
-            self._op_node_responded_at = now  # it has its silence to answer the first question
+            self._op_node_responded_at = now  # allow a full timeout for the first response
 
     def on_op_node_status(
         self,
@@ -139,10 +140,10 @@ class HealthMonitor:
         peers: int | None,
         safe_timestamp: float | None = None,
     ) -> None:
-        """The op-node told its unsafe head, its number of peers and the time of its safe head."""
+        """Record the op-node's unsafe head, peer count and safe head timestamp."""
         self._op_node_up = True
         self._op_node_responded_at = now
-        catches_up = 0 <= self._head_number < head_number  # its blocks may be old, but it does not stand still
+        catches_up = 0 <= self._head_number < head_number  # its blocks may be old, but its head is advancing
         self._head_advanced_at = max(self._head_advanced_at, now if catches_up else head_timestamp)
         self._head_number = head_number
         self._peer_count = peers
@@ -150,20 +151,20 @@ class HealthMonitor:
         self._update_in_sync_time(now)
 
     def on_block_imported(self, now: float, number: int, timestamp: float) -> None:
-        """The op-node has taken a block that the ledger sealed."""
+        """Record that the op-node accepted a sealed block."""
         self._head_number = max(self._head_number, number)
         self._head_advanced_at = max(self._head_advanced_at, timestamp)
         self._update_in_sync_time(now)
 
     def on_committed_head(self, now: float, head_number: int) -> None:
-        """The ledger's newest sealed block, as known on this node."""
+        """Record the number of the newest sealed block in this node's replicated state."""
         if 0 <= self._committed_number <= self._head_number:
             self._in_sync_at = now
         self._committed_number = head_number
         self._update_in_sync_time(now)
 
     def on_rollup_boost_health(self, now: float, status: int | None) -> None:
-        """Rollup-boost's health status (200, 206, 503), or None when the link to it is down."""
+        """Record rollup-boost's health status (200, 206 or 503), or None if the connection is down."""
         if status == ROLLUP_BOOST_PARTIAL and self._limits.partial_tolerance_limit > 0:
             bucket = int(now // self._limits.partial_tolerance_interval_s)
             self._partial_count = self._partial_count + 1 if bucket == self._partial_bucket else 1
@@ -174,16 +175,16 @@ class HealthMonitor:
 
     @property
     def rollup_boost_status(self) -> int | None:
-        """What rollup-boost said last."""
+        """The last health status that rollup-boost reported."""
         return self._rollup_boost
 
     @property
     def head_number(self) -> int:
-        """The op-node's unsafe head, -1 before it is known."""
+        """The number of the op-node's unsafe head; -1 until it is known."""
         return self._head_number
 
     def evaluate(self, now: float) -> Health:
-        """The verdict at `now`: sick at once, well again only after `recovery_s` without trouble."""
+        """Return the health at `now`. Faults count immediately, recovery only after `recovery_s` without faults."""
         reason = self._unhealthy_reason(now)
         if reason in (UnhealthyReason.NONE, UnhealthyReason.CHAIN_STALLED):
             if self._was_healthy and now - self._unhealthy_at < self._limits.recovery_s:
@@ -201,7 +202,7 @@ class HealthMonitor:
         if self._head_number < 0:
             return (
                 UnhealthyReason.STARTING
-            )  # not there yet, or without a head: no reason to hand on to one who knows no more
+            )  # not up yet, or without a head: no reason to transfer to a peer that is no further along
         if not self._op_node_up:
             return UnhealthyReason.CONNECTION_DOWN
         if now - self._op_node_responded_at > limits.silence_s_max:
@@ -244,7 +245,7 @@ class HealthMonitor:
             UnhealthyReason.NONE,
             UnhealthyReason.CHAIN_STALLED,
         ):
-            return Readiness.WITHOUT_BUILDER  # tolerated is not the same as good
+            return Readiness.WITHOUT_BUILDER  # a tolerated partial status still lowers readiness
         return READINESS_BY_REASON[reason]
 
     def _update_in_sync_time(self, now: float) -> None:

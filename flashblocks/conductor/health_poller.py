@@ -1,7 +1,7 @@
-"""When the op-node and rollup-boost are asked how they are.
+"""Scheduling of health queries to the op-node and rollup-boost.
 
-A closed socket is a fact at once; questions are there for what is silent. A leader asks at op-conductor's interval. A
-follower, which nobody waits for, asks as seldom as its silence limit allows.
+A closed socket is reported immediately; polling only detects components that hang. A leader polls at op-conductor's
+interval. A follower, which is not on the critical path, polls as rarely as its response timeout allows.
 """
 
 from __future__ import annotations
@@ -13,18 +13,26 @@ from flashblocks.conductor.events import QueryOpNodeAction, QueryRollupBoostActi
 from flashblocks.conductor.health import Health
 
 TICK_S: Final = 0.05
-"""How often the shell says that time has passed."""
+"""Interval between the ticks that the I/O layer sends to the core."""
 FOLLOWER_TICK_S: Final = 0.1
-"""… on a follower, which hears of every flashblock besides."""
+"""Tick interval on a follower, whose core also runs for every committed flashblock."""
 FOLLOWER_POLLS_PER_TIMEOUT: Final = 2
-"""A follower asks its op-node so often within the silence that it allows, however short the check interval is."""
+"""How many times a follower polls its op-node per response timeout, however short the check interval is."""
 IDLE_FRACTION_BEFORE_POLL: Final = 0.6
-"""rollup-boost answers what it is told with its health. It is asked only when it was quiet for this share of the
-silence that is allowed, so that the answer still comes in time."""
+"""Fraction of the response timeout for which rollup-boost must be idle before it is polled.
+
+Rollup-boost replies to the conductor's frames with its health, so polling is rarely needed. The rest of the timeout
+leaves time for the response.
+"""
 
 
 class HealthPoller:
-    """One is open at a time to each. `interval_s`: between two of a leader's; `silence_s_max`: what is allowed."""
+    """Poll the op-node and rollup-boost, with at most one query in flight to each.
+
+    Args:
+        interval_s: The time between a leader's queries.
+        silence_s_max: The response timeout after which a component counts as down.
+    """
 
     def __init__(self, context: StepContext, interval_s: float, silence_s_max: float) -> None:
         self._context = context
@@ -32,26 +40,29 @@ class HealthPoller:
         self._op_node_due_at = self._rollup_boost_due_at = float("-inf")
         self.pending_op_node_query: QueryOpNodeAction | None = None
         self.pending_rollup_boost_query: QueryRollupBoostAction | None = None
-        """The open ones."""
+        """The query in flight, if any."""
 
     def on_op_node_connected(self) -> None:
-        """It is there again: ask now."""
+        """Make the next op-node query due immediately after a reconnect."""
         self._op_node_due_at = float("-inf")
 
     def on_op_node_status(self, request: QueryOpNodeAction) -> None:
-        """It answered, or did not in time."""
+        """Clear the pending op-node query after a response or a timeout."""
         if request is self.pending_op_node_query:
             self.pending_op_node_query = None
 
     def on_rollup_boost_health(self, request: QueryRollupBoostAction | None) -> None:
-        """It answered, or spoke by itself (None)."""
+        """Clear the pending query, or postpone the next one if the report was unsolicited (`request` is None)."""
         if request is not None:
             self.pending_rollup_boost_query = None
         else:
             self._rollup_boost_due_at = self._context.now + IDLE_FRACTION_BEFORE_POLL * self._silence_s_max
 
     def poll_op_node(self, health: Health, operation_count: int, *, is_up: bool, is_follower: bool) -> None:
-        """Say how the group is, and ask, when it is time; `actions` tells answers of before an action apart."""
+        """Record a health check and query the op-node if a poll is due.
+
+        `operation_count` is stored in the query to detect responses that predate a control operation.
+        """
         context = self._context
         if context.now < self._op_node_due_at:
             return
@@ -63,11 +74,11 @@ class HealthPoller:
             context.actions.append(self.pending_op_node_query)
 
     def poll_rollup_boost(self) -> None:
-        """Ask when it is time."""
+        """Query rollup-boost if a poll is due."""
         if self.pending_rollup_boost_query is None and self._context.now >= self._rollup_boost_due_at:
             self._rollup_boost_due_at = self._next_due_at(self._interval_s)
             self.pending_rollup_boost_query = QueryRollupBoostAction()
             self._context.actions.append(self.pending_rollup_boost_query)
 
     def _next_due_at(self, interval_s: float) -> float:
-        return self._context.now + interval_s - TICK_S / 2  # at the tick nearest to it
+        return self._context.now + interval_s - TICK_S / 2  # round to the nearest tick

@@ -1,4 +1,4 @@
-"""Keeping the own op-node level with the ledger, over a gap of any size: one question or block at a time."""
+"""Keep the local op-node in sync with the committed head, across a gap of any size, one request at a time."""
 
 from __future__ import annotations
 
@@ -22,30 +22,33 @@ CATCH_UP_BLOCKS_PER_PASS_MAX: Final = 4096
 SYNC_RETRY_S_FIRST: Final = 0.1
 SYNC_RETRY_S_MAX: Final = 1.0
 SELF_INSERT_GRACE_S: Final = 0.5
-"""How long the sequencer gets to insert its own block before the conductor hands it over."""
+"""How long the sequencer has to insert its own block before the conductor pushes that block."""
 FOLLOWER_BATCH_INTERVAL_S: Final = 1.0
-"""How often a follower's op-node is handed blocks that come several to a second."""
+"""Interval at which a follower's op-node receives batches of sub-second blocks."""
 STALL_S_MAX: Final = 2.0
-"""An op-node that is at one block for so long, whatever it is handed, does not fetch by itself what it lacks, or does
-not know that its engine lost blocks: upstream's, without peers."""
+"""How long an op-node's head may stay unchanged despite pushes before it is backfilled.
+
+Upstream's op-node without peers stalls like this: it does not fetch missing blocks, and does not notice when its engine
+has lost blocks.
+"""
 
 
 class OpNodeSync:
-    """Passes over the op-node's lacks; each ends with the op-node on the ledger's head, or in vain."""
+    """Sync the op-node to the committed head in passes, retrying a failed pass with backoff."""
 
     def __init__(self, context: StepContext) -> None:
         self.needed = False
-        """Something may have changed: look whether the op-node is level."""
+        """Whether a sync pass is needed because the op-node or the committed head may have changed."""
         self.pending: (
             QueryOpNodeAction | PushBlockAction | BackfillOpNodeAction | RewindOpNodeAction | AdoptBlocksAction | None
         ) = None
-        """What the pass under way waits for."""
+        """The request that the current pass is waiting for."""
         self._context = context
         self._not_before = float("-inf")
         self._retry_s = SYNC_RETRY_S_FIRST
         self._grace_given = False
         self._required_number = 0
-        """What a sequencer that inserts its own blocks must have by now; 0: all there is."""
+        """The height that a sequencing op-node must have reached by now; 0 means the committed head."""
         self._in_sync_at = float("-inf")
         self._pushed_in_pass = 0
         self._head_at_last_push = b""
@@ -56,32 +59,34 @@ class OpNodeSync:
         self._pushed_in_batch = 0
         self._failed_rewinds = 0
         self._cached_head: tuple[int, bytes] | None = None
-        """Where a following op-node stands, as far as is known without asking."""
+        """The last known head of a non-sequencing op-node, which saves a status query."""
         self.on_fast_path = False
-        """It is being handed what comes upon that: what it answers is all that has to be known."""
+        """Whether blocks are being pushed on top of the cached head, relying on push results instead of queries."""
 
     def observe_status(self, status: OpNodeStatus | None) -> None:
-        """It told its head to another question; None: it is another one, which has told nothing yet."""
+        """Cache the op-node's head from a status obtained elsewhere. None (no response, or a restart) clears it."""
         if status is None or self.pending is None:
             self._cached_head = None if status is None or status.active else (status.head_number, status.head_hash)
 
     def on_rewind(self) -> None:
-        """The ledger went back: the op-node follows at once, whatever is under way."""
+        """Abandon the current pass after a chain rewind, so that the op-node is rewound immediately."""
         self._cached_head, self.on_fast_path = None, False
         self.needed = self._grace_given = self._context.rewinding = True
         self.pending, self._not_before = None, float("-inf")
 
     def advance(self, sequencing: bool, operation_count: int) -> None:
-        """A pass is wanted: begin it, if it is due. `sequencing`: the op-node inserts blocks of its own."""
+        """Start the needed pass if it is due. `sequencing` is whether the op-node inserts its own blocks."""
         now = self._context.now
         if self.pending is not None:
             return
         if now >= self._not_before and sequencing and not self._grace_given:
-            self._grace_given, self._not_before = True, now + SELF_INSERT_GRACE_S  # what it missed comes here
+            # Blocks that it has not inserted by then are pushed.
+            self._grace_given, self._not_before = True, now + SELF_INSERT_GRACE_S
             self._required_number = self._context.raft_status.replicated_state.head_number
         due = self._not_before
         if not sequencing and not self._context.raft_status.is_leader and self._head_is_single_flashblock:
-            due = max(due, self._in_sync_at + FOLLOWER_BATCH_INTERVAL_S)  # who is to lead has to be level at once
+            # Only followers batch; a new leader must sync immediately.
+            due = max(due, self._in_sync_at + FOLLOWER_BATCH_INTERVAL_S)
         if now < due:
             self._context.schedule_tick(due)
             return
@@ -91,12 +96,12 @@ class OpNodeSync:
 
     @property
     def _head_is_single_flashblock(self) -> bool:
-        """Whether the newest block has a single flashblock, as all have that share a second."""
+        """Whether the newest sealed block has a single flashblock, as all sub-second blocks do."""
         blocks = self._context.raft_status.replicated_state.sealed_blocks
         return bool(blocks) and len(blocks[-1].entries) == 1
 
     def start_pass(self, operation_count: int) -> None:
-        """Begin a pass now."""
+        """Start a sync pass immediately."""
         self._required_number = 0
         self.needed = self._grace_given = False
         self._pushed_in_pass, self._head_at_last_push, self._reorg_depth, self._failed_rewinds = 0, b"", 0, 0
@@ -114,9 +119,13 @@ class OpNodeSync:
             self._send_request(QueryOpNodeAction(operation_count))
 
     def on_status(self, status: OpNodeStatus | None, epoch: int | None, operation_count: int) -> bool | None:
-        """The op-node told its head: whether the pass has ended level or in vain; None while it goes on.
+        """Continue the pass with the op-node's status.
 
-        `epoch`: the claimed epoch in which blocks of the op-node may be adopted, or None.
+        Args:
+            epoch: The claimed epoch in which the op-node's own blocks may be adopted, or None.
+
+        Returns:
+            True if the op-node is in sync, False if the pass failed, None if the pass continues.
         """
         if status is None:
             return self._finish_pass(False)
@@ -143,7 +152,7 @@ class OpNodeSync:
             self._head_since = status.head_hash, context.now
         if status.head_hash == self._head_at_last_push and not plan.replaces_head:
             if context.now - self._head_since[1] < STALL_S_MAX:
-                return self._finish_pass(False)  # it waits for blocks that it has to fetch itself
+                return self._finish_pass(False)  # the op-node is waiting for blocks that it must fetch itself
             self._head_since = status.head_hash, context.now
             self._send_request(BackfillOpNodeAction(context.raft_status.replicated_state.sealed_blocks[0].number))
             return None
@@ -155,19 +164,19 @@ class OpNodeSync:
         return None
 
     def _rewind_op_node(self, status: OpNodeStatus) -> bool | None:
-        """Down to where the op-node's chain is still the ledger's: it may have missed more than the last rewind."""
+        """Rewind the op-node to a block that is still canonical; it may have missed more than one rewind."""
         state = self._context.raft_status.replicated_state
         if self._failed_rewinds >= len(state.rewinds):
             return self._finish_pass(False)
         if status.head_hash in state.rewound_hashes:
             target = state.rewinds[-1 - self._failed_rewinds]
             self._send_request(RewindOpNodeAction(target.number, target.block_hash))
-        else:  # it has to drop what it builds, that is all
+        else:  # the op-node only has to drop the block that it is building
             self._send_request(RewindOpNodeAction(status.head_number, status.head_hash))
         return None
 
     def on_rewind_result(self, event: RewindOpNodeResultEvent, operation_count: int) -> None:
-        """The op-node went back, or has not that block; see `told`."""
+        """Continue the pass after the op-node rewound, or failed to because it lacks the target block."""
         if event.ok:
             self._context.rewinding = False
         else:
@@ -175,7 +184,7 @@ class OpNodeSync:
         self._send_request(QueryOpNodeAction(operation_count))
 
     def on_push_result(self, event: PushBlockResultEvent, operation_count: int) -> bool | None:
-        """The op-node took a block, or did not; see `told`."""
+        """Continue the pass with the result of a push; return values are as for `on_status`."""
         if self.on_fast_path:
             return self._on_fast_path_result(event, operation_count)
         blocks = self._batch.blocks
@@ -194,7 +203,7 @@ class OpNodeSync:
         ):
             self._reorg_depth += (
                 CATCH_UP_BATCH_BLOCKS - 1
-            )  # what it made without a majority goes further down than that
+            )  # the blocks that it built without a quorum reach deeper than this batch
         else:
             return self._finish_pass(False)
         if self._pushed_in_pass >= CATCH_UP_BLOCKS_PER_PASS_MAX:
@@ -212,11 +221,11 @@ class OpNodeSync:
         return None
 
     def on_backfill_finished(self, operation_count: int) -> None:
-        """The op-node was helped; see `told`."""
+        """Continue the pass after a backfill by querying the op-node again."""
         self._send_request(QueryOpNodeAction(operation_count))
 
     def on_adopt_result(self, event: AdoptBlocksResultEvent, operation_count: int) -> bool | None:
-        """The ledger took the op-node's blocks, or did not; see `told`."""
+        """Continue the pass with the result of adopting blocks; return values are as for `on_status`."""
         if not event.ok:
             return self._finish_pass(False)
         self._send_request(QueryOpNodeAction(operation_count))
@@ -242,5 +251,5 @@ class OpNodeSync:
 
 
 def _can_push_at_once(plan: PushBlocks) -> bool:
-    """Whether the op-node can be handed these at once: the engine has followed them, a flashblock each."""
+    """Return whether the blocks fit in one push: each is a single flashblock that the engine has executed."""
     return not (plan.replaces_head or plan.needs_backfill) and all(len(block.entries) == 1 for block in plan.blocks)

@@ -1,4 +1,4 @@
-"""Flashblocks and payloads as commands of the ledger, and what its refusal of a payload means to the op-node."""
+"""Build state machine commands from flashblocks and payloads, and map rejections to op-node error messages."""
 
 from __future__ import annotations
 
@@ -40,13 +40,14 @@ NOT_LEADER_REASONS: Final = (
     RejectionReason.WRONG_OWNER,
 )
 TRANSIENT_REASONS: Final = (*NOT_LEADER_REASONS, RejectionReason.QUEUE_FULL)
-"""Refusals of the proposer; they say nothing about what was proposed."""
+"""Rejections caused by the proposer's state rather than by the proposed content."""
 
 
 def append_command(epoch: int, node: str, frame: FlashblockFrame, final: int = 0) -> Append:
-    """A judged flashblock as a command of an epoch and its owner.
+    """Build the command that appends a validated flashblock under the given epoch and node.
 
-    One that is a whole block seals it, with what is `final` then (see `Seal`).
+    For a single-flashblock block the command also seals, and records `final` as the finalized block number (see
+    `Seal`).
     """
     kind: Callable[..., Append] = partial(AppendAndSeal, final=final) if frame.single_flashblock else Append
     return kind(
@@ -64,7 +65,7 @@ def append_command(epoch: int, node: str, frame: FlashblockFrame, final: int = 0
 
 
 def appended_frame(change: FlashblockAppended) -> FlashblockFrame:
-    """What was committed, as it is published."""
+    """Convert a committed flashblock to the frame that is published."""
     return FlashblockFrame(
         change.epoch,
         change.number,
@@ -79,9 +80,10 @@ def appended_frame(change: FlashblockAppended) -> FlashblockFrame:
 
 
 def seal_command(state: ReplicatedState, epoch: int, node: str, envelope: Envelope) -> Seal | SealWithPayload | None:
-    """By reference when the payload is exactly the open block's flashblocks, whole where there are none.
+    """Build the command that seals a payload: by reference to the open block, or in full if there is none.
 
-    None when the block is open and the payload is something else: it has to be sealed again.
+    Returns:
+        None if the block is open and the payload differs from its flashblocks. The op-node must then seal again.
     """
     payload, open_block = envelope.payload, state.open_block
     if open_block is None or open_block.number != payload.block_number:
@@ -99,19 +101,19 @@ def seal_command(state: ReplicatedState, epoch: int, node: str, envelope: Envelo
 
 
 def is_sealed(state: ReplicatedState, envelope: Envelope) -> bool:
-    """Whether that very payload is sealed already, as one is that was committed whole."""
+    """Return whether this exact payload is already sealed, as it is after an `AppendAndSeal`."""
     return state.hash_at(envelope.payload.block_number) == envelope.payload.block_hash
 
 
 def _matches_open_block(open_block: OpenBlock, envelope: Envelope) -> bool:
-    """Whether the payload is what the committed flashblocks make, field by field: a hash alone could be claimed."""
+    """Compare the payload with the committed flashblocks field by field, because a hash alone could be forged."""
     if envelope.payload.block_hash != open_block.block_hash:
         return False
     return assemble([decode_body(entry.body) for entry in open_block.entries]) == envelope
 
 
 def seal_with_payload_command(envelope: Envelope, epoch: int, node: str) -> SealWithPayload:
-    """The seal of a block without flashblocks."""
+    """Build the command that seals a block without flashblocks."""
     payload = envelope.payload
     return SealWithPayload(
         epoch=epoch,
@@ -124,12 +126,15 @@ def seal_with_payload_command(envelope: Envelope, epoch: int, node: str) -> Seal
 
 
 def is_permanent_rejection(outcome: ProposalOutcome | None) -> bool:
-    """Whether the ledger refused the content itself, so that asking again is of no use."""
+    """Return whether the state machine rejected the content itself, so that a retry cannot succeed."""
     return isinstance(outcome, Rejected) and outcome.reason not in TRANSIENT_REASONS
 
 
 def commit_error_message(outcome: ProposalOutcome) -> str | None:
-    """What the op-node is told of a payload that is not committed; `prefix mismatch` asks for another seal."""
+    """Return the error message for the op-node if a payload was not committed, otherwise None.
+
+    A message that starts with `prefix mismatch` makes the op-node seal the block again.
+    """
     if isinstance(outcome, Accepted):
         return None
     if not isinstance(outcome, Rejected):

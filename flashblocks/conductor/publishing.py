@@ -1,4 +1,4 @@
-"""What goes to the public stream, and when: only what is committed, only by the owner of the epoch, in order."""
+"""Rules of the public stream: only committed flashblocks are published, in order, and only by the epoch's owner."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ ASSUME_PUBLISHED_AFTER_S: Final = 0.1
 
 
 def frame_of(block: SealedBlock | OpenBlock, entry: FlashblockEntry, epoch: int) -> FlashblockFrame:
-    """A committed flashblock as a frame of `epoch`."""
+    """Convert a committed flashblock to a frame of the given epoch."""
     assert block.payload_id is not None, "a fallback block has no flashblocks"
     return FlashblockFrame(
         epoch,
@@ -34,10 +34,10 @@ def frame_of(block: SealedBlock | OpenBlock, entry: FlashblockEntry, epoch: int)
 
 
 def with_previous_position(state: ReplicatedState, frame: FlashblockFrame) -> FlashblockFrame:
-    """The frame as subscribers get it: an index 0 upon a block that nobody streams says which flashblock it follows.
+    """Set `previous` on an index-0 frame that follows deposit-only blocks without flashblocks.
 
-    Such a block holds deposits only: nothing of it could be preconfirmed, and nobody must look for its flashblocks.
-    Where users' transactions came in a whole block, the hole in the stream is a hole.
+    Nothing in such blocks could be preconfirmed, so subscribers must not treat their absence as a gap. If a block
+    without flashblocks contains user transactions, the gap in the stream is real and the frame is unchanged.
     """
     before = state.sealed_block(frame.number - 1) if frame.index == 0 else None
     if before is None or not before.fallback:
@@ -50,14 +50,14 @@ def with_previous_position(state: ReplicatedState, frame: FlashblockFrame) -> Fl
 
 
 def open_block_frames(state: ReplicatedState) -> list[FlashblockFrame]:
-    """The open block's frames: what a rollup-boost that just connected has to know."""
+    """Return the open block's frames, which a newly connected rollup-boost needs."""
     return list(_frames(state, state.open_block, state.epoch)) if state.open_block is not None else []
 
 
 def frames_to_republish(state: ReplicatedState, epoch: int) -> list[FlashblockFrame]:
-    """What a new leader repeats under its epoch: the sealed blocks of the last two seconds or so, and the open one.
+    """Return the frames that a new leader republishes: about two seconds of sealed blocks, and the open block.
 
-    The old leader may have died between a commit and its publication; listeners drop what they have seen.
+    The old leader may have died between committing and publishing a flashblock. Subscribers drop duplicates.
     """
     frames: list[FlashblockFrame] = []
     for block in reversed(state.sealed_blocks[-REPUBLISHED_BLOCKS_MAX:]):
@@ -68,9 +68,9 @@ def frames_to_republish(state: ReplicatedState, epoch: int) -> list[FlashblockFr
 
 
 def frames_from(state: ReplicatedState, number: int, index: int) -> list[FlashblockFrame]:
-    """The committed frames from (number, index) on, as far as the ledger's window reaches, at most REPLAY_FRAMES_MAX.
+    """Return the retained committed frames from (number, index) onward, at most REPLAY_FRAMES_MAX.
 
-    They carry the current epoch: what is committed is true in every later one.
+    They carry the current epoch, because a committed flashblock stays valid in all later epochs.
     """
     frames: list[FlashblockFrame] = []
     blocks: list[SealedBlock | OpenBlock] = [block for block in state.sealed_blocks if block.number >= number]
@@ -89,7 +89,7 @@ def _holds_only_deposits(block: SealedBlock) -> bool:
     try:
         return has_only_deposits(envelope_from_bytes(block.payload).payload.transactions)
     except WireError:
-        return False  # nobody here needs it to be one of ours
+        return False  # the conductor does not otherwise require a payload that it can decode
 
 
 def _frames(state: ReplicatedState, block: SealedBlock | OpenBlock, epoch: int) -> Iterator[FlashblockFrame]:
@@ -97,31 +97,31 @@ def _frames(state: ReplicatedState, block: SealedBlock | OpenBlock, epoch: int) 
 
 
 class RecentCommits:
-    """The flashblocks that the last leader may not have published: the newest, and those right before it.
+    """The most recently committed flashblocks, which the previous leader may not have published.
 
-    A leader that had a later one committed some time after this one was alive to publish this one. For those who do not
-    tell repeats apart, as upstream's websocket-proxy, every needless one is a fault: a Base node gives up its pending
-    block.
+    If the leader committed another flashblock some time later, it was alive to publish the earlier one. Needless
+    duplicates harm consumers that do not drop them, such as upstream's websocket-proxy: a Base node discards its
+    pending block.
     """
 
     def __init__(self) -> None:
         self._committed: list[tuple[tuple[int, int], float]] = []
 
     def on_appended(self, now: float, number: int, index: int) -> None:
-        """The ledger on this node applied it at `now` (seconds)."""
+        """Record that this node's state machine appended the flashblock at `now` (seconds)."""
         self._committed = [one for one in self._committed if now - one[1] < ASSUME_PUBLISHED_AFTER_S]
         self._committed.append(((number, index), now))
 
     def may_be_unpublished(self, frame: FlashblockFrame) -> bool:
-        """Whether the last leader may not have published it."""
+        """Return whether the previous leader may not have published the frame."""
         return any(key == frame.key for key, _ in self._committed)
 
 
 class Publisher:
-    """Decides for every event of the ledger whether this node publishes it.
+    """Decide whether this node publishes a committed flashblock.
 
-    It does from its own accepted claim on, until it loses Raft's leadership or sees another claim – whichever is
-    first. What it committed but did not publish is repeated by its successor.
+    A node publishes from the moment its claim is accepted until it loses Raft leadership or sees another claim. Its
+    successor republishes anything that it committed but did not publish.
     """
 
     def __init__(self, node: str) -> None:
@@ -130,18 +130,18 @@ class Publisher:
 
     @property
     def epoch(self) -> int | None:
-        """The epoch this node publishes in, or None."""
+        """The leader epoch in which this node publishes, or None."""
         return self._epoch
 
     def on_claimed(self, epoch: int, node: str, leading: bool) -> bool:
-        """A claim was committed; True if it is ours and we still lead: republish now."""
+        """Handle a committed claim. Return True if it is this node's and the node still leads, so it must republish."""
         self._epoch = epoch if node == self._node and leading else None
         return self._epoch is not None
 
     def on_leadership_lost(self) -> None:
-        """Raft says that somebody else may lead."""
+        """Stop publishing because this node lost Raft leadership."""
         self._epoch = None
 
     def should_publish(self, epoch: int, node: str) -> bool:
-        """Whether an append of that epoch and node, committed just now, is ours to publish."""
+        """Return whether this node must publish a flashblock just committed under that epoch and node."""
         return self._epoch is not None and epoch == self._epoch and node == self._node

@@ -1,8 +1,8 @@
-"""A reorg that the protocol forces: derivation finds another block on L1 than the one that a majority sealed.
+"""Recovery from a reorg forced by derivation, when L1 yields a different block than the quorum sealed.
 
-op-conductor holds on to what was committed, and the chain stands still, unless `reorg-recovery.enabled` is set (2026).
-It means the same here, on the same evidence: the leader's own op-node is on another chain, and says that it is safe.
-Then a majority goes back to where the two part, and adopts what the op-node has.
+op-conductor keeps the committed chain and stalls unless `reorg-recovery.enabled` is set (2026). The option has the same
+meaning and trigger here: the leader's op-node reports a safe head on a different chain. The quorum then rewinds to the
+common ancestor and adopts the op-node's blocks.
 """
 
 from __future__ import annotations
@@ -23,20 +23,21 @@ FORCED_REORG_REASON: Final = "derivation from L1 forces a reorg"
 
 
 class ReorgRecovery:
-    """Looks at what the leader's op-node says is safe. One is followed at a time."""
+    """Detect a safe head that conflicts with the committed chain and recover, one reorg at a time."""
 
     def __init__(self, context: StepContext, *, enabled: bool) -> None:
         self._context, self._enabled = context, enabled
         self._pending: FindCommonAncestorAction | ProposeAction | None = None
         self.adopting = False
-        """A majority went back for the op-node: what it has beyond the ledger is to be adopted."""
+        """Whether the quorum has rewound for a reorg, so that the op-node's newer blocks must be adopted."""
 
     def on_op_node_status(self, status: OpNodeStatus, epoch: int | None) -> None:
-        """The op-node told its heads; `epoch` is ours, or None."""
+        """Start recovery if the safe head conflicts. `epoch` is this node's claimed epoch, or None."""
         raft_status = self._context.raft_status
         state, adopting = raft_status.replicated_state, self.adopting or raft_status.standalone
         known = state.hash_at(status.safe_number)
-        beyond = status.safe_number > state.head_number and not adopting  # what is safe was to be committed before
+        # A safe block should have been committed earlier.
+        beyond = status.safe_number > state.head_number and not adopting
         contradicts = bool(status.safe_hash) and (beyond or known not in (None, status.safe_hash))
         if not (self._enabled and contradicts) or status.head_hash in state.rewound_hashes:
             return
@@ -45,7 +46,7 @@ class ReorgRecovery:
             self._context.actions.append(self._pending)
 
     def on_common_ancestor(self, event: CommonAncestorResultEvent, epoch: int | None) -> None:
-        """Where the two chains part: have a majority go back there."""
+        """Propose a rewind to the common ancestor of the two chains."""
         if event.request is not self._pending:
             return
         self._pending = None
@@ -59,7 +60,7 @@ class ReorgRecovery:
         context.actions.append(self._pending)
 
     def on_proposal_result(self, request: ProposeAction) -> bool:
-        """Whether that was the rewind; whatever became of it, the next look at the op-node tells."""
+        """Return whether the finished proposal was the rewind. The next op-node status shows whether to retry."""
         if request is not self._pending:
             return False
         self._pending = None

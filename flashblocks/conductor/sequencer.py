@@ -1,4 +1,4 @@
-"""Starting and stopping the own op-node: it begins level with the ledger, and not every refusal is an error."""
+"""Starting and stopping the local sequencer: it starts on the committed head, and some errors count as success."""
 
 from __future__ import annotations
 
@@ -13,16 +13,16 @@ STALE_HEAD_ERRORS: Final = ("block hash does not match", "no prestate")
 
 
 def is_stopped(error: str | None) -> bool:
-    """Whether a sequencer that gave this answer to a stop (None: no error) does not run."""
+    """Return whether the sequencer is stopped, given the error from a stop request (None on success)."""
     return error is None or NOT_RUNNING in error
 
 
 class StartAttempt:
-    """One start: upon the ledger's head, and once more after the op-node was brought level with it."""
+    """One attempt to start the sequencer on the committed head, retried once after syncing the op-node."""
 
     def __init__(self, context: StepContext, *, awaiting_sync: bool = False) -> None:
         self.awaiting_sync = awaiting_sync
-        """It waits until the op-node is level."""
+        """Whether the attempt is waiting for the op-node to be in sync."""
         self._context = context
         self._is_retry = False
         self._pending = None if awaiting_sync else self._request_start()
@@ -33,7 +33,7 @@ class StartAttempt:
         return request
 
     def on_result(self, event: StartSequencerResultEvent) -> bool | None:
-        """Whether it runs; None where the op-node has to be brought level first."""
+        """Return whether the sequencer is running, or None if the op-node must be synced first."""
         assert event.request is self._pending
         if event.error is None or ALREADY_RUNNING in event.error:
             return True
@@ -43,6 +43,6 @@ class StartAttempt:
         return None
 
     def on_in_sync(self) -> None:
-        """The op-node is level now: start it."""
+        """Request the start now that the op-node is in sync."""
         self.awaiting_sync, self._is_retry = False, self._pending is not None
         self._pending = self._request_start()

@@ -1,4 +1,4 @@
-"""A story for people: what conductors took in and decided around a change of leader, a line for each."""
+"""Format conductors' stories as a readable transcript of the events and actions around a leader change."""
 
 from __future__ import annotations
 
@@ -34,16 +34,16 @@ ROUTINE_TYPES: Final = (
     TickEvent,
     ScheduleTickAction,
 )
-"""Said only where something else comes of it."""
+"""Routine events and actions. Such an event is shown only if it caused a non-routine action."""
 OMITTED_FIELDS: Final = ("body", "digest", "traceparent", "timeout_s", "payload")
 NEGATABLE_FLAGS: Final = ("leading", "up", "ok", "running")
 BYTES_SHOWN: Final = 4
 BEFORE_S, AFTER_S = 1.0, 1.0
-"""What belongs to a change of leader: so long before the new epoch's claim, and after it."""
+"""Seconds before and after the new epoch's claim that belong to a leader change."""
 
 
 class TranscriptLine(msgspec.Struct, frozen=True):
-    """One fact of one conductor, with what it decided."""
+    """One event on one conductor (`fact`) and the resulting actions (`decided`). The field names are JSON keys."""
 
     at: float
     node: str
@@ -52,7 +52,7 @@ class TranscriptLine(msgspec.Struct, frozen=True):
 
 
 def last_claim_time(stories: Mapping[str, Sequence[Step]]) -> float | None:
-    """When the newest epoch began that any of them heard of live."""
+    """Return when the newest epoch was first observed live in any of the stories, or None."""
     claims = [
         (step.event.change.epoch, -step.now)
         for steps in stories.values()
@@ -64,7 +64,7 @@ def last_claim_time(stories: Mapping[str, Sequence[Step]]) -> float | None:
 
 
 def transcript_lines(stories: Mapping[str, Sequence[Step]], since: float, until: float) -> list[TranscriptLine]:
-    """All conductors' lines between two moments, in the order of their time."""
+    """Return the lines of all conductors between two times, in chronological order."""
     found = [line for node, steps in stories.items() for line in _node_lines(node, steps, since, until)]
     return sorted(found, key=lambda line: (line.at, line.node))
 
@@ -77,7 +77,7 @@ def _node_lines(node: str, steps: Iterable[Step], since: float, until: float) ->
 
 
 def format_transcript(lines: Sequence[TranscriptLine], origin: float = 0.0) -> str:
-    """The lines as a page, times in seconds after `zero`."""
+    """Format the lines as text, with times in seconds after `origin`."""
     width = max((len(line.node) for line in lines), default=0)
     page = []
     for line in lines:
@@ -87,7 +87,7 @@ def format_transcript(lines: Sequence[TranscriptLine], origin: float = 0.0) -> s
 
 
 def describe(value: Any) -> str:
-    """A fact, a decision or a part of one, in short."""
+    """Return a short description of an event, an action or one of their fields."""
     match value:
         case FlashblockFrame():
             return f"{value.number}/{value.index}"

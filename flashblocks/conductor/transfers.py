@@ -1,4 +1,4 @@
-"""Leadership handed on, one wish after the other: the control loop's own and the operators'."""
+"""Leadership transfers requested by the control loop or by operators."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ TRANSFER_S_MAX: Final = 0.5
 
 
 class TransferQueue:
-    """The first wish is under way, the others wait."""
+    """Queue of leadership transfers, run one at a time."""
 
     def __init__(self, context: StepContext) -> None:
         self._context = context
@@ -21,17 +21,17 @@ class TransferQueue:
         self._pending: TransferLeadershipAction | None = None
 
     def enqueue(self, request: TransferRequestedEvent) -> None:
-        """Somebody wants leadership elsewhere."""
+        """Add a transfer request to the queue."""
         self.requests.append(request)
 
     def on_result(self, event: TransferResultEvent) -> tuple[int, bool]:
-        """The hand-over ended: whose wish it was, and whether leadership is elsewhere."""
+        """Finish the current transfer and return its token and whether leadership has moved."""
         assert event.request is self._pending
         self._pending = None
         return self.requests.pop(0).token, event.ok or not self._context.raft_status.is_raft_leader
 
     def advance(self) -> list[tuple[int, bool]]:
-        """Hand over, if somebody wants it; the wishes that ended without."""
+        """Start the next transfer. Return (token, ok) for each request that finished without needing one."""
         finished: list[tuple[int, bool]] = []
         while self.requests and self._pending is None:
             request, target = self.requests[0], self.requests[0].target
@@ -49,7 +49,7 @@ class TransferQueue:
 
     @property
     def no_eligible_target(self) -> bool:
-        """Whether every other member within reach is known to be paused or sick: none is handed leadership unasked."""
+        """Whether all connected voters are known to be paused or unhealthy; a transfer then needs an explicit target."""
         ranked = self._ranked_candidates()
         return bool(ranked) and ranked[0].readiness is Readiness.UNABLE
 

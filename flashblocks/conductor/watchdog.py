@@ -1,4 +1,4 @@
-"""A leader that is alive but publishes nothing gives up leadership by itself."""
+"""Detect a leader that is running but commits nothing, so that it gives up leadership."""
 
 from __future__ import annotations
 
@@ -6,29 +6,29 @@ from typing import Final
 
 MISSED_SLOTS_MAX: Final = 3
 PAUSE_TOLERANCE_FACTOR: Final = 2
-"""As many times the longest pause that lately ended by itself are waited for: a busy machine is slow, not stuck."""
+"""The timeout is at least this multiple of the longest recent pause, since a busy machine is slow, not stuck."""
 TIMEOUT_FACTOR_MAX: Final = 4
-"""By which factor such pauses make the patience longer at most."""
+"""Maximum factor by which recent pauses may extend the timeout."""
 PAUSE_DECAY: Final = 0.98
-"""What every commit leaves of the remembered pause: half of it after some seven seconds."""
+"""Decay of the remembered pause per commit; it halves in about seven seconds."""
 START_GRACE_S: Final = 0.5
-"""What a start may take on top before the first flashblock: claim, catch-up, the builder's first block."""
+"""Extra time before a new leader's first flashblock, for the claim, catch-up and the builder's first block."""
 TIMEOUT_DOUBLINGS_MAX: Final = 4
 STABLE_LEADERSHIP_S: Final = 5.0
-"""A leadership that still commits this long after its claim has lasted."""
+"""A leadership counts as stable if it still commits this long after its claim."""
 BRIEF_LEADERSHIPS_MAX: Final = 2
-"""As many brief leaderships in a row are ordinary: a start, a hand-over, a fault soon after another."""
+"""Number of consecutive brief leaderships that is still normal: startup, a transfer, two faults in a row."""
 STUCK_PENALTY_S: Final = 3.0
-"""How long a leader that was given up on counts as unfit, so that nobody hands leadership straight back to it."""
+"""How long a stuck leader stays unhealthy, so that peers do not transfer leadership straight back to it."""
 
 
 class ProgressWatchdog:
-    """Watches the commits of the own epoch. `slot_s` is the flashblock time, `block_time_s` the block time.
+    """Time out a leader whose epoch has no commits. `slot_s` is the flashblock time, `block_time_s` the block time.
 
-    With a builder, something must be committed every slot; without one, or in a block of which there are no flashblocks
-    (a fork's first takes nothing from the pool), a block every block time. After several
-    brief leaderships in a row the patience doubles each time: what slows every leader – an overloaded machine, say – is
-    not mended by one more election, which costs a second itself.
+    With a builder, a commit is expected in every slot. Without one, or during a block without flashblocks (a fork's
+    first block takes no pool transactions), one commit per block time is expected. After several brief leaderships in a
+    row, the timeout doubles with each one: another election costs a second and cannot fix a problem that slows every
+    leader, such as an overloaded machine.
     """
 
     def __init__(self, slot_s: float, block_time_s: float) -> None:
@@ -47,7 +47,7 @@ class ProgressWatchdog:
         self.no_flashblocks = False
 
     def on_claim(self, now: float, own: bool) -> None:
-        """An epoch began, ours or another's."""
+        """Record the start of a leader epoch; `own` is whether this node claimed it."""
         self._claimed_at = now
         self._brief_leaderships += 1
         self._leading = own
@@ -57,11 +57,11 @@ class ProgressWatchdog:
             self._doublings = min(max(self._brief_leaderships - 1 - BRIEF_LEADERSHIPS_MAX, 0), TIMEOUT_DOUBLINGS_MAX)
 
     def on_leadership_lost(self) -> None:
-        """We do not lead any more."""
+        """Disarm the watchdog because this node no longer leads."""
         self._leading = False
 
     def on_commit(self, now: float, own: bool) -> None:
-        """A flashblock or a block was committed, in our epoch or in another's."""
+        """Record a committed flashblock or block; `own` is whether this node proposed it."""
         if now - self._claimed_at >= STABLE_LEADERSHIP_S:
             self._brief_leaderships = self._doublings = 0
         if own:
@@ -74,17 +74,17 @@ class ProgressWatchdog:
             self._tripped_at = float("-inf")
 
     def on_keepalive(self, now: float) -> None:
-        """The group says why nothing is committed: of this block there are no flashblocks, or the next takes longer."""
+        """Postpone the deadline: rollup-boost reports that this block has no flashblocks or that the next one is slow."""
         if self._leading:
             self._last_progress_at = now
 
     def on_head(self, timestamp: float) -> None:
-        """The newest block's time: its successor is not begun before that."""
+        """Record the head's timestamp; building of the next block does not start before it."""
         self._not_before = timestamp
 
     @property
     def deadline(self) -> float | None:
-        """When the leader is given up on, unless something is committed before; None while following."""
+        """The time by which the leader must commit to avoid counting as stuck; None on a follower."""
         if not self._leading:
             return None
         silence_s = MISSED_SLOTS_MAX * self._slot_s
@@ -97,7 +97,7 @@ class ProgressWatchdog:
         return self.no_flashblocks or not self.has_builder
 
     def is_stuck(self, now: float) -> bool:
-        """Whether the leader is silent for too long, or was given up on a moment ago."""
+        """Return whether the leader has missed its deadline within the last STUCK_PENALTY_S."""
         deadline = self.deadline
         if deadline is not None and now > deadline:
             self._tripped_at = now

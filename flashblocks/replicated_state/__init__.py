@@ -1,1 +1,4 @@
-"""What the five groups agree on: the ledger's entries, and the rules by which one is refused. `raft` replicates it."""
+"""The state that the conductors replicate: log commands and the state machine that validates them.
+
+The `raft` package replicates the log.
+"""

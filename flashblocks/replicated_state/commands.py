@@ -1,8 +1,8 @@
-"""The ledger's commands, answers and events: frozen types and their MessagePack codec.
+"""Commands, results and state changes of the state machine, and the MessagePack codec for commands.
 
-A command is what a leader proposes and what is stored in the Raft log; an answer is what the ledger
-says to it; an event is what a node's shell is told once the command took effect. Tags are one character
-because a command travels to every node, four times per flashblock.
+A command is proposed by the leader and stored in the Raft log. A result tells the proposer whether the state machine
+accepted it. A state change is reported on every node once the command has taken effect. Tags are one character long
+because a command is sent to every node, four times per flashblock.
 """
 
 from __future__ import annotations
@@ -15,26 +15,26 @@ import msgspec
 from flashblocks.wire.hexadecimal import DECODE_ERRORS
 
 ENTRY_SIZE_BYTES_MAX: Final = 8 * 1024 * 1024
-"""Largest encoded command; a 1 MB flashblock with receipts and balances stays well below it."""
+"""Maximum size of an encoded command; a 1 MB flashblock with receipts and balances is well below it."""
 
 TRACE_CONTEXT_CHARACTERS_MAX: Final = 8 * 1024
-"""Longest trace context of an entry; a leader with more to say says nothing."""
+"""Maximum length of an entry's trace context; the leader omits a longer one."""
 
 PAYLOAD_ID_BYTES: Final = 8
 HASH_BYTES: Final = 32
 NODE_NAME_BYTES_MAX: Final = 64
 NUMBER_MAX: Final = 2**63 - 1
 EPOCH_STEP_MAX: Final = 2**32
-"""How far a claim may be ahead of the last one: no single entry uses up the epochs that are left."""
+"""Maximum epoch increase per claim, so that a single entry cannot exhaust the remaining epochs."""
 REASON_CHARACTERS_MAX: Final = 200
 
 
 class CommandError(ValueError):
-    """Bytes that are no command of ours (a peer's fault, or a log of another version)."""
+    """The bytes are not a valid command (a faulty peer, or a log written by another version)."""
 
 
 class RejectionReason(StrEnum):
-    """Why a command was refused; the value is what operators see in logs and metrics."""
+    """Why a command was rejected. The value appears in logs and metrics."""
 
     MALFORMED = "malformed"
     TOO_LARGE = "too_large"
@@ -56,7 +56,7 @@ class RejectionReason(StrEnum):
     ALREADY_SEALED = "already_sealed"
     UNKNOWN_HEAD = "unknown_head"
     BELOW_FINAL = "below_final"
-    # Below: said by the node before the command entered the log, so it certainly had no effect.
+    # The Raft node returns the following before the command enters the log, so the command has no effect.
     NOT_LEADER = "not_leader"
     TRANSFERRING = "transferring"
     QUEUE_FULL = "queue_full"
@@ -66,18 +66,21 @@ class RejectionReason(StrEnum):
 
 
 class Claim(msgspec.Struct, frozen=True, tag="c", array_like=True):
-    """A new leader's first entry: `epoch` must be greater than the ledger's; `node` becomes its owner."""
+    """A new leader's first log entry: it starts `epoch`, which must exceed the current one, with `node` as owner."""
 
     epoch: int
     node: str
 
 
 class Append(msgspec.Struct, frozen=True, tag="a", array_like=True):
-    """One flashblock of the open block, or index 0 of the next one.
+    """Append a flashblock to the open block, or open the next block with index 0.
 
-    `block_hash` is the hash of the block made of the flashblocks 0..index; `digest` is sha256 of `body`;
-    `body` is the complete flashblock as MessagePack, opaque to the ledger. `traceparent` is the frame's, so that
-    followers and a later leader join its traces; records of before it was there end at `body` and are read as well.
+    Attributes:
+        block_hash: Hash of the block that consists of flashblocks 0..index.
+        digest: SHA-256 of `body`.
+        body: The complete flashblock as MessagePack; opaque to the state machine.
+        traceparent: The frame's trace context, so that followers and later leaders can join its traces. Older records
+            that end at `body` are still decoded.
     """
 
     epoch: int
@@ -93,15 +96,15 @@ class Append(msgspec.Struct, frozen=True, tag="a", array_like=True):
 
 
 class AppendAndSeal(Append, frozen=True, tag="w", array_like=True):
-    """One flashblock that is a whole block, as those that share a second are: committed and sealed at once."""
+    """Append the only flashblock of a single-flashblock (sub-second) block and seal the block in one entry."""
 
     final: int = 0
 
 
 class Seal(msgspec.Struct, frozen=True, tag="s", array_like=True):
-    """Seal the open block by reference: exactly its committed flashblocks 0..last_index, whose hash is `block_hash`.
+    """Seal the open block by reference: exactly its committed flashblocks 0..last_index, with hash `block_hash`.
 
-    `final` is the newest block that derivation made final, as the proposer's op-node knows it: no rewind goes below it.
+    `final` is the newest finalized block number known to the proposer's op-node. No rewind may go below it.
     """
 
     epoch: int
@@ -114,7 +117,7 @@ class Seal(msgspec.Struct, frozen=True, tag="s", array_like=True):
 
 
 class SealWithPayload(msgspec.Struct, frozen=True, tag="b", array_like=True):
-    """Seal a fallback block with its whole payload, where no flashblock of that height was committed."""
+    """Seal a fallback block by storing its full payload; valid only if no flashblock was committed at its height."""
 
     epoch: int
     node: str
@@ -126,10 +129,10 @@ class SealWithPayload(msgspec.Struct, frozen=True, tag="b", array_like=True):
 
 
 class Rewind(msgspec.Struct, frozen=True, tag="r", array_like=True):
-    """Go back to an earlier head, or to the present one without the open block; whatever came after it is withdrawn.
+    """Reset the head to an earlier block, or to the current head, dropping all later blocks and the open block.
 
-    It is a claim as well: `epoch` must be greater than the ledger's and `node` becomes its owner, so that nothing that
-    was on its way before it can still get in. `reason` is what everybody is told.
+    A rewind is also a claim: `epoch` must exceed the current epoch and `node` becomes its owner, which fences all
+    commands that were in flight. `reason` is announced to subscribers.
     """
 
     epoch: int
@@ -143,13 +146,13 @@ Command = Claim | Append | AppendAndSeal | Seal | SealWithPayload | Rewind
 
 
 class Accepted(msgspec.Struct, frozen=True):
-    """The command is committed and in force. `duplicate`: it already was, nothing changed."""
+    """The command is committed and in effect. `duplicate` means that it already was, so nothing changed."""
 
     duplicate: bool = False
 
 
 class Rejected(msgspec.Struct, frozen=True):
-    """The command certainly has no effect, now or later."""
+    """The command was rejected and will never take effect."""
 
     reason: RejectionReason
     detail: str = ""
@@ -159,7 +162,7 @@ CommandResult = Accepted | Rejected
 
 
 class UnknownOutcome(msgspec.Struct, frozen=True):
-    """Nobody here knows whether the command took effect: read the ledger under a new epoch before deciding.
+    """The command may or may not have taken effect; read the state under a new epoch before acting on it.
 
     `reason` is one of timeout, leadership_lost, leader_changed, discarded, closed.
     """
@@ -168,18 +171,18 @@ class UnknownOutcome(msgspec.Struct, frozen=True):
 
 
 ProposalOutcome = CommandResult | UnknownOutcome
-"""What becomes of a proposal."""
+"""The outcome of a proposal: accepted, rejected or unknown."""
 
 
 class EpochClaimed(msgspec.Struct, frozen=True):
-    """`node` owns the ledger from here on; appends of older epochs are refused."""
+    """`node` owns a new leader epoch; commands from older epochs are rejected from now on."""
 
     epoch: int
     node: str
 
 
 class FlashblockAppended(msgspec.Struct, frozen=True):
-    """A flashblock was committed: it may be published by the owner and applied by everybody else."""
+    """A flashblock was committed: the epoch's owner may publish it and all other nodes may apply it."""
 
     epoch: int
     node: str
@@ -194,7 +197,10 @@ class FlashblockAppended(msgspec.Struct, frozen=True):
 
 
 class BlockSealed(msgspec.Struct, frozen=True):
-    """A block became the head; read its contents with `sealed(number)`. `fallback`: it has no flashblocks."""
+    """A block became the head. `fallback` means that it has no flashblocks.
+
+    Read its contents with `ReplicatedState.sealed_block`.
+    """
 
     epoch: int
     node: str
@@ -204,7 +210,7 @@ class BlockSealed(msgspec.Struct, frozen=True):
 
 
 class ChainRewound(msgspec.Struct, frozen=True):
-    """The head is this earlier block again, and `node` owns the ledger: a claim that takes back what came after it."""
+    """The head was reset to this earlier block, and `node` owns a new leader epoch."""
 
     epoch: int
     node: str
@@ -214,7 +220,7 @@ class ChainRewound(msgspec.Struct, frozen=True):
 
 
 class SnapshotRestored(msgspec.Struct, frozen=True):
-    """The ledger was replaced by a snapshot (this node was far behind, or restarted): read it anew."""
+    """The state was replaced by a snapshot (the node restarted or was far behind) and must be read again."""
 
     epoch: int
     node: str
@@ -229,12 +235,16 @@ _decoder: msgspec.msgpack.Decoder[Command] = msgspec.msgpack.Decoder(Command)
 
 
 def encode_command(command: Command) -> bytes:
-    """MessagePack array `[tag, field, …]`, the bytes stored in the Raft log."""
+    """Encode a command as the MessagePack array `[tag, field, …]` that is stored in the Raft log."""
     return _encoder.encode(command)
 
 
 def decode_command(data: bytes) -> Command:
-    """Inverse of `encode_command`; raises CommandError for anything else."""
+    """Decode the output of `encode_command`.
+
+    Raises:
+        CommandError: If the bytes are not a valid command.
+    """
     try:
         return _decoder.decode(data)
     except DECODE_ERRORS as error:

@@ -1,8 +1,9 @@
-"""A copy of the ledger that goes on without a majority, because an operator said so.
+"""A copy of the state machine that continues without a quorum, under an operator's leader override.
 
-It begins with everything in this node's log, committed or not: what a leader streamed just before it died with the
-majority may be here without anybody being left to say that it was committed. It goes on under the ledger's own rules
-and in the newest epoch of that log, so every later leader's claim fences it. Pure, like the ledger.
+The copy starts from every entry in this node's Raft log, committed or not: a flashblock that the leader published just
+before the quorum was lost may be in the log with no node left to confirm that it was committed. It applies the normal
+state machine rules and uses the newest leader epoch in that log, so any later leader's claim fences it. Like the state
+machine, it does no I/O.
 """
 
 from __future__ import annotations
@@ -29,18 +30,24 @@ from flashblocks.replicated_state.state import OpenBlock, ReplicatedState, Seale
 from flashblocks.replicated_state.state_machine import ApplyResult, StateMachine
 
 EPOCH_FIRST: Final = 1
-"""The epoch of a cluster in which nobody ever led."""
+"""The leader epoch used when the cluster has never had a leader."""
 
 
 class StandaloneStateMachine:
-    """`view` is what this node knows to be committed, `log` the commands that its log has after that."""
+    """The state machine of a conductor that leads without a quorum.
+
+    Args:
+        state: The state that this node knows to be committed.
+        log: The commands that follow that state in this node's Raft log.
+        node: This node's name.
+    """
 
     def __init__(self, state: ReplicatedState, log: Iterable[Command], node: str) -> None:
         log = list(log)
         self.epoch = max([state.epoch, EPOCH_FIRST, *(one.epoch for one in log if isinstance(one, Claim | Rewind))])
         self.node = node
         self.base_number = state.head_number
-        """The newest block that a majority is known to have sealed."""
+        """Number of the newest block known to be sealed by a quorum."""
         self._first_block: SealedBlock | None = None
         self._state_machine = StateMachine(state.head_number, state.head_hash)
         owned = msgspec.structs.replace(state, epoch=self.epoch, owner=node)
@@ -50,15 +57,15 @@ class StandaloneStateMachine:
 
     @property
     def state(self) -> ReplicatedState:
-        """The state; it continues the committed one."""
+        """The current state, which extends the committed state."""
         return self._state_machine.state
 
     def apply(self, command: Command) -> ApplyResult:
-        """Carry out a command in this ledger's epoch, whatever the command's own was; a claim changes nothing."""
+        """Apply a command under this machine's epoch and node instead of its own. Claims are ignored."""
         if isinstance(command, Claim):
             return Accepted(duplicate=True), ()
         command = msgspec.structs.replace(command, epoch=self.epoch, node=self.node)
-        if isinstance(command, Rewind):  # of a majority, at the end of this node's log
+        if isinstance(command, Rewind):  # proposed by a quorum's leader; found at the end of this node's log
             self.base_number = min(self.base_number, command.number)
             return self._state_machine.apply_rewind(command)
         outcome = self._state_machine.apply(command)
@@ -67,12 +74,15 @@ class StandaloneStateMachine:
         return outcome
 
     def reset_to_block(self, number: int, block_hash: bytes) -> None:
-        """Go on upon a block that this ledger does not have: the execution client alone has it."""
+        """Continue from a block that only the execution client has, discarding the current state."""
         self._state_machine = StateMachine(number, block_hash)
         self._state_machine.apply(Claim(self.epoch, self.node))
 
     def sealed_block(self, number: int) -> SealedBlock | None:
-        """A block sealed here, if it is still kept. The first one is: it continues what a majority began."""
+        """Return a sealed block, or None if it was evicted.
+
+        The first standalone block is never evicted, because it completes a block that the quorum started.
+        """
         return (
             self._first_block
             if self._first_block is not None and number == self._first_block.number
@@ -80,11 +90,11 @@ class StandaloneStateMachine:
         )
 
     def is_consistent_with(self, change: StateChange) -> bool:
-        """Whether what a majority did is part of what is here, so that nothing here is contradicted by it."""
+        """Return whether a change committed by a quorum is contained in the standalone state."""
         if change.epoch > self.epoch:
             return False
         if isinstance(change, EpochClaimed | ChainRewound):
-            return True  # an older leadership, whose claim was in this log
+            return True  # an earlier leader epoch, whose claim was in this node's log
         if change.number <= self.base_number:
             return True
         block = self.sealed_block(change.number)
@@ -97,7 +107,7 @@ class StandaloneStateMachine:
 
 
 def append_commands_for(block: SealedBlock | OpenBlock, epoch: int, node: str) -> list[Append]:
-    """The flashblocks of a block as commands of another epoch and owner."""
+    """Return the commands that append a block's flashblocks under the given epoch and node."""
     assert block.payload_id is not None, "a block without flashblocks has no payload id"
     payload_id = block.payload_id
     return [
@@ -118,7 +128,7 @@ def append_commands_for(block: SealedBlock | OpenBlock, epoch: int, node: str) -
 
 
 def seal_command_for(block: SealedBlock, epoch: int, node: str) -> Seal:
-    """The seal of a block of flashblocks as a command of another epoch and owner."""
+    """Return the command that seals a block of flashblocks under the given epoch and node."""
     assert block.payload_id is not None, "a block without flashblocks has no payload id"
     return Seal(
         epoch=epoch,

@@ -1,4 +1,4 @@
-"""The ledger's state at one moment: frozen types, their invariants, and their deterministic snapshot bytes."""
+"""The replicated state as immutable types, with its invariants and its deterministic snapshot encoding."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from flashblocks.wire.frames import REWINDS_KEPT_MAX, RewindFrame
 from flashblocks.wire.hexadecimal import DECODE_ERRORS
 from flashblocks.wire.payload_id import era_for_rewind_count
 
-SEALED_BLOCKS_MAX: Final = 256  # of two seconds, as the next two
+SEALED_BLOCKS_MAX: Final = 256  # block-count limits here assume 2 s blocks
 SEALED_BYTES_MAX: Final = 64 * 1024 * 1024
 SNAPSHOT_VERSION: Final = 1
 REWOUND_HASHES_MAX: Final = 1024
@@ -22,13 +22,13 @@ RECENT_HASHES_MAX: Final = 4096
 
 
 class SnapshotError(ValueError):
-    """Bytes that are no snapshot of a ledger (damaged, or of another version)."""
+    """The bytes are not a valid state snapshot (corrupt, or written by another version)."""
 
 
 class FlashblockEntry(msgspec.Struct, frozen=True, array_like=True):
-    """One committed flashblock; `epoch` and `node` say who committed it, `body` is the complete flashblock.
+    """A committed flashblock: its complete `body`, and the `epoch` and `node` that committed it.
 
-    `traceparent` is what its frame carried; snapshots of before it was there lack it and are read as well.
+    `traceparent` is the trace context of its frame. Older snapshots without this field are still decoded.
     """
 
     index: int
@@ -41,7 +41,7 @@ class FlashblockEntry(msgspec.Struct, frozen=True, array_like=True):
 
 
 class OpenBlock(msgspec.Struct, frozen=True, array_like=True):
-    """The block being built: its committed flashblocks, index 0 first, without gaps; never empty."""
+    """The block being built: its committed flashblocks from index 0, without gaps; never empty."""
 
     number: int
     payload_id: bytes
@@ -55,12 +55,12 @@ class OpenBlock(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def block_hash(self) -> bytes:
-        """Hash of the block made of all committed flashblocks."""
+        """Hash of the block that consists of all committed flashblocks."""
         return self.entries[-1].block_hash
 
 
 class SealedBlock(msgspec.Struct, frozen=True, array_like=True):
-    """A block that can no longer change. Either `entries` (its flashblocks) or `payload` (a fallback block) is set."""
+    """A sealed block. Either `entries` (its flashblocks) or `payload` (for a fallback block) is set."""
 
     number: int
     block_hash: bytes
@@ -73,17 +73,17 @@ class SealedBlock(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def fallback(self) -> bool:
-        """Whether the block came whole from the fallback client."""
+        """Whether the block was stored as a full payload from the fallback EL, without flashblocks."""
         return self.payload is not None
 
     @property
     def size_bytes(self) -> int:
-        """Bytes of content kept for this block."""
+        """Size in bytes of the content retained for this block."""
         return len(self.payload or b"") + sum(len(entry.body) + len(entry.traceparent) for entry in self.entries)
 
 
 class ReplicatedState(msgspec.Struct, frozen=True):
-    """Everything the ledger knows at one moment; immutable, so it may be read on any thread."""
+    """The state machine's complete state at one point in the log; immutable, so any thread may read it."""
 
     epoch: int
     owner: str
@@ -91,36 +91,36 @@ class ReplicatedState(msgspec.Struct, frozen=True):
     head_hash: bytes
     open_block: OpenBlock | None
     sealed_blocks: tuple[SealedBlock, ...]
-    """The newest sealed blocks, ascending and without gaps; bounded in count and bytes."""
+    """The retained window: the newest sealed blocks, ascending and without gaps, bounded in count and bytes."""
     finalized_number: int = 0
-    """The newest block that derivation made final."""
+    """Number of the newest block finalized by derivation."""
     rewinds: tuple[RewindFrame, ...] = ()
-    """How far back whoever was away has to go; see `with_rewind`."""
+    """Past rewinds, which tell a node that was offline how far to rewind; see `with_rewind`."""
     rewind_count: int = 0
     rewound_hashes: tuple[bytes, ...] = ()
-    """Hashes of the blocks withdrawn last: a client that stands on one of them has to go back."""
+    """Hashes of the most recently rewound blocks. A client whose head is one of them must rewind."""
     recent_hashes: tuple[bytes, ...] = ()
-    """Hashes of the head and of what is below it, the head last: where a rewind may go to."""
+    """Hashes of the head and its recent ancestors, head last: the valid rewind targets."""
 
     @property
     def era(self) -> int:
-        """What tells payloads begun after the last rewind from those before it."""
+        """The era (derived from the rewind count), which distinguishes payload ids before and after a rewind."""
         return era_for_rewind_count(self.rewind_count)
 
     @property
     def head(self) -> tuple[int, bytes]:
-        """Number and hash of the newest sealed block (the genesis block at first)."""
+        """Number and hash of the newest sealed block (initially the genesis block)."""
         return self.head_number, self.head_hash
 
     def sealed_block(self, number: int) -> SealedBlock | None:
-        """The sealed block of that number, or None if it is outside the kept window."""
+        """Return the sealed block with that number, or None if it is outside the retained window."""
         if not self.sealed_blocks:
             return None
         position = number - self.sealed_blocks[0].number
         return self.sealed_blocks[position] if 0 <= position < len(self.sealed_blocks) else None
 
     def sealed_since(self, number: int) -> tuple[SealedBlock, ...] | None:
-        """All sealed blocks above `number`, ascending, or None where the window does not reach back that far."""
+        """Return all sealed blocks above `number` in ascending order, or None if some are no longer retained."""
         if number >= self.head_number:
             return ()
         if self.sealed_block(number + 1) is None:
@@ -128,17 +128,17 @@ class ReplicatedState(msgspec.Struct, frozen=True):
         return self.sealed_blocks[number + 1 - self.sealed_blocks[0].number :]
 
     def hash_at(self, number: int) -> bytes | None:
-        """The hash of the head, or of an ancestor of it that is still known."""
+        """Return the hash of the head or its ancestor at that height, or None if it is not known."""
         above = self.head_number - number
         return self.recent_hashes[-1 - above] if 0 <= above < len(self.recent_hashes) else None
 
     def is_canonical(self, number: int, block_hash: bytes) -> bool:
-        """Whether that block is the head or one of its ancestors that are still known."""
+        """Return whether the block is the head or one of its known ancestors."""
         return block_hash == self.hash_at(number) or (number, block_hash) == self.head
 
 
 def check_state_invariants(state: ReplicatedState) -> None:
-    """Raise AssertionError unless epochs, heights and hashes of a state fit together."""
+    """Raise AssertionError unless the state's epochs, heights and hashes are consistent."""
     assert (state.epoch == 0) == (state.owner == "")
     blocks = state.sealed_blocks
     assert len(blocks) <= SEALED_BLOCKS_MAX * BLOCKS_IN_TWO_SECONDS
@@ -178,7 +178,7 @@ def _check_entries(entries: tuple[FlashblockEntry, ...], epoch_max: int) -> None
 
 
 def check_digests(state: ReplicatedState) -> None:
-    """Raise AssertionError unless every kept body fits its digest (slow: it hashes everything)."""
+    """Raise AssertionError unless every retained body matches its digest. Slow: hashes all bodies."""
     entries = [entry for block in state.sealed_blocks for entry in block.entries]
     if state.open_block is not None:
         entries += state.open_block.entries
@@ -207,7 +207,7 @@ _decode_block = msgspec.msgpack.Decoder(SealedBlock).decode
 
 
 def snapshot_parts(state: ReplicatedState) -> Iterator[bytes]:
-    """A view as length-prefixed parts, one per sealed block, so that a writer never holds a large copy of it."""
+    """Yield the snapshot as length-prefixed parts, one per sealed block, to avoid one large copy in memory."""
     header = _SnapshotHeader(
         version=SNAPSHOT_VERSION,
         epoch=state.epoch,
@@ -228,7 +228,11 @@ def snapshot_parts(state: ReplicatedState) -> Iterator[bytes]:
 
 
 def read_snapshot(snapshot: bytes) -> ReplicatedState:
-    """Inverse of the joined `snapshot_parts`; raises SnapshotError for anything else."""
+    """Decode the concatenated output of `snapshot_parts`.
+
+    Raises:
+        SnapshotError: If the bytes are not a valid snapshot.
+    """
     parts = []
     position = 0
     while position < len(snapshot):

@@ -1,16 +1,16 @@
-"""The replicated state machine: which flashblocks and blocks the majority committed, and under whose epoch.
+"""The replicated state machine: which flashblocks and blocks the quorum committed, and in which leader epoch.
 
-Pure and deterministic: every node applies the same commands in the same order and gets the same answers and
-the same snapshot bytes. Every rule is checked here, so no timing, partition or stale leader can get around it:
+It is deterministic and does no I/O: every node applies the same commands in the same order and gets the same results
+and the same snapshot bytes. All rules are enforced here, so no timing, partition or stale leader can bypass them:
 
-- an epoch is claimed once and only grows; every later command carries it (the fence);
+- an epoch is claimed once and only increases; every later command carries it as a fencing token;
 - a flashblock is accepted only as the next index of the open block, or as index 0 on the sealed head;
-- what is committed at (number, index) never changes (no equivocation);
-- a block is sealed only with exactly the flashblocks committed for it, or by the one that is all of it;
-- there is one way back, `Rewind`: by a majority's explicit word, as a new epoch, to a head it still knows.
+- the content committed at (number, index) never changes (no equivocation);
+- a block is sealed with exactly its committed flashblocks, or by the append of its only flashblock;
+- only `Rewind` undoes commits: a quorum commits it, it starts a new epoch, and it must name a known block.
 
-The visible state is one frozen `LedgerView`, replaced as a whole by each command: another thread may keep and
-read it without a lock, and a snapshot can be written while commands go on.
+The visible state is one frozen `ReplicatedState` that each command replaces. Other threads can therefore read it
+without a lock, and a snapshot can be written while further commands are applied.
 """
 
 from __future__ import annotations
@@ -106,7 +106,7 @@ ApplyResult = tuple[CommandResult, tuple[StateChange, ...]]
 
 
 class StateMachine:
-    """The state machine. `apply` is its only door; `genesis` is the head before the first block."""
+    """Validate and apply committed commands. The genesis number and hash are the initial head."""
 
     def __init__(self, genesis_number: int, genesis_hash: bytes) -> None:
         self._genesis = genesis_number, genesis_hash
@@ -115,17 +115,17 @@ class StateMachine:
 
     @property
     def state(self) -> ReplicatedState:
-        """The current state, frozen."""
+        """The current state (immutable)."""
         return self._state
 
     @property
     def epoch(self) -> int:
-        """The newest claimed epoch; 0 before the first claim."""
+        """The newest claimed leader epoch; 0 before the first claim."""
         return self._state.epoch
 
     @property
     def owner(self) -> str:
-        """The node that claimed the epoch; empty before the first claim."""
+        """The node that claimed the current epoch; empty before the first claim."""
         return self._state.owner
 
     @property
@@ -135,19 +135,19 @@ class StateMachine:
 
     @property
     def open_block(self) -> OpenBlock | None:
-        """The block being built, or None between a seal and the next index 0."""
+        """The block being built, or None between a seal and the next block's first flashblock."""
         return self._state.open_block
 
     def sealed_block(self, number: int) -> SealedBlock | None:
-        """See `LedgerView.sealed`."""
+        """Return the sealed block with that number, or None if it is outside the retained window."""
         return self._state.sealed_block(number)
 
     def sealed_since(self, number: int) -> tuple[SealedBlock, ...] | None:
-        """See `LedgerView.sealed_since`."""
+        """Return all sealed blocks above `number`, or None if some are outside the retained window."""
         return self._state.sealed_since(number)
 
     def apply(self, command: Command) -> ApplyResult:
-        """Carry out one committed command: the proposer's answer, and what every node's shell is told."""
+        """Apply one committed command and return the result for the proposer and the state changes."""
         if isinstance(command, Claim):
             return self._claim(command)
         if isinstance(command, Rewind):
@@ -203,7 +203,7 @@ class StateMachine:
         return self.apply_rewind(command)
 
     def apply_rewind(self, command: Rewind) -> ApplyResult:
-        """Carry out a rewind that was accepted, here or by a majority."""
+        """Apply a rewind that has already been validated, by this state machine or by a quorum."""
         state = self._state
         kept = tuple(block for block in state.sealed_blocks if block.number <= command.number)
         rewound_hashes = (*state.rewound_hashes, *(block.block_hash for block in state.sealed_blocks[len(kept) :]))
@@ -260,7 +260,7 @@ class StateMachine:
         return result, changes
 
     def _append_below_head(self, command: Append) -> ApplyResult:
-        """The height is sealed: only a repetition of what was committed there is fine."""
+        """Handle an append at a sealed height: accept only a duplicate of the committed flashblock."""
         block = self._state.sealed_block(command.number)
         if block is None:
             return _reject(RejectionReason.WRONG_NUMBER, f"block {command.number} is sealed and no longer kept")
@@ -380,7 +380,7 @@ class StateMachine:
 
     @property
     def _retention_factor(self) -> int:
-        """How many blocks there are in two seconds, as far as what is kept of them tells."""
+        """Multiplier for the retention limits: blocks per two seconds, inferred from how many are retained."""
         many = len(self._state.sealed_blocks) > SEALED_BLOCKS_MAX or len(self._state.recent_hashes) > RECENT_HASHES_MAX
         return BLOCKS_IN_TWO_SECONDS if many else 1
 
@@ -406,11 +406,15 @@ class StateMachine:
         return Accepted(), (BlockSealed(block.epoch, block.node, block.number, block.block_hash, block.fallback),)
 
     def snapshot(self) -> bytes:
-        """The whole state as deterministic bytes: equal states have equal snapshots on every node."""
+        """Serialize the state deterministically: equal states give equal bytes on every node."""
         return b"".join(snapshot_parts(self._state))
 
     def restore(self, snapshot: bytes) -> SnapshotRestored:
-        """Replace the state by a snapshot's; raises SnapshotError and changes nothing if it is none."""
+        """Replace the state with a snapshot.
+
+        Raises:
+            SnapshotError: If the snapshot is invalid. The state is then unchanged.
+        """
         state = read_snapshot(snapshot)
         try:
             check_state_invariants(state)
@@ -421,7 +425,7 @@ class StateMachine:
         return SnapshotRestored(state.epoch, state.owner, state.head_number, state.head_hash)
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if an invariant is broken; used by tests and the simulator after every command."""
+        """Raise AssertionError if an invariant is violated. Tests and the simulator call this after every command."""
         check_state_invariants(self._state)
         check_digests(self._state)
         assert self._sealed_bytes == sum(block.size_bytes for block in self._state.sealed_blocks)

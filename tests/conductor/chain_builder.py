@@ -1,4 +1,4 @@
-"""Ledgers for the tests of this room, made by the real state machine."""
+"""Build replicated states for the conductor tests, using the real state machine."""
 
 import msgspec
 
@@ -31,7 +31,7 @@ def flashblock(number: int, index: int, parent_hash: bytes) -> Flashblock:
 
 
 class ChainBuilder:
-    """Grows a ledger block by block under one epoch."""
+    """Grow a chain in a state machine, block by block, within one epoch."""
 
     def __init__(self, epoch: int = 1) -> None:
         self.state_machine, self.epoch = StateMachine(0, GENESIS), epoch
@@ -39,7 +39,7 @@ class ChainBuilder:
         self._apply(Claim(epoch, NODE))
 
     def add_flashblocks(self, count: int) -> None:
-        """Open the next block with that many flashblocks."""
+        """Open the next block with `count` flashblocks."""
         number, parent = self.state_machine.head[0] + 1, self.state_machine.head[1]
         flashblocks_built = [flashblock(number, index, parent) for index in range(count)]
         for one in flashblocks_built:
@@ -66,7 +66,7 @@ class ChainBuilder:
         self._apply(Seal(self.epoch, NODE, block.number, block.payload_id, block.last_index, block.block_hash))
 
     def add_fallback_block(self, *transactions: bytes) -> None:
-        """Seal a block without flashblocks; without a word it has one transaction of a user's."""
+        """Seal a block without flashblocks. By default it contains one user transaction."""
         number, parent = self.state_machine.head[0] + 1, self.state_machine.head[1]
         envelope = assemble([flashblock(number, 0, parent)])
         if transactions:

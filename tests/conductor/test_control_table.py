@@ -1,4 +1,4 @@
-"""The table cell by cell, the loop around it, and transcripts of failovers."""
+"""Tests of the control table: each row, the loop around it, and failover transcripts."""
 
 import pytest
 from hypothesis import settings
@@ -22,7 +22,7 @@ from flashblocks.conductor.health import READINESS_BY_REASON, Health, Readiness,
 
 F, T = False, True
 ROWS = [
-    # leader, healthy, active, what else holds, action
+    # leader, healthy, active, other flags, expected operation
     (F, F, F, {}, Operation.NOTHING),
     (F, F, F, {"has_successor": T}, Operation.NOTHING),
     (F, F, T, {}, Operation.STOP),
@@ -129,7 +129,7 @@ def test_leader_paused_after_start_keeps_leadership() -> None:
     assert control.next_operation(0.0, [READY]) == PlannedOperation(Operation.START)
     control.on_operation_finished(0.1, ok=True)
     control.paused = True
-    control.on_active(False)  # stopped by hand
+    control.on_active(False)  # stopped by the operator
     assert control.next_operation(1.0, [READY]) is None
 
 
@@ -364,7 +364,7 @@ def test_failover_transcripts(name: str) -> None:
 
 
 class ControlStateInAnyOrder(RuleBasedStateMachine):
-    """Whatever happens in whatever order: no start without leadership and claim, no transfer to nobody, no dead end."""
+    """For any event order: no start without leadership and a claim, no transfer without a target, no deadlock."""
 
     def __init__(self) -> None:
         super().__init__()

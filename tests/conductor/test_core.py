@@ -1,4 +1,4 @@
-"""The core as its shells see it: facts in, decisions out."""
+"""Tests of the conductor's core through its public interface: events in, actions out."""
 
 from typing import Any
 
@@ -68,7 +68,7 @@ OTHER = "sequencer-1"
 
 
 class CoreHarness:
-    """One core in a group that is well; `does` are the decisions of the last fact."""
+    """A core in a healthy group. `actions` holds the actions returned for the last event."""
 
     def __init__(self, blocks: int = 1, others: tuple[str, ...] = (OTHER,)) -> None:
         self.chain, self.now, self.elected, self.disk_slow = ChainBuilder(epoch=3), 100.0, False, False
@@ -108,7 +108,7 @@ class CoreHarness:
         return self.actions
 
     def last_action(self, kind: type) -> Any:
-        """The last decision of that kind."""
+        """Return the last action of that type."""
         return [action for action in self.actions if isinstance(action, kind)][-1]
 
     def action_types(self) -> set[type]:
@@ -134,7 +134,7 @@ class CoreHarness:
         self.dispatch(LeadershipChangedEvent(True))
 
     def commit_claim(self) -> None:
-        """Our claim is committed."""
+        """Commit the claim that the core proposed."""
         command = self.last_action(ProposeAction).command
         self.chain.state_machine.apply(command)
         self.chain.epoch = command.epoch
@@ -281,7 +281,7 @@ def test_polls_idle_rollup_boost_before_its_timeout() -> None:
     harness.dispatch(RollupBoostHealthEvent(200, harness.core.poller.pending_rollup_boost_query))
 
     def quiet_for_s(seconds: float) -> float | None:
-        """After which time it is asked, if it is."""
+        """Return the idle time after which rollup-boost is polled, or None if it is not."""
         harness.dispatch(RollupBoostHealthEvent(200))
         started_at = harness.now
         while harness.now < started_at + seconds:

@@ -113,7 +113,7 @@ def test_only_most_recent_commits_may_be_unpublished() -> None:
 @pytest.mark.parametrize(
     ("whole_blocks", "previous"),
     [
-        ([], None),  # the next block says enough by its parent
+        ([], None),  # the parent hash already identifies the previous block
         ([b"\x7e the first of a fork"], (2, 2)),
         ([b"\x7e the first of a fork", b"\x7e and of the next one"], (2, 2)),
         ([b"\x02 a user's"], None),

@@ -1,4 +1,4 @@
-"""An op-node on a chain that derivation forces is followed, where the operator wants it so, and nowhere else."""
+"""Tests of reorg recovery: a reorg forced by derivation is followed only if the operator enabled it."""
 
 import msgspec
 import pytest
@@ -29,7 +29,7 @@ DERIVED_HASH = b"\x77" * 32
 
 
 class ReorgHarness(CoreHarness):
-    """One that follows reorgs, if so said."""
+    """A core harness in which reorg recovery can be enabled."""
 
     standalone = False
 

@@ -1,4 +1,4 @@
-"""The conductor follows a rewind: everybody is told, and its op-node goes back before anything is taken from it."""
+"""Tests of rewinds in the core: subscribers are notified, and the op-node rewinds before submissions resume."""
 
 from flashblocks.conductor.events import (
     AnnounceRewindAction,
@@ -21,7 +21,7 @@ from tests.conductor.test_core import CoreHarness
 
 
 def rewind(harness: CoreHarness, blocks: int) -> tuple[int, bytes]:
-    """The ledger goes back by so many blocks."""
+    """Rewind the replicated state by that many blocks."""
     state = harness.chain.state_machine.state
     target = state.sealed_block(state.head_number - blocks)
     assert target is not None

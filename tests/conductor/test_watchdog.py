@@ -12,7 +12,7 @@ from flashblocks.conductor.watchdog import (
 
 
 def leader_watchdog(brief_before: int = 0) -> ProgressWatchdog:
-    """Claimed its epoch at 100 s, after so many other leaders in the seconds before."""
+    """Return the watchdog of a leader that claimed its epoch at 100 s, after `brief_before` brief leaderships."""
     watchdog = ProgressWatchdog(slot_s=0.2, block_time_s=2.0)
     for _ in range(brief_before):
         watchdog.on_claim(99.0, own=False)

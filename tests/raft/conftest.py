@@ -1,4 +1,4 @@
-"""Members of one Raft group in this process, on real loopback sockets, with nothing left behind."""
+"""Fixtures that run a Raft cluster in this process on loopback sockets and check for leaked threads."""
 
 import os
 import threading
@@ -19,11 +19,11 @@ LONG_TIMEOUTS = {
     "leader_fallback_timeout_s": 1.0,
     "connection_timeout_s": 2.5,
 }
-"""Time-outs under which a busy machine does not look like a dead leader; a closed connection counts at once."""
+"""Timeouts long enough that a busy machine is not mistaken for a dead leader. Closed connections still count."""
 
 
 class RaftGroup:
-    """Nodes "n0" … of one group; `settings(name)` may be changed before a (re)start."""
+    """A Raft cluster of nodes "n0", "n1", …. Use `settings(name)` to recreate a node with other settings."""
 
     def __init__(self, directory: Path, members: int, **changes) -> None:
         self.directory = directory
@@ -49,7 +49,7 @@ class RaftGroup:
             await self.nodes[name].start()
 
     async def leader(self, *, excluding: str | None = None) -> RaftNode:
-        """The node that leads and has applied everything committed before."""
+        """Wait for and return a leader that has applied all earlier commits."""
         found: list[RaftNode] = []
 
         def has_leader() -> bool:

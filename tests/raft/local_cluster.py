@@ -1,4 +1,4 @@
-"""Five bare members as processes on this machine, under one roof: start, kill, pause, ask. For tests and benchmarks."""
+"""Run bare Raft members as local processes that tests and benchmarks can start, kill, pause and query."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ POLL_S: Final = 0.002
 
 
 class MemberProcess:
-    """One running member: its process, and every fact it told."""
+    """A running member process and the reports that it has emitted."""
 
     def __init__(
         self, name: str, process: asyncio.subprocess.Process, on_report: Callable[[str, dict[str, Any]], None]
@@ -53,7 +53,7 @@ class MemberProcess:
                 self.ready.set()
 
     async def request(self, kind: str, **more: Any) -> Any:
-        """Send a request and await its answer; raises TimeoutError."""
+        """Send a request and return the response; raises TimeoutError."""
         assert self.process.stdin is not None
         number = next(self._ids)
         reply = self._replies[number] = asyncio.get_running_loop().create_future()
@@ -62,12 +62,12 @@ class MemberProcess:
             return await reply
 
     def signal(self, number: signal.Signals) -> None:
-        """Send a signal to the member's process, if it still runs."""
+        """Send a signal to the member's process if it is still running."""
         if self.process.returncode is None:
             self.process.send_signal(number)
 
     async def stop(self) -> None:
-        """End the member in an orderly way, by force if it does not."""
+        """Stop the member gracefully, killing it after a timeout."""
         if self.process.returncode is None and self.process.stdin is not None:
             self.process.stdin.close()
             try:
@@ -80,9 +80,9 @@ class MemberProcess:
 
 
 class LocalCluster:
-    """Members "sequencer-0" … on free loopback ports, each with a directory below `directory`.
+    """Members "sequencer-0", … on free loopback ports, each with its own directory below `directory`.
 
-    `program` are the interpreter's arguments before the configuration file; `config` are fields of MemberConfig.
+    `program` gives the interpreter's arguments before the configuration file; `config` gives `MemberConfig` fields.
     """
 
     def __init__(
@@ -112,7 +112,7 @@ class LocalCluster:
         await self.close()
 
     async def start(self, name: str) -> MemberProcess:
-        """Start, or start again, one member."""
+        """Start or restart one member."""
         config = MemberConfig(
             node_id=name,
             peers=self.peers,
@@ -137,7 +137,7 @@ class LocalCluster:
         return member
 
     def data_dir(self, name: str) -> Path:
-        """Where a member keeps its journal."""
+        """Return the directory of a member's journal."""
         return self._directory / name
 
     def _on_report(self, name: str, report: dict[str, Any]) -> None:
@@ -147,7 +147,7 @@ class LocalCluster:
     async def acked_after(
         self, moment: float, timeout_s: float, excluding: str | None = None
     ) -> tuple[str, dict[str, Any]]:
-        """The first flashblock acknowledged later than `moment` by any member `but` that one; raises TimeoutError."""
+        """Wait for the first flashblock acknowledged after `moment` by a member other than `excluding`."""
         async with asyncio.timeout(timeout_s):
             while True:
                 for name, report in reversed(self.acked):
@@ -165,20 +165,20 @@ class LocalCluster:
                 await asyncio.sleep(POLL_S)
 
     async def kill(self, name: str) -> float:
-        """SIGKILL a member; the moment it was sent."""
+        """SIGKILL a member and return the monotonic time of the signal."""
         moment = time.monotonic()
         self.members[name].signal(signal.SIGKILL)
         await self.members[name].stop()
         return moment
 
     async def set_load(self, load: Load) -> None:
-        """Change pace and size on all members."""
+        """Change the flashblock rate and size on all members."""
         await asyncio.gather(
             *(member.request("load", load=msgspec.to_builtins(load)) for member in self.members.values())
         )
 
     async def wait_until_in_sync(self, timeout_s: float) -> list[dict[str, Any]]:
-        """Wait until every member has the same ledger (with the load off); their ledgers. Raises TimeoutError."""
+        """Wait until all members have the same state (the load must be off) and return their states."""
         async with asyncio.timeout(timeout_s):
             while True:
                 states = await asyncio.gather(*(member.request("ledger") for member in self.members.values()))
@@ -187,5 +187,5 @@ class LocalCluster:
                 await asyncio.sleep(POLL_S * 10)
 
     async def close(self) -> None:
-        """Stop every member that still runs."""
+        """Stop every member that is still running."""
         await asyncio.gather(*(member.stop() for member in self.members.values()))

@@ -1,9 +1,9 @@
-"""A bare member as a process of its own, for drills, tests and benchmarks of the ledger alone.
+"""A bare Raft member in its own process, for drills, tests and benchmarks of replication alone.
 
-`python -m tests.raft.member CONFIG.json` starts one `RaftNode`; whenever it leads, it claims an epoch and appends
-flashblocks of random bytes at a fixed pace, sealing every few of them. Requests come as JSON lines on stdin, facts go
-as JSON lines to stdout: {"ready"}, {"acked": [number, index, digest, epoch], "at", "latency_s"}, {"event": …}. It
-ends with its stdin. Times are CLOCK_MONOTONIC seconds, comparable between processes of one machine.
+`python -m tests.raft.member CONFIG.json` starts one `RaftNode`. Whenever it leads, it claims an epoch, appends random
+flashblocks at a fixed rate and seals a block after every few. It reads requests as JSON lines from stdin and writes
+reports as JSON lines to stdout: {"ready"}, {"acked": [number, index, digest, epoch], "at", "latency_s"}, {"event": …}.
+It exits when stdin closes. Times are CLOCK_MONOTONIC seconds, comparable between processes on one machine.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ REQUEST_BYTES_MAX: Final = 1024 * 1024
 
 
 class MemberConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """What one member process is told. `raft` are further fields of RaftSettings."""
+    """The configuration of a member process. `raft` holds additional `RaftSettings` fields."""
 
     node_id: str
     peers: dict[str, str]
@@ -54,7 +54,7 @@ class MemberConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
 
 
 class Load(msgspec.Struct):
-    """The pace that can be changed while the member runs."""
+    """The load parameters, which can be changed while the member runs."""
 
     body_bytes: int
     interval_s: float
@@ -62,7 +62,7 @@ class Load(msgspec.Struct):
 
 
 class Member:
-    """One node and the load it produces while it leads."""
+    """A Raft node that generates flashblocks while it leads."""
 
     def __init__(self, config: MemberConfig) -> None:
         self._config = config
@@ -82,7 +82,7 @@ class Member:
         self.node.on_fault(lambda fault: emit(fault=fault))
 
     async def run(self) -> None:
-        """Serve until stdin ends."""
+        """Serve requests until stdin closes."""
         await self.node.start()
         emit(ready=self._config.node_id, pid=os.getpid())
         leading = asyncio.create_task(self._lead_forever())
@@ -170,7 +170,7 @@ class Member:
 
 
 def next_append(state: ReplicatedState, epoch: int, node: str, body_bytes: int) -> Append:
-    """The next flashblock of random bytes on top of what is committed."""
+    """Build the command that appends a random flashblock to the committed state."""
     body = os.urandom(body_bytes)
     digest = hashlib.sha256(body).digest()
     if state.open_block is not None:
@@ -182,7 +182,7 @@ def next_append(state: ReplicatedState, epoch: int, node: str, body_bytes: int) 
 
 
 def describe_state(state: ReplicatedState) -> dict[str, Any]:
-    """A ledger's contents as JSON: head, epoch, and [number, index, digest] of every kept flashblock."""
+    """Summarize a state as JSON: head, epoch, and [number, index, digest] of every retained flashblock."""
     kept = [(block.number, entry) for block in state.sealed_blocks for entry in block.entries]
     if state.open_block is not None:
         kept += [(state.open_block.number, entry) for entry in state.open_block.entries]
@@ -195,7 +195,7 @@ def describe_state(state: ReplicatedState) -> dict[str, Any]:
 
 
 def emit(**report: Any) -> None:
-    """One fact as a JSON line on stdout."""
+    """Write one report as a JSON line to stdout."""
     sys.stdout.buffer.write(msgspec.json.encode(report) + b"\n")
     sys.stdout.buffer.flush()
 

@@ -1,4 +1,4 @@
-"""What a power cut leaves of a directory: the names that were synced, and of each file what was synced."""
+"""Simulate a power cut on a directory: only synced names and synced file contents are sure to survive."""
 
 import os
 from collections.abc import Callable
@@ -8,17 +8,17 @@ SECTOR_BYTES = 512
 
 
 class SimulatedDisk:
-    """One member's directory, whose files are written for real; what of it is safe is remembered here."""
+    """One member's real directory, with a record of which names and contents are durable."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._names: dict[str, int] = {}
-        """Names that are safe → a descriptor of their file, which also keeps its inode from being used again."""
+        """A descriptor for each durable file name, which also keeps the inode from being reused."""
         self._durable: dict[int, bytes] = {}
-        """Inode → contents."""
+        """Durable contents by inode."""
 
     def sync_names(self) -> None:
-        """The directory was synced: new names, renames and removals are safe."""
+        """Record a directory sync, which makes new names, renames and removals durable."""
         self.close()
         files = [path for path in self._directory.iterdir() if path.is_file()]
         self._names = {path.name: os.open(path, os.O_RDONLY) for path in files}
@@ -26,11 +26,11 @@ class SimulatedDisk:
         self._durable = {inode: data for inode, data in self._durable.items() if inode in inodes}
 
     def sync_file(self, path: Path) -> None:
-        """A file was synced: its contents are safe, its name may not be."""
+        """Record a file sync, which makes its contents durable but not necessarily its name."""
         self._durable[path.stat().st_ino] = path.read_bytes()
 
     def lose_power(self, kept: Callable[[], bool]) -> None:
-        """Put the directory back to what is safe; each sector written since is `kept` or not."""
+        """Revert the directory to its durable state; `kept` decides whether each unsynced sector survives."""
         found = {}
         for name, descriptor in self._names.items():
             durable, written = self._durable.get(os.fstat(descriptor).st_ino, b""), Path(f"/proc/self/fd/{descriptor}")
@@ -45,7 +45,7 @@ class SimulatedDisk:
         self.sync_names()
 
     def close(self) -> None:
-        """Forget the names."""
+        """Close the descriptors of the durable names."""
         for descriptor in self._names.values():
             os.close(descriptor)
         self._names = {}

@@ -1,6 +1,6 @@
-"""Five real members on a virtual clock and an in-memory network, and what may befall them; `test_simulation` runs them.
+"""Five real Raft members on a virtual clock and an in-memory network, with fault injection.
 
-The library iterates over sets of names: set PYTHONHASHSEED=0 to replay a seed exactly.
+PySyncObj iterates over sets of names, so set PYTHONHASHSEED=0 to replay a seed exactly.
 """
 
 import contextlib
@@ -46,7 +46,7 @@ FAULTS = (
 )
 MEMBERS_MIN = 3
 LOST_JOURNALS_MAX = 2
-"""So many journals may be lost at a time: with more, a majority would not know what it acknowledged."""
+"""Maximum number of journals lost at once. With more, a majority could lose acknowledged entries."""
 
 
 def address_of(name: str) -> str:
@@ -70,7 +70,7 @@ class World:
         self.disks = {directory / name: SimulatedDisk(directory / name) for name in NAMES}
 
     def sync(self, descriptor: int) -> None:
-        """`os.fsync` and `os.fdatasync`, for everybody's disk."""
+        """Replace `os.fsync` and `os.fdatasync` for all simulated disks."""
         path = Path(os.readlink(f"/proc/self/fd/{descriptor}"))
         if path in self.disks:
             self.disks[path].sync_names()
@@ -82,7 +82,7 @@ class World:
 
 
 class SimulatedTransport:
-    """The transport's interface over the world's queues. Each end believes in a connection until it learns better."""
+    """A transport over in-memory queues. Each end considers a connection open until it detects otherwise."""
 
     ready = True
     rejected_connections = 0
@@ -161,7 +161,7 @@ class SimulatedTransport:
             other = self.world.nodes[name]
             if (name, self.name) not in self.world.cut_links and not other.paused:
                 if other.transport is None or other.transport.open.get(self.name) != connection:
-                    self.close(name, death=True)  # its FIN or RST arrives
+                    self.close(name, death=True)  # the peer's FIN or RST arrives
                     continue
                 self.last_contact_at[name] = self.world.now
             if self.world.now - self.last_contact_at[name] > self.timeout_s:
@@ -176,7 +176,7 @@ class SimulatedTransport:
 
 
 class CheckedConsensus(Consensus):
-    """Compares every applied entry with what any node ever applied at that position."""
+    """A `Consensus` that asserts that all nodes apply the same entry at each index."""
 
     def __init__(self, world: World, *arguments) -> None:
         self._world = world
@@ -194,7 +194,7 @@ class NoPoller:
 
 
 class SimulatedNode:
-    """One node: running, paused or down; it proposes whenever it believes to lead."""
+    """A node that is running, paused or down, and proposes commands whenever it considers itself leader."""
 
     def __init__(self, world: World, name: str) -> None:
         self.world, self.name = world, name
@@ -229,7 +229,7 @@ class SimulatedNode:
         consensus.shut_down()
 
     def lose_power(self, kept: float = 0.0) -> None:
-        """The process ends, and of what was not synced each sector is kept with this chance only."""
+        """Crash the node; each unsynced sector survives with probability `kept`."""
         self.crash()
         self.world.disks[self.settings.data_dir].lose_power(lambda: self.world.random.random() < kept)
 
@@ -262,7 +262,7 @@ class SimulatedNode:
         if (state.epoch, state.owner) != (term, self.name) and self.world.random.random() < 0.8:
             consensus.submit(encode_command(Claim(term, self.name)), lambda result, reason: None)
             return
-        # Sometimes a command of an epoch that is over, as a leader in error would send it.
+        # Sometimes this uses a stale epoch, as a faulty leader would.
         epoch = state.epoch
         if state.open_block is not None and self.world.random.random() < 0.3:
             block = state.open_block
@@ -280,7 +280,7 @@ class SimulatedNode:
 
 
 def connect(world: World) -> None:
-    """Establish what is missing between nodes that can reach each other."""
+    """Establish missing connections between nodes that can reach each other."""
     for position, name in enumerate(NAMES):
         for other in NAMES[:position]:
             one, two = world.nodes[name], world.nodes[other]
@@ -298,18 +298,18 @@ def connect(world: World) -> None:
 
 
 def count_lost_journals(world: World) -> int:
-    """How many lost their journal or disk and have not caught up since."""
+    """Return how many nodes lost their journal or disk and have not caught up since."""
     directories = [world.directory / name for name in NAMES]
     return sum((one / "rejoining").exists() or not (one / "vote").exists() for one in directories)
 
 
 def has_removed_members(world: World) -> bool:
-    """Whether somebody may count fewer members than there are: then two lost journals may be one too many."""
+    """Return whether any node sees a reduced membership, in which two lost journals may be too many."""
     return any(node.members < len(NAMES) for node in world.nodes.values())
 
 
 def inject_fault(world: World) -> None:
-    """One random fault, or the end of one."""
+    """Inject or heal one random fault."""
     chance = world.random.random
     up = [node for node in world.nodes.values() if node.consensus is not None]
     down = [node for node in world.nodes.values() if node.consensus is None]
@@ -357,7 +357,7 @@ def inject_fault(world: World) -> None:
 
 
 def change_members(leader: CheckedConsensus, name: str) -> None:
-    """Remove a member, or take a removed one back; at least three stay."""
+    """Remove a member or re-add a removed one, keeping at least three."""
     gone = name not in leader.membership.addresses
     if not gone and len(leader.membership.addresses) <= MEMBERS_MIN:
         return
@@ -397,7 +397,7 @@ def has_converged(world: World) -> bool:
 
 @contextlib.contextmanager
 def create_world(directory: Path, seed: int, monkeypatch) -> Iterator[World]:
-    """Five nodes that have just started; they are ended with it."""
+    """Yield a world of five newly started nodes and stop them on exit."""
     world = World(directory, seed)
     monkeypatch.setattr(SimulatedTransport, "world", world, raising=False)
     monkeypatch.setattr(syncobj, "monotonic", lambda: world.now)

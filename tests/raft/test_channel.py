@@ -1,4 +1,4 @@
-"""The authenticated channel: two ends that know the secret understand each other, and nobody else gets anything."""
+"""Tests of the encrypted channel: two ends with the same secret communicate, and all tampering is detected."""
 
 import pytest
 from hypothesis import given
@@ -102,7 +102,8 @@ def test_detects_every_flipped_bit():
         altered[bit // 8] ^= 1 << bit % 8
         _, listener = channel_pair()
         try:
-            assert listener.feed(bytes(altered)) == [], f"bit {bit}"  # a longer length: still waiting for the rest
+            # A larger length prefix: still waiting for the rest.
+            assert listener.feed(bytes(altered)) == [], f"bit {bit}"
         except ChannelError:
             continue
         with pytest.raises(ChannelError):

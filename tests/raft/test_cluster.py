@@ -1,4 +1,4 @@
-"""Five members as real processes under load: killed, paused, restarted. Nothing acknowledged is ever lost."""
+"""Test that five member processes under load lose nothing acknowledged when killed, paused and restarted."""
 
 import asyncio
 import signal
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.timeout(240)
 
 
 def assert_all_acknowledged(cluster: LocalCluster, state: dict) -> None:
-    """Every flashblock that any member ever acknowledged is in the ledger, with the acknowledged digest."""
+    """Assert that every acknowledged flashblock is in the state with the acknowledged digest."""
     kept = {(number, index): digest for number, index, digest in state["flashblocks"]}
     for name, report in cluster.acked:
         number, index, digest, _ = report["acked"]
@@ -37,7 +37,7 @@ async def stop_load_and_sync(cluster: LocalCluster) -> dict:
 
 
 async def current_leader(cluster: LocalCluster) -> tuple[str, int]:
-    """Who acknowledged last, and in which epoch."""
+    """Return the next member to acknowledge a flashblock, and its epoch."""
     name, report = await cluster.acked_after(cluster.acked[-1][1]["at"] if cluster.acked else 0.0, COMMIT_TIMEOUT_S)
     return name, report["acked"][3]
 
@@ -58,7 +58,7 @@ async def kill_the_leader(cluster: LocalCluster) -> None:
 
 
 async def pause_the_leader(cluster: LocalCluster) -> None:
-    """It commits nothing once it wakes."""
+    """Pause the leader and assert that it commits nothing after it resumes."""
     leader, stale_epoch = await current_leader(cluster)
     cluster.members[leader].signal(signal.SIGSTOP)
     try:
@@ -76,12 +76,12 @@ async def pause_the_leader(cluster: LocalCluster) -> None:
 
 
 async def kill_a_majority(cluster: LocalCluster) -> None:
-    """Nothing is acknowledged until there is one again."""
+    """Kill a majority and assert that nothing is acknowledged until it is back."""
     leader, _ = await current_leader(cluster)
     down = [name for name in cluster.peers if name != leader][:3]
     for name in down:
         await cluster.kill(name)
-    await wait_for_step_down(cluster, leader)  # until then it may hear old answers
+    await wait_for_step_down(cluster, leader)  # until then it may still receive old responses
     count = len(cluster.acked)
     await asyncio.sleep(0.5)
     assert len(cluster.acked) == count
@@ -98,7 +98,7 @@ async def kill_all(cluster: LocalCluster) -> None:
 
 
 async def test_acknowledged_flashblocks_survive_kills_and_hangs(tmp_path):
-    """Real processes, sockets and disks; what else may happen, and in any order, `test_simulation` tries."""
+    """Use real processes, sockets and disks. `test_simulation` covers other faults and orderings."""
     async with LocalCluster(tmp_path, interval_s=LOAD.interval_s) as cluster:
         for inject_fault in (kill_the_leader, pause_the_leader, kill_a_majority, kill_all):
             await inject_fault(cluster)

@@ -1,4 +1,4 @@
-"""How long a candidate waits before it asks for pre-votes again."""
+"""Tests of the pre-vote retry delay."""
 
 import pytest
 

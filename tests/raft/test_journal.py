@@ -1,4 +1,4 @@
-"""The journal on a real disk: what it keeps, and that every damage or lack of room is a clear error."""
+"""Tests of the journal on a real disk: durability, and explicit errors for corruption and a full disk."""
 
 import contextlib
 import errno
@@ -39,7 +39,7 @@ def filled_journal(directory: Path, entries: int = 30, command_bytes: int = 100)
 
 @contextlib.contextmanager
 def small_file_system(path: Path) -> Iterator[None]:
-    """256 KiB, mounted on a directory."""
+    """Mount a 256 KiB file system on a directory."""
     mount = ["mount", "-t", "tmpfs", "-o", "size=256k", "tmpfs", str(path)]
     if subprocess.run(mount, check=False, capture_output=True).returncode:
         pytest.skip("mounting is not allowed here")
@@ -187,7 +187,7 @@ class TestLog:
         now = [0.0]
         monkeypatch.setattr("flashblocks.raft.journal.time.monotonic", lambda: now[0])
         took_s = SLOW_WRITE_S * 1.1
-        for calls in ("os.pwritev", "os.fdatasync"):  # either may be what takes so long
+        for calls in ("os.pwritev", "os.fdatasync"):  # either call may be the slow one
             call = getattr(os, calls.removeprefix("os."))
 
             def slow(*arguments, call=call):

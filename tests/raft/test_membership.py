@@ -1,4 +1,4 @@
-"""Who the members are: overlays, cuts, snapshots; then the same on three and four nodes on real sockets."""
+"""Tests of membership: overlays, truncation and snapshots, then clusters of three and four real nodes."""
 
 import pytest
 from hypothesis import strategies as st
@@ -78,7 +78,7 @@ class TestRules:
 
 
 class MembershipOverAnyLog(RuleBasedStateMachine):
-    """However a log grew, was cut, was compacted and read again: the members are those a reader of all of it has."""
+    """After any appends, truncations and snapshots, the membership equals that of a full log replay."""
 
     @initialize()
     def set_up(self) -> None:
@@ -124,7 +124,7 @@ TestMembershipOverAnyLog = MembershipOverAnyLog.TestCase
 
 
 async def grow_chain(group, head_number: int) -> None:
-    """Seal blocks until there are so many, with whoever leads; a busy machine may take leadership away in between."""
+    """Seal blocks up to `head_number` through the current leader, which may change on a busy machine."""
     while (leader := await group.leader()).replicated_state.head_number < head_number:
         state = leader.replicated_state
         if state.owner != leader.node_id or state.epoch != leader.term:
@@ -151,7 +151,7 @@ class TestNodes:
         await until(lambda: newcomer.caught_up and newcomer.replicated_state.head_number == 3)
         assert [member.id for member in leader.members()] == ["n0", "n1", "n2", "n3"]
         assert {node.membership_version for node in group.nodes.values()} == {2}
-        # Of four, three are needed: without the newcomer two old members could not commit.
+        # A quorum of four is three, so the two remaining original members need the new one to commit.
         others = [node for node in group.nodes.values() if node not in (leader, newcomer)]
         await others[0].close()
         await append(leader, epoch)
@@ -186,7 +186,7 @@ class TestNodes:
         newcomer = group.nodes["n3"] = RaftNode(group.settings("n3", peers=peers))
         await newcomer.start()
         await until(lambda: newcomer.caught_up)
-        await grow_chain(group, 30)  # enough for snapshots: the changes are no longer in the log
+        await grow_chain(group, 30)  # enough to compact the membership changes into snapshots
         await group.close()
         await group.start()
         await grow_chain(group, 31)

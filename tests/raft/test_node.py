@@ -1,4 +1,4 @@
-"""One Raft node as an asyncio program sees it: three members in this process, on real sockets."""
+"""Tests of `RaftNode`'s asyncio interface, with three members in this process on real sockets."""
 
 import asyncio
 import hashlib
@@ -291,7 +291,7 @@ class TestRestart:
         await offline.start()
         await until(lambda: offline.caught_up and offline.replicated_state == leader.replicated_state)
         await append(leader, epoch)
-        await until(lambda: len(received) == 6)  # what is told comes a moment after the ledger has it
+        await until(lambda: len(received) == 6)  # callbacks lag slightly behind the state
         assert received == [(EpochClaimed, True)] + [(FlashblockAppended, True), (BlockSealed, True)] * 2 + [
             (FlashblockAppended, False)
         ]

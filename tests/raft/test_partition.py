@@ -1,7 +1,7 @@
-"""Five members in this process with a cuttable wire between every two: the leader isolated, deaf, mute, or in a pair.
+"""Partition tests with five members: the leader is isolated, cannot receive, cannot send, or is in a minority.
 
-Each direction of each connection runs through a small forwarder. A cut direction is silent, as a dropped network is:
-nothing is closed, bytes wait and arrive after the heal. So the time-outs count here, not the sockets' ends.
+Each direction of each connection passes through a forwarder. A cut direction behaves like a network outage: nothing is
+closed, and bytes arrive after the partition heals. These tests therefore exercise timeouts, not closed sockets.
 """
 
 import asyncio
@@ -21,7 +21,7 @@ CHUNK_BYTES = 64 * 1024
 
 @dataclass
 class PartitionableNetwork:
-    """Forwarders between members, and which directions are cut."""
+    """TCP forwarders between members, in which each direction can be cut."""
 
     cut: set[tuple[str, str]] = field(default_factory=set)
     healed: asyncio.Event = field(default_factory=asyncio.Event)
@@ -29,7 +29,7 @@ class PartitionableNetwork:
     tasks: set[asyncio.Task] = field(default_factory=set)
 
     async def add_forwarder(self, dialler: str, listener: str, address: str) -> str:
-        """A forwarder for connections of one member to another; its address."""
+        """Start a forwarder for one member's connections to another and return its address."""
 
         async def forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             try:
@@ -75,7 +75,7 @@ class PartitionableNetwork:
 
 
 class Client:
-    """Proposes at one node for ever, as its conductor would, and remembers what was acknowledged when."""
+    """A client that keeps proposing on one node, like a conductor, and records when each command is acknowledged."""
 
     def __init__(self, node: RaftNode, acknowledged: list) -> None:
         self.node, self.acknowledged = node, acknowledged
@@ -111,7 +111,7 @@ async def test_majority_continues_and_minority_acknowledges_nothing(make_group, 
     network = PartitionableNetwork()
     listening = dict(zip(names, (f"127.0.0.1:{port}" for port in free_ports(5)), strict=True))
     for name in names:
-        # Of two members the later name dials, so only its way to the earlier one needs a forwarder.
+        # The member with the later name dials, so only that direction needs a forwarder.
         peers = {
             **listening,
             **{other: await network.add_forwarder(name, other, listening[other]) for other in names if other < name},

@@ -1,4 +1,4 @@
-"""The journal's bytes: golden, round trip, torn ends are dropped, any altered bit is noticed."""
+"""Tests of the journal's binary format: golden bytes, round trips, torn records and bit flips."""
 
 import pytest
 from hypothesis import given

@@ -1,4 +1,4 @@
-"""What a member without memory takes from the others' words; then a lost disk among three on real sockets."""
+"""Tests of rejoining after data loss: the rules for peer reports, then a lost disk in a real three-node cluster."""
 
 import asyncio
 import shutil

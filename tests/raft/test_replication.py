@@ -1,4 +1,4 @@
-"""Repairs of append messages and votes: pure decisions, checked against what Raft's paper demands."""
+"""Tests of the replication and voting corrections against the rules of the Raft paper."""
 
 import pytest
 from hypothesis import given
@@ -17,7 +17,7 @@ from flashblocks.raft.replication import (
 
 
 def log(*terms: int, first: int = 1) -> list[tuple[bytes, int, int]]:
-    """A log whose entry `first + k` has the k-th term."""
+    """Build a log whose entry `first + k` has the k-th term."""
     return [(b"%d.%d" % (index, term), index, term) for index, term in enumerate(terms, first)]
 
 
@@ -33,7 +33,7 @@ def message(previous: int, previous_term: int, entries=(), *, term: int, commit:
 
 
 def receive(follower: list, repair: RepairedAppend) -> tuple[list, int, int | None]:
-    """What the library does with a message: (log, commit bound, reported position or None)."""
+    """Model PySyncObj's handling of an append; return (log, commit bound, reported position or None)."""
     received = repair.message
     if term_at(follower, received["prevLogIdx"]) != received["prevLogTerm"]:
         return follower, 0, None
@@ -89,7 +89,7 @@ class TestAppend:
         st.data(),
     )
     def test_follower_log_matches_leader_up_to_reported_position(self, shared, own, data):
-        """Leader and follower share a prefix, then differ by term; any window of the leader's log may arrive."""
+        """Leader and follower share a prefix and then diverge; any slice of the leader's log may arrive."""
         shared = sorted(shared)
         leader_term = 5
         leader = log(*shared, *([leader_term] * data.draw(st.integers(0, 4))))

@@ -1,4 +1,4 @@
-"""Settings: what is contradictory is refused with both names, and a weak secret always."""
+"""Tests of Raft settings: conflicting values are rejected by name, and so are weak secrets."""
 
 from pathlib import Path
 
@@ -114,7 +114,7 @@ def test_zero_round_trip_keeps_default_timeouts() -> None:
 
 @pytest.mark.parametrize("round_trip_ms", [0, 1, 10, 100, 300, 1000])
 def test_scaled_timeouts_are_consistent_for_any_round_trip(round_trip_ms: int) -> None:
-    found = scale_for_round_trip(settings(), round_trip_ms)  # which checks them
+    found = scale_for_round_trip(settings(), round_trip_ms)  # this also validates them
     assert found.raft_min_timeout_s > 2 * round_trip_ms / 1000
     assert found.election_stagger_s >= 2 * round_trip_ms / 1000
 

@@ -1,11 +1,12 @@
-"""The real consensus of five nodes on a virtual clock and an in-memory network that does its worst, by seed.
+"""Seeded simulation of five real Raft nodes on a virtual clock and a hostile in-memory network.
 
-Everything but sockets and time is the product: PySyncObj with our repairs, the journal on disk, snapshots, the
-ledger. The network delays, holds back and breaks connections in each direction separately; nodes crash, restart, hang,
-lose their power and with it what was not synced, one or all at once, and now and then their journal or their disk;
-members are removed and taken back. Checked at every step: one leader per term, one entry per log position on all nodes;
-in the end: all nodes agree, and whatever was acknowledged is there.
-`pytest -m slow` runs hundreds of further seeds. The library iterates over sets of names: set PYTHONHASHSEED=0 to
+Only sockets and time are simulated; PySyncObj with its corrections, the journal, snapshots and the state machine are
+production code. The network delays, stalls and breaks each direction of a connection separately. Nodes crash, restart,
+hang, lose power and unsynced writes (singly or all at once), and occasionally lose their journal or disk. Members are
+removed and re-added. Every step checks one leader per term and one entry per log index. At the end, all nodes must
+agree and have everything that was acknowledged.
+
+`pytest -m slow` runs hundreds of additional seeds. PySyncObj iterates over sets of names, so set PYTHONHASHSEED=0 to
 replay a seed exactly.
 """
 
@@ -51,7 +52,7 @@ def is_ready_leader(node: SimulatedNode) -> bool:
 
 
 def submit(world: World, leader: SimulatedNode, command) -> list:
-    """Propose; after a moment, the answers that came."""
+    """Propose a command, run for half a second and return the results received."""
     results: list = []
     leader.consensus.submit(encode_command(command), lambda result, reason: results.append(result))
     run(world, 0.5, with_faults=False)
@@ -84,7 +85,7 @@ def test_claim_is_reported_as_live_after_longer_log_was_truncated(tmp_path, monk
         cut_off = wait_for_claimed_leader(world)
         world.cut_links = {(name, cut_off.name) for name in NAMES} | {(cut_off.name, name) for name in NAMES}
         state = cut_off.consensus.state_machine.state
-        for _ in range(12):  # they stay in its log, but nobody else ever has them
+        for _ in range(12):  # these entries stay in its log but are never replicated
             cut_off.consensus.submit(
                 encode_command(next_append(state, state.epoch, cut_off.name, 50)), lambda result, reason: None
             )
@@ -99,11 +100,11 @@ def test_claim_is_reported_as_live_after_longer_log_was_truncated(tmp_path, monk
         successor.consensus.transfer_leadership(cut_off.name, lambda result, reason: None)
         run(world, CALM_S, False, until=lambda: is_ready_leader(cut_off))
         assert is_ready_leader(cut_off)
-        claim(world, cut_off)  # `on_event_applied` looks how it is told
+        claim(world, cut_off)  # `on_change_applied` asserts that the claim is not marked as replayed
 
 
 def wait_for_claimed_leader(world: World) -> SimulatedNode:
-    """A leader that has claimed its term; who is elected first may lose it again at once."""
+    """Return a leader that has claimed its term, retrying because the first one may be deposed immediately."""
     for _ in range(20):
         leader = wait_for_leader(world)
         results = submit(world, leader, Claim(leader.consensus.stats()["term"], leader.name))
@@ -113,7 +114,7 @@ def wait_for_claimed_leader(world: World) -> SimulatedNode:
 
 
 def lose_disk(node: SimulatedNode) -> None:
-    """The process ends and its disk is gone; it starts with an empty one."""
+    """Crash the node and restart it with an empty disk."""
     node.crash()
     shutil.rmtree(node.settings.data_dir)
     node.start()
@@ -124,9 +125,9 @@ def partition(world: World, one: list[SimulatedNode], two: list[SimulatedNode]) 
 
 
 def commit_on_three_nodes(world: World, at_once: bool) -> list[SimulatedNode]:
-    """The first entries of a group, committed by its leader and two more while the last two are cut off.
+    """Commit the first entries on the leader and two followers while the other two nodes are partitioned.
 
-    If that happens `at_once`, these two have not had a single entry yet.
+    With `at_once`, the partitioned nodes have not received any entry yet.
     """
     world.proposes = False
     run(world, CALM_S, False, until=lambda: any(node.consensus.role() == LEADER for node in world.nodes.values()))
@@ -182,13 +183,13 @@ def test_wiped_member_does_not_elect_leader_missing_committed_entries(at_once, t
         assert not any(is_ready_leader(node) for node in (wiped, *behind)), (
             "two of three never had what was acknowledged"
         )
-        wiped.crash()  # a second start changes nothing
+        wiped.crash()  # a second restart changes nothing
         wiped.start()
         run(world, 5.0, with_faults=False)
         assert not any(is_ready_leader(node) for node in (wiped, *behind))
         assert wiped.consensus.rejoining
         hung.paused = False
-        if at_once:  # the two may not have come as far as to vote: then they need the other one that knows
+        if at_once:  # the two may never have voted, in which case they need the other intact node
             leader.start()
         run(world, CALM_S, False, until=lambda: not wiped.consensus.rejoining)
         assert not wiped.consensus.rejoining
@@ -203,13 +204,13 @@ def test_wiped_member_is_not_counted_by_leader_of_earlier_term(tmp_path, monkeyp
         world.proposes = False
         old = wait_for_claimed_leader(world)
         others = [node for node in world.nodes.values() if node is not old]
-        # It hangs, with one other; the rest elect a new leader, and commit with it.
+        # The leader and one follower hang; the other three elect a new leader and commit.
         asleep, rest = others[0], others[1:]
         old.paused = asleep.paused = True
         new = wait_for_claimed_leader(world)
         state = new.consensus.state_machine.state
         assert submit(world, new, next_append(state, state.epoch, new.name, 100)) == [Accepted()]
-        # One of the rest loses its disk, the other two are cut off, and those who hung wake up.
+        # One of the three loses its disk, the other two are partitioned, and the hung nodes resume.
         wiped = next(node for node in rest if node is not new)
         partition(world, [old, asleep, wiped], [node for node in rest if node is not wiped])
         lose_disk(wiped)
@@ -218,7 +219,7 @@ def test_wiped_member_is_not_counted_by_leader_of_earlier_term(tmp_path, monkeyp
             state = old.consensus.state_machine.state
             command = encode_command(next_append(state, state.epoch, old.name, 50))
             old.consensus.submit(command, lambda result, reason: None)
-            run(world, 0.1, with_faults=False)  # `CheckedConsensus` would see another entry at the same position
+            run(world, 0.1, with_faults=False)  # `CheckedConsensus` would detect a second entry at the same index
         world.cut_links.clear()
         run(world, CALM_S, False, until=lambda: has_converged(world))
         assert has_converged(world)
@@ -278,35 +279,35 @@ def test_hundreds_of_schedules(block, tmp_path, monkeypatch):
 
 
 def forget_votes(context) -> None:
-    """A journal as PySyncObj 0.3.14 had it: term and vote do not survive a restart."""
+    """Mutant: term and vote do not survive a restart, as in PySyncObj 0.3.14."""
     context.setattr(Journal, "getCurrentTerm", lambda self: 0)
     context.setattr(Journal, "getVotedForNodeId", lambda self: None)
 
 
 def trust_snapshot_chunks(context) -> None:
-    """PySyncObj 0.3.17 as it is: any append message may move the commit index over any log."""
+    """Mutant: any append message may advance the commit index over any log, as in unmodified PySyncObj 0.3.17."""
     context.setattr(syncobj, "repair_append", lambda message, log: RepairedAppend(message, keep_suffix=False))
 
 
 def vote_after_losing_journal(context) -> None:
-    """A node that lost its journal takes part at once, as if it had never acknowledged anything."""
+    """Mutant: a node that lost its journal votes immediately, as if it had never acknowledged anything."""
     context.setattr(rejoin, "needs_rejoin", lambda directory, journal: False)
     context.setattr(Journal, "has_stored_vote", True)
 
 
 def vote_with_an_empty_disk(context) -> None:
-    """Only a node that has put its journal aside knows that it lost it; an empty disk looks like a new member's."""
+    """Mutant: only a quarantined journal triggers a rejoin; an empty disk is treated as a new member's."""
     context.setattr(rejoin, "needs_rejoin", lambda directory, journal: (directory / "rejoining").exists())
     context.setattr(Journal, "has_stored_vote", True)
 
 
 def follow_any_leader(context) -> None:
-    """A node that does not know its last term follows, and so counts for, whoever calls itself leader."""
+    """Mutant: a node that does not know its last term follows any leader and counts toward its quorum."""
     context.setattr(Journal, "has_stored_vote", True)
 
 
 def bootstrap_with_a_majority(context) -> None:
-    """An empty disk counts as a new member's if most of the others are empty, too."""
+    """Mutant: an empty disk is treated as a new member's if most peers are empty too."""
 
     def most_empty(statuses, others) -> bool:
         empty = [status.last_index <= 1 for name, status in statuses._statuses.items() if name in others]
@@ -316,12 +317,12 @@ def bootstrap_with_a_majority(context) -> None:
 
 
 def ignore_non_members(context) -> None:
-    """A node that has not heard of a change of the members ignores whom it does not know: elections can get stuck."""
+    """Mutant: a node that missed a membership change ignores unknown nodes, so elections can get stuck."""
     context.setattr(syncobj, "NON_MEMBER_MESSAGE_TYPES", ())
 
 
 def never_sync(context) -> None:
-    """Entries and votes are acknowledged as soon as the kernel has them."""
+    """Mutant: entries and votes are acknowledged without fsync."""
     context.setattr(Journal, "sync", lambda self: None)
 
 

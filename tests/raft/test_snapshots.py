@@ -1,4 +1,4 @@
-"""Snapshots on disk and in transit: written beside the running ledger, read back only if whole."""
+"""Tests of snapshots: written in the background, transferred in chunks, and loaded only if intact."""
 
 import threading
 from types import SimpleNamespace

@@ -1,4 +1,4 @@
-"""Links between members on real sockets, driven by hand: introductions, keep-alives, silence, death, replacement."""
+"""Tests of the transport on real sockets with manual polling: handshakes, keepalives, timeouts and reconnects."""
 
 import select
 import socket
@@ -17,7 +17,7 @@ WAIT_S = 30.0
 
 
 class ManualPoller:
-    """The poller's two methods, and `poll` for the test."""
+    """A poller that the test drives by calling `poll`."""
 
     def __init__(self) -> None:
         self._poll = select.poll()
@@ -41,7 +41,7 @@ class ManualPoller:
 
 
 class Clock:
-    """Time that passes only when told, so that no silence is accidental."""
+    """A clock that advances only when the test sets it, so that no timeout is accidental."""
 
     def __init__(self) -> None:
         self.now = 100.0
@@ -51,7 +51,7 @@ class Clock:
 
 
 class Endpoint:
-    """One member's transport with everything it reported."""
+    """One member's transport, with a record of its messages and link events."""
 
     def __init__(self, settings: RaftSettings, clock: Clock) -> None:
         self.poller = ManualPoller()
@@ -224,7 +224,7 @@ def handshake(node: str, to: str, members: list[str] | None = None, version: int
 
 
 def connect_with_handshake(bench: TransportHarness, said: bytes, **changes) -> tuple[socket.socket, Channel]:
-    """A hand-made member that says hello and introduces itself somehow."""
+    """Connect as a fake member, exchange hellos and send the given bytes as the handshake."""
     sock = dial(bench)
     bench.until(lambda: bool(select.select([sock], [], [], 0)[0]))
     channel = Channel(b"p" * 32, cluster_context(bench.settings("b", **changes)), b"n" * 32, initiator=True)

@@ -1,4 +1,4 @@
-"""Waking the Raft thread: once is enough, often is no harm, and after closing nothing happens."""
+"""Tests of waking the Raft thread: repeated notifications coalesce, and none is sent after closing."""
 
 import os
 import select
@@ -39,7 +39,7 @@ def test_notify_after_close_writes_nothing():
     poller = SingleDescriptorPoller()
     waker = Waker(poller)
     waker.close()
-    reader, writer = os.pipe()  # likely gets the number of the closed descriptor
+    reader, writer = os.pipe()  # probably reuses the closed descriptor's number
     waker.notify()
     waker.close()
     assert select.select([reader], [], [], 0)[0] == []

@@ -1,4 +1,4 @@
-"""The codec: golden bytes (they are on disk and on the wire), round trips, and garbage."""
+"""Tests of the command codec: golden bytes (a disk and wire format), round trips and invalid input."""
 
 import msgspec
 import pytest

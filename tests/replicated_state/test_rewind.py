@@ -1,4 +1,4 @@
-"""The one way back: what it withdraws, who is refused it, and what everybody can still learn of it afterwards."""
+"""Tests of `Rewind`: the blocks that it drops, its rejection reasons, and the history that it leaves."""
 
 import msgspec
 import pytest

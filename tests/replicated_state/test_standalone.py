@@ -1,4 +1,4 @@
-"""The ledger that goes on without a majority: what it begins with, whose word it takes, how it is taken back."""
+"""Tests of the standalone state machine: its initial state, consistency checks, and readmission by a quorum."""
 
 from flashblocks.replicated_state.standalone import StandaloneStateMachine, append_commands_for, seal_command_for
 from flashblocks.replicated_state.state_machine import (
@@ -15,7 +15,7 @@ from tests.replicated_state.test_state_machine import seal as sealing
 
 
 def machine_with_open_block() -> StateMachine:
-    """Block 1 is sealed, block 2 has its indices 0 and 1."""
+    """Return a state machine with block 1 sealed and block 2 open with flashblocks 0 and 1."""
     parent = hash_of("block 1.0")
     second = [append(2, index, payload=TWO, parent=parent) for index in (0, 1)]
     return machine_with(append(), sealing(), *second)

@@ -1,4 +1,4 @@
-"""Every rule of the ledger by example: what it accepts, what it refuses and why, what it keeps."""
+"""Example-based tests of the state machine: accepted commands, rejection reasons and retention."""
 
 from hashlib import sha256
 
@@ -447,7 +447,7 @@ def test_window_covers_same_duration_for_single_flashblock_blocks(monkeypatch) -
         payload = bytes((number,)) * 8
         assert machine.apply(append_and_seal(number, parent=machine.head[1], payload=payload))[0] == Accepted()
     assert len(machine.state.sealed_blocks) == 20
-    seal_fallback_blocks(machine, 1)  # of the fallback client: the others are not forgotten for it
+    seal_fallback_blocks(machine, 1)  # a fallback block does not shrink the window
     assert len(machine.state.sealed_blocks) == 20
 
 

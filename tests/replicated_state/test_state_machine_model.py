@@ -1,7 +1,7 @@
-"""The ledger against an independent model: random commands of several would-be leaders, checked after every one.
+"""Model-based test of the state machine with random commands from several competing leaders.
 
-The model knows nothing of the ledger's structures. It keeps the promises as plain facts – the highest claim, what was
-ever accepted at (number, index), which blocks were sealed – and says for each command whether to accept it is right.
+The model shares no data structures with the state machine. It tracks the highest claim, the content accepted at each
+(number, index) and the sealed blocks, and predicts whether each command must be accepted.
 """
 
 from hashlib import sha256
@@ -29,13 +29,13 @@ from flashblocks.replicated_state.state_machine import (
 GENESIS = b"\x00" * 32
 NODES = st.sampled_from(["a", "b", "c"])
 EPOCHS = st.integers(0, 6)
-# A small space on purpose: collisions are where equivocation would happen.
+# The value space is deliberately small, because equivocation can happen only on collisions.
 PAYLOADS = st.sampled_from([b"payload1", b"payload2"])
 BODIES = st.sampled_from([b"body 1", b"body 2"])
 
 
 def at_most_one_mistake(*mistakes: str) -> st.SearchStrategy:
-    """Mostly right commands, so that states grow; each kind of mistake alone, so that no other rule hides it."""
+    """Generate mostly valid commands so that the state grows, and single mistakes so that none masks another."""
     return st.none() | st.none() | st.sampled_from(mistakes)
 
 
@@ -58,7 +58,7 @@ class StateMachineAgainstModel(RuleBasedStateMachine):
         self.chain = [GENESIS]
         self.claim(1, "a", False)
 
-    # What the model knows.
+    # Model queries.
 
     def owns_epoch(self, epoch: int, node: str) -> bool:
         return epoch == max(self.claims) and epoch > 0 and self.claims[epoch] == node
@@ -71,7 +71,7 @@ class StateMachineAgainstModel(RuleBasedStateMachine):
         return len(self.chain) - 1
 
     def apply(self, command, valid: bool, new: bool) -> tuple:
-        """Apply through the codec; the answer must be what the model says."""
+        """Apply a command through the codec and assert that the result matches the model's prediction."""
         before = self.machine.snapshot()
         result, changes = self.machine.apply(decode_command(encode_command(command)))
         self.log.append(command)
@@ -95,7 +95,7 @@ class StateMachineAgainstModel(RuleBasedStateMachine):
             self.claims[epoch] = node
 
     def epoch_and_node(self, mistake: str | None) -> tuple[int, str]:
-        """Epoch and node of a command: the current ones, or mistaken ones."""
+        """Return the current epoch and owner, altered according to `mistake`."""
         newest = max(self.claims)
         owner = self.claims[newest]
         if mistake == "an epoch too old":
@@ -137,7 +137,7 @@ class StateMachineAgainstModel(RuleBasedStateMachine):
         extends = is_open and index == len(present) and parent_hash == self.chain[-1]
         new = known is None and extends and (not present or self.payload_ids[number] == payload)
         duplicate = known == (block_hash, body) and self.payload_ids[number] == payload
-        # An open block's repetitions name its parent too; a sealed block's are recognised by their content.
+        # A duplicate in the open block must also name its parent; in a sealed block only the content is compared.
         duplicate = duplicate and (not is_open or parent_hash == self.chain[-1])
         valid = self.owns_epoch(epoch, node) and (new or duplicate)
         changes = self.apply(command, valid, new)

@@ -42,7 +42,7 @@ async def test_replaying_story_yields_same_actions(tmp_path: Path) -> None:
 
 
 async def wait_until_in_sync(deployment: Cluster) -> None:
-    """Every op-node has the same head, and it moves."""
+    """Wait until every op-node has advanced past the highest current head."""
     start = max(group.head for group in deployment.groups)
     await until(lambda: all(group.head >= start + 2 for group in deployment.groups), "every group follows")
 
@@ -79,7 +79,7 @@ async def test_planned_transfer_loses_no_flashblocks(tmp_path: Path) -> None:
             leader = await wait_for_leader(deployment)
             started_at = time.monotonic()
             async with operator_client(leader) as rpc:
-                while deployment.leader is leader:  # on a busy machine the others are sick for a moment
+                while deployment.leader is leader:  # on a busy machine the peers can be briefly unhealthy
                     with suppress(RpcRejected):
                         await rpc.call("conductor_transferLeader")
                     await asyncio.sleep(POLL_S)
@@ -116,7 +116,7 @@ async def test_chain_continues_after_all_conductors_restart(tmp_path: Path) -> N
 
 @asynccontextmanager
 async def operator_client(group: Group) -> AsyncIterator[RpcClient]:
-    """A connection to the group's conductor."""
+    """Open an RPC client to the group's conductor."""
     rpc = group.rpc()
     try:
         yield rpc
@@ -125,7 +125,7 @@ async def operator_client(group: Group) -> AsyncIterator[RpcClient]:
 
 
 async def with_stable_leader(deployment: Cluster, scenario: Callable[[Group], Awaitable[None]]) -> None:
-    """Ask again where the leader was lost meanwhile, as happens on a busy machine: the answers are others then."""
+    """Run the scenario, retrying if leadership changed meanwhile, as it can on a busy machine."""
     for _ in range(5):
         leader = await wait_for_leader(deployment)
         await wait_until_in_sync(deployment)
@@ -171,7 +171,7 @@ async def exercise_operator_rpc(deployment: Cluster, leader: Group, follower: Gr
         for name in ([], {}):
             with pytest.raises(RpcRejected, match="is not a voter"):
                 await at_leader.call("conductor_transferLeaderToServer", name, "")
-            await at_leader.call("conductor_removeServer", name, 0)  # what is no member is a success
+            await at_leader.call("conductor_removeServer", name, 0)  # removing a non-member succeeds
         with pytest.raises(RpcRejected, match="failed to dial"):
             await at_leader.call("conductor_addServerAsVoter", "sequencer-9", "127.0.0.1:99999", 0)
         with pytest.raises(RpcRejected, match="transfer leadership first"):
@@ -291,7 +291,7 @@ async def test_subscriber_can_resume_from_position(tmp_path: Path) -> None:
 async def test_invalid_payload_is_never_sealed(tmp_path: Path) -> None:
     async with cluster(tmp_path) as deployment:
         group = deployment.groups[0]
-        group.boost.set_health(206)  # no flashblocks: the ledger takes whole payloads
+        group.boost.set_health(206)  # without flashblocks, blocks are sealed with their full payload
         await until(lambda: group.head >= 2, "blocks")
         state, client = group.conductor.component.raft.replicated_state, RpcClient(group.conductor.component.server.url)
         forged = envelope_of(state.sealed_block(state.head_number)).to_json()
@@ -307,7 +307,7 @@ async def test_invalid_payload_is_never_sealed(tmp_path: Path) -> None:
             with pytest.raises(RpcRejected) as rejected:
                 await client.call("conductor_commitUnsafePayload", forged | {"executionPayload": payload})
             if "not judged VALID" in str(rejected.value):
-                break  # it came in time, before the next block of the op-node
+                break  # the request arrived before the op-node's next block
         sealed = group.head
         await until(lambda: group.head >= sealed + 2, "the chain goes on")
         await client.close()

@@ -1,4 +1,4 @@
-"""Payloads into the ledger: which command they become, and what an operator's override leaves behind."""
+"""Tests of the commands built from payloads, and of committing the blocks built under a leader override."""
 
 from pathlib import Path
 
@@ -128,7 +128,7 @@ def single_node(directory: Path) -> RaftNode:
 
 
 class FakeExecutionBlocks:
-    """Stands for the execution client: what it has beyond the ledger."""
+    """A fake execution client that serves blocks beyond the committed head."""
 
     def __init__(self, envelopes: dict[int, Envelope]) -> None:
         self._envelopes = envelopes

@@ -1,4 +1,4 @@
-"""What a conductor makes of an op-node that is not ours."""
+"""Tests of the op-node client against a fake of upstream's op-node."""
 
 import time
 from typing import Any
@@ -33,7 +33,7 @@ async def test_op_node_without_p2p_has_no_peer_count() -> None:
     await server.start()
     client = OpNodeClient(RpcClient(server.url), lambda *_: None, time.time, structlog.get_logger())
     try:
-        for _ in range(2):  # the second time without the question that it does not understand
+        for _ in range(2):  # the second query omits the unsupported method
             status = await client.status()
             assert status is not None
             assert (status.head_number, status.peers, status.active, status.fork_schedule) == (7, None, True, "karst 7")

@@ -1,4 +1,4 @@
-"""An op-node and an execution client of upstream's: filled up, and taken back."""
+"""Tests of backfilling and rewinding a fake of upstream's op-node and execution client."""
 
 import time
 from collections.abc import AsyncIterator
@@ -21,7 +21,7 @@ from flashblocks.wire.hexadecimal import data, quantity
 
 
 class FakeOpNode:
-    """Takes the next block only, believes in its head until it is reset, and then in its engine's."""
+    """A fake op-node that accepts only the next block and rereads its engine's head only when reset."""
 
     def __init__(self, head: int, engine_head: int) -> None:
         self.head, self.engine_head = head, engine_head
@@ -40,7 +40,7 @@ class FakeOpNode:
         self.head = self.engine_head
 
     async def forkchoice(self, state: Any, attributes: Any) -> Any:
-        return {"payloadStatus": {"status": "VALID"}}  # op-geth's head stays where it is
+        return {"payloadStatus": {"status": "VALID"}}  # op-geth does not move its head back
 
     async def block_number(self) -> str:
         return quantity(self.engine_head)
@@ -56,7 +56,7 @@ class FakeOpNode:
 
 @asynccontextmanager
 async def repair_for(op_node: FakeOpNode, top: int = 1000) -> AsyncIterator[OpNodeRepair]:
-    """Its upkeep; the others' execution clients have blocks up to `top`."""
+    """Yield an `OpNodeRepair` for the fake; the peers' execution clients have blocks up to `top`."""
     _, genesis, _ = load_genesis(default_genesis(chain_id=901, timestamp=1_700_000_000))
 
     async def raw_block(number: str) -> str | None:

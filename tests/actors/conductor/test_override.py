@@ -1,4 +1,4 @@
-"""`conductor_overrideLeader`: the stream goes on without a majority, and a majority takes in what it streamed."""
+"""Tests of `conductor_overrideLeader`: the stream continues without a quorum, which later commits it."""
 
 from pathlib import Path
 from typing import Any
@@ -18,13 +18,13 @@ async def call_once(rpc: Any, method: str, *params: Any) -> Any:
 
 
 async def wait_until_in_sync(deployment: Cluster) -> None:
-    """Every op-node follows the same chain, and it moves."""
+    """Wait until every op-node has advanced past the highest current head."""
     start = max(group.head for group in deployment.groups)
     await until(lambda: all(group.head >= start + 2 for group in deployment.groups), "every group follows")
 
 
 async def lose_quorum(deployment: Cluster) -> Group:
-    """Kill every conductor but the leader's while a block is open; the leader, which stopped."""
+    """Kill all conductors but the leader while a block is open, and return the leader once it has stopped."""
     leader = await until(lambda: deployment.leader, "a leader")
     await wait_until_in_sync(deployment)
     raft = leader.conductor.component.raft
@@ -51,7 +51,7 @@ async def wait_for_stream_progress(listener: StreamObserver, frames: int = 25) -
 
 
 async def assert_converged(deployment: Cluster, listener: StreamObserver) -> None:
-    """Somebody leads with a majority, everybody follows, and nothing that was streamed is contradicted."""
+    """Wait for a leader with a quorum and synced followers, then assert that nothing published was lost."""
     await until(
         lambda: deployment.leader is not None and deployment.leader.conductor.component.raft.is_leader, "a leader"
     )
@@ -86,7 +86,7 @@ async def test_stream_continues_standalone_and_quorum_later_commits_it(tmp_path:
 
 @pytest.mark.slow
 async def test_upstream_manual_recovery_runbook_works(tmp_path: Path) -> None:
-    """Runbook: everything paused, both overrides, admin_startSequencer; then the reverse, with a new op-node."""
+    """Follow the runbook: pause, both overrides, admin_startSequencer; then the reverse, with a new op-node."""
     async with cluster(tmp_path, 3) as deployment, StreamObserver(deployment) as listener:
         standalone = await lose_quorum(deployment)
         await call_once(standalone.rpc(), "conductor_pause")
@@ -137,7 +137,7 @@ async def test_override_with_quorum_only_changes_rpc_responses(tmp_path: Path) -
 
 @pytest.mark.slow
 async def test_standalone_blocks_that_quorum_cannot_adopt_are_replaced(tmp_path: Path) -> None:
-    """The lone conductor dies with what only it had; its execution client is on a chain that nobody else has."""
+    """The standalone conductor dies with its state, leaving its execution client on a chain of its own."""
     async with cluster(tmp_path, 3) as deployment, StreamObserver(deployment) as listener:
         standalone = await lose_quorum(deployment)
         first = standalone.conductor.component.raft.replicated_state.head_number + 1
@@ -148,7 +148,7 @@ async def test_standalone_blocks_that_quorum_cannot_adopt_are_replaced(tmp_path:
         standalone_hashes = {number: hash_ for hash_, number in standalone.boost.numbers.items() if number >= first}
         for group in deployment.groups:
             if group is not standalone:
-                group.boost.set_health(206)  # without a builder they end the open block where the majority lost it
+                group.boost.set_health(206)  # without a builder they seal the open block where the quorum was lost
         await restart_conductors(deployment)
         await until(lambda: deployment.leader, "a leader")
         await wait_until_in_sync(deployment)

@@ -1,4 +1,4 @@
-"""A full disk under one conductor: the others go on, it waits for room, and comes back without having ended."""
+"""Tests of a conductor with a full disk: the others continue, and it rejoins in-process once space is freed."""
 
 import asyncio
 import contextlib
@@ -16,7 +16,7 @@ from flashblocks.replicated_state.commands import ENTRY_SIZE_BYTES_MAX, Append
 from tests.actors.group_under_test import Cluster, Group, StreamObserver, cluster
 from tests.waiting import until
 
-DISK_BYTES = 160 * 1024 * 1024  # a segment, what must remain free, and some room
+DISK_BYTES = 160 * 1024 * 1024  # one segment, the required free space, and a margin
 RAFT_S_MAX = 20.0
 LARGE_APPEND = Append(1, "nobody", bytes(8), 0, 0, bytes(32), bytes(32), bytes(32), bytes(ENTRY_SIZE_BYTES_MAX - 1024))
 
@@ -59,7 +59,7 @@ async def test_leader_with_full_disk_steps_down_and_rejoins_when_space_is_freed(
             ballast = tmp_path / "sequencer-0" / "ballast"
             fill_file_system(ballast)
             conductor = victim.conductor.component
-            while not conductor.raft.disk_full:  # refused or not, each is in the log, until a new segment is needed
+            while not conductor.raft.disk_full:  # even rejected commands fill the log, until a new segment is needed
                 await conductor.raft.propose(LARGE_APPEND, RAFT_S_MAX)
                 await asyncio.sleep(0.05)
             await until(lambda: not victim.is_sequencing, "the group whose disk is full does not sequence")
