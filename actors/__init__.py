@@ -1,1 +1,1 @@
-"""The shells: one module per actor, its sockets, timers and tasks around its rules."""
+"""The I/O layer: one package per component, wrapping its core logic in sockets, timers and tasks."""

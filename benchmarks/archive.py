@@ -1,8 +1,8 @@
-"""What an archive costs: bytes on disk per block, and the time until an old state can be read.
+"""Measure the cost of archive mode: disk bytes per block, and the time to reconstruct a historical state.
 
     python benchmarks/archive.py --blocks 3000 --transactions 0
 
-Blocks hold the deposit with L1's attributes and transfers between the test accounts.
+Each block contains the L1 attributes deposit and transfers between the test accounts.
 """
 
 import argparse

@@ -1,12 +1,14 @@
-"""What a whole cluster costs on this machine: its start by phase, processor time at rest and per transaction by
-component, memory, and the highest rate of transactions that is still seen in time.
+"""Measure a whole cluster on this machine: startup time, CPU, memory, and the highest sustainable transaction rate.
 
     python benchmarks/cluster_cost.py [--groups 5] [--tps 100] [--seconds 20] [--rates 300,400] [--rate-seconds 600]
 
-One cluster, measured in this order. Processor time is that of all its processes, Ray's too; what a transaction costs is
-what load costs more than rest, wallets not counted. A rate holds when half of its transactions, ERC-20 and plain
-transfers by turns, are seen within 300 ms of the moment they were due, and 99 of 100 within a second. Shared
-processors change their speed by the minute: the time of a signature's recovery, taken meanwhile, tells theirs.
+One cluster is measured throughout: startup by phase, then CPU time by component when idle and per transaction, then
+memory, then rates. CPU time covers all its processes, including Ray. The cost of a transaction is CPU time under load
+minus idle CPU time, excluding the load generator.
+
+A rate is sustained if half of its transactions (alternating ERC-20 and plain transfers) are preconfirmed within 300 ms
+of their scheduled send time, and 99 % within a second. Shared CPUs vary in speed from minute to minute, so the time for
+one signature recovery is printed as a reference.
 """
 
 from __future__ import annotations
@@ -34,18 +36,19 @@ from flashblocks.execution.primitives.secp256k1 import recover, sign
 
 FLASHBLOCKS = Path(sys.executable).with_name("flashblocks")
 NAME = "cost"
-STARTUP_SETTLE_S = 25  # after 20 the rpc-node and a fallback EL load the interpreter, which takes them a second
-SETTLE_S = 10  # every process has executed something
+STARTUP_SETTLE_S = 25  # after 20 s the rpc-node and a fallback EL load the interpreter, which takes a second
+SETTLE_S = 10  # long enough for every process to execute a transaction
 LATENCY_LIMITS_MS = {"p50": 300, "p99": 1_000}
 PHASES = {"starting": "the supervisor runs", "chain-prepared": "genesis", "ray-up": "Ray", "ready": "all serve"}
 RAY = "Ray and the rest"
 
 
 class Cluster:
-    """A cluster of its own, as long as this is entered."""
+    """Context manager that runs a temporary cluster."""
 
     def __init__(self, groups: int) -> None:
-        self._directory = tempfile.TemporaryDirectory(prefix="fb-", dir="/tmp")  # short: Ray's socket paths are
+        # short, because Ray's socket paths have a length limit
+        self._directory = tempfile.TemporaryDirectory(prefix="fb-", dir="/tmp")
         self._groups = groups
         self.kinds: dict[int, str] = {}
 
@@ -79,28 +82,28 @@ class Cluster:
         return dict(json.loads(done.stdout))
 
     def startup_phases(self) -> list[tuple[float, str]]:
-        """How long after the command each phase of the start was over."""
+        """Return (seconds after the command, phase name) for the end of each startup phase."""
         events = ProgressReader(self._run_directory / "progress.jsonl").read_new()
         phases = [(each["after_s"], PHASES[each["event"]]) for each in events if each["event"] in PHASES]
         return sorted([*phases, (float(re.search(r"first flashblock (\S+) s", self._stderr)[1]), "first flashblock")])
 
     def load(self, tps: float, seconds: float, mix: str = "transfer") -> dict[str, Any]:
-        """What became of some load."""
+        """Run `flashblocks load` and return its report."""
         return self._json("load", "--tps", f"{tps:g}", "--duration", f"{seconds:g}", "--mix", mix)
 
     def epoch(self) -> int | None:
-        """That of the leader, if there is one."""
+        """Return the current leader epoch, or None if there is no leader."""
         return (self._json("status")["leader"] or {}).get("epoch")
 
     def cpu_seconds(self) -> Counter[str]:
-        """Processor seconds so far, by kind of process."""
+        """Return the CPU seconds used so far, by kind of process."""
         used: Counter[str] = Counter()
         for pid, kind in self.kinds.items():
             used[kind] += cpu_s(pid)
         return used
 
     def memory_mb(self) -> Counter[str]:
-        """Memory by kind of process, what is shared divided by those who share it."""
+        """Return the proportional set size (PSS) in MB, by kind of process."""
         sizes: Counter[str] = Counter()
         for pid, kind in self.kinds.items():
             sizes[kind] += _pss_kb(pid) / 1000
@@ -108,14 +111,14 @@ class Cluster:
 
 
 class CpuSpeedProbe:
-    """Recovers a few signatures every half second, in a thread."""
+    """Measures CPU speed by timing a few signature recoveries every half second in a thread."""
 
     def __init__(self) -> None:
         self._took_s: list[float] = []
         threading.Thread(target=self._run, daemon=True).start()
 
     def read(self) -> str:
-        """What one took since the last reading."""
+        """Describe the mean time of one recovery since the last call."""
         took_s, self._took_s = self._took_s, []
         return f"a signature took {1e6 * statistics.mean(took_s or [self._time_recovery()]):.0f} µs"
 
@@ -149,13 +152,13 @@ def _pss_kb(pid: int) -> int:
 
 
 def format_breakdown(amounts: Counter[str], unit: str, digits: int = 2) -> str:
-    """The sum, and its parts with the largest first."""
+    """Format the total of `amounts`, followed by its parts in descending order."""
     parts = ", ".join(f"{kind} {amount:.{digits}f}" for kind, amount in amounts.most_common() if amount > 0)
     return f"{sum(amounts.values()):.{digits}f} {unit} ({parts})"
 
 
 def measure_idle(cluster: Cluster, seconds: float) -> Counter[str]:
-    """Shares of a core by kind of process, while nothing is sent."""
+    """Return the CPU cores used by each kind of process while the cluster is idle."""
     before, started_at = cluster.cpu_seconds(), time.monotonic()
     time.sleep(seconds)
     return Counter(
@@ -164,7 +167,7 @@ def measure_idle(cluster: Cluster, seconds: float) -> Counter[str]:
 
 
 def measure(cluster: Cluster, speed: CpuSpeedProbe, tps: float, seconds: float, turns: int) -> None:
-    """Print what start, rest and load cost."""
+    """Print the startup time, and the CPU and memory use when idle and under load."""
     print("start: " + ", ".join(f"{phase} {after_s:.1f} s" for after_s, phase in cluster.startup_phases()), flush=True)
     time.sleep(STARTUP_SETTLE_S)
     rest = measure_idle(cluster, seconds)
@@ -185,7 +188,7 @@ def measure(cluster: Cluster, speed: CpuSpeedProbe, tps: float, seconds: float, 
 
 
 def highest_rate(cluster: Cluster, speed: CpuSpeedProbe, rates: list[float], seconds: float) -> None:
-    """Print how one rate after the other went, until one does not hold."""
+    """Try increasing transaction rates, printing each result, until one is not sustained."""
     highest = "none"
     for tps in sorted(rates):
         epoch, before, started_at = cluster.epoch(), cluster.cpu_seconds(), time.monotonic()
@@ -211,7 +214,7 @@ def _format_latency(report: dict[str, Any]) -> str:
 
 
 def main() -> None:
-    """Measure and print."""
+    """Run the benchmark and print the results."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n\n")[0])
     parser.add_argument("--groups", type=int, default=5, help="groups of the cluster")
     parser.add_argument("--tps", type=float, default=100, help="transactions a second for the cost of one")

@@ -1,7 +1,8 @@
-"""How fast the execution room is, as ratios to stock py-evm in the same run: `python benchmarks/execution.py [--json]`.
+"""Measure execution speed, with ratios to stock py-evm from the same run: `python benchmarks/execution.py [--json]`.
 
-CPU time, one core, medians. Sections: real blocks (where FLASHBLOCKS_VECTORS or ../shared/vectors has them), building
-flashblocks of mixed transfers and ERC-20, the state root over 100 k accounts, hostile code, memory.
+Figures are medians of CPU time on one core. Sections: real blocks (if test vectors are available, see
+FLASHBLOCKS_VECTORS), building flashblocks of mixed plain and ERC-20 transfers, state root and memory with 100,000
+accounts, and worst-case code.
 """
 
 import argparse
@@ -46,11 +47,11 @@ from tests.execution.stock_py_evm import StockBlock, build_stock
 STATE_ACCOUNTS = 100_000
 LONG_HASHES, LONG_HASH_BYTES, KECCAK_WORD_GAS = "keccak of 100 kB", 100_000, 6
 TRIES = 3
-TRANSACTION_S = 0.15  # what is left of a flashblock for one transaction
+TRANSACTION_S = 0.15  # the part of a flashblock interval available to one transaction
 
 
 def cpu_seconds(run: Callable[[], Any]) -> float:
-    """CPU seconds of one call, without the collector."""
+    """Return the CPU seconds of one call, with garbage collection disabled."""
     gc.collect()
     gc.disable()
     started = time.process_time()
@@ -61,7 +62,7 @@ def cpu_seconds(run: Callable[[], Any]) -> float:
 
 
 def real_blocks(repeats: int) -> dict[str, Any]:
-    """The vectors as ten sub-blocks: at first sight, again, by the interpreter, and on stock py-evm."""
+    """Measure the test vectors, each as ten flashblocks: cold, warm, interpreted, and on stock py-evm."""
     default = Path(__file__).parents[2] / "shared" / "vectors"
     paths = sorted(Path(os.environ.get("FLASHBLOCKS_VECTORS", default)).glob("**/block-*.json.gz"))
     fixtures = [load_fixture(path) for path in paths]
@@ -88,7 +89,7 @@ def real_blocks(repeats: int) -> dict[str, Any]:
 
 
 def mixed_transactions(chain: BenchmarkChain, count: int) -> list[bytes]:
-    """Transfers and ERC-20 transfers, one of each in turn."""
+    """Return `count` transactions, alternating between plain and ERC-20 transfers."""
     raws = []
     for index in range(count):
         sender = index % len(TEST_ACCOUNTS)
@@ -101,7 +102,7 @@ def mixed_transactions(chain: BenchmarkChain, count: int) -> list[bytes]:
 
 
 def build_time(chain: BenchmarkChain, raws: Sequence[bytes], pieces: int) -> tuple[list[float], list[float], OpenBlock]:
-    """Seconds per flashblock (execute and seal), and per transaction for decoding and recovery before it."""
+    """Return the seconds to build each flashblock, the seconds to decode and recover a transaction, and the block."""
     admitted: list[Transaction] = []
     before = cpu_seconds(lambda: admitted.extend(decode_transaction(raw) for raw in raws))
     before += cpu_seconds(lambda: [(recover_sender(tx), tx.hash, tx.fastlz_size) for tx in admitted])
@@ -122,7 +123,7 @@ def build_time(chain: BenchmarkChain, raws: Sequence[bytes], pieces: int) -> tup
 
 
 def flashblocks() -> dict[str, Any]:
-    """Ten flashblocks of 14 Mgas and ten at 200 tx/s; the same transactions on stock py-evm."""
+    """Measure ten flashblocks of 14 Mgas, ten at 200 tx/s, and the same kind of transactions on stock py-evm."""
     chain = create_chain()
     raws = mixed_transactions(chain, 4_400)
     times, admission, block = build_time(chain, raws, 10)
@@ -153,7 +154,7 @@ def flashblocks() -> dict[str, Any]:
 
 
 def state_root() -> dict[str, Any]:
-    """Microseconds of state root per touched account, at 100 k accounts; memory per account."""
+    """Measure state root time per touched account and memory per account, with 100,000 accounts."""
     before = resident_bytes()
     keys = [keccak256(n.to_bytes(8, "big")).hex() for n in range(STATE_ACCOUNTS)]
     state = WorldState().with_accounts({key: Account(n, 10**18 + n, NO_CODE, None) for n, key in enumerate(keys)})
@@ -173,15 +174,15 @@ def state_root() -> dict[str, Any]:
 
 
 def resident_bytes() -> int:
-    """The process's resident memory."""
+    """Return the resident memory of this process in bytes."""
     return int(Path("/proc/self/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 
 
 def hostile_code() -> dict[str, Any]:
-    """Code that was written to be slow, as much of it as one transaction may have (EIP-7825), under Karst's rules.
+    """Measure worst-case code at the per-transaction gas limit (EIP-7825), under Karst rules.
 
-    Names what takes longer than `TRANSACTION_S`, and how far a deadline of that length is overrun by it. Long hashes
-    are compared with OpenSSL's: nobody is much faster than that on one core.
+    Reports the cases that take longer than `TRANSACTION_S`, and by how much they overrun a deadline of that length.
+    Long hashes are compared with OpenSSL, which is close to the best possible on one core.
     """
     backend.warm_up()
     precompiles.warm_up()
@@ -209,9 +210,9 @@ def hostile_code() -> dict[str, Any]:
 
 
 def best_time(block: OpenBlock, tx: Transaction) -> float:
-    """CPU seconds of `tx`, which is then in the block: the best of three where it takes too long.
+    """Append `tx` to the block and return its CPU seconds.
 
-    What else runs on the same core makes some of it slower.
+    A slow result is retried and the best of three is kept, because other work on the same core can inflate it.
     """
     mark, times = block.checkpoint(), [math.inf]
     while len(times) <= TRIES and min(times) > TRANSACTION_S:
@@ -221,14 +222,14 @@ def best_time(block: OpenBlock, tx: Transaction) -> float:
 
 
 def openssl_hashes(gas: int) -> None:
-    """As many bytes as KECCAK256 takes for this much gas. SHA-3 is the same function but for one byte at the end."""
+    """Hash as many bytes as KECCAK256 can for `gas`, using SHA-3, which differs only in one padding byte."""
     piece = bytes(LONG_HASH_BYTES)
     for _ in range(gas * 32 // KECCAK_WORD_GAS // LONG_HASH_BYTES):
         sha3_256(piece)
 
 
 def overrun(block: OpenBlock, tx: Transaction) -> float:
-    """Seconds by which `tx` runs on after a deadline in the thread's own time."""
+    """Return the CPU seconds for which `tx` keeps running after its deadline."""
     started = time.thread_time()
     with suppress(OutOfTime):
         block.append(tx, deadline=started + TRANSACTION_S, clock=time.thread_time)

@@ -1,9 +1,10 @@
-"""What following costs an execution client: judging a flashblock, taking the block, storing it, a snapshot, reopening.
+"""Measure a follower's execution client: flashblock validation, block import and storage, snapshots, and reopening.
 
     python benchmarks/execution_client.py --accounts 100000 --transactions 40
 
-Transfers from ten wallets to random accounts of a state of the given size. Senders are recovered beforehand, as the
-client does on another thread. The ratio is that of following a block to executing it a second time.
+The load is transfers from ten wallets to accounts spread over a state of the given size. Senders are recovered in
+advance, because the client does that on another thread. The ratio compares importing an already followed block with
+executing it again.
 """
 
 import argparse

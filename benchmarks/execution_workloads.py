@@ -1,4 +1,4 @@
-"""What the execution benchmark runs: a funded chain with a token, and code that was written to be slow."""
+"""Workloads for the execution benchmark: a funded chain with an ERC-20 token, and worst-case contracts."""
 
 from dataclasses import dataclass, field
 from hashlib import sha256
@@ -45,27 +45,28 @@ TOKEN_CODE = assemble(
 
 
 def erc20_transfer(to: bytes, amount: int) -> bytes:
-    """Calldata of transfer(address,uint256)."""
+    """Return the calldata for transfer(address,uint256)."""
     return bytes.fromhex("a9059cbb") + to.rjust(32, b"\0") + amount.to_bytes(32, "big")
 
 
 def balance_slot(holder: bytes) -> int:
-    """Where the token keeps a balance."""
+    """Return the storage slot of a holder's token balance."""
     return int.from_bytes(keccak256(holder.rjust(32, b"\0") + bytes(32)), "big")
 
 
 def loop(body: str, before: str = "") -> bytes:
-    """Code that repeats `body` until the gas is gone."""
+    """Return code that repeats `body` until it runs out of gas."""
     return assemble(f"{before} again: {body} @again jump")
 
 
 def call_precompile(number: int, size: int, prepare: str = "", output: int = 32) -> bytes:
-    """A loop of calls to a precompile with `size` bytes of memory as input."""
-    return loop(f"{output} 4096 {size} push0 0x{number:040x} gas staticcall pop", prepare)  # the input stays
+    """Return code that calls a precompile in a loop, with `size` bytes of memory as input."""
+    # Output goes to offset 4096, so the input is not overwritten.
+    return loop(f"{output} 4096 {size} push0 0x{number:040x} gas staticcall pop", prepare)
 
 
 def store_in_memory(data: bytes) -> str:
-    """Instructions that write `data` to memory from 0 on."""
+    """Return instructions that write `data` to memory at offset 0."""
     padded = data + bytes(-len(data) % 32)
     return " ".join(f"0x{padded[at : at + 32].hex()} {at} mstore" for at in range(0, len(padded), 32))
 
@@ -74,10 +75,10 @@ BOMB_ENTRIES = 3_300
 
 
 def compile_bomb() -> bytes:
-    """Creates contracts without end, each a new initcode of thousands of entry points that head a long trace each.
+    """Return code that keeps creating contracts from unique initcodes that are expensive to compile.
 
-    An entry is run for four instructions, as its conditional jump is always taken; a compiler that follows the other
-    side goes through hundreds of entries each time.
+    Each initcode has thousands of entry points. An entry runs only four instructions, because its conditional jump is
+    always taken, but a compiler that follows the other branch traverses hundreds of entries each time.
     """
     head = "start: 1 add dup1 {limit} eq @end jumpi dup1 6 mul @entries add jump end: stop entries:"
     bomb = assemble("push0 " + head.format(limit=BOMB_ENTRIES))[:-1]
@@ -92,11 +93,11 @@ INITCODE_BYTES = 49_152  # EIP-3860's limit
 
 
 def large_initcode(filling: bytes) -> bytes:
-    """Creates without end from the largest initcode there is, another one each time, which jumps to its last byte.
+    """Return code that keeps creating contracts from unique maximum-size initcodes that jump to their last byte.
 
-    Whoever runs code must find its jump destinations first; this makes that as much work per gas as can be.
+    An EVM must find the jump destinations before running code; this maximises that work per gas.
     """
-    # The counter is the data of a PUSH32 at the beginning, so that one MSTORE changes it.
+    # The counter is the operand of a leading PUSH32, so one MSTORE changes it.
     code = numbered_code(0, INITCODE_BYTES, filling)
     body = f"1 add dup1 1 mstore {INITCODE_BYTES} push0 push0 create pop"
     head = f"{INITCODE_BYTES} @code push0 codecopy push0 again: {body} @again jump code:"
@@ -104,14 +105,14 @@ def large_initcode(filling: bytes) -> bytes:
 
 
 def numbered_code(number: int, size: int, filling: bytes) -> bytes:
-    """Code that pushes its number and jumps over all of its filling to its last byte."""
+    """Return `size` bytes of code that pushes `number` and jumps over the filling to its last byte."""
     start = assemble(f"0x{number:064x} pop {size - 1} jump")
     count, rest = divmod(size - len(start), len(filling))
     return start + filling * (count - (rest == 0)) + b"[" * (rest or len(filling))
 
 
 def many_contracts() -> bytes:
-    """Calls one large contract after the other, each of which is met for the first time."""
+    """Return code that calls a different large contract in each iteration."""
     return loop(f"1 add push0 push0 push0 push0 push0 dup6 0x{FIRST_OF_MANY.hex()} add gas call pop", "push0")
 
 
@@ -120,7 +121,7 @@ FIRST_OF_MANY = b"\x72" * 20
 
 
 def contract_of_many(index: int) -> bytes:
-    """A contract of the largest size; no two are alike."""
+    """Return a unique contract of the maximum code size."""
     return numbered_code(index, 24_576, b"\x5b\x60\x00")
 
 
@@ -131,7 +132,7 @@ BN_G2 = bytes.fromhex(
 )
 BLAKE2_INPUT = (200_000).to_bytes(4, "big") + bytes(208) + b"\1"
 MODEXP_INPUT = b"".join(n.to_bytes(32, "big") for n in (128, 32, 128)) + b"\xfe" * 160 + b"\xff" * 128
-# A long exponent over a modulus of one word: the price counts words, and forgets what the smallest of them cost.
+# A long exponent with a one-word modulus: gas is priced per word and ignores the fixed cost of small operands.
 MODEXP_ONE_WORD = b"".join(n.to_bytes(32, "big") for n in (8, 16_000, 8)) + b"\xfe" * 8 + b"\xff" * 16_008
 
 
@@ -214,7 +215,7 @@ HOSTILE_CONTRACTS = _hostile_contracts()
 
 @dataclass
 class BenchmarkChain:
-    """A chain to build one block on."""
+    """A chain head and state on which to build one block."""
 
     spec: ChainSpec
     head: Header
@@ -248,7 +249,7 @@ class BenchmarkChain:
         return sign_transaction(TEST_ACCOUNTS[account].private_key, chain_id=901, nonce=nonce, to=to, **given)
 
     def nodes(self) -> dict[bytes, bytes]:
-        """The state as a database of trie nodes, for stock py-evm."""
+        """Return the state as a database of trie nodes, for stock py-evm."""
         nodes: dict[bytes, bytes] = {}
         accounts = HexaryTrie(nodes)
         for key, account in trie.items(self.state.node):
@@ -263,8 +264,8 @@ class BenchmarkChain:
 
 
 def create_chain(hostile: str | None = None) -> BenchmarkChain:
-    """The default genesis with a token that everybody owns, and perhaps one hostile contract."""
-    times = {"jovian_time": 0, "karst_time": 0} if hostile else {}  # stock py-evm ends before Karst
+    """Create a chain with a token held by all test accounts and, optionally, one worst-case contract."""
+    times = {"jovian_time": 0, "karst_time": 0} if hostile else {}  # stock py-evm does not support Karst
     spec, block, state = load_genesis(default_genesis(gas_limit=10**9, **times))
     slots = {hashed_slot(balance_slot(account.address)): 10**18 for account in TEST_ACCOUNTS}
     accounts = {TOKEN: Account(1, 0, Code.from_bytes(TOKEN_CODE), trie.update(None, dict(slots)))}
@@ -280,5 +281,5 @@ def create_chain(hostile: str | None = None) -> BenchmarkChain:
 
 
 def hostile_transaction(chain: BenchmarkChain, gas_limit: int) -> bytes:
-    """A call that spends all its gas on the hostile contract."""
+    """Return a transaction that spends all its gas in the worst-case contract."""
     return chain.send(0, ATTACKER, gas_limit=gas_limit)

@@ -1,10 +1,11 @@
-"""The race: the leader is killed under upstream's op-conductor, and then under ours, on the same machine.
+"""Compare failover under upstream op-conductor and under this project's conductor, on the same machine.
 
     python benchmarks/failover_race.py [--op-node PATH] [--op-conductor PATH] [--fallback-el PATH] [--kills 10] [--json]
 
-Three sequencers each time, with the same op-nodes, execution clients, builder and rollup-boost, the same load and the
-same seed; only the conductors differ: op-conductor with its own time-outs, with shorter ones, and ours. All is read at
-the conductors' own streams. Keep the machine quiet. Digits depend on it.
+Each run kills the leader of three sequencers, with the same op-nodes, execution clients, builder, rollup-boost, load
+and seed. Only the conductor differs: op-conductor with default timeouts, op-conductor with shorter timeouts, and this
+project's. Flashblocks are read from the conductors' own streams. Results depend on the machine, so keep it otherwise
+idle.
 """
 
 from __future__ import annotations
@@ -34,16 +35,16 @@ from flashblocks.chaos.target import ClusterClient
 
 NAME = "race"
 POLL_S = 0.1
-"""How often the heads are asked for: often enough for pauses of seconds, and no burden."""
+"""Interval for polling chain heads: fine enough for pauses of seconds, without adding load."""
 IN_FLIGHT_S = 0.05
-"""What the dead one had sent has arrived; its successor has not begun."""
+"""Time after a kill during which frames from the killed conductor are still in flight and are ignored."""
 TUNED = " --raft.heartbeat-timeout=200ms --raft.lease-timeout=100ms"
-"""A fifth of op-conductor's defaults: what hosts beside each other bear."""
+"""One fifth of op-conductor's default timeouts, which is viable for hosts on the same network."""
 FLASHBLOCKS = (sys.executable, "-m", "flashblocks.cli.main")
 
 
 def measure_failovers(options: argparse.Namespace, conductor: Sequence[str]) -> dict[str, Any]:
-    """One cluster, one leader killed after the other; how long what stood still, and which preconfirmations held."""
+    """Start a cluster, kill its leader repeatedly, and return the downtime and preconfirmation figures."""
     binaries = ["--op-node", options.op_node, *conductor]
     if options.fallback_el:
         binaries += ["--fallback-el", options.fallback_el]
@@ -63,7 +64,7 @@ def measure_failovers(options: argparse.Namespace, conductor: Sequence[str]) -> 
 
 
 async def watch_heads(target: ClusterClient, drill_process: subprocess.Popen[bytes]) -> list[float]:
-    """When the chain got a new block, by whichever execution client had it first, for as long as the drill runs."""
+    """Return the times at which any execution client first had each new block, until the drill ends."""
     urls = [group["actors"]["fallback-el"]["rpc"] for group in target.groups()]
     newest, times = 0, []
     while drill_process.poll() is None:
@@ -78,7 +79,7 @@ async def watch_heads(target: ClusterClient, drill_process: subprocess.Popen[byt
 
 
 def summarize(events: list[HistoryEvent], heads: list[float]) -> dict[str, Any]:
-    """One column of the table."""
+    """Return one column of the results table."""
     kills = [event for event in events if isinstance(event, FaultInjected)]
     ends = [*(kill.at for kill in kills[1:]), float("inf")]
     published = [event for event in events if isinstance(event, FlashblockSeen) and not event.edge]
@@ -99,7 +100,7 @@ def summarize(events: list[HistoryEvent], heads: list[float]) -> dict[str, Any]:
 
 
 def time_to_next_flashblock(published: list[FlashblockSeen], kill: FaultInjected) -> float:
-    """Seconds until a conductor told its subscribers what comes after all that had been seen."""
+    """Return the seconds from a kill until any conductor published a new flashblock."""
     seen = max((event.number, event.index) for event in published if event.at <= kill.at)
     killed = f"{kill.group}/{kill.actor}"
     return next(
@@ -110,9 +111,9 @@ def time_to_next_flashblock(published: list[FlashblockSeen], kill: FaultInjected
 
 
 def count_preconfirmations(events: list[HistoryEvent], published: list[FlashblockSeen]) -> tuple[int, int]:
-    """How many of our transactions the conductors' streams showed, and how many the chain has as they were shown first.
+    """Return how many test transactions were preconfirmed, and how many kept their block and order.
 
-    Of those that changed places within a block the fewest are counted whose move explains it.
+    For reordering within a block, only the smallest set of transactions that explains it counts as moved.
     """
     ours = {event.transaction for event in events if isinstance(event, TransactionSent)}
     chain = {event.number: event.transactions for event in events if isinstance(event, SealedBlock)}
@@ -132,7 +133,7 @@ def count_preconfirmations(events: list[HistoryEvent], published: list[Flashbloc
 
 
 def format_median_and_max(values: Sequence[float]) -> str:
-    """The middle and the worst."""
+    """Format the median and the maximum of `values`."""
     ordered = sorted(values)
     return f"{percentile(ordered, 50):.2f} / {percentile(ordered, 100):.2f}"
 

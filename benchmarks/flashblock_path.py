@@ -1,17 +1,17 @@
-"""From the trigger to the offer: how late flashblocks are published, how long judging takes, how fast getPayload is.
+"""Measure a flashblock's path from build trigger to submission: publish delay, validation time and getPayload.
 
     python benchmarks/flashblock_path.py --tps 100 --blocks 15
-    python benchmarks/flashblock_path.py --fault hung     # the builder stops answering half-way (or: dead)
+    python benchmarks/flashblock_path.py --fault hung     # the builder hangs half-way (or: dead)
 
-Builder, fallback EL and rollup-boost run as three processes.  This one plays op-node (forkchoice updates on time,
-getPayload 50 ms before the timestamp) and a ledger of one node; the wallets (open-loop transfers to both pools) and a
-control clock run beside it.  Everything crosses sockets; times are wall-clock on one machine.
+The builder, fallback EL and rollup-boost run as three processes. This process acts as op-node (forkchoice updates on
+time, getPayload 50 ms before the timestamp) and as a single-node conductor. A load generator (open-loop transfers to
+both pools) and a control clock run in the background. All traffic uses sockets; times are wall-clock on one machine.
 
-Publish delay: arrival at a subscriber of the builder after the schedule's trigger before it; a trigger that passed
-without a flashblock shows as one published fewer.  ``own`` is the delay the builder itself saw, before the socket.
-``control`` is how late a process that does nothing else woke at the same triggers: the machine's noise; ``quiet``
-counts only triggers at which that was under 2 ms.  Judging: from publication until rollup-boost offers the flashblock.
-getPayload: as called, and (``own``) inside rollup-boost.  Figures are ms; processor time is ms per transaction.
+Publish delay is the time from a scheduled trigger until a subscriber of the builder has the flashblock. A trigger
+without a flashblock lowers the published count. ``own`` is what the builder (publish delay) and rollup-boost
+(getPayload) measured internally. ``control`` is how late an idle process woke at the same triggers, which shows machine
+noise; ``quiet`` counts only triggers where that was under 2 ms. ``judge_and_offer`` is the time from publication until
+rollup-boost has validated and submitted the flashblock. Times are in ms, and CPU time is in ms per transaction.
 """
 
 import argparse
@@ -190,7 +190,7 @@ class Bench:
         return {name: cpu_s(process.pid) for name, process in zip(components, self.processes, strict=True)}
 
     async def read_component_metrics(self) -> dict[str, float]:
-        """What builder and rollup-boost measured themselves: the worst quantiles of their summaries, in ms."""
+        """Return the worst quantiles, in ms, from the summary metrics of the builder and rollup-boost."""
         found: dict[str, float] = {}
         for port, name, factor in (
             ("builder_engine", "op_rbuilder_flashblock_publish_timing_milliseconds", 1),

@@ -1,11 +1,10 @@
-"""What a flashblock of a stream that is not ours costs the websocket-proxy, passed on and opened.
+"""Measure the websocket-proxy's cost per flashblock from a third-party stream, passed through or fully decoded.
 
     python benchmarks/foreign_stream.py
 
-The proxy runs in this process; a second one sends it JSON and is its one subscriber. A subscriber of JSON gets the text
-as it came, so the proxy reads no more of it than it must; one of frames has it opened whole, receipts and all – what
-each flashblock cost before it was read lazily. Turns of both alternate; the figure is this process's processor time for
-one flashblock, sockets included.
+The proxy runs in this process; a second process sends it JSON and is its only subscriber. A JSON subscriber gets the
+text unchanged, so the proxy parses only what it needs. For a binary subscriber the proxy decodes everything, including
+receipts. The two modes alternate. The result is this process's CPU time per flashblock, including socket I/O.
 """
 
 import argparse
@@ -31,7 +30,7 @@ SUBPROTOCOLS = {"passed on": "flashblocks.json.v1", "opened": "flashblocks.frame
 
 
 async def run_peer_process(kilobytes: int, rounds: int, subprotocol: str) -> None:
-    """The second process: upstream and subscriber of the proxy whose port is read from stdin."""
+    """Act as both upstream and subscriber of the proxy whose port is read from stdin."""
     texts = [encode_json(decode_body(frame.body)).decode() for frame in make_frames(rounds, kilobytes)]
     begin = asyncio.Event()
 
@@ -55,7 +54,7 @@ async def run_peer_process(kilobytes: int, rounds: int, subprotocol: str) -> Non
 
 
 async def measure_once(kilobytes: int, rounds: int, subprotocol: str) -> float:
-    """Milliseconds of processor time for one flashblock."""
+    """Run one measurement, and return the CPU milliseconds per flashblock."""
     arguments = [sys.executable, __file__, "--outside", str(kilobytes), str(rounds), subprotocol]
     process = await asyncio.create_subprocess_exec(*arguments, stdin=PIPE, stdout=PIPE)
     port = int(await process.stdout.readline())

@@ -1,8 +1,8 @@
-"""Round trips and seconds until a fork starts and swaps, cold and warm, beside anvil on the same endpoint.
+"""Compare forking with anvil: time and round trips to start and to swap, with a cold and a warm cache.
 
-Somebody else's transfers go on meanwhile, one after the other: the slowest of them is printed, too.
-The endpoint is a server of this program's on loopback: a chain with an exchange, each answer held back for a while.
-anvil is taken from the path, or from --anvil (npm: @foundry-rs/anvil).
+Another account sends transfers during the swap, and the slowest is printed too. The forked endpoint is a loopback
+server in this process that serves a chain with an exchange and delays each response. anvil is taken from PATH or
+--anvil (npm: @foundry-rs/anvil).
 """
 
 import argparse
@@ -31,13 +31,13 @@ FLASHBLOCKS = Path(sys.executable).with_name("flashblocks")
 NAME = "fork-bench"
 RECEIPT_S_MAX = 60.0
 START_S_MAX = 120.0
-CAROL = 2  # sends to herself
+CAROL = 2  # index of the test account that sends transfers to itself
 
 T = TypeVar("T")
 
 
 async def send(exchange: Exchange, rpc: RpcClient, account: int, to: str, calldata: str = "0x", value: int = 0) -> None:
-    """One transaction, until its receipt is there."""
+    """Send one transaction and wait for its receipt."""
     sender = TEST_ACCOUNTS[account]
     raw = sign_transaction(
         sender.private_key,
@@ -56,7 +56,7 @@ async def send(exchange: Exchange, rpc: RpcClient, account: int, to: str, callda
 
 
 async def swap(exchange: Exchange, rpc: RpcClient) -> str:
-    """One swap, until its receipt is there; what became of the others."""
+    """Perform one swap during concurrent transfers, and describe the slowest transfer."""
     slowest_s = 0.0
 
     async def transfers() -> None:
@@ -76,7 +76,7 @@ async def swap(exchange: Exchange, rpc: RpcClient) -> str:
 
 
 class Meter:
-    """Seconds and round trips of one thing after the other."""
+    """Prints the duration and the number of endpoint round trips of each step."""
 
     def __init__(self, exchange: Exchange) -> None:
         self._exchange = exchange
@@ -85,7 +85,7 @@ class Meter:
         done, started_at = len(self._exchange.live.rounds), time.monotonic()
         result = await work()
         seconds = time.monotonic() - started_at
-        # anvil hands on who waits for a receipt: that says nothing of how it reads.
+        # anvil forwards receipt polls to the endpoint; they are not state reads, so they are not counted.
         rounds = self._exchange.live.rounds[done:]
         read = sum(calls[0]["method"] != "eth_getTransactionReceipt" for calls in rounds)
         more = f"; {result}" if result and isinstance(result, str) else ""
@@ -94,7 +94,7 @@ class Meter:
 
 
 async def measure_flashblocks(exchange: Exchange, meter: Meter, directory: Path, groups: int) -> None:
-    """Twice the same fork, the second time with what is on disk."""
+    """Measure the same fork twice; the second run uses the disk cache."""
     cache = str(directory / "cache")
     environment = {**os.environ, "FLASHBLOCKS_RUN_ROOT": str(directory)}
     up = [str(FLASHBLOCKS), "up", "--name", NAME, "--groups", str(groups), "--no-page", "--detach", "--json"]
@@ -121,7 +121,7 @@ async def measure_flashblocks(exchange: Exchange, meter: Meter, directory: Path,
 
 
 async def measure_anvil(exchange: Exchange, meter: Meter, directory: Path, anvil: str) -> None:
-    """The same with anvil, whose cache lies in its home directory."""
+    """Measure anvil twice; its cache is in its home directory."""
     environment = {**os.environ, "HOME": str(directory)}
     for how in ("cold", "warm"):
         (port,) = free_ports(1)
@@ -151,10 +151,11 @@ async def measure_anvil(exchange: Exchange, meter: Meter, directory: Path, anvil
 
 
 async def measure(delay_s: float, groups: int, anvil: str | None) -> None:
-    """Both on one endpoint."""
+    """Measure anvil and flashblocks against the same endpoint."""
     exchange = live_exchange(delay_s=delay_s)
     meter = Meter(exchange)
-    with tempfile.TemporaryDirectory(prefix="fb-", dir="/tmp") as directory:  # short: Ray's socket paths are
+    # short, because Ray's socket paths have a length limit
+    with tempfile.TemporaryDirectory(prefix="fb-", dir="/tmp") as directory:
         async with exchange.live:
             if anvil is None:
                 print("no anvil on the path: its half is left out")
@@ -164,7 +165,7 @@ async def measure(delay_s: float, groups: int, anvil: str | None) -> None:
 
 
 def main() -> None:
-    """Measure and print."""
+    """Run the benchmark and print the results."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("--delay-ms", type=float, default=50.0, help="of each answer of the endpoint")
     parser.add_argument("--groups", type=int, default=5, help="groups of the cluster")

@@ -1,4 +1,4 @@
-"""What runs beside a measurement, in processes of its own: the wallets, and a clock that tells the machine's noise."""
+"""Shared benchmark helpers: a load generator, a control clock that measures scheduling noise, and statistics."""
 
 import asyncio
 import multiprocessing
@@ -18,7 +18,7 @@ QUEUED_MAX = 20_000
 
 
 class ControlClock:
-    """A process that sleeps until given times and notes how late it woke: what the machine does to anybody."""
+    """A process that sleeps until given times and records how late it wakes, as a baseline for machine noise."""
 
     def __init__(self) -> None:
         self._pipe, child_pipe = multiprocessing.get_context("spawn").Pipe()
@@ -30,11 +30,11 @@ class ControlClock:
         self._process.start()
 
     def schedule(self, at_s: list[float]) -> None:
-        """Wake at these times (Unix seconds, rising, later than those given before)."""
+        """Schedule wake-ups at `at_s`: ascending Unix seconds, later than any scheduled before."""
         self._pipe.send(at_s)
 
     def stop(self) -> dict[float, float]:
-        """How late it woke (seconds), by the time it was due."""
+        """Stop the process, and return the lateness in seconds for each scheduled time."""
         self._pipe.send(None)
         late: dict[float, float] = self._pipe.recv()
         self._process.join()
@@ -51,9 +51,9 @@ def _measure_wakeups(pipe: Connection) -> None:
 
 
 class Wallets:
-    """A process that signs transfers of ten accounts at a steady rate and hands them to pools as an ingress does.
+    """A process that signs transfers from ten accounts at a fixed rate and forwards them to pools like an ingress.
 
-    `urls` are the pools' public RPC; nothing waits for a pool that is slow.
+    `urls` are the pools' public RPC endpoints. A slow pool does not delay the others.
     """
 
     def __init__(self, urls: list[str], secret: bytes, chain_id: int, tps: float) -> None:
@@ -109,19 +109,20 @@ async def _forward(url: str, secret: bytes, queue: deque[Transaction]) -> None:
             try:
                 await target.forward(batch)
             except (RpcNoResponse, RpcRejected):
-                pass  # it was killed; that is what is being measured
+                pass  # the benchmark killed this pool on purpose
 
 
 def cpu_s(pid: int) -> float:
-    """Processor time of a process so far, seconds; 0 when it is gone."""
+    """Return the CPU time that a process has used, in seconds, or 0 if it has exited."""
     try:
-        return time.clock_gettime(~pid << 3 | 2)  # as clock_getcpuclockid(3) names it; /proc counts in steps of 10 ms
+        # The clock id from clock_getcpuclockid(3); /proc has only 10 ms resolution.
+        return time.clock_gettime(~pid << 3 | 2)
     except OSError:
         return 0.0
 
 
 def quantiles(values: list[float]) -> dict[str, float]:
-    """The usual points of a distribution, in its own unit."""
+    """Return p50, p90, p99 and the maximum of `values`."""
     if not values:
         return {}
     ordered = sorted(values)

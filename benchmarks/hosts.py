@@ -1,12 +1,16 @@
-"""What distance costs: five sequencer hosts, an edge and a head on one machine, joined by a switch that delays frames.
+"""Measure the effect of network latency, using five sequencer hosts, an edge host and a Ray head on one machine.
 
     sudo python benchmarks/hosts.py [--delays 0 5 50] [--seconds 30] [--kills 10] [--pulls 5] [--members-only] [--json]
 
-For each one-way delay between every two hosts: how long a commit takes (the leader's own histogram), how long from a
-transaction's due time until a subscriber beside the edge host sees it, and how long the public stream is silent when
-the leader's conductor is killed (its sockets close) and when its host's wire is pulled (nothing closes, time-outs
-count). Before that the same with five bare Raft members, which takes a minute and needs no Ray. Needs what
-`tests/hosts` needs: root, iproute2, OpenSSH's server. Digits depend on the machine.
+A virtual switch adds each one-way delay between all hosts. For each delay the benchmark reports:
+
+- commit latency, from the leader's histogram;
+- the time from a transaction's scheduled send until a subscriber at the edge host sees it;
+- the gap in the public stream when the leader's conductor is killed (its sockets close);
+- the gap when the leader's host is disconnected (no socket closes, so timeouts apply).
+
+Five bare Raft members are measured first, which takes a minute and needs no Ray. The requirements are those of
+`tests/hosts`: root, iproute2 and the OpenSSH server. Results depend on the machine.
 """
 
 from __future__ import annotations
@@ -38,14 +42,14 @@ from tests.hosts.raft_on_hosts import HostedCluster
 
 DELAYS_MS = (0.0, 5.0, 50.0)
 TPS = 10.0
-PULL_S = 3.0  # shorter than Ray needs to take the host for dead
+PULL_S = 3.0  # shorter than Ray's timeout for declaring a host dead
 SETTLE_S_MAX = 60.0
 MEMBERS_SETTLE_S = 1.0
 BUCKET = re.compile(rf'^{METRIC}_bucket\{{le="([^"]+)",stage="{names.COMMIT}"\}} (\S+)', re.MULTILINE)
 
 
 async def commit_buckets(deployment: Deployment) -> dict[float, float]:
-    """Commits so far by upper bound in seconds, over all conductors, cumulative."""
+    """Return the cumulative commit latency histogram of all conductors, by upper bound in seconds."""
     total: dict[float, float] = {}
     for group in deployment.endpoints["groups"]:
         client = RpcClient(group["actors"]["conductor"]["rpc"], timeout_s=5.0)
@@ -59,7 +63,7 @@ async def commit_buckets(deployment: Deployment) -> dict[float, float]:
 
 
 def bucket_quantile(before: dict[float, float], after: dict[float, float], share: float) -> float:
-    """The quantile in milliseconds, linear within its bucket, as Prometheus' histogram_quantile has it."""
+    """Return a quantile in milliseconds, interpolated within its bucket like Prometheus's histogram_quantile."""
     grown = {bound: after[bound] - before.get(bound, 0.0) for bound in sorted(after)}
     count = max(grown.values(), default=0.0)
     lower, below = 0.0, 0.0
@@ -73,7 +77,7 @@ def bucket_quantile(before: dict[float, float], after: dict[float, float], share
 
 
 async def measure_steady_state(deployment: Deployment, seconds: float) -> dict[str, Any]:
-    """Commits and transactions under load while nothing is hurt; `epochs` is how often leadership moved."""
+    """Measure commit and preconfirmation latency under load, without faults. `epochs` counts leader changes."""
     target = deployment.target()
     try:
         _, status = await target.wait_for_leader(SETTLE_S_MAX)
@@ -96,7 +100,7 @@ QUANTILES = {"p50": 0.5, "p99": 0.99}
 
 
 def failover(deployment: Deployment, name: str, count: int, fault: Callable[[FaultContext], Fault]) -> dict[str, Any]:
-    """Do something to the leader `count` times; how long until the next flashblock, and the checker's verdict."""
+    """Inject a fault into the leader `count` times; return the time to the next flashblock and the drill's verdict."""
     result: DrillResult = asyncio.run(run_drill(deployment, name, fault, count=count, tps=TPS))
     gaps = sorted(run.gap_ms for run in result.runs)
     return {
@@ -109,7 +113,7 @@ def failover(deployment: Deployment, name: str, count: int, fault: Callable[[Fau
 
 
 def measure(deployment: Deployment, delay_ms: float, options: argparse.Namespace) -> dict[str, Any]:
-    """One row: the hosts are `delay_ms` apart, the user is beside the edge host."""
+    """Measure one table row, with a one-way delay of `delay_ms` between hosts and the user at the edge host."""
     network = deployment.machines.network
     hosts = (HEAD, *SEQUENCERS, EDGE)
 
@@ -119,7 +123,7 @@ def measure(deployment: Deployment, delay_ms: float, options: argparse.Namespace
             network.slow([host], [other for other in hosts if other != host], delay_s=delay_ms / 1000, both=False)
 
     class Pulled(Partitioned):
-        """Healing takes the delay away too; put it back at once."""
+        """A partition that restores the network delay when it is lifted, because healing removes the delay too."""
 
         def abandon(self) -> None:
             apply_delay()
@@ -144,7 +148,7 @@ def measure(deployment: Deployment, delay_ms: float, options: argparse.Namespace
 
 
 async def measure_raft_only(machines: Machines, delay_ms: float, options: argparse.Namespace) -> dict[str, Any]:
-    """One row of the members' table: commits of 10 KB as the leader counts them, and the leader killed."""
+    """Measure one row of the Raft-only table: latency of 10 KB commits, and recovery from killing the leader."""
     machines.network.heal()
     machines.network.slow_everywhere(delay_ms / 1000)
     async with HostedCluster(machines, leads=True, body_bytes=10_000, interval_s=0.05) as cluster:
@@ -170,7 +174,7 @@ async def measure_raft_only(machines: Machines, delay_ms: float, options: argpar
 
 
 def members_table(rows: list[dict[str, Any]]) -> str:
-    """The members' rows as Markdown; times are p50 / p99 in milliseconds."""
+    """Format the Raft-only rows as Markdown; times are p50 / p99 in milliseconds."""
     lines = ["| one-way delay | commit of 10 KB | leader killed |", "|---|---|---|"]
     for row in rows:
         lines.append(
@@ -180,14 +184,14 @@ def members_table(rows: list[dict[str, Any]]) -> str:
 
 
 def format_quantiles(values: dict[str, Any] | None) -> str:
-    """p50 / p99, whole milliseconds above ten."""
+    """Format p50 / p99 in milliseconds, with one decimal below 10."""
     if values is None:
         return "–"
     return " / ".join(f"{values[name]:.{0 if values[name] >= 10 else 1}f}" for name in QUANTILES)
 
 
 def table(rows: list[dict[str, Any]]) -> str:
-    """The rows as Markdown, for docs/benchmarks.md; times are p50 / p99 in milliseconds."""
+    """Format the rows as Markdown for docs/benchmarks.md; times are p50 / p99 in milliseconds."""
 
     heads = (
         "one-way delay",

@@ -1,9 +1,9 @@
-"""What a cluster costs that nobody uses: processor time by component, and what it writes, for each kind of chain.
+"""Measure an idle cluster's CPU time by component and its disk growth, for each block time.
 
     python benchmarks/idle.py [--block-times 2,0.2] [--groups 5] [--seconds 30]
 
-Each kind has a cluster of its own, one after the other. What a group has on disk after a day is counted up from what
-grew meanwhile. Traces, logs and Raft's journal are rotated: they count with their ceilings, if they come so far.
+Each block time gets its own cluster, one after another. A group's disk use after one day is extrapolated from the
+growth during the run. Traces, logs and the Raft journal are rotated, so they are capped at their size limits.
 """
 
 from __future__ import annotations
@@ -42,13 +42,13 @@ KINDS = {
     "Raft": re.compile(_PLACE + "raft/log-"),
     "logs": re.compile(r"logs/(?P<component>.+)-(?P<group>\d+)\.jsonl"),
 }
-CEILINGS = {"traces": FILES_KEPT_MAX * FILE_SIZE_BYTES_MAX, "logs": 2 * LOG_FILE_BYTES_MAX}  # of each component
+CEILINGS = {"traces": FILES_KEPT_MAX * FILE_SIZE_BYTES_MAX, "logs": 2 * LOG_FILE_BYTES_MAX}  # per component
 RAFT_BYTES_MAX = 2 * 32 * 2**20 + 6 * 2**20
-"""Two preallocated segments and a snapshot: every 2,000 entries the log is cut, and a segment holds 25,000 of them."""
+"""Two preallocated segments and a snapshot. The log is compacted every 2,000 entries; a segment holds 25,000."""
 
 
 def run(directory: str, *arguments: str) -> str:
-    """One command; its output."""
+    """Run a `flashblocks` command and return its output."""
     environment = {**os.environ, "FLASHBLOCKS_RUN_ROOT": directory}
     command = [FLASHBLOCKS, *arguments, "--name", NAME]
     done = subprocess.run(
@@ -58,7 +58,7 @@ def run(directory: str, *arguments: str) -> str:
 
 
 def processes(endpoints: dict[str, Any]) -> dict[int, str]:
-    """The components by their processes' ids."""
+    """Return the component kind of each process, by pid."""
     found = {}
     for group in endpoints["groups"]:
         found.update({actor["pid"]: kind for kind, actor in group["actors"].items()})
@@ -68,13 +68,13 @@ def processes(endpoints: dict[str, Any]) -> dict[int, str]:
 
 
 def file_sizes(data_dir: Path) -> dict[tuple[str, str, str], int]:
-    """Bytes by group, component and kind of file."""
+    """Return the bytes on disk by group, component and kind of file."""
     sizes: Counter[tuple[str, str, str]] = Counter()
     for path in data_dir.rglob("*"):
         name = path.relative_to(data_dir).as_posix()
         found = next(((kind, where) for kind, pattern in KINDS.items() if (where := pattern.match(name))), None)
         if found is not None:
-            with suppress(FileNotFoundError):  # rotated meanwhile
+            with suppress(FileNotFoundError):  # rotated since the listing
                 sizes[found[1]["group"], found[1]["component"], found[0]] += path.stat().st_size
     return sizes
 
@@ -82,7 +82,7 @@ def file_sizes(data_dir: Path) -> dict[tuple[str, str, str], int]:
 def extrapolate_to_day(
     before: dict[tuple[str, str, str], int], after: dict[tuple[str, str, str], int], took: float
 ) -> BytesWritten:
-    """What a day leaves of each kind, by group: what grew meanwhile goes on growing, up to the kind's ceiling."""
+    """Extrapolate the observed growth to one day, by group and kind of file, up to each kind's size limit."""
     days: BytesWritten = defaultdict(Counter)
     for place, size in after.items():
         group, _, kind = place
@@ -92,8 +92,9 @@ def extrapolate_to_day(
 
 
 def measure(block_time: str, groups: int, seconds: int) -> float:
-    """Print a cluster's cost; its cores."""
-    with tempfile.TemporaryDirectory(prefix="fb-", dir="/tmp") as directory:  # short: Ray's socket paths are
+    """Print the cost of one idle cluster, and return the number of cores that it uses."""
+    # short, because Ray's socket paths have a length limit
+    with tempfile.TemporaryDirectory(prefix="fb-", dir="/tmp") as directory:
         data_dir = Path(directory) / "data"
         up = ["up", "--groups", str(groups), "--no-page", "--detach", "--json", "--data-dir", str(data_dir)]
         try:
@@ -121,7 +122,7 @@ def measure(block_time: str, groups: int, seconds: int) -> float:
 
 
 def main() -> None:
-    """Measure and print."""
+    """Run the benchmark and print the results."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("--block-times", default="2,0.2", help="seconds, with commas")
     parser.add_argument("--groups", type=int, default=5, help="groups of each cluster")

@@ -1,18 +1,17 @@
-"""What it costs to take a transaction in: wallets → rpc-node → ingress → every pool, on real sockets and processes.
+"""Measure the cost of transaction submission, wallet → rpc-node → ingress → every pool, with real processes.
 
     python benchmarks/ingress.py                                 # 1,000 tx/s for three seconds, ten pools
     python benchmarks/ingress.py --tps 200 --seconds 10
     python benchmarks/ingress.py --straight                      # wallets call the ingress, without an rpc-node
-    python benchmarks/ingress.py --plain                         # no pool believes the ingress
+    python benchmarks/ingress.py --plain                         # no pool trusts the ingress
 
-Half of the pools are builders, which believe the senders that the ingress recovered, half fallback ELs, which do not.
-No blocks are made, so everything that is sent stays in the pools and can be counted there. Transfers and ERC-20 calls
-(to an account without code: pools do not execute) are signed before and sent when due, each in a request of its own on
-kept connections, whatever became of those before.
+Half of the pools are builders, which trust the senders that the ingress recovered; half are fallback ELs, which do not.
+No blocks are built, so all transactions stay in the pools and can be counted there. Transfers and ERC-20 calls (to an
+account without code, since pools do not execute) are signed in advance and sent open-loop, one per request, on
+keep-alive connections.
 
-Processor time is what the kernel charged to each process between the first send and the moment every pool has
-everything, per transaction, without what the process uses when idle. One HTTP request with a JSON-RPC answer, client
-and server together, is measured in the same run as the yardstick.
+CPU time is what each process used from the first send until every pool has every transaction, minus its idle use, per
+transaction. As a baseline, the same run measures one JSON-RPC request over HTTP at both client and server.
 """
 
 import argparse
@@ -46,7 +45,7 @@ BASELINE_CALLS = 2_000
 
 
 def sign_transactions(count: int) -> list[str]:
-    """Transactions of the ten test accounts in turn: transfers and ERC-20 calls alternate."""
+    """Sign `count` transactions from the ten test accounts, alternating between transfers and ERC-20 calls."""
     raws = []
     for number in range(count):
         account = TEST_ACCOUNTS[number % len(TEST_ACCOUNTS)]
@@ -73,7 +72,7 @@ class Bench:
         self.genesis.write_bytes(orjson.dumps(default_genesis(timestamp=int(time.time()))))
         self.jwt.write_text(secrets.token_hex(32))
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
-        # All at once: a port that is given back may be given out again before its new owner has bound it.
+        # Allocate all ports at once: a released port could be allocated again before its process has bound it.
         self.ports = iter(free_ports(3 * pools + 2))
         self.pool_urls = [self.start_pool(index) for index in range(pools)]
         port = next(self.ports)
@@ -134,9 +133,9 @@ class Bench:
                 process.wait()
 
     def cpu_s(self) -> dict[str, float]:
-        """Processor time of every process so far, user and system, and of this one."""
+        """Return the CPU seconds, user plus system, that each child process and this process have used."""
         used = {name: time.clock_gettime(~process.pid << 3 | 2) for name, process in self.processes.items()}
-        return {**used, "wallets": time.process_time()}  # Linux: the clock of another process (sched, per process)
+        return {**used, "wallets": time.process_time()}  # the clock id above is Linux's per-process CPU clock
 
     async def wait_until_ready(self) -> None:
         deadline = time.monotonic() + START_S_MAX
@@ -151,10 +150,10 @@ class Bench:
                         raise SystemExit(f"{url} does not answer") from None
                     await asyncio.sleep(0.05)
             await rpc.close()
-        await asyncio.sleep(SETTLE_S)  # links come up, caches fill
+        await asyncio.sleep(SETTLE_S)  # let links connect and caches fill
 
     async def wait_until_pooled(self, count: int) -> float:
-        """Wait until every pool has all; when that was (monotonic), or end with what is missing."""
+        """Wait until every pool has `count` transactions or time runs out, print the counts, and return monotonic time."""
         rpcs = [RpcClient(url, timeout_s=5) for url in self.pool_urls]
         deadline = time.monotonic() + ARRIVE_S_MAX
         pooled: list[int] = []
@@ -174,7 +173,7 @@ class Bench:
 
 
 async def measure_http_baseline(url: str) -> float:
-    """Processor time of one HTTP request and its answer at a client of ours, in microseconds."""
+    """Return the client's CPU time for one JSON-RPC request over HTTP, in microseconds."""
     rpc = RpcClient(url)
     await rpc.call("eth_chainId")
     started_at = time.process_time()

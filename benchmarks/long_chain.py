@@ -1,9 +1,9 @@
-"""How a chain of many blocks serves: opening it, the next block, and what an explorer or an app asks it for.
+"""Measure a long chain: time to open it, to append a block, and to serve typical explorer and app queries.
 
     python benchmarks/long_chain.py [--blocks 10000,1000000]
 
-Such a chain is written as its client would have left it: blocks every 200 ms without users' transactions, and in a
-hundred of them, evenly spread, an event of one contract. A million are 56 hours, and take some minutes to write.
+The chain is written directly in the client's on-disk format: a block every 200 ms without user transactions, and one
+contract event in each of 100 evenly spaced blocks. A million blocks cover 56 hours and take a few minutes to write.
 """
 
 from __future__ import annotations
@@ -61,12 +61,12 @@ L1 = L1Info(
 
 
 def block_time(number: int) -> tuple[int, int]:
-    """Second and milliseconds of a block."""
+    """Return a block's timestamp as (seconds, milliseconds)."""
     return divmod(1000 * GENESIS[1].header.timestamp + BLOCK_TIME_MS * number, 1000)
 
 
 def append_block(chain: Chain) -> ChainBlock:
-    """The next block, executed as every client does it."""
+    """Execute and append the next block, as a client would."""
     head, (second, part_ms) = chain.head, block_time(chain.head.number + 1)
     assert head.state is not None
     attributes = PayloadAttributes(
@@ -90,7 +90,7 @@ def append_block(chain: Chain) -> ChainBlock:
 
 
 def clone_block(block: ChainBlock, parent: ChainBlock, *, event: bool) -> ChainBlock:
-    """A block after `parent` that does what this one does; its state is the same."""
+    """Return a copy of `block` as the child of `parent`, with the same state and without executing it."""
     number = parent.number + 1
     second, part_ms = block_time(number)
     logs = (EVENT,) if event else ()
@@ -107,7 +107,7 @@ def clone_block(block: ChainBlock, parent: ChainBlock, *, event: bool) -> ChainB
 
 
 def write_chain(directory: Path, blocks: int) -> None:
-    """A chain of so many blocks."""
+    """Write a chain of about `blocks` blocks to `directory`."""
     store = ChainStore(directory)
     persistence = ChainPersistence(store)
     chain = persistence.open(*GENESIS)
@@ -116,7 +116,7 @@ def write_chain(directory: Path, blocks: int) -> None:
     index, indexed = persistence.transaction_index, list[IndexEntry]()
     blocks += first.number - blocks % len(
         MILLIS_PARTS
-    )  # the next one follows it by what the state says of the milliseconds
+    )  # the next block must match the millisecond offset stored in the state
     while block.number < blocks:
         event = block.number % (blocks // EVENTS) == 0
         block = clone_block(first, block, event=event)
@@ -136,7 +136,7 @@ def write_chain(directory: Path, blocks: int) -> None:
 
 
 async def time_queries(times: int, query: Callable[[int], Awaitable[Any]]) -> str:
-    """Median and worst of so many."""
+    """Run `query` repeatedly, and format its p50 and p99 latency."""
     took = []
     for turn in range(times):
         started_at = time.perf_counter()
@@ -147,7 +147,7 @@ async def time_queries(times: int, query: Callable[[int], Awaitable[Any]]) -> st
 
 
 async def measure_queries(persistence: ChainPersistence, chain: Chain) -> None:
-    """What serving it costs."""
+    """Print the latency of appending a block and of each kind of query."""
     rng, last = random.Random(1), chain.head.number
 
     async def nonce(sender: bytes, first: int) -> int:
@@ -187,7 +187,7 @@ async def measure_queries(persistence: ChainPersistence, chain: Chain) -> None:
 
 
 def measure(blocks: int) -> None:
-    """Write, open and ask."""
+    """Write a chain, then open and query it."""
     with tempfile.TemporaryDirectory(prefix="flashblocks-long-") as place:
         directory = Path(place)
         started_at = time.perf_counter()
@@ -195,7 +195,7 @@ def measure(blocks: int) -> None:
         size = sum(path.stat().st_size for path in directory.iterdir())
         took = time.perf_counter() - started_at
         print(f"{blocks:,} blocks: {size / blocks:.0f} bytes each, written in {took:.0f} s", flush=True)
-        pid = os.fork()  # a process of its own, whose memory is the chain's
+        pid = os.fork()  # a separate process, so that its memory growth is due to the chain alone
         if pid:
             os.waitpid(pid, 0)
             return
@@ -211,7 +211,7 @@ def measure(blocks: int) -> None:
 
 
 def main() -> None:
-    """Measure and print."""
+    """Run the benchmark and print the results."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("--blocks", default="10000,1000000", help="how many, with commas")
     for blocks in parser.parse_args().blocks.split(","):

@@ -1,10 +1,10 @@
-"""What transactions that compute for long cost everybody else: transfers beside one of them every few seconds.
+"""Measure how long-running transactions, sent every few seconds, affect the latency of concurrent transfers.
 
     python benchmarks/long_transactions.py [--groups 5] [--tps 100] [--every 5] [--duration 60] [--code hashes]
 
-Starts a cluster. Each long transaction uses 10 to 15 million gas for nothing but hashes, or powers, and its receipt is
-waited for; `flashblocks load` sends the transfers and measures them. How long the code runs on the idle machine, before
-and afterwards, says how fast that is. Ends with 1 when one of either is not included.
+Starts a cluster. Each long transaction spends 10 to 15 million gas on hashing or exponentiation, and its receipt is
+awaited. `flashblocks load` sends and measures the transfers. The code's run time on the idle cluster, before and after,
+shows the machine's speed. Exits with status 1 if any transaction is not included.
 """
 
 from __future__ import annotations
@@ -27,9 +27,9 @@ FLASHBLOCKS = Path(sys.executable).with_name("flashblocks")
 NAME = "long"
 WEI = 10**18
 RECEIPT_S_MAX = 60
-WARM_UP_S = 10  # every process has executed something, and the start is over
+WARM_UP_S = 10  # long enough for startup to finish and every process to execute a transaction
 SENDER = Account.from_key("0x" + "5e" * 32)
-# Initcodes that count down from a number and compute something each time.
+# Initcodes that run one expensive operation in a countdown loop.
 CODES = {
     "hashes": "0x620249f05b60205f2050600190038060045700",  # 150,000 times KECCAK256 of a word
     "powers": "0x6123285b7f" + "ff" * 32 + "60030a50600190038060035700",  # 9,000 times EXP with 32 bytes
@@ -38,7 +38,7 @@ GAS = {"hashes": 14_000_000, "powers": 15_500_000}
 
 
 async def rpc_call(session: aiohttp.ClientSession, url: str, method: str, *params: object) -> Any:
-    """The result of one call."""
+    """Make one JSON-RPC call and return its result."""
     async with session.post(url, json={"jsonrpc": "2.0", "id": 1, "method": method, "params": params}) as response:
         answer = await response.json()
     if "error" in answer:
@@ -47,7 +47,7 @@ async def rpc_call(session: aiohttp.ClientSession, url: str, method: str, *param
 
 
 async def included_after_s(session: aiohttp.ClientSession, url: str, code: str, nonce: int) -> float | None:
-    """Send one long transaction: how long until its receipt is there, or None."""
+    """Send one long transaction; return the seconds until its receipt is available, or None on timeout."""
     fields = {
         "chainId": int(await rpc_call(session, url, "eth_chainId"), 16),
         "nonce": nonce,
@@ -71,7 +71,7 @@ async def included_after_s(session: aiohttp.ClientSession, url: str, code: str, 
 
 
 async def send_long_transactions(url: str, code: str, every_s: float, duration_s: float) -> list[float | None]:
-    """One every so often; how long each took."""
+    """Send a long transaction every `every_s` seconds, and return each one's time to inclusion."""
     async with aiohttp.ClientSession() as session:
         await rpc_call(session, url, "anvil_setBalance", SENDER.address, hex(WEI))
         took = []
@@ -82,7 +82,7 @@ async def send_long_transactions(url: str, code: str, every_s: float, duration_s
 
 
 async def measure_execution_s(url: str, code: str) -> float:
-    """How long an rpc-node executes the code, asked while nothing else happens; the best of three."""
+    """Return the best of three times for an idle rpc-node to execute the code with eth_call."""
     took = []
     async with aiohttp.ClientSession() as session:
         for _ in range(3):
@@ -93,7 +93,7 @@ async def measure_execution_s(url: str, code: str) -> float:
 
 
 def measure(endpoints: dict[str, Any], options: argparse.Namespace, environment: dict[str, str]) -> bool:
-    """Print both kinds' times; whether all were included."""
+    """Print the latencies of transfers and long transactions, and return whether all were included."""
     load = [FLASHBLOCKS, "load", "--name", NAME, "--tps", str(options.tps), "--json", "--duration"]
     subprocess.run([*load, str(WARM_UP_S)], env=environment, check=True, stdout=subprocess.DEVNULL)
     load.append(str(options.duration))
@@ -118,7 +118,7 @@ def measure(endpoints: dict[str, Any], options: argparse.Namespace, environment:
 
 
 def main() -> int:
-    """Measure and print."""
+    """Run the benchmark and print the results."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("--groups", type=int, default=5, help="groups of the cluster")
     parser.add_argument("--tps", type=int, default=100, help="transfers a second")
@@ -126,7 +126,8 @@ def main() -> int:
     parser.add_argument("--duration", type=float, default=60, help="seconds")
     parser.add_argument("--code", choices=sorted(CODES), default="hashes", help="what the long ones compute")
     options = parser.parse_args()
-    with tempfile.TemporaryDirectory(prefix="fb-", dir="/tmp") as directory:  # short: Ray's socket paths are
+    # short, because Ray's socket paths have a length limit
+    with tempfile.TemporaryDirectory(prefix="fb-", dir="/tmp") as directory:
         environment = {**os.environ, "FLASHBLOCKS_RUN_ROOT": directory}
         up = [FLASHBLOCKS, "up", "--name", NAME, "--groups", str(options.groups), "--no-page", "--detach", "--json"]
         try:

@@ -1,11 +1,11 @@
-"""One flashblock to many subscribers: the websocket-proxy beside `websockets.broadcast` and beside bare sockets.
+"""Compare fan-out to many subscribers: the websocket-proxy, `websockets.broadcast` and bare sockets.
 
     python benchmarks/proxy_fanout.py --subscribers 1000 --kilobytes 20
 
-The server runs in this process, on one core; the subscribers are raw sockets in a second process, which does nothing
-but read and note the time. Delivery is measured from before the upstream publishes (for the proxy this includes the
-upstream link, the ordering and the JSON) to the last byte at a subscriber. Rounds of all three alternate. `bare send`
-does nothing but one `send` of the finished message per socket: what the kernel alone costs, in any language.
+The server runs in this process on one core. The subscribers are raw sockets in a second process that only reads and
+records arrival times. Latency runs from just before the upstream publishes until the last byte reaches a subscriber;
+for the proxy that includes the upstream link, ordering and JSON encoding. The three variants alternate. `bare send`
+does one `send` of the finished message per socket, which is the kernel's cost in any language.
 """
 
 import argparse
@@ -51,7 +51,7 @@ handshake = (
 
 
 def make_frames(rounds: int, kilobytes: int):
-    """Flashblocks of transfers whose JSON has about the wanted size, in blocks of eleven."""
+    """Return frames of transfer flashblocks with about `kilobytes` of JSON each, eleven per block."""
     root, frames = b"\x05" * 32, []
     for number in range(rounds):
         block, index = divmod(number, indices_per_block)
@@ -69,7 +69,7 @@ def make_frames(rounds: int, kilobytes: int):
 
 
 def run_subscribers(port: int, count: int, messages: int, query: str) -> None:
-    """The subscribers' process: note when the last byte of each message came, per subscriber; write it to stdout."""
+    """Connect `count` subscribers, and write the arrival time of each message's last byte to stdout."""
     poll = select.epoll()
     readers: dict[int, tuple[socket.socket, list[int]]] = {}
     for _ in range(count):
@@ -111,7 +111,7 @@ def run_subscribers(port: int, count: int, messages: int, query: str) -> None:
 
 
 def message_length(head: bytes) -> int:
-    """The payload length of an unmasked frame once its head is complete, else 0."""
+    """Return the payload length of an unmasked WebSocket frame, or 0 while its header is incomplete."""
     if len(head) < 2:
         return 0
     if head[1] < 126:
@@ -122,7 +122,7 @@ def message_length(head: bytes) -> int:
 
 
 class SubscriberProcess:
-    """The second process."""
+    """The child process that runs the subscribers."""
 
     def __init__(self, port: int, count: int, messages: int, query: str = "") -> None:
         arguments = [sys.executable, __file__, "--read", str(port), str(count), str(messages), query]
@@ -133,14 +133,14 @@ class SubscriberProcess:
         assert await asyncio.to_thread(self._process.stdout.read, 1) == b"R"
 
     async def times_ns(self) -> list[list[int]]:
-        """Per message the times at which the subscribers had it."""
+        """Return, for each message, the times at which the subscribers received it."""
         raw, _ = await asyncio.to_thread(self._process.communicate)
         times = sorted(array.array("q", raw))
         return [times[i : i + self._count] for i in range(0, len(times), self._count)]
 
 
 async def publish_at_interval(rounds: int, interval_s: float, publish) -> tuple[list[int], float]:
-    """Publish at a steady pace; returns the times before each publication and the CPU seconds of this process."""
+    """Publish at a fixed interval; return each publication's start time and this process's CPU seconds."""
     began_at, cpu = [], time.process_time()
     for number in range(rounds):
         began_at.append(time.monotonic_ns())
@@ -197,7 +197,7 @@ async def run_reference(frames, options) -> tuple[list[float], float]:
 
 
 class BareSocketProtocol(asyncio.Protocol):
-    """Answers the handshake, whatever it says; its transport is then written to."""
+    """Accepts any WebSocket handshake, so that messages can be written directly to the transport."""
 
     open: ClassVar[list[asyncio.Transport]] = []
 

@@ -1,9 +1,9 @@
-"""The websocket-proxy beside the original in Rust: processor time for one delivery, the same bytes, by turns.
+"""Compare the websocket-proxy with the upstream Rust proxy: CPU time per delivered message, for the same bytes.
 
     python benchmarks/proxy_race.py [--original flashblocks-websocket-proxy] [--cases 100x19,1000x189]
 
-Each runs in a process of its own and reads flashblocks as JSON from this one, every 200 ms; the subscribers are those
-of `proxy_fanout.py`. Without the original, ours is measured alone.
+The proxies take turns. Each runs in its own process and receives a JSON flashblock from this one every 200 ms; the
+subscribers are those of `proxy_fanout.py`. If the upstream binary is missing, only this project's proxy is measured.
 """
 
 import argparse
@@ -26,11 +26,11 @@ from flashblocks.wire.flashblock_json import encode_json
 PROXY_COMMAND = [str(Path(sys.executable).with_name("flashblocks")), "run", "websocket-proxy"]
 INTERVAL_S = 0.2
 START_S_MAX = 30.0
-WARM_UP_ROUNDS = 11  # are not counted: the sockets' buffers still grow
+WARM_UP_ROUNDS = 11  # not counted, because the socket buffers are still growing
 
 
 async def measure_once(command: list[str], subscribers: int, texts: list[bytes]) -> float:
-    """Microseconds for one delivery."""
+    """Run one measurement, and return the CPU microseconds per delivered message."""
     connected, (port, metrics_port) = asyncio.Event(), free_ports(2)
 
     async def hold(connection) -> None:
@@ -55,7 +55,8 @@ async def measure_once(command: list[str], subscribers: int, texts: list[bytes])
             used_s = []
             for text in texts:
                 await asyncio.sleep(INTERVAL_S)
-                used_s.append(cpu_s(proxy.pid))  # before each: after the last one the subscribers leave
+                # Sample before each send, because the subscribers disconnect after the last one.
+                used_s.append(cpu_s(proxy.pid))
                 broadcast(upstream.connections, text, text=True)
             await subscriber_process.times_ns()
         finally:

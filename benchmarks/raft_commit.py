@@ -1,10 +1,10 @@
-"""What a quorum commit costs on five processes, and how long a killed leader is missed.
+"""Measure Raft commit latency with five processes, and the time to recover from killing the leader.
 
     python benchmarks/raft_commit.py [--seconds 4] [--kills 20] [--json]
 
-Three groups run side by side and take turns, so that their ratio means something on a busy machine: one with the
-product's authenticated channel (AES-256-GCM), one with PySyncObj's own kind of encryption (Fernet), and one with none
-at all – which exists only here. Digits depend on the machine; the ratios and the shape do not.
+Three Raft clusters run at once and are loaded in turn, so that their ratios are meaningful on a busy machine. They use
+the production channel (AES-256-GCM), PySyncObj's encryption (Fernet), and no encryption, which exists only in this
+benchmark. Absolute figures depend on the machine; the ratios do not.
 """
 
 import argparse
@@ -26,7 +26,7 @@ from flashblocks.raft.channel import HELLO_BYTES, LENGTH_BYTES, MAGIC, NONCE_BYT
 from tests.raft.local_cluster import LocalCluster
 from tests.raft.member import Load, Member, MemberConfig
 
-# (bytes per flashblock, seconds between two): the last is 1 MB at full cadence.
+# (bytes per flashblock, interval in seconds); the last is 1 MB at the full flashblock rate.
 PACES = ((1_000, 0.02), (10_000, 0.02), (200_000, 0.05), (1_000_000, 0.2))
 CHANNELS = ("sealed", "fernet", "plain")
 SLICE_S = 1.0
@@ -35,7 +35,7 @@ ELECTION_SETTLE_S = 0.5
 
 
 class PlainChannel:
-    """The product channel's interface without any protection; for comparison only."""
+    """An unencrypted, unauthenticated implementation of the Raft channel interface, for comparison only."""
 
     def __init__(self, secret: bytes, context: bytes, nonce: bytes, initiator: bool) -> None:
         self._nonce = nonce
@@ -104,7 +104,7 @@ def count_elections(cluster: LocalCluster) -> int:
 
 
 async def measure_slice(cluster: LocalCluster, body_bytes: int, interval_s: float) -> list[float]:
-    """Latencies in ms of one slice of load, without its first moments."""
+    """Apply load for one time slice, and return the commit latencies in ms, excluding the warm-up."""
     await cluster.set_load(Load(body_bytes, interval_s, leads=True))
     await cluster.acked_after(cluster.acked[-1][1]["at"] if cluster.acked else 0.0, COMMIT_TIMEOUT_S)
     await asyncio.sleep(0.2)
@@ -143,7 +143,7 @@ async def measure_commits(clusters: dict[str, LocalCluster], seconds: float) -> 
 
 
 async def measure_kills(cluster: LocalCluster, kills: int) -> list[float]:
-    """SIGKILL of the leader → next commit acknowledged, in ms."""
+    """Kill the leader repeatedly, and return the ms from each SIGKILL to the next acknowledged commit."""
     await cluster.set_load(Load(10_000, 0.02, leads=True))
     gaps = []
     for _ in range(kills):

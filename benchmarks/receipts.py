@@ -1,11 +1,11 @@
-"""How long each client waits for a receipt with nothing set: from its sending to the moment its program goes on.
+"""Measure how long client libraries with default settings take from sending a transaction to having its receipt.
 
     python benchmarks/receipts.py [--groups 5] [--tps 20] [--count 40] [--only viem,cast] [--block-times 2,0.2]
 
-For each kind of chain – blocks of two seconds made of flashblocks, blocks every 200 ms – a cluster is started and
-loaded. A meter between client and rpc-node notes when a transaction is sent; programs say when they have its receipt,
-of tools like `cast` the meter sees when they are told the last one. Without Node.js only web3.py is measured; `cast`
-and `forge` are those on the PATH.
+A cluster is started and put under load for each block time (2 s blocks made of flashblocks, and 200 ms blocks). A proxy
+between client and rpc-node records when each transaction is sent. Scripts print when they have the receipt; for tools
+such as `cast` the proxy records when it returned the last receipt. Without Node.js only web3.py is measured. `cast` and
+`forge` are taken from PATH.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ for _ in range(int(sys.argv[3])):
 
 
 class TimingProxy:
-    """Passes everything on as it is; `sent` are the times of the sendings, `told_at` when a receipt was last passed."""
+    """A transparent HTTP proxy that records each transaction's send time and when the last receipt was returned."""
 
     def __init__(self, url: str) -> None:
         self._url, self.sent, self.receipt_at = url, list[float](), 0.0
@@ -58,7 +58,7 @@ class TimingProxy:
         body = await request.read()
         if any(f'"{method}"'.encode() in body for method in SEND_METHODS):
             self.sent.append(time.time())
-        # ethers is known by the User-Agent that it does not send.
+        # Preserve a missing User-Agent, which is how the rpc-node recognises ethers.
         headers = {name: value for name, value in request.headers.items() if name in ("User-Agent", "Content-Type")}
         async with self._session.post(self._url, data=body, headers=headers) as response:
             answer = await response.read()
@@ -72,7 +72,7 @@ class TimingProxy:
 
 
 async def waits_ms(proxy: TimingProxy, command: list[str], project: Path, *, tool: bool = False) -> list[float]:
-    """How long each transaction of a program was waited for; of a tool, the last one."""
+    """Run a client and return its wait for each receipt in ms; with `tool`, only for the last one."""
     proxy.sent.clear()
     process = await asyncio.create_subprocess_exec(*command, stdout=subprocess.PIPE, cwd=project)
     stdout, _ = await process.communicate()
@@ -85,7 +85,7 @@ async def waits_ms(proxy: TimingProxy, command: list[str], project: Path, *, too
 
 
 def clients(url: str, key: str, count: int) -> dict[str, tuple[list[str], int]]:
-    """Those of this machine: a command, and how often it is run (0: once, for all its transactions)."""
+    """Return each installed client's command and how often to run it (0: once, sending all its transactions)."""
     found = {"web3.py": ([sys.executable, "-c", WEB3, url, key, str(count)], 0)}
     if (NODE_CLIENTS.parent / "node_modules").is_dir():
         for name in ("viem", "wagmi", "ethers"):
@@ -99,7 +99,7 @@ def clients(url: str, key: str, count: int) -> dict[str, tuple[list[str], int]]:
 
 
 async def measure(endpoints: dict[str, object], project: Path, count: int, only: set[str]) -> dict[str, str]:
-    """Median and p99 of each client."""
+    """Return the formatted p50 and p99 wait of each client."""
     found = {}
     url = endpoints["rpc"]["http"]  # type: ignore[index]
     proxy = TimingProxy(url)
@@ -125,7 +125,7 @@ async def measure(endpoints: dict[str, object], project: Path, count: int, only:
         took = []
         for _ in range(times or 1):
             took += await waits_ms(proxy, command, project, tool=times > 0)
-        took = sorted(took[1:])  # the first one finds nothing warm
+        took = sorted(took[1:])  # drop the first sample, which ran with cold caches
         p99 = took[min(len(took) - 1, len(took) * 99 // 100)]
         found[name] = f"{statistics.median(took):.0f} / {p99:.0f} ms"
         print(f"  {name:<14} {found[name]}, of {len(took)}", file=sys.stderr, flush=True)
@@ -134,7 +134,7 @@ async def measure(endpoints: dict[str, object], project: Path, count: int, only:
 
 
 def main() -> None:
-    """Measure and print."""
+    """Run the benchmark and print the results."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("--groups", type=int, default=5, help="groups of the cluster")
     parser.add_argument("--tps", type=int, default=20, help="transactions a second of others meanwhile")
@@ -150,9 +150,10 @@ def main() -> None:
 
 
 def on_cluster(block_time: str, options: argparse.Namespace) -> dict[str, str]:
-    """Measure on a cluster of that kind."""
+    """Start a cluster with the given block time and measure all clients on it."""
     only = set(filter(None, options.only.split(",")))
-    with tempfile.TemporaryDirectory(prefix="fb-", dir="/tmp") as directory:  # short: Ray's socket paths are
+    # short, because Ray's socket paths have a length limit
+    with tempfile.TemporaryDirectory(prefix="fb-", dir="/tmp") as directory:
         project = Path(shutil.copytree(ROOT / "examples" / "foundry", Path(directory) / "foundry"))
         environment = {**os.environ, "FLASHBLOCKS_RUN_ROOT": directory}
         up = [FLASHBLOCKS, "up", "--name", NAME, "--groups", str(options.groups), "--no-page", "--detach", "--json"]

@@ -1,9 +1,9 @@
-"""What a JSON-RPC port takes for a call: read as a plain POST, and through aiohttp, by turns in one run.
+"""Compare the JSON-RPC server's CPU time per call on the POST fast path and through aiohttp.
 
     python benchmarks/rpc_port.py [--calls 3000] [--turns 3]
 
-The method answers at once, so this is the processor time of the port alone. A call every two milliseconds finds a
-process that slept; calls without a pause do not. Whatever names the page that it comes from goes through aiohttp.
+The method returns immediately, so only the server's overhead is measured. Calls 2 ms apart wake a sleeping process;
+back-to-back calls do not. An Origin header forces a request through aiohttp.
 """
 
 import argparse
@@ -22,7 +22,7 @@ HEADERS_BY_PATH = {"plain": {}, "aiohttp": {"Origin": "http://localhost"}}
 
 
 def serve(pipe) -> None:
-    """A port in a process of its own, until the pipe is closed."""
+    """Run a JSON-RPC server in this child process until the pipe is closed."""
 
     async def chain_id() -> str:
         return "0x385"
@@ -39,7 +39,7 @@ def serve(pipe) -> None:
 
 
 async def measure_calls(url: str, pid: int, way: str, pause_s: float, calls: int) -> float:
-    """Microseconds of the server's process for each call."""
+    """Return the server's CPU microseconds per call."""
     client = RpcClient(url)
     await client.call("eth_chainId", headers=HEADERS_BY_PATH[way])
     before = cpu_s(pid)
@@ -53,7 +53,7 @@ async def measure_calls(url: str, pid: int, way: str, pause_s: float, calls: int
 
 
 def main() -> None:
-    """Measure and print."""
+    """Run the benchmark and print the results."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n\n")[0])
     parser.add_argument("--calls", type=int, default=3_000)
     parser.add_argument("--turns", type=int, default=3)

@@ -1,12 +1,12 @@
-"""What tracing costs: per span, in per cent of a core at 100 transactions a second, and on a whole cluster.
+"""Measure tracing overhead: per span, as a share of a core at 100 transactions a second, and on a whole cluster.
 
     python benchmarks/tracing_cost.py
     python benchmarks/tracing_cost.py --cluster [--rounds 3] [--seconds 30]
 
-Spans go to the OTLP-JSON file, exporting included. First the share of all components together, in one process: under
-the usual bound of traced transactions per flashblock, and after a failover, when all of them are traced. With
-`--cluster` then the real thing: the processor time of every component of a cluster under load, tracing on and off in
-turn. Processor time hardly minds what else the machine does, but not entirely: look at the spread of the rounds.
+Times include exporting the spans to the OTLP-JSON file. The first part records the spans of all components in one
+process: with the usual limit on traced transactions per flashblock, and as after a failover, when all are traced.
+`--cluster` also measures the CPU time of a real cluster under load, with tracing alternately on and off. Other work on
+the machine affects CPU time slightly, so check the spread between rounds.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 
 
 def cost_per_span_us(tracer: Tracer) -> float:
-    """Processor time of one span with four attributes, in microseconds, its export included."""
+    """Return the CPU microseconds to record and export one span with four attributes."""
     trace = transaction_root(b"\1" * 32)
     started_at = time.process_time()
     for number in range(SPANS):
@@ -59,7 +59,7 @@ def cost_per_span_us(tracer: Tracer) -> float:
 
 
 def cost_per_second_ms(tracer: Tracer, *, all_traced: bool) -> float:
-    """Processor time of all that is recorded in a second at TPS, in milliseconds."""
+    """Return the CPU milliseconds to record one second's spans at `TPS`."""
     stages = StageRecorder(tracer)
     builder, node, ingress = BuildTrace(stages, CHAIN_ID), SendTrace(stages, names.SEND), SendTrace(stages, names.ADMIT)
     hashes = [number.to_bytes(32, "big") for number in range(TRANSACTIONS)]
@@ -87,7 +87,7 @@ def cost_per_second_ms(tracer: Tracer, *, all_traced: bool) -> float:
 
 
 class Cluster:
-    """A cluster of its own, with tracing or without."""
+    """Context manager that runs a temporary cluster with tracing on or off."""
 
     def __init__(self, directory: Path, groups: int, *, traced: bool) -> None:
         self._environment = {**os.environ, "FLASHBLOCKS_RUN_ROOT": str(directory)}
@@ -103,7 +103,7 @@ class Cluster:
         self.run("down")
 
     def run(self, *arguments: str) -> str:
-        """One command; its output."""
+        """Run a `flashblocks` command and return its output."""
         done = subprocess.run(
             [FLASHBLOCKS, *arguments, "--name", NAME],
             env=self._environment,
@@ -117,12 +117,12 @@ class Cluster:
         return done.stdout
 
     def load(self, seconds: int) -> int:
-        """Send at TPS; how many transactions were sealed."""
+        """Send transactions at `TPS`, and return how many were sealed."""
         report = json.loads(self.run("load", "--tps", str(TPS), "--duration", str(seconds), "--json"))
         return int(report["sealed"])
 
     def processor_s(self) -> float:
-        """What all components have used so far, in user and kernel, with all their threads."""
+        """Return the CPU seconds, user plus system, that all components have used so far."""
         status = json.loads(self.run("status", "--json"))
         return sum(_processor_s(pid) for pid in set(_pids(status)))
 
@@ -144,7 +144,7 @@ def _processor_s(pid: int) -> float:
 
 
 def share_of_a_core(directory: Path, groups: int, seconds: int, *, traced: bool) -> float:
-    """What a whole cluster uses while TPS transactions a second go through it, in cores."""
+    """Return the number of cores that a cluster uses at `TPS` transactions a second."""
     with Cluster(directory, groups, traced=traced) as cluster:
         cluster.load(WARM_UP_S)
         before, started_at = cluster.processor_s(), time.monotonic()
@@ -156,12 +156,13 @@ def share_of_a_core(directory: Path, groups: int, seconds: int, *, traced: bool)
 
 
 def compare_clusters(groups: int, seconds: int, rounds: int) -> None:
-    """Tracing on and off in turn; the difference of each round, and their median."""
+    """Alternate between tracing on and off, and print each round's difference and the median."""
     differences = []
-    with tempfile.TemporaryDirectory(prefix="fb-", dir="/tmp") as directory:  # short: Ray's socket paths are
+    # short, because Ray's socket paths have a length limit
+    with tempfile.TemporaryDirectory(prefix="fb-", dir="/tmp") as directory:
         for number in range(rounds):
             used = {}
-            for traced in (True, False) if number % 2 else (False, True):  # what drifts, drifts both ways
+            for traced in (True, False) if number % 2 else (False, True):  # alternate the order to cancel out drift
                 used[traced] = share_of_a_core(Path(directory), groups, seconds, traced=traced)
             differences.append(100 * (used[True] - used[False]))
             text = f"round {number + 1}: on {used[True]:.3f}, off {used[False]:.3f} cores"
@@ -171,7 +172,7 @@ def compare_clusters(groups: int, seconds: int, rounds: int) -> None:
 
 
 def main() -> None:
-    """Measure and print."""
+    """Run the benchmark and print the results."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("--cluster", action="store_true", help="compare whole clusters, tracing on and off")
     parser.add_argument("--groups", type=int, default=5, help="groups of that cluster")
@@ -184,7 +185,7 @@ def main() -> None:
 
 
 def compare_in_one_process() -> None:
-    """The cost of a span, and of all that is recorded in a second."""
+    """Print the cost of one span and of one second's spans."""
     with tempfile.TemporaryDirectory() as directory:
         tracer = create_tracer("benchmark", "0", Path(directory), {})
         cost_per_span_us(tracer)

@@ -1,1 +1,1 @@
-"""The rules of the chain and of the sequencers; pure, no socket, no clock, no Ray."""
+"""Core logic of the chain and the sequencers, free of sockets, clocks and Ray."""

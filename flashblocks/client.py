@@ -1,7 +1,7 @@
-"""The stream for Python programs: `async for flashblock in stream(url)` and `await preconfirmed(url, tx_hash)`.
+"""Public Python client: `async for flashblock in stream(url)` and `await preconfirmed(url, tx_hash)`.
 
-The one module of this floor that is not a rule: it only gives the client in `actors/links/stream_client.py` the name
-that users import it by.
+This is the only module in the core layer that does I/O. It just re-exports `actors/links/websocket/stream_client.py`
+under a stable name.
 """
 
 from flashblocks.actors.links.websocket.stream_client import Preconfirmation, StreamRefused, preconfirmed, stream

@@ -1,4 +1,4 @@
-"""Rules for every test: unit tests start no Ray, and no test leaves a process or a task behind."""
+"""Checks applied to every test: unit tests do not start Ray, and no test leaks a process or a task."""
 
 import asyncio
 import gc
@@ -16,24 +16,25 @@ from hypothesis import HealthCheck, settings
 
 from flashblocks.actors.cluster.reaper import descendants
 
-# The gate draws the same examples every time, so that a change is judged and not a die; HYPOTHESIS_PROFILE=explore
-# draws new ones, and what it finds becomes a test of its own.
-# How fast a machine draws them is not judged: that check has failed on a busy one.
+# The default profile is deterministic, so that a failure is due to a change and not to chance.
+# HYPOTHESIS_PROFILE=explore draws new examples; turn its findings into regular tests. The too_slow health check is off
+# because it fails on busy machines.
 NO_TIME_LIMITS = {"deadline": None, "suppress_health_check": [HealthCheck.too_slow]}
 settings.register_profile("gate", derandomize=True, **NO_TIME_LIMITS)
 settings.register_profile("explore", derandomize=False, **NO_TIME_LIMITS)
 settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "gate"))
 
-if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # started with `&`: what tests start would ignore Ctrl-C as well
+# When run with `&`, child processes would inherit the ignored SIGINT.
+if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
 LEAK_GRACE_S = 2.0
-TASK_EXIT_LOOP_ITERATIONS = 20  # a task that was cancelled a moment ago needs a few turns of the loop
+TASK_EXIT_LOOP_ITERATIONS = 20  # a cancelled task needs a few event loop iterations to finish
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_call(item: pytest.Item) -> Iterator[None]:
-    """Forbid Ray outside tests marked ``cluster``: a rule that needs Ray to be tested is in the wrong place."""
+    """Forbid Ray in tests not marked ``cluster``; logic that needs Ray to be tested belongs in another layer."""
     if item.get_closest_marker("cluster") is not None:
         return (yield)
     with pytest.MonkeyPatch.context() as patch:
@@ -49,7 +50,7 @@ def _forbidden(*_: Any, **__: Any) -> None:
 
 @pytest.fixture(autouse=True)
 def no_process_is_left_behind() -> Iterator[None]:
-    """A test ends every process it starts."""
+    """Fail a test that leaves a child process running."""
     before = _descendant_pids()
     yield
     deadline = time.monotonic() + LEAK_GRACE_S
@@ -60,10 +61,10 @@ def no_process_is_left_behind() -> Iterator[None]:
 
 
 def _descendant_pids() -> set[int]:
-    """Everything below this process."""
+    """Return the pids of all descendants of this process."""
     try:
         os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
-    except ChildProcessError:  # no child, so nothing below one: most tests are spared a walk through all of /proc
+    except ChildProcessError:  # no children, which spares most tests a scan of /proc
         return set()
     return set(descendants(os.getpid()))
 
@@ -78,7 +79,7 @@ def _describe(pid: int) -> str:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Iterator[None]:
-    """Keep the garbage collector away from thousands of tests and modules, which stay to the end."""
+    """Disable garbage collection while collecting, then freeze the tests and modules, which live until exit."""
     gc.disable()
     try:
         return (yield)
@@ -88,9 +89,9 @@ def pytest_collection() -> Iterator[None]:
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Put the task check before every other fixture of an async test, so that it is torn down last.
+    """Make the task leak check the first fixture of each async test, so that it is torn down last.
 
-    The tests of a folder share their clusters, so one process runs them all (`--dist loadgroup`).
+    Also group cluster tests by directory: they share clusters, so one worker must run them all (`--dist loadgroup`).
     """
     for item in items:
         if item.get_closest_marker("cluster") is not None:
@@ -101,7 +102,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 @pytest_asyncio.fixture
 async def no_task_is_left_behind() -> AsyncIterator[None]:
-    """An async test and its fixtures end every task; asyncio's runner would cancel what is left without a word."""
+    """Fail an async test that leaks a task; asyncio's runner would cancel it silently."""
     yield
     left: set[asyncio.Task[Any]] = set()
     for _ in range(TASK_EXIT_LOOP_ITERATIONS):

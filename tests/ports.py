@@ -1,4 +1,4 @@
-"""Ports for servers that a test starts later, stops and starts again, whatever else runs on this machine."""
+"""Port reservation for test servers that start later or restart, safe from other processes on the machine."""
 
 import socket
 from collections import deque
@@ -10,7 +10,7 @@ _reserved: deque[socket.socket] = deque()
 
 
 def free_ports(count: int) -> list[int]:
-    """Loopback TCP ports that nobody else is given: each stays bound here, and who listens on it shares it."""
+    """Return free loopback TCP ports. Each stays bound here, so only a server that asks for that port can get it."""
     _reserved.extend(holders := reserve_ports([0] * count))
     while len(_reserved) > RESERVED_MAX:
         _reserved.popleft().close()
@@ -18,13 +18,14 @@ def free_ports(count: int) -> list[int]:
 
 
 def reserve_ports(ports: Iterable[int]) -> list[socket.socket]:
-    """Bind these ports (0: any) for a server of this process or another; raises OSError where somebody has one."""
+    """Bind the ports (0: any free one) to reserve them for a server; raise OSError if one is in use."""
     holders: list[socket.socket] = []
     try:
         for port in ports:
             holders.append(socket.socket())
             holders[-1].bind(("127.0.0.1", port))
-            holders[-1].setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # servers set it, and only then may share
+            # Lets a server that also sets this option bind the port.
+            holders[-1].setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     except OSError:
         for holder in holders:
             holder.close()

@@ -1,4 +1,4 @@
-"""Waiting for a fact that another task, thread or process brings about: as long as it takes, but not for ever."""
+"""Polling for a condition that another task, thread or process makes true, with a generous timeout."""
 
 import asyncio
 import time
@@ -10,7 +10,7 @@ POLL_S = 0.01
 
 
 async def until(condition: Callable[[], Any], what: str = "condition", *, wait_s_max: float = WAIT_S_MAX) -> Any:
-    """What `condition` returns as soon as it is true; fails with *what* when it never is."""
+    """Poll `condition` and return its first truthy value; fail with `what` after `wait_s_max` seconds."""
     deadline = time.monotonic() + wait_s_max
     while not (value := condition()):
         assert time.monotonic() < deadline, f"not true after {wait_s_max:.0f} s: {what}"
@@ -19,7 +19,7 @@ async def until(condition: Callable[[], Any], what: str = "condition", *, wait_s
 
 
 def wait_until(condition: Callable[[], Any], what: str = "condition", *, wait_s_max: float = WAIT_S_MAX) -> Any:
-    """The same where no loop runs."""
+    """Poll `condition` like `until`, but blocking, for code without an event loop."""
     deadline = time.monotonic() + wait_s_max
     while not (value := condition()):
         assert time.monotonic() < deadline, f"not true after {wait_s_max:.0f} s: {what}"

@@ -1,1 +1,1 @@
-"""What every component is: its settings, its life as a process, its tasks."""
+"""Infrastructure shared by all components: settings, process lifecycle and background tasks."""

@@ -1,7 +1,8 @@
-"""What operators of the original components would write, and which of our settings it means.
+"""Mapping from the flags of upstream components (op-node, op-conductor, …) to this project's settings.
 
-Keys are upstream flag names without the dashes; the environment name is the flag in upper case with underscores,
-behind the component's prefix.  Values are our field names, with a conversion where the units differ.
+Keys are upstream flag names without leading dashes. The matching environment variable is the component's prefix
+followed by the flag in upper case with underscores. Values name a settings field, with a conversion if the units
+differ.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ def _seconds_to_milliseconds(text: str) -> Any:
 
 
 def parse_duration_s(text: str, unit: str) -> float:
-    """Go's ``1m30s``, ``5s`` or ``500ms``, or a plain number of *unit*; raises ValueError."""
+    """Parse a Go duration (``1m30s``, ``500ms``) or a bare number of `unit` into seconds; raise ValueError if invalid."""
     return to_seconds(text + unit if re.fullmatch(r"\d+(\.\d+)?", text) else text)
 
 
@@ -49,14 +50,14 @@ def _parse_host(text: str) -> Any:
 
 
 class Alias(msgspec.Struct, frozen=True):
-    """One of our fields, and how an upstream value becomes its value; `also` another that the same value sets."""
+    """The settings field that an upstream flag sets, with its value conversion. `also` sets a second field."""
 
     field: str
     convert: Callable[[str], Any] = _identity
     also: Alias | None = None
 
     def values(self, text: str) -> dict[str, Any]:
-        """Field → value of everything that the text sets."""
+        """Return the converted value of every field that the flag value `text` sets, by field name."""
         return {self.field: self.convert(text), **({} if self.also is None else self.also.values(text))}
 
 
@@ -178,7 +179,7 @@ _ALIASES: Mapping[str, Mapping[str, Alias]] = {
         "message-buffer-size": Alias("message_buffer_size"),
         "instance-connection-limit": Alias("instance_connection_limit"),
         "per-ip-connection-limit": Alias("per_ip_connection_limit"),
-        # Operators know them in the plural too, and the first one as global.
+        # Also accept the plural spellings, and "global" for "instance".
         "instance-connections-limit": Alias("instance_connection_limit"),
         "global-connection-limit": Alias("instance_connection_limit"),
         "global-connections-limit": Alias("instance_connection_limit"),
@@ -271,7 +272,7 @@ _EXECUTION_FLAGS = {
 }
 _EXECUTION_SERVERS = _OVERRIDES | {flag: why for flags, why in _EXECUTION_FLAGS.items() for flag in flags.split()}
 
-# Of our own earlier releases.
+# Flags accepted by earlier releases of this project.
 _BACKRUNS = "enabled max-considered-per-block max-considered-per-target max-landed-per-block max-landed-per-target"
 _GAS_LIMITER = "enabled max-gas-per-address refill-rate-per-block cleanup-interval"
 _COMPUTE_LIMITER = "enabled max-time-us-per-address refill-rate-us-per-block cleanup-interval"
@@ -370,14 +371,14 @@ _IGNORED_FLAGS: Mapping[str, Mapping[str, str]] = {
         "redis-key-prefix": "limits are kept per proxy: give each its share of the whole",
     },
 }
-"""Flags of the originals that people have in their scripts, and why they need not be said here."""
+"""Upstream flags that are accepted for compatibility but have no effect, with the reason, by component."""
 
 
 def ignored_flags(component: str) -> Mapping[str, str]:
-    """The upstream flags of *component* that are accepted and change nothing: flag → why."""
+    """Return the upstream flags that `component` accepts but ignores, each with the reason."""
     return _IGNORED_FLAGS.get(component, {})
 
 
 def flag_aliases(component: str) -> Mapping[str, Alias]:
-    """The upstream flags of *component* that mean one of our settings."""
+    """Return the upstream flags of `component` that map to a setting."""
     return _ALIASES.get(component, {})

@@ -1,6 +1,6 @@
-"""Small files that a cluster writes beside its genesis: the hash of the genesis block, the engine's JWT secret.
+"""Readers for the small files that a cluster writes next to its genesis file: `chain.json` and the JWT secret.
 
-A conductor must not load the execution rules just to hash the genesis block, so the cluster writes the hash down.
+The cluster stores the genesis hash so that a conductor does not have to load the execution code to compute it.
 """
 
 from __future__ import annotations
@@ -15,14 +15,15 @@ from flashblocks.wire.hexadecimal import to_bytes
 
 CHAIN_FILE = "chain.json"
 FORK_FILE = "fork.json"
-"""What a process needs to read the live chain that this one goes on from."""
+"""Holds the settings that a process needs to read the live chain from which this chain was forked."""
 RUN_ID_BYTES = 8
 
 
 def read_genesis_hash(given: str, genesis_path: str) -> bytes:
-    """The given hash, or that of `chain.json` beside the genesis file, or of a rollup.json in its place.
+    """Return the genesis block hash from `given`, the `chain.json` next to `genesis_path`, or a rollup.json there.
 
-    Raises ValueError naming what to set.
+    Raises:
+        ValueError: If no source has the hash. The message names the option to set.
     """
     if given:
         return to_bytes(given, 32, "genesis_hash")
@@ -39,7 +40,7 @@ def read_genesis_hash(given: str, genesis_path: str) -> bytes:
 
 
 def read_chain_id(genesis_path: str) -> int:
-    """The chain's id out of `chain.json` beside the genesis file, else of the file itself; 0 where neither says."""
+    """Return the chain id from `chain.json` or, failing that, the genesis file itself; 0 if neither has it."""
     for path in _chain_file_candidates(genesis_path):
         try:
             if found := parse_chain_id(read_json(path)):
@@ -50,7 +51,7 @@ def read_chain_id(genesis_path: str) -> int:
 
 
 def parse_chain_id(document: Any) -> int:
-    """The chain's id in a `chain.json`, a rollup.json or a genesis; 0 where none is told. Raises ValueError."""
+    """Return the chain id in a parsed `chain.json`, rollup.json or genesis; 0 if absent, ValueError if malformed."""
     config = document.get("config") if isinstance(document, dict) else None
     for table, name in ((document, "chain_id"), (document, "l2_chain_id"), (config, "chainId")):
         if isinstance(table, dict) and table.get(name) is not None:
@@ -63,7 +64,7 @@ def _chain_file_candidates(genesis_path: str) -> tuple[Path, ...]:
 
 
 def read_genesis_number(genesis_path: str) -> int:
-    """The height of the genesis block, out of `chain.json`; 0 where it says none: only a forked chain's is another."""
+    """Return the genesis block number from `chain.json`. It is 0 unless the chain is a fork."""
     try:
         return int(read_json(Path(genesis_path).with_name(CHAIN_FILE)).get("genesis_number", 0))
     except (OSError, ValueError, TypeError):
@@ -71,7 +72,7 @@ def read_genesis_number(genesis_path: str) -> int:
 
 
 def read_start_time(genesis_path: str) -> int:
-    """The time from which the chain's blocks are counted, out of `chain.json`; 0 where it says none."""
+    """Return the Unix time at which the block schedule starts, from `chain.json`; 0 if absent."""
     try:
         return parse_uint(read_json(Path(genesis_path).with_name(CHAIN_FILE))["begins_at"], "begins_at")
     except (OSError, ValueError, KeyError, TypeError):
@@ -79,9 +80,9 @@ def read_start_time(genesis_path: str) -> int:
 
 
 def read_run_id(settings: Mapping[str, Any]) -> bytes:
-    """What tells the run of a chain from all others, out of the `chain.json` of a component with these settings.
+    """Return the id that distinguishes this run of a chain from all others; empty if there is no `chain.json`.
 
-    It lies beside the genesis file, and two folders above the data of a cluster's components. Empty without one.
+    The file is looked up next to the component's genesis file, then two directories above its data directory.
     """
     data_dir, genesis_path = settings.get("data_dir"), settings.get("genesis_path")
     places = [Path(genesis_path).parent] if genesis_path else []
@@ -90,7 +91,7 @@ def read_run_id(settings: Mapping[str, Any]) -> bytes:
 
 
 def read_cluster_run_id(directory: Path) -> bytes:
-    """The same for a cluster's data directory."""
+    """Return the run id from the `chain.json` in a cluster's data directory; empty if it cannot be read."""
     try:
         chain = read_json(directory / CHAIN_FILE)
         return sha256(f"{chain['genesis_hash']} {chain.get('run', '')}".encode()).digest()[:RUN_ID_BYTES]
@@ -99,8 +100,14 @@ def read_cluster_run_id(directory: Path) -> bytes:
 
 
 def read_jwt_secret(path: str) -> bytes | None:
-    """The secret in a file; None for no path. Raises OSError, TokenError with the file's name but not its content."""
-    from flashblocks.wire.jwt import TokenError, read_secret  # the command and the supervisor do without it
+    """Return the JWT secret stored at `path`, or None if `path` is empty.
+
+    Raises:
+        OSError: If the file cannot be read.
+        TokenError: If the secret is malformed. The message names the file but never includes its content.
+    """
+    # Imported lazily: the CLI and the supervisor do not need it.
+    from flashblocks.wire.jwt import TokenError, read_secret
 
     if not path:
         return None

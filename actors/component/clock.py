@@ -1,7 +1,7 @@
-"""The time by which blocks and flashblocks are due: the wall clock's, but it neither jumps with it nor goes back.
+"""The clock that schedules blocks and flashblocks: wall time, with jumps smoothed out by slewing.
 
-After a jump – a clock set right, a host that was paused for a moment – the beat goes on as it was, a little slower or
-faster until both agree. Each process does so by itself, and what jumped in all of them is left behind by all alike.
+After the wall clock jumps (an NTP correction, a briefly paused host), this clock runs slightly faster or slower until
+the two agree. Each process slews independently, so a jump that affects all of them is absorbed by all at the same rate.
 """
 
 from __future__ import annotations
@@ -11,24 +11,24 @@ from collections.abc import Callable
 from typing import Final
 
 SLEW_RATE: Final = 0.05
-"""Seconds gained or lost in a second while there is a difference: a flashblock every 190 to 210 ms."""
-TOLERANCE_S: Final = 1e-5  # two looks at clocks that agree differ by less
+"""Seconds gained or lost per second while slewing, which gives a flashblock every 190 to 210 ms."""
+TOLERANCE_S: Final = 1e-5  # smaller differences are just the delay between reading the two clocks
 JUMP_S_MAX: Final = 10.0
-"""A larger difference is taken over at once: the machine slept, or the clock was never right."""
+"""Larger differences are applied at once: the machine was suspended, or the clock was wrong from the start."""
 SLEW_INTERVAL_S_MAX: Final = 1.0
-"""Nobody knows when between two looks further apart the wall clock jumped."""
+"""Most slewing time credited per read, because the jump may have happened at any point since the last read."""
 
 
 class SlewingClock:
-    """Unix seconds, from a wall clock that may jump and a monotonic one that does not."""
+    """Unix time derived from a monotonic clock and slewed towards a wall clock that may jump."""
 
     def __init__(self, wall: Callable[[], float], monotonic: Callable[[], float]) -> None:
         self._wall, self._monotonic = wall, monotonic
         self._read_at = monotonic()
-        self._offset_s = wall() - self._read_at  # of the monotonic clock
+        self._offset_s = wall() - self._read_at  # this clock minus the monotonic clock
 
     def __call__(self) -> float:
-        """The time now."""
+        """Return the current time in Unix seconds."""
         now = self._monotonic()
         error_s = self._wall() - now - self._offset_s
         if -TOLERANCE_S < error_s < TOLERANCE_S:
@@ -42,4 +42,4 @@ class SlewingClock:
 
 
 schedule_time: Final = SlewingClock(lambda: time.time(), time.monotonic)  # noqa: PLW0108  a drill replaces `time.time`
-"""This process's."""
+"""The scheduling clock of this process."""

@@ -1,10 +1,13 @@
-"""What a drill may do inside a process: kill it at a named place of a commit, move its clock, slow its disk down.
+"""In-process fault injection for drills: crash at a named point of a commit, shift the clock, or slow the disk.
 
-Only a cluster that was started with FLASHBLOCKS_FAULT_POINTS=DIRECTORY in its environment has them (a drill's own
-cluster is); elsewhere each place is one comparison. A drill arms a place for one process by making the file
-``DIRECTORY/<pid>.<place>``, which is removed when it fires. Seconds in ``DIRECTORY/<pid>.clock`` are added to the wall
-clock, seconds in ``<pid>.slow-disk`` to every write of a journal or store; while ``<pid>.diverges`` exists, a builder's
-state is not the others'.
+Faults are enabled only if the cluster was started with FLASHBLOCKS_FAULT_POINTS=DIRECTORY in its environment, as a
+drill's own cluster is. Otherwise a fault point costs one comparison. A drill controls a process through files in
+DIRECTORY:
+
+- ``<pid>.<point>`` arms a fault point, and is removed when the point fires.
+- ``<pid>.clock`` holds seconds to add to the wall clock.
+- ``<pid>.slow-disk`` holds seconds to add to every journal or store write.
+- ``<pid>.diverges`` makes a builder's state differ from that of other nodes while the file exists.
 """
 
 from __future__ import annotations
@@ -38,14 +41,17 @@ FAULT_POINTS = {
     DURING_SEAL: "conductor",
     BEFORE_INSERT: "op-node",
 }
-"""Place → the actor that passes it: a flashblock is offered, committed, published; a block is sealed by the builder,
-committed as the ledger's, and not yet inserted."""
+"""The component that passes each fault point.
+
+The first three follow a flashblock's submission, commit and publication. The others follow a block that is sealed by
+the builder, committed to the Raft log, and not yet inserted.
+"""
 
 _directory = os.environ.get(FAULT_POINTS_VARIABLE, "")
 
 
 def crash_if_armed(point: str) -> None:
-    """The process is at a place: it dies here, as by SIGKILL, if a drill has armed it."""
+    """Kill this process with SIGKILL if a drill has armed the fault point `point`."""
     if _directory:
         armed = Path(_directory) / f"{os.getpid()}.{point}"
         if armed.exists():
@@ -54,20 +60,20 @@ def crash_if_armed(point: str) -> None:
 
 
 def diverge_if_armed(mint: Callable[[bytes, int], None]) -> None:
-    """While it is armed, what is built next is built on a state in which one account has a wei too much."""
+    """Corrupt the state being built by minting one extra wei, if a drill has armed the divergence fault."""
     if _directory and (Path(_directory) / f"{os.getpid()}.{DIVERGES}").exists():
         mint(DIVERGED_ACCOUNT, DIVERGED_WEI)
 
 
 def arm(directory: Path, pid: int, point: str) -> Path:
-    """Arm a place for one process; returns the file to remove if it should not fire after all."""
+    """Arm a fault point in process `pid`, and return the marker file; removing the file disarms the point."""
     armed = directory / f"{pid}.{point}"
     armed.touch()
     return armed
 
 
 class FaultParameter:
-    """A number that a drill writes into a file; read at most every 20 ms, 0.0 where there is none."""
+    """A number that a drill writes to a file. It is re-read at most every 20 ms, and is 0.0 without the file."""
 
     def __init__(self, path: Path, monotonic: Callable[[], float] = time.monotonic) -> None:
         self._path, self._monotonic = path, monotonic
@@ -75,7 +81,7 @@ class FaultParameter:
         self._value = 0.0
 
     def read(self) -> float:
-        """The number as it was not long ago."""
+        """Return the value, which may be up to `PARAMETER_READ_PERIOD_S` old."""
         now = self._monotonic()
         if now - self._read_at > PARAMETER_READ_PERIOD_S:
             self._read_at = now
@@ -87,7 +93,7 @@ class FaultParameter:
 
 
 def install_fault_hooks() -> None:
-    """Let drills move this process's wall clock and slow its writes to disk down; nothing outside a drill's cluster."""
+    """Patch the wall clock and disk writes so that drills can shift and slow them. No-op unless faults are enabled."""
     if _directory:
         own = Path(_directory) / str(os.getpid())
         time.time = with_clock_offset(time.time, FaultParameter(own.with_suffix(f".{CLOCK}")))
@@ -96,12 +102,12 @@ def install_fault_hooks() -> None:
 
 
 def with_clock_offset(clock: Callable[[], float], offset_s: FaultParameter) -> Callable[[], float]:
-    """A clock that is so many seconds off."""
+    """Return `clock` shifted by the current value of `offset_s`."""
     return lambda: clock() + offset_s.read()
 
 
 def with_write_delay(write: Callable[P, int], delay_s: FaultParameter) -> Callable[P, int]:
-    """A write that takes so many seconds longer, as one to a disk that is busy with something else."""
+    """Return `write` delayed by the current value of `delay_s`, to simulate a busy disk."""
 
     def write_slowly(*args: P.args, **kwargs: P.kwargs) -> int:
         delay = delay_s.read()

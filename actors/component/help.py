@@ -1,4 +1,4 @@
-"""How every command shows its options."""
+"""The argparse help formatter shared by all commands."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import argparse
 
 
 class HelpFormatter(argparse.ArgumentDefaultsHelpFormatter):
-    """Names an option's default where it has one and the text does not say it."""
+    """Appends an option's default to its help text, unless the default is empty or already mentioned."""
 
     def _get_help_string(self, action: argparse.Action) -> str | None:
         no_default = (not action.default and not isinstance(action.default, int)) or action.default is False

@@ -1,4 +1,4 @@
-"""What is wrong with the machine itself, in words: a component that is slow or silent may not be to blame."""
+"""Detection of an overloaded host or a full disk, to explain why a component is slow or unresponsive."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ LOAD_PER_CORE_MAX = 3.0
 
 
 def describe_host_problems(*directories: Path | str) -> str:
-    """``this machine is overloaded …; the disk of … is full``; empty where nothing is wrong with it."""
+    """Describe CPU overload and any full disks among `directories`; return an empty string if the host is fine."""
     found = []
     load, cores = os.getloadavg()[0], len(os.sched_getaffinity(0))
     if load > LOAD_PER_CORE_MAX * cores:
@@ -27,5 +27,5 @@ def describe_host_problems(*directories: Path | str) -> str:
 
 
 def with_host_problems(text: str, *directories: Path | str) -> str:
-    """The text, and what is wrong with the machine."""
+    """Return `text` with a description of any host problems appended."""
     return "; ".join(filter(None, (text, describe_host_problems(*directories))))

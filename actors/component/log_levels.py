@@ -1,4 +1,4 @@
-"""The names of log levels that operators write, for ours: geth's, Rust's and Python's, in any case."""
+"""Parsing of log level names, accepting geth's, Rust's and Python's spellings in any letter case."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ LOG_LEVELS: Final = ("debug", "info", "warning", "error")
 _LEVEL_ALIASES: Final = {
     "trace": "debug",
     "warn": "warning",
-    "eror": "error",  # as geth shows it
+    "eror": "error",  # geth's abbreviation
     "err": "error",
     "crit": "error",
     "critical": "error",
@@ -18,7 +18,7 @@ _LEVEL_ALIASES: Final = {
 
 
 def parse_log_level(text: str) -> str:
-    """Our name of a level; raises ValueError that names those there are."""
+    """Return the canonical name of a log level; raise ValueError, listing the valid names, if it is unknown."""
     word = text.strip().lower()
     level = _LEVEL_ALIASES.get(word, word)
     if level not in LOG_LEVELS:

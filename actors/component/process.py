@@ -1,4 +1,4 @@
-"""Hosts one component: finds it by name, runs it, and ends it cleanly – in a plain process or inside a Ray worker."""
+"""Lifecycle of one component, in a standalone process or a Ray worker: create it by name, run it, shut it down."""
 
 from __future__ import annotations
 
@@ -25,40 +25,40 @@ CANCEL_S_MAX = 1.0
 
 
 class Component(Protocol):
-    """What every actor of the system offers to its host."""
+    """The lifecycle interface that every component implements."""
 
     async def start(self) -> None:
-        """Bind the sockets; returns when it serves."""
+        """Bind the sockets, and return once the component is serving."""
 
     async def run(self) -> None:
-        """Work until cancelled; an exception is our own bug."""
+        """Run until cancelled. Any exception is a bug."""
 
     async def close(self) -> None:
-        """Let go of everything, in bounded time, any number of times."""
+        """Release all resources in bounded time. Idempotent."""
 
     def status(self) -> dict[str, Any]:
-        """What ``flashblocks status`` shows, as JSON values."""
+        """Return the JSON-serialisable status shown by ``flashblocks status``."""
 
 
 class CannotStart(RuntimeError):
-    """What the component needs does not work, and will not by itself; the text is for the operator."""
+    """A dependency of the component is broken and will not recover by itself. The message is for the operator."""
 
 
 class ComponentExited(RuntimeError):
-    """``run()`` returned although nobody asked it to."""
+    """A component's ``run()`` returned without being cancelled."""
 
 
 def settings_type(component: str) -> type[msgspec.Struct]:
-    """The Settings struct of *component*; raises `KeyError` for an unknown component."""
+    """Return the Settings struct of `component`; raise KeyError if the component is unknown."""
     module, _ = locate_component(component)
     found: type[msgspec.Struct] = importlib.import_module(module).Settings
     return found
 
 
 def create_component(component: str, values: Mapping[str, Any], log: Logger) -> Component:
-    """Build *component* from its settings table; raises `flashblocks.actors.component.settings.SettingsError`.
+    """Create `component` from raw setting values; raise SettingsError if they are invalid.
 
-    A table that names a program is that of a seat, whose program stands for the component.
+    If the values include a ``program`` entry, an `ExternalBinary` runs that program in place of the component.
     """
     if PROGRAM_KEY in values:
         component = EXTERNAL_COMPONENT
@@ -71,14 +71,14 @@ def create_component(component: str, values: Mapping[str, Any], log: Logger) -> 
 
 
 def display_name(component: str) -> str:
-    """The name used in logs: the component's own, or the class of one outside the table."""
+    """Return the name used in logs: the registered name, or the class name of a ``module:Class`` component."""
     return component.rpartition(":")[2]
 
 
 async def run_until_stopped(component: Component, stopping: asyncio.Event, on_started: Callable[[], None]) -> None:
-    """Start *component*, run it until *stopping* is set, and close it.
+    """Start `component`, run it until `stopping` is set, and close it.
 
-    Whatever ``start`` or ``run`` raises comes out after ``close``.
+    An exception from ``start`` or ``run`` propagates after ``close``.
     """
     runner: asyncio.Task[None] | None = None
     waiter = asyncio.create_task(stopping.wait())
@@ -100,9 +100,10 @@ async def run_until_stopped(component: Component, stopping: asyncio.Event, on_st
 
 
 def run_component(component: str, values: Mapping[str, Any]) -> int:
-    """Run *component* in this process until SIGTERM or SIGINT; returns the exit status.
+    """Run `component` in this process until SIGTERM or SIGINT, and return the exit status.
 
-    Raises `flashblocks.actors.component.settings.SettingsError` before anything is started.
+    Raises:
+        SettingsError: If the settings are invalid. Nothing has been started in that case.
     """
     data_dir = values.get("data_dir")
     try:
@@ -122,7 +123,8 @@ def run_component(component: str, values: Mapping[str, Any]) -> int:
 
 
 def _on_started(log: Logger) -> None:
-    # What is alive now (the modules) stays: without this every full collection would walk it, in the middle of a call.
+    # Freeze long-lived objects such as modules; otherwise every full garbage collection scans them and delays a
+    # request.
     gc.collect()
     gc.freeze()
     log.info("serving", pid=os.getpid())
@@ -136,7 +138,7 @@ async def _run_until_signal(component: Component, log: Logger) -> int:
     try:
         await run_until_stopped(component, stopping, lambda: _on_started(log))
     except OSError as error:
-        log.error(f"the component failed: {error}")  # a port that is taken, a disk that is full
+        log.error(f"the component failed: {error}")  # for example a port in use or a full disk
         return 1
     except Exception:
         log.error("the component failed", exc_info=True)

@@ -1,4 +1,4 @@
-"""Where each component's code is: a table that can be read without importing any of it."""
+"""Registry of component names and their implementing classes, readable without importing any component."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 PROGRAM_KEY = "program"
 EXTERNAL_COMPONENT = "flashblocks.actors.external.actor:ExternalBinary"
-# What each component is made of; "module:Class", imported only where it runs.
+# Values are "module:Class", imported only in the process that runs the component.
 COMPONENTS: Mapping[str, str] = {
     "op-node": "flashblocks.actors.op_node.actor:OpNode",
     "conductor": "flashblocks.actors.conductor.actor:Conductor",
@@ -17,12 +17,12 @@ COMPONENTS: Mapping[str, str] = {
     "rpc-node": "flashblocks.actors.rpc_node.actor:RpcNode",
     "ingress": "flashblocks.actors.ingress.actor:Ingress",
     "l1": "flashblocks.actors.l1.actor:L1",
-    "page": "flashblocks.cli.page.actor:Page",  # above the drills, whose buttons it has
+    "page": "flashblocks.cli.page.actor:Page",  # in the CLI layer because it imports the drills
 }
 
 
 def locate_component(component: str) -> tuple[str, str]:
-    """The module and class of a component name; ``module:Class`` names one that is not in the table."""
+    """Return the module and class name of a component, given its registered name or a literal ``module:Class``."""
     target = component if ":" in component else COMPONENTS[component]
     module, _, name = target.partition(":")
     return module, name

@@ -1,8 +1,8 @@
-"""One way from flags, environment and tables to a component's frozen settings.
+"""Loading of a component's frozen settings from flags, environment variables and dictionaries.
 
-Every component has a ``Settings`` struct; its fields are the only names there are.  This module converts text to
-their types, refuses unknown keys with a hint, and knows which names operators of the original components would write
-instead (`actors/component/aliases.py`).  Nobody else reads the environment.
+The fields of a component's ``Settings`` struct define all its options. This module converts strings to the field types,
+rejects unknown keys with a suggestion, and resolves upstream names (see `aliases`). Components do not read settings
+from the environment themselves.
 """
 
 from __future__ import annotations
@@ -25,13 +25,14 @@ _SECRET = re.compile("key|secret|password|token")
 
 
 class SettingsError(ValueError):
-    """Settings that cannot be used; the text names the key and what would be right."""
+    """Invalid settings. The message names the option and what is expected."""
 
 
 def load(settings_type: type[T], values: Mapping[str, Any]) -> T:
-    """Build the settings from a table of values; text is converted to the field's type.
+    """Build a settings struct from `values`, converting strings to the field types.
 
-    Raises `SettingsError` for an unknown key (with the nearest known one), a missing one, or a wrong value.
+    Raises:
+        SettingsError: If a key is unknown or missing, or a value is invalid.
     """
     known = field_types(settings_type)
     converted: dict[str, Any] = {}
@@ -55,18 +56,18 @@ def load(settings_type: type[T], values: Mapping[str, Any]) -> T:
 
 
 def field_types(settings_type: type[msgspec.Struct]) -> dict[str, Any]:
-    """The resolved type of every field, by name, in the order of definition."""
+    """Return the resolved type of every field by name, in definition order."""
     hints = get_type_hints(settings_type)
     return {field.name: hints[field.name] for field in msgspec.structs.fields(settings_type)}
 
 
 def flag_name(field: str) -> str:
-    """``rpc_port`` → ``--rpc-port``."""
+    """Return the command-line flag for a field: ``rpc_port`` → ``--rpc-port``."""
     return "--" + field.replace("_", "-")
 
 
 def parse_text(key: str, text: str, wanted: Any) -> Any:
-    """Convert *text* to the type *wanted*: lists are comma-separated, tables are ``key=value`` pairs."""
+    """Convert `text` to the type `wanted`. Lists are comma-separated; dictionaries are ``key=value`` pairs."""
     kinds = get_args(wanted) if get_origin(wanted) in (Union, UnionType) else (wanted,)
     if str in kinds:
         return text
@@ -89,7 +90,7 @@ def parse_text(key: str, text: str, wanted: Any) -> Any:
 
 
 def _describe_value(key: str, text: str) -> str:
-    """What was given, unless it may be a secret."""
+    """Return the ", got …" suffix for an error message, or nothing if the setting may be a secret."""
     return "" if _SECRET.search(key) else f", got {text!r}"
 
 
@@ -106,10 +107,10 @@ def _unknown_setting_message(key: str, known: Iterable[str]) -> str:
 def from_environment(
     component: str, settings_type: type[msgspec.Struct], environment: Mapping[str, str], warn: Callable[[str], None]
 ) -> dict[str, Any]:
-    """The values the environment gives to *component*'s settings.
+    """Return the setting values for `component` that are defined in `environment`.
 
-    Our own names are ``FLASHBLOCKS_<COMPONENT>_<FIELD>``; the names of the component it stands for are accepted where
-    the meaning exists here.  A name that begins like one of these and is not known is *warned* about, never silent.
+    Native variables are named ``FLASHBLOCKS_<COMPONENT>_<FIELD>``. The upstream component's variables are accepted if
+    an equivalent setting exists. Unknown variables with either prefix are reported through `warn`.
     """
     known = field_types(settings_type)
     own_prefix = f"{ENVIRONMENT_PREFIX}{component.upper().replace('-', '_')}_"
@@ -140,13 +141,13 @@ def from_environment(
 
 
 def _strip_quotes(text: str) -> str:
-    """`docker --env-file` hands on the quotes, and the line ends of Windows, that a shell would take away."""
+    """Strip the quotes and Windows line endings that `docker --env-file` passes through, unlike a shell."""
     text = text.strip()
     return text[1:-1] if len(text) > 1 and text[0] == text[-1] and text[0] in "\"'" else text
 
 
 def environment_name(component: str, flag: str) -> str:
-    """The upstream environment name of an upstream flag: prefix, upper case, underscores."""
+    """Return the environment variable for an upstream flag: the component's prefix plus the flag in upper snake case."""
     return ENVIRONMENT_PREFIXES.get(component, "") + flag.upper().replace(".", "_").replace("-", "_")
 
 

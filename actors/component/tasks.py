@@ -1,4 +1,4 @@
-"""Background tasks of an actor: begun at any time, ended together, and a bug of ours in one of them ends the actor."""
+"""Background tasks of an actor: spawned at any time and cancelled together. A failing task stops the actor."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any
 
 
 class Tasks:
-    """Like a TaskGroup, but callbacks may begin tasks at any moment, also when everything is about to end."""
+    """A set of background tasks. Unlike `asyncio.TaskGroup`, it allows spawning at any time, even during shutdown."""
 
     def __init__(self) -> None:
         self._tasks: set[asyncio.Task[Any]] = set()
@@ -17,7 +17,7 @@ class Tasks:
         self._closed = False
 
     def spawn(self, coroutine: Coroutine[Any, Any, Any], name: str | None = None) -> asyncio.Task[Any] | None:
-        """Run `coroutine` in a task; None, and nothing is run, once the actor is ending."""
+        """Run `coroutine` in a new task and return the task. After `close`, discard the coroutine and return None."""
         if self._closed:
             coroutine.close()
             return None
@@ -27,20 +27,20 @@ class Tasks:
         return task
 
     def fail(self, failure: BaseException) -> None:
-        """End the actor for a bug that came out of a callback: whoever called that would only log it, or not even."""
+        """Log an exception from a callback and make `wait` raise it; the callback's caller would at most log it."""
         asyncio.get_running_loop().call_exception_handler({"message": "our own bug", "exception": failure})
         if self._error is None:
             self._error = failure
             self._failed.set()
 
     async def wait(self) -> None:
-        """Wait for ever; raise the first bug of a task or callback, if there is one."""
+        """Wait until a task or callback fails, and raise the first such exception."""
         await self._failed.wait()
         assert self._error is not None
         raise self._error
 
     async def close(self) -> None:
-        """Cancel what is under way and wait for it; nothing begins any more. Idempotent."""
+        """Cancel all tasks, wait for them to finish, and prevent new ones. Idempotent."""
         self._closed = True
         tasks = list(self._tasks)
         for task in tasks:

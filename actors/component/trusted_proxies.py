@@ -1,4 +1,4 @@
-"""Which load balancers are believed about whom they speak for, and a word where one is not."""
+"""The set of load balancers that are trusted to report client addresses in X-Forwarded-For."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from flashblocks.wire.forwarded_for import AddressAllowlist
 
 
 def trusted_proxies(addresses: Iterable[str], log: Logger) -> AddressAllowlist:
-    """The addresses that the operator named; another one that sends X-Forwarded-For is logged once."""
+    """Return the trusted proxy addresses. Any other address that sends X-Forwarded-For is logged once."""
 
     def warn_untrusted(address: str) -> None:
         log.warning(

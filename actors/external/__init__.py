@@ -1,1 +1,1 @@
-"""Programs that are not ours in the seats of a cluster: an operator's own op-node, an op-geth."""
+"""External binaries, such as upstream op-node or op-geth, that run in place of a cluster's built-in components."""

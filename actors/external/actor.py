@@ -1,7 +1,6 @@
-"""A program of somebody else in one of the cluster's seats: started, watched, ended; its output in a file.
+"""Actor that starts, monitors and stops an external binary, and writes its output to a log file.
 
-When the program ends, so does the actor, which Ray starts again, and the program with it. When the actor is killed, the
-kernel kills the program.
+If the binary exits, the actor fails, and Ray restarts both. If the actor is killed, the kernel kills the binary.
 """
 
 from __future__ import annotations
@@ -26,41 +25,41 @@ PARENT_DEATH_WRAPPER = (
     "import ctypes, os, sys; ctypes.CDLL(None).prctl(1, 9, 0, 0, 0); "  # PR_SET_PDEATHSIG, SIGKILL
     "os.execv(sys.argv[1], sys.argv[1:])"
 )
-"""Run between us and the program: the kernel then kills it when our process is killed."""
+"""Python code that execs the binary after asking the kernel to kill it when the parent process dies."""
 START_S_MAX = 60.0
 HELP_S_MAX = 10.0
 STOP_S_MAX = 2.0
 POLL_S = 0.05
 PREPARED_MARKER = "prepared"
-"""Is made when what comes before the program has ended well: it is not needed again."""
+"""Marker created once the prepare command has succeeded, so that it runs only once."""
 LOG_BYTES_MAX = 64 * 1024 * 1024
 LOG_TAIL_LINES = 12
 LOG_TAIL_BYTES_MAX = 4096
 
 
 class ProgramSpec(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """What to run, as `flashblocks.actors.seats.programs` has worked it out."""
+    """How to run an external binary, as resolved by `flashblocks.actors.external.programs`."""
 
     seat: str
     prepare: list[str]
     command: list[str]
     url: str
-    """Where it answers when it is up."""
+    """The address that accepts connections once the binary is up."""
     log_path: str
     if_known: list[str] = []
-    """Flags of the command that are left out where the program's `--help` does not name them."""
+    """Flags that are dropped from the command unless the binary's `--help` lists them."""
     files: dict[str, str] = {}
-    """What it wants to find in its data directory, by name."""
+    """Contents of the files to write into the data directory, by file name."""
     after: str = ""
-    """What has to be answered before it is started (`flashblocks.actors.seats.waiting`); empty: nothing."""
+    """Readiness probe (see `wait_until_ready`) that must pass before the binary starts; empty for none."""
     awaited: str = ""
-    """How the operator may start the program that he runs himself; the command is a relay to it then."""
+    """Suggested command line for a binary that the operator runs; `command` then starts a relay to it."""
     founding: BootstrapSpec | None = None
-    """What the first of some conductors has to do."""
+    """Cluster bootstrap to perform; set only for the first op-conductor."""
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Every setting of a seat."""
+    """Settings of the actor that runs an external binary."""
 
     name: str
     group: int = 0
@@ -72,7 +71,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
 
 
 class ExternalBinary:
-    """One program in one seat."""
+    """Runs an external binary in place of one built-in component."""
 
     def __init__(self, settings: Settings, log: Any) -> None:
         self.settings, self._program, self._log = settings, settings.program, log
@@ -82,12 +81,12 @@ class ExternalBinary:
 
     @property
     def pid(self) -> int:
-        """The program's process: what a drill kills or stops."""
+        """Process id of the binary, which drills kill or suspend."""
         assert self._process is not None
         return self._process.pid
 
     async def start(self) -> None:
-        """Run the program until it answers; raises CannotStart with the last lines that it wrote."""
+        """Start the binary and wait until it accepts connections; raise CannotStart with its log tail on failure."""
         os.makedirs(self.settings.data_dir, exist_ok=True)
         self._write_files()
         if self._program.prepare and not os.access(self._prepared, os.F_OK):
@@ -101,16 +100,16 @@ class ExternalBinary:
         self._log.info("the program serves", program=self._program.command[0], pid=self.pid, url=self._program.url)
 
     async def run(self) -> None:
-        """Watch the program; its end is the actor's."""
+        """Monitor the binary, and raise CannotStart when it exits."""
         assert self._process is not None
         if self._program.founding is not None:
             self._tasks.spawn(bootstrap_cluster(self._program.founding, self._log), "found")
-        while self._process.poll() is None:  # noqa: ASYNC110 – the kernel tells it to nobody's loop
+        while self._process.poll() is None:  # noqa: ASYNC110 – Popen has no awaitable exit
             await asyncio.sleep(POLL_S)
         raise CannotStart(self._exit_message(self._program.command))
 
     async def close(self) -> None:
-        """End the program: politely, then for good."""
+        """Stop the binary with SIGTERM, then with SIGKILL after `STOP_S_MAX`."""
         await self._tasks.close()
         if self._process is None or self._process.poll() is not None:
             return
@@ -122,17 +121,17 @@ class ExternalBinary:
             self._process.wait()
 
     def status(self) -> dict[str, Any]:
-        """That it runs; the rest is asked of the program."""
+        """Return the component's identity; any further status must be queried from the binary itself."""
         return {"component": self._program.seat, "name": self.settings.name, "group": self.settings.group}
 
     def _drop_unsupported_flags(self, command: list[str]) -> list[str]:
-        """The command without the flags that this release of the program does not have (any more, or yet)."""
+        """Return `command` without the optional flags that this version of the binary does not support."""
         if not self._program.if_known:
             return command
         try:
             result = subprocess.run([command[0], "--help"], capture_output=True, timeout=HELP_S_MAX, check=False)
         except (OSError, subprocess.TimeoutExpired):
-            return command  # what is wrong with it, its start will say
+            return command  # starting the binary will report the problem
         help_text = (result.stdout + result.stderr).decode(errors="replace")
         unknown = tuple(f"{flag}=" for flag in self._program.if_known if flag not in help_text)
         return [word for word in command if not word.startswith(unknown)] if unknown else command
@@ -153,7 +152,7 @@ class ExternalBinary:
             self._process = subprocess.Popen(wrapped, stdin=subprocess.DEVNULL, stdout=output, stderr=subprocess.STDOUT)
 
     async def _wait_until_ready(self, url: URL | None) -> None:
-        """Wait until the program takes connections there or, without an address, until it has ended well."""
+        """Wait until the process accepts connections at `url` or, if `url` is None, exits successfully."""
         assert self._process is not None
         command = self._program.prepare if url is None else self._program.command
         try:

@@ -1,6 +1,7 @@
-"""The first op-conductor of a new cluster begins alone, paused: it takes the others in, and its op-node begins.
+"""Bootstrap of a cluster of upstream op-conductors: the first one adds the others as voters and starts sequencing.
 
-What an operator does by hand (op-conductor, RUNBOOK.md), for a cluster that `flashblocks up` starts.
+The first op-conductor starts alone and paused. This automates the steps in op-conductor's RUNBOOK.md for `flashblocks
+up`.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ RETRY_S = 0.5
 
 
 class BootstrapSpec(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Where the first conductor and its op-node answer, and the others' Raft addresses by name."""
+    """RPC URLs of the first conductor and its op-node, and the other conductors' Raft addresses by name."""
 
     rpc_url: str
     op_node_url: str
@@ -25,7 +26,7 @@ class BootstrapSpec(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
 
 
 async def bootstrap_cluster(spec: BootstrapSpec, log: Any) -> None:
-    """Return when the cluster runs: at once where it was founded before."""
+    """Bootstrap the conductor cluster, retrying until it succeeds. Do nothing if the conductor is not paused."""
     conductor, op_node = RpcClient(spec.rpc_url), RpcClient(spec.op_node_url)
     try:
         while True:
@@ -46,5 +47,6 @@ async def _add_voters_and_start(conductor: RpcClient, op_node: RpcClient, member
     if not await op_node.call("admin_sequencerActive"):
         head = (await op_node.call("optimism_syncStatus"))["unsafe_l2"]["hash"]
         await op_node.call("admin_startSequencer", head)
-    await wait_until_ready(f"conductor_sequencerHealthy {conductor.url}")  # it would stop what is still catching up
+    # Resuming earlier would stop a sequencer that is still syncing.
+    await wait_until_ready(f"conductor_sequencerHealthy {conductor.url}")
     await conductor.call("conductor_resume")

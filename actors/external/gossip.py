@@ -1,4 +1,4 @@
-"""How op-nodes of upstream's find each other: libp2p identities that everybody on this chain can work out."""
+"""Static libp2p peering for upstream op-nodes, using identities derived from the group index."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from flashblocks.execution.primitives.secp256k1 import public_key
 
 BASE58: Final = "123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz"
 SECP256K1_IDENTITY: Final = bytes.fromhex("002508021221")
-"""libp2p, peer ids: the identity multihash of a protobuf PublicKey {Type: Secp256k1, Data: 33 bytes}."""
+"""Prefix of a libp2p peer id: the identity multihash of a protobuf PublicKey {Type: Secp256k1, Data: 33 bytes}."""
 SEQUENCER: Final = TEST_ACCOUNTS[1]
-"""Who signs unsafe blocks, as the simulated L1's SystemConfig says."""
+"""The unsafe block signer, as configured in the simulated L1's SystemConfig."""
 
 
 def gossip_flags(addresses: Sequence[tuple[str, int]], group: int, *, disabled: bool) -> dict[str, Any]:
-    """The placeholders `{p2p_…}` of one group's op-node; `addresses`: where the op-nodes of all groups listen."""
+    """Return the `{p2p_…}` placeholder values for one group's op-node, given every group's p2p address."""
     others = [(index, host, port) for index, (host, port) in enumerate(addresses) if index != group]
     return {
         "p2p_disabled": str(disabled).lower(),
@@ -29,15 +29,15 @@ def gossip_flags(addresses: Sequence[tuple[str, int]], group: int, *, disabled: 
 
 
 def node_key(group: int) -> bytes:
-    """The private key of that group's op-node."""
+    """Return the deterministic p2p private key of a group's op-node."""
     return keccak256(b"flashblocks op-node %d" % group)
 
 
 def peer_id(private_key: bytes) -> str:
-    """The libp2p peer id of a secp256k1 key."""
+    """Return the libp2p peer id for a secp256k1 private key."""
     point = public_key(private_key)
     number = int.from_bytes(SECP256K1_IDENTITY + bytes([2 + point[-1] % 2]) + point[:32], "big")
-    digits = "1"  # the multihash begins with a zero byte
+    digits = "1"  # base58 for the multihash's leading zero byte
     rest = ""
     while number:
         number, digit = divmod(number, len(BASE58))

@@ -1,11 +1,12 @@
-"""Which command puts a program into a seat; a pure function of what our own component in that seat would be told.
+"""Command lines for external binaries, derived without I/O from the settings of the components that they replace.
 
-A command's placeholders are the settings of our component – `{rpc_port}`, `{engine_url}`, `{jwt_secret_path}` – and
-what every program of the chain needs: `{rollup_config}`, `{l1_chain_config}`, `{l1_url}`, `{chain_id}`.
+A command's placeholders are the replaced component's settings (`{rpc_port}`, `{engine_url}`, `{jwt_secret_path}`) and
+chain-wide values (`{rollup_config}`, `{l1_chain_config}`, `{l1_url}`, `{chain_id}`).
 
-A program that its operator runs himself has addresses in the place of a command; a relay sits in its seat.
-Upstream's conductors do not hand blocks on: their op-nodes gossip (`{p2p_…}`), and one conductor begins with itself and
-takes the others in (`{founds}`, `flashblocks.actors.seats.founding`).
+For a binary that the operator runs, the spec has URLs instead of a command, and the cluster runs a TCP relay to them.
+
+Upstream conductors do not distribute blocks, so their op-nodes gossip (`{p2p_…}`). One conductor bootstraps the Raft
+cluster and adds the others (`{founds}`, `flashblocks.actors.external.bootstrap`).
 """
 
 from __future__ import annotations
@@ -25,17 +26,17 @@ GROUP_PREFIX_PATTERN: Final = re.compile(r"(\d+(?:,\d+)*)=(.+)", re.DOTALL)
 
 
 class Program(msgspec.Struct, frozen=True):
-    """A command, what has to run to its end before it, and the address at which the program answers when it is up."""
+    """Templates for running a binary: its command, a one-time prepare command, and the URL that it serves."""
 
     command: str
     prepare: str = ""
     url: str = "http://{host}:{rpc_port}"
     files: Mapping[str, str] = {}
-    """What has to lie in its data directory, by name."""
+    """Contents of the files required in the data directory, by file name."""
     if_known: tuple[str, ...] = ()
-    """Flags that only some releases have: left out where `--help` does not name them."""
+    """Flags that only some releases support; dropped unless `--help` lists them."""
     after: str = ""
-    """`METHOD URL,URL`: one of these has to answer before the program is started; it would not wait."""
+    """Readiness probe `METHOD URL,URL` that must pass before starting, because the binary would not wait itself."""
 
 
 RETH: Final = """{program} node --datadir={data_dir} --chain={genesis_path} --authrpc.addr={engine_host}
@@ -66,7 +67,7 @@ KNOWN_PROGRAMS: Final[Mapping[str, Mapping[str, Program]]] = {
             --rpc.addr={host} --rpc.port={rpc_port} --rollupboost.ws-url={rollup_boost_ws_url}
             --websocket.server-port={ws_port} --metrics.enabled=false""",
             after="optimism_version {op_node_url}",
-            if_known=("--rollup.config",),  # required so far, and to go in March 2027
+            if_known=("--rollup.config",),  # currently required; due to be removed in March 2027
         ),
     },
     "rollup-boost": {
@@ -94,7 +95,7 @@ KNOWN_PROGRAMS: Final[Mapping[str, Mapping[str, Program]]] = {
             --nodiscover --maxpeers=0 --nat=none --ipcdisable --syncmode=full --gcmode=archive
             --rollup.disabletxpoolgossip=true""",
             "{program} init --datadir={data_dir} --state.scheme=hash {genesis_path}",
-            files={GETH_CONFIG: '[Node.P2P]\nListenAddr = ""\n'},  # no flag says that it need not listen for peers
+            files={GETH_CONFIG: '[Node.P2P]\nListenAddr = ""\n'},  # geth has no flag that disables the p2p listener
         ),
         "reth": Program(RETH),
     },
@@ -108,20 +109,20 @@ KNOWN_PROGRAMS: Final[Mapping[str, Mapping[str, Program]]] = {
         ),
     },
 }
-"""By seat, then by a word in the program's file name; the first is taken where none fits."""
+"""Command templates by component, then by a substring of the binary's file name. The first is the default."""
 LISTEN_ADDRESS_SETTINGS: Final = {
     "op-node": [("host", "rpc_port")],
     "fallback-el": [("host", "rpc_port"), ("engine_host", "engine_port")],
 }
-"""Where a program listens: as many addresses does it have when its operator runs it himself."""
+"""The (host, port) settings that a component listens on. An operator-run binary needs one URL for each."""
 
 
 class ExternalBinaryError(ValueError):
-    """The program cannot sit there; the text says why."""
+    """The spec for an external binary is invalid; the message gives the reason."""
 
 
 def spec_for_group(specs: Sequence[str], group: int) -> str:
-    """What an operator wishes for a group: `PROGRAM` is for all, `0,2=PROGRAM` for some; the last that fits counts."""
+    """Return the last spec that applies to `group`, or "". `PROGRAM` applies to all groups, `0,2=PROGRAM` to some."""
     found = ""
     for spec in specs:
         match = GROUP_PREFIX_PATTERN.fullmatch(spec)
@@ -133,13 +134,13 @@ def spec_for_group(specs: Sequence[str], group: int) -> str:
 
 
 def groups_in_spec(spec: str) -> list[int]:
-    """The groups that a wish names; none where it is for all."""
+    """Return the groups listed in a spec's prefix; empty if the spec applies to all groups."""
     match = GROUP_PREFIX_PATTERN.fullmatch(spec)
     return [int(group) for group in match[1].split(",")] if match is not None else []
 
 
 def executable_in_spec(spec: str) -> str:
-    """The program that has to be there for a wish; empty where it runs elsewhere, or depends on the seat."""
+    """Return the executable that a spec requires; empty if the spec is a URL or starts with a placeholder."""
     match = GROUP_PREFIX_PATTERN.fullmatch(spec)
     spec = spec if match is None else match[2]
     first = shlex.split(spec)[0] if "{" in spec else spec
@@ -147,7 +148,7 @@ def executable_in_spec(spec: str) -> str:
 
 
 def program_for(component: str, spec: str) -> tuple[Program, str]:
-    """The program and its path: a known one by its path alone, any other by a whole command."""
+    """Return the command template and binary path for a spec: a path to a known binary, or a full command."""
     known, name = KNOWN_PROGRAMS[component], PurePath(spec).name
     usual = next(iter(known.values()))
     if "{" in spec:
@@ -156,7 +157,7 @@ def program_for(component: str, spec: str) -> tuple[Program, str]:
 
 
 def expand_placeholders(text: str, values: Mapping[str, Any]) -> list[str]:
-    """The words of a command with their placeholders filled in; raises SeatError for one that is unknown."""
+    """Split a command into arguments and fill in its placeholders; raise ExternalBinaryError for unknown ones."""
     try:
         return [word.format_map(values) for word in shlex.split(text)]
     except (KeyError, IndexError, ValueError) as error:
@@ -166,7 +167,7 @@ def expand_placeholders(text: str, values: Mapping[str, Any]) -> list[str]:
 def external_settings(
     component: str, spec: str, own: Mapping[str, Any], chain: Mapping[str, Any], log_path: str
 ) -> dict[str, Any]:
-    """The settings of the actor that hosts the program in the place of ours, which would have the settings `own`."""
+    """Return the `ExternalBinary` settings that replace a built-in component whose settings would be `own`."""
     values = {**own, **chain}
     hosted = (
         _relayed_program(component, spec, values)
@@ -180,7 +181,7 @@ def external_settings(
 
 
 def _managed_program(component: str, spec: str, values: Mapping[str, Any]) -> dict[str, Any]:
-    """A program that the seat starts. Raises SeatError."""
+    """Return the `ProgramSpec` fields for a binary that the cluster starts; raise ExternalBinaryError if invalid."""
     program, path = program_for(component, spec)
     first = values["group"] == 0
     values = {**values, "program": path, "founds": str(first).lower()}
@@ -196,7 +197,10 @@ def _managed_program(component: str, spec: str, values: Mapping[str, Any]) -> di
 
 
 def _relayed_program(component: str, spec: str, values: Mapping[str, Any]) -> dict[str, Any]:
-    """A relay to the addresses in `wish`, and how the operator may start his program there. Raises SeatError."""
+    """Return the `ProgramSpec` fields for a relay to the URLs in `spec`; raise ExternalBinaryError if invalid.
+
+    The result includes a suggested command line for the operator to start the binary at those URLs.
+    """
     from yarl import URL
 
     urls, places = [URL(each) for each in spec.split(",")], LISTEN_ADDRESS_SETTINGS.get(component, [])
@@ -225,11 +229,11 @@ def _relayed_program(component: str, spec: str, values: Mapping[str, Any]) -> di
 
 
 def _without_files(words: Sequence[str], names: Iterable[str]) -> list[str]:
-    """A command for where nobody writes these files."""
+    """Remove the arguments that refer to generated files, which do not exist for an operator-run binary."""
     return [word for word in words if not any(word.endswith(f"/{name}") for name in names)]
 
 
 def _bootstrap_spec(own: Mapping[str, Any]) -> dict[str, Any]:
-    """Whom the first conductor takes in, as `flashblocks.actors.seats.founding` wants it."""
+    """Return the `BootstrapSpec` fields for the first conductor."""
     others = {name: address for name, address in own["raft_peers"].items() if name != own["name"]}
     return {"rpc_url": f"http://{own['host']}:{own['rpc_port']}", "op_node_url": own["op_node_url"], "members": others}

@@ -1,4 +1,4 @@
-"""Upstream's programs end when those they need are not there at their start; here somebody waits for them."""
+"""Readiness probe for the dependencies of upstream binaries, which exit if those are down at startup."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ POLL_INTERVAL_S = 0.25
 
 
 async def wait_until_ready(probe: str) -> None:
-    """`METHOD URL,URL`: return as soon as one of these answers with something that is not false or null."""
+    """Poll the URLs of a `METHOD URL,URL` probe until one returns a truthy result for the RPC method."""
     method, urls = probe.split()
     clients = [RpcClient(url) for url in urls.split(",")]
     try:

@@ -1,7 +1,9 @@
-"""`python -m flashblocks.actors.seats.relay HOST:PORT=HOST:PORT …`: what sits for a program that runs elsewhere.
+"""TCP relay to a binary that runs outside the cluster.
 
-Connections to the left address are passed on to the right one; while nobody answers there they are closed, as if the
-program were down.
+Usage: `python -m flashblocks.actors.external.relay HOST:PORT=HOST:PORT …`
+
+Connections to the left address are forwarded to the right one. While the target is unreachable they are aborted, as if
+the binary were down.
 """
 
 from __future__ import annotations
@@ -14,7 +16,7 @@ CONNECT_S_MAX = 5.0
 
 
 async def serve(listen: str, target: str) -> asyncio.Server:
-    """Pass every connection to *listen* on to *target*, both `HOST:PORT`; raises OSError where the port is taken."""
+    """Forward every connection to `listen` to `target`, both `HOST:PORT`; raise OSError if the port is in use."""
 
     async def relay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
@@ -31,7 +33,7 @@ async def serve(listen: str, target: str) -> asyncio.Server:
 
 
 async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    """One direction, to its end; a connection that breaks takes the other direction along."""
+    """Copy one direction until EOF. On an error, abort the connection, which also ends the other direction."""
     try:
         while chunk := await reader.read(CHUNK_BYTES):
             writer.write(chunk)

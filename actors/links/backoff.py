@@ -1,4 +1,4 @@
-"""How long to wait before connecting again: short at first, longer while it does not last, never all in step."""
+"""Exponential backoff with jitter for reconnecting."""
 
 import random
 
@@ -7,10 +7,10 @@ STABLE_AFTER_S = 1.0
 
 
 class Backoff:
-    """Gives the pauses between attempts, in seconds.
+    """Exponentially growing delays between connection attempts, in seconds.
 
-    A connection that lived shorter than `STEADY_AFTER_S` is flapping: the pause goes on growing. (Starting over at
-    every accepted connection, as is often done, turns a peer that accepts and closes into a busy loop.)
+    A connection that lasted less than `STABLE_AFTER_S` is flapping, so the delay keeps growing. Resetting it on every
+    accepted connection would busy-loop against a peer that accepts and immediately closes.
     """
 
     def __init__(self, first_s: float, max_s: float, rng: random.Random | None = None) -> None:
@@ -21,7 +21,11 @@ class Backoff:
         self._next_s = first_s
 
     def next_delay_s(self, uptime_s: float) -> float:
-        """Give the next pause, after an attempt whose connection lived this long (0 for none): half of it is chance."""
+        """Return the delay before the next attempt, jittered between 50 % and 100 % of its nominal value.
+
+        Args:
+            uptime_s: How long the last connection lasted; 0 if the attempt failed.
+        """
         if uptime_s >= STABLE_AFTER_S:
             self._next_s = self._first_s
         pause_s = self._next_s * self._uniform(0.5, 1.0)

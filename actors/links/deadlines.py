@@ -1,4 +1,7 @@
-"""Time-outs of answers that nearly always come in time: one timer for all, where `asyncio.timeout` has one each."""
+"""Timeouts for futures that nearly always complete in time, using one shared timer.
+
+`asyncio.timeout` would create one timer per future.
+"""
 
 from __future__ import annotations
 
@@ -8,11 +11,11 @@ from typing import Any, TypeVar
 
 T = TypeVar("T")
 
-SCAN_INTERVAL_S_MIN = 0.01  # where many are overdue one after the other, all are looked through no more often
+SCAN_INTERVAL_S_MIN = 0.01  # limits the number of scans when many deadlines expire in quick succession
 
 
 class Deadlines:
-    """The answers that somebody waits for."""
+    """Pending futures and their deadlines, served by a single timer."""
 
     def __init__(self) -> None:
         self._due: dict[asyncio.Future[Any], float] = {}
@@ -20,7 +23,7 @@ class Deadlines:
         self._loop: asyncio.AbstractEventLoop | None = None
 
     async def wait(self, future: asyncio.Future[T], due: float) -> T:
-        """The answer; TimeoutError is its outcome where it has none at `due`, by the loop's clock."""
+        """Await `future`, failing it with TimeoutError if it is still pending at `due` (event loop time)."""
         self._due[future] = due
         loop = future.get_loop()
         if self._timer is None or due < self._timer.when() or loop is not self._loop:

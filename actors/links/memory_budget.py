@@ -1,6 +1,7 @@
-"""What peers make a port hold in memory – requests that are half here, answers nobody reads – has a bound all together.
+"""Limit on the total memory that clients can tie up on a port with partial requests and unread responses.
 
-Where it is reached, whoever holds the most loses the largest part: one who floods a port keeps nobody else out.
+At the limit, the largest connection of the address that uses the most is aborted, so a flood cannot lock out other
+clients.
 """
 
 from __future__ import annotations
@@ -10,9 +11,10 @@ from collections.abc import Callable
 
 
 def strip_exception(exception: BaseException | None) -> None:
-    """Take from an exception what it went through and what caused it: both hold what a peer sent.
+    """Clear an exception's traceback, context and cause, which can reference data that a peer sent.
 
-    Libraries keep such an exception with the connection that it ended, in a circle: all would wait for the collector.
+    Libraries store such an exception on the failed connection. That forms a reference cycle, and the data would stay
+    allocated until the cyclic garbage collector runs.
     """
     while exception is not None:
         before = exception.__context__ or exception.__cause__
@@ -21,40 +23,40 @@ def strip_exception(exception: BaseException | None) -> None:
 
 
 class ClosedConnections:
-    """How many connections of this process are over: each leaves some kilobytes to Python's cyclic collector."""
+    """Process-wide count of closed connections; each leaves a few kilobytes for the cyclic garbage collector."""
 
     count = 0
 
 
 class Reservation:
-    """What one connection makes us hold; `cut` ends it."""
+    """One connection's share of a `MemoryBudget`; `abort` closes that connection."""
 
     def __init__(self, budget: MemoryBudget, address: str, abort: Callable[[], None]) -> None:
         self.address, self.abort, self.size_bytes = address, abort, 0
         self._budget = budget
 
     def grow(self, size_bytes: int) -> None:
-        """Hold so much more. Somebody is cut off for it where it is too much, perhaps this one."""
+        """Reserve `size_bytes` more. Exceeding the budget aborts a connection, possibly this one."""
         self._budget.grow(self, size_bytes)
 
     def shrink(self, size_bytes: int | None = None) -> None:
-        """Hold so much less; nothing any more, where it is not said."""
+        """Release `size_bytes`, or the whole reservation if None."""
         self._budget.shrink(self, self.size_bytes if size_bytes is None else size_bytes)
 
 
 class MemoryBudget:
-    """All holdings of one port."""
+    """A limit on the bytes reserved by all connections of one port."""
 
     def __init__(self, size_bytes_max: int) -> None:
         self.size_bytes, self._size_bytes_max = 0, size_bytes_max
         self._reservations: dict[Reservation, None] = {}
 
     def reserve(self, address: str, abort: Callable[[], None]) -> Reservation:
-        """One that is empty."""
+        """Create an empty reservation for a connection from `address`."""
         return Reservation(self, address, abort)
 
     def grow(self, reservation: Reservation, size_bytes: int) -> None:
-        """See `Holding.grow`."""
+        """Grow a reservation, then abort connections until the total is within the budget."""
         reservation.size_bytes += size_bytes
         self.size_bytes += size_bytes
         self._reservations[reservation] = None
@@ -64,7 +66,7 @@ class MemoryBudget:
             largest.abort()
 
     def shrink(self, reservation: Reservation, size_bytes: int) -> None:
-        """See `Holding.shrink`; of one that was cut off there is nothing left."""
+        """Shrink a reservation, but not below zero: that of an aborted connection is already empty."""
         size_bytes = min(size_bytes, reservation.size_bytes)
         reservation.size_bytes -= size_bytes
         self.size_bytes -= size_bytes

@@ -1,7 +1,7 @@
-"""What a component runs on: its ways to others, the clock, and chance. The simulator has another one.
+"""A component's environment: network links, clock and randomness. The simulator supplies its own.
 
-A component's top is given a platform and makes every link through it, so that the same code runs on sockets and on the
-simulator's network. Besides, shells use asyncio alone: its loop tells the time that never jumps.
+A component receives a `Platform` and creates every link through it, so the same code runs on real sockets and on the
+simulated network. Apart from that, actors use only asyncio, whose event loop provides monotonic time.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from flashblocks.tracing.stages import StageRecorder, create_stage_recorder
 
 @dataclass(frozen=True, slots=True)
 class Platform:
-    """The defaults are this machine's."""
+    """Factories for links, time and randomness. The defaults use real sockets and the system clock."""
 
     rpc_client: type[RpcClient] = RpcClient
     rpc_server: type[RpcServer] = RpcServer
@@ -35,13 +35,13 @@ class Platform:
     lifeline: type[Lifeline] = Lifeline
     backfill: type[PayloadBackfill] = PayloadBackfill
     schedule_time: Callable[[], float] = schedule_time
-    """By which blocks are due, in Unix seconds."""
+    """The clock that schedules blocks and flashblocks, in Unix seconds."""
     random_float: Callable[[], float] = random.random
-    """A number from 0 to 1."""
+    """Returns a random number in [0, 1)."""
     stages: Callable[[str, str, str, CollectorRegistry], StageRecorder] = create_stage_recorder
-    """Traces: of this component, this instance, in this data directory, counted in this registry."""
+    """Creates the stage tracer from component name, instance name, data directory and metrics registry."""
     fault_point: Callable[[str], None] = fault_points.crash_if_armed
-    """The component is at a place where a drill may end it."""
+    """Marks a named point at which a drill may kill the process."""
 
 
 REAL_PLATFORM: Final = Platform()

@@ -1,4 +1,4 @@
-"""What a core took in last, as an answer to an operator who looks into an incident."""
+"""Export of a core's story (its recently received events) over RPC, for investigating incidents."""
 
 import asyncio
 
@@ -6,7 +6,7 @@ from flashblocks.story import Story
 
 
 async def story_lines(story: Story, clock_offset_s: float = 0.0) -> list[str]:
-    """The lines of its file; `ahead_s` is how far the wall clock is ahead of the core's."""
+    """Return the lines of the story's incident file; `clock_offset_s` is wall time minus the core's time."""
     lines = story.encode_lines(clock_offset_s)
-    # Beside the event loop, which may be that of the leader: none of it changes any more.
+    # Encode in a thread, so that a leader's event loop is not blocked. The data no longer changes.
     return await asyncio.to_thread(lambda: [line.decode() for line in lines])

@@ -1,1 +1,1 @@
-"""The live page: the running cluster in a browser, with the drills' buttons and an explorer of its chain."""
+"""The live page: a browser view of the running cluster, with fault injection controls and a block explorer."""

@@ -1,4 +1,4 @@
-"""The live page's process: serves the page, and tells those who look what happens. On no path of data."""
+"""The live page component: serves the page and streams cluster events to browsers. It is not on the data path."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from flashblocks.page.events import Event
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, METHOD_NOT_FOUND, SERVER_ERROR, RpcError
 
 MONITOR_LINGER_S = 10.0
-"""Watching goes on so long after the last page was closed: it may only be loaded anew."""
+"""How long monitoring continues after the last browser disconnects, in case the page is only being reloaded."""
 
 NODE_CALL_S_MAX = 10.0
 READ_ONLY_PREFIXES = ("eth_get", "eth_blockNumber", "eth_call", "debug_traceTransaction")
@@ -37,7 +37,7 @@ LOOPBACK = ("127.0.0.1", "::1", "localhost")
 
 
 class Settings(ServerLimits, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Every option of the page."""
+    """Settings of the live page."""
 
     name: str
     group: int = 0
@@ -52,7 +52,7 @@ class Settings(ServerLimits, frozen=True, kw_only=True, forbid_unknown_fields=Tr
 
 
 class Page:
-    """The page of one cluster; it watches only while somebody looks."""
+    """The live page server of one cluster. It monitors the cluster only while a browser is connected."""
 
     def __init__(self, settings: Settings, log: Any) -> None:
         self.settings, self._log = settings, log
@@ -97,11 +97,11 @@ class Page:
         await self.server.start()
 
     async def run(self) -> None:
-        """Nothing by itself; ends only with our own bug."""
+        """Wait until a background task fails, and raise its exception."""
         await self._tasks.wait()
 
     async def close(self) -> None:
-        """Let go of everything."""
+        """Stop monitoring, lift active faults, stop running drills and close the server."""
         if self._linger_timer is not None:
             self._linger_timer.cancel()
         await self._tasks.close()
@@ -112,18 +112,18 @@ class Page:
 
     @property
     def is_monitoring(self) -> bool:
-        """Whether anything is done beside serving."""
+        """Whether the cluster is currently being monitored."""
         return self._monitor_task is not None
 
     def status(self) -> dict[str, Any]:
-        """Who looks."""
+        """Return the component's identity and the number of connected browsers."""
         return {"component": "page", "name": self.settings.name, "pid": os.getpid(), "open": len(self._subscribers)}
 
     async def _status(self) -> dict[str, Any]:
         return self.status()
 
     async def _subscribe(self, session: RpcSession) -> dict[str, Any]:
-        """The cluster's shape and its last minutes; from now on every event comes as a notification."""
+        """Return the cluster summary and recent events, and send later events to `session` as notifications."""
         endpoints = self._endpoints()
         if self._linger_timer is not None:
             self._linger_timer.cancel()
@@ -146,7 +146,7 @@ class Page:
             raise RpcError(SERVER_ERROR, "the cluster is still starting, or has ended") from None
 
     async def _monitor(self) -> None:
-        """Watch until nobody looks, or the cluster has ended."""
+        """Monitor the cluster until cancelled or until the cluster stops."""
         try:
             await ClusterMonitor(self._target, self._event_log, self._publish).run()
         except* DrillError as errors:
@@ -154,7 +154,7 @@ class Page:
             self._monitor_task = None
 
     async def _inject_fault(self, kind: str, who: str) -> bool:
-        """Do something to a component, a group or the leader."""
+        """Inject a fault into a component, a group or the leader."""
         try:
             await self._faults.inject(str(kind), str(who))
         except DrillError as error:
@@ -163,7 +163,7 @@ class Page:
         return True
 
     async def _start_drill(self, name: str) -> bool:
-        """Begin a drill of the catalogue; its steps are events."""
+        """Start a drill from the catalogue; its progress is published as events."""
         try:
             self._drills.start(str(name))
         except DrillError as error:
@@ -171,7 +171,7 @@ class Page:
         return True
 
     async def _start_load(self) -> bool:
-        """Send some transactions."""
+        """Start sending test transactions."""
         try:
             await self._drills.start_load()
         except DrillError as error:
@@ -179,7 +179,7 @@ class Page:
         return True
 
     async def _saved_histories(self, name: str = "") -> Any:
-        """The names of the histories that drills from here have kept, or one of them as what the page plays."""
+        """Return the names of the saved drill histories or, given a name, that history as replay data."""
         if not name:
             return self._drills.saved_histories()
         try:
@@ -188,7 +188,7 @@ class Page:
             raise RpcError(SERVER_ERROR, str(error)) from None
 
     async def _replay(self, history: str) -> Any:
-        """The lines of a kept history as what the page plays."""
+        """Convert the text of a drill history file to replay data."""
         if not isinstance(history, str):
             raise RpcError(INVALID_PARAMS, "the text of a history is needed")
         try:
@@ -197,14 +197,14 @@ class Page:
             raise RpcError(INVALID_PARAMS, f"this is no drill's history: {error}") from None
 
     async def _trace(self, what: str) -> Any:
-        """What `flashblocks trace` tells of a transaction or block, null where there is no trace (yet)."""
+        """Return the `flashblocks trace` result for a transaction or block, or null if there is no trace yet."""
         try:
             return await asyncio.to_thread(read_trace, Path(self._endpoints()["data_dir"]), str(what))
         except CommandError as error:
             raise RpcError(INVALID_PARAMS, str(error)) from None
 
     async def _forward_to_node(self, method: str, params: list[Any]) -> Any:
-        """Whatever the page has to know of the chain: reading calls, passed on to the first rpc-node."""
+        """Forward a read-only RPC call from the page to the first rpc-node."""
         node = self._endpoints()["rpc"]
         if not method.startswith(READ_ONLY_PREFIXES) or node is None:
             raise RpcError(METHOD_NOT_FOUND, f"the page does not pass {method[:100]} on")
@@ -234,13 +234,13 @@ class Page:
 
 def _replay_history(lines: bytes) -> Any:
     from flashblocks.chaos.history import decode
-    from flashblocks.cli.page.replay import replay  # with the whole catalogue of drills: only where it is needed
+    from flashblocks.cli.page.replay import replay  # imported lazily: it loads the whole drill catalogue
 
     return msgspec.to_builtins(replay(list(decode(lines.decode()))))
 
 
 def cluster_summary(endpoints: dict[str, Any]) -> dict[str, Any]:
-    """What the page has to know of a cluster; no keys, no paths."""
+    """Return the cluster description that the page needs, without keys or file paths."""
     kinds = {"proxies": "websocket-proxy", "rpc_nodes": "rpc-node", "ingress": "ingress"}
     return {
         "name": endpoints["name"],

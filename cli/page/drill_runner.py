@@ -1,4 +1,4 @@
-"""Drills of the catalogue and load, started from the page: the command itself, in a process of its own."""
+"""Runs drills and load for the live page, each as a `flashblocks` subprocess."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ STOP_S_MAX = 2.0
 
 
 class DrillRunner:
-    """One drill at a time on the running cluster; the last `KEPT_MAX` histories are kept in *directory*."""
+    """Runs one drill at a time on the cluster, and keeps the last `SAVED_HISTORIES_MAX` histories in `directory`."""
 
     def __init__(self, target: ClusterClient, directory: Path, publish: Callable[[DrillEvent], None]) -> None:
         self._target, self._directory, self._publish = target, directory, publish
@@ -38,26 +38,26 @@ class DrillRunner:
         self._running = False
 
     def available_drills(self) -> list[dict[str, Any]]:
-        """The drills that can be run on this cluster, as `flashblocks drill list --json` tells them."""
+        """Return the drills that can run on this cluster, in the format of `flashblocks drill list --json`."""
         from flashblocks.chaos.catalogue import DRILLS
 
         runnable = [drill for drill in DRILLS if not drill.destroys_cluster and drill.skip_reason(self._target) is None]
         return catalogue_json(runnable)
 
     def saved_histories(self) -> list[str]:
-        """The names of the kept histories, the newest first."""
+        """Return the names of the saved histories, newest first."""
         found = self._directory.glob(f"*/*{HISTORY_SUFFIX}")
         return [path.parent.name for path in sorted(found, key=lambda path: path.stat().st_mtime, reverse=True)]
 
     def read_history(self, name: str) -> bytes:
-        """The lines of one of them; raises DrillError."""
+        """Return the contents of a saved history; raise DrillError if there is none with that name."""
         if name not in self.saved_histories():
             raise DrillError(f"no history named {name} is kept here")
         (path,) = (self._directory / name).glob(f"*{HISTORY_SUFFIX}")
         return path.read_bytes()
 
     def start(self, name: str) -> None:
-        """Begin one and tell of every step; raises DrillError when it cannot begin."""
+        """Start a drill and publish its progress; raise DrillError if it is unknown or another is running."""
         if self._running:
             raise DrillError("a drill runs already; one at a time")
         if name not in [drill["name"] for drill in self.available_drills()]:
@@ -66,14 +66,14 @@ class DrillRunner:
         self._tasks.spawn(self._run(name))
 
     async def start_load(self) -> None:
-        """Send some transactions, so that there is something to see; raises DrillError while others are being sent."""
+        """Start sending demo transactions; raise DrillError if load is already running."""
         before = self._processes.get("load")
         if before is not None and before.returncode is None:
             raise DrillError("transactions are being sent already")
         await self._spawn("load", "load", *LOAD_ARGUMENTS, output=asyncio.subprocess.DEVNULL)
 
     async def close(self) -> None:
-        """End what runs; it undoes what it had done."""
+        """Terminate running subprocesses; a drill lifts its faults on SIGTERM."""
         for process in self._processes.values():
             if process.returncode is None:
                 process.send_signal(signal.SIGTERM)
@@ -82,7 +82,7 @@ class DrillRunner:
         await self._tasks.close()
 
     async def _spawn(self, slot: str, *arguments: str, output: int) -> asyncio.subprocess.Process:
-        """Run a command on this cluster, as anybody could in a terminal."""
+        """Start a `flashblocks` subcommand against this cluster, and store the process under `slot`."""
         self._processes[slot] = await asyncio.create_subprocess_exec(
             *(
                 sys.executable,
@@ -116,7 +116,7 @@ class DrillRunner:
             self._publish(DrillEvent(time.time(), name, RUNNING, text, ""))
         await process.wait()
         self._running = False
-        shutil.rmtree(directory / "logs", ignore_errors=True)  # they are the cluster's own, which lives
+        shutil.rmtree(directory / "logs", ignore_errors=True)  # copies of the logs of a cluster that is still running
         self._publish(_final_event(name, await result, text, kept if kept in self.saved_histories() else ""))
         for old in self.saved_histories()[SAVED_HISTORIES_MAX:]:
             shutil.rmtree(self._directory / old, ignore_errors=True)

@@ -1,4 +1,4 @@
-"""The page's buttons: one fault at once on whom one likes, undone by itself; in the words of `flashblocks drill`."""
+"""Fault injection for the page's buttons. Faults are named as in `flashblocks drill` and lifted automatically."""
 
 from __future__ import annotations
 
@@ -40,11 +40,11 @@ FAULT_DESCRIPTIONS = {
     TRANSFER: "hand the lead over as an operator does (conductor_transferLeader)",
 }
 GROUP_FAULTS = (PARTITION, TRANSFER)
-"""What is done to a whole group; the rest to one component or to all of a group."""
+"""Faults that apply only to a whole group. The others apply to one component or to every component of a group."""
 
 
 class Restart(Fault):
-    """SIGTERM."""
+    """Restarts components gracefully by sending SIGTERM."""
 
     kind = RESTART
 
@@ -52,13 +52,13 @@ class Restart(Fault):
         self.victims = list(victims)
 
     async def inject(self) -> None:
-        """Signal every victim; raises DrillError when one is not there."""
+        """Send SIGTERM to every victim; raise DrillError if a process does not exist."""
         for victim in self.victims:
             send_signal(victim.pid, signal.SIGTERM)
 
 
 class TransferToGroup(Fault):
-    """The lead is handed to a group of one's choice."""
+    """Transfers leadership to a chosen group."""
 
     kind = TRANSFER
 
@@ -67,12 +67,12 @@ class TransferToGroup(Fault):
         self._target, self._leader, self._chosen = target, leader, chosen
 
     async def inject(self) -> None:
-        """conductor_transferLeaderToServer; raises DrillError."""
+        """Call conductor_transferLeaderToServer; raise DrillError on failure."""
         await transfer_leadership(self._target, self._leader, self._chosen)
 
 
 class FaultInjector:
-    """Does what is pressed, and undoes it in time, also when the page's process ends before."""
+    """Injects the faults requested from the page, and lifts them after their duration or at shutdown."""
 
     def __init__(self, target: ClusterClient, publish: Callable[[FaultEvent], None]) -> None:
         self._target, self._publish = target, publish
@@ -81,7 +81,7 @@ class FaultInjector:
         self._active: set[Fault] = set()
 
     def available_faults(self) -> list[dict[str, Any]]:
-        """Every button: its word, what it does, and why it cannot be pressed here, if so."""
+        """Return each fault's kind and description, and the reason if it is unavailable on this cluster."""
         missing = {PARTITION: network.partition_skip_reason(self._target)}
         return [
             {"kind": kind, "text": text, "of_groups": kind in GROUP_FAULTS, "missing": missing.get(kind)}
@@ -89,9 +89,14 @@ class FaultInjector:
         ]
 
     async def inject(self, kind: str, selector: str) -> None:
-        """Do it to ``sequencer-1/conductor``, to the group ``sequencer-1``, or to the ``leader`` of this moment.
+        """Inject a fault, and return once it is in effect.
 
-        Returns when it is done; raises DrillError when it cannot be.
+        Args:
+            kind: A key of `FAULT_DESCRIPTIONS`.
+            selector: A component (``sequencer-1/conductor``), a group (``sequencer-1``), or ``leader``.
+
+        Raises:
+            DrillError: If the fault cannot be injected.
         """
         if len(self._active) >= ACTIVE_FAULTS_MAX:
             raise DrillError("enough is broken; wait until something of it is well again")
@@ -112,7 +117,7 @@ class FaultInjector:
         self._tasks.spawn(self._lift_after_hold(fault))
 
     async def close(self) -> None:
-        """Undo whatever is still to be undone."""
+        """Lift all faults that are still active."""
         await self._tasks.close()
         for fault in self._active:
             fault.abandon()

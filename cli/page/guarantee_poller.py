@@ -1,4 +1,4 @@
-"""Reads what the checker of promises needs beside the stream: sealed blocks of every group, and `pending`."""
+"""Polls the data that guarantee checks need besides the stream: each node's sealed blocks, and `pending`."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from flashblocks.page.events import GuaranteeEvent
 
 CHECK_INTERVAL_S = 4.0
 LAG_S_MAX = 20.0
-"""A node that is further behind is not asked for all it missed."""
+"""Blocks older than this are not fetched from a node that has fallen behind."""
 
 
 class GuaranteePoller:
-    """Lets the promises be judged every few seconds."""
+    """Fetches blocks and evaluates the cluster's guarantees every few seconds."""
 
     def __init__(
         self, target: ClusterClient, guarantees: GuaranteeTracker, publish: Callable[[GuaranteeEvent], None]
@@ -26,7 +26,7 @@ class GuaranteePoller:
         self._target, self._guarantees, self._publish = target, guarantees, publish
 
     async def run(self, majority: Callable[[], bool], errors: Callable[[], int]) -> None:
-        """Read and judge until cancelled."""
+        """Poll the nodes and publish guarantee changes until cancelled."""
         endpoints = self._target.endpoints()
         observers = [
             RpcObserver(node["name"], node["http"], node["ws"], self._guarantees.record)
@@ -46,7 +46,7 @@ class GuaranteePoller:
             await asyncio.gather(*(observer.close() for observer in observers))
 
     async def _fetch_blocks(self, name: str, url: str) -> None:
-        """What a node has sealed since it was asked; one that is dead or behind is asked again later."""
+        """Fetch the blocks that a node has sealed since the last poll. A dead or lagging node is retried next time."""
         last = self._guarantees.newest - 1
         seen = max(self._guarantees.first, self._guarantees.first_block_within(LAG_S_MAX))
         first = max(seen, self._guarantees.read_up_to.get(name, 0) + 1)

@@ -1,4 +1,4 @@
-"""The promises as lamps: the drills' checker, run over what was seen in the last half minute, again and again."""
+"""Live status of the cluster's guarantees, from running the drill checker repeatedly over the last 30 seconds."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from flashblocks.page.events import GuaranteeEvent
 WINDOW_S: Final = 30.0
 EVENTS_MAX: Final = 20_000
 SILENCE_S_MAX: Final = 10.0
-"""No flashblock for so long while a majority lives: the builder's death, or anybody's, has cost blocks."""
+"""Longest time without a flashblock while a quorum is alive; beyond it, a failure has cost whole blocks."""
 LIVENESS_GUARANTEE, BAD_INPUT_GUARANTEE = 7, 8
 
 
 class GuaranteeTracker:
-    """What is promised and whether it was kept since somebody looks; a broken promise stays broken."""
+    """Tracks whether each guarantee has held since monitoring began. A violated guarantee stays violated."""
 
     def __init__(self) -> None:
         self._events: deque[HistoryEvent] = deque(maxlen=EVENTS_MAX)
@@ -27,13 +27,13 @@ class GuaranteeTracker:
         self.reset()
 
     def reset(self) -> None:
-        """Forget what was seen: the chain was taken back, and its numbers come again."""
+        """Discard all observations after a rewind, because block numbers will repeat."""
         self._events.clear()
-        self.first = self.newest = 0  # blocks seen
-        self.read_up_to: dict[str, int] = {}  # sealed ones, by node
+        self.first = self.newest = 0  # first and newest block number seen in the stream
+        self.read_up_to: dict[str, int] = {}  # last sealed block fetched, by node
 
     def record(self, event: HistoryEvent) -> None:
-        """One more thing that was seen."""
+        """Record one observation."""
         self._events.append(event)
         if isinstance(event, SealedBlock):
             self.read_up_to[event.source] = event.number
@@ -42,14 +42,17 @@ class GuaranteeTracker:
             self.newest, self._last_at = max(self.newest, event.number), event.at
 
     def first_block_within(self, seconds: float) -> int:
-        """The first block of which something was seen in the last so many seconds."""
+        """Return the number of the first block seen in the stream within the last `seconds`."""
         seen = (event for event in self._events if isinstance(event, FlashblockSeen))
         return next((event.number for event in seen if event.at >= self._last_at - seconds), self.newest)
 
     def evaluate(self, at: float, *, majority: bool, internal_errors: int) -> Iterator[GuaranteeEvent]:
-        """What is to be told at this moment: each promise once at first, and again when it is broken.
+        """Yield an event for each guarantee when it is first evaluated, and again when it becomes violated.
 
-        *majority*: whether one of the conductors lives; *internal_errors*: calls that a node could not answer properly.
+        Args:
+            at: The current time in Unix seconds.
+            majority: Whether a quorum of conductors is alive.
+            internal_errors: Number of RPC calls that failed with an internal error.
         """
         if not self._last_at:
             return
@@ -69,10 +72,10 @@ class GuaranteeTracker:
                 yield GuaranteeEvent(at, number, self._reported[number], broken.get(number, ""))
 
     def _prune(self) -> None:
-        """Keep the last blocks, whole: what was seen of a block, what it became, and what was answered of it."""
+        """Drop old observations block by block, keeping a block's flashblocks, sealed form and RPC reads together."""
         sealed = {event.number for event in self._events if isinstance(event, SealedBlock)}
         oldest = max(sealed, default=0)
-        while oldest - 1 in sealed:  # before a block that nobody could be asked for nothing can be judged
+        while oldest - 1 in sealed:  # blocks before one that could not be fetched cannot be checked
             oldest -= 1
         oldest = max(oldest, self.first_block_within(WINDOW_S))
 

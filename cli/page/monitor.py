@@ -1,7 +1,7 @@
-"""Watches the running cluster while somebody looks at the page, and tells what happens; without a page it does nothing.
+"""Monitors the running cluster and publishes events while a browser has the live page open.
 
-Cheap things are asked often – the public stream is read, processes are looked at in /proc –, dear ones seldom: what a
-component says of itself, over HTTP.
+Cheap sources (the public stream, process states in /proc) are read continuously or often. Component status over HTTP
+costs more and is polled less often.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ HEALTHY, UNHEALTHY, HUNG, DOWN, STARTING = "well", "unwell", "hung", "down", "st
 
 
 class ClusterMonitor:
-    """Tells every event while it is on; the chronicle is what was told."""
+    """Publishes cluster events while it runs, and reads previously published state from the event log."""
 
     def __init__(self, target: ClusterClient, event_log: EventLog, publish: Callable[[Event], None]) -> None:
         self._target, self._event_log, self._publish = target, event_log, publish
@@ -54,15 +54,13 @@ class ClusterMonitor:
         self._internal_errors = self._connections = 0
         self._tasks = asyncio.TaskGroup()
         self._epoch = 0
-        self._last_status: dict[
-            str, tuple[int, dict[str, Any] | None]
-        ] = {}  # by component: whose words (pid), and which
+        self._last_status: dict[str, tuple[int, dict[str, Any] | None]] = {}  # (pid, status) by component
         self._pids: dict[str, int] = {}
         self._errors: dict[str, int] = {}
         self._latency: dict[str, tuple[float, float]] = {}
 
     async def run(self) -> None:
-        """Watch until cancelled."""
+        """Monitor the cluster until cancelled."""
         self._pids.clear()
         self._publish(MonitoringEvent(time.time(), True))
         poller = GuaranteePoller(self._target, self._guarantees, self._publish)
@@ -81,7 +79,7 @@ class ClusterMonitor:
             self._publish(MonitoringEvent(time.time(), False))
 
     def _has_quorum(self) -> bool:
-        """Whether most conductors are neither dead nor stopped."""
+        """Return whether a majority of the conductors are neither dead nor suspended."""
         names = [f"{group['name']}/conductor" for group in self._target.groups()]
         states = [self._event_log.latest("component", name) for name in names]
         return (
@@ -93,13 +91,15 @@ class ClusterMonitor:
         streams = self._target.endpoints()["stream"]
 
         def on_link(up: bool) -> None:
-            self._connections += up  # each begins where the stream is: for the checker it is another subscriber
+            # A reconnect starts at the stream's head, so the checker treats it as a new subscriber.
+            self._connections += up
 
         async for frame in stream_messages(streams, on_link=on_link):
             at = time.time()
             if isinstance(frame, AnnounceGapFrame):
                 self._publish(GapEvent(at, frame.number, frame.index_from, frame.index_to))
-            elif isinstance(frame, RewindFrame) and 0 < self._epoch < frame.epoch:  # older ones are only repeated
+            # Rewinds from older epochs are only replays.
+            elif isinstance(frame, RewindFrame) and 0 < self._epoch < frame.epoch:
                 self._publish(RewindEvent(at, frame.number, frame.reason))
                 self._guarantees.reset()
             elif isinstance(frame, FlashblockFrame):
@@ -107,7 +107,7 @@ class ClusterMonitor:
 
     def _on_flashblock(self, at: float, frame: FlashblockFrame) -> None:
         base, diff = (body := decode_body(frame.body)).base, body.diff
-        users = sum(raw[:1] != DEPOSIT_PREFIX for raw in diff.transactions)  # the others are the protocol's own
+        users = sum(raw[:1] != DEPOSIT_PREFIX for raw in diff.transactions)  # deposits are not user transactions
         gas_limit, place = base.gas_limit if base is not None else 0, (frame.epoch, frame.number, frame.index)
         self._publish(FlashblockEvent(at, *place, users, diff.gas_used, gas_limit, body.whole))
         self._guarantees.record(to_seen_event(at, f"subscriber {self._connections}", frame, True))
@@ -116,7 +116,7 @@ class ClusterMonitor:
             self._tasks.create_task(self._find_leader(at, frame.epoch))
 
     async def _find_leader(self, at: float, epoch: int) -> None:
-        """Ask the conductors who claimed this epoch, until one knows."""
+        """Poll the conductors until one reports the leader of `epoch`, then publish it."""
         while self._epoch == epoch:
             for group in self._target.groups():
                 status = await self._target.status(group["actors"]["conductor"]["rpc"])
@@ -126,7 +126,7 @@ class ClusterMonitor:
             await asyncio.sleep(RETRY_S)
 
     async def _poll_processes(self) -> None:
-        """Notice who is dead or stopped within half a second, without asking anybody."""
+        """Detect dead or suspended processes within half a second, using only /proc."""
         while True:
             endpoints = self._target.endpoints()
             for instance, component, entry, _ in iter_components(endpoints):
@@ -134,11 +134,11 @@ class ClusterMonitor:
             await asyncio.sleep(PROCESS_POLL_INTERVAL_S)
 
     async def _poll_statuses(self) -> None:
-        """Ask every component how it is, one after the other, so that the machine does not notice."""
+        """Poll the status of each component in turn, spread over the interval to keep the load low."""
         members = list(iter_components(self._target.endpoints()))
         await asyncio.gather(
             *(self._query_status(*each) for each in members)
-        )  # but who opens the page does not want to wait
+        )  # the first round is concurrent, so the page fills quickly
         while True:
             members = list(iter_components(self._target.endpoints()))
             pause_s = STATUS_POLL_INTERVAL_S / (len(members) + 1)
@@ -161,13 +161,13 @@ class ClusterMonitor:
             self._pids[name] = pid
             if (
                 isinstance(before, ComponentStateEvent) and before.state != DOWN
-            ):  # dead and started again between two looks
+            ):  # the process died and was restarted between two polls
                 self._publish(ComponentStateEvent(time.time(), name, DOWN, "no such process"))
         if not isinstance(before, ComponentStateEvent) or (before.state, before.words) != (state, words):
             self._publish(ComponentStateEvent(time.time(), name, state, words))
 
     async def _poll_latencies(self) -> None:
-        """How long it took from send to preconfirmation, as the rpc-nodes count it."""
+        """Poll the rpc-nodes' metrics for send-to-preconfirmation latency and internal errors."""
         while True:
             for node in self._target.endpoints()["rpc_nodes"]:
                 try:
@@ -189,7 +189,7 @@ class ClusterMonitor:
 
 
 def process_state(pid: int) -> str:
-    """`DOWN`, `HUNG` (stopped by a signal) or `WELL`, as the kernel says; far processes and unknown ones are well."""
+    """Return `DOWN`, `HUNG` (stopped by a signal) or `HEALTHY` from /proc. Remote and unknown pids are `HEALTHY`."""
     if pid <= 0 or is_remote_pid(pid):
         return HEALTHY
     try:
@@ -201,7 +201,11 @@ def process_state(pid: int) -> str:
 
 
 def classify_component(process: str, pid: int, status_pid: int, status: Mapping[str, Any] | None) -> tuple[str, str]:
-    """State and words of a component: a dead or stopped process says nothing, a new one has not spoken yet."""
+    """Return a component's state and status text.
+
+    The process state takes precedence. A status reported by an earlier process (`status_pid`) means that it is still
+    starting.
+    """
     if process != HEALTHY:
         return process, "no such process" if process == DOWN else "stopped"
     if status_pid != pid:

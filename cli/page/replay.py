@@ -1,4 +1,4 @@
-"""A drill's kept history as the page's events: what subscribers saw, who was hurt, and the judge's word at the end."""
+"""Converts a saved drill history to live page events: flashblocks, faults, and the final verdict."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ LATENCY_INTERVAL_S = 2.0
 
 
 def replay(history: Sequence[histories.HistoryEvent]) -> dict[str, Any]:
-    """What the page needs to play a history: title, verdict, the cluster's shape, and events in the order of time."""
+    """Return the replay data for a history: title, verdict, groups, and events in chronological order."""
     result = evaluate(history)
     picture = TimelineChart(history)
     nodes = {
@@ -84,7 +84,7 @@ def _events(
 
 
 def _fault_events(history: Sequence[histories.HistoryEvent]) -> Iterator[Event]:
-    """Each run's fault as a deed, and its victims hurt until they were back."""
+    """Yield a fault event for each run, and state events that show its victims as down until they recovered."""
     runs: dict[int, list[FaultInjected]] = defaultdict(list)
     for event in history:
         if isinstance(event, FaultInjected):

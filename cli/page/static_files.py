@@ -1,4 +1,4 @@
-"""The page's files: HTML, styles and JavaScript modules as they are, from the installed package."""
+"""Serves the page's HTML, CSS and JavaScript modules unmodified from the installed package."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ from aiohttp import web
 
 CONTENT_TYPES = {"html": "text/html", "css": "text/css", "js": "text/javascript", "svg": "image/svg+xml"}
 VIEW_PATHS = ("/tx/{_}", "/block/{_}", "/address/{_}", "/replay", "/replay/{_}")
-"""Addresses of single views, spelled as explorers do: the page itself finds out what they name."""
+"""Routes of the page's views, following block explorer conventions. All serve index.html; routing is client-side."""
 
 HEADERS = {
-    # nothing from elsewhere, and no frame around the page that could lead a click astray
+    # no third-party resources, and no framing, which prevents clickjacking
     "Content-Security-Policy": "default-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self' data:; "
     "connect-src 'self' ws: wss:; frame-ancestors 'none'; base-uri 'none'; form-action 'none'",
     "X-Content-Type-Options": "nosniff",
@@ -22,12 +22,12 @@ _ROOT = files("flashblocks.cli.page").joinpath("static")
 
 
 async def serve_index(request: web.Request) -> web.Response:
-    """The one HTML page, whatever view is asked for."""
+    """Serve index.html, for every view."""
     return _file_response("index.html")
 
 
 async def serve_file(request: web.Request) -> web.Response:
-    """One of its files."""
+    """Serve one static file."""
     return _file_response(request.match_info["name"])
 
 

@@ -1,4 +1,4 @@
-"""Swaps on a fork of OP Mainnet, with Uniswap's own contracts, while the leader is killed.
+"""Swap tokens on a fork of OP Mainnet through Uniswap's deployed contracts, and kill the leader half-way.
 
 flashblocks up --fork https://… --detach
 pip install web3 && python examples/fork/swap.py
@@ -17,7 +17,7 @@ NEVER = 2**64
 
 
 def function(name: str, inputs: str, output: str = "") -> dict:
-    """One entry of an ABI."""
+    """Return the ABI entry for a function."""
     outputs = [{"name": "", "type": output}] if output else []
     fields = [{"name": f"a{at}", "type": kind} for at, kind in enumerate(inputs.split(",")) if kind]
     payable = "payable" if name == "deposit" else "nonpayable"
@@ -48,7 +48,7 @@ def main() -> None:
     token, router = w3.eth.contract(options.token, abi=TOKEN), w3.eth.contract(options.router, abi=EXCHANGE)
 
     def send(call, value: int = 0):
-        """Its receipt, and the seconds until that was there."""
+        """Send a contract call, and return its receipt and the seconds that it took to arrive."""
         nonce = w3.eth.get_transaction_count(me.address, "pending")
         fields = {"from": me.address, "nonce": nonce, "value": value, "gas": 500_000}
         signed = me.sign_transaction(call.build_transaction(fields))

@@ -1,4 +1,4 @@
-"""pip install the project, and pytest has the fixtures: a chain for the session, taken back after each test."""
+"""Example tests using the fixtures that come with the package: one chain per session, reverted after each test."""
 
 from typing import Any
 
@@ -9,7 +9,7 @@ WETH = "0x4200000000000000000000000000000000000006"
 
 
 def send(w3: Web3, account: Any, nonce: int) -> Any:
-    """Wrap one wei; the receipt, after a flashblock or two."""
+    """Wrap one wei and return the receipt, which arrives within a flashblock or two."""
     fields = {"to": WETH, "value": 1, "gas": 100_000, "chainId": w3.eth.chain_id, "nonce": nonce}
     signed = w3.eth.account.sign_transaction(
         {**fields, "maxFeePerGas": 10**9, "maxPriorityFeePerGas": 10**6}, account.private_key

@@ -1,1 +1,1 @@
-"""What the live page knows of a running cluster: events of the last minutes, and who is how."""
+"""Data model of the live page: a cluster's recent events and the current state of its components."""

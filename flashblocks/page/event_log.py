@@ -1,4 +1,4 @@
-"""The last minutes of a cluster, bounded; what has become too old is forgotten, but not how things stand since then."""
+"""Bounded log of a cluster's recent events, which still knows the current state after old events are evicted."""
 
 from __future__ import annotations
 
@@ -12,16 +12,16 @@ EVENTS_MAX: Final = 20_000
 
 
 class EventLog:
-    """Events in the order in which they were noticed."""
+    """Live page events in the order in which they were observed, bounded by age and count."""
 
     def __init__(self, retention_s: float = RETENTION_S, events_max: int = EVENTS_MAX) -> None:
         self._retention_s, self._events_max = retention_s, events_max
         self._events: deque[Event] = deque()
-        self._evicted_state: dict[tuple[str, str | int], Event] = {}  # forgotten, and nothing newer says otherwise
+        self._evicted_state: dict[tuple[str, str | int], Event] = {}  # the newest evicted event for each state key
         self._latest: dict[tuple[str, str | int], Event] = {}
 
     def add(self, event: Event) -> None:
-        """Write one down, and forget what is too old."""
+        """Append an event and evict those beyond the age or count limit."""
         self._events.append(event)
         key = state_key(event)
         if key is not None:
@@ -33,9 +33,9 @@ class EventLog:
                 self._evicted_state[key] = old
 
     def latest(self, kind: str, name: str | int = "") -> Event | None:
-        """The newest event that says how this component, promise or leadership is."""
+        """Return the newest state event for a component, guarantee, drill or the leadership, or None."""
         return self._latest.get((kind, name))
 
     def all(self) -> list[Event]:
-        """What somebody has to be told who has just come, oldest first."""
+        """Return the events that a newly connected browser needs, oldest first."""
         return [*self._evicted_state.values(), *self._events]

@@ -1,4 +1,4 @@
-"""What happens on the live page, live or replayed: each is one JSON object with its `kind`; `at` is Unix seconds."""
+"""Events shown on the live page, live or replayed. Each is a JSON object tagged by `kind`; `at` is Unix seconds."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ import msgspec
 
 
 class FlashblockEvent(msgspec.Struct, frozen=True, tag_field="kind", tag="flashblock", omit_defaults=True):
-    """One flashblock of the public stream.
+    """A flashblock was published on the public stream.
 
-    `transactions` are those of users; `gas_used` is the block's so far; only index 0 tells `gas_limit`. `whole`: it is
-    all of its block, one of several to a second.
+    `transactions` counts user transactions. `gas_used` is cumulative for the block, and `gas_limit` is set only at
+    index 0. `whole` marks a single-flashblock block, of which there are several per second.
     """
 
     at: float
@@ -23,7 +23,7 @@ class FlashblockEvent(msgspec.Struct, frozen=True, tag_field="kind", tag="flashb
 
 
 class GapEvent(msgspec.Struct, frozen=True, tag_field="kind", tag="gap"):
-    """The proxy said that these flashblocks of a block cannot be had."""
+    """The proxy announced that a range of a block's flashblocks is unavailable."""
 
     at: float
     number: int
@@ -32,7 +32,7 @@ class GapEvent(msgspec.Struct, frozen=True, tag_field="kind", tag="gap"):
 
 
 class RewindEvent(msgspec.Struct, frozen=True, tag_field="kind", tag="rewound"):
-    """A majority took the chain back to this block, on somebody's word."""
+    """A quorum of conductors rewound the chain to block `number`."""
 
     at: float
     number: int
@@ -40,7 +40,7 @@ class RewindEvent(msgspec.Struct, frozen=True, tag_field="kind", tag="rewound"):
 
 
 class LeaderEvent(msgspec.Struct, frozen=True, tag_field="kind", tag="leads"):
-    """A group leads since then, in this epoch."""
+    """A group became the leader in the given leader epoch."""
 
     at: float
     group: str
@@ -48,7 +48,7 @@ class LeaderEvent(msgspec.Struct, frozen=True, tag_field="kind", tag="leads"):
 
 
 class ComponentStateEvent(msgspec.Struct, frozen=True, tag_field="kind", tag="component"):
-    """A component is now so: `state` is well, unwell, hung, down or starting; `words` are its own."""
+    """A component changed state. `state` is well, unwell, hung, down or starting; `words` is its status text."""
 
     at: float
     name: str
@@ -57,7 +57,7 @@ class ComponentStateEvent(msgspec.Struct, frozen=True, tag_field="kind", tag="co
 
 
 class FaultEvent(msgspec.Struct, frozen=True, tag_field="kind", tag="deed", omit_defaults=True):
-    """Something was done to components; `number` names it, `until` is when it is undone, 0 for what is not."""
+    """A fault was injected into the components in `hurt`. `number` is its id; it is lifted at `until` (0: never)."""
 
     at: float
     number: int
@@ -67,7 +67,10 @@ class FaultEvent(msgspec.Struct, frozen=True, tag_field="kind", tag="deed", omit
 
 
 class DrillEvent(msgspec.Struct, frozen=True, tag_field="kind", tag="drill"):
-    """A drill that was started here: `state` is runs, pass, fail or given up; `kept` names its history, if any."""
+    """Progress of a drill started from the page.
+
+    `state` is runs, pass, fail or given up. `kept` is the name of the saved history, if there is one.
+    """
 
     at: float
     name: str
@@ -77,7 +80,7 @@ class DrillEvent(msgspec.Struct, frozen=True, tag_field="kind", tag="drill"):
 
 
 class LatencyEvent(msgspec.Struct, frozen=True, tag_field="kind", tag="latency"):
-    """So many transactions were preconfirmed since the last one, so long after they were sent (mean)."""
+    """Count and mean send-to-preconfirmation latency of the transactions since the previous such event."""
 
     at: float
     transactions: int
@@ -85,7 +88,7 @@ class LatencyEvent(msgspec.Struct, frozen=True, tag_field="kind", tag="latency")
 
 
 class GuaranteeEvent(msgspec.Struct, frozen=True, tag_field="kind", tag="promise"):
-    """A promise of the system is kept since then, or was broken then, by what `text` says."""
+    """Guarantee `number` holds (`kept`), or was violated as described in `text`."""
 
     at: float
     number: int
@@ -94,7 +97,7 @@ class GuaranteeEvent(msgspec.Struct, frozen=True, tag_field="kind", tag="promise
 
 
 class MonitoringEvent(msgspec.Struct, frozen=True, tag_field="kind", tag="watching"):
-    """Somebody looks, or nobody does any more: what happens in between is not written down."""
+    """Monitoring started or stopped. No events are recorded while it is off."""
 
     at: float
     on: bool
@@ -115,7 +118,7 @@ Event = (
 
 
 def state_key(event: Event) -> tuple[str, str | int] | None:
-    """What an event says the present state of; None for one that only happened."""
+    """Return the key of the state that an event updates, or None for an event that carries no lasting state."""
     if isinstance(event, ComponentStateEvent):
         return "component", event.name
     if isinstance(event, GuaranteeEvent):

@@ -1,4 +1,4 @@
-"""One to five groups in this process: real op-nodes, conductors and Raft nodes around scripted rollup-boosts."""
+"""In-process cluster of one to five groups: real op-nodes, conductors and Raft nodes, with scripted rollup-boosts."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ GENESIS_HASH = b"\xaa" * 32
 
 
 class RunningComponent:
-    """A component with its `run` task; `kill` ends it without its farewells."""
+    """A component together with the task that runs it."""
 
     def __init__(self, component: Any) -> None:
         self.component = component
@@ -121,7 +121,7 @@ class Group:
         await self.boost.close()
 
     async def kill_conductor(self) -> None:
-        """End the conductor without its farewells: its sockets close, nothing is handed over."""
+        """Stop the conductor abruptly: its sockets close, and it does not transfer leadership."""
         assert self.conductor is not None
         running, self.conductor = self.conductor, None
         await running.component.raft.close()
@@ -192,7 +192,7 @@ async def cluster(directory: Path, groups: int = 1, **options: Any) -> AsyncIter
 
 
 class StreamObserver:
-    """Listens to every conductor as a proxy does: drops repetitions and older epochs, notes every violation."""
+    """Follows every conductor like a proxy: drops duplicates and stale epochs, and records ordering violations."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.seen: dict[tuple[int, int], bytes] = {}
@@ -232,7 +232,7 @@ class StreamObserver:
         self.times.append(time.monotonic())
 
     def lost(self, cluster: Cluster) -> list[tuple[int, int]]:
-        """What was seen and is not in the sealed chain of any ledger."""
+        """Return the flashblocks that were received but are missing from every conductor's replicated state."""
         sealed: dict[tuple[int, int], bytes] = {}
         for group in cluster.groups:
             if group.conductor is None:
@@ -243,6 +243,6 @@ class StreamObserver:
         return [key for key, digest in self.seen.items() if sealed.get(key) != digest]
 
     def longest_gap_s(self, since: float) -> float:
-        """The longest pause between two flashblocks after that moment."""
+        """Return the longest interval between two flashblocks after `since`, in seconds."""
         times = [since, *(at for at in self.times if at > since)]
         return max(later - earlier for earlier, later in pairwise(times))

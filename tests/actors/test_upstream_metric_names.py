@@ -1,4 +1,4 @@
-"""Every metric that op-rbuilder, rollup-boost and op-conductor export is exported here, under its name, at once."""
+"""Every metric of op-rbuilder, rollup-boost and op-conductor is exported under its upstream name from startup."""
 
 from pathlib import Path
 
@@ -125,7 +125,7 @@ async def test_conductor_metrics_match_op_conductor(tmp_path: Path) -> None:
         await until(lambda: group.is_sequencing and group.head >= 1, "a block")
         healthy = 'op_conductor_healthchecks_count{error="",success="true"}'
         while f"{healthy} 0" in (text := await conductor_metrics(group)):
-            pass  # the next check comes within a second
+            pass  # the next health check runs within a second
         lines = text.splitlines()
         missing_names = [name for name in CONDUCTOR.split() if not any(_matches_metric(line, name) for line in lines)]
         assert missing_names == []
@@ -143,5 +143,5 @@ async def test_conductor_metrics_match_op_conductor(tmp_path: Path) -> None:
 
 
 def _matches_metric(line: str, name: str) -> bool:
-    """`name` is a metric's with the labels it begins with, or without any."""
+    """Return whether `line` is a sample of `name`, which is a metric name optionally followed by a label prefix."""
     return line.startswith(f"op_conductor_{name}" if "{" in name else f"op_conductor_{name} ")

@@ -1,4 +1,4 @@
-"""Every benchmark of `make bench` runs to its end in a short form. `make test-all` and the gate try that."""
+"""Every benchmark of `make bench` completes a short run. `make test-all` and CI run these tests."""
 
 import subprocess
 import sys
@@ -17,7 +17,7 @@ SHORT_RUN_ARGUMENTS = {
     "archive": "--blocks 240",
     "execution": "--only flashblocks",
     "execution_client": "--accounts 100 --transactions 2 --blocks 2",
-    "failover_race": "--op-node ./none-here",  # without upstream's programs it says so
+    "failover_race": "--op-node ./none-here",  # exits with a notice if the upstream binaries are missing
     "flashblock_path": "--tps 5 --blocks 2",
     "foreign_stream": "--rounds 22 --turns 1",
     "ingress": "--tps 20 --seconds 0.5 --pools 2",
@@ -32,7 +32,7 @@ HELPER_MODULES = ("helpers", "execution_workloads")
 NEEDS_ROOT = "hosts"
 
 
-@pytest.mark.cluster  # one at a time: each wants the machine for itself
+@pytest.mark.cluster  # limits parallelism: each benchmark needs the whole machine
 @pytest.mark.long
 @pytest.mark.parametrize(("name", "words"), SHORT_RUN_ARGUMENTS.items())
 def test_benchmark_runs_to_completion(name: str, words: str) -> None:

@@ -1,4 +1,4 @@
-"""One attack per kind of listener. Each draws from the `Random` it is given, and raises `Fault` for a wrong answer."""
+"""One fuzzer per kind of listener. Each uses the given `Random`, and raises `FuzzFailure` on a bad response."""
 
 from __future__ import annotations
 
@@ -37,10 +37,10 @@ from tests.fuzz import generators
 from tests.fuzz.whole_group import Arity, RpcPort
 
 RESPONSE_S_MAX = 30.0
-PAUSE_S = 0.05  # for an answer that need not come
+PAUSE_S = 0.05  # wait for a response that is optional
 ROUTES = (APPLY_PATH, PAYLOAD_PATH, FALLBACK_BUILD_PATH)
 DISRUPTIVE_METHODS = frozenset(
-    {  # what these ask for is done, and ends the chain that the others are tried on: they get what means nothing
+    {  # valid calls to these would halt the chain under test, so they get only meaningless parameters
         "conductor_overrideLeader",
         "debug_setExecutionMode",
         "miner_setGasLimit",
@@ -54,23 +54,23 @@ DISRUPTIVE_METHODS = frozenset(
 
 
 class FuzzFailure(AssertionError):
-    """A peer's nonsense was answered as if it were our own bug."""
+    """The server responded to malformed input with an internal error, or not at all."""
 
 
 class Attacker:
-    """Knows the token, and has one HTTP session."""
+    """An HTTP and WebSocket client that holds the cluster's JWT secret."""
 
     def __init__(self, session: aiohttp.ClientSession, secret: bytes) -> None:
         self._session, self._secret = session, secret
         self.head_hash = "0x" + "cd" * 32
 
     async def fetch_head_hash(self, port: int) -> None:
-        """Learn the hash of a block that exists."""
+        """Fetch the hash of the latest block, for use in parameters."""
         raw = b'{"jsonrpc":"2.0","id":1,"method":"eth_getBlockByNumber","params":["latest"]}'
         self.head_hash = orjson.loads((await self.post(port, "/", raw))[1])["result"]["hash"]
 
     async def post(self, port: int, path: str, body: bytes) -> tuple[int, bytes]:
-        """Status and body of the answer; 0 where the connection was closed instead."""
+        """POST `body` and return the status and response body; the status is 0 if the connection was closed."""
         try:
             async with self._session.post(
                 f"http://127.0.0.1:{port}{path}", data=BytesIO(body), headers=bearer_header(self._secret, time.time())
@@ -81,7 +81,7 @@ class Attacker:
 
     @asynccontextmanager
     async def websocket(self, port: int, path: str, *protocols: str) -> AsyncIterator[aiohttp.ClientWebSocketResponse]:
-        """An open WebSocket of one who holds the token."""
+        """Open a WebSocket with a valid JWT."""
         async with self._session.ws_connect(
             f"http://127.0.0.1:{port}{path}",
             headers=bearer_header(self._secret, time.time()),
@@ -100,7 +100,7 @@ def _random_calls(random: Random, method: str, least: int, most: int, count: int
             calls.append({"jsonrpc": "2.0", "id": number, "method": method, "params": params})
             continue
         many = random.choice((least, most, most, random.randint(least, most), most + 1, max(0, least - 1)))
-        many = max(many, 1)  # without any parameter it is no nonsense, but a command
+        many = max(many, 1)  # a call without parameters could be a valid command
         draw = (
             (lambda: random.choice(([], {}, [[]], {"a": 1})))
             if method in DISRUPTIVE_METHODS
@@ -126,7 +126,7 @@ def _check_response(status: int, raw: bytes, sent: bytes) -> None:
 
 
 async def fuzz_methods(attacker: Attacker, port: RpcPort, random: Random, count: int) -> AsyncIterator[None]:
-    """Wrong types for every parameter of every method."""
+    """Call every method with parameters of the wrong type or number."""
     for method, arity in port.methods.items():
         known_hash = random.choice((attacker.head_hash, attacker.head_hash, "0x" + "ab" * 32))
         sent = generators.encode_json(_random_calls(random, method, arity.minimum, arity.maximum, count), known_hash)
@@ -135,7 +135,7 @@ async def fuzz_methods(attacker: Attacker, port: RpcPort, random: Random, count:
 
 
 async def fuzz_bodies(attacker: Attacker, port: RpcPort, random: Random, count: int) -> AsyncIterator[None]:
-    """Bodies that are no JSON-RPC, and what is no frame on the engine's other paths."""
+    """Send malformed JSON-RPC bodies, and malformed frames to the engine's binary endpoints."""
     for _ in range(count):
         sent = generators.malformed_body(random, _random_calls(random, "eth_chainId", 0, 1, 1))
         _check_response(*await attacker.post(port.port, "/", sent), sent)
@@ -149,7 +149,7 @@ async def fuzz_bodies(attacker: Attacker, port: RpcPort, random: Random, count: 
 
 
 async def fuzz_sessions(attacker: Attacker, port: RpcPort, random: Random, count: int) -> AsyncIterator[None]:
-    """The same over a WebSocket, with the methods that are there only, many at a time."""
+    """Send pipelined malformed calls over a WebSocket, including calls to WebSocket-only methods."""
     for method, arity in {"eth_chainId": Arity(0, 1), **port.session_methods}.items():
         calls = _random_calls(random, method, arity.minimum, arity.maximum, count)
         sent = [generators.encode_json(call) for call in calls]
@@ -160,13 +160,13 @@ async def fuzz_sessions(attacker: Attacker, port: RpcPort, random: Random, count
                 for each in (generators.malformed_body(random, calls), generators.malformed_msgpack(random)):
                     await opened.send_bytes(each)
             except ConnectionError:
-                pass  # to be closed is an answer, too
+                pass  # closing the connection is a valid response
             message = await _receive_or_none(opened, RESPONSE_S_MAX)
             if message is None:
                 raise FuzzFailure(f"no answer to {str(calls)[:2_000]}")
             while message is not None and message.type is WSMsgType.TEXT:
                 _check_response(200, message.data.encode(), b"\n".join(sent))
-                message = await _receive_or_none(opened, PAUSE_S)  # until nothing more comes
+                message = await _receive_or_none(opened, PAUSE_S)  # drain the remaining responses
         yield
 
 
@@ -178,7 +178,7 @@ async def _receive_or_none(opened: aiohttp.ClientWebSocketResponse, s_max: float
 
 
 async def fuzz_http_requests(port: int, paths: Sequence[str], random: Random, count: int) -> AsyncIterator[None]:
-    """HTTP that is broken, cut off, or in pieces."""
+    """Send malformed, truncated and fragmented HTTP requests."""
     for _ in range(count):
         sent = generators.malformed_request(random, paths)
         answer = await _send_raw(port, sent, random)
@@ -188,7 +188,7 @@ async def fuzz_http_requests(port: int, paths: Sequence[str], random: Random, co
 
 
 async def _send_raw(port: int, sent: bytes, random: Random) -> bytes:
-    """What is answered to bytes that come in one or two pieces; the connection is then closed or reset."""
+    """Send raw bytes in one or two pieces, return the response, and close or reset the connection."""
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     answer = b""
     try:
@@ -214,7 +214,7 @@ async def _send_raw(port: int, sent: bytes, random: Random) -> bytes:
 
 
 def _random_frame(random: Random, *, commands: bool) -> bytes:
-    """A frame of ours that comes out of order, or is damaged; `commands` are those that a conductor's word is in."""
+    """Return an out-of-order or corrupted frame. `commands` adds the frame types that a conductor sends."""
 
     def random_int() -> int:
         return random.choice((0, 1, 2, 5, -1, 2**63))
@@ -238,7 +238,7 @@ def _random_frame(random: Random, *, commands: bool) -> bytes:
 
 
 async def fuzz_streams(attacker: Attacker, port: int, random: Random, count: int) -> AsyncIterator[None]:
-    """Frames and texts nobody asked for, on every stream, from one who holds the token."""
+    """Send unsolicited frames and text to a stream port, with a valid JWT."""
     for _ in range(count):
         path = random.choice(
             ("/ws", "/ws?from=1.0", "/ws?from=0.9", "/ws?from=999999999999", "/ws?announce=1&format=brotli")
@@ -252,16 +252,16 @@ async def fuzz_streams(attacker: Attacker, port: int, random: Random, count: int
                         random.choice((_random_frame(random, commands=False), generators.malformed_msgpack(random)))
                     )
                     await opened.send_str("x" * random.choice((0, 1, 1_000)))
-                if random.random() < 0.5:  # not even a WebSocket frame
+                if random.random() < 0.5:  # also send bytes that are not a WebSocket frame
                     opened._writer.transport.write(random.randbytes(50))
-                    opened._writer.transport.close()  # nobody would hear our goodbye
+                    opened._writer.transport.close()  # the server could no longer parse a close frame
         except (aiohttp.ClientError, ConnectionError):
             pass
         yield
 
 
 async def fuzz_transaction_link(attacker: Attacker, port: RpcPort, random: Random, count: int) -> AsyncIterator[None]:
-    """Transactions that are none, numbers said twice, and messages that are damaged."""
+    """Send invalid transactions, duplicate numbers and corrupted messages on the transaction link."""
     if PATH not in port.paths:
         return
     for _ in range(count):
@@ -297,7 +297,7 @@ async def fuzz_transaction_link(attacker: Attacker, port: RpcPort, random: Rando
 
 
 async def fuzz_raft(port: int, password: bytes, context: bytes, random: Random, count: int) -> AsyncIterator[None]:
-    """Strangers, and one who knows the secret and says what no member says."""
+    """Send garbage to the Raft port, both unauthenticated and over an authenticated channel."""
     for _ in range(count):
         channel = Channel(password, context, random.randbytes(32), initiator=True)
         hello = channel.hello()

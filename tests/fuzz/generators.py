@@ -1,4 +1,4 @@
-"""What a hostile or broken peer may send, drawn from one `Random`: JSON values, headers, requests, damaged bytes."""
+"""Generators of malformed input from a seeded `Random`: JSON values, headers, requests and corrupted bytes."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any
 import msgpack
 import orjson
 
-DEEPLY_NESTED = {  # within one another as deep as the server's parser lets through, and less deep
+DEEPLY_NESTED = {  # nesting up to the depth that the server's parser accepts
     f"nest {depth} {number}": opening * depth + b"1" + closing * depth
     for depth in (100, 300, 1_000)
     for number, (opening, closing) in enumerate(((b"[", b"]"), (b'{"blockNumber":', b"}"), (b'{"a":', b"}")))
@@ -127,15 +127,15 @@ VALID_PARAMS: dict[str, list[Any]] = {
     "flashblocks_injectDeposit": [_DEPOSIT],
     "flashblocks_placeDeposit": [{**_DEPOSIT, "l1BlockNumber": "0xffffff", "id": "0x" + "ab" * 16}],
 }
-"""Parameters as some methods want them; a place or two of them are then made wrong."""
+"""Well-formed parameters by method, which the fuzzer mutates in a place or two."""
 
 OBJECTS = tuple(part for parts in VALID_PARAMS.values() for part in parts if isinstance(part, dict))
 
 
 def encode_json(value: Any, known_hash: str = _HASH) -> bytes:
-    """A value as JSON, with the nests in their places: no encoder writes what parsers still read.
+    """Encode `value` as JSON, substituting the deeply nested values, which parsers accept but encoders cannot write.
 
-    The hash of a block that is there takes the place of the one that is nowhere.
+    `known_hash`, the hash of an existing block, replaces the placeholder hash.
     """
     text = orjson.dumps(value).replace(_HASH.encode(), known_hash.encode())
     for name, nest in DEEPLY_NESTED.items():
@@ -144,7 +144,7 @@ def encode_json(value: Any, known_hash: str = _HASH) -> bytes:
 
 
 def random_value(random: Random) -> Any:
-    """Anything JSON can say; often an object some method knows, with a few places that are wrong."""
+    """Return a random JSON value: an edge case, or a method's parameter object with a few mutations."""
     kind = random.random()
     if kind < 0.45:
         return copy.deepcopy(random.choice(EDGE_CASE_VALUES))
@@ -157,7 +157,7 @@ def random_value(random: Random) -> Any:
 
 
 def mutated_params(random: Random, method: str) -> list[Any]:
-    """Those of `RIGHT`, spoiled."""
+    """Return the `VALID_PARAMS` of `method` with a few mutations."""
     found = copy.deepcopy(VALID_PARAMS[method])
     for _ in range(random.choice((1, 1, 2, 4))):
         place = random.randrange(len(found))
@@ -166,7 +166,7 @@ def mutated_params(random: Random, method: str) -> list[Any]:
 
 
 def _mutate(random: Random, found: Any) -> Any:
-    """One place of a value replaced, left out, or repeated."""
+    """Replace, remove or repeat one element of a JSON value."""
     if not isinstance(found, dict | list) or not found or random.random() < 0.1:
         return copy.deepcopy(random.choice(EDGE_CASE_VALUES))
     place = random.choice(list(found)) if isinstance(found, dict) else random.randrange(len(found))
@@ -182,7 +182,7 @@ def _mutate(random: Random, found: Any) -> Any:
 
 
 def corrupt_bytes(random: Random, raw: bytes) -> bytes:
-    """Valid bytes that were cut, flipped, doubled, or lengthened."""
+    """Truncate, extend, duplicate or flip bits in `raw`."""
     kind = random.randrange(5)
     at = random.randrange(len(raw) + 1)
     if kind == 0:
@@ -199,7 +199,7 @@ def corrupt_bytes(random: Random, raw: bytes) -> bytes:
 
 
 def malformed_msgpack(random: Random) -> bytes:
-    """MessagePack that some decoder may stumble over: deep, not UTF-8, with huge lengths, of other types."""
+    """Return hostile MessagePack: deep nesting, invalid UTF-8, huge lengths or unexpected types."""
     return random.choice(
         (
             b"\x91" * 5_000,
@@ -223,7 +223,7 @@ def malformed_msgpack(random: Random) -> bytes:
 
 
 def malformed_body(random: Random, calls: Sequence[dict[str, Any]]) -> bytes:
-    """The body of a request that is no JSON-RPC, or hardly any."""
+    """Return a request body that is invalid or barely valid JSON-RPC."""
     valid = encode_json(calls[0])
     return random.choice(
         (
@@ -308,7 +308,7 @@ TARGETS: tuple[bytes, ...] = (
 
 
 def malformed_request(random: Random, paths: Sequence[str]) -> bytes:
-    """An HTTP request with something wrong in its line, its headers, or its body."""
+    """Return an HTTP request with a defect in its request line, headers or body."""
     verb = random.choice(
         (b"GET", b"GET", b"GET", b"POST", b"POST", b"OPTIONS", b"HEAD", b"PUT", b"\x16\x03\x01", b"get")
     )

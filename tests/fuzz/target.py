@@ -1,4 +1,4 @@
-"""The process under attack, as a test sees it: whether it lives, what it weighs, what it logs, and who is served."""
+"""The process under fuzzing, as the tests see it: liveness, memory use and log contents."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from tests.ports import free_ports
 
 START_S_MAX = 90.0
 KNOWN_WEBSOCKETS_ASSERTION = b"assert not self.eof_sent"
-"""In a traceback of `websockets`: it refuses a peer that has hung up meanwhile, and logs that as a bug of its own."""
+"""Marks a harmless traceback that `websockets` logs when it rejects a peer that has already disconnected."""
 
 
 class FuzzTarget:
-    """A running group."""
+    """A sequencer group running in a child process."""
 
     def __init__(self, process: asyncio.subprocess.Process, listening: Listeners, directory: Path) -> None:
         self.process, self.listening, self._directory = process, listening, directory
@@ -30,12 +30,12 @@ class FuzzTarget:
 
     @property
     def rss_mib(self) -> int:
-        """What it holds in memory."""
+        """The resident memory of the process in MiB."""
         pages = int(Path(f"/proc/{self.process.pid}/statm").read_text().split()[1])
         return pages * 4096 // 2**20
 
     def log_problems(self) -> list[str]:
-        """What its log tells of that no peer may cause: its end, exceptions, lines as long as a peer likes."""
+        """Return the problems that no peer may cause: process exit, logged exceptions, and oversized log lines."""
         lines = (self._directory / "log").read_bytes().splitlines()
         wrong = [f"a line of {len(line)} bytes: {line[:200]!r}" for line in lines if len(line) > LINE_BYTES_MAX]
         bugs = [
@@ -51,7 +51,7 @@ class FuzzTarget:
 
 @asynccontextmanager
 async def running_group(directory: Path, *, rewindable: bool = False) -> AsyncIterator[FuzzTarget]:
-    """Start a group in a process of its own, and end it."""
+    """Run a group in a child process for the duration of the context."""
     with (directory / "log").open("wb") as log:
         process = await asyncio.create_subprocess_exec(
             *(sys.executable, "-m", "tests.fuzz.whole_group", str(directory), *map(str, free_ports(len(PORTS)))),

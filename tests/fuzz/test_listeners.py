@@ -1,4 +1,4 @@
-"""Whatever a peer sends to any listener, the process lives, its memory is bounded, and others are served."""
+"""Whatever a peer sends to any listener, the process survives, its memory is bounded, and other clients are served."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ from tests.fuzz.target import FuzzTarget, running_group
 SEED = int(os.environ.get("FUZZ_SEED", "13"))
 LONG_S = float(os.environ.get("FUZZ_S", "300"))
 RSS_MIB_MAX = 700
-"""Of the whole group: some 100 MiB at rest, and what one request of 32 MiB may cost on each way it takes."""
+"""For the whole group: about 100 MiB when idle, plus the cost of a 32 MiB request at every hop."""
 SERVED_S_MAX = 10.0
-"""The longest another client waits, on a busy machine, for an answer or the next flashblock."""
+"""The longest that a well-behaved client may wait for a response or flashblock on a busy machine."""
 
 
 class Observer:
-    """Another client, who asks and listens all the while."""
+    """A well-behaved client that polls the RPC ports and follows the stream during the fuzzing."""
 
     def __init__(self, victim: FuzzTarget) -> None:
         rpc = {port.name: port.port for port in victim.listening.rpc}
@@ -57,7 +57,7 @@ class Observer:
 
 
 def _all_attacks(victim: FuzzTarget, attacker: Attacker, seed: int, count: int) -> dict[str, AsyncIterator[None]]:
-    """By name; each has a die of its own, so that its part of a seed does not depend on the others."""
+    """Return all fuzzers by name. Each has its own `Random`, so its input does not depend on the others."""
     by_name: dict[str, AsyncIterator[None]] = {}
     here = victim.listening
 
@@ -81,7 +81,7 @@ def _all_attacks(victim: FuzzTarget, attacker: Attacker, seed: int, count: int) 
 
 
 async def _run_round(victim: FuzzTarget, seed: int, count: int) -> None:
-    """One round of everything, with a witness."""
+    """Run every fuzzer once while an observer checks that the group keeps serving."""
     async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(attacks.RESPONSE_S_MAX)) as session:
         attacker, observer = Attacker(session, victim.secret), Observer(victim)
         await attacker.fetch_head_hash(next(port.port for port in victim.listening.rpc if port.name == "rpc-node"))
@@ -112,7 +112,7 @@ async def test_every_listener_survives_malformed_input(tmp_path: Path) -> None:
 @pytest.mark.slow
 @pytest.mark.timeout(LONG_S + 300)
 async def test_every_listener_survives_extended_fuzzing(tmp_path: Path) -> None:
-    """FUZZ_SEED begins elsewhere, FUZZ_S says for how many seconds."""
+    """FUZZ_SEED sets the first seed, and FUZZ_S the duration in seconds."""
     deadline, seed = time.monotonic() + LONG_S, SEED
     async with running_group(tmp_path) as victim:
         while time.monotonic() < deadline:

@@ -1,4 +1,4 @@
-"""Every port of every component, all in one process: what was half said on it is gone with its connection."""
+"""No port of any component retains a partial request after its connection closes."""
 
 import asyncio
 from contextlib import suppress
@@ -12,7 +12,7 @@ from tests.waiting import until
 
 CONNECTIONS = 15
 GROWTH_MIB_MAX = 20
-"""Of 45 MiB that were sent to a port; the chain goes on, and takes some meanwhile."""
+"""Allowed memory growth after sending 45 MiB to a port; the running chain accounts for some."""
 RPC_PORT_CASES = {
     "half a message": send_partial_message,
     "half a frame on a lifeline": partial(send_partial_frame, path="/lifeline"),
@@ -25,7 +25,8 @@ STREAM_PORT_CASES = {
 
 async def connect_and_abort(port, behave):
     for _ in range(CONNECTIONS):
-        with suppress(OSError, AssertionError, TimeoutError, asyncio.IncompleteReadError):  # it may refuse us
+        # The server may reject the connection.
+        with suppress(OSError, AssertionError, TimeoutError, asyncio.IncompleteReadError):
             writer = await behave(port)
             try:
                 async with asyncio.timeout(1.0):
@@ -36,7 +37,8 @@ async def connect_and_abort(port, behave):
 
 @pytest.mark.long
 @pytest.mark.timeout(300)
-@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # where a port refused us in between
+# Raised for connections that a port rejected half-way.
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 async def test_no_port_retains_partial_requests(tmp_path):
     grown = {}
     async with running_group(tmp_path) as victim:
@@ -44,10 +46,10 @@ async def test_no_port_retains_partial_requests(tmp_path):
         ports += [(name, port, STREAM_PORT_CASES) for name, port in victim.listening.streams.items()]
         for name, port, behaviours in ports:
             for how, behave in behaviours.items():
-                await connect_and_abort(port, behave)  # buffers that are made once are there
+                await connect_and_abort(port, behave)  # warm-up, so that one-time buffers are not counted
                 before = victim.rss_mib
                 await connect_and_abort(port, behave)
-                with suppress(AssertionError):  # on a busy machine the last of them take a while to be over
+                with suppress(AssertionError):  # on a busy machine the last connections take a while to close
                     await until(lambda: victim.rss_mib - before <= GROWTH_MIB_MAX, wait_s_max=15.0)  # noqa: B023
                 grown[name, how] = victim.rss_mib - before
         assert victim.log_problems() == []

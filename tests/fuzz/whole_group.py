@@ -1,9 +1,9 @@
-"""One group and its edge in a process of its own, on one loop: every component and every listener of a cluster.
+"""Runs one group and the edge components on a single event loop, with every listener that a cluster has.
 
     python -m tests.fuzz.whole_group DIRECTORY PORT…
 
-When all of them serve, it prints one line of JSON: what listens where, and which methods it offers. It ends with the
-first component that does.
+Once all components are serving, it prints one JSON line with the ports and their methods. It exits when any component
+does.
 """
 
 from __future__ import annotations
@@ -31,13 +31,13 @@ from flashblocks.raft.transport import Transport
 from flashblocks.tracing.logs import forward_standard_library, get_logger
 
 REWINDABLE = "FLASHBLOCKS_TESTS_REWINDABLE"
-"""Set in the environment: the chain may be taken back."""
+"""Environment variable that enables rewinding the chain."""
 OPTIONS = ClusterOptions(groups=1, proxies=1, page=False, rewindable=REWINDABLE in os.environ)
 PORTS = (*GroupPorts.__struct_fields__, "rpc_node", "proxy", "ingress", "proxy_metrics", "l1", "page")
 
 
 class Arity(msgspec.Struct, frozen=True):
-    """How many a method takes: at least, and at most."""
+    """The minimum and maximum number of parameters of a method."""
 
     minimum: int
     maximum: int
@@ -55,7 +55,7 @@ class RpcPort(msgspec.Struct, frozen=True):
 
 
 class Listeners(msgspec.Struct, frozen=True):
-    """What listens in the process."""
+    """The listening ports of the process."""
 
     rpc: list[RpcPort]
     streams: dict[str, int]
@@ -85,8 +85,8 @@ def _rpc_port(server: RpcServer) -> RpcPort:
 
 
 def find_listeners(names: Mapping[int, str]) -> Listeners:
-    """Everything that serves, found among the objects of this process; `names` are those of the ports."""
-    gc.unfreeze()  # what a component has put out of the collector's sight is not in its list
+    """Find all servers among this process's objects. `names` maps port numbers to names."""
+    gc.unfreeze()  # gc.get_objects() omits frozen objects
     objects = gc.get_objects()
     rpc = [_rpc_port(each) for each in objects if isinstance(each, RpcServer)]
     streams = {names[each.port]: each.port for each in objects if isinstance(each, StreamServer)}
@@ -140,7 +140,8 @@ async def main(directory: Path, numbers: list[int]) -> None:
                 run_until_stopped(component, asyncio.Event(), lambda name=name: serves(name)), name=name
             )
         )
-    controller = endpoints_server("127.0.0.1", 0, _unavailable, log)  # a keeper itself needs Ray
+    # Only its server: the cluster controller itself needs Ray.
+    controller = endpoints_server("127.0.0.1", 0, _unavailable, log)
     await controller.start()
     started = asyncio.create_task(all_serve.wait())
     await asyncio.wait([started, *running], return_when=asyncio.FIRST_COMPLETED)

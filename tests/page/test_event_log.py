@@ -1,4 +1,4 @@
-"""The chronicle is bounded, and whoever comes late still learns how things stand."""
+"""The event log is bounded, but still gives a late subscriber the current state."""
 
 from flashblocks.page.event_log import EventLog
 from flashblocks.page.events import ComponentStateEvent, FlashblockEvent, LeaderEvent

@@ -1,4 +1,4 @@
-"""Who gets in at a port: so many connections in all and of one address, and no web page where only programs belong."""
+"""Admission control for a port: total and per-IP connection limits, and Origin and Host checks."""
 
 from __future__ import annotations
 
@@ -17,25 +17,28 @@ from flashblocks.wire.forwarded_for import is_loopback, rate_limit_key
 
 
 class ConnectionLimiter:
-    """Counts connections as they are accepted, before a byte is read: a flood of one address keeps nobody else out."""
+    """Protocol factory that enforces connection limits at accept time, before any byte is read.
+
+    The per-IP limit keeps a flood from one address from locking out other clients.
+    """
 
     def __init__(
         self, make_handler: Callable[[], RequestHandler], service: PostService, total_max: int, per_ip_max: int
     ) -> None:
         self._make_handler, self._total_max, self._per_ip_max = make_handler, total_max, per_ip_max
         self._service = service
-        # Transports, not their handlers: once it is over, a transport holds nothing of what was said on it.
+        # Track transports, not their handlers: a closed transport retains no request data.
         self._awaiting_request: set[asyncio.Transport] = set()
         self._connections: dict[asyncio.Transport, str] = {}
         self._by_ip: Counter[str] = Counter()
         self._handler_tasks: set[asyncio.Task[None]] = set()
 
     def __call__(self) -> asyncio.Protocol:
-        """Make the protocol of a connection that was just accepted (for `loop.create_server`)."""
+        """Create the protocol for a newly accepted connection (for `loop.create_server`)."""
         return _AdmissionProtocol(self)
 
     def admit(self, transport: asyncio.Transport) -> None:
-        """Let a connection in, or cut it off."""
+        """Start serving a connection, or abort it if a limit is reached."""
         peer = transport.get_extra_info("peername")
         address = rate_limit_key(str(peer[0])) if isinstance(peer, tuple) else ""
         if self._at_limit(address):
@@ -62,14 +65,14 @@ class ConnectionLimiter:
         handler.data_received(received)
 
     async def close_fast_path(self, seconds: float) -> None:
-        """End the connections that aiohttp does not have, once they are answered or after so long."""
+        """Close the connections not served by aiohttp, waiting up to `seconds` for their running requests."""
         posts = [
             protocol for each in self._connections if isinstance(protocol := each.get_protocol(), FastPostProtocol)
         ]
         await asyncio.gather(*(each.close(seconds) for each in posts))
 
     async def cancel_handlers(self) -> None:
-        """End what is still being answered, also to who has gone: aiohttp forgets them, and their questions run on."""
+        """Cancel all running request handlers, including those of disconnected clients, which aiohttp leaves running."""
         left = list(self._handler_tasks)
         for task in left:
             if not task.cancelling():
@@ -77,7 +80,7 @@ class ConnectionLimiter:
         await asyncio.gather(*left, return_exceptions=True)
 
     def on_request(self, transport: asyncio.Transport | None) -> None:
-        """The head of a request has arrived on this connection."""
+        """Record that a request head has arrived on `transport`, so that it is not closed as idle."""
         if transport is not None:
             self._awaiting_request.discard(transport)
 
@@ -99,7 +102,7 @@ class ConnectionLimiter:
 
 
 def _release_pending_requests(handler: RequestHandler, _: object) -> None:
-    """A connection is over: free the requests that nobody will answer, broken ones with all they hold."""
+    """Free the queued requests of a closed connection, including the data held by their parse errors."""
     ClosedConnections.count += 1
     while handler._messages:
         message, _ = handler._messages.popleft()
@@ -107,7 +110,7 @@ def _release_pending_requests(handler: RequestHandler, _: object) -> None:
 
 
 class _AdmissionProtocol(asyncio.Protocol):
-    """Stands at a connection's beginning until the door has decided."""
+    """Placeholder protocol that passes a new connection to the `ConnectionLimiter`."""
 
     def __init__(self, limiter: ConnectionLimiter) -> None:
         self._limiter = limiter
@@ -118,11 +121,17 @@ class _AdmissionProtocol(asyncio.Protocol):
 
 
 def check_origin_and_host(origin: str | None, host: str, allowed: Collection[str], bound_to: str) -> str | None:
-    """Why a browser's request is refused, or None: it must come from an allowed origin, and mean this host.
+    """Return the reason to reject a request because of its Origin or Host header, or None to accept it.
 
-    A page of a stranger can send a plain POST to any port that its reader's machine reaches, and open WebSockets there;
-    the browser only says from where (`Origin`).  A name that was pointed at 127.0.0.1 for the purpose (DNS rebinding)
-    shows in `Host`: on loopback only addresses and localhost are right.
+    Any web page can send a simple POST, or open a WebSocket, to any port that the user's machine can reach; the browser
+    only reports the page in `Origin`. A name that was pointed at 127.0.0.1 for an attack (DNS rebinding) shows in
+    `Host`, so a server on loopback accepts only IP addresses and localhost there.
+
+    Args:
+        origin: The Origin header, if any.
+        host: The Host header.
+        allowed: Allowed origins; ``*`` disables both checks.
+        bound_to: The address that the server listens on.
     """
     if "*" in allowed:
         return None
@@ -139,7 +148,7 @@ def check_origin_and_host(origin: str | None, host: str, allowed: Collection[str
 
 
 def same_origin(host: str) -> frozenset[str]:
-    """The origin of the pages that a server at *host* (the header) serves itself; none where a name may lead astray."""
+    """Return the server's own origin for a Host header; empty for a DNS name, which could have been rebound."""
     name = _hostname(host)
     return frozenset({f"http://{host}"}) if name == "localhost" or _is_ip_address(name) else frozenset()
 
@@ -152,13 +161,14 @@ def _hostname(host: str) -> str:
 
 
 PROXY_HEADERS = ("x-forwarded-for", "forwarded", "via", "x-real-ip")
-"""What a proxy adds to the request of somebody else."""
+"""Headers that a proxy adds when it forwards a request."""
 
 
 def is_local_request(transport: asyncio.BaseTransport | None, headers: Container[str]) -> bool:
-    """Whether a program of this machine asks, for itself: over loopback, or from the address that it asks.
+    """Return whether a program on this machine sent the request directly, not through a proxy.
 
-    No packet from outside gets in with an address of our own; the kernel drops it.
+    The peer must be on loopback or have the server's own address. That cannot be spoofed: the kernel drops external
+    packets with a local source address.
     """
     peer = transport.get_extra_info("peername") if transport is not None else None
     if not isinstance(peer, tuple) or any(map(headers.__contains__, PROXY_HEADERS)):
@@ -168,7 +178,7 @@ def is_local_request(transport: asyncio.BaseTransport | None, headers: Container
 
 
 def is_foreign_origin(origin: str | None) -> bool:
-    """Whether a browser asks for a page that is not of this machine: it speaks for nobody who sits here."""
+    """Return whether the Origin header names a page that is not served from this machine."""
     if origin is None:
         return False
     name = _hostname(origin.partition("://")[2])

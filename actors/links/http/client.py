@@ -1,7 +1,7 @@
-"""HTTP/1.1 between neighbours: one request at a time on each connection, which stays open for the next.
+"""Minimal HTTP/1.1 client for calls inside the cluster: keep-alive, one request at a time per connection.
 
-A call through aiohttp's client takes an idle process twice as long, and a cluster at rest makes a hundred a second.
-What that client is for – names, TLS, redirects, compression – nobody needs towards an address in numbers.
+A call through aiohttp's client costs an idle process twice as much, and an idle cluster makes a hundred calls a second.
+Plain HTTP to an IP address needs none of that client's features (DNS, TLS, redirects, compression).
 """
 
 from __future__ import annotations
@@ -21,19 +21,22 @@ HEAD_END: Final = b"\r\n\r\n"
 STATUSES_WITHOUT_BODY: Final = (204, 304)
 HEAD_CACHE_SIZE: Final = 16
 IDLE_S_MAX: Final = 20.0
-"""Servers close who says nothing for a while, ours after 30 s: a request that meets the end gets no answer."""
+"""Idle time after which a connection is not reused.
+
+Servers close idle connections (this project's after 30 s), and a request that races with the close gets no response.
+"""
 
 
 class BadResponse(ConnectionError):
-    """What came is not HTTP, or ended too early."""
+    """The response is not valid HTTP, or was truncated."""
 
 
 class ResponseTooLarge(Exception):
-    """The peer did answer, with more than was allowed."""
+    """The server responded, but the body exceeds the size limit."""
 
 
 def direct_address(url: str) -> tuple[str, int] | None:
-    """Host and port of an ``http://`` URL with an address in numbers; None for every other one."""
+    """Return host and port of an ``http://`` URL with a literal IP address, or None for any other URL."""
     parts = urlsplit(url)
     try:
         if parts.scheme != "http" or "@" in parts.netloc or parts.hostname is None:
@@ -45,7 +48,7 @@ def direct_address(url: str) -> tuple[str, int] | None:
 
 
 class ConnectionPool:
-    """The connections to one server; more than `most` requests at once wait for each other."""
+    """Keep-alive connections to one server. Requests beyond `connections_max` wait for a free connection."""
 
     def __init__(self, host: str, port: int, connections_max: int) -> None:
         self._host, self._port = host, port
@@ -58,7 +61,13 @@ class ConnectionPool:
     async def request(
         self, method: str, path: str, headers: Mapping[str, str], body: bytes, timeout_s: float, size_bytes_max: int
     ) -> tuple[int, bytes]:
-        """Status and body of the answer; raises TimeoutError, OSError, or AnswerTooLarge."""
+        """Send a request and return the status code and body of the response.
+
+        Raises:
+            TimeoutError: If no complete response arrives within `timeout_s`, including the wait for a connection.
+            OSError: If the connection fails or the response is malformed.
+            ResponseTooLarge: If the body exceeds `size_bytes_max`.
+        """
         head = _encode_request_head(method, path, self._host_header, *headers.items())
         due = asyncio.get_running_loop().time() + timeout_s
         if self._semaphore.locked():
@@ -73,7 +82,7 @@ class ConnectionPool:
             self._semaphore.release()
 
     def close(self) -> None:
-        """End all connections; who waits for an answer gets none."""
+        """Abort all connections; requests in flight fail."""
         for connection in (*self._idle, *self._busy):
             connection.abort()
         self._idle.clear()
@@ -111,7 +120,7 @@ class ConnectionPool:
 
 
 class _Connection(asyncio.Protocol):
-    """Reads one answer after the other."""
+    """One HTTP client connection, which parses one response per request."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -125,13 +134,13 @@ class _Connection(asyncio.Protocol):
 
     @property
     def reusable(self) -> bool:
-        """Whether another request can be sent."""
+        """Whether another request can be sent on this connection."""
         alive = self._transport is not None and not self._transport.is_closing()
         alive = alive and self._loop.time() < self._idle_since + IDLE_S_MAX
         return alive and self._keep_alive and self._response is None and not self._received
 
     def send_request(self, request: bytes, size_bytes_max: int) -> asyncio.Future[tuple[int, bytes]]:
-        """Send a request; its answer. Who gives that up cuts the connection."""
+        """Send a request and return a future for its response. A caller that abandons it must call `abort`."""
         assert self._transport is not None and self._response is None
         self._size_bytes_max, self._body = size_bytes_max, None
         self._response = self._loop.create_future()
@@ -139,30 +148,30 @@ class _Connection(asyncio.Protocol):
         return self._response
 
     def abort(self) -> None:
-        """End the connection at once; what has arrived is no answer."""
+        """Close the connection immediately and discard any partial response."""
         self._body = None
         if self._transport is not None:
             self._transport.abort()
 
-    # What asyncio calls.
+    # asyncio.Protocol callbacks
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """It is open."""
+        """Store the transport."""
         assert isinstance(transport, asyncio.Transport)
         self._transport = transport
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """It has ended; that may be the end of the answer as well."""
+        """Complete a response that is delimited by EOF; otherwise fail the pending request."""
         if self._body is not None and self._body.until_eof and exc is None:
             self._finish()
         else:
             self._fail(exc or BadResponse("the connection was closed before the answer"))
 
     def data_received(self, data: bytes) -> None:
-        """A piece of the answer."""
+        """Parse the next part of the response."""
         self._received += data
         if self._response is None or self._response.done():
-            self.abort()  # nobody asked
+            self.abort()  # unsolicited data
             return
         try:
             if self._body is None:
@@ -197,7 +206,7 @@ class _Connection(asyncio.Protocol):
 
 
 class _BodyParser:
-    """The body of one answer: of a length that was told, in chunks, or until the connection ends."""
+    """Incremental parser for one response body: fixed-length, chunked, or delimited by EOF."""
 
     def __init__(self, status: int, headers: Mapping[str, str]) -> None:
         self.status, self.content = status, bytearray()
@@ -207,12 +216,16 @@ class _BodyParser:
             length = "0"
         self.until_eof = length is None and not self._chunked
         self._remaining_bytes = 0 if length is None else int(length)
-        """Bytes still to come, of the body or of this chunk with its line's end."""
+        """Bytes still expected: of the body, or of the current chunk including its CRLF."""
         _require_non_negative(self._remaining_bytes)
         self._in_trailer = False
 
     def feed(self, received: bytearray, size_bytes_max: int) -> bool:
-        """Take what belongs to the body out of `received`; whether it is whole. Raises AnswerTooLarge."""
+        """Consume body bytes from `received`, and return whether the body is complete.
+
+        Raises:
+            ResponseTooLarge: If the body exceeds `size_bytes_max`.
+        """
         complete = self._feed_chunks(received, size_bytes_max) if self._chunked else self._feed_plain(received)
         if len(self.content) + (0 if self._chunked else self._remaining_bytes) > size_bytes_max:
             raise ResponseTooLarge
@@ -254,7 +267,7 @@ class _BodyParser:
 
 @lru_cache(HEAD_CACHE_SIZE)
 def _encode_request_head(method: str, path: str, host: str, *headers: tuple[str, str]) -> bytes:
-    """All of it up to the value of the length."""
+    """Encode the request line and headers, up to but excluding the value of Content-Length."""
     fields = {"Host": host, "Accept": "*/*", "User-Agent": "flashblocks", **dict(headers)}
     head = "".join((f"{method} {path} HTTP/1.1\r\n", *(f"{name}: {value}\r\n" for name, value in fields.items())))
     if head.count("\n") > len(fields) + 1 or head.count("\r") > len(fields) + 1:
@@ -264,7 +277,7 @@ def _encode_request_head(method: str, path: str, host: str, *headers: tuple[str,
 
 @lru_cache(HEAD_CACHE_SIZE)
 def _parse_response_head(head: bytes) -> tuple[int, bool, Mapping[str, str]]:
-    """The status, whether the connection stays, and the headers in small letters."""
+    """Return the status code, whether the connection is kept alive, and the lowercased headers."""
     first, *lines = head.decode("latin-1").split("\r\n")
     version, _, rest = first.partition(" ")
     if not version.startswith("HTTP/1."):

@@ -1,7 +1,7 @@
-"""A POST on a connection that stays open, which is nearly all that a JSON-RPC port hears, read without aiohttp.
+"""Fast-path HTTP server for plain keep-alive POSTs, which are nearly all the traffic on a JSON-RPC port.
 
-aiohttp takes longer for it than most methods take to answer. Everything else – an upgrade, a probe, a browser's page, a
-head in pieces – is left to it, from its first byte on and for the rest of the connection.
+aiohttp takes longer to handle such a request than most RPC methods take to run. Any other request (an upgrade, a health
+probe, a browser request, a head split across packets) is handed off to aiohttp, which then keeps the connection.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ from aiohttp.log import server_logger
 from flashblocks.actors.links.memory_budget import MemoryBudget, strip_exception
 
 BODY_BYTES_MAX: Final = 4 * 1024 * 1024
-PIPELINED_BYTES_MAX: Final = 64 * 1024  # of the next requests, while one is answered
-HEAD_CACHE_SIZE: Final = 32  # those of one client differ in the length of the body alone
+PIPELINED_BYTES_MAX: Final = 64 * 1024  # of pipelined requests buffered while one is being handled
+HEAD_CACHE_SIZE: Final = 32  # the request heads of one client differ only in Content-Length
 CACHED_HEAD_BYTES_MAX: Final = 1024
 POST_HEAD_PATTERN: Final = re.compile(
     rb"POST (/[!-~]{0,256}) HTTP/1\.1\r\n((?:[A-Za-z0-9-]{1,64}:[\t -~]{0,2048}\r\n){1,64})\r\n"
@@ -34,7 +34,7 @@ INTERNAL_ERROR_RESPONSE: Final = b"HTTP/1.1 500 Internal Server Error\r\nContent
 
 
 class PostResponse(msgspec.Struct, frozen=True):
-    """An answer."""
+    """The body, content type and status code of a response to a POST."""
 
     body: bytes
     content_type: str = "application/msgpack"
@@ -42,34 +42,38 @@ class PostResponse(msgspec.Struct, frozen=True):
 
     @staticmethod
     def text(status: int, text: str) -> PostResponse:
-        """One in words."""
+        """Create a plain-text response."""
         return PostResponse(text.encode(), "text/plain; charset=utf-8", status)
 
 
 PostHandler = Callable[[bytes], Awaitable[PostResponse]]
 Headers = Mapping[str, str]
-"""By names in small letters."""
+"""Request headers by lowercase name."""
 
 
 class PostService(NamedTuple):
-    """What stands behind the connections of a port."""
+    """The handlers, memory budgets and timeouts shared by all connections of a port."""
 
     find_handler: Callable[[asyncio.Transport, str, Headers], PostHandler | None]
-    """What answers the body that comes to this path after such a head; None leaves it to aiohttp."""
+    """Returns the handler for a request's path and headers, or None to hand the connection off to aiohttp."""
     request_budget: MemoryBudget
     response_budget: MemoryBudget
     idle_s_max: float
-    """Until a connection's first request, and between two of them."""
+    """Timeout before a connection's first request, and between requests."""
     request_s_max: float
-    """For a body to arrive; then aiohttp has it, and waits once more."""
+    """Timeout for a request body. The connection then goes to aiohttp, which waits as long again."""
     response_s_max: float
-    """For an answer to be read."""
+    """Timeout for the client to read a response."""
     headers: tuple[str, ...]
-    """Further lines of every answer's head."""
+    """Extra header lines added to every response."""
 
 
 class FastPostProtocol(asyncio.Protocol):
-    """One connection; `give_over(transport, received)` has aiohttp take it. What is being answered is in `serving`."""
+    """Serves plain POSTs on one connection.
+
+    `hand_off(transport, received)` passes the connection to aiohttp. A running request's task is kept in
+    `handler_tasks`.
+    """
 
     def __init__(
         self,
@@ -82,36 +86,36 @@ class FastPostProtocol(asyncio.Protocol):
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         self._received = bytearray()
-        self._head_end = self._request_end = 0  # of a request that is half here: where its body begins and ends
+        self._head_end = self._request_end = 0  # body offsets of a partially received request
         self._partial_body = service.request_budget.reserve(address, self._cancel_and_abort)
         self._body_timer: asyncio.TimerHandle | None = None
         self._handler_task: asyncio.Task[None] | None = None
-        self._drained: asyncio.Future[None] | None = None  # while an answer waits to be read
+        self._drained: asyncio.Future[None] | None = None  # set while a response is waiting to be read
         self._idle_since = self._loop.time()
         self._timer: asyncio.TimerHandle | None = None
 
     async def close(self, seconds: float) -> None:
-        """Close the connection once it has its answer, or after so long."""
+        """Close the connection after its running request has finished, waiting at most `seconds`."""
         if self._handler_task is not None:
             await asyncio.wait((self._handler_task,), timeout=seconds)
         self._cancel_and_abort()
 
-    # What asyncio calls
+    # asyncio.Protocol callbacks
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """It is open."""
+        """Store the transport and start the idle timer."""
         assert isinstance(transport, asyncio.Transport)
         self._transport = transport
-        transport.set_write_buffer_limits(0)  # we are told when an answer has been read to its end
+        transport.set_write_buffer_limits(0)  # so that resume_writing signals a completely written response
         self._timer = self._loop.call_later(self._service.idle_s_max, self._check_idle)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """It is over. What is being answered goes on: it may be a transaction."""
+        """Release the buffers. A running request continues, because it may be submitting a transaction."""
         self._detach()
         self.resume_writing()
 
     def data_received(self, data: bytes) -> None:
-        """A request, or more of them than one."""
+        """Buffer incoming data, and parse it unless a request is still being handled."""
         self._received += data
         if self._handler_task is None:
             self._parse_request()
@@ -119,16 +123,16 @@ class FastPostProtocol(asyncio.Protocol):
             self._transport.pause_reading()
 
     def pause_writing(self) -> None:
-        """An answer is not read at once."""
+        """Note that the response could not be written at once."""
         self._drained = self._loop.create_future()
 
     def resume_writing(self) -> None:
-        """It has been read, or nobody will."""
+        """Wake the writer: the response has been written, or the connection is closed."""
         if self._drained is not None and not self._drained.done():
             self._drained.set_result(None)
 
     def _parse_request(self) -> None:
-        """Begin to answer the next request, as soon as it is whole."""
+        """Start handling the next request once it has arrived completely."""
         received, transport = self._received, self._transport
         if not received or transport is None:
             return
@@ -162,7 +166,7 @@ class FastPostProtocol(asyncio.Protocol):
             self._body_timer = None
 
     def _hand_off_to_aiohttp(self) -> None:
-        """aiohttp takes the connection, and what was received of the next request."""
+        """Pass the connection, and any data received for the next request, to aiohttp."""
         received, transport = self._received, self._transport
         self._detach()
         if transport is not None:
@@ -213,7 +217,7 @@ class FastPostProtocol(asyncio.Protocol):
             unread.shrink()
 
     def _check_idle(self) -> None:
-        """Who says nothing for long is sent away."""
+        """Close the connection if it has been idle for too long; otherwise restart the idle timer."""
         left_s = self._idle_since + self._service.idle_s_max - self._loop.time()
         if self._handler_task is not None or self._request_end:
             left_s = self._service.idle_s_max
@@ -246,7 +250,7 @@ class _Head(NamedTuple):
 
 
 def _parse_head(raw: bytes) -> _Head | None:
-    """None for one that is aiohttp's."""
+    """Parse a request head; return None if aiohttp must handle the request."""
     head = POST_HEAD_PATTERN.fullmatch(raw)
     headers = None if head is None else _parse_headers(head[2])
     length = "" if headers is None else headers.get("content-length", "")
@@ -260,7 +264,7 @@ _parse_head_cached = lru_cache(HEAD_CACHE_SIZE)(_parse_head)
 
 @lru_cache(HEAD_CACHE_SIZE)
 def _encode_response_head(status: int, content_type: str, headers: tuple[str, ...], date: str) -> bytes:
-    """All of it but the length."""
+    """Encode the status line and all headers except Content-Length."""
     first = f"HTTP/1.1 {status} {HTTPStatus(status).phrase}"
     return "\r\n".join(
         (first, f"Content-Type: {content_type}", *headers, f"Date: {date}", f"Server: {SERVER_SOFTWARE}")
@@ -268,7 +272,7 @@ def _encode_response_head(status: int, content_type: str, headers: tuple[str, ..
 
 
 def _parse_headers(lines: bytes) -> dict[str, str] | None:
-    """Of a head that may be read here; None for one that is aiohttp's."""
+    """Parse header lines; return None if aiohttp must handle the request."""
     headers: dict[str, str] = {}
     for line in lines.decode("ascii").split("\r\n")[:-1]:
         name, _, value = line.partition(":")

@@ -1,7 +1,7 @@
-"""A WebSocket whose messages are weighed from their first byte until they are read, and have to arrive in time.
+"""Memory and time limits for incoming WebSocket messages, applied from their first byte until they are read.
 
-A parser keeps what is half here, and tells nobody: a frame of megabytes that lacks its end, a message in a million
-pieces. So this one follows the frames before the parser does (RFC 6455 §5.2).
+aiohttp's parser buffers incomplete messages without reporting their size: a frame of megabytes that lacks its end, or a
+message in a million fragments. This module therefore tracks frame boundaries ahead of the parser (RFC 6455 §5.2).
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ from aiohttp.web_request import BaseRequest
 from flashblocks.actors.links.memory_budget import Reservation, strip_exception
 
 FIRST_CONTROL_OPCODE = 8
-"""From here on: ping, pong and close, which come also in the middle of a message."""
+"""Opcodes from this value on are ping, pong and close, which may appear between the fragments of a message."""
 LENGTH_BYTES = {126: 2, 127: 8}
 MASK_BYTES = 4
 
 
 class FrameSizeTracker:
-    """Stands before a connection's parser: weighs the data frames, and cuts off who takes too long over a message."""
+    """Wraps aiohttp's WebSocket parser to charge data frames to a memory budget and time out slow messages."""
 
     def __init__(self, protocol: RequestHandler, reservation: Reservation, message_s_max: float) -> None:
         self._protocol, self._parser = protocol, protocol._payload_parser
@@ -36,7 +36,7 @@ class FrameSizeTracker:
         self._timer: asyncio.TimerHandle | None = None
 
     def feed_data(self, data: bytes) -> Any:
-        """As the parser's."""
+        """Count the frames in `data`, then pass it to aiohttp's parser."""
         at = 0
         while at < len(data):
             at = self._consume_payload(data, at) if self._remaining_bytes else self._consume_header(data, at)
@@ -49,7 +49,7 @@ class FrameSizeTracker:
         return self._parser.feed_data(data)
 
     def feed_eof(self) -> Any:
-        """As the parser's, of which nothing is left then."""
+        """Stop the message timer and pass EOF to aiohttp's parser."""
         self._message_started_at = None
         if self._timer is not None:
             self._timer.cancel()
@@ -89,7 +89,8 @@ class FrameSizeTracker:
         if self._message_started_at is None:
             return
         if self._protocol._reading_paused:
-            self._message_started_at = asyncio.get_running_loop().time()  # we are late, not the peer
+            # The server paused reading, so the delay is not the peer's fault.
+            self._message_started_at = asyncio.get_running_loop().time()
         left_s = self._message_started_at + self._message_s_max - asyncio.get_running_loop().time()
         if left_s > 0:
             self._start_timer(left_s)
@@ -98,21 +99,21 @@ class FrameSizeTracker:
 
 
 def _header_size(head: bytes) -> int:
-    """How long a frame's head is, as far as one can tell by now."""
+    """Return the size of a frame header in bytes, as far as the bytes received so far determine it."""
     if len(head) < 2:
         return 2
     return 2 + LENGTH_BYTES.get(head[1] & 0x7F, 0) + (MASK_BYTES if head[1] & 0x80 else 0)
 
 
 class LimitedWebSocket(web.WebSocketResponse):
-    """A WebSocket that holds what has arrived on it and was not read."""
+    """A server WebSocket that charges received but unread data to a memory reservation."""
 
     def __init__(self, reservation: Reservation, message_s_max: float, **options: Any) -> None:
         super().__init__(compress=False, **options)
         self.reservation, self._message_s_max = reservation, message_s_max
 
     def _post_start(self, request: BaseRequest, protocol: str | None, writer: WebSocketWriter) -> None:
-        """Where aiohttp gives the connection to its parser, and the parser what came with the request."""
+        """Wrap the parser that aiohttp installs, before it sees data that arrived with the upgrade request."""
         connection = request.protocol
         early, connection._message_tail = connection._message_tail, b""
         super()._post_start(request, protocol, writer)
@@ -121,13 +122,13 @@ class LimitedWebSocket(web.WebSocketResponse):
             connection.data_received(early)
 
     def release_buffers(self) -> None:
-        """Free what has arrived and was not read: the peer is gone, and nobody reads any more."""
+        """Free unread data after the peer has disconnected."""
         self._parser = None
         if self.closed:
             self._reader = None
 
     async def receive(self, timeout: float | None = None) -> WSMessage:
-        """The next message, which weighs nothing from now on."""
+        """Return the next message and release its bytes from the reservation."""
         message = await super().receive(timeout)
         if message.type is WSMsgType.BINARY:
             self.reservation.shrink(len(message.data))

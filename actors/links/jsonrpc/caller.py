@@ -1,4 +1,4 @@
-"""Who asks a JSON-RPC port, as far as its request says so."""
+"""Identity of the client behind a JSON-RPC request, taken from its socket and headers."""
 
 from __future__ import annotations
 
@@ -13,10 +13,16 @@ from flashblocks.wire.forwarded_for import client_address
 
 
 class Caller(NamedTuple):
-    """Who is asking: the socket's address, and the X-Forwarded-For header as it came (only a trusted hop's counts).
+    """The client that sent a JSON-RPC request.
 
-    `traceparent` is the W3C header as it came, `authorization` the header that may carry a JWT; `here` is a program of
-    this machine that asks for itself, `strange_page` a browser that asks for somebody else's page.
+    Attributes:
+        address: IP address of the socket's peer.
+        forwarded_for: Raw X-Forwarded-For header; meaningful only if the peer is a trusted proxy.
+        traceparent: Raw W3C trace context header.
+        authorization: Raw Authorization header, which may carry a JWT.
+        user_agent: Raw User-Agent header.
+        is_local: Whether a program on this machine sent the request directly, not through a proxy.
+        is_foreign_origin: Whether a browser sent the request for a page served by another machine.
     """
 
     address: str = ""
@@ -28,17 +34,17 @@ class Caller(NamedTuple):
     is_foreign_origin: bool = False
 
     def client_ip(self, trusted: Container[str]) -> str:
-        """The address that a limit counts: the last one that is no trusted hop's."""
+        """Return the IP address to rate-limit: the last hop that is not a trusted proxy."""
         return client_address(self.address, self.forwarded_for, trusted)
 
 
-UNKNOWN_CALLER = Caller(is_local=True)  # nobody asked over a socket
+UNKNOWN_CALLER = Caller(is_local=True)  # for in-process calls, which have no socket
 CALLER: ContextVar[Caller] = ContextVar("caller", default=UNKNOWN_CALLER)
-"""The caller of the method that runs, for limits per address; set for every HTTP request and WebSocket."""
+"""The caller of the running RPC method, for per-address limits; set for every HTTP request and WebSocket."""
 
 
 def caller_from_request(address: str, transport: asyncio.BaseTransport | None, headers: Mapping[str, str]) -> Caller:
-    """Of a request with these headers, whose names are found in small letters."""
+    """Build a `Caller` from a request's socket and headers. `headers` must accept lowercase names."""
     names = ("x-forwarded-for", "traceparent", "authorization", "user-agent")
     forwarded_for, traceparent, authorization, agent = [
         sanitize_header(headers[name]) if name in headers else "" for name in names

@@ -1,4 +1,4 @@
-"""A JSON-RPC client with three outcomes: done (a value), refused (RpcRefused), unknown (RpcUnknown) – never folded."""
+"""JSON-RPC client that keeps three outcomes distinct: a result, `RpcRejected` and `RpcNoResponse`."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ from flashblocks.wire.jwt import bearer_header
 
 CONNECTIONS_MAX = 32
 KEEPALIVE_S = 300.0
-RESPONSE_SIZE_BYTES_MAX = 256 * 1024 * 1024  # eight full blocks as hex, which a node that catches up asks for at once
+RESPONSE_SIZE_BYTES_MAX = 256 * 1024 * 1024  # eight full blocks in hex, which a syncing node requests in one batch
 
 
 class RpcRejected(Exception):
-    """The peer answered with an error: it did not do what was asked."""
+    """The server responded with an error and did not carry out the call."""
 
     def __init__(self, code: int, message: str, data: Any = None) -> None:
         super().__init__(f"{message} ({code})")
@@ -31,15 +31,15 @@ class RpcRejected(Exception):
 
 
 class RpcNoResponse(Exception):
-    """No answer: time-out, connection refused or lost. The call may or may not have been carried out."""
+    """No usable response: timeout, or connection refused or lost. The call may or may not have been carried out."""
 
 
 class RpcResponseTooLarge(RpcNoResponse):
-    """The peer did answer, with more than `RESPONSE_SIZE_BYTES_MAX`: it was not read to its end."""
+    """The response exceeded `RESPONSE_SIZE_BYTES_MAX` and was discarded."""
 
 
 class RpcClient:
-    """Calls one server over keep-alive HTTP; a JWT secret gives every request a fresh token."""
+    """JSON-RPC client for one server over keep-alive HTTP. With a JWT secret, each request carries a fresh token."""
 
     def __init__(
         self,
@@ -59,7 +59,7 @@ class RpcClient:
     async def call(
         self, method: str, *params: Any, timeout_s: float | None = None, headers: dict[str, str] | None = None
     ) -> Any:
-        """Return the result; raises RpcRefused or RpcUnknown."""
+        """Call `method` and return its result; raise RpcRejected or RpcNoResponse on failure."""
         request = {"jsonrpc": "2.0", "id": next(self._ids), "method": method, "params": params}
         obj = await self.post_json(request, timeout_s, headers)
         if not isinstance(obj, dict):
@@ -74,7 +74,7 @@ class RpcClient:
     async def post_json(
         self, request: Any, timeout_s: float | None = None, headers: dict[str, str] | None = None
     ) -> Any:
-        """Send a request object or a batch of them and return the answer as it is; raises RpcRefused or RpcUnknown."""
+        """POST a request object or batch and return the decoded response; raise RpcRejected or RpcNoResponse."""
         raw = await self._post(self.url, orjson.dumps(request), "application/json", timeout_s, headers)
         try:
             return orjson.loads(raw)
@@ -84,11 +84,11 @@ class RpcClient:
     async def post_binary(
         self, path: str, body: bytes, timeout_s: float | None = None, headers: dict[str, str] | None = None
     ) -> bytes:
-        """POST bytes to a path of the server and return the answer's bytes; raises RpcRefused or RpcUnknown."""
+        """POST bytes to `path` and return the response body; raise RpcRejected or RpcNoResponse on failure."""
         return await self._post(self.url.rstrip("/") + path, body, "application/octet-stream", timeout_s, headers)
 
     async def get(self, path: str, timeout_s: float | None = None) -> tuple[int, bytes]:
-        """GET a path of the server: HTTP status and body; raises RpcUnknown."""
+        """GET `path` and return the HTTP status and body; raise RpcNoResponse if the server does not respond."""
         return await self._send("GET", self.url.rstrip("/") + path, None, timeout_s, {})
 
     async def close(self) -> None:
@@ -135,7 +135,7 @@ class RpcClient:
 
 
 async def _read_body(response: aiohttp.ClientResponse, size_bytes_max: int) -> bytes:
-    """The body; a longer one than is allowed is given up, and its connection closed."""
+    """Read a response body; raise ResponseTooLarge, which closes the connection, beyond `size_bytes_max`."""
     body = bytearray()
     try:
         async for chunk in response.content.iter_any():
@@ -144,7 +144,7 @@ async def _read_body(response: aiohttp.ClientResponse, size_bytes_max: int) -> b
                 raise ResponseTooLarge
         return bytes(body)
     finally:
-        body.clear()  # as in `reading.body_of`
+        body.clear()  # see `parsing.read_body`
 
 
 @lru_cache

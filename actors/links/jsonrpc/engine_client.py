@@ -1,4 +1,4 @@
-"""The Engine API as op-node and conductor call it, and what its answers mean for a chain that others committed."""
+"""Engine API client for op-node and conductor, which treats every status but VALID as an error."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ FORKCHOICE_S_MAX = 5.0
 NEW_PAYLOAD_S_MAX = 8.0
 GET_PAYLOAD_S_MAX = 3.0
 READ_S_MAX = 2.0
-PARTS_S_MAX = 30.0  # a forked chain is read from afar
+PARTS_S_MAX = 30.0  # a forked chain reads its state from a remote endpoint
 
 
 class EngineRejected(Exception):
-    """The engine answered, but not with VALID; `syncing` when it lacks a parent block."""
+    """The engine responded with an error or a status other than VALID; `syncing` is set if it lacks a parent."""
 
     def __init__(self, text: str, syncing: bool = False) -> None:
         super().__init__(text)
@@ -24,11 +24,11 @@ class EngineRejected(Exception):
 
 
 class EngineNoResponse(Exception):
-    """The engine did not answer: nobody knows what it did."""
+    """The engine did not respond, so the call may or may not have taken effect."""
 
 
 class EngineClient:
-    """Engine API since Isthmus over JSON-RPC, whose server may want a JWT; raises EngineRefused or EngineUnknown."""
+    """Client for the Engine API of Isthmus and later. Every call may raise EngineRejected or EngineNoResponse."""
 
     def __init__(self, client: RpcClient) -> None:
         self._client = client
@@ -40,7 +40,7 @@ class EngineClient:
     async def start_build(
         self, state: ForkchoiceState, attributes: PayloadAttributes, headers: dict[str, str] | None = None
     ) -> bytes:
-        """engine_forkchoiceUpdatedV3 with attributes: the payload id."""
+        """Call engine_forkchoiceUpdatedV3 with payload attributes, and return the payload id."""
         params = (state.to_json(), attributes.to_json())
         response = await self._call("engine_forkchoiceUpdatedV3", *params, timeout_s=FORKCHOICE_S_MAX, headers=headers)
         self._expect_valid("forkchoiceUpdated", _get_field(response, "payloadStatus"))
@@ -50,7 +50,7 @@ class EngineClient:
         return to_bytes(payload_id, 8, "payloadId")
 
     async def set_head(self, state: ForkchoiceState, headers: dict[str, str] | None = None) -> None:
-        """engine_forkchoiceUpdatedV3 without attributes."""
+        """Call engine_forkchoiceUpdatedV3 without payload attributes."""
         params: tuple[Any, ...] = (state.to_json(), None)
         response = await self._call("engine_forkchoiceUpdatedV3", *params, timeout_s=FORKCHOICE_S_MAX, headers=headers)
         self._expect_valid("forkchoiceUpdated", _get_field(response, "payloadStatus"))
@@ -58,7 +58,7 @@ class EngineClient:
     async def get_payload(
         self, payload_id: bytes, headers: dict[str, str] | None = None, *, version: int = 4
     ) -> Envelope:
-        """engine_getPayload in the version of the payload's fork: the sealed payload, its parent beacon block root."""
+        """Call engine_getPayloadV<version>, and return the sealed payload with its parent beacon block root."""
         method = f"engine_getPayloadV{version}"
         response = await self._call(method, data(payload_id), timeout_s=GET_PAYLOAD_S_MAX, headers=headers)
         try:
@@ -67,18 +67,18 @@ class EngineClient:
             raise EngineRejected(f"getPayload: {error}") from error
 
     async def new_payload(self, envelope: Envelope, headers: dict[str, str] | None = None) -> None:
-        """engine_newPayloadV4."""
+        """Call engine_newPayloadV4."""
         params: tuple[Any, ...] = (envelope.payload.to_json(), [], data(envelope.parent_beacon_block_root), [])
         response = await self._call("engine_newPayloadV4", *params, timeout_s=NEW_PAYLOAD_S_MAX, headers=headers)
         self._expect_valid("newPayload", response)
 
     async def block(self, tag: str) -> dict[str, Any] | None:
-        """eth_getBlockByNumber with full transactions; None where there is no such block."""
+        """Call eth_getBlockByNumber with full transactions; return None if the block does not exist."""
         response = await self._call("eth_getBlockByNumber", tag, True)
         return response if isinstance(response, dict) else None
 
     async def parts_for(self, transactions: list[str]) -> list[str]:
-        """What a forked chain needs before these deposits, as deposits of their own."""
+        """Return the deposits that import the remote state which a forked chain needs to execute `transactions`."""
         parts: list[str] = await self._call("flashblocks_partsFor", transactions, timeout_s=PARTS_S_MAX)
         return parts
 

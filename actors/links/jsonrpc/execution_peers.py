@@ -1,4 +1,4 @@
-"""Asking any of several execution clients: one that answers is found, one that does not is asked last for a while."""
+"""JSON-RPC calls to any of several execution clients, with failover. Failed clients are tried last for a while."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from flashblocks.wire.engine import Envelope
 from flashblocks.wire.hexadecimal import WireError, quantity, to_bytes
 
 EXECUTION_RESULT_METHOD = "flashblocks_found"
-"""(payload id, index) → what executing a flashblock with long code has found there, or null."""
+"""RPC method: (payload id, index) → the peer's execution result for a flashblock with long-running code, or null."""
 RESPONSE_S_MAX = 2.0
 DEPRIORITIZE_S = 5.0
 TRIES_MAX = 4
@@ -27,9 +27,14 @@ async def call_batch(
     timeout_s: float | None = None,
     headers: dict[str, str] | None = None,
 ) -> list[BatchResponse | None]:
-    """One HTTP request with many calls: per call (result, error member) or None where the peer left it out.
+    """Send several calls in one HTTP request.
 
-    Raises RpcUnknown or RpcRefused when the batch as a whole was not answered.
+    Returns:
+        For each call its (result, error object), or None if the peer omitted it.
+
+    Raises:
+        RpcNoResponse: If the batch got no valid response.
+        RpcRejected: If the peer rejected the batch as a whole.
     """
     requests = [
         {"jsonrpc": "2.0", "id": position, "method": method, "params": params}
@@ -48,7 +53,7 @@ async def call_batch(
 
 
 class ExecutionPeers:
-    """The execution clients of all groups, as one source of blocks and accounts; none is trusted to be there."""
+    """The execution clients of all groups as one source of blocks and accounts; any of them may be down."""
 
     def __init__(self, urls: Sequence[str]) -> None:
         self.urls = tuple(urls)
@@ -57,11 +62,11 @@ class ExecutionPeers:
         self._rotation = 0
 
     def client(self, url: str) -> RpcClient:
-        """The connection to one of them."""
+        """Return the RPC client for one peer."""
         return self._clients[url]
 
     def round_robin(self) -> list[str]:
-        """All of them, those that answered lately first, beginning with another one every time."""
+        """Return all peer URLs, rotated by one on each call, with recently failed peers last."""
         self._rotation += 1
         start = self._rotation % len(self.urls) if self.urls else 0
         rotated = self.urls[start:] + self.urls[:start]
@@ -69,11 +74,11 @@ class ExecutionPeers:
         return sorted(rotated, key=lambda url: self._deprioritized_until[url] > now)
 
     async def call(self, method: str, *params: Any) -> Any:
-        """The first answer anybody gives; raises RpcRefused of the last one asked, or RpcUnknown."""
+        """Try peers in turn and return the first result; raise the last RpcRejected or RpcNoResponse if all fail."""
         return (await self.call_many([(method, params)]))[0]
 
     async def call_many(self, calls: Sequence[tuple[str, Sequence[Any]]]) -> list[Any]:
-        """Several results out of one client, so that they fit together; raises as `call` does."""
+        """Send all calls to a single peer, so that the results are consistent. Fail over and raise like `call`."""
         last: RpcRejected | RpcNoResponse = RpcNoResponse("no execution client is configured")
         for url in self.round_robin()[:TRIES_MAX]:
             try:
@@ -93,7 +98,7 @@ class ExecutionPeers:
         raise last
 
     async def query_all(self, method: str, *params: Any, timeout_s: float) -> Any:
-        """The first result that is not null, of all who are asked at once; None where nobody has one in time."""
+        """Call all peers concurrently and return the first non-null result, or None if none arrives in time."""
         requests = [
             asyncio.create_task(client.call(method, *params, timeout_s=timeout_s)) for client in self._clients.values()
         ]
@@ -109,7 +114,7 @@ class ExecutionPeers:
             await asyncio.gather(*requests, return_exceptions=True)
 
     def deprioritize(self, url: str) -> None:
-        """Ask this one last for a while."""
+        """Try this peer last for the next `DEPRIORITIZE_S` seconds."""
         self._deprioritized_until[url] = time.monotonic() + DEPRIORITIZE_S
 
     async def close(self) -> None:
@@ -118,16 +123,16 @@ class ExecutionPeers:
 
 
 def expect_object(value: Any, what: str) -> dict[str, Any]:
-    """The value as a JSON object; raises WireError: a peer's fault."""
+    """Return `value` if it is a JSON object; otherwise raise WireError, which marks a peer's error."""
     if not isinstance(value, dict):
         raise WireError(f"{what}: expected an object")
     return value
 
 
 class PayloadBackfill:
-    """Blocks that no conductor's ledger has any more, from any execution client: `debug_getRawBlock` to a payload.
+    """Fetches payloads that have left the replicated state from any execution client, using `debug_getRawBlock`.
 
-    The answer is checked by the engine that imports it, not here.
+    Payloads are not validated here; the engine that imports them does that.
     """
 
     def __init__(self, urls: list[str], log: Any) -> None:
@@ -135,8 +140,9 @@ class PayloadBackfill:
         self._log = log
 
     async def fetch(self, number: int) -> Envelope | None:
-        """The payload of block `number`, or None when nobody has it now."""
-        # Late: a conductor needs blocks only after a disaster, and must not carry the execution rules until then.
+        """Return the payload of block `number`, or None if no peer can currently provide it."""
+        # Imported lazily: a conductor backfills only in disaster recovery, and should not load the execution code
+        # before then.
         from flashblocks.execution.block.payloads import envelope_from_block
         from flashblocks.execution.errors import InvalidBlock, InvalidEncoding
         from flashblocks.execution.primitives.header import Block

@@ -1,13 +1,13 @@
-"""What strangers may cost a port: each bound has a name, a unit and a default, and stands here only.
+"""Resource limits of JSON-RPC ports that serve untrusted clients.
 
-A component that serves strangers inherits `ServerLimits` in its settings, so that its ``--help`` shows them.
+A component with such a port inherits `ServerLimits` in its settings, so that the limits become its options.
 """
 
 import msgspec
 
 
 class ServerLimits(msgspec.Struct, frozen=True, kw_only=True):
-    """The bounds of one JSON-RPC port (`flashblocks.actors.links.rpc_server`)."""
+    """Resource limits of one JSON-RPC port, enforced by `RpcServer`."""
 
     connections_max: int = 4096
     connections_per_ip_max: int = 1024
@@ -37,7 +37,7 @@ class ServerLimits(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class CallLimits(ServerLimits, frozen=True, kw_only=True):
-    """The bounds of a port on which strangers have something executed that is no transaction."""
+    """Additional limits for a port where untrusted clients can run the EVM through calls and traces."""
 
     call_gas_max: int = 50_000_000
     """Of eth_call and its relatives; with more they run with this much (geth: --rpc.gascap)."""

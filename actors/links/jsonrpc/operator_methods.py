@@ -1,7 +1,7 @@
-"""Methods for operators on a port that others use too: who may call them, and with what word.
+"""Access control for operator methods on a JSON-RPC port that also serves other clients.
 
-What commands is known by its name: everything in the operators' namespaces that is not known to read only. So a method
-that is new asks for a token from other machines until somebody decides otherwise.
+Every method in `OPERATOR_NAMESPACES` is restricted unless it is listed in `READ_ONLY_METHODS`. A newly added method
+therefore requires a token from remote callers by default.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ READ_ONLY_METHODS = frozenset(
 def guard_operator_methods(
     methods: Mapping[str, Method], secret: bytes | None, operator_addresses: Iterable[str]
 ) -> dict[str, Method]:
-    """The same methods; of those that command, see `for_operators`."""
+    """Return `methods` with the state-changing operator methods wrapped by `restrict_to_operators`."""
     commands = {
         name: each
         for name, each in methods.items()
@@ -63,7 +63,7 @@ def guard_operator_methods(
 def restrict_to_operators(
     methods: Mapping[str, Method], secret: bytes | None, operator_addresses: Iterable[str]
 ) -> dict[str, Method]:
-    """The same methods, for this machine, for who shows a token, and for the named addresses."""
+    """Restrict `methods` to local callers, callers with a valid JWT, and callers from `operator_addresses`."""
     operators = AddressAllowlist(operator_addresses)
     return {name: _wrap_operator_check(secret, operators, name, method) for name, method in methods.items()}
 
@@ -85,7 +85,7 @@ def _wrap_operator_check(secret: bytes | None, operators: AddressAllowlist, name
 
 
 def require_token(secret: bytes | None, methods: Mapping[str, Method]) -> dict[str, Method]:
-    """The same methods, refusing callers without a fresh token of `secret`; none at all where there is no secret."""
+    """Wrap `methods` to require a fresh JWT signed with `secret`; return no methods if there is no secret."""
     if secret is None:
         return {}
     return {name: _wrap_token_check(secret, name, method) for name, method in methods.items()}
@@ -104,13 +104,13 @@ def _wrap_token_check(secret: bytes, name: str, method: Method) -> Method:
 
 
 class DropMethods(ABC):
-    """What takes waiting transactions away because the operator says so: whoever holds any offers the same three.
+    """The three admin methods for dropping pending transactions, offered by every component that queues them.
 
-    The names are those of Base's node and reth.
+    The method names are those of Base's node and reth.
     """
 
     def methods(self) -> dict[str, Method]:
-        """Name → coroutine; never for a port that asks nobody for a token."""
+        """Return the handlers by RPC method name. Serve them only behind a token check."""
         return {
             "admin_dropTransaction": self.drop_transaction,
             "admin_dropSenderTransactions": self.drop_sender_transactions,
@@ -119,12 +119,12 @@ class DropMethods(ABC):
 
     @abstractmethod
     async def drop_transaction(self, tx_hash: str) -> bool:
-        """Whether it waited, and does no more."""
+        """Drop one transaction, and return whether it was pending."""
 
     @abstractmethod
     async def drop_sender_transactions(self, account: str) -> list[str]:
-        """All of one account's: the hashes of what was dropped."""
+        """Drop all pending transactions of one sender, and return their hashes."""
 
     @abstractmethod
     async def clear(self) -> int:
-        """Everything: how many were dropped."""
+        """Drop all pending transactions, and return their number."""

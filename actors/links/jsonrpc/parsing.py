@@ -1,4 +1,4 @@
-"""Requests of strangers, read so that whatever is wrong with them is known before anything is done."""
+"""Reading and validation of untrusted JSON-RPC requests, completed before any method runs."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from flashblocks.wire.jsonrpc import INVALID_PARAMS, INVALID_REQUEST, PARSE_ERRO
 
 NON_STRUCTURAL_BYTES = bytes(set(range(256)) - set(b"[{,"))
 ENCODE_DEPTH_MAX = 254
-"""Of what orjson writes; it reads 1024."""
+"""The deepest nesting that orjson can encode; it decodes up to 1024 levels."""
 
 
 async def read_body(request: web.Request, size_bytes_max: int, reservation: Reservation) -> bytes:
-    """The whole body, weighed as it comes; raises aiohttp's answer 413 for one that is too large."""
+    """Read a request body, charging it to `reservation` as it arrives; raise HTTP 413 if it is too large."""
     body = bytearray()
     try:
         async for chunk in request.content.iter_any():
@@ -30,11 +30,11 @@ async def read_body(request: web.Request, size_bytes_max: int, reservation: Rese
             reservation.grow(len(chunk))
         return bytes(body)
     finally:
-        body.clear()  # who gives up leaves an exception that holds this frame until the collector comes
+        body.clear()  # an exception would keep this frame, and the buffer, alive until the next garbage collection
 
 
 def accepts_params(handler: Callable[..., Awaitable[Any]], params: list[Any]) -> bool:
-    """Whether it can be called with so many; asked when a call has failed, so that the others cost nothing more."""
+    """Return whether `handler` accepts this many parameters. Checked only after a call fails, to keep calls cheap."""
     try:
         inspect.signature(handler).bind(*params)
     except TypeError:
@@ -43,8 +43,8 @@ def accepts_params(handler: Callable[..., Awaitable[Any]], params: list[Any]) ->
 
 
 def parse_json(raw: bytes, values_max: int) -> Any:
-    """The JSON of a request; raises RpcError for what is none, or would be too much in memory or for our encoder."""
-    marks = raw.translate(None, NON_STRUCTURAL_BYTES)  # one pass: a whole block may be in it
+    """Parse a request body; raise RpcError if it is not JSON, has too many values, or is nested too deeply."""
+    marks = raw.translate(None, NON_STRUCTURAL_BYTES)  # a single pass, because the body may contain a whole block
     openings = len(marks) - marks.count(b",")
     if len(marks) > values_max:
         raise RpcError(INVALID_REQUEST, f"request has more than {values_max} values")
@@ -58,7 +58,7 @@ def parse_json(raw: bytes, values_max: int) -> Any:
 
 
 def encode_bounded(value: Any, name: str, size_bytes_max: int) -> bytes:
-    """A parameter as JSON; raises RpcError for one that is too large."""
+    """Encode a parameter as JSON; raise RpcError if it exceeds `size_bytes_max`."""
     text = orjson.dumps(value)
     if len(text) > size_bytes_max:
         raise RpcError(INVALID_PARAMS, f"{name} too large: at most {size_bytes_max} bytes")
@@ -66,7 +66,7 @@ def encode_bounded(value: Any, name: str, size_bytes_max: int) -> bytes:
 
 
 def calls_only(raw: bytes, methods: frozenset[str], values_max: int) -> bool:
-    """Whether a request or batch calls nothing but these methods."""
+    """Return whether a request or batch calls only methods in `methods`."""
     try:
         obj = parse_json(raw, values_max)
     except RpcError:
@@ -76,7 +76,7 @@ def calls_only(raw: bytes, methods: frozenset[str], values_max: int) -> bool:
 
 
 def _nests_too_deeply(obj: Any) -> bool:
-    """Whether parsed JSON has more levels than our encoder writes: it could be neither passed on nor said back."""
+    """Return whether `obj` is nested too deeply for orjson to encode, so it could not be forwarded or echoed."""
     try:
         orjson.dumps(obj)
     except TypeError:
@@ -85,19 +85,19 @@ def _nests_too_deeply(obj: Any) -> bool:
 
 
 def sanitize_header(header: str) -> str:
-    """A header that others are told in turn; one that could not be sent again counts as absent."""
+    """Return a header value if it is printable ASCII and thus safe to forward, otherwise an empty string."""
     return header if header.isascii() and header.isprintable() else ""
 
 
 class HttpLogFilter(logging.LoggerAdapter[logging.Logger]):
-    """aiohttp's log without what is no news of ours: requests that are no HTTP, or end before their body does."""
+    """Adapter for aiohttp's logger that counts malformed or truncated requests instead of logging them."""
 
     def __init__(self, logger: logging.Logger, on_bad_request: Callable[[], None]) -> None:
         super().__init__(logger, {})
         self._on_bad_request = on_bad_request
 
     def exception(self, msg: object, *args: object, exc_info: Any = True, **more: Any) -> None:
-        """An exception out of a request."""
+        """Log an exception from request handling, unless a bad request caused it."""
         if isinstance(exc_info, HttpProcessingError | web.RequestPayloadError | ConnectionError):
             self._on_bad_request()
             strip_exception(exc_info)

@@ -1,8 +1,8 @@
-"""A JSON-RPC 2.0 server on one port: HTTP, WebSocket, probes, metrics, and the lifeline by which peers notice a death.
+"""JSON-RPC 2.0 server that offers HTTP, WebSocket, health probes, metrics and a lifeline on one port.
 
-POST / takes single calls and batches; GET / upgrades to a WebSocket with the same methods and the session's own
-(subscriptions). GET /healthz, /readyz, /livez, /metrics answer without a token; everything else asks for the JWT
-when the server has a secret. GET /lifeline is a WebSocket on which nothing is said: it lives as long as the process.
+POST / accepts single calls and batches. GET / upgrades to a WebSocket with the same methods plus session methods
+(subscriptions). GET /lifeline is an idle WebSocket that stays open as long as the process lives, so peers notice its
+exit. If the server has a secret, every path but /healthz, /readyz, /livez, /metrics and /lifeline requires a JWT.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ WEBSOCKET_HEARTBEAT_S = 20.0
 LIFELINE_BYTES_MAX = 1024
 SHUTDOWN_S_MAX = 1.0
 LINGER_S_MAX = 1.0
-"""How long the rest of a request that was already refused is read, so that its sender sees the answer."""
+"""How long to keep reading an already rejected request, so that the client receives the response."""
 
 REQUEST_ID_TYPES = int | float | str | None
 DEFAULT_LIMITS = ServerLimits()
@@ -60,35 +60,44 @@ Post = Callable[[bytes], Awaitable[PostResponse]]
 
 
 TOKEN_ERROR_KEY = web.RequestKey("denied", str)
-"""Of a request without a token: why it may call nothing but the open methods."""
+"""Request key for the reason that its JWT check failed; such a request may call only the open methods."""
 
 
 class Probes(NamedTuple):
-    """What the probe paths answer: an HTTP status and a short text each."""
+    """The HTTP status and short text returned by /healthz and /readyz."""
 
     health: tuple[int, str] = (200, "OK")
     ready: tuple[int, str] = (200, "OK")
 
 
 class WebSocketEndpoint(Protocol):
-    """A WebSocket of its own protocol on the server's port."""
+    """A WebSocket endpoint with its own protocol, served on an `RpcServer`'s port."""
 
     def reject(self, request: web.Request) -> web.Response | None:
-        """The answer instead of an upgrade, or None."""
+        """Return a response that rejects the upgrade, or None to accept it."""
 
     async def serve(self, websocket: web.WebSocketResponse, request: web.Request) -> None:
-        """Talk until the peer is gone."""
+        """Serve the connection until the peer disconnects."""
 
 
 class RpcServer:
-    """Serves `methods` (name → coroutine taking the positional parameters) on host:port; port 0 picks a free one.
+    """Serves JSON-RPC methods on host:port; port 0 picks a free port.
 
-    `session_methods` are WebSocket-only and get the RpcSession first. A handler raises RpcError for what the peer
-    did wrong; a TypeError of its arguments and a WireError become -32602; anything else is our bug: -32603, logged,
-    counted. `open_methods` may be called over HTTP without a token. `routes` are further (verb, path, aiohttp
-    handler) on the same port, behind the JWT when there is one; `posts` take and give bytes, `links` are
-    WebSockets, both by path. Calls of a batch run one after the other, but neighbours of `side_by_side` together.
-    `home` answers a browser's GET /; only a server that has one lets pages of its own call it.
+    A handler raises RpcError for a client's error. A wrong argument count or a WireError becomes -32602. Any other
+    exception is a bug: it is logged, counted and returned as -32603.
+
+    Args:
+        methods: Coroutine functions by method name, called with the positional parameters.
+        session_methods: WebSocket-only methods, which receive the `RpcSession` as their first argument.
+        open_methods: Methods that may be called over HTTP without a JWT.
+        routes: Extra (verb, path, aiohttp handler) routes, which require the JWT if there is a secret.
+        posts: Handlers for binary POSTs, by path.
+        links: WebSocket endpoints, by path.
+        home: Handler for a browser's GET /. Same-origin browser requests are allowed only if it is set.
+        exposed_registry: The registry served at /metrics; defaults to `registry`.
+        concurrent_methods: Methods whose adjacent calls in a batch run concurrently; other calls run in sequence.
+        fallback: Handler for unknown methods.
+        admit: Called with the method name before each call; raises RpcError to reject it.
     """
 
     def __init__(
@@ -118,7 +127,6 @@ class RpcServer:
         self.host, self.port, self.methods = host, port, dict(methods)
         self.session_methods = dict(session_methods or {})
         self.registry = registry if registry is not None else CollectorRegistry()
-        # what /metrics shows: by default what is counted here
         self._exposed_registry = exposed_registry if exposed_registry is not None else self.registry
         self._log, self._secret, self._probes, self._limits = log, jwt_secret, probes, limits
         self._origins = frozenset(origin.strip() for origin in (cors_origins or "").split(",") if origin.strip())
@@ -151,14 +159,14 @@ class RpcServer:
         self._runner: web.AppRunner | None = None
         self._listener: asyncio.Server | None = None
         self._limiter: ConnectionLimiter | None = None
-        self._last_valid_host = "\n"  # none has that
+        self._last_valid_host = "\n"  # matches no real Host header
         self._request_budget, self._response_budget = (
             MemoryBudget(limits.arriving_bytes_max),
             MemoryBudget(limits.unread_bytes_max),
         )
 
     async def start(self) -> None:
-        """Bind and serve; raises OSError with the address when it is taken."""
+        """Bind and serve; raise OSError, naming the address, if the port is in use."""
         limits = self._limits
         self._runner = web.AppRunner(
             self._app,
@@ -167,7 +175,7 @@ class RpcServer:
             shutdown_timeout=SHUTDOWN_S_MAX,
             keepalive_timeout=limits.idle_s_max,
             lingering_time=LINGER_S_MAX,
-            auto_decompress=False,  # no client of an Ethereum node compresses, and a kilobyte may stand for a megabyte
+            auto_decompress=False,  # Ethereum clients do not compress requests, and decompression would allow zip bombs
             logger=HttpLogFilter(server_logger, lambda: self._errors.labels(str(PARSE_ERROR)).inc()),
         )
         await self._runner.setup()
@@ -193,7 +201,7 @@ class RpcServer:
         self.port = self._listener.sockets[0].getsockname()[1]
 
     async def close(self) -> None:
-        """Close every connection and the port; safe to call twice."""
+        """Close every connection and release the port. Idempotent."""
         if self._listener is not None:
             self._listener.close()
         for websocket in list(self._sockets):
@@ -212,9 +220,9 @@ class RpcServer:
         return f"http://{self.host}:{self.port}"
 
     async def call(self, method: str, params: list[Any], session: RpcSession | None = None) -> Any:
-        """Run one method as a client's call would; raises RpcError."""
+        """Run one method as if a client had called it; raise RpcError on failure."""
         if self._admit is not None:
-            self._admit(method)  # raises RpcError where a limit is reached
+            self._admit(method)  # raises RpcError if a limit is reached
         handler = self.methods.get(method)
         try:
             if handler is not None:
@@ -237,7 +245,7 @@ class RpcServer:
     async def _handle_call(self, obj: Any, session: RpcSession | None) -> dict[str, Any] | None:
         identifier = obj.get("id") if isinstance(obj, dict) else None
         if not isinstance(identifier, REQUEST_ID_TYPES):
-            identifier = None  # what cannot be one is not said back
+            identifier = None  # do not echo an invalid id
         try:
             request = read_request(obj)
             result = await self.call(request.method, request.params, session)
@@ -286,7 +294,7 @@ class RpcServer:
                 ]
             elif len(group) == 1:
                 responses = [await self._handle_call(group[0], session)]
-                await asyncio.sleep(0)  # whoever else waits for this loop comes in between
+                await asyncio.sleep(0)  # let other tasks run between calls
             else:
                 responses = await asyncio.gather(*(self._handle_call(call, session) for call in group))
             for one in responses:
@@ -296,7 +304,7 @@ class RpcServer:
         return b"[" + b",".join(encoded) + b"]" if encoded else None
 
     def _encode_response(self, one: dict[str, Any], before_bytes: int) -> bytes:
-        """One answer as JSON, or the refusal of what would be too much after so many bytes of a batch."""
+        """Encode one response, or a "response too large" error if it would take the batch over the size limit."""
         encoded = orjson.dumps(one)
         if before_bytes + len(encoded) <= self._limits.answer_size_bytes_max or "error" in one:
             return encoded
@@ -304,7 +312,7 @@ class RpcServer:
         return orjson.dumps(error_response(one["id"], TOO_LARGE_ERROR))
 
     def _group_calls(self, calls: list[Any]) -> Iterator[list[Any]]:
-        """A batch's calls in order; neighbours that may run side by side are together."""
+        """Split a batch into consecutive groups; adjacent calls to concurrent methods share a group."""
         for concurrent, run in groupby(
             calls, lambda call: isinstance(call, dict) and call.get("method") in self._concurrent_methods
         ):
@@ -314,7 +322,7 @@ class RpcServer:
                 yield from ([call] for call in run)
 
     def _find_post_handler(self, transport: asyncio.Transport, path: str, headers: Headers) -> PostHandler | None:
-        """What answers a plain POST; None for one that is refused, or may call only some methods."""
+        """Return the fast-path handler for a POST, or None if aiohttp must reject or restrict the request."""
         post = self._posts.get(path)
         if post is None and path != "/":
             return None
@@ -366,7 +374,7 @@ class RpcServer:
                 await response.prepare(request)
                 await response.write_eof()
         except (ConnectionError, TimeoutError) as gone:
-            abort_transport(request.transport)  # it is gone, or does not read
+            abort_transport(request.transport)  # the client disconnected or is not reading
             strip_exception(gone)
         finally:
             unread.shrink()
@@ -390,7 +398,7 @@ class RpcServer:
         size_bytes_max: int | None = None,
         heartbeat: float | None = None,
     ) -> web.StreamResponse:
-        """Answer the upgrade, and talk until the peer is gone."""
+        """Upgrade the request to a WebSocket and run `handler` until the peer disconnects."""
         reservation = self._request_budget.reserve(
             rate_limit_key(request.remote or ""), lambda: abort_transport(request.transport)
         )
@@ -401,7 +409,7 @@ class RpcServer:
         try:
             await websocket.prepare(request)
         except ConnectionError:
-            return web.Response(status=408)  # it has given up; aiohttp wants an answer all the same
+            return web.Response(status=408)  # the client disconnected, but aiohttp still requires a response
         self._sockets.add(websocket)
         try:
             await handler(websocket, request)
@@ -458,7 +466,7 @@ class RpcServer:
         return web.Response(text="OK")
 
     async def _handle_metrics(self, request: web.Request) -> web.Response:
-        # OpenMetrics, for those who can read it, has the trace ids beside the numbers.
+        # Clients that accept OpenMetrics also get trace ids as exemplars.
         encode, content_type = encoder_for(request.headers.get("Accept", ""))
         return web.Response(body=encode(self._exposed_registry), headers={"Content-Type": content_type})
 
@@ -485,7 +493,7 @@ class RpcServer:
         rejection = check_origin_and_host(headers.get("Origin"), host, allowed, self.host)
         if rejection is not None:
             return web.Response(status=403, text=rejection + "\n")
-        if not headers.get("Sec-WebSocket-Key", "").isascii():  # aiohttp fails on it
+        if not headers.get("Sec-WebSocket-Key", "").isascii():  # aiohttp would raise on a non-ASCII key
             return web.Response(status=400, text="invalid Sec-WebSocket-Key\n")
         response = await handler(request)
         if not response.prepared:
@@ -493,7 +501,7 @@ class RpcServer:
         return response
 
     def _cors_headers(self, request_headers: Headers) -> dict[str, str]:
-        """What a browser wants to read: of several allowed origins, the one that asks."""
+        """Return the CORS response headers; if several origins are allowed, name only the requesting one."""
         if not self._origins:
             return {}
         any_origin = "*" in self._origins

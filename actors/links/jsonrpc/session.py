@@ -1,4 +1,4 @@
-"""A WebSocket client of an RPC port, as its methods see it: who it is, and what waits to be written to it."""
+"""The state of one WebSocket client of a JSON-RPC server: its address and its outgoing message queue."""
 
 from __future__ import annotations
 
@@ -17,17 +17,17 @@ from flashblocks.wire.forwarded_for import rate_limit_key
 NOTIFICATIONS_QUEUED_MAX = 10_000
 QUEUED_OVERHEAD_BYTES = 64
 COPY_BYTES_MAX = 4096
-"""A shorter text is copied before it waits: orjson cuts it off a larger buffer, whose rest would be lost meanwhile."""
+"""Messages up to this size are copied before queueing, because orjson's result pins a larger buffer."""
 
 
 def abort_transport(transport: asyncio.Transport | None) -> None:
-    """End a connection without a goodbye."""
+    """Abort a connection, if there is one, without a closing handshake."""
     if transport is not None:
         transport.abort()
 
 
 class RpcSession:
-    """One WebSocket client of an RpcServer; `notify` queues, a client that does not read is closed with 1013."""
+    """One WebSocket client of an `RpcServer`. Output is queued; a client that reads too slowly is closed with 1013."""
 
     def __init__(
         self,
@@ -39,7 +39,7 @@ class RpcSession:
         self.remote = request.remote or ""
         self.address = rate_limit_key(self.remote)
         self._limits, self._transport = limits, request.transport
-        # Not self.cut: the two would hold each other, and all that has arrived, until the collector comes.
+        # Passing self.abort would create a reference cycle that keeps all received data alive until garbage collection.
         self._reservation = response_budget.reserve(self.address, partial(abort_transport, self._transport))
         self.on_close: list[Callable[[], None]] = []
         self._websocket = websocket
@@ -52,7 +52,7 @@ class RpcSession:
         self.send(orjson.dumps({"jsonrpc": "2.0", "method": method, "params": params}))
 
     def send(self, text: bytes) -> None:
-        """Queue a text that is already encoded. The last that is taken may pass the bound: an answer may be large."""
+        """Queue an encoded message. The last one accepted may exceed the byte limit, so large responses still fit."""
         if self._queued_bytes <= self._limits.session_unread_bytes_max and not self._queue.full():
             self._queue.put_nowait(text if len(text) > COPY_BYTES_MAX else bytes(memoryview(text)))
             self._queued_bytes += len(text)
@@ -61,25 +61,25 @@ class RpcSession:
             self._closing = asyncio.get_running_loop().create_task(self._close_slow())
 
     async def write_loop(self) -> None:
-        """Write what is queued, until cancelled or the client is gone."""
+        """Write queued messages until the task is cancelled or the client disconnects."""
         while not self._websocket.closed:
             text = await self._queue.get()
             try:
                 async with asyncio.timeout(self._limits.answer_s_max):
                     await self._websocket.send_str(text.decode())
             except (ConnectionError, TimeoutError) as gone:
-                self.abort()  # it is gone, or does not read
+                self.abort()  # the client disconnected or is not reading
                 strip_exception(gone)
                 return
             self._queued_bytes -= len(text)
             self._reservation.shrink(len(text) + QUEUED_OVERHEAD_BYTES)
 
     def abort(self) -> None:
-        """End it without a goodbye."""
+        """Abort the connection without a closing handshake."""
         abort_transport(self._transport)
 
     def release(self) -> None:
-        """What was queued is read by nobody any more."""
+        """Return the memory reserved for queued messages to the budget once the session has ended."""
         self._reservation.shrink()
 
     async def _close_slow(self) -> None:

@@ -1,8 +1,8 @@
-"""Subscribers who all get the same messages, at little more than the cost of the system calls.
+"""Broadcast of WebSocket messages to many subscribers at little more than the cost of the system calls.
 
-Nearly all of them read at once, so that nothing ever waits for them. Their sockets are written to in one row, with no
-Python in between. Whoever has anything else going on – a ping, a goodbye, a full socket – leaves the row, and is
-offered messages the ordinary way until nothing waits for it again.
+Nearly all subscribers read promptly, so nothing is buffered for them. Their sockets are on the fast path: they are
+written in one C-level loop, with no Python code in between. A connection with any other activity (a ping, a close
+frame, a full socket) moves to the slow path and uses `SubscriberConnection.try_send` until its buffers are empty again.
 """
 
 import os
@@ -17,10 +17,10 @@ C = TypeVar("C", bound=SubscriberConnection)
 
 
 class BroadcastGroup(Generic[C]):
-    """A connection is in one crowd at most."""
+    """A set of connections that all receive the same messages. A connection belongs to at most one group."""
 
     def __init__(self) -> None:
-        self._fast_path: dict[int, C] = {}  # by socket
+        self._fast_path: dict[int, C] = {}  # by file descriptor
         self._slow_path: dict[C, None] = {}
 
     def __len__(self) -> int:
@@ -30,16 +30,16 @@ class BroadcastGroup(Generic[C]):
         return chain(self._fast_path.values(), self._slow_path)
 
     def add(self, connection: C) -> None:
-        """It gets every message from now on."""
+        """Add a connection; it receives every later message."""
         self._slow_path[connection] = None
 
     def discard(self, connection: C) -> None:
-        """It gets no more, if it was here."""
+        """Remove a connection if it is in the group."""
         connection.mark_busy()
         self._slow_path.pop(connection, None)
 
     def broadcast(self, message: bytes) -> list[C]:
-        """As `offer` to each of them; returns those that are too slow."""
+        """Send a serialised message to every connection, and return the connections that are too slow."""
         slow = []
         for connection in list(self._slow_path):
             socket = connection.idle_socket()
@@ -53,7 +53,8 @@ class BroadcastGroup(Generic[C]):
         if sum(sent) < len(message) * len(sockets):
             for socket, size in zip(sockets, sent, strict=True):
                 if size < len(message):
-                    self._fast_path[socket].try_send(message[size:])  # nothing else waits: the rest comes next
+                    # Nothing else is buffered, so the remainder stays in order.
+                    self._fast_path[socket].try_send(message[size:])
         return slow
 
     def _leave_fast_path(self, socket: int) -> None:
@@ -61,12 +62,12 @@ class BroadcastGroup(Generic[C]):
 
 
 def _write_to_sockets(sockets: list[int], message: bytes) -> list[int]:
-    """How many bytes each of them took."""
+    """Write `message` to each file descriptor, and return the number of bytes written to each."""
     sends = map(os.write, sockets, repeat(message))
     sent: list[int] = []
     while len(sent) < len(sockets):
         try:
             sent.extend(sends)
-        except OSError:  # the next one is full, or gone: its transport finds out which
+        except OSError:  # the next socket is full or closed; its transport will detect which
             sent.append(0)
     return sent

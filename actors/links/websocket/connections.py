@@ -1,9 +1,9 @@
-"""One WebSocket message, serialised once, written to many subscribers that cannot slow one another.
+"""WebSocket connection classes for fan-out: a message is serialised once, and slow subscribers delay no others.
 
-The obvious loop, `await connection.send(message)` per subscriber, serialises the message a thousand times and stops
-at the first reader that does not read. `websockets.broadcast` does not stop, but has no bound: an unread message
-waits in memory until the connection times out. Here a message is serialised once; a subscriber whose socket is full
-gets it by reference into a short queue, and one whose queue is full is told to come back later (close code 1013).
+A loop over `await connection.send(message)` serialises the message once per subscriber and blocks on the first slow
+reader. `websockets.broadcast` does not block but is unbounded: unread messages stay in memory until the connection
+times out. Here a subscriber with a full socket gets a reference to the message in a short queue, and a subscriber with
+a full queue is disconnected with close code 1013 (try again later).
 """
 
 import asyncio
@@ -28,16 +28,16 @@ from flashblocks.actors.links.memory_budget import ClosedConnections, strip_exce
 
 QUEUE_MESSAGES_DEFAULT = 256
 SEND_TIMEOUT_S_DEFAULT = 5.0
-WRITE_BATCH_MESSAGES = 16  # of a queue, before others have their turn
+WRITE_BATCH_MESSAGES = 16  # queued messages written before yielding to the event loop
 HANDSHAKES_MAX = 256
-"""Connections at once that have not asked for anything yet; the next one takes the place of the oldest."""
-READ_BYTES_MAX = 96 * 1024  # for asyncio's 256 KiB the C library maps fresh memory at every read
+"""Limit on connections with an unfinished handshake; one more evicts the oldest."""
+READ_BYTES_MAX = 96 * 1024  # with asyncio's default of 256 KiB, libc maps fresh memory for every read
 ACCEPT_LOOP_ITERATIONS = 3
-"""Turns of the event loop from a socket's accept to its `connection_made`, with one to spare."""
+"""Event loop iterations between accepting a socket and its `connection_made`, plus one as a margin."""
 
 
 class HttpReply(NamedTuple):
-    """The answer to a plain GET on a WebSocket port."""
+    """The response to a plain HTTP GET on a WebSocket port."""
 
     status: int
     body: bytes
@@ -46,19 +46,19 @@ class HttpReply(NamedTuple):
 
 Route = Callable[[], HttpReply]
 Routes = Mapping[str, Route]
-"""Path → what a plain GET of it answers. Read when the request arrives, so a reply always tells the present."""
+"""GET handlers by path. A handler is called for each request, so its reply is always current."""
 
 ACCEPT: ContextVar[str] = ContextVar("accept", default="")
-"""The formats that the asker of a route understands: its Accept header. Set while the route is asked."""
+"""The Accept header of the request; set while a route handler runs."""
 AUTHORIZATION: ContextVar[str] = ContextVar("authorization", default="")
-"""What the asker shows: its header of that name, likewise."""
+"""The Authorization header of the request; set while a route handler runs."""
 
 
 class Query(NamedTuple):
-    """What a subscriber asked for in its request line.
+    """The parsed request target of a subscriber.
 
-    `start` is the (block number, index) of the first flashblock it wants (`?from=<block>.<index>`), inclusive,
-    or None when it just wants the stream.
+    `start` is the (block number, index) of the first flashblock to send, from `?from=<block>.<index>`, or None if the
+    subscriber did not ask to resume.
     """
 
     path: str
@@ -67,11 +67,11 @@ class Query(NamedTuple):
 
 
 class BadQuery(ValueError):
-    """The request line is not understood; the text is meant for the client (HTTP 400)."""
+    """The request target is malformed. The message is sent to the client with HTTP 400."""
 
 
 def parse_query(target: str) -> Query:
-    """Split a request target; raise `BadQuery` for an unreadable one or an unreadable `?from=`."""
+    """Parse a request target; raise `BadQuery` if it or its `?from=` value is malformed."""
     try:
         parts = urlsplit(_without_surrogates(target))
     except ValueError as error:
@@ -81,7 +81,7 @@ def parse_query(target: str) -> Query:
 
 
 def parse_start(text: str | None) -> tuple[int, int] | None:
-    """Read `<block>.<index>` (decimal; the index may be left out and is then 0)."""
+    """Parse a decimal `<block>.<index>` position; the index defaults to 0."""
     if not text:
         return None
     number, _, index = text.partition(".")
@@ -94,33 +94,33 @@ def parse_start(text: str | None) -> tuple[int, int] | None:
 
 
 def text_message(payload: bytes) -> bytes:
-    """Serialise a whole unmasked text message (RFC 6455 §5.2), ready for any number of `offer` calls."""
+    """Serialise an unmasked text message (RFC 6455 §5.2) that can be passed to any number of `try_send` calls."""
     return Frame(Opcode.TEXT, payload).serialize(mask=False)
 
 
 def binary_message(payload: bytes) -> bytes:
-    """Serialise a whole unmasked binary message (RFC 6455 §5.2), ready for any number of `offer` calls."""
+    """Serialise an unmasked binary message (RFC 6455 §5.2) that can be passed to any number of `try_send` calls."""
     return Frame(Opcode.BINARY, payload).serialize(mask=False)
 
 
 def json_reply(status: int, value: Any) -> HttpReply:
-    """Build a JSON answer to a plain GET."""
+    """Build a JSON reply to a plain HTTP GET."""
     return HttpReply(status, orjson.dumps(value))
 
 
 def get_header(request: Request, name: str) -> str | None:
-    """What a request says under a name; said more than once it is one list, as RFC 9110 §5.2 reads it."""
+    """Return a request header, joining repeated values with commas (RFC 9110 §5.2), or None if absent."""
     values = request.headers.get_all(name)
     return _without_surrogates(", ".join(values)) if values else None
 
 
 def _without_surrogates(text: str) -> str:
-    """Bytes that were no text, spelled out: JSON and UTF-8 do not take them as `websockets` hands them over."""
+    """Escape the surrogates that `websockets` uses for non-text bytes; JSON and UTF-8 cannot encode them."""
     return text.encode(errors="backslashreplace").decode()
 
 
 def call_route(route: Route, request: Request) -> Response:
-    """Ask a route for its reply to a request."""
+    """Call a route handler with `ACCEPT` and `AUTHORIZATION` set, and return its response."""
     ACCEPT.set(get_header(request, "Accept") or "")
     AUTHORIZATION.set(get_header(request, "Authorization") or "")
     return to_response(route())
@@ -140,10 +140,10 @@ def to_response(reply: HttpReply) -> Response:
 
 
 class ClosedTransport(asyncio.Transport):
-    """Stands in for the transport of a connection that is gone.
+    """No-op replacement for the transport of a closed connection.
 
     In CPython 3.11 `abort()` raises AttributeError on a transport that was closed while it had bytes to flush, and
-    `websockets` aborts every connection once more after it was lost.
+    `websockets` aborts every connection again after it was lost.
     """
 
     def __init__(self, closed_transport: asyncio.Transport) -> None:
@@ -151,36 +151,36 @@ class ClosedTransport(asyncio.Transport):
         self._closed_transport = closed_transport
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """Answer as the old transport does."""
+        """Delegate to the original transport."""
         return self._closed_transport.get_extra_info(name, default)
 
     def is_closing(self) -> bool:
-        """Say that it is over."""
+        """Return True: the connection is closed."""
         return True
 
     def get_write_buffer_size(self) -> int:
-        """Say that nothing waits to be written."""
+        """Return 0: nothing is buffered."""
         return 0
 
     def write(self, data: Any) -> None:
-        """Drop the bytes: nobody is there."""
+        """Discard the data."""
 
     def can_write_eof(self) -> bool:
-        """Say that there is no half left to close."""
+        """Return False: the connection is already closed."""
         return False
 
     def close(self) -> None:
-        """Do nothing: it is closed."""
+        """Do nothing: the connection is already closed."""
 
     def abort(self) -> None:
-        """Do nothing: it is closed."""
+        """Do nothing: the connection is already closed."""
 
 
 def release_buffers(connection: Connection) -> None:
-    """Free what has arrived on a connection that is over, and was not read.
+    """Free the unread data of a closed connection.
 
-    `websockets` leaves a connection in circles of references, so half a message of megabytes would wait for Python's
-    cyclic collector, which looks rarely where there is a chain in memory.
+    `websockets` leaves connections in reference cycles. A partial message of several megabytes would otherwise wait for
+    the cyclic garbage collector, which runs rarely in a process that holds a chain in memory.
     """
     ClosedConnections.count += 1
     connection.recv_messages.frames.queue.clear()
@@ -189,36 +189,36 @@ def release_buffers(connection: Connection) -> None:
     protocol.reader.buffer = bytearray()
     for exception in (protocol.parser_exc, protocol.handshake_exc, connection.connection_exc):
         strip_exception(exception)
-    connection.connection_exc = None  # an error in a text holds the text
+    connection.connection_exc = None  # a UnicodeDecodeError holds the whole message
 
 
 class IdlePingConnection(Connection):
-    """Asks whether the other end lives (a ping) only when nothing came from there for a ping interval.
+    """A connection that sends a keepalive ping only after receiving nothing for a ping interval.
 
-    `websockets` asks every time, and from both ends: 88 times a second in a cluster of five groups at rest.
+    By default `websockets` pings on every interval and from both ends: 88 times a second in an idle five-group cluster.
     """
 
-    idle_intervals = 1.0  # in ping intervals
+    idle_intervals = 1.0  # idle time before a ping, in ping intervals
     _received_at = float("-inf")
-    _idle_future: asyncio.Future[None] | None = None  # what a ping waits for
+    _idle_future: asyncio.Future[None] | None = None  # awaited by the keepalive task before it pings
     _timer: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Asyncio's word that there is a socket."""
+        """Set up the connection and limit the size of each socket read."""
         super().connection_made(transport)
         if hasattr(transport, "max_size"):
             transport.max_size = READ_BYTES_MAX
 
     def data_received(self, data: bytes) -> None:
-        """Asyncio's word that something came, whatever it is."""
+        """Process incoming data and restart the idle timer."""
         self._received_at = self.loop.time()
         super().data_received(data)
         if self._timer is not None and self._timer.when() < self._received_at + self._idle_timeout_s / 2:
-            self._timer.cancel()  # to put it off now costs less than to be woken for that
+            self._timer.cancel()  # rescheduling now is cheaper than a spurious wake-up
             self._check_idle()
 
     async def ping(self, data: DataLike | None = None) -> Awaitable[float]:
-        """Send a ping; the library's own only when the other end has been silent."""
+        """Send a ping. Pings from the library's keepalive task first wait until the connection is idle."""
         if asyncio.current_task() is self.keepalive_task:
             self._idle_future = self.loop.create_future()
             self._check_idle()
@@ -243,14 +243,15 @@ class IdlePingConnection(Connection):
 
 
 class LinkClientConnection(IdlePingConnection, ClientConnection):
-    """A client connection whose end may be noticed twice without harm, and leaves nothing."""
+    """A client connection that can safely be aborted twice and frees its buffers when closed."""
 
-    idle_intervals = 1.1  # so that the server asks first, and is heard
+    idle_intervals = 1.1  # longer than the server's, so that only the server pings
     on_message: Callable[[str | bytes], None] | None = None
-    """Gets a message of one frame at once, where none waits before it; `recv` gets the others, a turn later."""
+    """Fast-path callback for unfragmented messages when none is queued; `recv` returns the others one iteration later.
+    """
 
     def process_event(self, event: Event) -> None:
-        """The library's word that a frame came."""
+        """Pass a complete message to `on_message` if possible; otherwise let the library queue the frame."""
         if (
             self.on_message is not None
             and isinstance(event, Frame)
@@ -264,36 +265,39 @@ class LinkClientConnection(IdlePingConnection, ClientConnection):
         super().process_event(event)
 
     async def close(self, code: CloseCode | int = CloseCode.NORMAL_CLOSURE, reason: str = "") -> None:
-        """Say goodbye, or hear that there is nobody: either way it was read to its end."""
+        """Close the connection and free its unread data."""
         await super().close(code, reason)
         release_buffers(self)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Asyncio's word that the socket is gone."""
+        """Handle the disconnect and replace the transport with a `ClosedTransport`."""
         super().connection_lost(exc)
         self.transport = ClosedTransport(self.transport)
 
 
 class ConnectionTracker:
-    """Every connection of one server, from its accept to its end, so that closing does not wait for the unfinished.
+    """Connection factory that tracks a server's connections from accept to close, so that shutdown is prompt.
 
-    `websockets` closes only connections whose handshake is done; a stalled one would hold a closing server for the
-    whole handshake time-out, and one accepted in the very moment of closing would be forgotten.
+    `websockets` closes only connections that have completed the handshake. A stalled handshake would delay shutdown by
+    the whole handshake timeout, and a connection accepted during shutdown would leak.
     """
 
     def __init__(self, connection_class: type["SubscriberConnection"]) -> None:
         self._connection_class = connection_class
-        self._connections: dict[SubscriberConnection, None] = {}  # in the order of their accepts
+        self._connections: dict[SubscriberConnection, None] = {}  # in accept order
         self._closed = False
 
     def __call__(self, *args: Any, **kwargs: Any) -> "SubscriberConnection":
-        """Make a connection, in the place of its class."""
+        """Create a tracked connection; passed to `websockets` as `create_connection`."""
         connection = self._connection_class(*args, **kwargs)
         connection.tracker = self
         return connection
 
     def add(self, connection: "SubscriberConnection") -> None:
-        """Note a new connection; once shut, cut it off. Whoever means it is through with the handshake in no time."""
+        """Track a new connection, or abort it during shutdown.
+
+        Beyond `HANDSHAKES_MAX` pending handshakes the oldest is aborted; legitimate clients finish theirs quickly.
+        """
         self._connections[connection] = None
         if len(self._connections) > HANDSHAKES_MAX:
             handshaking = [each for each in self._connections if each.protocol.state is State.CONNECTING]
@@ -303,11 +307,11 @@ class ConnectionTracker:
             connection.transport.abort()
 
     def remove(self, connection: "SubscriberConnection") -> None:
-        """Forget a connection that is gone."""
+        """Stop tracking a closed connection."""
         self._connections.pop(connection, None)
 
     async def close(self, server: Server) -> None:
-        """Close the server: goodbye (1001) to the open connections, an end to the others. Bounded; idempotent."""
+        """Close the server: send 1001 on open connections and abort pending handshakes. Time-bounded and idempotent."""
         self._closed = True
         if not server.is_serving():
             return
@@ -315,7 +319,7 @@ class ConnectionTracker:
         for listening in server.sockets:
             loop.remove_reader(listening.fileno())
         for _ in range(ACCEPT_LOOP_ITERATIONS):
-            # CPython 3.11 loses a socket that was accepted but has no transport yet when its server is closed.
+            # CPython 3.11 leaks a socket that was accepted but has no transport yet when its server is closed.
             await asyncio.sleep(0)
         server.close()
         for connection in list(self._connections):
@@ -327,19 +331,19 @@ class ConnectionTracker:
 
 
 Message = bytes | Callable[[], bytes | None]
-"""A prepared message, or what makes it once there is room for it: None where there is nothing to say."""
+"""A serialised message, or a function that builds it when it can be written (returning None to skip it)."""
 
 
 class SubscriberConnection(IdlePingConnection, ServerConnection):
-    """A server connection that takes prepared messages into a bounded queue instead of waiting for the reader.
+    """A server connection that puts serialised messages in a bounded queue instead of waiting for the reader.
 
-    Only whole messages made by `text_message` and `binary_message` may be offered, and the connection must have no
-    extension (compression off), because the bytes go to the socket as they are.
+    Bytes are written to the socket unchanged. Only complete messages from `text_message` or `binary_message` may be
+    sent, and the connection must not use extensions such as compression.
     """
 
     tracker: ConnectionTracker | None = None
     on_busy: Callable[[], None] | None = None
-    """Hears once that its `idle_socket` is so no more."""
+    """Called once when the descriptor returned by `idle_socket` may no longer be written directly."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
@@ -352,7 +356,7 @@ class SubscriberConnection(IdlePingConnection, ServerConnection):
         self._serving = False
 
     async def serve(self, handler: Callable[[ServerConnection], Awaitable[None]]) -> None:
-        """Talk until the peer is gone, and leave nothing of it."""
+        """Run `handler`, then free the connection's buffers if it is closed."""
         self._serving = True
         try:
             await handler(self)
@@ -363,30 +367,30 @@ class SubscriberConnection(IdlePingConnection, ServerConnection):
 
     @property
     def queued(self) -> int:
-        """How many messages wait for this reader beyond what its socket buffers hold."""
+        """Number of messages queued for this subscriber, not counting the socket buffers."""
         return len(self._queued)
 
     def idle_socket(self) -> int | None:
-        """Its descriptor, if it is open and nothing waits to be written: whole messages may go straight there."""
+        """Return the file descriptor for direct writes if the connection is open and nothing is buffered, else None."""
         transport = self.transport
         is_busy = self._queued or transport.is_closing() or transport.get_write_buffer_size()
         return None if is_busy or self.protocol.state is not State.OPEN else transport.get_extra_info("socket").fileno()
 
     def mark_busy(self) -> None:
-        """Something else is written to it, or it ends."""
+        """Call `on_busy` because other data is about to be written, or the connection is closing."""
         callback, self.on_busy = self.on_busy, None
         if callback is not None:
             callback()
 
     def send_data(self) -> None:
-        """The library's way to the socket, taken after all that it hears or says."""
+        """Write the library's pending output; `websockets` calls this after every receive and send."""
         self.mark_busy()
         super().send_data()
 
     def try_send(self, message: bytes) -> bool:
-        """Write one prepared message, or queue it; False when the reader is too slow and should be shed.
+        """Write or queue one serialised message; return False if the subscriber is too slow and should be shed.
 
-        A closing or closed connection takes and forgets everything.
+        A closing or closed connection discards the message and returns True.
         """
         self.mark_busy()
         if self.protocol.state is not State.OPEN or self.transport.is_closing():
@@ -402,9 +406,10 @@ class SubscriberConnection(IdlePingConnection, ServerConnection):
         return True
 
     def send_backlog(self, messages: Sequence[Message]) -> None:
-        """Write the messages a new subscriber is owed. They do not count against its queue: it asked for them.
+        """Send a new subscriber the backlog it requested, which does not count against its queue limit.
 
-        It may have asked for thousands: each is made when there is room for it, and others are served in between.
+        A backlog can have thousands of messages, so each is built only when it can be written, and the event loop runs
+        between batches.
         """
         self.mark_busy()
         self._queued.extend(messages)
@@ -412,18 +417,18 @@ class SubscriberConnection(IdlePingConnection, ServerConnection):
         self._write_queued()
 
     def shed(self, reason: str) -> asyncio.Task[None]:
-        """Start closing a reader that is too slow (code 1013, "try again later"); never waits for it."""
+        """Start closing a slow subscriber with code 1013 (try again later), and return the closing task."""
         self._queued.clear()
         return self.loop.create_task(self.close(CloseCode.TRY_AGAIN_LATER, reason))
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Asyncio's word that there is a socket."""
+        """Set up the connection and register it with the tracker."""
         super().connection_made(transport)
         if self.tracker is not None:
             self.tracker.add(self)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Asyncio's word that the socket is gone."""
+        """Unregister the connection and drop its queue."""
         if self.tracker is not None:
             self.tracker.remove(self)
         self.mark_busy()
@@ -434,12 +439,12 @@ class SubscriberConnection(IdlePingConnection, ServerConnection):
             release_buffers(self)
 
     def pause_writing(self) -> None:
-        """Asyncio's word that the socket is full."""
+        """Record when the socket's write buffer filled up."""
         super().pause_writing()
         self._paused_since = self.loop.time()
 
     def resume_writing(self) -> None:
-        """Asyncio's word that there is room again: the queue goes first, in order."""
+        """Resume writing, starting with the queued messages."""
         super().resume_writing()
         self._write_queued()
 

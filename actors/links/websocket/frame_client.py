@@ -1,4 +1,4 @@
-"""The subscriber's end of a frame link: one connection that comes back by itself, and may send frames as well."""
+"""Client end of a frame link: a WebSocket that reconnects automatically and can also send frames."""
 
 import asyncio
 import time
@@ -31,12 +31,16 @@ RETRY_MAX_S = 0.500
 
 
 class FrameClient:
-    """Keeps one connection to a `FrameServer` (or to a foreign stream of flashblock JSON) open for ever.
+    """Keeps a connection open to a `FrameServer` or to a third-party stream of flashblock JSON.
 
-    `on_frame(frame)` gets every frame in order; `on_change(up)` is called at once when the link comes up or is lost.
-    `start()` is asked at every connect and gives the (block, index) to resume from, sent as `?from=`. When the peer
-    does not speak our sub-protocol its messages go raw to `on_foreign` (text or bytes); without one they are counted
-    as malformed. Callbacks must not block; an exception out of one is our bug: it fails `tasks` and ends `run()`.
+    Callbacks must not block. An exception from a callback is a bug: it fails `tasks` and propagates from `run()`.
+
+    Args:
+        on_frame: Called with every frame, in order.
+        on_change: Called with True when the link comes up and False when it is lost.
+        on_foreign: Called with each raw message (text or bytes) from a peer that does not support the frame
+            subprotocol. Without it such messages count as malformed.
+        start: Called before each connection attempt; returns the (block, index) to resume from, sent as `?from=`.
     """
 
     def __init__(
@@ -72,25 +76,25 @@ class FrameClient:
 
     @property
     def connected(self) -> bool:
-        """True while the link is up."""
+        """Whether the link is up."""
         return self._connection is not None and self._connection.state is State.OPEN
 
     @property
     def speaks_frames(self) -> bool:
-        """True while the link is up and the peer speaks our sub-protocol."""
+        """Whether the link is up and uses the binary frame subprotocol."""
         return self._connection is not None and self._connection.subprotocol == FRAME_SUBPROTOCOL
 
     async def start(self) -> None:
-        """Begin connecting; returns at once, the peer may come later."""
+        """Start connecting in the background; the peer does not have to be up yet."""
         if self._task is None:
             self._task = self._tasks.spawn(self._keep_connected(), f"frame-client {self.url}")
 
     async def run(self) -> None:
-        """Wait for ever; raise what a callback raised, if one does."""
+        """Wait until a callback fails, and raise its exception."""
         await self._tasks.wait()
 
     async def close(self) -> None:
-        """Leave (1000) and stop reconnecting. Bounded by the close time-out; idempotent."""
+        """Close the connection (code 1000) and stop reconnecting. Idempotent, and bounded by the close timeout."""
         task, self._task = self._task, None
         if task is None:
             return
@@ -98,9 +102,9 @@ class FrameClient:
         await asyncio.wait([task])
 
     def send(self, frame: Frame) -> bool:
-        """Write a frame now; False when the link is down (nothing is kept for later: the caller's facts are).
+        """Write a frame, and return False if the link is down. Frames are not buffered; the caller must resend.
 
-        A peer that lets more than `CLIENT_WRITE_BYTES_MAX` pile up is cut off; the link then comes up anew.
+        If more than `CLIENT_WRITE_BYTES_MAX` is waiting to be written, the connection is aborted and re-established.
         """
         connection = self._connection
         if connection is None or connection.state is not State.OPEN:
@@ -158,7 +162,7 @@ class FrameClient:
             finally:
                 try:
                     await connection.close()
-                except asyncio.CancelledError:  # a second one: nobody waits for a goodbye
+                except asyncio.CancelledError:  # cancelled again: skip the closing handshake
                     connection.transport.abort()
                     raise
 
@@ -170,7 +174,7 @@ class FrameClient:
         return f"{self.url}{separator}{urlencode({'from': f'{start[0]}.{start[1]}'})}"
 
     def _on_message(self, speaks_frames: bool, message: str | bytes) -> None:
-        """As if the link's task had received it: nothing once that is to end, and a bug ends it."""
+        """Handle a fast-path message as the reader task would: ignore it once cancelled, and stop on an exception."""
         task = self._task
         if task is not None and not task.cancelling():
             try:

@@ -1,8 +1,8 @@
-"""The link between our own components: flashblock frames over WebSocket, pre-encoded, bounded, reconnecting.
+"""Server end of a frame link, which carries flashblocks between components over WebSocket.
 
-A server publishes; a client subscribes and may send frames back. Peers that offer the sub-protocol
-`flashblocks.frame.v1` exchange binary frames (`flashblocks.wire.frames`); any other subscriber gets the public JSON
-text of every flashblock and nothing else, so that foreign tools can listen at every port of the data path.
+The server publishes frames, encoded once, into bounded queues; clients subscribe and may send frames back. Peers that
+offer the subprotocol `flashblocks.frame.v1` exchange binary frames (`flashblocks.wire.frames`). Any other subscriber
+receives only the public JSON of each flashblock, so third-party tools can listen at every port on the data path.
 """
 
 import time
@@ -51,12 +51,12 @@ from flashblocks.wire.jwt import TokenError, check_token, has_valid_token
 FRAME_SUBPROTOCOL = Subprotocol(SUBPROTOCOL)
 
 PING_INTERVAL_S = 0.5
-PONG_TIMEOUT_S = 3.0  # rollup-boost allows 1.5 s; on a busy machine that closes healthy links
+PONG_TIMEOUT_S = 3.0  # upstream rollup-boost allows 1.5 s, which closes healthy links on a busy machine
 PEERS_MAX_DEFAULT = 256
 
 
 class LinkCounters(msgspec.Struct):
-    """What one end of a link has seen since it started."""
+    """Message and connection counts of one end of a link since it started."""
 
     sent: int = 0
     received: int = 0
@@ -69,7 +69,7 @@ class LinkCounters(msgspec.Struct):
 
 
 class Peer:
-    """One subscriber of a `FrameServer`, from its handshake to its end."""
+    """One connected subscriber of a `FrameServer`."""
 
     __slots__ = ("_connection", "frames", "is_internal", "query", "remote")
 
@@ -77,22 +77,28 @@ class Peer:
         self._connection = connection
         self.query = query
         self.frames: bool = connection.subprotocol == FRAME_SUBPROTOCOL
-        """True for one of ours (binary frames both ways), False for a listener of public JSON."""
+        """True if the peer exchanges binary frames, False if it only receives public JSON."""
         address = connection.remote_address
         self.remote: str = f"{address[0]}:{address[1]}" if address else "?"
         self.is_internal = is_internal
-        """True for a component of the cluster, which has a place of its own."""
+        """True for a component of this cluster, which counts against a separate connection limit."""
 
 
 class FrameServer:
-    """Publishes frames to subscribers on one port and hands back what they send.
+    """Publishes frames to the subscribers of one port, and passes the frames they send to a callback.
 
-    `greet(query)` gives the frames a new subscriber gets before anything published later; `on_frame(peer, frame)` and
-    `on_peer(peer, joined)` are called on the loop, in order, and must not block. An exception out of a callback is our
-    own bug: it fails `tasks` and ends `run()`. `path` None accepts every path (as builders and rollup-boost do).
-    `routes` answers plain GETs on the same port. With a `secret`, frames are spoken only with peers that show a token
-    of it; web pages are served on no such port. Who shows a token of `own_secret` has a place that
-    strangers cannot take. With `traceparent_in_metadata` the public JSON tells each flashblock's trace.
+    Requests from web pages are rejected. Callbacks run on the event loop, in order, and must not block. An exception
+    from `on_frame` or `on_peer` is a bug: it fails `tasks` and propagates from `run()`.
+
+    Args:
+        path: The WebSocket path; None accepts any path, as builders and rollup-boost do.
+        greet: Returns the backlog that a new subscriber receives before any later frame.
+        on_frame: Called with each frame that a peer sends.
+        on_peer: Called with True when a peer connects and False when it disconnects.
+        routes: Handlers for plain HTTP GETs on the same port.
+        traceparent_in_metadata: Whether the public JSON includes each flashblock's trace context.
+        secret: If set, the frame subprotocol requires a JWT signed with this secret.
+        own_secret: Peers with a JWT signed with this secret get reserved connections that other clients cannot use up.
     """
 
     def __init__(
@@ -139,30 +145,33 @@ class FrameServer:
 
     @property
     def port(self) -> int:
-        """The bound port (after `start`; before it, the wanted one)."""
+        """The bound port, or the configured port before `start`."""
         return self._server.port
 
     @property
     def peers(self) -> list[Peer]:
-        """The subscribers connected now."""
+        """The currently connected subscribers."""
         return list(self._peers)
 
     async def start(self) -> None:
-        """Bind and serve; raises `OSError` when the port is taken."""
+        """Bind and serve; raise OSError if the port is in use."""
         await self._server.start()
 
     async def run(self) -> None:
-        """Wait for ever; raise what a callback raised, if one does."""
+        """Wait until a callback fails, and raise its exception."""
         await self._tasks.wait()
 
     async def close(self) -> None:
-        """Say goodbye to every peer (1001) and free the port. Bounded by the close time-out; idempotent."""
+        """Close every connection (code 1001) and release the port. Idempotent, and bounded by the close timeout."""
         await self._server.close()
 
     def publish(self, frame: Frame, *, known: bool = False) -> None:
-        """Give a frame to every subscriber: encoded once, never waiting for anyone.
+        """Send a frame to every subscriber without blocking.
 
-        One that is `known` from elsewhere goes only to those who speak frames, and so tell it apart.
+        Args:
+            frame: The frame, which is encoded at most once per format.
+            known: Whether the frame was already published elsewhere. It then goes only to binary subscribers, which can
+                detect duplicates.
         """
         messages = self._messages(frame)
         for peer, connection in list(self._peers.items()):
@@ -170,7 +179,7 @@ class FrameServer:
                 self._send_or_shed(peer, connection, messages)
 
     def send(self, peer: Peer, frame: Frame) -> None:
-        """Give a frame to one subscriber (nothing happens when it has gone)."""
+        """Send a frame to one subscriber; do nothing if it has disconnected."""
         connection = self._peers.get(peer)
         if connection is not None:
             self._send_or_shed(peer, connection, self._messages(frame))
@@ -227,7 +236,8 @@ class FrameServer:
         assert isinstance(connection, SubscriberConnection) and connection.request is not None
         connection.queue_messages_max = self._queue_messages_max
         peer = Peer(connection, parse_query(connection.request.path), self._is_internal(connection.request))
-        # What a stranger's wish raises ends its connection only; what the other callbacks raise is our own bug.
+        # The backlog depends on untrusted input, so an error here closes only this connection. Errors in other
+        # callbacks are bugs.
         backlog = [] if self._greet is None else list(self._greet(peer.query))
         try:
             self._add_peer(peer, connection, backlog)
@@ -246,10 +256,10 @@ class FrameServer:
                     await connection.close(CloseCode.INVALID_DATA, "malformed frame")
                     return
         except ConnectionClosed:
-            pass  # the peer's end of the link broke; its absence is what on_peer tells
+            pass  # the connection broke; on_peer reports the disconnect
 
     def _add_peer(self, peer: Peer, connection: SubscriberConnection, backlog: list[Frame]) -> None:
-        # No await between the greeting and the registration: nothing published can fall in between.
+        # No await between sending the backlog and registering the peer, so no published frame can be missed.
         self.counters.connects += 1
         messages = [self._messages(frame) for frame in backlog]
         connection.send_backlog([each.binary if peer.frames else each.text for each in messages])
@@ -265,7 +275,7 @@ class FrameServer:
 
     def _receive(self, peer: Peer, message: str | bytes) -> bool:
         if not peer.frames or isinstance(message, str):
-            return True  # listeners of public JSON have nothing to say; what they say is read and dropped
+            return True  # messages from JSON subscribers, and text messages, are ignored
         try:
             frame = decode_frame(message)
         except WireError:
@@ -278,7 +288,7 @@ class FrameServer:
 
 
 class _EncodedFrame:
-    """A frame's WebSocket messages, each made when the first subscriber needs it and kept for the others."""
+    """A frame's binary and JSON WebSocket messages, each encoded on first use and cached."""
 
     __slots__ = ("_binary", "_frame", "_previous", "_text", "_traced")
 
@@ -293,7 +303,7 @@ class _EncodedFrame:
         return self._binary
 
     def text(self) -> bytes | None:
-        """The public JSON; None for a frame that is not a flashblock."""
+        """Return the public JSON message, or None if the frame is not a flashblock."""
         if self._text is None and isinstance(self._frame, FlashblockFrame):
             traceparent = frame_traceparent(self._frame.traceparent) if self._traced else ""
             self._text = text_message(encode_json(decode_body(self._frame.body), traceparent, self._previous))

@@ -1,7 +1,7 @@
-"""Noticing at once that a peer process is gone: its kernel closes the lifeline, a WebSocket without messages.
+"""Immediate detection of a peer process's exit through a lifeline: an idle WebSocket that the kernel then closes.
 
-An HTTP server of another make has no such path; an idle connection to it ends with its process as well. It may also end
-it by itself after a while, so such a peer is gone only when it takes no new one.
+Third-party HTTP servers have no lifeline path, so an idle TCP connection is used instead. Such a server may close idle
+connections itself, so it counts as down only when it refuses a new one.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ CONNECT_S_MAX = 2.0
 
 
 class Lifeline:
-    """Keeps a WebSocket to `<url>/lifeline` open and calls `on_change(up)` at every change; reconnects for ever."""
+    """Keeps a WebSocket open to `<url>/lifeline`, and calls `on_change(up)` when the peer goes up or down."""
 
     def __init__(self, url: str, on_change: Callable[[bool], None]) -> None:
         self.up = False
@@ -30,11 +30,11 @@ class Lifeline:
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        """Begin to watch, in a task of the running loop."""
+        """Start monitoring the peer in a background task."""
         self._task = asyncio.create_task(self._watch(), name=f"lifeline {self._url}")
 
     async def close(self) -> None:
-        """Stop to watch; no change is reported any more."""
+        """Stop monitoring; `on_change` is not called again."""
         self._on_change = lambda up: None
         if self._task is not None:
             self._task.cancel()
@@ -55,11 +55,11 @@ class Lifeline:
                 await asyncio.sleep(backoff.next_delay_s(time.monotonic() - started_at))
 
     async def _hold_websocket(self, session: aiohttp.ClientSession) -> None:
-        """Return or raise when the peer is gone."""
+        """Hold a connection open; return or raise when the peer goes down."""
         try:
             limit = asyncio.timeout(CONNECT_S_MAX)
             async with limit, session.ws_connect(self._url, autoping=True) as websocket:
-                limit.reschedule(None)  # the time-out was for connecting only
+                limit.reschedule(None)  # the timeout applies only to connecting
                 self._set_up(True)
                 async for _ in websocket:
                     pass

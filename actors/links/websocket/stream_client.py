@@ -1,13 +1,14 @@
-"""For programs that listen: the stream as an async iterator that survives reconnects, and a wait for one transaction.
+"""Client for applications: iterate over the flashblock stream across reconnects, or wait for one transaction.
 
-from contextlib import aclosing
-from flashblocks.client import preconfirmed, stream
+Example::
 
-async with aclosing(stream("ws://127.0.0.1:8550/ws")) as flashblocks:
-    async for flashblock in flashblocks:
-        print(flashblock.number, flashblock.index)
+    from contextlib import aclosing
+    from flashblocks.client import preconfirmed, stream
 
-print(await preconfirmed("ws://127.0.0.1:8550/ws", tx_hash, timeout_s=5))
+    async with aclosing(stream("ws://127.0.0.1:8550/ws")) as flashblocks:
+        async for flashblock in flashblocks:
+            print(flashblock.number, flashblock.index)
+    print(await preconfirmed("ws://127.0.0.1:8550/ws", tx_hash, timeout_s=5))
 """
 
 import asyncio
@@ -37,13 +38,13 @@ PING_INTERVAL_S = 2.0
 PONG_TIMEOUT_S = 10.0
 CLOSE_TIMEOUT_S = 1.0
 LOOKBACK_BLOCKS = 2
-"""How many blocks before the open one `preconfirmed` looks at, for a transaction that was quicker than the caller."""
+"""Blocks before the open one that `preconfirmed` searches, in case the transaction is already included."""
 
 GapCallback = Callable[[int, int, int], None]
 
 
 class StreamRefused(Exception):
-    """The server does not want this client: `status` is its HTTP status, the text its message."""
+    """The server permanently rejected the connection. `status` is the HTTP status code."""
 
     def __init__(self, status: int, message: str) -> None:
         super().__init__(f"HTTP {status}: {message}")
@@ -51,7 +52,7 @@ class StreamRefused(Exception):
 
 
 class Preconfirmation(msgspec.Struct, frozen=True):
-    """Where a transaction was first seen. `receipt` is None on streams whose metadata has none."""
+    """The flashblock that includes a transaction. `receipt` is None if the stream carries no receipts."""
 
     transaction_hash: bytes
     number: int
@@ -66,14 +67,20 @@ async def stream(
     on_gap: GapCallback | None = None,
     on_rewind: Callable[[int, str], None] | None = None,
 ) -> AsyncGenerator[Flashblock, None]:
-    """Yield every flashblock once and in order, over any number of reconnects.
+    """Yield every flashblock once and in order, reconnecting as needed.
 
-    `from_` is the first (block number, index) wanted; without it the open block comes first, from index 0. What the
-    server no longer has after a long absence is told to `on_gap(number, index_from, index_to)`, both ends inclusive.
-    When a majority goes back, `on_rewind(number, reason)` says that everything above that block is withdrawn; the same
-    heights follow again.
-    A consumer that is slower than the stream loses nothing that the server still keeps. Raises `StreamRefused` when
-    the server refuses for good (an invalid key, a wrong path); being down, or full (429), is waited out.
+    A consumer that is slower than the stream misses nothing that the server still retains. While the server is down or
+    at its connection limit (HTTP 429), the client keeps retrying.
+
+    Args:
+        url: WebSocket URL of the stream.
+        from_: The (block number, index) to start at; by default index 0 of the open block.
+        on_gap: Called with (block number, first index, last index) for flashblocks that the server no longer has.
+        on_rewind: Called with (block number, reason) when the chain is rewound. All later blocks are discarded, and
+            their heights are streamed again.
+
+    Raises:
+        StreamRefused: If the server rejects the client permanently, for example for an invalid key or path.
     """
     loop = asyncio.get_running_loop()
     ordering = StreamMerger(start=from_)
@@ -99,9 +106,12 @@ async def stream(
 async def preconfirmed(
     url: str, tx_hash: bytes | str, timeout_s: float = 30.0, *, lookback_blocks: int = LOOKBACK_BLOCKS
 ) -> Preconfirmation:
-    """Wait until a transaction is in the stream and say where; raises TimeoutError after `timeout_s`.
+    """Wait until a transaction appears in the stream, and return its position.
 
-    The open block and `lookback_blocks` before it count too, so it may be called after the transaction was sent.
+    The open block and the `lookback_blocks` before it are searched too, so the transaction may be sent first.
+
+    Raises:
+        TimeoutError: If the transaction does not appear within `timeout_s`.
     """
     wanted = to_bytes(tx_hash, 32, "tx_hash") if isinstance(tx_hash, str) else tx_hash
     async with asyncio.timeout(timeout_s):
@@ -140,7 +150,7 @@ def _connect(url: str, start: tuple[int, int] | None) -> connect:
 
 
 class _MessageReader:
-    """Reads the messages of one connection, ours or a foreign server's, into the one ordering."""
+    """Decodes one connection's messages, binary frames or third-party JSON, and feeds them to the shared ordering."""
 
     def __init__(
         self,
@@ -159,7 +169,7 @@ class _MessageReader:
         try:
             arrival = self._decode(message)
         except WireError:
-            return []  # an index that does not come leaves a gap, and gaps are told
+            return []  # the skipped index is later reported as a gap
         flashblocks: list[Flashblock] = []
         for action in self._apply_ordering(arrival, now):
             if isinstance(action, DeliverAction):
@@ -193,7 +203,7 @@ class _MessageReader:
             return frame
         if isinstance(frame, AnnounceGapFrame) and self._ordering.last is None:
             self._report_gap(frame.number, frame.index_from, frame.index_to)
-        return None  # later gaps show in the order of the flashblocks themselves
+        return None  # the ordering detects later gaps from the flashblock positions
 
     def _report_gap(self, number: int, index_from: int, index_to: int) -> None:
         if self._on_gap is not None:

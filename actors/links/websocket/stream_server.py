@@ -1,4 +1,4 @@
-"""The server that frame links and the websocket-proxy have in common: one port of WebSockets with prepared messages."""
+"""WebSocket server for pre-serialised messages, shared by frame links and the websocket-proxy."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
@@ -23,9 +23,12 @@ WRITE_HIGH_WATER_BYTES = 256 * 1024
 
 
 class StreamServer:
-    """Binds, serves, sends away who is too slow, and closes without waiting for anybody.
+    """A WebSocket server that sheds slow subscribers and shuts down in bounded time.
 
-    `kind` is the class of its connections, `serve_peer` their life, `process_request` what may answer them before.
+    Args:
+        connection_class: The class instantiated for each connection.
+        serve_peer: Runs for the lifetime of each connection.
+        process_request: May return an HTTP response instead of upgrading a request.
     """
 
     def __init__(
@@ -55,11 +58,11 @@ class StreamServer:
 
     @property
     def port(self) -> int:
-        """The bound port (after `start`; before it, the wanted one)."""
+        """The bound port, or the configured port before `start`."""
         return self._port if self._server is None else int(self._server.sockets[0].getsockname()[1])
 
     async def start(self) -> None:
-        """Bind and serve; raises `OSError` when the port is taken."""
+        """Bind and serve; raise OSError if the port is in use."""
         self._server = await serve(
             self._serve,
             self._host,
@@ -78,7 +81,7 @@ class StreamServer:
         await connection.serve(self._serve_peer)
 
     async def close(self) -> None:
-        """Say goodbye to everybody (1001) and free the port. Bounded by the close time-out; idempotent."""
+        """Close every connection (code 1001) and release the port. Idempotent, and bounded by the close timeout."""
         if self._server is None:
             return
         await self._tracker.close(self._server)
@@ -86,14 +89,14 @@ class StreamServer:
             await asyncio.wait(self._shedding)
 
     def shed(self, connection: SubscriberConnection, reason: str) -> None:
-        """Send one away that is too slow (1013); never waits for it."""
+        """Disconnect a slow subscriber with code 1013, without waiting for it."""
         task = connection.shed(reason)
         self._shedding.add(task)
         task.add_done_callback(self._shedding.discard)
 
 
 class HttpRoutesServer:
-    """A port that only answers plain GETs."""
+    """A server that only handles plain HTTP GETs and never upgrades to a WebSocket."""
 
     def __init__(self, host: str, port: int, routes: Routes) -> None:
         self._routes = routes
@@ -115,11 +118,11 @@ class HttpRoutesServer:
         return self._server.port
 
     async def start(self) -> None:
-        """Bind and serve; raises `OSError` when the port is taken."""
+        """Bind and serve; raise OSError if the port is in use."""
         await self._server.start()
 
     async def close(self) -> None:
-        """Free the port; idempotent."""
+        """Release the port. Idempotent."""
         await self._server.close()
 
     def _handle_request(self, connection: ServerConnection, request: Request) -> Response:
@@ -130,11 +133,11 @@ class HttpRoutesServer:
 
 
 async def _unreachable_handler(connection: ServerConnection) -> None:
-    """No connection gets past `process_request`."""
+    """Do nothing: `process_request` responds to every request, so this handler is never called."""
 
 
 def split_address(address: str) -> tuple[str, int]:
-    """`host:port`, `[v6]:port` or `:port` (every address); raises ValueError."""
+    """Parse `host:port`, `[v6]:port` or `:port` (all interfaces); raise ValueError if malformed."""
     host, _, port = address.rpartition(":")
     if not port.isascii() or not port.isdigit():
         raise ValueError(f"{address!r} is not host:port")

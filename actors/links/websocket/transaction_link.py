@@ -1,11 +1,11 @@
-"""A kept WebSocket on which one of ours hands transactions over to another, many per message, each answered by number.
+"""Persistent WebSocket for forwarding transactions between components in batches, with outcomes matched by number.
 
-An HTTP request per transaction and target costs more than everything the pools do with it. Whatever is handed over
-within one turn of the loop goes as one message, and with `is_paced` the next one waits a little: the more there are,
-the longer. So under load messages are few and large, and who sends one at a time hardly waits.
+One HTTP request per transaction and target would cost more than all the work of the pools. Transactions forwarded in
+one event loop iteration share a message. With `is_paced` the next message is delayed in proportion to the last one's
+size, so messages are few and large under load, while a single transaction hardly waits.
 
-The link is also a lifeline: when the peer dies its kernel closes it, and `on_change` is told. A peer that has no such
-path (a builder of others) is simply never connected; whoever hands over then falls back to `eth_sendRawTransaction`.
+The link also detects failures: when the peer dies its kernel closes the socket, and `on_change` is called. A peer
+without this endpoint (a third-party builder) never connects, and the sender falls back to `eth_sendRawTransaction`.
 """
 
 from __future__ import annotations
@@ -40,24 +40,26 @@ CONNECT_S_MAX = 5.0
 CLOSE_S_MAX = 0.5
 RETRY_S_FIRST = 0.05
 RETRY_S_MAX = 0.5
-IN_FLIGHT_MAX = 8_192  # per link, at either end
-PACE_S_PER_TRANSACTION = 0.01  # after a message, for each transaction in it
+IN_FLIGHT_MAX = 8_192  # unacknowledged transactions per link, enforced at both ends
+PACE_S_PER_TRANSACTION = 0.01  # delay after a message, per transaction in it
 PACE_S_MAX = 0.03
 PLACEHOLDER_OUTCOME = ForwardResult(0)
 BUSY_MESSAGE = f"busy: {IN_FLIGHT_MAX} transactions of this link are not answered yet"
 
 OutgoingTransaction = tuple[bytes, bytes, str, bool]
-"""The bytes of a transaction, its sender where known, the wallet's address where known, whether it is traced."""
+"""A raw transaction, its sender if known, the client's IP address if known, and whether it is traced."""
 
 BatchHandler = Callable[
     [tuple[ForwardedTransaction, ...], bool, Callable[[Sequence[ForwardResult]], None]], Awaitable[None]
 ]
-"""Takes one message: the transactions, whether claimed senders may be believed, and where to answer (bounded by what
-was asked). It returns when it has begun with all of them, in order."""
+"""Handles one message: (transactions, whether their claimed senders are trusted, callback for their outcomes).
+
+The handler reports at most one outcome per transaction, and returns once it has started on all of them, in order.
+"""
 
 
 class _PendingBatch:
-    """Transactions that were handed over together, until the last of them is answered."""
+    """Transactions forwarded in one call, and a future that completes when all have an outcome."""
 
     __slots__ = ("future", "outcomes", "remaining")
 
@@ -75,14 +77,17 @@ class _PendingBatch:
     def fail(self, reason: str) -> None:
         if not self.future.done():
             self.future.set_exception(RpcNoResponse(reason))
-            self.future.exception()  # nobody need be waiting any more
+            self.future.exception()  # mark as retrieved: the caller may have stopped waiting
 
 
 class ForwardingClient:
-    """The giving end. `on_change(up)` is called at every change; it connects again for ever, and at once.
+    """The sending end of a transaction link, which reconnects automatically.
 
-    `on_gone(hash, reason)` hears of what the taker had taken and has given up, also while this end was away, and
-    `on_builds()` that the taker makes the chain's next block.
+    Args:
+        on_change: Called with True when the link comes up and False when it is lost.
+        on_dropped: Called with (hash, reason) when the receiver drops a transaction that it had accepted, even if that
+            happened while the link was down.
+        on_building: Called when the receiver reports that it is building the next block.
     """
 
     def __init__(
@@ -106,15 +111,15 @@ class ForwardingClient:
 
     @property
     def connected(self) -> bool:
-        """Whether the peer is there and takes transactions this way."""
+        """Whether the link is up."""
         return self._websocket is not None and not self._websocket.closed
 
     def start(self) -> None:
-        """Begin to connect, in a task of the running loop."""
+        """Start connecting in a background task."""
         self._task = asyncio.create_task(self._keep_connected(), name=f"handover {self.url}")
 
     async def close(self) -> None:
-        """Stop; what is not answered becomes unknown."""
+        """Close the link; transactions in flight fail with RpcNoResponse."""
         self._on_change = lambda up: None
         tasks = [task for task in (self._task, self._writing) if task is not None]
         for task in tasks:
@@ -123,9 +128,12 @@ class ForwardingClient:
         self._task = self._writing = None
 
     def forward(self, transactions: Sequence[OutgoingTransaction]) -> asyncio.Future[list[ForwardResult]]:
-        """Send with the next message; the outcomes in the same order, or RpcUnknown when the link is lost first.
+        """Queue transactions for the next message, and return a future for their outcomes, in the same order.
 
-        Raises RpcUnknown at once when there is no link, or too much on it already.
+        The future fails with RpcNoResponse if the link is lost first.
+
+        Raises:
+            RpcNoResponse: If the link is down or has too many transactions in flight.
         """
         if not self.connected:
             raise RpcNoResponse(f"{self.url}: no link")
@@ -141,7 +149,7 @@ class ForwardingClient:
         return pending.future
 
     async def reconnect(self) -> None:
-        """Give this connection up: its peer does not answer. Another one is made."""
+        """Close the connection to an unresponsive peer; a new one is opened automatically."""
         if self._websocket is not None:
             await self._websocket.close(code=WSCloseCode.TRY_AGAIN_LATER, message=b"no answer")
 
@@ -154,7 +162,7 @@ class ForwardingClient:
                 if self._is_paced:
                     await asyncio.sleep(min(PACE_S_PER_TRANSACTION * count, PACE_S_MAX))
         except (ConnectionError, aiohttp.ClientError):
-            pass  # the reader has noticed too, and says so to all who wait
+            pass  # the reader sees the failure too, and fails all transactions in flight
         finally:
             self._writing = None
 
@@ -181,7 +189,7 @@ class ForwardingClient:
                 timeout=aiohttp.ClientWSTimeout(ws_close=CLOSE_S_MAX),
             ) as opened,
         ):
-            limit.reschedule(None)  # the time-out was for connecting only
+            limit.reschedule(None)  # the timeout applies only to connecting
             self._websocket = opened
             try:
                 self._on_change(True)
@@ -212,10 +220,10 @@ class ForwardingClient:
 
 
 class ForwardingEndpoint:
-    """The taking end: the handler of `PATH` in an RpcServer.
+    """The receiving end of transaction links, served at `PATH` by an `RpcServer`.
 
-    Anybody may connect, as anybody may call `eth_sendRawTransaction`; a giver with a valid token is believed the
-    senders it claims. A wrong token is answered 401.
+    Any client may connect, just as any client may call `eth_sendRawTransaction`. Claimed transaction senders are
+    trusted only on a link with a valid JWT. An invalid JWT gets HTTP 401.
     """
 
     def __init__(
@@ -229,17 +237,17 @@ class ForwardingEndpoint:
         self._links: set[_OutcomeWriter] = set()
 
     def notify_dropped(self, tx_hash: bytes, reason: str) -> None:
-        """Tell all givers that this one was given up; who connects later is told `gone()`, with the reasons."""
+        """Notify all connected clients that a transaction was dropped. Later clients are sent `dropped()` instead."""
         for outcome_writer in self._links:
             outcome_writer.add_dropped({tx_hash: reason})
 
     def notify_building(self) -> None:
-        """Tell all givers that the chain's next block is made here."""
+        """Notify all connected clients that this node is building the next block."""
         for outcome_writer in self._links:
             outcome_writer.add((ForwardResult(NOTIFICATION_NUMBER, CODE_ACTIVE_BUILDER),))
 
     async def serve(self, websocket: web.WebSocketResponse, request: web.Request) -> None:
-        """Take until the giver is gone."""
+        """Receive transactions until the client disconnects."""
         trusted = self._secret is not None and "Authorization" in request.headers
         outcome_writer = _OutcomeWriter(websocket)
         self._links.add(outcome_writer)
@@ -264,7 +272,7 @@ class ForwardingEndpoint:
             await asyncio.gather(writer, return_exceptions=True)
 
     def reject(self, request: web.Request) -> web.Response | None:
-        """The answer to a request whose token is wrong, or None."""
+        """Return HTTP 401 if the request has an invalid JWT, otherwise None."""
         authorization = request.headers.get("Authorization")
         if self._secret is not None and authorization is not None:
             try:
@@ -275,7 +283,7 @@ class ForwardingEndpoint:
 
 
 class _OutcomeWriter:
-    """The answers of one link on their way out: all that are there go together."""
+    """Sends the outcomes of one link, batching all that are ready into one message."""
 
     def __init__(self, websocket: web.WebSocketResponse) -> None:
         self._websocket = websocket
@@ -284,7 +292,7 @@ class _OutcomeWriter:
         self._expected = 0
 
     def reserve(self, count: int) -> bool:
-        """Whether there is room for so many more; a giver of ours does not hand over what is more."""
+        """Count `count` more transactions as in flight; return False over the limit, which `ForwardingClient` respects."""
         self._expected += count
         return self._expected <= IN_FLIGHT_MAX
 
@@ -293,7 +301,7 @@ class _OutcomeWriter:
         self._has_outcomes.set()
 
     def add_dropped(self, dropped: Mapping[bytes, str]) -> None:
-        """Add news; a peer that reads nothing gets no more of them."""
+        """Queue notices of dropped transactions, unless the peer has stopped reading."""
         if dropped and len(self._ready) <= IN_FLIGHT_MAX:
             self.add(
                 [
@@ -307,7 +315,7 @@ class _OutcomeWriter:
             await self._has_outcomes.wait()
             self._has_outcomes.clear()
             batch, self._ready = self._ready, []
-            # The giver may hand over more before we know that it was told.
+            # Release the capacity first: the client may send more before `send_bytes` returns.
             self._expected -= sum(each.number != NOTIFICATION_NUMBER for each in batch)
             try:
                 await self._websocket.send_bytes(encode(batch))

@@ -1,4 +1,4 @@
-"""Names operators know from the original components: each means a setting that exists, with its unit."""
+"""Every upstream flag alias maps to an existing setting and converts its unit."""
 
 import pytest
 
@@ -72,6 +72,6 @@ def test_proxy_is_configurable_with_upstream_names_only() -> None:
     }
     kind = settings_type("websocket-proxy")
     settings = load(kind, from_environment("websocket-proxy", kind, environment, lambda text: None))
-    assert getattr(settings, "upstream_ws") == ["ws://a/ws", "ws://b/ws"]  # noqa: B009 – the type is only known here
+    assert getattr(settings, "upstream_ws") == ["ws://a/ws", "ws://b/ws"]  # noqa: B009 – the type is known only at run time
     assert getattr(settings, "enable_compression") is True  # noqa: B009
     assert getattr(settings, "metrics_global_labels") == {"env": "test", "zone": "a"}  # noqa: B009

@@ -1,4 +1,4 @@
-"""The clock of the beat, on a wall clock that jumps and a monotonic one that the test moves."""
+"""The slewing clock, driven by fake wall and monotonic clocks."""
 
 import pytest
 
@@ -13,7 +13,7 @@ class FakeClocks:
         self.slewing = SlewingClock(lambda: self.monotonic + self.wall_offset, lambda: self.monotonic)
 
     def advance(self, seconds: float, reads: int = 1) -> float:
-        """How far the steady clock has come meanwhile."""
+        """Advance monotonic time in `reads` steps, and return how far the slewing clock moved."""
         before = self.slewing()
         for _ in range(reads):
             self.monotonic += seconds / reads

@@ -1,4 +1,4 @@
-"""Every flag of op-conductor is understood, as a flag and in the environment: it sets something or says why not."""
+"""Every op-conductor flag and environment variable either sets a setting or warns that it has no effect."""
 
 from pathlib import Path
 from typing import Any
@@ -93,7 +93,7 @@ REQUIRED_SETTINGS = {
 
 @pytest.fixture
 def started(monkeypatch: pytest.MonkeyPatch) -> list[dict[str, Any]]:
-    """The values of what would have been started."""
+    """Stub out `run_component`, and return the list of setting values passed to it."""
     calls: list[dict[str, Any]] = []
 
     def remember(component: str, values: dict[str, Any]) -> int:
@@ -158,7 +158,7 @@ async def test_disabling_the_rpc_proxy_leaves_only_conductor_methods(tmp_path: P
 
 
 def test_silence_timeout_scales_with_healthcheck_interval() -> None:
-    """op-conductor's shortest interval: with it, three looks in vain are silence, as with ours."""
+    """At op-conductor's shortest interval, as at the default, three missed checks count as unresponsive."""
     settings = load(settings_type("conductor"), {**REQUIRED_SETTINGS, "healthcheck_interval_s": "1"})
     assert health_limits(settings).silence_s_max == 3.0
     assert health_limits(load(settings_type("conductor"), REQUIRED_SETTINGS)).silence_s_max == 0.75

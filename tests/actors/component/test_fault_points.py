@@ -1,4 +1,4 @@
-"""Fault points: nothing without a directory, death at an armed place, a clock that a file moves."""
+"""Fault points: disabled by default, crashing when armed, and clock and disk faults controlled by files."""
 
 import os
 import signal

@@ -1,4 +1,4 @@
-"""What is said about a machine that has too much to do, or no room left."""
+"""Messages about an overloaded host or a full disk."""
 
 import os
 import shutil

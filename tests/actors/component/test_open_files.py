@@ -1,4 +1,4 @@
-"""A process gets as many files as the host lets it, and hands that on to its children; a higher limit stays."""
+"""The soft limit on open files is raised to the hard limit and inherited by child processes."""
 
 import subprocess
 import sys

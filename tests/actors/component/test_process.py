@@ -1,4 +1,4 @@
-"""Hosting a component: its life in order, its failures coming out, and the clean end of a plain process."""
+"""Component lifecycle: call order, propagation of failures, and clean exit of a standalone process."""
 
 import asyncio
 import os
@@ -16,7 +16,7 @@ from flashblocks.actors.component.registry import COMPONENTS, locate_component
 
 
 class RecordingComponent:
-    """A component that writes its life down."""
+    """A component that records its lifecycle calls."""
 
     def __init__(self, *, start_fails: bool = False, run: str = "waits") -> None:
         self.calls: list[str] = []

@@ -1,4 +1,4 @@
-"""Settings from text: types, lists and tables; unknown keys are refused with a hint; upstream names are understood."""
+"""Loading settings: type conversion, errors for unknown keys, and upstream environment variables."""
 
 from typing import Any, Literal
 

@@ -1,4 +1,4 @@
-"""The smallest real component: an HTTP server that says who it is.  Workers and processes host it in tests."""
+"""A minimal component for tests of workers and processes: a TCP server that replies with its pid."""
 
 import asyncio
 import os
@@ -17,7 +17,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
 
 
 class Tiny:
-    """Answers every connection with its pid; the request ``BUG`` makes ``run`` raise."""
+    """Replies to every connection with its pid. The request ``BUG`` makes ``run`` raise."""
 
     def __init__(self, settings: Settings, log: Any) -> None:
         self.settings = settings

@@ -1,4 +1,4 @@
-"""A seat runs a program, dies with it, and says why it does not start."""
+"""The external binary actor runs a program, fails when it exits, and reports why it did not start."""
 
 import asyncio
 import sys
@@ -109,6 +109,6 @@ async def test_readiness_probe_waits_for_a_truthy_result() -> None:
 
 async def test_unsupported_optional_flag_is_dropped(tmp_path: Path) -> None:
     external = create_external(tmp_path, 1, "")
-    external._program.if_known.extend(["--rollup.config", "--help-env"])  # python --help names the second
+    external._program.if_known.extend(["--rollup.config", "--help-env"])  # python --help lists only the second
     command = [sys.executable, "--rollup.config=a", "--help-env=b", "--other=c"]
     assert external._drop_unsupported_flags(command) == [sys.executable, "--help-env=b", "--other=c"]

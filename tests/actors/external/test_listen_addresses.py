@@ -1,4 +1,4 @@
-"""Upstream's programs, as they are started in a seat, are reached from this machine alone."""
+"""Upstream binaries started by the cluster listen only on loopback."""
 
 import asyncio
 import os
@@ -24,7 +24,7 @@ LISTENING, UDP_OPEN = "0A", "07"  # Linux, include/net/tcp_states.h
 
 
 def listen_addresses(pid: int) -> Iterator[str]:
-    """The addresses on which a process waits for others, TCP and UDP."""
+    """Yield the IP addresses of a process's listening TCP sockets and open UDP sockets."""
     links = [os.readlink(each) for each in Path(f"/proc/{pid}/fd").iterdir()]
     own = {found[1] for link in links if (found := re.fullmatch(r"socket:\[(\d+)\]", link))}
     for kind, wanted in (("tcp", LISTENING), ("tcp6", LISTENING), ("udp", UDP_OPEN), ("udp6", UDP_OPEN)):

@@ -1,4 +1,4 @@
-"""Commands for programs that are not ours: known ones by their path, any other with placeholders."""
+"""Command lines for external binaries: templates for known binaries, and custom commands with placeholders."""
 
 import shutil
 import subprocess
@@ -129,7 +129,7 @@ def test_known_commands_use_only_supported_flags(name: str) -> None:
     path = require_program(name)
     seat = {"op-geth": "fallback-el", "op-conductor": "conductor", "op-batcher": "batcher"}.get(name, name)
     help_text = subprocess.run([path, "--help"], capture_output=True, text=True, check=False).stdout
-    help_text += "--p2p.priv.raw"  # op-node knows it and does not show it
+    help_text += "--p2p.priv.raw"  # a hidden op-node flag
     plans = plan_with(**{"op_node": "op-node", seat.replace("-", "_"): path}).values()
     command = next(each for each in plans if each.component == seat).settings["program"]["command"]
     assert [word for word in command[1:] if word.partition("=")[0] not in help_text] == []

@@ -1,4 +1,4 @@
-"""What a peer begins to say, and does not finish: each gives the connection on which it was said."""
+"""Helpers that send incomplete HTTP requests and WebSocket messages, and return the open connection."""
 
 import asyncio
 import base64

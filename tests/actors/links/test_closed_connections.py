@@ -1,4 +1,4 @@
-"""What a peer sent is free as soon as its connection is over: nothing waits for Python's cyclic collector."""
+"""Data from a peer is freed as soon as its connection closes, without the cyclic garbage collector."""
 
 import asyncio
 import base64
@@ -34,7 +34,7 @@ from tests.actors.links.partial_requests import (
 )
 
 CONNECTIONS = 3
-RETAINED_BYTES_MAX = 256 * 1024  # each
+RETAINED_BYTES_MAX = 256 * 1024  # per connection
 SETTLE_S_MAX = 20.0
 
 
@@ -84,7 +84,7 @@ def gc_disabled():
 
 
 async def wait_until_memory_is_freed(before):
-    """Wait for what is still on its way; the collector would not make it less."""
+    """Wait until traced memory is back near `before`; data may still be in flight at first."""
     deadline = asyncio.get_running_loop().time() + SETTLE_S_MAX
     while (left := tracemalloc.get_traced_memory()[0] - before) > CONNECTIONS * RETAINED_BYTES_MAX:
         assert asyncio.get_running_loop().time() < deadline, f"{left / CONNECTIONS / MIB:.1f} MiB of each connection"
@@ -95,14 +95,14 @@ async def connect_and_abort(port, behave):
     for _ in range(CONNECTIONS):
         writer = await behave(port)
         with suppress(ConnectionError, TimeoutError):
-            async with asyncio.timeout(0.2):  # a server that has heard enough does not read on
+            async with asyncio.timeout(0.2):  # the server stops reading once it has rejected the input
                 await writer.drain()
-        await asyncio.sleep(0.05)  # it is to arrive before we are gone
+        await asyncio.sleep(0.05)  # let the data arrive before aborting
         writer.transport.abort()
 
 
 async def assert_no_memory_retained(port, behave):
-    await connect_and_abort(port, behave)  # what is made once is there
+    await connect_and_abort(port, behave)  # warm-up, so that one-time allocations are not counted
     with gc_disabled():
         before = tracemalloc.get_traced_memory()[0]
         await connect_and_abort(port, behave)
@@ -135,7 +135,7 @@ async def test_stream_port_frees_buffers_of_closed_connections(what):
 
 
 class TruncatingServer:
-    """A server that dies in the middle of what it says, every time."""
+    """A server that aborts every connection in the middle of its response."""
 
     def __init__(self, is_frame):
         self.accepted = self.aborted = 0

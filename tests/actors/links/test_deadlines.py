@@ -1,4 +1,4 @@
-"""Each answer has its own time, though all share one timer."""
+"""Each future has its own deadline, although all share one timer."""
 
 import asyncio
 

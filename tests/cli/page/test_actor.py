@@ -1,4 +1,4 @@
-"""The page's server: what it hands out, to whom, and that it rests while nobody looks."""
+"""The live page server: static files, access control, and monitoring only while a browser is connected."""
 
 import asyncio
 import os
@@ -88,7 +88,7 @@ async def test_monitors_only_while_a_browser_is_connected(page: Page, monkeypatc
             await websocket.receive()
             assert page.status()["open"] == 1
             assert page.is_monitoring
-        while page.is_monitoring:  # noqa: ASYNC110 – a timer ends it
+        while page.is_monitoring:  # noqa: ASYNC110 – a timer stops the monitoring
             await asyncio.sleep(0.01)
     assert page.status()["open"] == 0
 
@@ -97,10 +97,10 @@ async def test_monitors_only_while_a_browser_is_connected(page: Page, monkeypatc
     ("headers", "status"),
     [
         ({"Origin": "http://evil.example"}, 403),
-        ({"Origin": "http://127.0.0.1:3000"}, 403),  # another server of this machine
+        ({"Origin": "http://127.0.0.1:3000"}, 403),  # another server on this machine
         ({"Origin": "null"}, 403),
-        ({"Origin": "http://evil.example:8090", "Host": "evil.example:8090"}, 403),  # a name that leads to loopback
-        ({"Origin": "http://localhost:9999", "Host": "localhost:9999"}, 200),  # our own, through a tunnel
+        ({"Origin": "http://evil.example:8090", "Host": "evil.example:8090"}, 403),  # DNS rebinding
+        ({"Origin": "http://localhost:9999", "Host": "localhost:9999"}, 200),  # same origin, through a tunnel
         ({}, 200),
     ],
 )
@@ -154,7 +154,7 @@ async def test_forwards_only_read_only_calls_to_the_node(tmp_path: Path) -> None
     try:
         assert await client.call("eth_getBalance", "0x01", "latest") == ["0x01", "latest"]
         with pytest.raises(RpcRejected, match="does not exist"):
-            await client.call("eth_getNothing")  # the node's own words
+            await client.call("eth_getNothing")  # the node's error is passed through
         for name in names[1:]:
             with pytest.raises(RpcRejected, match="does not pass"):
                 await client.call(name, "0x01")
@@ -175,7 +175,7 @@ async def test_survives_missing_endpoints_file(page: Page) -> None:
         while "result" not in await websocket.receive_json():
             pass
         os.rename(path, away)
-        while page.is_monitoring:  # noqa: ASYNC110 – it notices by itself
+        while page.is_monitoring:  # noqa: ASYNC110 – the monitor detects the missing file itself
             await asyncio.sleep(0.01)
         await websocket.send_json({**FOLLOW, "method": "flashblocks_status"})
         while "result" not in await websocket.receive_json():

@@ -1,4 +1,4 @@
-"""The buttons: each does what it says to whom it is meant for, and nothing stays broken."""
+"""Each fault from the page hits the selected processes, and is lifted afterwards."""
 
 import subprocess
 import sys
@@ -19,7 +19,7 @@ from flashblocks.page.events import FaultEvent
 
 @pytest.fixture
 def processes(tmp_path: Path) -> Iterator[dict[str, subprocess.Popen[bytes]]]:
-    """Two components of one group and a proxy, as `endpoints.json` would name them."""
+    """Start dummy processes for two components of a group and a proxy, and list them in `endpoints.json`."""
     names = ("sequencer-0/builder", "sequencer-0/op-node", "proxy-0/websocket-proxy")
     children = {name: subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE) for name in names}
     entries: dict[str, dict[str, Any]] = {

@@ -1,4 +1,4 @@
-"""The lamps: lit by the drills' own checker, and a broken one stays broken."""
+"""The guarantee tracker uses the drill checker, and a violated guarantee stays violated."""
 
 from flashblocks.chaos.history import PendingRead, SealedBlock
 from flashblocks.cli.page.guarantees import SILENCE_S_MAX, GuaranteeTracker
@@ -26,7 +26,7 @@ def test_reports_nothing_before_the_first_flashblock() -> None:
 
 
 def test_intact_guarantees_are_reported_once() -> None:
-    tracker = tracker_with_blocks(range(1, 40))  # more than the window holds
+    tracker = tracker_with_blocks(range(1, 40))  # more blocks than fit in the window
     reported = evaluate(tracker, 178.0)
     assert sorted(reported) == list(ALL)
     assert all(guarantee.kept for guarantee in reported.values())
@@ -36,7 +36,7 @@ def test_intact_guarantees_are_reported_once() -> None:
 def test_violated_guarantees_stay_violated() -> None:
     tracker = tracker_with_blocks(range(1, 4))
     evaluate(tracker, 106.0)
-    tracker.record(seen(106.1, 3, 9, "proxy-0 frames", 1))  # twice
+    tracker.record(seen(106.1, 3, 9, "proxy-0 frames", 1))  # a duplicate
     tracker.record(SealedBlock("sequencer-1", 2, "another", "h1.9", ()))
     tracker.record(PendingRead(106.2, "rpc-0", 3, None, ()))
     reported = evaluate(tracker, 106.3, internal_errors=2)

@@ -1,4 +1,4 @@
-"""How a component is: what the kernel says of its process comes before its own words."""
+"""Component state on the live page: the process state takes precedence over the reported status."""
 
 import os
 import signal
@@ -20,7 +20,7 @@ GOOD = {"role": "leader", "health": "healthy"}
         (HEALTHY, 7, {"health": "no_builder"}, (UNHEALTHY, "no_builder")),
         (HEALTHY, 7, {"component": "builder"}, (HEALTHY, "serves")),
         (HEALTHY, 7, None, (UNHEALTHY, "does not answer")),
-        (HEALTHY, 6, GOOD, (STARTING, "starting")),  # the words are its predecessor's
+        (HEALTHY, 6, GOOD, (STARTING, "starting")),  # the status came from the previous process
         (HUNG, 7, GOOD, (HUNG, "stopped")),
         (DOWN, 7, GOOD, (DOWN, "no such process")),
     ],

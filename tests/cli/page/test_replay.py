@@ -1,4 +1,4 @@
-"""A kept history as the page plays it."""
+"""Conversion of a saved drill history to live page events."""
 
 from flashblocks.cli.page.replay import replay
 from flashblocks.page.events import ComponentStateEvent, FaultEvent, FlashblockEvent, GuaranteeEvent, LeaderEvent

@@ -1,4 +1,4 @@
-"""Answers as servers of any make send them, in pieces of any size."""
+"""The minimal HTTP client parses all common response formats, however they are split into packets."""
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
@@ -31,7 +31,7 @@ def test_only_plain_http_ip_urls_use_the_direct_client(url: str, expected: tuple
 
 @asynccontextmanager
 async def server(responses: Sequence[bytes], piece_bytes: int = 1 << 20, *, ends: bool = False) -> AsyncIterator[tuple]:
-    """Gives one answer after the other, on however many connections; yields a client and what was received."""
+    """Serve `responses` in order across all connections; yield a client, the requests and the connections."""
     left, requests, connections = iter(responses), [], []
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -1,4 +1,4 @@
-"""What is read without aiohttp is answered as aiohttp answers it; the rest is left to it, at any time."""
+"""The POST fast path responds exactly like aiohttp, and hands other requests off to it at any point."""
 
 import asyncio
 
@@ -65,7 +65,7 @@ async def read_response(reader):
 
 
 async def send_requests(server, *requests):
-    """Each after the last one's answer, on one connection."""
+    """Send the requests in sequence on one connection, and return the responses."""
     reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
     responses = []
     for each in requests:

@@ -1,4 +1,4 @@
-"""The client of a peer that answers too much: an error of its own, and nothing piles up."""
+"""The JSON-RPC client's handling of oversized responses and malformed errors."""
 
 import asyncio
 
@@ -33,7 +33,7 @@ async def test_endless_response_is_aborted_at_the_size_limit(monkeypatch: pytest
         with pytest.raises(RpcResponseTooLarge, match=f"more than {SIZE_BYTES_MAX} bytes"):
             await ask(client)
         async with asyncio.timeout(10):
-            await left.wait()  # the connection is closed, not kept for the next call
+            await left.wait()  # the connection is closed instead of being reused
         await client.close()
 
 

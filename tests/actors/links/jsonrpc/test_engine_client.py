@@ -22,7 +22,7 @@ SECRET = b"\x01" * 32
 
 
 class FakeEngine:
-    """Answers what the test says and keeps what it was asked."""
+    """An Engine API server that returns a preset response and records its calls."""
 
     def __init__(self) -> None:
         self.response: Any = None

@@ -1,4 +1,4 @@
-"""Several execution clients as one: the living are asked, the dead avoided, refusals passed on."""
+"""Calls to several execution clients: round robin, failover from dead peers, and propagation of errors."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -127,7 +127,7 @@ async def test_backfill_returns_none_for_unusable_response(answer: Any) -> None:
 
 
 async def test_batch_is_sent_with_json_content_type() -> None:
-    """op-node and geth answer any other content type with HTTP 415."""
+    """op-node and geth reject any other content type with HTTP 415."""
     seen: list[bytes] = []
 
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -1,4 +1,4 @@
-"""What one peer may cost a JSON-RPC server: connections, bytes, time, calls at once."""
+"""The JSON-RPC server's limits on connections, bytes, time and concurrent calls."""
 
 import asyncio
 
@@ -38,7 +38,8 @@ async def test_response_size_limit_rejects_the_rest_of_a_batch():
 
     server = await serve({"much": much}, answer_size_bytes_max=10_000)
     calls = [{"jsonrpc": "2.0", "id": n, "method": "much", "params": [4_000]} for n in range(5)]
-    silent = {"jsonrpc": "2.0", "method": "much", "params": [4_000]}  # a notification has no answer, refused or not
+    # A notification gets no response, even if rejected.
+    silent = {"jsonrpc": "2.0", "method": "much", "params": [4_000]}
     body, _ = await post(server, orjson.dumps([*calls, silent]))
     answers = orjson.loads(body)
     assert ["result" in each for each in answers] == [True, True, False, False, False]
@@ -55,7 +56,7 @@ async def test_one_address_cannot_take_every_connection():
     other_ip = await asyncio.open_connection("127.0.0.1", server.port, local_addr=("127.0.0.2", 0))
     other_ip[1].write(b"GET /livez HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n")
     assert (await other_ip[0].readline()).startswith(b"HTTP/1.1 200")
-    idle[0][1].write(b"POST / HTTP/1.1\r\nHost: a")  # a request that is never finished
+    idle[0][1].write(b"POST / HTTP/1.1\r\nHost: a")  # an incomplete request
     assert await idle[0][0].read() == b"", "who asks nothing is sent away"
     async with aiohttp.ClientSession() as session, session.get(server.url + "/livez") as answer:
         assert answer.status == 200
@@ -74,7 +75,7 @@ async def test_incomplete_body_times_out():
 
 
 async def request_without_reading(server, call):
-    """The connection of a client that asked and reads no more than the first line of the answer."""
+    """Send a call, read only the status line of the response, and return the connection."""
     reader, writer = await asyncio.open_connection("127.0.0.1", server.port, limit=1024)
     writer.write(b"POST / HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: %d\r\n\r\n" % len(call) + call)
     await reader.readline()
@@ -121,7 +122,7 @@ async def test_request_budget_evicts_the_largest_partial_request():
     second[1].write(ADD.ljust(30_000))
     assert (await second[0].readline()).startswith(b"HTTP/1.1 200 ")
     async with aiohttp.ClientSession() as session, session.ws_connect(server.url) as opened:
-        raw = b"\x82\xff" + (90_000).to_bytes(8) + bytes(4) + b" " * 80_000  # a message that lacks its end
+        raw = b"\x82\xff" + (90_000).to_bytes(8) + bytes(4) + b" " * 80_000  # a truncated message
         opened._writer.transport.write(raw)
         while server._request_budget.size_bytes < 70_000:  # noqa: ASYNC110
             await asyncio.sleep(0.01)
@@ -186,13 +187,13 @@ async def test_batch_stops_when_client_disconnects():
 
 
 async def test_partial_websocket_message_is_budgeted_and_times_out():
-    """In pieces of one byte as well, with pings in between, and on every path that is a WebSocket."""
+    """This also holds for one-byte fragments with pings in between, and on every WebSocket path."""
     server = await serve({"add": add}, request_s_max=0.5)
     async with aiohttp.ClientSession() as session:
         for path in ("/", "/lifeline"):
             opened = await session.ws_connect(server.url + path)
             write = opened._writer.transport.write
-            for _ in range(3):  # a frame in two, a message in three frames
+            for _ in range(3):  # a ping split across two writes, inside a message of three fragments
                 write(b"\x01\x81" + bytes(4) + b"{\x89\x80")
                 await asyncio.sleep(0.01)
                 write(bytes(4) + b"\x00\x80" + bytes(4) + b"\x80\x81" + bytes(4) + b"}")

@@ -1,4 +1,4 @@
-"""Who may command: this machine, whoever shows the cluster's token, and whom the operator named."""
+"""Operator methods are limited to local callers, holders of the cluster's JWT, and listed addresses."""
 
 import time
 from collections.abc import AsyncIterator, Iterable
@@ -14,7 +14,7 @@ from flashblocks.wire.jwt import bearer_header
 
 SECRET = bytes(range(32))
 PROXIED_HEADERS = {"X-Forwarded-For": "198.51.100.7"}
-"""A proxy on this machine passes on what a stranger asks."""
+"""Headers of a remote client's request that a local proxy has forwarded."""
 
 
 async def done() -> str:
@@ -43,7 +43,7 @@ async def test_local_caller_needs_no_token() -> None:
 
 
 async def test_foreign_origin_is_not_treated_as_local() -> None:
-    """On a port that serves pages; others refuse them whatever they ask."""
+    """This applies to ports that allow CORS; other ports reject all browser requests."""
     async with guarded_server(None, ["127.0.0.1"], cors_origins="*") as client:
         for origin in ("http://localhost:3000", "http://127.0.0.1:5173", "http://app.localhost", "http://[::1]:80"):
             assert await client.call("conductor_pause", headers={"Origin": origin}) == "done"
@@ -59,7 +59,7 @@ async def test_remote_caller_needs_a_fresh_token_except_for_reads() -> None:
             assert await client.call(method, headers=PROXIED_HEADERS) == "done"
         now = time.time()
         for shown in ({}, bearer_header(bytes(32), now), bearer_header(SECRET, now - 3600)):
-            for method in ("conductor_pause", "admin_new"):  # what nobody has looked at yet commands
+            for method in ("conductor_pause", "admin_new"):  # unknown admin methods are restricted by default
                 with pytest.raises(RpcRejected, match="is for operators"):
                     await client.call(method, headers=PROXIED_HEADERS | shown)
         assert await client.call("conductor_pause", headers=PROXIED_HEADERS | bearer_header(SECRET, now)) == "done"

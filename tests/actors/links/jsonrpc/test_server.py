@@ -1,4 +1,4 @@
-"""The JSON-RPC server and client on real sockets, and the lifeline between them."""
+"""The JSON-RPC server, client and lifeline on real sockets."""
 
 import asyncio
 import gzip
@@ -156,7 +156,7 @@ async def test_disconnect_mid_request_is_not_logged(server, caplog):
 
 
 async def test_compressed_body_is_not_decompressed(server):
-    """A kilobyte may stand for a megabyte, and the end of a request that was refused long ago is read as well."""
+    """Decompression would allow zip bombs, also in the remainder of a request that was already rejected."""
     bomb = gzip.compress(b'{"id":1,"method":"add","params":[1,1]}' + b" " * 1_000)
     async with (
         aiohttp.ClientSession() as session,
@@ -202,7 +202,7 @@ async def test_unforwardable_header_is_treated_as_absent():
 
 
 class DisconnectingEndpoint:
-    """A link whose peer is gone by the time it is answered."""
+    """A WebSocket endpoint whose peer disconnects just before the upgrade."""
 
     def reject(self, request):
         request.transport.abort()
@@ -247,7 +247,7 @@ async def test_adjacent_concurrent_methods_in_a_batch_run_together():
     await server.start()
     names = [("alone", "a"), ("meet", "b"), ("meet", "c"), ("meet", "d"), ("alone", "e"), ("meet", "f")]
     calls = [{"jsonrpc": "2.0", "id": n, "method": method, "params": [name]} for n, (method, name) in enumerate(names)]
-    del calls[3]["id"]  # a notification among them gets no answer
+    del calls[3]["id"]  # make one concurrent call a notification, which gets no response
     body, _ = await post(server, orjson.dumps(calls))
     assert [(each["id"], each["result"]) for each in body] == [(0, "a"), (1, "b"), (2, "c"), (4, "e"), (5, "f")]
     assert (peak, order) == (3, list("abcdef"))
@@ -448,7 +448,7 @@ async def test_close_cancels_calls_of_disconnected_clients(monkeypatch):
         try:
             await asyncio.Event().wait()
         finally:
-            await asyncio.sleep(0.05)  # what it holds is let go of
+            await asyncio.sleep(0.05)  # simulate slow cleanup
             ended.set()
 
     server = RpcServer("127.0.0.1", 0, {"ponder": block_forever}, name="test", log=LOG)

@@ -1,4 +1,4 @@
-"""What the tests of links have in common: a small flashblock's frame, and callbacks that can be waited for."""
+"""Shared helpers for WebSocket link tests: a small flashblock frame, and an awaitable callback."""
 
 import asyncio
 
@@ -22,7 +22,7 @@ def flashblock_frame(number: int = 7, index: int = 0, transaction: bytes = b"\x0
 
 
 class Inbox:
-    """Collects what a callback got and lets a test wait for the n-th."""
+    """A callback that records its arguments and lets a test wait for a number of calls."""
 
     def __init__(self):
         self.items = []

@@ -1,4 +1,4 @@
-"""Whatever else happens on a connection, it gets every message of its crowd whole and in order."""
+"""Every connection in a broadcast group receives each message intact and in order, whatever else it is doing."""
 
 import asyncio
 import os
@@ -16,7 +16,7 @@ from tests.waiting import until
 
 @pytest.fixture
 async def group_of_three():
-    """A crowd, its three connections, and their other ends."""
+    """Yield a broadcast group, its three server connections, and their clients."""
     group, connections = BroadcastGroup(), []
 
     async def hold(connection):
@@ -39,7 +39,7 @@ async def group_of_three():
 
 async def test_full_sockets_and_pings_do_not_corrupt_messages(group_of_three):
     group, connections, readers = group_of_three
-    for _ in range(3):  # each time they have caught up
+    for _ in range(3):  # the readers catch up between rounds
         sent = [os.urandom(size) for size in (5, 70_001, 900_000, 1, 300_000)]
         for message in sent:
             assert group.broadcast(binary_message(message)) == []

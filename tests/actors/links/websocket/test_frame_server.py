@@ -122,7 +122,8 @@ async def test_large_backlog_does_not_starve_the_event_loop():
             await asyncio.sleep(0)
 
     await server.start()
-    served = asyncio.create_task(others())  # before the greeting begins, which may be over when `connect` is
+    # Start first: the backlog may be fully written by the time `connect` returns.
+    served = asyncio.create_task(others())
     async with connect(f"ws://127.0.0.1:{server.port}/ws?from=1.0") as listener:
         server.publish(flashblock_frame(index=1000))
         assert [orjson.loads(await listener.recv())["index"] for _ in range(1001)] == list(range(1001))
@@ -166,7 +167,7 @@ async def test_stalled_handshake_blocks_neither_clients_nor_shutdown():
     async with connect(url) as listener:
         await listener.ping()
     async with asyncio.timeout(HANDSHAKE_TIMEOUT_S / 2):
-        await server.close()  # which does not wait for the handshake either
+        await server.close()  # must not wait for the stalled handshake
     stalled.close()
     await stalled.wait_closed()
 
@@ -265,7 +266,7 @@ async def test_frame_subprotocol_requires_a_valid_token():
         with pytest.raises(InvalidStatus) as rejected:
             await connect(url, subprotocols=["flashblocks.frame.v1"], additional_headers=headers)
         assert rejected.value.response.status_code == 401
-    async with connect(url) as listener:  # of public JSON: may listen, has nothing to say
+    async with connect(url) as listener:  # a JSON subscriber may connect, but its frames are ignored
         await listener.send(encode_frame(LeadershipFrame(9, True)))
         client = FrameClient(url, lambda frame: None, changes := Inbox(), secret=secret)
         await client.start()

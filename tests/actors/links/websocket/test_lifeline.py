@@ -1,4 +1,4 @@
-"""A peer of another make has no lifeline: it is up for as long as it takes connections."""
+"""A third-party server without a lifeline endpoint counts as up for as long as it accepts connections."""
 
 import asyncio
 
@@ -6,7 +6,7 @@ from flashblocks.actors.links.websocket.lifeline import Lifeline
 
 
 class ForeignServer:
-    """It answers every request 404, and ends every connection when it is told to."""
+    """A third-party server that responds 404 to every request and exposes its connections for the test to close."""
 
     def __init__(self) -> None:
         self.idle: list[asyncio.StreamWriter] = []
@@ -36,7 +36,7 @@ async def test_falls_back_to_tcp_and_tolerates_idle_disconnects() -> None:
     server = await asyncio.start_server(foreign.serve, "127.0.0.1", 0)
     lifeline = Lifeline(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}", on_change)
     lifeline.start()
-    await foreign.until_opened(2)  # the handshake that was answered 404, and the connection that is held
+    await foreign.until_opened(2)  # the rejected WebSocket handshake, then the idle TCP connection
     foreign.idle[-1].close()
     await foreign.until_opened(3)
     assert changes == [True]

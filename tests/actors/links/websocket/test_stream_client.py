@@ -38,7 +38,7 @@ def frame(number, index, *, epoch=1, transactions=(), receipts=True):
 
 
 class FakeProxy:
-    """A frame server that keeps everything, and can go away and come back at the same port."""
+    """A frame server that retains all flashblocks and can restart on the same port."""
 
     def __init__(self, kept=()):
         self.history = list(kept)

@@ -1,4 +1,4 @@
-"""The port that only answers GETs, addresses as operators write them, and the proxy's metrics on their own port."""
+"""The GET-only server, address parsing, and the proxy's separate metrics port."""
 
 import aiohttp
 import pytest

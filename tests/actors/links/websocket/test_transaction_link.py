@@ -1,4 +1,4 @@
-"""The kept link on which transactions are handed over, both ends on real sockets."""
+"""The transaction forwarding link, with both ends on real sockets."""
 
 import asyncio
 import secrets
@@ -27,7 +27,7 @@ def outgoing(raw: bytes = b"raw") -> OutgoingTransaction:
 
 
 class Receiver:
-    """Takes what is handed over; answers at once, or when told to."""
+    """Records forwarded batches, and reports their outcomes immediately or when the test triggers it."""
 
     def __init__(self, *, at_once: bool = True) -> None:
         self.messages: list[tuple[ForwardedTransaction, ...]] = []
@@ -74,7 +74,7 @@ async def server(receiver: Receiver) -> AsyncIterator[RpcServer]:
 
 
 class Sender:
-    """A client, and what it was told of its link."""
+    """A `ForwardingClient` with a queue of its link state changes."""
 
     def __init__(self, url: str, secret: bytes | None = SECRET) -> None:
         self.changes: asyncio.Queue[bool] = asyncio.Queue()
@@ -107,7 +107,7 @@ async def test_batches_transactions_of_one_loop_iteration(server: RpcServer, rec
 
 
 async def test_splits_oversized_batch_into_several_messages(server: RpcServer, receiver: Receiver) -> None:
-    """256 transactions of 128 KiB were one message, which ended the link, again and again."""
+    """256 transactions of 128 KiB in one message would exceed the size limit and close the link on every retry."""
     large = [outgoing(bytes(128 * 1024))] * (MESSAGE_BYTES_MAX // (128 * 1024) + 1)
     async with Sender(server.url) as sender:
         await sender.expect_link(True)
@@ -150,7 +150,7 @@ async def test_link_loss_fails_in_flight_transactions_and_reconnects() -> None:
         await sender.expect_link(True)
         pending = sender.client.forward([outgoing()])
         async with asyncio.timeout(10):
-            while not taker.messages:  # noqa: ASYNC110 – a fact of the other end, there is no event
+            while not taker.messages:  # noqa: ASYNC110 – the receiver has no event to await
                 await asyncio.sleep(0.01)
         await server.close()
         with pytest.raises(RpcNoResponse, match="link lost"):
@@ -187,9 +187,9 @@ async def test_both_ends_enforce_the_in_flight_limit() -> None:
         with pytest.raises(RpcNoResponse, match="busy"):
             sender.client.forward([outgoing(b"one too many")])
         async with asyncio.timeout(20):
-            while taker.count() < IN_FLIGHT_MAX:  # noqa: ASYNC110 – a fact of the other end, there is no event
+            while taker.count() < IN_FLIGHT_MAX:  # noqa: ASYNC110 – the receiver has no event to await
                 await asyncio.sleep(0.01)
-        # A giver that keeps to no bound, or reads no answers, is cut off at the other end.
+        # The receiver disconnects a sender that ignores the limit or does not read outcomes.
         sender.client._in_flight = dict(list(sender.client._in_flight.items())[1:])
         beyond = sender.client.forward([outgoing(b"one too many")])
         for lost in (beyond, pending[-1]):
