@@ -1,8 +1,8 @@
-# One verb each. `make up` and `make test` install what they need first; a second run installs nothing.
+# Targets install their dependencies into .venv on first use.
 PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
-# Tests and clusters start hundreds of processes: without kept byte code each compiles everything anew.
+# Tests and clusters start hundreds of processes; without cached bytecode each would compile every module.
 unexport PYTHONDONTWRITEBYTECODE
 STAMP := $(VENV)/.installed
 TESTS_STAMP := $(VENV)/.installed-for-tests
@@ -10,16 +10,16 @@ PIP := $(BIN)/pip install --quiet --disable-pip-version-check
 
 # What `make test` runs; the markers are explained in pyproject.toml.
 QUICK := not long and not hosts and not slow and not soak
-# Three times as many as there are cores: tests of components wait more than they compute.
+# Three workers per core, because component tests mostly wait.
 PARALLEL := -n $(shell expr 3 \* $$(nproc)) --dist worksteal
 
-# Whole clusters wait, too, but two beside each other fill two cores. The tests of a folder share theirs.
+# Two clusters saturate two cores. The tests of one directory share a cluster.
 CLUSTERS := -n 2 --dist loadgroup
 
-# The rooms of the rules: what they promise must hold on every Python.
-RULES := $(addprefix tests/,wire execution replicated_state conductor op_node rollup_boost builder ingress rpc_node websocket_proxy)
+# Tests of the cores, which must pass on every supported Python.
+CORE_TESTS := $(addprefix tests/,wire execution replicated_state conductor op_node rollup_boost builder ingress rpc_node websocket_proxy)
 
-# The crate, beside the module that is made of it.
+# The Rust crate from which engine.wasm.gz is built.
 ENGINE := flashblocks/execution/evm/engine
 
 .PHONY: up test test-all pythons setup tools check compiled bench drill picture lock engine clean
@@ -27,27 +27,27 @@ ENGINE := flashblocks/execution/evm/engine
 up: setup  ## start five sequencers on this machine and watch them
 	$(BIN)/flashblocks up
 
-test: tools  ## format, lint, types, import contracts; every rule and component in parallel, then whole clusters: minutes
+test: tools  ## format, lint, types, import contracts; unit and component tests, then cluster tests
 	@$(MAKE) --no-print-directory --jobs 2 --output-sync check compiled
 	$(BIN)/pytest $(PARALLEL) -m "$(QUICK) and not cluster"
 	$(BIN)/pytest $(CLUSTERS) -m "$(QUICK) and cluster"
 
-test-all: test pythons  ## and what takes longer: other Pythons, more seeds, differential runs, Jaeger, drills, many hosts (as root)
+test-all: test pythons  ## also the long tests: other Pythons, more seeds, differential runs, Jaeger, drills, many hosts (as root)
 	$(BIN)/pytest $(PARALLEL) -m "long and not cluster and not hosts and not slow and not soak"
 	$(BIN)/pytest -m "hosts and not slow" tests/hosts
 	$(BIN)/pytest -m "long and cluster and not slow and not soak"
 
-pythons: tools  ## the rules' tests on every other Python from 3.11 to 3.14 that the machine has
+pythons: tools  ## the core tests on every other installed Python from 3.11 to 3.14
 	@PATH="$$(printf '%s:' $$HOME/.pyenv/versions/3.*/bin)$$PATH"; for version in $(filter-out $(shell $(BIN)/python -c "import sys; print('%d.%d' % sys.version_info[:2])"),3.11 3.12 3.13 3.14); do \
 		venv=$(CURDIR)/.venvs/$$version; install="$(BIN)/uv pip install --quiet --system-certs --python $$venv/bin/python"; \
 		$(BIN)/uv venv --quiet --allow-existing --no-python-downloads --python $$version $$venv 2>/dev/null || { echo "Python $$version: not on this machine"; continue; }; \
 		$$install --require-hashes -r requirements-test.lock && $$install --no-deps --no-build-isolation -e . || exit 1; \
-		echo "Python $$version:"; $$venv/bin/pytest -q $(PARALLEL) -m "$(QUICK) and not cluster" $(RULES) || exit 1; \
+		echo "Python $$version:"; $$venv/bin/pytest -q $(PARALLEL) -m "$(QUICK) and not cluster" $(CORE_TESTS) || exit 1; \
 	done
 
-setup: $(STAMP)  ## fill .venv with what a cluster needs
+setup: $(STAMP)  ## install the runtime dependencies into .venv
 
-tools: $(TESTS_STAMP)  ## and with what tests and benchmarks need
+tools: $(TESTS_STAMP)  ## also install the test and benchmark dependencies
 
 $(STAMP): requirements.lock pyproject.toml
 	@$(PYTHON) -c 'import sys; sys.exit(not (3, 11) <= sys.version_info < (3, 15))' 2>/dev/null || { echo "Python 3.11 to 3.14 is needed: apt install python3 python3-venv, or make PYTHON=/path/to/python3.13"; exit 1; }
@@ -59,7 +59,7 @@ $(STAMP): requirements.lock pyproject.toml
 	@touch $(STAMP)
 
 $(TESTS_STAMP): requirements-test.lock $(STAMP)
-	@echo "installing what tests need: 200 MB, about a minute"
+	@echo "installing the test dependencies: 200 MB, about a minute"
 	@$(PIP) --require-hashes -r requirements-test.lock
 	@touch $(TESTS_STAMP)
 
@@ -69,26 +69,26 @@ check: tools
 	$(BIN)/mypy
 	$(BIN)/lint-imports
 
-# Byte code of the tests and of what they import, made once beside the types' check: without it each process makes its own.
+# Compile the tests and their imports once, in parallel with the type check, instead of once per test worker.
 compiled: tools
 	@$(BIN)/pytest --collect-only -qq --no-header -m "long and not long" || test $$? = 5
 
-bench: tools  ## print the benchmarks as ratios (minutes); benchmarks/hosts.py, as root, is one of its own
+bench: tools  ## print the benchmarks as ratios (minutes); run benchmarks/hosts.py separately, as root
 	for file in $(filter-out benchmarks/hosts.py,$(wildcard benchmarks/*.py)); do $(BIN)/python $$file || exit 1; done
 
-drill: setup  ## kill the leader ten times and judge what subscribers saw
+drill: setup  ## kill the leader ten times and check what subscribers saw
 	$(BIN)/flashblocks drill kill-leader --count 10
 
-picture: tools  ## take the picture of the live page anew; needs Chromium
+picture: tools  ## update the screenshot of the live page; needs Chromium
 	$(BIN)/python -m tests.system.take_screenshot docs/live-page.webp
 
-lock: tools  ## resolve pyproject.toml's ranges anew: requirements-test.lock has what requirements.lock has, and more
+lock: tools  ## update both lock files; requirements-test.lock is a superset of requirements.lock
 	for more in "requirements-test.lock --extra test" "requirements.lock --constraints requirements-test.lock"; do \
 		$(BIN)/python -c 'import tomllib; print(*tomllib.load(open("pyproject.toml", "rb"))["build-system"]["requires"])' | \
 		$(BIN)/uv pip compile --quiet --system-certs --universal --python-version 3.11 --generate-hashes --custom-compile-command "make lock" pyproject.toml - -o $$more || exit 1; \
 	done
 
-engine:  ## build the EVM's engine anew from its crate; needs Rust with the target wasm32-unknown-unknown
+engine:  ## rebuild the EVM engine from its crate; needs Rust with the target wasm32-unknown-unknown
 	cd $(ENGINE) && cargo build --release --locked --target-dir $(CURDIR)/build/engine \
 		--config "target.wasm32-unknown-unknown.rustflags=['--remap-path-prefix=$${CARGO_HOME:-$$HOME/.cargo}=cargo']"
 	gzip -9 -n -c build/engine/wasm32-unknown-unknown/release/engine.wasm > $(ENGINE).wasm.gz

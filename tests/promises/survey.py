@@ -1,4 +1,4 @@
-"""What programs written against a release use of it: options, RPC methods, the keys of what `--json` prints."""
+"""Survey of the public interface: options, RPC methods, `--json` keys and Python names."""
 
 import argparse
 import inspect
@@ -17,9 +17,9 @@ from flashblocks.cli.main import COMMANDS, main
 from flashblocks.wire import flashblock
 
 RELEASED_FILE = Path(__file__).with_name("released.json")
-"""All that ever was in a release, as words by command or component. It only grows."""
-TOO_MANY = [None] * 30
-"""No method takes so many parameters: it is found, refuses, and does nothing."""
+"""Every name that was ever released, by command or component. Entries are added, never removed."""
+EXCESS_PARAMS = [None] * 30
+"""More parameters than any method takes, so that a known method rejects the call without effect."""
 METHOD_NOT_FOUND = -32601
 
 
@@ -29,32 +29,32 @@ def released(part: str) -> Any:
 
 
 def missing(part: str, now: Mapping[str, Iterable[str]]) -> dict[str, list[str]]:
-    """What the list has and *now* has not."""
+    """Return the released names of a section that *now* lacks."""
     gone = {name: sorted(set(words.split()) - set(now.get(name, ()))) for name, words in released(part).items()}
     return {name: words for name, words in gone.items() if words}
 
 
-class _Seen(BaseException):
-    """Carries a command's parser out of it."""
+class _ParserCaptured(BaseException):
+    """Raised in place of parsing, to get at a command's parser."""
 
 
 def options() -> dict[str, list[str]]:
-    """Command → its options, and the values that some of them choose from: ``--log-level=info``."""
+    """Return each command's options and their choices, such as ``--log-level=info``."""
     found: dict[str, list[str]] = {}
     for words in (*([command] for command in COMMANDS), *(["run", component] for component in COMPONENTS)):
-        found.update(_options_of(" ".join(words), _parser(words)))
+        found.update(_options_of(" ".join(words), parser_of(words)))
     return found
 
 
-def _parser(words: list[str]) -> argparse.ArgumentParser:
+def parser_of(words: list[str]) -> argparse.ArgumentParser:
     def stop(parser: argparse.ArgumentParser, *_: Any) -> None:
-        raise _Seen(parser)
+        raise _ParserCaptured(parser)
 
     with patch.object(argparse.ArgumentParser, "parse_args", stop):
         try:
             main(words)
-        except _Seen as seen:
-            parser: argparse.ArgumentParser = seen.args[0]
+        except _ParserCaptured as captured:
+            parser: argparse.ArgumentParser = captured.args[0]
             return parser
     raise AssertionError(f"{words}: no parser")
 
@@ -73,7 +73,7 @@ def _options_of(command: str, parser: argparse.ArgumentParser) -> Iterator[tuple
 
 
 def servers(endpoints: Mapping[str, Any]) -> dict[str, str]:
-    """Component → where its methods are called, of every kind that ``endpoints.json`` names."""
+    """Return the RPC URL of one component of each kind in ``endpoints.json``."""
     actors = endpoints["groups"][0]["actors"]
     found = {name: actor.get("rpc") or actor["engine"] for name, actor in actors.items()}
     found["rollup-boost debug"] = actors["rollup-boost"]["debug"]
@@ -81,11 +81,11 @@ def servers(endpoints: Mapping[str, Any]) -> dict[str, str]:
 
 
 async def known_methods(url: str, names: Iterable[str], token: str) -> list[str]:
-    """Those of *names* that the server at *url* knows."""
+    """Return the methods among *names* that the server at *url* implements."""
     known = []
     async with aiohttp.ClientSession(headers={"Authorization": f"Bearer {token}"}) as session:
         for name in names:
-            request = {"jsonrpc": "2.0", "id": 1, "method": name, "params": TOO_MANY}
+            request = {"jsonrpc": "2.0", "id": 1, "method": name, "params": EXCESS_PARAMS}
             async with session.post(url, json=request) as response:
                 answer = await response.json(content_type=None)
             if (answer.get("error") or {}).get("code") != METHOD_NOT_FOUND:
@@ -94,7 +94,7 @@ async def known_methods(url: str, names: Iterable[str], token: str) -> list[str]
 
 
 def keys(value: Any, path: str = "") -> set[str]:
-    """The paths of all keys: ``groups[].actors.conductor.rpc``."""
+    """Return the paths of all keys, such as ``groups[].actors.conductor.rpc``."""
     if isinstance(value, dict):
         named = {f"{path}.{name}" if path else name: each for name, each in value.items()}
         return set(named).union(*(keys(each, name) for name, each in named.items()))

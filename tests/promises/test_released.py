@@ -1,4 +1,4 @@
-"""What scripts were written with goes on working: every option and exit status that a release had."""
+"""The parts of the released interface that can be checked without a cluster."""
 
 import ast
 import json
@@ -13,14 +13,12 @@ from flashblocks.tracing import names
 from tests.promises.survey import keys, missing, options, python_names, released
 
 
-def test_every_option_of_an_earlier_release_is_taken() -> None:
+def test_released_options_are_accepted() -> None:
     assert missing("options", options()) == {}
 
 
 @pytest.mark.parametrize(("line", "status"), released("exit").items())
-def test_a_command_ends_with_the_status_it_always_had(
-    line: str, status: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_exit_status_is_unchanged(line: str, status: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(ROOT_VARIABLE, str(tmp_path / "none"))
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.chdir(tmp_path)
@@ -32,19 +30,17 @@ def test_a_command_ends_with_the_status_it_always_had(
 
 
 @pytest.mark.parametrize(("command", "more"), [("drill list", []), ("drill simulate", ["--seeds", "1"])])
-def test_what_a_command_prints_without_a_cluster_has_the_keys_it_always_had(
-    command: str, more: list[str], capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_released_json_keys_are_printed(command: str, more: list[str], capsys: pytest.CaptureFixture[str]) -> None:
     assert main([*command.split(), *more, "--json"]) == 0
     assert command not in missing("json", {command: keys(json.loads(capsys.readouterr().out))})
 
 
-def test_options_that_do_nothing_any_more_are_taken_with_a_word(capsys: pytest.CaptureFixture[str]) -> None:
+def test_obsolete_options_are_accepted_with_a_warning(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["up", "--raft-fsync", "--groups", "0"]) == 1
     assert main(["run", "builder", "--backruns-enabled", "--gas-limiter-max-gas-per-address", "5"]) == 2
-    said = capsys.readouterr().err
+    stderr = capsys.readouterr().err
     for flag in ("--raft-fsync", "--backruns-enabled", "--gas-limiter-max-gas-per-address"):
-        assert f"{flag} has no effect: " in said
+        assert f"{flag} has no effect: " in stderr
 
 
 def test_released_drills_are_listed(capsys):

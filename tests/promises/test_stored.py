@@ -1,4 +1,4 @@
-"""What a release has stored opens whole, and takes this one's options; programs written then find what they use."""
+"""Data directories of earlier releases open intact, and a running cluster offers the released interface."""
 
 import asyncio
 import json
@@ -29,17 +29,17 @@ EXTRA_OPTIONS = {
     "data-6bcfbdb-200ms": ("--block-time", "0.2"),
 }
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(400)]
-on_one = pytest.mark.parametrize("opened", ["data-224e1ef"], indirect=True)
-"""What programs are promised has nothing to do with whose data it is."""
+on_one_release = pytest.mark.parametrize("cluster", ["data-224e1ef"], indirect=True)
+"""The interface does not depend on the data, so it is checked on one data directory."""
 
 
-class Opened(NamedTuple):
+class StoredCluster(NamedTuple):
     """A cluster on a copy of a release's data directory."""
 
     root: Path
     data_dir: Path
     endpoints: dict[str, Any]
-    told: dict[str, Any]
+    expected: dict[str, Any]
 
     def call(self, method: str, *parameters: Any) -> Any:
         body = json.dumps({"jsonrpc": "2.0", "id": 1, "method": method, "params": parameters}).encode()
@@ -48,7 +48,7 @@ class Opened(NamedTuple):
             return json.load(response)["result"]
 
     def printed(self, *words: str) -> list[Any]:
-        """What a command prints with `--json`: one value, or one a line."""
+        """Run a command with `--json`, and return the value or the JSON lines that it prints."""
         text = flashblocks(*words, "--json", "--name", NAME, root=self.root, check=False).stdout
         try:
             return [json.loads(text)]
@@ -57,7 +57,7 @@ class Opened(NamedTuple):
 
 
 @pytest.fixture(scope="module", params=sorted(path.name.removesuffix(".tar.xz") for path in STORED.glob("*.tar.xz")))
-def opened(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Opened]:
+def cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[StoredCluster]:
     data_dir = tmp_path_factory.mktemp("stored")
     with tarfile.open(STORED / f"{request.param}.tar.xz") as archive:
         archive.extractall(data_dir, filter="data")
@@ -74,32 +74,32 @@ def opened(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
             *EXTRA_OPTIONS.get(request.param, ()),
         )
         up = flashblocks("up", "--name", NAME, *words, "--detach", "--json", root=root)
-        told = json.loads((STORED / f"{request.param}.json").read_bytes())
-        yield Opened(root, data_dir, json.loads(up.stdout), told)
+        expected = json.loads((STORED / f"{request.param}.json").read_bytes())
+        yield StoredCluster(root, data_dir, json.loads(up.stdout), expected)
     finally:
         flashblocks("down", "--name", NAME, root=root, check=False)
 
 
-def test_every_block_and_balance_is_there_and_the_chain_goes_on(opened: Opened) -> None:
-    for number, told in opened.told["blocks"].items():
-        block = opened.call("eth_getBlockByNumber", hex(int(number)), False)
-        assert f"{block['hash']} {len(block['transactions'])}" == told
-    last = hex(max(map(int, opened.told["blocks"])))
-    for address, balance in opened.told["balances"].items():
-        assert opened.call("eth_getBalance", address, last) == balance
-    wait_until(lambda: int(opened.call("eth_blockNumber"), 16) > int(last, 16), "a new block")
+def test_blocks_and_balances_are_intact_and_the_chain_continues(cluster: StoredCluster) -> None:
+    for number, expected in cluster.expected["blocks"].items():
+        block = cluster.call("eth_getBlockByNumber", hex(int(number)), False)
+        assert f"{block['hash']} {len(block['transactions'])}" == expected
+    last = hex(max(map(int, cluster.expected["blocks"])))
+    for address, balance in cluster.expected["balances"].items():
+        assert cluster.call("eth_getBalance", address, last) == balance
+    wait_until(lambda: int(cluster.call("eth_blockNumber"), 16) > int(last, 16), "a new block")
 
 
-def test_what_later_releases_write_beside_a_chain_is_added(opened: Opened) -> None:
-    assert {"rollup.json", "l1-chain.json"} <= {path.name for path in opened.data_dir.iterdir()}
+def test_config_files_of_later_releases_are_added(cluster: StoredCluster) -> None:
+    assert {"rollup.json", "l1-chain.json"} <= {path.name for path in cluster.data_dir.iterdir()}
 
 
-@on_one
-def test_every_rpc_method_of_an_earlier_release_is_known(opened: Opened) -> None:
-    secret = read_secret(Path(opened.endpoints["jwt_secret"]).read_text())
+@on_one_release
+def test_released_rpc_methods_exist(cluster: StoredCluster) -> None:
+    secret = read_secret(Path(cluster.endpoints["jwt_secret"]).read_text())
 
     async def ask() -> dict[str, list[str]]:
-        urls, token = servers(opened.endpoints), create_token(secret, time.time())
+        urls, token = servers(cluster.endpoints), create_token(secret, time.time())
         return {name: await known_methods(urls[name], names.split(), token) for name, names in released("rpc").items()}
 
     assert missing("rpc", asyncio.run(ask())) == {}
@@ -114,28 +114,28 @@ COMMANDS = {
 }
 
 
-@on_one
+@on_one_release
 @pytest.mark.parametrize("command", COMMANDS)
-def test_every_key_of_an_earlier_release_is_printed(opened: Opened, command: str) -> None:
+def test_released_json_keys_are_printed(cluster: StoredCluster, command: str) -> None:
     found: dict[str, set[str]] = {}
-    for value in opened.printed(*command.split(), *COMMANDS[command]):
+    for value in cluster.printed(*command.split(), *COMMANDS[command]):
         kind = value.get("kind", "") if isinstance(value, dict) else ""
         found.setdefault(f"{command} {kind}".strip(), set()).update(keys(value))
     gone = {name: words for name, words in missing("json", found).items() if name.startswith(command)}
     assert gone == {}
 
 
-@on_one
-def test_endpoints_json_names_what_it_always_did(opened: Opened) -> None:
-    assert "up" not in missing("json", {"up": keys(opened.endpoints)})
+@on_one_release
+def test_endpoints_json_has_the_released_keys(cluster: StoredCluster) -> None:
+    assert "up" not in missing("json", {"up": keys(cluster.endpoints)})
 
 
-@on_one
-def test_released_metrics_are_exported_with_their_types(opened):
+@on_one_release
+def test_released_metrics_are_exported_with_their_types(cluster):
     exported = {}
 
     def all_exported():
-        text = flashblocks("metrics", "--name", NAME, root=opened.root).stdout
+        text = flashblocks("metrics", "--name", NAME, root=cluster.root).stdout
         for name, kind in re.findall(r"^# TYPE (\S+) (\S+)", text, re.MULTILINE):
             exported.setdefault(kind, set()).add(name)
         return not missing("metrics", exported)
