@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import asyncio
 import time
-from typing import Any, NoReturn
+from typing import Annotated, Any, NoReturn
 
 import msgspec
+from msgspec import Meta
 
 from flashblocks.actors.builder.metrics import builder_metrics
 from flashblocks.actors.builder.source import FlashblockSource
+from flashblocks.actors.component.options import BlockTimeS, FlashblockTimeMs, GenesisPath, Group, Host, LogLevel, Name
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.execution.client import ClientOptions, ExecutionClient
 from flashblocks.actors.execution.live_chain import ChainCallbacks, LiveChain
@@ -30,6 +32,7 @@ from flashblocks.builder.schedule import (
 )
 from flashblocks.execution.chain.chain import HeadChange
 from flashblocks.execution.chain.follower import ValidationResult
+from flashblocks.tracing.logs import Logger
 from flashblocks.tracing.upstream_metrics import version_info
 from flashblocks.wire.flashblock import Flashblock
 from flashblocks.wire.hexadecimal import data, to_bytes
@@ -42,40 +45,85 @@ DROPPED_CODE = -32000
 class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The builder's options. The timing defaults are explained in `flashblocks.builder.schedule`."""
 
-    name: str = "sequencer-0"
-    group: int = 0
-    host: str = "127.0.0.1"
-    engine_host: str = ""
-    """Address of the Engine API and the flashblocks, which only the own group talks to; empty is `host`."""
-    data_dir: str = ""
-    log_level: str = "info"
-    jwt_secret_path: str = ""
-    operator_addresses: list[str] = []
-    """Who may command from other machines without a token of the JWT secret; `*`: everybody."""
-    genesis_path: str
-    engine_port: int = 8552
-    rpc_port: int = 8543
-    ws_port: int = 1111
-    block_time_s: int = BLOCK_TIME_MS_DEFAULT // 1000
-    flashblock_time_ms: int = FLASHBLOCK_TIME_MS_DEFAULT
-    send_offset_ms: int = SEND_OFFSET_MS_DEFAULT
-    end_buffer_ms: int = END_BUFFER_MS_DEFAULT
-    peer_urls: list[str] = []
-    extra_block_deadline_secs: float = EXTRA_DEADLINE_S_DEFAULT
-    """How long after its timestamp a payload that nobody asked for is kept."""
-    max_gas_per_txn: int = 0
-    max_uncompressed_block_size: int = 0
-    enable_revert_protection: bool = True
-    ws_subscriber_limit: int = SUBSCRIBERS_MAX_DEFAULT
-    rewindable: bool = False
-    """A development chain that is taken back: to any block, and what is withdrawn does not wait in the pool again."""
+    name: Name = "sequencer-0"
+    group: Group = 0
+    host: Host = "127.0.0.1"
+    engine_host: Annotated[
+        str,
+        Meta(
+            description="IP address for the Engine API and the flashblock stream, which only this group uses; empty "
+            "uses --host"
+        ),
+    ] = ""
+    data_dir: Annotated[
+        str, Meta(description="Directory for the chain store and traces; empty keeps the chain in memory only")
+    ] = ""
+    log_level: LogLevel = "info"
+    jwt_secret_path: Annotated[
+        str,
+        Meta(
+            description="Path to the file with the Engine API's JWT secret in hex; empty disables authentication "
+            "(tests only)"
+        ),
+    ] = ""
+    operator_addresses: Annotated[
+        list[str],
+        Meta(
+            description="Remote IP addresses or networks that may call operator methods without a JWT; `*` allows all"
+        ),
+    ] = []
+    genesis_path: GenesisPath
+    engine_port: Annotated[int, Meta(description="TCP port of the Engine API; 0 picks a free port")] = 8552
+    rpc_port: Annotated[int, Meta(description="TCP port of the Ethereum JSON-RPC; 0 picks a free port")] = 8543
+    ws_port: Annotated[int, Meta(description="TCP port of the flashblock WebSocket stream; 0 picks a free port")] = 1111
+    block_time_s: BlockTimeS = BLOCK_TIME_MS_DEFAULT // 1000
+    flashblock_time_ms: FlashblockTimeMs = FLASHBLOCK_TIME_MS_DEFAULT
+    send_offset_ms: Annotated[
+        int, Meta(description="Shift of every flashblock's publication time, in milliseconds; negative is earlier")
+    ] = SEND_OFFSET_MS_DEFAULT
+    end_buffer_ms: Annotated[
+        int, Meta(description="Time at the end of each block in which no flashblock is published, in milliseconds")
+    ] = END_BUFFER_MS_DEFAULT
+    peer_urls: Annotated[
+        list[str], Meta(description="RPC URLs of other execution clients, used to backfill missed blocks")
+    ] = []
+    extra_block_deadline_secs: Annotated[
+        float,
+        Meta(
+            description="Seconds after a block's timestamp until its build is cancelled if getPayload is never called"
+        ),
+    ] = EXTRA_DEADLINE_S_DEFAULT
+    max_gas_per_txn: Annotated[
+        int, Meta(description="Drop transactions that use more than this much gas; 0 means no limit")
+    ] = 0
+    max_uncompressed_block_size: Annotated[
+        int, Meta(description="Maximum total size of a block's encoded transactions, in bytes; 0 means no limit")
+    ] = 0
+    enable_revert_protection: Annotated[
+        bool, Meta(description="Accept eth_sendBundle, whose transaction is dropped instead of included if it reverts")
+    ] = True
+    ws_subscriber_limit: Annotated[
+        int,
+        Meta(
+            description="Maximum number of flashblock stream subscribers, counted separately for cluster components "
+            "and external clients"
+        ),
+    ] = SUBSCRIBERS_MAX_DEFAULT
+    rewindable: Annotated[
+        bool,
+        Meta(
+            description="Run a development chain that can be rewound to any block; rewound transactions do not return"
+            " to the pool"
+        ),
+    ] = False
 
 
 class Builder:
     """The builder component: an execution client, a flashblock stream and a bundle pool."""
 
-    def __init__(self, settings: Settings, log: Any) -> None:
-        self.settings, self._log = settings, log
+    def __init__(self, settings: Settings, log: Logger) -> None:
+        self.settings = settings
+        self._log = log
         self.bundles = BundlePool()
         self.metrics = builder_metrics(metric_flags(settings))
         self._tasks = Tasks()
@@ -218,6 +266,4 @@ def metric_flags(settings: Settings) -> dict[str, float]:
 
 
 async def _reject_backrun_bundle(*_: Any) -> NoReturn:
-    raise RpcError(
-        SERVER_ERROR, "eth_sendBackrunBundle: there are no backruns here; eth_sendBundle keeps an order, too"
-    )
+    raise RpcError(SERVER_ERROR, "eth_sendBackrunBundle is not supported; use eth_sendBundle instead")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from flashblocks.builder.core import CancelReason
+from flashblocks.builder.actions import CancelReason
 from flashblocks.builder.flashblock_builder import BuiltFlashblock, ExecutionStats
 from flashblocks.tracing.upstream_metrics import UpstreamMetrics
 

@@ -18,23 +18,24 @@ from flashblocks.actors.component.clock import schedule_time
 from flashblocks.actors.execution.live_chain import LiveChain
 from flashblocks.actors.execution.payload_source import UnknownPayload
 from flashblocks.actors.links.websocket.frame_server import FrameServer, Peer
-from flashblocks.builder.budget import BlockLimits, flashblock_budget
-from flashblocks.builder.bundles import BundlePool
-from flashblocks.builder.core import (
-    EXTRA_DEADLINE_S_DEFAULT,
+from flashblocks.builder.actions import (
     Action,
     BuildBaseFlashblockAction,
-    BuilderCore,
-    BuildFailedEvent,
     BuildFlashblockAction,
     CancelJobAction,
+    PublishAction,
+    ScheduleTickAction,
+)
+from flashblocks.builder.budget import BlockLimits, flashblock_budget
+from flashblocks.builder.bundles import BundlePool
+from flashblocks.builder.core import EXTRA_DEADLINE_S_DEFAULT, BuilderCore
+from flashblocks.builder.events import (
+    BuildFailedEvent,
     CandidateBuiltEvent,
     Event,
     FlashblockCommittedEvent,
     GetPayloadEvent,
     PayloadAttributesEvent,
-    PublishAction,
-    ScheduleTickAction,
     TickEvent,
 )
 from flashblocks.builder.flashblock_builder import (
@@ -101,8 +102,12 @@ class FlashblockSource:
         """Create the source. `on_build_started` is called for each build, unless the previous block was foreign."""
         self.core = BuilderCore(timing, extra_deadline_s)
         self.published: list[FlashblockFrame] = []
-        self._live, self._timing, self._stream = live, timing, stream
-        self._bundles, self._metrics, self._log = bundles, metrics, live.log
+        self._live = live
+        self._timing = timing
+        self._stream = stream
+        self._bundles = bundles
+        self._metrics = metrics
+        self._log = live.log
         self._gas_per_transaction = gas_per_transaction
         self._uncompressed_bytes_per_block = uncompressed_bytes_per_block
         self._parent: Header | None = None
@@ -113,12 +118,15 @@ class FlashblockSource:
         self._flashblock_builder: FlashblockBuilder | None = None
         self._build_task: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
-        self._costs, self._allowance = CostEstimates(), ExecutionAllowance(timing)
+        self._costs = CostEstimates()
+        self._allowance = ExecutionAllowance(timing)
         self._began_s = 0.0
         self._fees = 0  # priority fees of the candidate, in wei
         self._last_block_was_ours = True  # the previous block consisted of flashblocks published here
         self._block_hashes: dict[int, bytes] = {}  # block hash after each index of the job's payload
-        self._trace, self._on_bug, self._on_build_started = live.build_trace, on_bug, on_build_started
+        self._trace = live.build_trace
+        self._on_bug = on_bug
+        self._on_build_started = on_build_started
 
     def start(self, payload_id: bytes, parent: Header, attributes: PayloadAttributes) -> None:
         """Start a build, or continue after the payload's followed flashblocks. Raises InvalidAttributes."""
@@ -127,7 +135,9 @@ class FlashblockSource:
         if self.core.payload_id != payload_id:
             is_consecutive = self._parent is not None and parent.number == self._parent.number + 1
             self._last_block_was_ours = self._last_block_was_ours or not is_consecutive
-            self._parent, self._attributes, self.published = parent, attributes, []
+            self._parent = parent
+            self._attributes = attributes
+            self.published = []
             steps = [] if followed is None else followed.flashblocks()
             self._block_hashes = {step.index: step.diff.block_hash for step in steps}
             self._began_s = schedule_time()
@@ -147,7 +157,8 @@ class FlashblockSource:
     async def get(self, payload_id: bytes) -> Envelope:
         """Stop publishing and return the block made of the published flashblocks. Raises UnknownPayload."""
         ending = self.core.payload_id == payload_id
-        scheduled, began_s = len(self.core.triggers), self._began_s
+        scheduled = len(self.core.triggers)
+        began_s = self._began_s
         self._dispatch(GetPayloadEvent(payload_id))
         followed = self._live.follower.followed_block(payload_id)
         if followed is None or followed.last_index < 0:
@@ -156,7 +167,8 @@ class FlashblockSource:
         envelope = envelope_from_block(sealed.block, sealed.receipts)
         if ending:
             flashblocks = sum(1 for frame in self.published if frame.index)
-            usual, took_s = self._timing.flashblocks_per_block, schedule_time() - began_s
+            usual = self._timing.flashblocks_per_block
+            took_s = schedule_time() - began_s
             record_block(self._metrics, envelope.payload.transactions, flashblocks, scheduled, usual, took_s)
         return envelope
 
@@ -170,7 +182,8 @@ class FlashblockSource:
 
     def on_flashblock_applied(self, flashblock: Flashblock, committed: bool) -> None:
         """Handle a committed flashblock that was executed here. If another builder made it, continue after it."""
-        index, block_hash = flashblock.index, flashblock.diff.block_hash
+        index = flashblock.index
+        block_hash = flashblock.diff.block_hash
         if flashblock.payload_id != self.core.payload_id or self._block_hashes.get(index) == block_hash:
             return
         self._block_hashes = {each: known_hash for each, known_hash in self._block_hashes.items() if each < index}
@@ -256,7 +269,7 @@ class FlashblockSource:
         found = self._live.follower.header_and_state(self._parent.hash)
         if found is None:
             self._dispatch(BuildFailedEvent(action.payload_id, 0))
-            raise InvalidAttributes("the parent's state is not here")
+            raise InvalidAttributes("the state of the parent block is not available")
         header, state = found
         hashes = self._live.follower.ancestor_hashes(header.hash)
         try:
@@ -285,13 +298,15 @@ class FlashblockSource:
         if builder is None:
             self._dispatch(BuildFailedEvent(build.payload_id, build.index))
             return
-        pool, bundles = self._live.pool, self._bundles
+        pool = self._live.pool
+        bundles = self._bundles
         due_s = await self._run_long_running(builder, build.due_s) if build.may_be_late else build.due_s
         pacer = BuildPacer(
             schedule_time(), due_s, self._allowance.seconds(last=build.last), self._costs, last=build.last
         )
         while self._flashblock_builder is builder:
-            began_s, revision = schedule_time(), pool.revision + bundles.revision
+            began_s = schedule_time()
+            revision = pool.revision + bundles.revision
             match pacer.next_step(began_s, revision):
                 case FillStep(until_s, deadline_s, rescan):
                     if rescan:
@@ -318,7 +333,7 @@ class FlashblockSource:
         is busy.
         """
         while self._flashblock_builder is builder and (long_running := builder.next_long_running()) is not None:
-            self._log.info("a transaction needs longer than a flashblock", tx="0x" + long_running.hash.hex())
+            self._log.info("long-running transaction started", tx="0x" + long_running.hash.hex())
             running = asyncio.create_task(asyncio.to_thread(builder.run_long_running, long_running))
             while not running.done():
                 self._broadcast_frame(
@@ -327,7 +342,11 @@ class FlashblockSource:
                 await asyncio.wait((running,), timeout=self._timing.flashblock_time_ms / 1000)
             await running
             builder.report_to_pool()
-            self._log.info("it had its time", tx="0x" + long_running.hash.hex(), included=len(builder.packer.included))
+            self._log.info(
+                "long-running transaction finished",
+                tx="0x" + long_running.hash.hex(),
+                included=len(builder.packer.included),
+            )
             due_s = max(due_s, schedule_time() + FILL_AFTER_LONG_RUNNING_S_MIN)
         return due_s
 
@@ -337,15 +356,18 @@ class FlashblockSource:
                 self._stream.send(peer, frame)
 
     def _create_flashblock_builder(self, build: BuildFlashblockAction) -> FlashblockBuilder | None:
-        followed, forced = self._live.follower.followed_block(build.payload_id), tuple[Transaction, ...]()
+        followed = self._live.follower.followed_block(build.payload_id)
+        forced = tuple[Transaction, ...]()
         if (-1 if followed is None else followed.last_index) != build.index - 1:
-            self._log.error("the block is not where the job is", index=build.index)
+            self._log.error(
+                "cannot build flashblock: the previous index is not the last one followed", index=build.index
+            )
             return None
         if build.index:
             assert followed is not None
             block = followed.fork_open_block()
         else:
-            assert self._block_after_forced is not None, "its forced transactions were executed"
+            assert self._block_after_forced is not None, "the forced transactions were executed before index 0 is built"
             block, forced = self._block_after_forced
             self._block_after_forced = None
         fault_points.diverge_if_armed(block.state.delta_balance)
@@ -377,7 +399,8 @@ class FlashblockSource:
         self._dispatch(CandidateBuiltEvent(build.payload_id, build.index))
 
     def _record_candidate(self, builder: FlashblockBuilder, worked_s: float) -> None:
-        metrics, fees = self._metrics, builder.packer.fees
+        metrics = self._metrics
+        fees = builder.packer.fees
         metrics.observe("continuous_build_duration", worked_s)
         metrics.count("continuous_candidates_evaluated")
         if self._candidate is not None:
@@ -399,7 +422,8 @@ class FlashblockSource:
     def _to_traced_frame(self, ready: _EncodedCandidate) -> FlashblockFrame:
         assert self._parent is not None
         built = ready.built
-        flashblock, began_s = built.flashblock, ready.sealed_s - ready.took_s
+        flashblock = built.flashblock
+        began_s = ready.sealed_s - ready.took_s
         hashes = [transaction.hash for transaction in built.transactions]
         quiet = flashblock.whole and not any(transaction.is_signed for transaction in built.transactions)
         trace = self._trace.on_built(
@@ -417,14 +441,17 @@ class FlashblockSource:
     # Publishing
 
     def _publish(self, publish: PublishAction) -> None:
-        ready, self._candidate = self._candidate, None
-        builder, self._flashblock_builder = self._flashblock_builder, None
+        ready = self._candidate
+        self._candidate = None
+        builder = self._flashblock_builder
+        self._flashblock_builder = None
         assert ready is not None and ready.built.flashblock.index == publish.index
         began = time.perf_counter()
         built = ready.built if builder is None else builder.freeze()
         if built is None or not self._adopt(built):
             return
-        frame, metrics = self._to_traced_frame(ready), self._metrics
+        frame = self._to_traced_frame(ready)
+        metrics = self._metrics
         observe_with_gauge(metrics, "state_transition_merge_duration", time.perf_counter() - began)
         self._stream.publish(frame)
         self.published.append(frame)
@@ -453,7 +480,8 @@ class FlashblockSource:
         )
 
     def _trace_published(self, built: BuiltFlashblock) -> None:
-        flashblock, hashes = built.flashblock, [transaction.hash for transaction in built.transactions]
+        flashblock = built.flashblock
+        hashes = [transaction.hash for transaction in built.transactions]
         self._trace.on_published(flashblock.payload_id, flashblock.number, flashblock.index, hashes, time.time())
 
     def _adopt(self, built: BuiltFlashblock) -> bool:

@@ -29,7 +29,8 @@ class ChainBackfill:
     """
 
     def __init__(self, live: LiveChain, peer_urls: Sequence[str]) -> None:
-        self._live, self._log = live, live.log
+        self._live = live
+        self._log = live.log
         self.peers = ExecutionPeers(peer_urls)
         self.target_number: int | None = None
         self._target: bytes | None = None
@@ -95,14 +96,15 @@ class ChainBackfill:
 
     def _apply_deferred_forkchoice(self) -> None:
         """Apply the forkchoice that op-node sent while its head block was missing."""
-        forkchoice, self._forkchoice = self._forkchoice, None
+        forkchoice = self._forkchoice
+        self._forkchoice = None
         if forkchoice is None or self._live.chain.block_in_memory(forkchoice.head) is None:
             return
         known = [each if each in self._live.chain else bytes(32) for each in (forkchoice.safe, forkchoice.finalized)]
         try:
             self._live.set_head(forkchoice.head, known[0], known[1])
         except UnknownBlock as error:
-            self._log.warning("backfilled head cannot be chosen", error=str(error))
+            self._log.warning("failed to set the backfilled block as head", error=str(error))
 
     async def _import_up_to(self, target: bytes) -> bool:
         missing = [await self._fetch(target)]
@@ -129,19 +131,21 @@ class ChainBackfill:
             for response in await self.peers.call_many(calls):
                 block = Block.from_rlp(to_bytes(response, None, "raw block"))
                 if not await self._import(block):
-                    raise WireError(f"block {block.header.number} does not continue our chain")
+                    raise WireError(f"peer block {block.header.number} does not extend the local chain")
                 number = block.header.number + 1
 
     async def _first_to_import(self, end: int) -> int:
         """Return the number after a block shared with the peers, searching back with a doubling stride."""
         chain = self._live.chain
-        number, stride = min(chain.head.number, end - 1), 1
+        number = min(chain.head.number, end - 1)
+        stride = 1
         while number > chain.first.number:
             response = await self.peers.call("debug_getRawHeader", quantity(number))
             peer_header = Header.from_rlp(to_bytes(response, None, "raw header"))
             if chain.canonical_hash(number) == peer_header.hash:
                 break
-            number, stride = max(number - stride, chain.first.number), stride * 2
+            number = max(number - stride, chain.first.number)
+            stride = stride * 2
         return number + 1
 
     async def _fetch(self, block_hash: bytes) -> Block:
@@ -151,7 +155,7 @@ class ChainBackfill:
         raw = to_bytes(await self.peers.call("debug_getRawBlock", data(block_hash)), None, "raw block")
         block = Block.from_rlp(raw)
         if block.hash != block_hash:
-            raise WireError(f"asked for block 0x{block_hash.hex()}, got 0x{block.hash.hex()}")
+            raise WireError(f"requested block 0x{block_hash.hex()} from a peer, but received 0x{block.hash.hex()}")
         return block
 
     async def _import(self, block: Block) -> bool:

@@ -45,7 +45,8 @@ class CallExecutor:
         trusted_proxies: Container[str] = (),
     ) -> None:
         self._threads = ThreadPoolExecutor(THREADS_MAX, thread_name_prefix="calls")
-        self._scheduler, self._trusted_proxies = _RoundRobinScheduler(active_threads_max, throttled), trusted_proxies
+        self._scheduler = _RoundRobinScheduler(active_threads_max, throttled)
+        self._trusted_proxies = trusted_proxies
         self._callers: defaultdict[str, _CallerState] = defaultdict(_CallerState)
         self._pending = 0
         sys.setswitchinterval(GIL_SWITCH_S)
@@ -58,11 +59,12 @@ class CallExecutor:
     async def run(self, work: Callable[[], T]) -> T:
         """Run `work` in a thread and return its result. Raises RpcError if too many calls are queued."""
         name = CALLER.get().client_ip(self._trusted_proxies)
-        caller, loop = self._callers[name], asyncio.get_running_loop()
+        caller = self._callers[name]
+        loop = asyncio.get_running_loop()
         for pending, limit in ((caller.pending, CALLS_WAITING_PER_CALLER_MAX), (self._pending, CALLS_WAITING_MAX)):
             if pending >= limit:
                 self._remove_if_idle(name)
-                raise RpcError(LIMIT_EXCEEDED, f"the node is busy: {limit} calls wait")
+                raise RpcError(LIMIT_EXCEEDED, f"the node is busy: {limit} calls are queued; retry later")
         self._pending += 1
         caller.pending += 1
         try:
@@ -119,7 +121,8 @@ class _RoundRobinScheduler:
     """Lets at most `active_threads_max` threads run, in order of arrival or of their last time slice."""
 
     def __init__(self, active_threads_max: int, throttled: bool) -> None:
-        self._free, self._throttled = active_threads_max, throttled
+        self._free = active_threads_max
+        self._throttled = throttled
         self._lock = threading.Lock()
         self._queue: deque[threading.Lock] = deque()
         self._slice = threading.local()

@@ -38,7 +38,9 @@ class RpcCalls:
     """eth_call, eth_estimateGas and eth_createAccessList on one chain view, executed in worker threads."""
 
     def __init__(self, view: ChainView, executor: CallExecutor, limits: CallLimits) -> None:
-        self._view, self._executor, self._limits = view, executor, limits
+        self._view = view
+        self._executor = executor
+        self._limits = limits
 
     def methods(self) -> dict[str, Method]:
         """Return the handlers by RPC method name."""
@@ -97,7 +99,8 @@ class RpcCalls:
 
         def run(deadline: float, clock: Callable[[], float]) -> Any:
             # Parse in the worker thread: the overrides may be megabytes.
-            arguments, changed = parse_call_arguments(message), parse_state_overrides(state_overrides)
+            arguments = parse_call_arguments(message)
+            changed = parse_state_overrides(state_overrides)
             header_override = parse_block_override(block_overrides)
             call_header = msgspec.structs.replace(header, **header_override.header)
             arguments["gas"] = min(arguments.get("gas", call_header.gas_limit), self._limits.call_gas_max)

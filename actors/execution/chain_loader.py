@@ -18,6 +18,7 @@ from flashblocks.execution.chain.store import ChainStore, StoreCorrupt, StoreLoc
 from flashblocks.execution.chain_spec import ChainSpec
 from flashblocks.execution.primitives.header import Block
 from flashblocks.execution.state.world import WorldState
+from flashblocks.tracing.logs import Logger
 
 CHAIN_DIRECTORY = "chain"
 DAMAGED_DIRECTORY = "chain.damaged"
@@ -28,7 +29,7 @@ Genesis = tuple[ChainSpec, Block, WorldState]
 
 
 def open_chain(
-    genesis: Genesis, data_dir: Path | None, log: Any, *, archive: bool = False
+    genesis: Genesis, data_dir: Path | None, log: Logger, *, archive: bool = False
 ) -> tuple[ChainPersistence | None, Chain]:
     """Open the chain under `data_dir` at its stored head, or start a new one if it is missing or corrupt.
 
@@ -50,7 +51,7 @@ def open_chain(
         backup = data_dir / DAMAGED_DIRECTORY
         shutil.rmtree(backup, ignore_errors=True)
         directory.rename(backup)
-        log.error("the chain store is damaged; it is put aside, and the chain begins at genesis", error=str(error))
+        log.error("chain store is corrupt; moved it aside and restarting from genesis", error=str(error))
     return _open(directory, genesis, archive)
 
 

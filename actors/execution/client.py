@@ -38,6 +38,7 @@ from flashblocks.actors.links.websocket.transaction_link import ForwardingEndpoi
 from flashblocks.execution.block.genesis import load_genesis
 from flashblocks.execution.block.genesis_files import read_genesis
 from flashblocks.execution.pool.pool import PoolLimits
+from flashblocks.tracing.logs import Logger
 from flashblocks.tracing.stages import create_stage_recorder
 from flashblocks.wire import transactions as handover
 from flashblocks.wire.hexadecimal import data, to_bytes
@@ -75,15 +76,17 @@ class ExecutionClient:
     def __init__(
         self,
         options: ClientOptions,
-        log: Any,
+        log: Logger,
         create_source: Callable[[LiveChain], PayloadSource],
         callbacks: ChainCallbacks = ChainCallbacks(),  # noqa: B008  immutable
         *,
         rpc_methods: Mapping[str, Method] | None = None,
         status: Callable[[], dict[str, Any]] | None = None,
     ) -> None:
-        self.options, self.registry = options, CollectorRegistry()
-        self._log, self._status = log, status or (lambda: {})
+        self.options = options
+        self.registry = CollectorRegistry()
+        self._log = log
+        self._status = status or (lambda: {})
         self.live = live = self._open(callbacks)
         self.source = create_source(live)
         self.backfill = ChainBackfill(live, options.peer_urls)
@@ -130,7 +133,8 @@ class ExecutionClient:
         )
 
     def _open(self, callbacks: ChainCallbacks) -> LiveChain:
-        options, log = self.options, self._log
+        options = self.options
+        log = self._log
         genesis = load_genesis(read_genesis(options.genesis_path))
         data_dir = Path(options.data_dir) if options.data_dir else None
         load_engine()  # first, because opening the chain may execute blocks
@@ -159,9 +163,10 @@ class ExecutionClient:
         """Bind both ports."""
         await self.engine_server.start()
         await self.rpc_server.start()
-        head, persistence = self.live.chain.head, self.live.persistence
+        head = self.live.chain.head
+        persistence = self.live.persistence
         self._log.info(
-            "execution client serves",
+            "execution client started",
             engine=self.engine_server.url,
             rpc=self.rpc_server.url,
             head=head.number,
@@ -192,7 +197,8 @@ class ExecutionClient:
 
     def status(self) -> dict[str, Any]:
         """Return the result of `flashblocks_status`."""
-        head, followed = self.live.chain.head, self.live.follower.blocks()
+        head = self.live.chain.head
+        followed = self.live.follower.blocks()
         return {
             "component": self.options.component,
             "name": self.options.name,

@@ -13,6 +13,7 @@ from flashblocks.execution.chain.chain import Chain
 from flashblocks.execution.chain.cross_check import EngineMismatch, cross_check_block
 from flashblocks.execution.errors import OutOfTime
 from flashblocks.execution.evm import backend
+from flashblocks.tracing.logs import Logger
 
 INTERVAL_S_MIN = 60.0
 IDLE_LOAD_MAX = 0.5
@@ -31,17 +32,20 @@ class CrossChecker:
     reported even when cross-checks are disabled.
     """
 
-    def __init__(self, chain: Chain, registry: CollectorRegistry, log: Any, *, enabled: bool = True) -> None:
-        self._chain, self._log, self._enabled = chain, log, enabled
+    def __init__(self, chain: Chain, registry: CollectorRegistry, log: Logger, *, enabled: bool = True) -> None:
+        self._chain = chain
+        self._log = log
+        self._enabled = enabled
         self._results = Counter(
             "execution_second_opinions",
-            "Blocks executed again by the interpreter, and faults of the engine",
+            "Blocks cross-checked with the EVM interpreter, and faults of the wasm EVM, by result",
             ["result"],
             registry=registry,
         )
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="second-opinion")
         self._running: Future[EngineMismatch | None] | None = None
-        self._next_s, self._checked_number = time.monotonic() + INTERVAL_S_MIN, 0
+        self._next_s = time.monotonic() + INTERVAL_S_MIN
+        self._checked_number = 0
 
     def close(self) -> None:
         """Stop the thread. A running check ends by itself."""
@@ -51,7 +55,7 @@ class CrossChecker:
         """Report finished results and start a new check when one is due. Does not block."""
         while backend.revm_faults:
             self._results.labels("fault").inc()
-            self._log.error("the EVM's engine failed, the interpreter took over", error=backend.revm_faults.popleft())
+            self._log.error("wasm EVM failed; fell back to the interpreter", error=backend.revm_faults.popleft())
         if self._running is not None:
             if self._running.done():
                 self._report(self._running)
@@ -70,7 +74,8 @@ class CrossChecker:
             or block.transaction_count < 2
         ):
             return
-        self._checked_number, state = block.number, parent.state
+        self._checked_number = block.number
+        state = parent.state
         hashes = self._chain.ancestor_hashes(parent.hash)
 
         def compare() -> EngineMismatch | None:

@@ -36,7 +36,10 @@ class RpcDebugTrace:
     """debug_traceTransaction, debug_traceCall and debug_traceBlockBy… on one chain view."""
 
     def __init__(self, view: ChainView, executor: CallExecutor, limits: CallLimits, calls: RpcCalls) -> None:
-        self._view, self._executor, self._limits, self._calls = view, executor, limits, calls
+        self._view = view
+        self._executor = executor
+        self._limits = limits
+        self._calls = calls
 
     def methods(self) -> dict[str, Method]:
         """Return the handlers by RPC method name."""
@@ -128,7 +131,8 @@ class RpcDebugTrace:
         if parent is None:
             raise RpcError(SERVER_ERROR, f"parent {data(block.header.parent_hash)} not found")
         state, hashes = await self._view.state_after(parent), self._view.block_hashes(block.header)
-        spec, refunds = self._view.spec, block_refunds([tx.raw for tx in block.transactions])
+        spec = self._view.spec
+        refunds = block_refunds([tx.raw for tx in block.transactions])
 
         def opened() -> OpenBlock:
             working = OpenBlock.from_header(spec, parent.header, block.header, state, block_hashes=hashes)
@@ -145,7 +149,7 @@ class RpcDebugTrace:
         index = more.get("txIndex")
         if index is not None:
             found = await self._view.find_state_block(parse_block_id(block))
-            assert found is not None, "its state was found"
+            assert found is not None, "the block exists, because its state was found"
             header, state = found.header, await self._state_before(found, to_int(index, "txIndex"))
         await asyncio.to_thread(backend.load_interpreter)
 

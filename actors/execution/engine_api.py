@@ -83,7 +83,9 @@ class EngineApi:
     """The handlers of the JWT-authenticated engine port."""
 
     def __init__(self, live: LiveChain, source: PayloadSource, backfill: ChainBackfill) -> None:
-        self._live, self._source, self._backfill = live, source, backfill
+        self._live = live
+        self._source = source
+        self._backfill = backfill
         self._apply_jobs: LongPollTasks[tuple[ValidationResult, float]] = LongPollTasks()
         self._fallback_jobs: LongPollTasks[Flashblock] = LongPollTasks()
 
@@ -123,7 +125,11 @@ class EngineApi:
             return {"payloadStatus": status.to_json(), "payloadId": None}
         head = self._live.chain.head.header
         if not self._live.spec.is_valid_child_timestamp(head.timestamp, attributes.timestamp):
-            raise RpcError(INVALID_PAYLOAD_ATTRIBUTES, "Invalid payload attributes", "timestamp not after the head's")
+            raise RpcError(
+                INVALID_PAYLOAD_ATTRIBUTES,
+                "Invalid payload attributes",
+                "timestamp must be later than the head block's",
+            )
         self._check_subsecond_time(head, attributes)
         name = payload_id(head.hash, attributes)
         self._live.enter_era(name)
@@ -261,7 +267,8 @@ class EngineApi:
         it is ready.
         """
         try:
-            frame, shared_result = decode_frame(body), EMPTY_RESULT
+            frame = decode_frame(body)
+            shared_result = EMPTY_RESULT
             if isinstance(frame, CommittedFrame):
                 shared_result = (
                     ExecutionResult.from_bytes(frame.execution_result) if frame.execution_result else EMPTY_RESULT
@@ -304,14 +311,14 @@ class EngineApi:
         """
         source = self._source
         if not isinstance(source, StreamablePayloadSource):
-            return PostResponse.text(404, "this client streams its payloads itself")
+            return PostResponse.text(404, "not available on a builder, which streams its flashblocks itself")
         began = time.time()
         try:
             built = source.flashblocks(body)
         except UnknownPayload:
             return PostResponse.text(404, "unknown payload")
         base = built[0].base
-        assert base is not None, "index 0 has one"
+        assert base is not None, "index 0 always has a base"
         frames = [encode_frame(self._to_traced_frame(one, base.parent_hash, began)) for one in built]
         return PostResponse(msgpack.packb(frames))
 
@@ -322,7 +329,7 @@ class EngineApi:
         """
         source = self._source
         if not isinstance(source, StreamablePayloadSource):
-            return PostResponse.text(404, "this client streams its payloads itself")
+            return PostResponse.text(404, "not available on a builder, which streams its flashblocks itself")
         began = time.time()
         try:
             name, index = msgpack.unpackb(body)
@@ -330,15 +337,16 @@ class EngineApi:
         except (UnknownPayload, UnexpectedIndex, ExecutionError, ValueError, TypeError) as error:
             return PostResponse.text(404, str(error))
         if built is None:
-            return PostResponse.text(202, "at work")
+            return PostResponse.text(202, "the flashblock is still being built; repeat the request")
         followed = self._live.follower.followed_block(name)
-        assert followed is not None, "it was just adopted"
+        assert followed is not None, "the flashblock was just added to the follower"
         frame = self._to_traced_frame(built, followed.parent_hash, began)
         return PostResponse(encode_frame(frame))
 
     def _to_traced_frame(self, built: Flashblock, parent_hash: bytes, began: float) -> FlashblockFrame:
         """Frame a flashblock built in fallback mode, and record the same spans as a builder would."""
-        trace, now = self._live.build_trace, time.time()
+        trace = self._live.build_trace
+        now = time.time()
         hashes = tuple(built.metadata.receipts)
         context = trace.on_built(built.payload_id, built.number, built.index, began, now, hashes)
         frame = build_frame(built, encode_body(built), parent_hash, traceparent=context)

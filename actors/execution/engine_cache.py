@@ -57,7 +57,7 @@ def _open_if_private(path: Path) -> Iterator[BinaryIO]:
     with open(path, "rb", opener=lambda name, flags: os.open(name, flags | os.O_NOFOLLOW)) as file:
         for found in (os.stat(path.parent), os.fstat(file.fileno())):
             if found.st_uid != os.geteuid() or found.st_mode & WRITABLE_BY_OTHERS:
-                raise PermissionError(f"{path} can be written by others")
+                raise PermissionError(f"{path} is writable by other users")
         yield file
 
 

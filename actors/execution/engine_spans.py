@@ -34,14 +34,18 @@ def traced_methods(stages: StageRecorder, methods: Mapping[str, Method]) -> dict
 def _traced(stages: StageRecorder, method: str, serve: Method) -> Method:
     @wraps(serve)
     async def served(*params: Any) -> Any:
-        traceparent, response = CALLER.get().traceparent, None
-        began, error, status = time.time(), None, ""
+        traceparent = CALLER.get().traceparent
+        response = None
+        began = time.time()
+        error = None
+        status = ""
         try:
             response = await serve(*params)
             error = _payload_error(response)
             return response
         except RpcError as rpc_error:
-            error, status = rpc_error.message, str(rpc_error.code)
+            error = rpc_error.message
+            status = str(rpc_error.code)
             raise
         finally:
             payload = b"" if traceparent else payload_key(params, response)

@@ -36,7 +36,9 @@ class EthRpc:
     """The handlers of the public RPC port. The engine port serves them too."""
 
     def __init__(self, live: LiveChain, backfill: ChainBackfill, executor: CallExecutor) -> None:
-        self._live, self._backfill, self._executor = live, backfill, executor
+        self._live = live
+        self._backfill = backfill
+        self._executor = executor
         historical_states = None if live.persistence is None else live.persistence.historical_states
         self._fork_loader = fork_loader = ForkStateLoader(live.reader)
         historical_reader = (

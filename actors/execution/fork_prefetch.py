@@ -20,6 +20,7 @@ from flashblocks.execution.state.fork_import import encode_import_deposit
 from flashblocks.execution.state.world import ForkStateSource, WorldState
 from flashblocks.fork.requests import StateKey, with_likely_keys
 from flashblocks.fork.state_cache import OPTIMISTIC_SLOT_VALUE, AccessRecorder, ForkStateCache
+from flashblocks.tracing.logs import Logger
 from flashblocks.wire.hexadecimal import data, quantity
 
 DISCOVERY_ROUNDS_MAX: Final = 64
@@ -45,15 +46,13 @@ class ForkStatePrefetcher:
         dry_run: DryRunFactory,
         sender_queue: Callable[[bytes], list[Transaction]],
         on_done: Callable[[bytes, str], None],
-        log: Any,
+        log: Logger,
     ) -> None:
-        self._reader, self._dry_run, self._sender_queue, self._on_done, self._log = (
-            reader,
-            dry_run,
-            sender_queue,
-            on_done,
-            log,
-        )
+        self._reader = reader
+        self._dry_run = dry_run
+        self._sender_queue = sender_queue
+        self._on_done = on_done
+        self._log = log
         self._tasks: dict[bytes, asyncio.Task[None]] = {}
         self._keys_to_import: dict[StateKey, None] = {}
         self._awaiting_import: set[bytes] = set()  # transactions whose state is imported by the next flashblock
@@ -88,7 +87,7 @@ class ForkStatePrefetcher:
         try:
             await self._reader.read(accounts)
         except ForkFetchError as error:
-            raise InvalidTransaction(f"the sender's account cannot be read: {error}") from None
+            raise InvalidTransaction(f"cannot fetch the sender's account from the forked chain: {error}") from None
 
     def is_prefetching(self, tx_hash: bytes) -> bool:
         """Return whether the transaction is still waiting for its state, so that executing it would fail."""
@@ -106,7 +105,8 @@ class ForkStatePrefetcher:
         if not self._keys_to_import:
             return ()
         pieces = self.cache.parts(self._keys_to_import).missing_in(state).split(FORK_STATE_BYTES_MAX)
-        first, more = next(pieces, None), next(pieces, None)
+        first = next(pieces, None)
+        more = next(pieces, None)
         if more is None:
             self._awaiting_import.clear()
         if first is None:
@@ -120,7 +120,7 @@ class ForkStatePrefetcher:
         return [encode_import_deposit(piece, token_bytes(8)) for piece in missing.split(FORK_STATE_BYTES_MAX // 2)]
 
     async def _prefetch_with_retries(self, transaction: Transaction) -> None:
-        failure = "nobody has read what it needs of the forked chain"
+        failure = "fetching the transaction's state from the forked chain did not complete"
         try:
             async with self._concurrency:
                 for attempt in range(ATTEMPTS_MAX):
@@ -135,7 +135,9 @@ class ForkStatePrefetcher:
                         return
                     except ForkFetchError as error:
                         failure = str(error)
-                        self._log.warning("the forked chain is not read", tx_hash=transaction.hash, error=failure)
+                        self._log.warning(
+                            "failed to fetch fork state for a transaction", tx_hash=transaction.hash, error=failure
+                        )
                         await asyncio.sleep(RETRY_DELAY_S)
         finally:
             del self._tasks[transaction.hash]
@@ -149,7 +151,8 @@ class ForkStatePrefetcher:
         If `message` is given, an endpoint is also asked for an access hint for it.
         """
         for round_number in range(DISCOVERY_ROUNDS_MAX):
-            recorder, optimistic = AccessRecorder(self.cache), AccessRecorder(self.cache, OPTIMISTIC_SLOT_VALUE)
+            recorder = AccessRecorder(self.cache)
+            optimistic = AccessRecorder(self.cache, OPTIMISTIC_SLOT_VALUE)
             await asyncio.to_thread(self._dry_run(transactions), recorder)
             if not recorder.missing:
                 return recorder.used
@@ -162,7 +165,7 @@ class ForkStatePrefetcher:
             else:
                 await self._reader.read(keys)
         raise ForkFetchError(
-            f"it touches more and more of the forked chain: after {DISCOVERY_ROUNDS_MAX} looks there is still more"
+            f"the transaction still needs more fork state after {DISCOVERY_ROUNDS_MAX} rounds of fetching"
         )
 
 

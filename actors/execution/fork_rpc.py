@@ -24,7 +24,7 @@ _RECORDER: ContextVar[AccessRecorder | None] = ContextVar("looking", default=Non
 
 
 NO_PROOF_MESSAGE: Final = (
-    """no proof: this part of the state is still the forked chain's; ask for its block {} to have it"""
+    "no proof: this state has not been imported from the forked chain; request the proof at block {}"
 )
 
 
@@ -66,7 +66,9 @@ class ForkStateLoader:
             if _RECORDER.get() is not None:  # nested call: the outer handler fetches and retries
                 return await method(*arguments, **named)
             for _ in range(DISCOVERY_ROUNDS_MAX):
-                recorder, error, result = AccessRecorder(reader.cache), None, None
+                recorder = AccessRecorder(reader.cache)
+                error = None
+                result = None
                 token = _RECORDER.set(recorder)
                 try:
                     result = await method(*arguments, **named)
@@ -85,7 +87,7 @@ class ForkStateLoader:
                 except ForkFetchError as fetch_error:
                     raise RpcError(SERVER_ERROR, str(fetch_error)) from None
             raise RpcError(
-                SERVER_ERROR, f"it touches more and more of the forked chain, after {DISCOVERY_ROUNDS_MAX} looks too"
+                SERVER_ERROR, f"the request still needs more fork state after {DISCOVERY_ROUNDS_MAX} rounds of fetching"
             )
 
         return wrapper

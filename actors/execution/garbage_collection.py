@@ -28,8 +28,10 @@ class ManualCollector:
     """A context manager that disables automatic garbage collection. Call `collect` instead."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
-        self._was_enabled, self._was_frozen = False, False
-        self._clock, self._full_at_s = clock, clock() + FULL_COLLECTION_EVERY_S
+        self._was_enabled = False
+        self._was_frozen = False
+        self._clock = clock
+        self._full_at_s = clock() + FULL_COLLECTION_EVERY_S
         self._closed_connections = ClosedConnections.count
 
     def __enter__(self) -> ManualCollector:
@@ -47,7 +49,8 @@ class ManualCollector:
             and ClosedConnections.count - self._closed_connections < FULL_COLLECTION_EVERY_CONNECTIONS
         ):
             return gc.collect(YOUNG_GENERATION)
-        self._closed_connections, self._full_at_s = ClosedConnections.count, now + FULL_COLLECTION_EVERY_S
+        self._closed_connections = ClosedConnections.count
+        self._full_at_s = now + FULL_COLLECTION_EVERY_S
         return gc.collect(OLD_GENERATION)
 
     def __exit__(self, *_: object) -> None:
@@ -59,10 +62,12 @@ class ManualCollector:
 
 async def collect_between_blocks(head: Callable[[], int]) -> None:
     """Collect garbage whenever the head's number changes, until cancelled."""
-    seen, collected_at_s = head(), time.monotonic()
+    seen = head()
+    collected_at_s = time.monotonic()
     with ManualCollector() as collector:
         while True:
             await asyncio.sleep(POLL_INTERVAL_S)
             if head() != seen or time.monotonic() - collected_at_s > COLLECTION_INTERVAL_S_MAX:
-                seen, collected_at_s = head(), time.monotonic()
+                seen = head()
+                collected_at_s = time.monotonic()
                 collector.collect()

@@ -19,12 +19,14 @@ class HistoricalStateReader:
     """Serves the historical states of one chain to its RPC handlers."""
 
     def __init__(self, chain: Chain, states: HistoricalStates, executor: CallExecutor) -> None:
-        self._chain, self._states, self._executor = chain, states, executor
+        self._chain = chain
+        self._states = states
+        self._executor = executor
         self._in_progress: dict[bytes, asyncio.Future[WorldState]] = {}
 
     async def state_after(self, block: RpcBlock) -> WorldState:
         """Return the state after the block, rebuilding it if necessary. Raises RpcError."""
-        assert isinstance(block, ChainBlock), "open blocks have their states"
+        assert isinstance(block, ChainBlock), "an open block always has its state"
         known = self._states.cached(block.hash)
         if known is not None:
             return known

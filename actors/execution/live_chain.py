@@ -35,6 +35,7 @@ from flashblocks.execution.primitives.transaction import Transaction, decode_tra
 from flashblocks.execution.state.world import ForkStateSource, WorldState
 from flashblocks.fork.dry_run import dry_run
 from flashblocks.tracing.builder_spans import BuildTrace
+from flashblocks.tracing.logs import Logger
 from flashblocks.tracing.stages import StageRecorder
 from flashblocks.wire.flashblock import Flashblock
 from flashblocks.wire.payload_id import payload_era
@@ -70,7 +71,7 @@ class LiveChain:
         pool: PoolLimits,
         stages: StageRecorder,
         registry: CollectorRegistry,
-        log: Any,
+        log: Logger,
         callbacks: ChainCallbacks,
         request_block: Callable[[bytes], None],
         *,
@@ -86,23 +87,29 @@ class LiveChain:
             if reader is None
             else ForkStatePrefetcher(reader, self.prepare_dry_run, self._sender_queue, self.on_prefetch_done, log)
         )
-        self.chain, self.spec, self.stages, self.log = chain, chain.spec, stages, log
+        self.chain = chain
+        self.spec = chain.spec
+        self.stages = stages
+        self.log = log
         self.build_trace = BuildTrace(stages, chain.spec.chain_id)
         self.follower = PayloadFollower(chain)
         self.follower.on_bad_shared_result = self._on_bad_shared_result
         self.pool = TransactionPool(self.spec, self._pool_head(), pool)
         self.pool.pending_state = self._pending_state
-        self._callbacks, self._request_block = callbacks, request_block
+        self._callbacks = callbacks
+        self._request_block = request_block
         self.max_da_size = (0, 0)  # miner_setMaxDASize: per transaction and per block, in bytes; 0 is no limit
         self.gas_limit_override: int | None = None  # miner_setGasLimit
         self.bad_blocks: deque[ChainBlock] = deque(maxlen=BAD_BLOCKS_KEPT)  # for debug_getBadBlocks
         self.store_error: str | None = None
-        self._rewindable, self._era = rewindable, -1
+        self._rewindable = rewindable
+        self._era = -1
         self._stagger = ExecutionStagger(group, LONG_RUNNING_GAS_MIN)
         self.has_received_flashblocks = False
         self.apply_lock = asyncio.Lock()  # flashblocks are executed or built one at a time
         self._import_lock = asyncio.Lock()  # blocks are imported one at a time
-        self.persistence, self._sync_every_block = persistence, sync_every_block
+        self.persistence = persistence
+        self._sync_every_block = sync_every_block
         self._create_metrics(registry)
         self._cross_checker = CrossChecker(chain, registry, log, enabled=cross_check)
 
@@ -231,7 +238,7 @@ class LiveChain:
         return result, took
 
     def _on_bad_shared_result(self, number: int, error: str) -> None:
-        self.log.warning("what was found elsewhere is not so", error=error, number=number)
+        self.log.warning("shared execution result failed verification", error=error, number=number)
 
     def _is_duplicate(self, flashblock: Flashblock) -> bool:
         """Return whether this exact flashblock was already applied."""
@@ -242,17 +249,16 @@ class LiveChain:
 
     def enter_era(self, payload_id: bytes) -> None:
         """Record the era (rewind count) of a new payload. On a rewindable chain, a new era empties the pool."""
-        era, before = payload_era(payload_id), self._era
+        era = payload_era(payload_id)
+        before = self._era
         self._era = era
         if self._rewindable and before not in (-1, era):
             self.pool.drop_by_operator([tx.hash for tx in self.pool.transactions()])
 
     async def restore_state(self, block_hash: bytes) -> None:
         """Rebuild the state after an old block, so that a development chain can rewind to it."""
-        historical_states, known = (
-            None if self.persistence is None else self.persistence.historical_states,
-            self.chain.block(block_hash),
-        )
+        historical_states = None if self.persistence is None else self.persistence.historical_states
+        known = self.chain.block(block_hash)
         if (
             not self._rewindable
             or historical_states is None
@@ -349,7 +355,7 @@ class LiveChain:
 
     def _on_store_error(self, error: StoreError) -> None:
         if self.store_error is None:
-            self.log.error("the chain store refuses blocks", error=str(error))
+            self.log.error("failed to write to the chain store", error=str(error))
         self.store_error = str(error)
 
     # Background maintenance
@@ -360,22 +366,31 @@ class LiveChain:
         while True:
             busy = self.persistence is not None and self.persistence.maintain(self.chain)
             self._cross_checker.step()
-            moved, seen = self.chain.head.number != seen, self.chain.head.number
+            moved = self.chain.head.number != seen
+            seen = self.chain.head.number
             if moved and self.persistence is not None and self._sync_every_block:
                 await asyncio.to_thread(self.persistence.store.sync)
             await asyncio.sleep(MAINTENANCE_BUSY_S if busy else MAINTENANCE_IDLE_S)
 
     def _create_metrics(self, registry: CollectorRegistry) -> None:
-        Gauge("chain_head_block", "Number of the head", registry=registry).set_function(lambda: self.chain.head.number)
+        Gauge("chain_head_block", "Number of the head block", registry=registry).set_function(
+            lambda: self.chain.head.number
+        )
         Gauge("txpool_transactions", "Transactions in the pool", registry=registry).set_function(lambda: len(self.pool))
         self._validation_results = Counter(
-            "flashblocks_judged", "Flashblocks applied, by verdict", ["status"], registry=registry
+            "flashblocks_judged", "Flashblocks validated, by validation result", ["status"], registry=registry
         )
         self._apply_seconds = Histogram(
-            "flashblocks_apply_seconds", "Execution of one flashblock", buckets=EXECUTION_BUCKETS_S, registry=registry
+            "flashblocks_apply_seconds",
+            "Time to execute one flashblock, in seconds",
+            buckets=EXECUTION_BUCKETS_S,
+            registry=registry,
         )
         self._import_seconds = Histogram(
-            "chain_import_seconds", "Import of one block", buckets=EXECUTION_BUCKETS_S, registry=registry
+            "chain_import_seconds",
+            "Time to import one block, in seconds",
+            buckets=EXECUTION_BUCKETS_S,
+            registry=registry,
         )
 
 

@@ -40,5 +40,7 @@ class PoolAdmin(DropMethods):
         }
         dropped = live.pool.drop_by_operator(tx_hash for tx_hash in hashes if tx_hash not in preconfirmed)
         if dropped:
-            live.log.warning("dropped for the operator", count=len(dropped), first=data(dropped[0].hash))
+            live.log.warning(
+                "operator dropped transactions from the pool", count=len(dropped), first=data(dropped[0].hash)
+            )
         return dropped

@@ -42,7 +42,10 @@ class PoolIntake:
         fetch_accounts: Callable[[Sequence[Transaction]], Awaitable[None]] = skip_account_fetch,
     ) -> None:
         self._fetch_accounts = fetch_accounts
-        self._pool, self._recover, self._on_submitted, self._trust_senders = pool, recover, on_submitted, trust_senders
+        self._pool = pool
+        self._recover = recover
+        self._on_submitted = on_submitted
+        self._trust_senders = trust_senders
 
     async def receive(
         self,

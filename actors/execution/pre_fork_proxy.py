@@ -37,7 +37,9 @@ class PreForkProxy:
     """
 
     def __init__(self, reader: ForkReader, first: int, is_local: Callable[[str], bool]) -> None:
-        self._reader, self._first, self._is_local = reader, first, is_local
+        self._reader = reader
+        self._first = first
+        self._is_local = is_local
         self._unknown: dict[str, None] = {}
 
     def wrap_methods(self, methods: dict[str, Method]) -> dict[str, Method]:

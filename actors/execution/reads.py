@@ -71,7 +71,10 @@ class RpcReads:
         pool_nonce: Callable[[bytes, int], Awaitable[int]],
         pooled_transaction: Callable[[bytes], Awaitable[Transaction | None]],
     ) -> None:
-        self._view, self._run, self._pool_nonce, self._pooled_transaction = view, run, pool_nonce, pooled_transaction
+        self._view = view
+        self._run = run
+        self._pool_nonce = pool_nonce
+        self._pooled_transaction = pooled_transaction
         self._cached_tip = (b"", 0)
 
     def methods(self) -> dict[str, Method]:
@@ -369,7 +372,8 @@ class RpcReads:
 
     async def proof(self, account: str, keys: Any, block: Any = None) -> dict[str, Any]:
         """eth_getProof (EIP-1186): return the account and slots with their Merkle proofs, also for `pending`."""
-        owner, requested = parse_address(account), parse_proof_keys(keys)
+        owner = parse_address(account)
+        requested = parse_proof_keys(keys)
         # Unlike other state reads, a proof must match the root of exactly this block.
         found = await self._view.block(block)
         if found is None:
@@ -392,10 +396,8 @@ class RpcReads:
                 raise RpcError(SERVER_ERROR, "unknown block")
             return await self._format_block(found, lambda: logs_json(found, wanted))
         first, last = await self._view.find_block(wanted.from_block), await self._view.find_block(wanted.to_block)
-        start, end = (
-            _height(first, wanted.from_block, self._head_number()),
-            _height(last, wanted.to_block, self._head_number()),
-        )
+        start = _height(first, wanted.from_block, self._head_number())
+        end = _height(last, wanted.to_block, self._head_number())
         if start > end and wanted.from_block.number is not None and wanted.to_block.number is None:
             return []
         if start > end:
@@ -407,7 +409,8 @@ class RpcReads:
         return result
 
     def _collect_logs(self, wanted: LogFilter, start: int, last: RpcBlock) -> Steps[list[dict[str, Any]]]:
-        began, collected = time.monotonic(), list[dict[str, Any]]()
+        began = time.monotonic()
+        collected = list[dict[str, Any]]()
         for number in self._view.chain.heights_with_logs(wanted.addresses, start, last.number):
             block = last if number == last.number else self._view.chain.by_number(number)
             if block is None:

@@ -37,7 +37,8 @@ async def run_in_slices(steps: Steps[T], *, low_priority: bool = False) -> T:
         low_priority: Run long steps in a niced thread, so that other threads and processes get the CPU first.
     """
     threads = _LOW_PRIORITY_EXECUTOR if low_priority else None
-    paused, gas = time.perf_counter(), None
+    paused = time.perf_counter()
+    gas = None
     while True:
         use_thread = gas is not None and gas >= LONG_RUNNING_GAS_MIN  # a long step cannot yield, so it runs in a thread
         if use_thread:

@@ -31,12 +31,10 @@ class ChainView:
         historical_states: HistoricalStateReader | None = None,
         wrap_state: Callable[[WorldState], WorldState] = lambda state: state,
     ) -> None:
-        self.chain, self.spec, self._historical_states, self._wrap_state = (
-            chain,
-            chain.spec,
-            historical_states,
-            wrap_state,
-        )
+        self.chain = chain
+        self.spec = chain.spec
+        self._historical_states = historical_states
+        self._wrap_state = wrap_state
 
     @property
     def states_kept(self) -> int | None:

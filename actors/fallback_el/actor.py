@@ -2,49 +2,78 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
+from msgspec import Meta
 
+from flashblocks.actors.component.options import GenesisPath, Group, Host, LogLevel, Name
 from flashblocks.actors.execution.client import ClientOptions, ExecutionClient
 from flashblocks.actors.execution.warm_up import warm_up
 from flashblocks.actors.fallback_el.payloads import FallbackPayloadSource
+from flashblocks.tracing.logs import Logger
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The fallback EL's options."""
 
-    name: str
-    group: int = 0
-    host: str = "127.0.0.1"
-    engine_host: str = ""
-    """Address of the Engine API, which only the own group talks to; empty is `host`."""
-    data_dir: str = ""
-    """Directory of the chain store and the logs; empty keeps the chain in memory only."""
-    log_level: str = "info"
-    jwt_secret_path: str = ""
-    """File with the Engine API's secret in hex; empty lets everybody in (tests only)."""
-    operator_addresses: list[str] = []
-    """Who may command from other machines without a token of the JWT secret; `*`: everybody."""
-    genesis_path: str
-    engine_port: int = 8551
-    rpc_port: int = 8544
-    peer_urls: list[str] = []
-    """RPC of other execution clients, for blocks that were missed."""
-    sync_every_block: bool = True
-    """Force each block to the medium, so that it survives power loss and not only a killed process."""
-    archive: bool = False
-    """Answer the state after every block, not only after the last 128."""
-    second_opinions: bool = True
-    """Execute a block with both engines now and then; one client of a machine is enough for that."""
-    rewindable: bool = False
-    """A development chain that is taken back: to any block, and what is withdrawn does not wait in the pool again."""
+    name: Name
+    group: Group = 0
+    host: Host = "127.0.0.1"
+    engine_host: Annotated[
+        str, Meta(description="IP address for the Engine API, which only this group uses; empty uses --host")
+    ] = ""
+    data_dir: Annotated[
+        str, Meta(description="Directory for the chain store and traces; empty keeps the chain in memory only")
+    ] = ""
+    log_level: LogLevel = "info"
+    jwt_secret_path: Annotated[
+        str,
+        Meta(
+            description="Path to the file with the Engine API's JWT secret in hex; empty disables authentication "
+            "(tests only)"
+        ),
+    ] = ""
+    operator_addresses: Annotated[
+        list[str],
+        Meta(
+            description="Remote IP addresses or networks that may call operator methods without a JWT; `*` allows all"
+        ),
+    ] = []
+    genesis_path: GenesisPath
+    engine_port: Annotated[int, Meta(description="TCP port of the Engine API; 0 picks a free port")] = 8551
+    rpc_port: Annotated[int, Meta(description="TCP port of the Ethereum JSON-RPC; 0 picks a free port")] = 8544
+    peer_urls: Annotated[
+        list[str], Meta(description="RPC URLs of other execution clients, used to backfill missed blocks")
+    ] = []
+    sync_every_block: Annotated[
+        bool,
+        Meta(
+            description="Fsync the chain store after new blocks, so that they survive a power loss and not only a "
+            "killed process"
+        ),
+    ] = True
+    archive: Annotated[bool, Meta(description="Serve the state of every block, not only of the last 128")] = False
+    second_opinions: Annotated[
+        bool,
+        Meta(
+            description="Cross-check the EVM by re-executing occasional blocks with a second implementation; one "
+            "client per machine is enough"
+        ),
+    ] = True
+    rewindable: Annotated[
+        bool,
+        Meta(
+            description="Run a development chain that can be rewound to any block; rewound transactions do not return"
+            " to the pool"
+        ),
+    ] = False
 
 
 class FallbackEl:
     """The fallback EL component. After `start` it serves immediately, at the head where it was stopped or killed."""
 
-    def __init__(self, settings: Settings, log: Any) -> None:
+    def __init__(self, settings: Settings, log: Logger) -> None:
         self.settings = settings
         options = ClientOptions(
             component="fallback-el",

@@ -36,7 +36,7 @@ async def build_fallback_flashblock(
         followed = live.follower.followed_block(payload_id)
         expected = 0 if followed is None else followed.last_index + 1
         if index != expected:
-            raise UnexpectedIndex(f"index {index} is not next, {expected} is")
+            raise UnexpectedIndex(f"cannot build flashblock {index}: the next index is {expected}")
         if followed is None:
             opened = base_flashblock()
             built = opened if isinstance(opened, BuiltFlashblock) else await _fill_and_seal(opened)
@@ -58,7 +58,8 @@ def create_flashblock_builder(
     """
     limits = BlockLimits(gas_limit=block.gas_limit)
     limits = limits.with_da_size(*live.max_da_size).with_gas_limit(live.gas_limit_override)
-    full_budget, clock = flashblock_budget(limits, 1, 1), time.monotonic
+    full_budget = flashblock_budget(limits, 1, 1)
+    clock = time.monotonic
     return FlashblockBuilder(
         payload_id, index, block, live.pool, BundlePool(), full_budget, clock, live.prefetcher, forced
     )

@@ -38,7 +38,7 @@ class BlockBuild:
     def __init__(self, live: LiveChain, payload_id: bytes, parent: Header, attributes: PayloadAttributes) -> None:
         """Execute the forced transactions. Raises InvalidAttributes if one of them cannot be executed."""
         state = live.chain.state(parent.hash)
-        assert state is not None, "builds begin on the head"
+        assert state is not None, "a build starts on the head, which has its state"
         hashes = live.chain.ancestor_hashes(parent.hash)
         opened = OpenBlock.start(live.spec, parent, state, attributes, block_hashes=hashes)
         self.base_flashblock = build_base_flashblock(opened, payload_id, attributes.transactions)
@@ -47,19 +47,25 @@ class BlockBuild:
         self.block = opened.fork()
         self.uses_pool = not attributes.no_tx_pool
         self.task: asyncio.Task[None] | None = None
-        self._long_running_lock, self._long_running_done = asyncio.Lock(), False
-        self._live, self._payload_id = live, payload_id
+        self._long_running_lock = asyncio.Lock()
+        self._long_running_done = False
+        self._live = live
+        self._payload_id = payload_id
 
     async def fill(self) -> None:
         """Add transactions whenever the pool changes, until cancelled or `BUILD_LIFETIME_S` has passed.
 
         Filling is skipped while the builder's flashblocks for this payload arrive, because this block would go unused.
         """
-        pool, seen, deadline_s = self._live.pool, -1, time.monotonic() + BUILD_LIFETIME_S
+        pool = self._live.pool
+        seen = -1
+        deadline_s = time.monotonic() + BUILD_LIFETIME_S
         while time.monotonic() < deadline_s:
             await asyncio.sleep(FILL_PAUSE_S)
             if self._live.follower.followed_block(self._payload_id) is None and seen != pool.revision:
-                revision, exhausted, builder = pool.revision, False, self._start_flashblock()
+                revision = pool.revision
+                exhausted = False
+                builder = self._start_flashblock()
                 while not exhausted:
                     now = time.monotonic()
                     exhausted = builder.run(now + FILL_SLICE_S, now + TRANSACTION_S_MAX)
@@ -106,7 +112,8 @@ class BlockBuild:
 
     def flashblocks(self) -> list[Flashblock]:
         """Return the block so far as flashblocks: index 0 with the forced transactions, then those from the pool."""
-        builder, self._flashblock_builder = self._flashblock_builder, None
+        builder = self._flashblock_builder
+        self._flashblock_builder = None
         if builder is not None and builder.packer.included:
             self._flashblocks.append(builder.seal().flashblock)
         return self._flashblocks
@@ -120,9 +127,11 @@ class SingleFlashblockBuild:
 
     def __init__(self, live: LiveChain, payload_id: bytes, parent: Header, attributes: PayloadAttributes) -> None:
         state = live.chain.state(parent.hash)
-        assert state is not None, "builds begin on the head"
-        self.uses_pool, self.task = True, None
-        self._live, self._payload_id = live, payload_id
+        assert state is not None, "a build starts on the head, which has its state"
+        self.uses_pool = True
+        self.task = None
+        self._live = live
+        self._payload_id = payload_id
         self._inputs = parent, state, attributes
         self._long_running_lock = asyncio.Lock()
         self._flashblock_builder: FlashblockBuilder | None = None
@@ -158,12 +167,12 @@ class SingleFlashblockBuild:
 
     def sealed(self) -> SealedBlock:
         """Return the sealed block."""
-        assert self._built is not None, "filled before"
+        assert self._built is not None, "final_fill was called first"
         return self._built.sealed
 
     def flashblocks(self) -> list[Flashblock]:
         """Return the block's single flashblock."""
-        assert self._built is not None, "filled before"
+        assert self._built is not None, "final_fill was called first"
         return [self._built.flashblock]
 
 

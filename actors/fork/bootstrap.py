@@ -104,7 +104,10 @@ async def _fetch_initial_state(
         used |= recorder.used
         if not recorder.missing:
             return reader.cache.parts([*used, *history])
-    raise CannotFork(f"block {block.number}: its L1 attributes touch more and more of the state")
+    raise CannotFork(
+        f"block {block.number}: its system transactions still need more state after {DISCOVERY_ROUNDS_MAX} "
+        "rounds of fetching"
+    )
 
 
 async def _fetch_pinned_block(options: ForkOptions) -> tuple[PinnedBlock, int]:
@@ -113,7 +116,7 @@ async def _fetch_pinned_block(options: ForkOptions) -> tuple[PinnedBlock, int]:
     method = "eth_getBlockByHash" if len(name) == 66 else "eth_getBlockByNumber"
     endpoints = EndpointPool(
         options.urls,
-        f"block {wanted}" if wanted else "the newest block",
+        f"block {wanted}" if wanted else "the latest block",
         attempts_max=INITIAL_ATTEMPTS_MAX * len(options.urls),
     )
     try:
@@ -123,7 +126,9 @@ async def _fetch_pinned_block(options: ForkOptions) -> tuple[PinnedBlock, int]:
         await endpoints.close()
     chain_id, block, newest = results
     if not isinstance(block, dict):
-        raise CannotFork(f"chain {to_int(chain_id, 'chain id')} has no block {wanted}: its newest is {to_int(newest)}")
+        raise CannotFork(
+            f"chain {to_int(chain_id, 'chain id')} has no block {wanted}: its latest block is {to_int(newest)}"
+        )
     try:
         return parse_pinned_block(to_int(chain_id, "chain id"), block), endpoints.requests
     except WireError as error:
@@ -136,4 +141,4 @@ def _find_cached_block(options: ForkOptions) -> PinnedBlock:
         if options.block in ("", "safe", "finalized", str(block.number), data(block.hash)):
             return block
     named = f"block {options.block}" if options.block else "forked block"
-    raise ForkFetchError(f"there is no {named} under {options.directory}: fork it once with --fork URL")
+    raise ForkFetchError(f"no {named} is cached in {options.directory}: fork it once with --fork URL")

@@ -39,7 +39,8 @@ class ForkFetchError(Exception):
 class _RequestFailed(Exception):
     def __init__(self, kind: FailureKind, text: str, wait_s: float = 0.0) -> None:
         super().__init__(text)
-        self.kind, self.wait_s = kind, wait_s
+        self.kind = kind
+        self.wait_s = wait_s
 
 
 class EndpointPool:
@@ -60,7 +61,8 @@ class EndpointPool:
         self.requests = 0
         """The number of HTTP round trips so far."""
         self._endpoints = [Endpoint(url) for url in urls]
-        self._block, self._reserve_calls = block, reserve_calls
+        self._block = block
+        self._reserve_calls = reserve_calls
         self._session: aiohttp.ClientSession | None = None
         self._concurrency = asyncio.Semaphore(CONCURRENT_REQUESTS_MAX)
 
@@ -106,7 +108,7 @@ class EndpointPool:
                 continue
             endpoint.record_success()
             return endpoint, results
-        raise ForkFetchError(f"no answer about {self._block}: {text}")
+        raise ForkFetchError(f"failed to fetch data for {self._block}: {text}")
 
     async def _query_endpoint(self, endpoint: Endpoint, requests: Sequence[RpcRequest]) -> list[Any]:
         size = endpoint.calls_per_batch
@@ -135,7 +137,8 @@ class EndpointPool:
             _, text = parse_rpc_error(reply if isinstance(reply, dict) else None) or (0, "")
             kind = classify_failure(text) if isinstance(reply, dict) and text else FailureKind.BATCH_TOO_LARGE
             raise _RequestFailed(
-                kind if kind is FailureKind.RATE_LIMITED else FailureKind.BATCH_TOO_LARGE, text or "no list of answers"
+                kind if kind is FailureKind.RATE_LIMITED else FailureKind.BATCH_TOO_LARGE,
+                text or "the response to a batch is not a list of the same length",
             )
         by_number = {each.get("id"): each for each in reply if isinstance(each, dict)}
         return [_unwrap_result(request, by_number.get(number)) for number, request in enumerate(requests)]
@@ -166,7 +169,7 @@ class EndpointPool:
                 classify_failure(text, status=response.status), f"HTTP {response.status} {text}".strip(), wait_s
             )
         if reply is None:
-            raise _RequestFailed(FailureKind.DOWN, "the answer is not JSON")
+            raise _RequestFailed(FailureKind.DOWN, "the response is not JSON")
         return reply
 
 

@@ -73,7 +73,8 @@ class ForkReader:
     """Loads fork state into `cache`, from the disk store or the endpoints."""
 
     def __init__(self, file: ForkFile) -> None:
-        self.file, self.cache = file, ForkStateCache()
+        self.file = file
+        self.cache = ForkStateCache()
         self._store = ForkStateStore(Path(file.directory))
         self._endpoints = EndpointPool(file.urls, f"block {file.number}", self._reserve_calls)
         self._in_flight: dict[StateKey, asyncio.Future[None]] = {}
@@ -131,7 +132,9 @@ class ForkReader:
     async def forward_request(self, method: str, parameters: list[Any]) -> Any:
         """Forward a request about pre-fork data to an endpoint and return its result. Raises ForkFetchError."""
         if not self.file.urls:
-            raise ForkFetchError(f"that block is older than the fork at {self.file.number}, which runs offline")
+            raise ForkFetchError(
+                f"cannot serve data from before the fork at block {self.file.number} while the fork is offline"
+            )
         _, results = await self._endpoints.query(lambda _: [RpcRequest(method, parameters)])
         return results[0]
 
@@ -158,7 +161,7 @@ class ForkReader:
     async def _fetch(self, keys: list[StateKey]) -> None:
         if not self.file.urls:
             raise ForkFetchError(
-                f"block {self.file.number} is forked offline, and this part of it was never read: start once without "
+                f"the requested state of forked block {self.file.number} is not cached: start once without "
                 "--fork-offline"
             )
         request_options: dict[str, bool] = {}
@@ -172,7 +175,8 @@ class ForkReader:
             try:
                 parts = parse_state_responses(keys, self.file.pin, results, **request_options)
             except ProofUnavailable as error:
-                text, endpoint.has_proofs = str(error), False
+                text = str(error)
+                endpoint.has_proofs = False
                 continue
             except BlockHashMismatch as error:
                 text = str(error)

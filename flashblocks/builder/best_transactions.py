@@ -105,12 +105,16 @@ class MergedBestTransactions:
         """Remove and return the best remaining candidate, or None."""
         if self._pool_needs_advance:
             # Advance lazily: the pool's next transaction depends on whether the previous one was included.
-            self._from_pool, self._pool_needs_advance = self._next_from_pool(), False
-        pooled, bundled = self._from_pool, self._from_bundles
+            self._from_pool = self._next_from_pool()
+            self._pool_needs_advance = False
+        pooled = self._from_pool
+        bundled = self._from_bundles
         if bundled is not None and (pooled is None or bundled.tip > pooled.tip):
-            self._from_bundles, self._bundle_was_last = self._bundles.pop_best(), True
+            self._from_bundles = self._bundles.pop_best()
+            self._bundle_was_last = True
             return bundled
-        self._pool_needs_advance, self._bundle_was_last = pooled is not None, False
+        self._pool_needs_advance = pooled is not None
+        self._bundle_was_last = False
         return pooled
 
     def skip_sender(self, sender: bytes) -> None:

@@ -110,7 +110,7 @@ class FlashblockBudget:
 def flashblock_budget(limits: BlockLimits, share: int, shares: int) -> FlashblockBudget:
     """Return the budget of flashblock ``share`` of ``shares``, counted from 1 (index 0 has no pool transactions)."""
     if not 1 <= share <= shares:
-        raise ValueError(f"share {share} of {shares}")
+        raise ValueError(f"budget share {share} is not between 1 and {shares}")
 
     def part(limit: int) -> int:
         # The last share gets the full limit, so that rounding down wastes nothing.

@@ -48,7 +48,8 @@ def parse_bundle(obj: Any, head_number: int) -> Bundle:
     if not isinstance(obj, Mapping):
         raise _invalid_bundle_error("expected an object")
     transaction = _parse_single_transaction(obj.get("txs"))
-    block_min, block_max = _optional_quantity(obj, "minBlockNumber"), _optional_quantity(obj, "maxBlockNumber")
+    block_min = _optional_quantity(obj, "minBlockNumber")
+    block_max = _optional_quantity(obj, "maxBlockNumber")
     latest_max = head_number + BLOCK_RANGE_BLOCKS_MAX
     if block_max is None:
         block_max = latest_max
@@ -57,12 +58,11 @@ def parse_bundle(obj: Any, head_number: int) -> Bundle:
     if block_max > latest_max:
         raise _invalid_bundle_error(f"block_number_max ({block_max}) is too high (max allowed: {latest_max})")
     _check_range("block_number", block_min, block_max)
-    index_min, index_max = (
-        _optional_quantity(obj, "minFlashblockNumber"),
-        _optional_quantity(obj, "maxFlashblockNumber"),
-    )
+    index_min = _optional_quantity(obj, "minFlashblockNumber")
+    index_max = _optional_quantity(obj, "maxFlashblockNumber")
     _check_range("flashblock_number", index_min, index_max)
-    time_min, time_max = _optional_seconds(obj, "minTimestamp"), _optional_seconds(obj, "maxTimestamp")
+    time_min = _optional_seconds(obj, "minTimestamp")
+    time_max = _optional_seconds(obj, "maxTimestamp")
     _check_range("timestamp", time_min, time_max)
     return Bundle(
         transaction=transaction,

@@ -15,8 +15,24 @@ node followed a leader that died), building continues at k+1 and nothing is stre
 
 import enum
 
-import msgspec
-
+from flashblocks.builder.actions import (
+    Action,
+    BuildBaseFlashblockAction,
+    BuildFlashblockAction,
+    CancelJobAction,
+    CancelReason,
+    PublishAction,
+    ScheduleTickAction,
+)
+from flashblocks.builder.events import (
+    BuildFailedEvent,
+    CandidateBuiltEvent,
+    Event,
+    FlashblockCommittedEvent,
+    GetPayloadEvent,
+    PayloadAttributesEvent,
+    TickEvent,
+)
 from flashblocks.builder.schedule import FlashblockTiming, is_in_first_half, trigger_times_s
 
 RECENT_PAYLOADS_MAX = 16
@@ -33,132 +49,12 @@ class JobPhase(enum.Enum):
     COMPLETE = "complete"
 
 
-class CancelReason(enum.Enum):
-    """Why a payload job ended. The value is the suffix of the cancellation metric."""
-
-    RESOLVED = "resolved"
-    NEW_FCU = "new_fcu"
-    DEADLINE = "deadline"
-    COMPLETE = "complete"
-    ERROR = "error"
-
-
-class PayloadAttributesEvent(msgspec.Struct, frozen=True):
-    """A forkchoice update with payload attributes arrived.
-
-    ``followed_index`` is the last index of this payload that was already executed here, or None.
-    """
-
-    payload_id: bytes
-    timestamp_s: float
-    no_tx_pool: bool = False
-    followed_index: int | None = None
-    single_flashblock: bool = False
-
-
-class CandidateBuiltEvent(msgspec.Struct, frozen=True):
-    """The requested flashblock has a sealed candidate, or a better one than before."""
-
-    payload_id: bytes
-    index: int
-
-
-class BuildFailedEvent(msgspec.Struct, frozen=True):
-    """The requested flashblock could not be built."""
-
-    payload_id: bytes
-    index: int
-
-
-class FlashblockCommittedEvent(msgspec.Struct, frozen=True):
-    """A committed flashblock was executed here. ``foreign`` is true if it differs from this builder's own."""
-
-    payload_id: bytes
-    index: int
-    foreign: bool
-
-
-class GetPayloadEvent(msgspec.Struct, frozen=True):
-    """getPayload was called: the published flashblocks are the block, and no more may follow."""
-
-    payload_id: bytes
-
-
-class TickEvent(msgspec.Struct, frozen=True):
-    """The time requested by ``ScheduleTickAction`` has come."""
-
-
-Event = (
-    PayloadAttributesEvent
-    | CandidateBuiltEvent
-    | BuildFailedEvent
-    | FlashblockCommittedEvent
-    | GetPayloadEvent
-    | TickEvent
-)
-
-
-class BuildBaseFlashblockAction(msgspec.Struct, frozen=True):
-    """Build index 0 of this payload now, with only the forced transactions.
-
-    For a single-flashblock block, only execute them: index 0 is built on top of them later.
-    """
-
-    payload_id: bytes
-
-
-class BuildFlashblockAction(msgspec.Struct, frozen=True):
-    """Build candidates of this flashblock, replacing any other build, until the last one is published at ``due_s``.
-
-    Attributes:
-        share, shares: The block may be filled up to ``share``/``shares`` of its limits.
-        last: Whether this is the block's last flashblock.
-        may_be_late: Whether a long-running transaction may delay it, because it is early in the block or the only one.
-    """
-
-    payload_id: bytes
-    index: int
-    share: int
-    shares: int
-    due_s: float
-    last: bool = False
-    may_be_late: bool = False
-
-
-class PublishAction(msgspec.Struct, frozen=True):
-    """Publish the candidate. ``late_s`` is the delay after its trigger (0 for index 0).
-
-    ``waited`` is true if there was no candidate at the trigger and this is the first one.
-    """
-
-    payload_id: bytes
-    index: int
-    late_s: float
-    waited: bool = False
-
-
-class ScheduleTickAction(msgspec.Struct, frozen=True):
-    """Call ``step`` with a ``TickEvent`` at this time. Replaces an earlier request."""
-
-    at_s: float
-
-
-class CancelJobAction(msgspec.Struct, frozen=True):
-    """Stop all work on this payload and discard whatever was built but not published."""
-
-    payload_id: bytes
-    reason: CancelReason
-    unpublished: bool
-
-
-Action = BuildBaseFlashblockAction | BuildFlashblockAction | PublishAction | ScheduleTickAction | CancelJobAction
-
-
 class BuilderCore:
     """The state machine of the builder's current payload job. See the module docstring."""
 
     def __init__(self, timing: FlashblockTiming, extra_deadline_s: float = EXTRA_DEADLINE_S_DEFAULT) -> None:
-        self._timing, self._extra_deadline_s = timing, extra_deadline_s
+        self._timing = timing
+        self._extra_deadline_s = extra_deadline_s
         self._resolved: list[bytes] = []
         self.phase = JobPhase.IDLE
         self.has_candidate = False
@@ -213,15 +109,16 @@ class BuilderCore:
             # A repeated update: the job with this id is running or was stopped by getPayload. Neither restarts.
             return []
         actions = self._end_job(CancelReason.NEW_FCU)
-        self.payload_id, self.timestamp_s, self.no_tx_pool = event.payload_id, event.timestamp_s, event.no_tx_pool
-        self.triggers, self.used_triggers, self.resumed_after_index, self.single_flashblock = (
-            (),
-            0,
-            0,
-            event.single_flashblock,
-        )
+        self.payload_id = event.payload_id
+        self.timestamp_s = event.timestamp_s
+        self.no_tx_pool = event.no_tx_pool
+        self.triggers = ()
+        self.used_triggers = 0
+        self.resumed_after_index = 0
+        self.single_flashblock = event.single_flashblock
         if event.followed_index is None:
-            self.phase, self.index = JobPhase.OPENING, 0
+            self.phase = JobPhase.OPENING
+            self.index = 0
             return [*actions, BuildBaseFlashblockAction(event.payload_id)]
         self.resumed_after_index = event.followed_index
         return [*actions, *self._schedule(event.followed_index + 1, now_s, taken_over=True)]
@@ -253,7 +150,8 @@ class BuilderCore:
         if self.used_triggers == len(self.triggers) or self._is_single_flashblock_done:
             return self._complete()
         self.phase = JobPhase.BUILDING
-        due_s, last = self.triggers[self.used_triggers], self.used_triggers == len(self.triggers) - 1
+        due_s = self.triggers[self.used_triggers]
+        last = self.used_triggers == len(self.triggers) - 1
         share = min(self.resumed_after_index + self.used_triggers + 1, self.shares)
         # The first flashblock must be on time, so that other transactions get one, unless it is the only one.
         may_be_late = last if self.used_triggers == 0 else is_in_first_half(self._timing, self.timestamp_s, due_s)
@@ -306,7 +204,8 @@ class BuilderCore:
         if self.phase is not JobPhase.BUILDING:
             return []
         waited = not self.has_candidate and now_s > self.triggers[self.used_triggers]
-        self.has_candidate, self.failed = True, False
+        self.has_candidate = True
+        self.failed = False
         return self._advance(now_s, waited=waited)
 
     def _on_build_failed(self, event: BuildFailedEvent, now_s: float) -> list[Action]:
@@ -316,7 +215,8 @@ class BuilderCore:
             return self._end_job(CancelReason.ERROR)
         if self.phase is not JobPhase.BUILDING:
             return []
-        self.has_candidate, self.failed = False, True
+        self.has_candidate = False
+        self.failed = True
         return self._advance(now_s)
 
     def _on_flashblock_committed(self, event: FlashblockCommittedEvent, now_s: float) -> list[Action]:
@@ -342,6 +242,9 @@ class BuilderCore:
         ended = CancelJobAction(self.payload_id, ended_by, unpublished)
         if reason in (CancelReason.RESOLVED, CancelReason.DEADLINE):
             self._resolved = [*self._resolved, self.payload_id][-RECENT_PAYLOADS_MAX:]
-        self.phase, self.payload_id, self.triggers, self.used_triggers = JobPhase.IDLE, b"", (), 0
+        self.phase = JobPhase.IDLE
+        self.payload_id = b""
+        self.triggers = ()
+        self.used_triggers = 0
         self.has_candidate = self.failed = False
         return [ended]

@@ -24,7 +24,9 @@ from flashblocks.execution.primitives.transaction import Transaction, decode_tra
 from flashblocks.wire.flashblock import Flashblock
 
 # Upper bounds on encoded sizes in a flashblock: a receipt without logs, a log without topics and data, a topic.
-RECEIPT_BYTES, LOG_BYTES, TOPIC_BYTES = 64, 32, 34
+RECEIPT_BYTES = 64
+LOG_BYTES = 32
+TOPIC_BYTES = 34
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,7 +56,8 @@ class OpenBlockExecutor:
     """The packer's `TransactionExecutor` on an open block. Aborts a transaction still running at ``deadline_s``."""
 
     def __init__(self, block: OpenBlock, clock: Callable[[], float], prefetcher: Prefetcher) -> None:
-        self.block, self._prefetcher = block, prefetcher
+        self.block = block
+        self._prefetcher = prefetcher
         self.deadline_s: float | None = None
         self.timed_out: list[Transaction] = []  # aborted at the deadline
         self.missing_state: list[Transaction] = []  # touched fork state that is not imported yet
@@ -66,8 +69,9 @@ class OpenBlockExecutor:
         """Append the transaction, or leave the block unchanged and return the reason."""
         transaction = candidate.transaction
         if self._prefetcher.is_prefetching(transaction.hash):
-            return Unexecutable("what it needs is being read")
-        mark, began_s = self.block.checkpoint(), self._clock()
+            return Unexecutable("the transaction's fork state is still being fetched")
+        mark = self.block.checkpoint()
+        began_s = self._clock()
         try:
             receipt = self.block.append(transaction, deadline=self.deadline_s, clock=self._clock)
         except OutOfTime as error:
@@ -136,8 +140,11 @@ class FlashblockBuilder:
         forced: tuple[Transaction, ...] = (),
     ) -> None:
         prefetcher = prefetcher or NullPrefetcher()
-        self.payload_id, self.index, self._block = payload_id, index, block
-        self._pool, self._bundles = pool, bundles
+        self.payload_id = payload_id
+        self.index = index
+        self._block = block
+        self._pool = pool
+        self._bundles = bundles
         self._first_transaction = block.transaction_count - len(forced)
         self._clock = clock
         self._prefetcher = prefetcher
@@ -186,7 +193,8 @@ class FlashblockBuilder:
 
         Returns None if there is none, if the flashblock already has transactions, or if all of them are backing off.
         """
-        pool, bundles = self._pool, self._bundles
+        pool = self._pool
+        bundles = self._bundles
         if self.packer.included or not any(each in pool or each in bundles for each in pool.long_running_hashes()):
             return None
         best_transactions = self._best_transactions()

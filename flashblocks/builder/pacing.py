@@ -17,7 +17,8 @@ from flashblocks.builder.schedule import FlashblockTiming
 SLICE_S = 0.004  # of uninterrupted work before yielding to the event loop
 FIRST_SCAN_DELAY_S = 0.020  # the flashblock just published is being validated, perhaps on the same processor
 FILL_S_MIN = 0.008  # however near the trigger is, so that a block started late need not be empty
-CATCH_UP_LAG_S, CATCH_UP_FILL_S = 0.100, 0.100
+CATCH_UP_LAG_S = 0.100
+CATCH_UP_FILL_S = 0.100
 """A block this late is catching up. It gets longer to fill: transactions have queued, and empty blocks gain nothing."""
 SCAN_PAUSE_S_MIN = 0.025  # between two scans of a pool that keeps changing
 SCAN_PAUSE_FACTOR = 4  # pause this many times a scan's duration before the next scan
@@ -25,7 +26,8 @@ SEAL_EVERY_S = 0.090
 MARGIN_S = 0.002
 RESEAL_DELAY_S_MAX = 0.004  # if sealing again would be later than this, the older candidate is published
 INITIAL_SEAL_COST_S = 0.005
-INITIAL_PASS_COST_S, PASS_COST_S_MAX = 0.003, 0.020
+INITIAL_PASS_COST_S = 0.003
+PASS_COST_S_MAX = 0.020
 COST_DECAY = 0.9
 
 EXECUTION_TIME_DIVISOR = 2  # execution may take half of the flashblock interval
@@ -108,7 +110,10 @@ class BuildPacer:
     def __init__(
         self, began_s: float, due_s: float, allowance_s: float, costs: CostEstimates, *, last: bool = False
     ) -> None:
-        self._due_s, self._allowance_s, self._costs, self.last = due_s, allowance_s, costs, last
+        self._due_s = due_s
+        self._allowance_s = allowance_s
+        self._costs = costs
+        self.last = last
         self._revision = -1
         self._exhausted = True
         self._began_s = began_s
@@ -162,7 +167,8 @@ class BuildPacer:
 
     def record_scan(self, began_s: float, ended_s: float, revision: int) -> None:
         """Record a pool scan at this revision. An expensive scan postpones the next one."""
-        self._revision, self._pass_s = revision, ended_s - began_s
+        self._revision = revision
+        self._pass_s = ended_s - began_s
         self._scan_at_s = ended_s + max(SCAN_PAUSE_S_MIN, SCAN_PAUSE_FACTOR * (ended_s - began_s))
 
     def record_fill(self, took_s: float, *, exhausted: bool, unsealed: bool) -> None:
@@ -178,4 +184,6 @@ class BuildPacer:
         """Record that a candidate was sealed."""
         self._costs.record_seal(ended_s - began_s)
         self.sealing_s += ended_s - began_s
-        self.sealed_any, self.has_unsealed_changes, self._sealed_at_s = True, False, ended_s
+        self.sealed_any = True
+        self.has_unsealed_changes = False
+        self._sealed_at_s = ended_s

@@ -125,7 +125,8 @@ class TransactionPacker:
             if not outcome.stale:
                 self.best.skip_sender(candidate.sender)
             return
-        gas_cap, size_bytes_max = self.budget.limits.gas_per_transaction, self.budget.limits.flashblock_bytes
+        gas_cap = self.budget.limits.gas_per_transaction
+        size_bytes_max = self.budget.limits.flashblock_bytes
         if outcome.size_bytes > size_bytes_max:
             self._undo_and_drop(candidate, f"its result has {outcome.size_bytes} bytes, limit {size_bytes_max}")
         elif not self._fits(outcome.size_bytes):

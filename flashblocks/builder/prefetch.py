@@ -24,7 +24,7 @@ class NullPrefetcher:
 
     def prefetch(self, transaction: Transaction) -> None:
         """Fail: a chain that is not forked has nothing to prefetch."""
-        raise AssertionError(f"0x{transaction.hash.hex()} lacks something of a chain that was not forked")
+        raise AssertionError(f"transaction 0x{transaction.hash.hex()} needs fork state, but the chain is not forked")
 
     def is_prefetching(self, tx_hash: bytes) -> bool:
         """Return False."""

@@ -25,15 +25,15 @@ SECRET_LENGTH_MIN: Final = 6
 class FailureKind(enum.Enum):
     """Why a request to an endpoint failed. The value is the text shown to the user."""
 
-    RATE_LIMITED = "it asks to be asked less often"
-    DOWN = "it does not answer"
-    LAGGING = "it does not know the block yet"
-    STATE_PRUNED = "it has no state that old"
-    BATCH_TOO_LARGE = "it takes fewer calls at once"
-    BLOCK_HASH_UNSUPPORTED = "it wants blocks by their number"
-    METHOD_UNSUPPORTED = "it does not have the method"
-    UNAUTHORIZED = "it does not let us in: is the key in its URL right?"
-    REJECTED = "it refuses"
+    RATE_LIMITED = "rate limit exceeded"
+    DOWN = "endpoint unavailable"
+    LAGGING = "endpoint does not have the block yet"
+    STATE_PRUNED = "endpoint has pruned the block's state"
+    BATCH_TOO_LARGE = "batch too large"
+    BLOCK_HASH_UNSUPPORTED = "endpoint does not accept block hashes as parameters"
+    METHOD_UNSUPPORTED = "method not supported"
+    UNAUTHORIZED = "access denied; check the API key in the URL"
+    REJECTED = "request rejected"
 
 
 _MESSAGE_REGEXES: Final = (
@@ -138,10 +138,11 @@ def no_endpoint_message(endpoints: list[Endpoint], block: str) -> str:
     )
     if any(each.disabled_reason is FailureKind.STATE_PRUNED for each in endpoints):
         return (
-            f"the state of {block} is gone ({reasons}). Full nodes keep that of the last minutes only: name an "
-            "endpoint with an archive, or fork a newer block, and what was read stays on this disk"
+            f"the state of {block} is no longer available ({reasons}). Full nodes keep only the last few minutes "
+            "of state: use an archive endpoint, or fork a newer block. State that was already fetched stays "
+            "cached on this disk"
         )
-    return f"nobody answers for {block} ({reasons})"
+    return f"no usable endpoint is left for {block} ({reasons})"
 
 
 def url_origin(url: str) -> str:
@@ -168,7 +169,7 @@ def redact_secrets(text: str, urls: list[str]) -> str:
 def parse_rpc_error(response: Any) -> tuple[int, str] | None:
     """Return the code and message of a JSON-RPC error response, or None for a successful one."""
     if not isinstance(response, dict):
-        return 0, "no JSON-RPC answer"
+        return 0, "not a JSON-RPC response"
     error = response.get("error")
     if error is None:
         return None

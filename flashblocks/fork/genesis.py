@@ -138,14 +138,17 @@ def _op_fields(block: PinnedBlock, base: dict[str, Any]) -> dict[str, Any]:
     l1 = block.l1
     assert l1 is not None
     denominator, elasticity = (int.from_bytes(block.extra_data[at : at + 4], "big") for at in (1, 5))
-    gas_limit, base_fee = block.gas_limit, next_base_fee(_spec(block, denominator, elasticity), _header(block))
+    gas_limit = block.gas_limit
+    base_fee = next_base_fee(_spec(block, denominator, elasticity), _header(block))
     single_flashblock = "base" in base["config"]
     if single_flashblock and "jovian" not in block.forks:
-        raise CannotFork(f"block {block.number} is older than Jovian: there are no blocks every 200 ms on it")
+        raise CannotFork(f"block {block.number} is older than Jovian, which 200 ms blocks require: fork a newer one")
     if single_flashblock and not block.single_flashblock:
-        gas_limit, denominator = gas_limit // GAS_LIMIT_DIVISOR, denominator * GAS_LIMIT_DIVISOR
+        gas_limit = gas_limit // GAS_LIMIT_DIVISOR
+        denominator = denominator * GAS_LIMIT_DIVISOR
     elif block.single_flashblock and not single_flashblock:
-        gas_limit, denominator = gas_limit * GAS_LIMIT_DIVISOR, max(1, denominator // GAS_LIMIT_DIVISOR)
+        gas_limit = gas_limit * GAS_LIMIT_DIVISOR
+        denominator = max(1, denominator // GAS_LIMIT_DIVISOR)
     times = {f"{fork}Time": 0 for fork in block.forks}
     dropped = ("isthmusTime", "pragueTime", "jovianTime", "osakaTime", "karstTime")
     config = {name: value for name, value in base["config"].items() if name not in dropped} | times

@@ -109,7 +109,7 @@ def _l1_attributes(block: Mapping[str, Any]) -> L1Info | None:
     try:
         return L1Info.from_calldata(to_bytes(first.get("input"), None, "input"))
     except WireError as error:
-        raise CannotFork(f"the block's L1 attributes are of rules that are not known here ({error})") from None
+        raise CannotFork(f"the block's L1 attributes have an unsupported format ({error})") from None
 
 
 def _active_forks(chain_id: int, timestamp: int, block: Mapping[str, Any], extra_data: bytes) -> tuple[str, ...]:

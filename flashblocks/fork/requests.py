@@ -94,7 +94,7 @@ def parse_state_responses(
         block = next(rest)
         found = block.get("hash") if isinstance(block, dict) else None
         if found != data(pin.hash):
-            raise BlockHashMismatch(f"block {pin.number} is another one there")
+            raise BlockHashMismatch(f"the endpoint has a different block at number {pin.number}")
     accounts: dict[bytes, FetchedAccount] = {}
     slots: dict[bytes, dict[bytes, bytes]] = {}
     if proofs:
@@ -105,9 +105,11 @@ def parse_state_responses(
                 if with_account:
                     accounts[address] = _parse_account(address, proof["balance"], proof["nonce"], next(rest))
             except (KeyError, TypeError):
-                raise ProofUnavailable(f"no proof of {data(address)}") from None
+                raise ProofUnavailable(f"the endpoint returned no proof for {data(address)}") from None
             if len(values) != len(wanted):
-                raise ProofUnavailable(f"{len(values)} slots of {data(address)} instead of {len(wanted)}")
+                raise ProofUnavailable(
+                    f"the proof for {data(address)} has {len(values)} slots instead of {len(wanted)}"
+                )
             for position, value in zip(wanted, values, strict=True):
                 slots.setdefault(address, {})[position.to_bytes(32, "big")] = _minimal_bytes(_parse_word(value))
         return FetchedState(accounts, slots)
@@ -159,7 +161,7 @@ def parse_ancestor_responses(responses: Iterable[Any]) -> FetchedState:
     slots: dict[bytes, bytes] = {}
     for block in responses:
         if not isinstance(block, dict):
-            raise WireError("a block before the forked one is not there")
+            raise WireError("the endpoint is missing an ancestor of the forked block")
         number = to_int(block.get("number"), "number")
         for position, name in ((number, "hash"), (number - 1, "parentHash")):
             slots[history_slot(position)] = to_bytes(block.get(name), 32, name).lstrip(b"\0")
@@ -193,7 +195,7 @@ def _parse_word(value: Any) -> int:
     """Parse a 32-byte storage word. Some endpoints omit leading zeros."""
     raw = to_bytes(value if not isinstance(value, str) or len(value) % 2 == 0 else "0x0" + value[2:], None, "slot")
     if len(raw) > 32:
-        raise WireError(f"slot: {len(raw)} bytes")
+        raise WireError(f"storage value has {len(raw)} bytes, expected at most 32")
     return int.from_bytes(raw, "big")
 
 

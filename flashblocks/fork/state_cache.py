@@ -76,7 +76,8 @@ class AccessRecorder:
     """
 
     def __init__(self, cache: ForkStateCache, guess: int = 0) -> None:
-        self._cache, self._guess = cache, guess
+        self._cache = cache
+        self._guess = guess
         self.used: dict[StateKey, None] = {}
         self.missing: dict[StateKey, None] = {}
 

@@ -39,7 +39,8 @@ def test_orders_by_tip_and_prefers_the_pool_on_ties(pool: TransactionPool, sign:
 def test_transactions_of_one_sender_come_in_nonce_order(pool: TransactionPool, sign: Sign) -> None:
     for nonce, tip in ((0, 5), (1, 50)):
         pool.add(sign(0, nonce, tip=tip), now=0)
-    later, sooner = to_candidate(sign(1, 1, tip=40), BASE_FEE), to_candidate(sign(1, 0, tip=20), BASE_FEE)
+    later = to_candidate(sign(1, 1, tip=40), BASE_FEE)
+    sooner = to_candidate(sign(1, 0, tip=20), BASE_FEE)
     assert drain(merged(pool, later, sooner)) == [20, 40, 5, 50]
 
 

@@ -19,7 +19,8 @@ def test_targets_grow_by_equal_parts_and_the_last_one_is_the_whole_limit() -> No
 
 def test_unused_gas_carries_over() -> None:
     limits = BlockLimits(gas_limit=1000)
-    first, second = flashblock_budget(limits, 1, 10), flashblock_budget(limits, 2, 10)
+    first = flashblock_budget(limits, 1, 10)
+    second = flashblock_budget(limits, 2, 10)
     used = BlockUsage(gas=40)
     assert first.exceeded_limit(used, 61, 0, 0) is ExceededLimit.GAS
     assert first.exceeded_limit(used, 60, 0, 0) is None

@@ -96,7 +96,8 @@ def test_candidates_match_the_block_and_pay_the_base_fee(sign: Sign) -> None:
 
 
 def test_bundles_are_bounded_in_bytes(sign: Sign, monkeypatch: pytest.MonkeyPatch) -> None:
-    first, second = sign(0, 0), sign(1, 0)
+    first = sign(0, 0)
+    second = sign(1, 0)
     monkeypatch.setattr(bundles, "BUNDLES_BYTES_MAX", len(first.raw))
     pool = BundlePool()
     pool.add(Bundle(first, True, block_max=101))
@@ -109,7 +110,9 @@ def test_bundles_are_bounded_in_bytes(sign: Sign, monkeypatch: pytest.MonkeyPatc
 
 def test_only_expired_bundles_are_reported_as_dropped(sign: Sign) -> None:
     pool = BundlePool()
-    old, new, landed = sign(0, 0), sign(1, 0), sign(2, 0)
+    old = sign(0, 0)
+    new = sign(1, 0)
+    landed = sign(2, 0)
     pool.add(Bundle(old, True, block_max=101))
     pool.add(Bundle(new, True, block_max=102))
     pool.add(Bundle(landed, True, block_max=101))

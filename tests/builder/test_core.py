@@ -3,33 +3,36 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from flashblocks.builder.core import (
-    EXTRA_DEADLINE_S_DEFAULT,
+from flashblocks.builder.actions import (
     Action,
     BuildBaseFlashblockAction,
-    BuilderCore,
-    BuildFailedEvent,
     BuildFlashblockAction,
     CancelJobAction,
     CancelReason,
+    PublishAction,
+    ScheduleTickAction,
+)
+from flashblocks.builder.core import EXTRA_DEADLINE_S_DEFAULT, BuilderCore, JobPhase
+from flashblocks.builder.events import (
+    BuildFailedEvent,
     CandidateBuiltEvent,
     FlashblockCommittedEvent,
     GetPayloadEvent,
-    JobPhase,
     PayloadAttributesEvent,
-    PublishAction,
-    ScheduleTickAction,
     TickEvent,
 )
 from flashblocks.builder.schedule import FlashblockTiming
 
-A, B = b"\x04" * 8, b"\x05" * 8
+A = b"\x04" * 8
+B = b"\x05" * 8
 T0 = 1_700_000_000
 
 
 def drive(core: BuilderCore, actions: list[Action], now: float, until: float) -> list[Action]:
     """Act as the I/O layer: report candidates immediately and tick on request. Return all actions."""
-    log, pending, wake = [], list(actions), None
+    log = []
+    pending = list(actions)
+    wake = None
     while True:
         while pending:
             action = pending.pop(0)
@@ -43,7 +46,8 @@ def drive(core: BuilderCore, actions: list[Action], now: float, until: float) ->
             core.check_invariants()
         if wake is None or wake > until:
             return log
-        now, wake = max(now, wake), None
+        now = max(now, wake)
+        wake = None
         pending = core.step(TickEvent(), now)
 
 
@@ -82,7 +86,7 @@ def test_unrequested_payload_is_cancelled_at_its_deadline() -> None:
     drive(core, core.step(PayloadAttributesEvent(A, T0 + 2), T0), T0, T0 + 2)
     assert core.step(TickEvent(), T0 + 6.9) == []
     assert core.step(TickEvent(), T0 + 7) == [CancelJobAction(A, CancelReason.DEADLINE, unpublished=False)]
-    assert core.step(PayloadAttributesEvent(A, T0 + 2, followed_index=10), T0 + 8) == [], "it does not begin anew"
+    assert core.step(PayloadAttributesEvent(A, T0 + 2, followed_index=10), T0 + 8) == [], "the job does not restart"
 
 
 def test_the_same_update_again_changes_nothing() -> None:

@@ -18,7 +18,8 @@ from flashblocks.wire.assembly import assemble
 from flashblocks.wire.flashblock import encode_body
 
 Sign = Callable[..., Transaction]
-REVERTS, SPINS = bytes.fromhex("aa").rjust(20, b"\0"), bytes.fromhex("bb").rjust(20, b"\0")
+REVERTS = bytes.fromhex("aa").rjust(20, b"\0")
+SPINS = bytes.fromhex("bb").rjust(20, b"\0")
 FULL_BUDGET = flashblock_budget(BlockLimits(gas_limit=140_000_000), 1, 1)
 NEVER = float("inf")
 
@@ -27,7 +28,8 @@ class SteppingClock:
     """A fake clock that advances by `step_s` each time it is read."""
 
     def __init__(self, step_s: float = 0.0) -> None:
-        self.ticks, self.step_s = count(), step_s
+        self.ticks = count()
+        self.step_s = step_s
 
     def __call__(self) -> float:
         return next(self.ticks) * self.step_s
@@ -146,7 +148,7 @@ def test_gas_of_the_deposits_counts_against_the_first_share(
     second = fill_and_seal(
         new_builder(first, pool, 2, share=flashblock_budget(BlockLimits(gas_limit=10 * (used + 30_000)), 2, 10))
     )
-    assert len(second.transactions) == 2, "what did not fit was considered again"
+    assert len(second.transactions) == 2, "skipped transactions are reconsidered"
 
 
 def test_reverting_transactions_are_included_and_reverting_bundles_dropped(
@@ -154,7 +156,8 @@ def test_reverting_transactions_are_included_and_reverting_bundles_dropped(
 ) -> None:
     pool.add(sign(0, 0, to=REVERTS, gas=60_000), now=0)
     bundles = BundlePool()
-    protected, allowed = sign(1, 0, to=REVERTS, gas=60_000, tip=5), sign(2, 0, to=REVERTS, gas=60_000, tip=6)
+    protected = sign(1, 0, to=REVERTS, gas=60_000, tip=5)
+    allowed = sign(2, 0, to=REVERTS, gas=60_000, tip=6)
     bundles.add(Bundle(protected, revert_protected=True, block_max=9))
     bundles.add(Bundle(allowed, revert_protected=False, block_max=9))
     builder = new_builder(base, pool, bundles=bundles)
@@ -202,7 +205,7 @@ def test_long_running_transaction_times_out_once_then_runs_without_deadline(
     second.seal()
     pool.add(sign(2, 0, tip=99), now=0)
     last = fill_and_seal(second)
-    assert last.transactions[0].hash == long.hash, "it is not executed again for who pays more"
+    assert last.transactions[0].hash == long.hash, "a higher tip does not reorder the long-running transaction"
     assert len(last.transactions) == 2
     assert [validator.apply(each.flashblock).status for each in (base, built, last)] == ["VALID"] * 3
 
@@ -236,7 +239,7 @@ def test_transaction_larger_than_one_share_is_included_in_full_blocks(
     for account in range(1, 9):
         pool.add(sign(account, 0), now=0)
     first = fill_and_seal(new_builder(base, pool, share=flashblock_budget(limits, 1, 10)))
-    assert all(tx.to != REVERTS for tx in first.transactions), "it does not fit yet"
+    assert all(tx.to != REVERTS for tx in first.transactions), "the large transaction does not fit yet"
     second = fill_and_seal(new_builder(first, pool, 2, share=flashblock_budget(limits, 2, 10)))
     assert second.transactions[0].to == REVERTS
 
@@ -255,7 +258,7 @@ def test_transaction_with_oversized_receipt_is_dropped_with_a_reason(
         pool.add(large, now=0)
     second = new_builder(first, pool, 2)
     fill_and_seal(second)
-    assert second.packer.counts["payload_num_tx_simulated"] == 0, "it costs no other flashblock its time"
+    assert second.packer.counts["payload_num_tx_simulated"] == 0, "the dropped transaction is not executed again"
 
 
 def test_size_estimate_is_an_upper_bound_of_the_encoded_size(
@@ -334,7 +337,9 @@ def test_candidate_is_reordered_when_a_higher_tip_arrives(
 def test_transaction_dropped_by_operator_leaves_the_candidate(
     base: BuiltFlashblock, pool: TransactionPool, sign: Sign
 ) -> None:
-    first, stuck, last = sign(0, 0, tip=3 * 10**6), sign(1, 0, tip=2 * 10**6), sign(2, 0, tip=10**6)
+    first = sign(0, 0, tip=3 * 10**6)
+    stuck = sign(1, 0, tip=2 * 10**6)
+    last = sign(2, 0, tip=10**6)
     for each in (first, stuck, last):
         pool.add(each, now=0)
     builder = new_builder(base, pool)
@@ -362,7 +367,7 @@ def test_freeze_excludes_transactions_executed_after_the_last_seal(
     assert built is not None
     assert built.working is not None
     assert len(built.transactions) == 1
-    assert built.working.transaction_count == len(built.sealed.transactions) == 2, "the deposit and the first"
+    assert built.working.transaction_count == len(built.sealed.transactions) == 2, "the deposit and the first transfer"
     second = fill_and_seal(new_builder(built, pool, 2))
     assert len(second.transactions) == 1
     statuses = [validator.apply(each.flashblock).status for each in (base, built, second)]

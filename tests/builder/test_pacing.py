@@ -33,7 +33,10 @@ class FakeBuildLoop:
     def __init__(
         self, pacer: BuildPacer, transaction_s: float = 0.0005, seal_s: float = 0.004, look_s: float = 0.0001
     ) -> None:
-        self.pacer, self.transaction_s, self.seal_s, self.scan_s = pacer, transaction_s, seal_s, look_s
+        self.pacer = pacer
+        self.transaction_s = transaction_s
+        self.seal_s = seal_s
+        self.scan_s = look_s
         self.now = 0.0
         self.arrived = self.included = self.sealed = 0
         self.scanned = 0
@@ -57,7 +60,7 @@ class FakeBuildLoop:
                     self.sealed = self.included
                     self.pacer.record_seal(began, self.now)
                 case SleepStep(until):
-                    assert until > self.now, "it never spins"
+                    assert until > self.now, "the pacer must not busy-loop"
                     self.now = until
                 case DoneStep():
                     return self.now
@@ -169,7 +172,7 @@ def test_candidate_is_at_most_one_step_late_for_any_costs(
     assert loop.pacer.sealed_any
     assert ended <= DUE + max(seal_s, look_s + transaction_s) + RESEAL_DELAY_S_MAX
     assert loop.pacer.executed_s <= (0.04 if last else ALLOWANCE) + SLICE_S + transaction_s
-    assert len(loop.log) < 400, "it never spins"
+    assert len(loop.log) < 400, "the pacer must not busy-loop"
 
 
 def test_keeps_older_candidate_when_resealing_would_be_late() -> None:
@@ -216,9 +219,7 @@ def test_a_long_transaction_may_run_until_the_freeze_but_not_in_the_last_flashbl
 def test_allowance_halves_after_missing_flashblocks_and_recovers() -> None:
     allowance = ExecutionAllowance(FlashblockTiming())
     assert allowance.seconds(last=False) == pytest.approx(0.1)
-    assert allowance.seconds(last=True) == pytest.approx(0.04), (
-        "60 ms until the payload is asked for, 20 for the commit"
-    )
+    assert allowance.seconds(last=True) == pytest.approx(0.04), "60 ms until getPayload, minus 20 ms for the commit"
     allowance.on_block_sealed(missing=2)
     assert allowance.seconds(last=False) == pytest.approx(0.05)
     for _ in range(10):
@@ -235,7 +236,8 @@ def test_last_allowance_is_minimal_without_send_offset() -> None:
 
 def test_a_last_flashblock_that_comes_too_late_does_not_starve_the_others() -> None:
     allowance = ExecutionAllowance(FlashblockTiming())
-    usual_s, last_s = allowance.seconds(last=False), allowance.seconds(last=True)
+    usual_s = allowance.seconds(last=False)
+    last_s = allowance.seconds(last=True)
     for _ in range(10):
         allowance.on_block_sealed(missing=1)
     assert allowance.seconds(last=False) == usual_s

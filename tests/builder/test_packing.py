@@ -72,13 +72,17 @@ def pack(
 
 
 def test_highest_tip_first_ties_by_arrival_each_sender_by_nonce() -> None:
-    low0, high1 = candidate(1, 0, tip=1), candidate(1, 1, tip=9)
-    middle, tie = candidate(2, 0, tip=5), candidate(3, 0, tip=5)
+    low0 = candidate(1, 0, tip=1)
+    high1 = candidate(1, 1, tip=9)
+    middle = candidate(2, 0, tip=5)
+    tie = candidate(3, 0, tip=5)
     assert pack(FakeExecutor(), [high1, tie, low0, middle]).included == [middle, tie, low0, high1]
 
 
 def test_transaction_over_budget_is_skipped_with_its_descendants_and_fits_later() -> None:
-    big, child, other = candidate(1, 0, tip=9, gas=800), candidate(1, 1, tip=9), candidate(2, 0, tip=1)
+    big = candidate(1, 0, tip=9, gas=800)
+    child = candidate(1, 1, tip=9)
+    other = candidate(2, 0, tip=1)
     executor = FakeExecutor()
     first = pack(executor, [big, child, other], index=1, gas=1000, shares=2)
     assert first.included == [other]
@@ -97,7 +101,9 @@ def test_used_gas_counts_not_the_limit() -> None:
 
 
 def test_skips_stale_nonces_and_stops_at_a_nonce_gap() -> None:
-    stale, fits, after_gap = candidate(1, 0, tip=5), candidate(1, 1, tip=5), candidate(1, 3, tip=5)
+    stale = candidate(1, 0, tip=5)
+    fits = candidate(1, 1, tip=5)
+    after_gap = candidate(1, 3, tip=5)
     packer = pack(FakeExecutor({1: 1}), [stale, fits, after_gap])
     assert packer.included == [fits]
     assert packer.counts["payload_num_tx_simulated_fail"] == 2
@@ -139,7 +145,8 @@ def test_rolled_back_transaction_is_not_reexecuted_in_the_same_flashblock() -> N
 
 
 def test_a_reverting_transaction_is_included_but_a_protected_one_is_dropped() -> None:
-    plain, bundle = candidate(1, 0, tip=5), candidate(2, 0, tip=5, revert_protected=True)
+    plain = candidate(1, 0, tip=5)
+    bundle = candidate(2, 0, tip=5, revert_protected=True)
     after = candidate(2, 1, tip=5)
     packer = pack(FakeExecutor(reverting=(plain, bundle)), [plain, bundle, after])
     assert packer.included == [plain]
@@ -149,7 +156,8 @@ def test_a_reverting_transaction_is_included_but_a_protected_one_is_dropped() ->
 
 def test_max_gas_per_transaction_applies_to_gas_used() -> None:
     executor = FakeExecutor(gas_used=500)
-    heavy, light = candidate(1, 0, tip=9, gas=900), candidate(2, 0, tip=1, gas=300)
+    heavy = candidate(1, 0, tip=9, gas=900)
+    light = candidate(2, 0, tip=1, gas=300)
     packer = pack(executor, [heavy, light], gas_per_transaction=400)
     assert packer.included == [light]
     assert executor.executed == [light]
@@ -162,9 +170,11 @@ def test_receipts_count_against_the_flashblock_size_limit() -> None:
     first = pack(executor, pool, flashblock_bytes=100)
     assert first.included == executor.executed == [pool[0], pool[3]]
     assert first.size_bytes == 100
-    assert first.dropped == [(pool[1], "its result has 101 bytes, limit 100")], "no flashblock can hold it"
+    assert first.dropped == [(pool[1], "its result has 101 bytes, limit 100")], "too large for any flashblock"
     assert first.counts["block_uncompressed_size_exceeded_total"] == 1
-    assert pack(executor, [pool[2]], index=2, flashblock_bytes=100).included == [pool[2]], "the next one has room"
+    assert pack(executor, [pool[2]], index=2, flashblock_bytes=100).included == [pool[2]], (
+        "fits into the next flashblock"
+    )
     first.rollback_to(1)
     assert first.size_bytes == 60
 
@@ -178,7 +188,8 @@ def test_transaction_exceeding_remaining_size_is_not_executed() -> None:
 
 
 def test_flashblock_ranges_of_bundles() -> None:
-    early, late = candidate(1, 0, tip=9, index_max=2), candidate(2, 0, tip=9, index_min=4)
+    early = candidate(1, 0, tip=9, index_max=2)
+    late = candidate(2, 0, tip=9, index_min=4)
     inside = candidate(3, 0, tip=9, index_min=3, index_max=3)
     assert pack(FakeExecutor(), [early, late, inside], index=3, gas=10_000).included == [inside]
 

@@ -14,7 +14,8 @@ from tests.execution import vyper_contracts as contracts
 from tests.execution.conftest import Chain
 from tests.fork.fake_endpoint import FakeEndpoint
 
-ALICE, BOB = 0, 1
+ALICE = 0
+BOB = 1
 WETH = "0x4200000000000000000000000000000000000006"
 NEVER = 2**64
 GAS = 5_000_000
@@ -53,7 +54,9 @@ def address_of(account: int) -> str:
 
 def live_exchange(**options: Any) -> Exchange:
     """Deploy and fund the exchange on a new chain, whose head is the block to fork."""
-    chain, emitters, blocks = Chain.new(jovian_time=0, karst_time=0), list[bytes](), list[SealedBlock]()
+    chain = Chain.new(jovian_time=0, karst_time=0)
+    emitters = list[bytes]()
+    blocks = list[SealedBlock]()
 
     def block(*transactions: bytes) -> list[str]:
         opened = chain.open()

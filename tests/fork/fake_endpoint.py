@@ -23,7 +23,8 @@ class EndpointPause:
     """Holds back the endpoint's responses until it is resumed."""
 
     def __init__(self) -> None:
-        self.resumed, self.waiting = asyncio.Event(), 0
+        self.resumed = asyncio.Event()
+        self.waiting = 0
 
     async def has_blocked_request(self) -> bool:
         return self.waiting > 0
@@ -45,7 +46,11 @@ class FakeEndpoint:
         address: str = "127.0.0.1",
     ) -> None:
         self.address = address
-        self.chain_id, self.header, self.state, self.l1, self.delay_s = chain_id, header, state, l1, delay_s
+        self.chain_id = chain_id
+        self.header = header
+        self.state = state
+        self.l1 = l1
+        self.delay_s = delay_s
         self.block: ChainBlock | None = None
         """The complete block, if there is more than a header. Other forking tools request it."""
         self.codes: dict[bytes, bytes] = {}
@@ -100,7 +105,8 @@ class FakeEndpoint:
         return web.json_response(self._respond(calls))
 
     def _respond(self, call: dict[str, Any]) -> dict[str, Any]:
-        method, params = call["method"], call.get("params", [])
+        method = call["method"]
+        params = call.get("params", [])
         self.called_methods.append(method)
         response = {"jsonrpc": "2.0", "id": call["id"]}
         if (rpc_error := self.error_for(method)) is not None:

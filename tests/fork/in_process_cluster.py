@@ -26,7 +26,9 @@ class InProcessCluster:
     """The running components by name (`sequencer-0/builder`), and a client of the public RPC."""
 
     def __init__(self, components: dict[str, Any], tasks: dict[str, asyncio.Task[None]], rpc_url: str) -> None:
-        self.components, self._tasks, self.rpc_url = components, tasks, rpc_url
+        self.components = components
+        self._tasks = tasks
+        self.rpc_url = rpc_url
         self.rpc = RpcClient(rpc_url, timeout_s=60.0)
 
     @property
@@ -85,11 +87,11 @@ def _free_ports(shape: dict[str, int], stack: AsyncExitStack) -> ClusterPorts:
     raise AssertionError("no free block of ports")
 
 
-async def eventually(poll: Callable[[], Awaitable[Any]], what: str = "an answer") -> Any:
+async def eventually(poll: Callable[[], Awaitable[Any]], what: str = "a truthy result") -> Any:
     """Poll until the result is truthy, and return it."""
     deadline = time.monotonic() + WAIT_S_MAX
     while not (result := await poll()):
-        assert time.monotonic() < deadline, f"nothing after {WAIT_S_MAX:.0f} s: {what}"
+        assert time.monotonic() < deadline, f"timed out after {WAIT_S_MAX:.0f} s waiting for {what}"
         await asyncio.sleep(POLL_S)
     return result
 

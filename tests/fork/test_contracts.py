@@ -22,8 +22,10 @@ from tests.fork.test_system import forked_cluster
 
 pytestmark = pytest.mark.cluster
 
-STORE, HASH_LOGGER = b"\x7a" * 20, b"\x7b" * 20
-DELEGATED, DELEGATING = 3, 5
+STORE = b"\x7a" * 20
+HASH_LOGGER = b"\x7b" * 20
+DELEGATED = 3
+DELEGATING = 5
 # Logs the hash of the given block number, from both BLOCKHASH and the EIP-2935 contract.
 HASH_LOGGER_CODE = assemble(
     "push0 calldataload dup1 32 mstore blockhash push0 mstore "
@@ -61,7 +63,8 @@ def live_contracts() -> tuple[Chain, FakeEndpoint, list[bytes]]:
 
 async def test_storage_and_delegation_results_match_the_live_chain(tmp_path: Path):
     chain, live, _ = live_contracts()
-    delegated, fresh = TEST_ACCOUNTS[DELEGATED].address, TEST_ACCOUNTS[DELEGATING]
+    delegated = TEST_ACCOUNTS[DELEGATED].address
+    fresh = TEST_ACCOUNTS[DELEGATING]
     authorization = sign_authorization(fresh.private_key, chain.spec.chain_id, STORE, 0)
     revocation = sign_authorization(fresh.private_key, chain.spec.chain_id, bytes(20), 1)
 

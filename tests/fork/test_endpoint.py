@@ -70,7 +70,8 @@ def test_rate_limit_backs_off_exponentially_and_honours_retry_after():
 
 
 def test_prefers_the_first_endpoint_and_fails_over():
-    one, two = Endpoint("http://one"), Endpoint("http://two")
+    one = Endpoint("http://one")
+    two = Endpoint("http://two")
     assert choose_endpoint([one, two], 0.0) == (one, 0.0)
     one.record_failure(FailureKind.DOWN, 0.0)
     assert choose_endpoint([one, two], 0.0) == (two, 0.0)

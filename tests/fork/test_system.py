@@ -32,7 +32,8 @@ class User:
     """Sends transactions as wallets do."""
 
     def __init__(self, system: InProcessCluster) -> None:
-        self.system, self.call = system, system.rpc.call
+        self.system = system
+        self.call = system.rpc.call
 
     async def call_int(self, method: str, *params: Any) -> int:
         return int(await self.call(method, *params), 16)
@@ -82,7 +83,8 @@ async def forked_cluster(
     data_dir = directory / f"data-{now}"
     install_fork(data_dir, prepared, ())
     async with in_process_cluster(data_dir, now, **options) as system:
-        user, first = User(system), int(prepared.genesis["number"], 16)
+        user = User(system)
+        first = int(prepared.genesis["number"], 16)
 
         await eventually(lambda: user.call("eth_getBlockByNumber", hex(first + 1), False))
         yield user
@@ -117,7 +119,7 @@ async def test_swap_on_a_forked_exchange(tmp_path: Path):
         asked = live.requests
         again = await user.send_and_wait(BOB, *exchange.swap(10**18, bob))
         assert again["status"] == "0x1"
-        assert live.requests == asked, "what was read once is in the chain"
+        assert live.requests == asked, "fetched state is in the chain and is not fetched again"
         for receipt in (first, again):
             await assert_clients_agree(user, int(receipt["blockNumber"], 16))
 

@@ -16,7 +16,8 @@ from flashblocks.execution.primitives.transaction import Transaction, decode_tra
 from flashblocks.execution.state.world import WorldState
 from flashblocks.wire.base_time import read_millis_part
 
-HASH_BYTES, ADDRESS_BYTES = 32, 20
+HASH_BYTES = 32
+ADDRESS_BYTES = 20
 
 
 class EncodedBody(NamedTuple):
@@ -60,7 +61,9 @@ class ChainBlock:
         receipts: tuple[Receipt, ...],
         state: WorldState | None,
     ) -> None:
-        self.header, self.state, self.transaction_count = header, state, len(transactions)
+        self.header = header
+        self.state = state
+        self.transaction_count = len(transactions)
         self._decoded: _DecodedBody | None = _DecodedBody(transactions, receipts)
         self._read: Callable[[bytes], EncodedBody]  # loads the body by block hash when it is not decoded
         self._senders = b""  # concatenated addresses, if known: sender recovery costs more than decoding
@@ -82,8 +85,11 @@ class ChainBlock:
             emitters: The addresses that emitted logs, if known.
         """
         block = ChainBlock(header, (), (), state)
-        block.transaction_count, block._decoded, block._read = len(body.transactions), None, lambda _: body
-        block._senders, block._emitters = b"".join(senders), emitters
+        block.transaction_count = len(body.transactions)
+        block._decoded = None
+        block._read = lambda _: body
+        block._senders = b"".join(senders)
+        block._emitters = emitters
         return block
 
     @property

@@ -53,7 +53,8 @@ class BlockPositionIndex:
         newest = self._tables[0]
         if (self._count + 1) * LOAD_FACTOR_DENOMINATOR > len(newest[0]) * LOAD_FACTOR_NUMERATOR:
             newest = _empty_table(2 * len(newest[0]))
-            self._tables, self._rehashed = (newest, self._tables[0]), 0
+            self._tables = (newest, self._tables[0])
+            self._rehashed = 0
         _put(newest, int.from_bytes(block_hash[:KEY_BYTES], "big"), position + 1)
         self._count += 1
         if len(self._tables) > 1:

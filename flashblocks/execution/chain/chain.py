@@ -240,7 +240,7 @@ class Chain:
             return known
         parent_state = self.state(header.parent_hash)
         if parent_state is None:
-            raise UnknownBlock(f"no state of the parent block 0x{header.parent_hash.hex()}")
+            raise UnknownBlock(f"the state of parent block 0x{header.parent_hash.hex()} is not available")
         if self.storage is not None:
             self.storage.store_block(block, parent_state)
         self._add_to_memory(block)
@@ -292,7 +292,8 @@ class Chain:
             if self.storage is not None:
                 self.storage.store_forkchoice(head, safe, finalized)
             self._apply_head_change(change, block)
-            self.safe_hash, self.finalized_hash = safe, finalized
+            self.safe_hash = safe
+            self.finalized_hash = finalized
         return change
 
     def _head_change_to(self, new: ChainBlock) -> HeadChange:
@@ -326,14 +327,16 @@ class Chain:
     def restore_forkchoice(self, head: ChainBlock, safe: bytes, finalized: bytes) -> None:
         """Apply the stored forkchoice while opening the chain. Raises UnknownBlock."""
         self._apply_head_change(self._head_change_to(head), head)
-        self.safe_hash, self.finalized_hash = safe, finalized
+        self.safe_hash = safe
+        self.finalized_hash = finalized
 
     def prepend_canonical_hashes(self, ancestors: Iterable[tuple[int, bytes]]) -> None:
         """Add the (number, hash) pairs below the first block, newest first. Used while opening the chain."""
         self._canonical.prepend(ancestors)
 
     def _index_transactions(self, block: ChainBlock) -> None:
-        index, block_hash = self._transactions, block.hash
+        index = self._transactions
+        block_hash = block.hash
         for tx_hash in block.transaction_hashes():
             index[tx_hash] = block_hash
         while len(index) > TRANSACTIONS_IN_MEMORY_MAX:

@@ -67,9 +67,9 @@ class ExecutionResult(msgspec.Struct, frozen=True, array_like=True):
         try:
             found = msgspec.msgpack.decode(encoded, type=ExecutionResult)
         except msgspec.DecodeError as error:
-            raise ExecutionError(f"what was found: {error}") from error
+            raise ExecutionError(f"malformed execution result: {error}") from error
         if any(len(sender) != 20 for sender in found.senders):
-            raise ExecutionError("what was found: an address of another length")
+            raise ExecutionError("malformed execution result: a sender is not 20 bytes long")
         return found
 
 

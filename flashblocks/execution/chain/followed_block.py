@@ -108,7 +108,8 @@ class FollowedBlock:
         if step.materialized is not None:
             return step.materialized
         assert step.sealed is not None
-        sealed, transactions = step.sealed, self.transactions(index)
+        sealed = step.sealed
+        transactions = self.transactions(index)
         post_exec = map(decode_transaction, sealed.transactions[len(transactions) :])
         return ChainBlock(sealed.header, (*transactions, *post_exec), sealed.receipts, sealed.state)
 
@@ -135,7 +136,8 @@ class FollowedBlock:
 
         Returns None if an outcome cannot describe the flashblock completely (post-exec transaction, forked chain).
         """
-        step, sealed = self.steps[index], self.sealed(index)
+        step = self.steps[index]
+        sealed = self.sealed(index)
         before = self.header_and_state(index - 1)[1] if index else self.parent_state
         if step.flashblock.diff.post_exec_tx is not None or sealed.state.is_forked:
             return None
@@ -168,17 +170,21 @@ class FollowedBlock:
     def _block_from_shared_results(self, known: int, index: int) -> ChainBlock:
         """Build the block after `index` from the block after `known`. Raises ExecutionError or ValueError."""
         steps = self.steps[: index + 1]
-        before, receipts, emitters = self.parent_state, tuple[bytes, ...](), set[bytes]()
+        before = self.parent_state
+        receipts = tuple[bytes, ...]()
+        emitters = set[bytes]()
         if known >= 0:
-            block, count = self.block(known), sum(len(step.flashblock.diff.transactions) for step in steps[: known + 1])
-            before, receipts, emitters = (
-                self.header_and_state(known)[1],
-                block.body().receipts[:count],
-                set(block.log_addresses()),
-            )
-        changes, header = DiffAccumulator(), b""
+            block = self.block(known)
+            count = sum(len(step.flashblock.diff.transactions) for step in steps[: known + 1])
+            before = self.header_and_state(known)[1]
+            receipts = block.body().receipts[:count]
+            emitters = set(block.log_addresses())
+        changes = DiffAccumulator()
+        header = b""
         for step in steps[known + 1 :]:
-            assert step.shared_result is not None and step.shared_result.outcome is not None, "else it was executed"
+            assert step.shared_result is not None and step.shared_result.outcome is not None, (
+                "a step that was not executed has a shared outcome"
+            )
             outcome = step.shared_result.outcome
             header = outcome.header
             changes.add(outcome.changes)

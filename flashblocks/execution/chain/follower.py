@@ -39,7 +39,11 @@ __all__ = ["FlashblockStep", "FollowedBlock", "PayloadFollower", "ValidationResu
 FOLLOWED_BLOCKS_MAX = 32  # six seconds of the shortest blocks
 INDEX_MAX = 1_000
 
-VALID, DUPLICATE, INVALID, GAP, UNKNOWN_PARENT = "VALID", "DUPLICATE", "INVALID", "GAP", "UNKNOWN_PARENT"
+VALID = "VALID"
+DUPLICATE = "DUPLICATE"
+INVALID = "INVALID"
+GAP = "GAP"
+UNKNOWN_PARENT = "UNKNOWN_PARENT"
 
 
 class ValidationResult(msgspec.Struct, frozen=True):
@@ -168,7 +172,7 @@ class PayloadFollower:
             return (
                 reexecuted
                 if reexecuted.error
-                else msgspec.structs.replace(reexecuted, error=f"found elsewhere: {error}")
+                else msgspec.structs.replace(reexecuted, error=f"shared execution result: {error}")
             )
         if before is not None and before not in opened.steps:
             return ValidationResult(GAP, opened.last_index + 1)  # the block was rolled back between two steps
@@ -178,13 +182,15 @@ class PayloadFollower:
 
     def max_transaction_gas(self, flashblock: Flashblock) -> int:
         """Return the gas used by the flashblock's heaviest transaction, or by all of them if it has no receipts."""
-        followed, gas = self._followed.get(flashblock.payload_id), 0
+        followed = self._followed.get(flashblock.payload_id)
+        gas = 0
         if followed is not None and 0 < flashblock.index <= len(followed.steps):
             gas = followed.flashblock(flashblock.index - 1).diff.gas_used
         sums = sorted(receipt.cumulative_gas_used for receipt in flashblock.metadata.receipts.values())
         longest = 0
         for after in sums or [flashblock.diff.gas_used]:
-            longest, gas = max(longest, after - gas), after
+            longest = max(longest, after - gas)
+            gas = after
         return longest
 
     def execution_result(self, payload_id: bytes, index: int) -> ExecutionResult:
@@ -195,7 +201,8 @@ class PayloadFollower:
 
     def full_execution_result(self, payload_id: bytes, index: int) -> ExecutionResult:
         """Like `execution_result`, but with the flashblock's full outcome, for this group's builder."""
-        found, followed = self.execution_result(payload_id, index), self._followed.get(payload_id)
+        found = self.execution_result(payload_id, index)
+        followed = self._followed.get(payload_id)
         outcome = None if followed is None or index > followed.last_index else followed.outcome(index)
         return found if outcome is None else ExecutionResult(found.senders, outcome=outcome)
 
@@ -246,7 +253,7 @@ class PayloadFollower:
                 yield tx.gas_limit
                 working.append(tx)
             if working.needs_base_time_deposit:
-                raise InvalidBlock("no milliseconds")
+                raise InvalidBlock("the block lacks the transaction that sets its milliseconds")
         except (InvalidTransaction, InvalidBlock):
             return self.chain.import_block(block, decoded)  # hits the same failure and reports it
         sealed = working.seal()
@@ -316,7 +323,7 @@ class PayloadFollower:
     def _start_block(self, flashblock: Flashblock) -> FollowedBlock | None:
         base = flashblock.base
         if base is None:
-            raise RejectedFlashblock("index 0 without base")
+            raise RejectedFlashblock("flashblock 0 has no base")
         parent = self.header_and_state(base.parent_hash)
         if parent is None:
             return None
@@ -351,7 +358,7 @@ class PayloadFollower:
         runs: dict[int, bytes] = {}
         for position, tx in enumerate(decoded):
             if tx.is_deposit and flashblock.index > 0 and not (working.state.base.is_forked and is_import_deposit(tx)):
-                raise RejectedFlashblock(f"tx {position}: deposits belong into index 0")
+                raise RejectedFlashblock(f"tx {position}: deposits are only allowed at index 0")
             known = shared_result.runs.get(position)
             yield tx.gas_limit if known is None else None
             try:
@@ -400,7 +407,7 @@ class PayloadFollower:
             return followed.fork_open_block(index), count
         header = block.header
         parent = self.chain.block_in_memory(header.parent_hash)
-        assert parent is not None and parent.state is not None, "judged before"
+        assert parent is not None and parent.state is not None, "known_status checked that the parent has its state"
         check_header(self.chain.spec, parent.header, header)
         hashes = self.chain.ancestor_hashes(header.parent_hash)
         return OpenBlock.from_header(self.chain.spec, parent.header, header, parent.state, block_hashes=hashes), 0

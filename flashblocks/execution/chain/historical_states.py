@@ -23,7 +23,8 @@ class HistoricalStates:
     """Rebuilds and caches the pruned states of canonical blocks. Thread-safe."""
 
     def __init__(self, store: ChainStore, genesis: Snapshot) -> None:
-        self._store, self._genesis = store, genesis
+        self._store = store
+        self._genesis = genesis
         self._cache: dict[bytes, Snapshot] = {}  # by block hash, most recently used last
 
     def cached(self, block_hash: bytes) -> WorldState | None:
@@ -42,7 +43,7 @@ class HistoricalStates:
             block_hash = chain.canonical_hash(number)
             stored = None if block_hash is None else self._store.read_block(block_hash)
             if stored is None:
-                raise MissingState(f"block {number} is not in the log")
+                raise MissingState(f"block {number} is missing from the block log")
             changes.add(stored.diff)
             if number % BLOCKS_PER_STEP == 0:
                 yield

@@ -79,7 +79,7 @@ class ChainPersistence:
         """Load an evicted block body from the log. Raises StoreCorrupt."""
         block = self.load_block(block_hash)
         if block is None:
-            raise StoreCorrupt(f"{self.store.directory}: block 0x{block_hash.hex()} is gone")
+            raise StoreCorrupt(f"{self.store.directory}: block 0x{block_hash.hex()} is missing from the block log")
         return block.body()
 
     def find_transaction(self, tx_hash: bytes) -> int | None:
@@ -124,7 +124,8 @@ class ChainPersistence:
         try:
             if self._writer is not None:
                 if self._writer.step():
-                    self.snapshot_number, self._writer = self._writer.metadata.number, None
+                    self.snapshot_number = self._writer.metadata.number
+                    self._writer = None
                     self._prune_snapshots(chain)
                 return True
             number = chain.head.number - SNAPSHOT_DEPTH_BLOCKS
@@ -228,7 +229,7 @@ class ChainPersistence:
                 self.snapshot_number = snapshot.metadata.number
                 self._load_ancestors(chain)
                 return chain
-        raise StoreCorrupt(f"{store.directory}: no snapshot and no block leads to the head")
+        raise StoreCorrupt(f"{store.directory}: the stored head cannot be reached from any snapshot or from genesis")
 
     def _open_from(self, spec: ChainSpec, snapshot: Snapshot) -> Chain | None:
         """Replay the log from this snapshot. Return None if the head does not descend from it."""
@@ -301,5 +302,5 @@ def _from_stored_block(stored: StoredBlock, state: WorldState | None) -> ChainBl
     except (ExecutionError, ValueError) as error:
         raise StoreCorrupt(f"stored block {stored.number} does not decode: {error}") from error
     if block.hash != stored.hash:
-        raise StoreCorrupt(f"stored block {stored.number} does not hash to its name")
+        raise StoreCorrupt(f"stored block {stored.number} does not match its stored hash")
     return ChainBlock.from_encoded(block.header, EncodedBody(block.transactions, stored.receipts), state)

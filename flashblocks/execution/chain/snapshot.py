@@ -111,7 +111,7 @@ def _slices(state: WorldState) -> Iterator[tuple[list[AccountDiff], dict[bytes, 
     leaves = 0
     for path, account in trie.items(state.node, state.load):
         if not isinstance(account, Account):
-            raise ExecutionError("only a state that is wholly in memory can be written as a snapshot")
+            raise ExecutionError("cannot write a snapshot of a state that is not fully in memory")
         key = bytes.fromhex(path)
         if account.code.raw and account.code.hash not in written_codes:
             written_codes.add(account.code.hash)
@@ -123,12 +123,17 @@ def _slices(state: WorldState) -> Iterator[tuple[list[AccountDiff], dict[bytes, 
             if leaves >= SLICE_LEAVES_MAX:
                 accounts.append(_account_diff(key, account.nonce, account.balance, account.code.hash, slots))
                 yield accounts, codes
-                accounts, codes, slots, leaves = [], {}, {}, 0
+                accounts = []
+                codes = {}
+                slots = {}
+                leaves = 0
         accounts.append(_account_diff(key, account.nonce, account.balance, account.code.hash, slots))
         leaves += 1
         if leaves >= SLICE_LEAVES_MAX:
             yield accounts, codes
-            accounts, codes, leaves = [], {}, 0
+            accounts = []
+            codes = {}
+            leaves = 0
     if accounts:
         yield accounts, codes
 
@@ -150,7 +155,7 @@ def load_snapshot(path: Path) -> Snapshot:
         while True:
             found = read_frame(file, offset, size)
             if found is None:
-                raise StoreCorrupt(f"{path}: damaged at byte {offset}")
+                raise StoreCorrupt(f"{path}: corrupt record at byte {offset}")
             kind, payload, offset = found
             if kind == _KIND_END:
                 break

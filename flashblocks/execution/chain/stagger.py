@@ -4,7 +4,8 @@ Otherwise all groups would start at the same moment, delaying the process that b
 serve users.
 """
 
-BASE_DELAY_S, DELAY_PER_GROUP_S = 0.3, 0.2
+BASE_DELAY_S = 0.3
+DELAY_PER_GROUP_S = 0.2
 """The delay of group 0, and the extra delay of each further group."""
 DELAY_INTERVAL_S_MIN = 4.0
 """The minimum time between two delays, so that a follower does not fall behind when every flashblock is heavy."""

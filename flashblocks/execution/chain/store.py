@@ -139,7 +139,8 @@ class ChainStore:
         """Append a block unless it is already stored. Raises StoreFull or StoreError."""
         if block.hash in self._positions:
             return
-        key, content = _BLOCK_KEY.pack(block.number, block.hash, block.parent_hash), _encode_content(block)
+        key = _BLOCK_KEY.pack(block.number, block.hash, block.parent_hash)
+        content = _encode_content(block)
         base = self._next_delta_base()
         if base is None:
             position = self._append(KIND_BLOCK, key + zlib.compress(content, COMPRESSION_LEVEL))
@@ -175,7 +176,8 @@ class ChainStore:
             self._append(KIND_HEAD, b"")
             return
         self._append(KIND_FORKCHOICE, msgspec.msgpack.encode(forkchoice))
-        self._forkchoice, self._blocks_since_forkchoice = forkchoice, 0
+        self._forkchoice = forkchoice
+        self._blocks_since_forkchoice = 0
 
     def read_block(self, block_hash: bytes) -> StoredBlock | None:
         """Return the block, or None if it was never written. Raises StoreCorrupt if its record is corrupt."""
@@ -184,7 +186,9 @@ class ChainStore:
             return None
         record, _ = self._read(position)
         if not isinstance(record, StoredBlock) or record.hash != block_hash:
-            raise StoreCorrupt(f"{self.directory}: another record where block {block_hash.hex()} was")
+            raise StoreCorrupt(
+                f"{self.directory}: found a different record at the position of block {block_hash.hex()}"
+            )
         return record
 
     def parent_link(self, block_hash: bytes) -> ParentLink | None:
@@ -199,7 +203,8 @@ class ChainStore:
         """Return the number, hash and parent hash of the block record at `position`."""
         latest, found = self._last_key_read  # an index lookup has usually just read this key
         if latest != position:
-            segment, offset = position >> _OFFSET_BITS, position & ((1 << _OFFSET_BITS) - 1)
+            segment = position >> _OFFSET_BITS
+            offset = position & ((1 << _OFFSET_BITS) - 1)
             found = _BLOCK_KEY.unpack(os.pread(self._files[segment], _BLOCK_KEY.size, offset + _FRAME.size))
             self._last_key_read = position, found
         return found
@@ -217,9 +222,11 @@ class ChainStore:
 
     def records_from(self, position: int = 0) -> Iterator[Record]:
         """Yield the records from `position` (0: the start) to the end, in write order. Raises StoreCorrupt."""
-        segment, offset = position >> _OFFSET_BITS, position & ((1 << _OFFSET_BITS) - 1)
+        segment = position >> _OFFSET_BITS
+        offset = position & ((1 << _OFFSET_BITS) - 1)
         offset = max(offset, len(SEGMENT_MAGIC))
-        last_block, forkchoice = b"", StoredForkchoice(b"", bytes(32), bytes(32))
+        last_block = b""
+        forkchoice = StoredForkchoice(b"", bytes(32), bytes(32))
         while segment < len(self._files):
             size = os.fstat(self._files[segment]).st_size
             while offset < size:
@@ -229,7 +236,8 @@ class ChainStore:
                 else:
                     record = forkchoice = record or _with_head(forkchoice, last_block)
                 yield record
-            segment, offset = segment + 1, len(SEGMENT_MAGIC)
+            segment = segment + 1
+            offset = len(SEGMENT_MAGIC)
 
     def sync(self) -> None:
         """Flush the log to disk so that it survives a power loss. May run in another thread.
@@ -262,12 +270,13 @@ class ChainStore:
                 raise StoreCorrupt(f"{self.directory / _segment_name(segment)}: not a chain log")
             _write_at(file, SEGMENT_MAGIC, 0)  # the process died between creating the file and writing its magic
             return len(SEGMENT_MAGIC)
-        data, offset = _read_all(file, size), len(SEGMENT_MAGIC)
+        data = _read_all(file, size)
+        offset = len(SEGMENT_MAGIC)
         while offset < size:
             key = _scan_record(data, offset, checked=is_last)
             if key is None:
                 if not is_last:
-                    raise StoreCorrupt(f"{self.directory / _segment_name(segment)}: damaged at byte {offset}")
+                    raise StoreCorrupt(f"{self.directory / _segment_name(segment)}: corrupt record at byte {offset}")
                 self.dropped_bytes = size - offset
                 os.ftruncate(file, offset)
                 break
@@ -299,7 +308,8 @@ class ChainStore:
             raise StoreError(f"{self.directory}: the store is closed")
         if self._end >= self._segment_size_bytes_max:
             self._start_segment()
-        file, offset = self._files[-1], self._end
+        file = self._files[-1]
+        offset = self._end
         try:
             self._end = _write_at(file, frame_record(kind, payload), offset)
         except OSError as error:
@@ -312,11 +322,12 @@ class ChainStore:
 
     def _read(self, position: int) -> tuple[Record | None, int]:
         """Return the record at `position` (None for KIND_HEAD) and the offset of the next record."""
-        segment, offset = position >> _OFFSET_BITS, position & ((1 << _OFFSET_BITS) - 1)
+        segment = position >> _OFFSET_BITS
+        offset = position & ((1 << _OFFSET_BITS) - 1)
         file = self._files[segment]
         found = read_frame(file, offset, os.fstat(file).st_size)
         if found is None:
-            raise StoreCorrupt(f"{self.directory / _segment_name(segment)}: damaged at byte {offset}")
+            raise StoreCorrupt(f"{self.directory / _segment_name(segment)}: corrupt record at byte {offset}")
         kind, payload, next_offset = found
         if kind in (KIND_FORKCHOICE, KIND_HEAD):
             return None if kind == KIND_HEAD else _decode_forkchoice(payload), next_offset
@@ -341,11 +352,12 @@ class ChainStore:
         except struct.error as error:
             raise StoreCorrupt(f"{self.directory}: a record is too short: {error}") from error
         if earlier >= position:
-            raise StoreCorrupt(f"{self.directory}: a block refers to a later one")
-        segment, offset = earlier >> _OFFSET_BITS, earlier & ((1 << _OFFSET_BITS) - 1)
+            raise StoreCorrupt(f"{self.directory}: a block record names a later record as its delta base")
+        segment = earlier >> _OFFSET_BITS
+        offset = earlier & ((1 << _OFFSET_BITS) - 1)
         found = read_frame(self._files[segment], offset, os.fstat(self._files[segment]).st_size)
         if found is None or found[0] not in (KIND_BLOCK, KIND_DELTA_BLOCK):
-            raise StoreCorrupt(f"{self.directory}: a block refers to what is none, or damaged")
+            raise StoreCorrupt(f"{self.directory}: the delta base of a block record is corrupt or not a block")
         return self._content_at(earlier, found[0], found[1])
 
 
@@ -370,7 +382,8 @@ def read_frame(file: int, offset: int, size: int) -> tuple[int, bytes, int] | No
 
 
 def _read_all(file: int, size: int) -> bytes:
-    parts, offset = [], 0
+    parts = []
+    offset = 0
     while offset < size and (part := os.pread(file, size - offset, offset)):
         parts.append(part)
         offset += len(part)
@@ -408,7 +421,7 @@ def _decode_forkchoice(payload: bytes) -> StoredForkchoice:
     try:
         return msgspec.msgpack.decode(payload, type=StoredForkchoice)
     except msgspec.DecodeError as error:
-        raise StoreCorrupt(f"chain log: a whole record does not decode: {error}") from error
+        raise StoreCorrupt(f"chain log: cannot decode a forkchoice record with a valid checksum: {error}") from error
 
 
 def _decompress(payload: bytes, base: bytes | None) -> bytes:
@@ -417,7 +430,7 @@ def _decompress(payload: bytes, base: bytes | None) -> bytes:
     try:
         return unpacked.decompress(memoryview(payload)[begin:]) + unpacked.flush()
     except zlib.error as error:
-        raise StoreCorrupt(f"chain log: a whole record does not decompress: {error}") from error
+        raise StoreCorrupt(f"chain log: cannot decompress a block record with a valid checksum: {error}") from error
 
 
 def _decode_block(payload: bytes, content: bytes) -> StoredBlock:
@@ -425,7 +438,7 @@ def _decode_block(payload: bytes, content: bytes) -> StoredBlock:
         number, block_hash, parent_hash = _BLOCK_KEY.unpack_from(payload)
         block, receipts, diff = msgspec.msgpack.decode(content, type=tuple[bytes, tuple[bytes, ...], StateDiff])
     except (msgspec.DecodeError, struct.error) as error:
-        raise StoreCorrupt(f"chain log: a whole record does not decode: {error}") from error
+        raise StoreCorrupt(f"chain log: cannot decode a block record with a valid checksum: {error}") from error
     return StoredBlock(number, block_hash, parent_hash, block, receipts, diff)
 
 

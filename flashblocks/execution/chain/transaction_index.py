@@ -16,7 +16,8 @@ from flashblocks.execution.chain.store import StoreError
 
 DATABASE_FILE = "transactions.db"
 WAL_PAGES_MAX = 64  # pages of 4 KiB; a block writes a few
-ROW_LAST_INDEXED, ROW_LOGS_FROM = -1, -2
+ROW_LAST_INDEXED = -1
+ROW_LOGS_FROM = -2
 """Metadata rows: the last indexed block, and the first block with indexed logs. Other keys are 63-bit hashes."""
 ANY_ADDRESS_KEY = 0
 """The log index key that matches every contract."""

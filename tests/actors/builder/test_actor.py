@@ -124,7 +124,8 @@ class Driver:
     def foreign_frames(self, attributes: PayloadAttributes, *pieces: list[bytes]) -> list[FlashblockFrame]:
         """Return committed frames of the same payload, as another leader's builder would have built them."""
         block = OpenBlock.start(self.spec, self.head, self.state, attributes)
-        identifier, frames = payload_id(self.head.hash, attributes), []
+        identifier = payload_id(self.head.hash, attributes)
+        frames = []
         for index, piece in enumerate((list(attributes.transactions), *pieces)):
             before = block.transaction_count
             for raw in piece:
@@ -154,16 +155,16 @@ async def test_every_streamed_prefix_is_a_valid_block(tmp_path: Path) -> None:
         await until(lambda: len(driver.frames) >= 3, "three flashblocks are streamed")
         late = await driver.send(1)
         await until(
-            lambda: any(late in one.diff.transactions for one in driver.frames), "the later one is in a later one"
+            lambda: any(late in one.diff.transactions for one in driver.frames), "the later transaction is streamed"
         )
         envelope = await driver.engine.get_payload(identifier)
-        await until(lambda: len(driver.text) == len(driver.frames), "both subscribers have the same")
+        await until(lambda: len(driver.text) == len(driver.frames), "both subscribers have the same flashblocks")
         assert driver.text == driver.frames
         assert driver.frames[0].diff.transactions == ()
         assert raw in driver.frames[1].diff.transactions
         validator = driver.validator()
         assert {validator.apply(one).status for one in driver.frames} == {"VALID"}
-        assert envelope == assemble(driver.frames), "getPayload is what was streamed"
+        assert envelope == assemble(driver.frames), "getPayload returns exactly the streamed flashblocks"
 
 
 @pytest.mark.parametrize(("flashblock_time_ms", "expected"), [(200, 5), (250, 4)])
@@ -185,19 +186,19 @@ async def test_flashblocks_continue_when_the_wall_clock_jumps_back(
 ) -> None:
     async with running_builder(tmp_path, block_time_s=2) as driver:
         await driver.build(driver.attributes(timestamp=round(time.time()) + 2))
-        await until(lambda: len(driver.frames) >= 3, "some are streamed")
+        await until(lambda: len(driver.frames) >= 3, "three flashblocks are streamed")
         wall = time.time
         monkeypatch.setattr("flashblocks.actors.component.clock.JUMP_S_MAX", 1_000)
         monkeypatch.setattr(time, "time", lambda: wall() - 600)
         streamed = len(driver.frames)
-        await until(lambda: len(driver.frames) > streamed + 1, "two more, long before the clock is there again")
+        await until(lambda: len(driver.frames) > streamed + 1, "two more flashblocks follow the clock jump")
 
 
 async def test_get_payload_ends_the_stream_and_repeated_update_does_not_restart_it(tmp_path: Path) -> None:
     async with running_builder(tmp_path) as driver:
         attributes = await driver.on_time_attributes()
         identifier = await driver.build(attributes)
-        await until(lambda: len(driver.frames) >= 2, "two are streamed")
+        await until(lambda: len(driver.frames) >= 2, "two flashblocks are streamed")
         assert await driver.build(attributes) == identifier
         envelope = await driver.engine.get_payload(identifier)
         streamed = len(driver.frames)
@@ -214,7 +215,8 @@ async def test_a_new_update_cancels_the_old_job(tmp_path: Path) -> None:
         other = driver.attributes(timestamp=attributes.timestamp, prev_randao=b"\1" * 32)
         second = await driver.build(other)
         await until(
-            lambda: [one.index for one in driver.frames if one.payload_id == second] >= [0, 1], "the new one goes on"
+            lambda: [one.index for one in driver.frames if one.payload_id == second] >= [0, 1],
+            "the new payload is streamed",
         )
         streamed = [one.payload_id for one in driver.frames]
         assert streamed[0] == first
@@ -264,7 +266,7 @@ async def test_running_job_continues_after_foreign_commit(tmp_path: Path) -> Non
         for frame in frames:
             await driver.apply(frame)
         before = len(driver.frames)
-        await until(lambda: len(driver.frames) > before, "the job goes on")
+        await until(lambda: len(driver.frames) > before, "the job continues")
         assert driver.frames[before].index == 3
         envelope = await driver.engine.get_payload(identifier)
         committed = [decode_body(frame.body) for frame in frames]
@@ -308,26 +310,29 @@ async def test_builder_survives_the_chain_passing_the_block_being_built(
         attributes = await driver.on_time_attributes()
         first = await driver.build(attributes)
         await until(lambda: [one.index for one in driver.frames] >= [0, 1], "the job runs")
-        source, adopted = driver.builder.source, list[bool]()
+        source = driver.builder.source
+        adopted = list[bool]()
         adopt = source._adopt
         monkeypatch.setattr(source, "_adopt", lambda built: adopted.append(adopt(built)) or adopted[-1])
         driver.builder.client.live.follower.prune_below(100)  # as when blocks derived from L1 become the head
         streamed = len(source.published)
-        await until(lambda: adopted, "another one is made")
+        await until(lambda: adopted, "another flashblock is built")
         assert (adopted, len(source.published)) == ([False], streamed)
         second = await driver.build(driver.attributes(timestamp=attributes.timestamp, prev_randao=b"\1" * 32))
-        await until(lambda: driver.frames[-1].payload_id == second != first, "the next one is built")
+        await until(lambda: driver.frames[-1].payload_id == second != first, "the next payload is built")
         assert not driver.running.done()
 
 
 async def test_late_subscriber_receives_the_open_block(tmp_path: Path) -> None:
     async with running_builder(tmp_path) as driver:
         await driver.build(await driver.on_time_attributes())
-        await until(lambda: len(driver.frames) >= 2, "two are streamed")
+        await until(lambda: len(driver.frames) >= 2, "two flashblocks are streamed")
         missed: list[int] = []
         link = FrameClient(driver.ws_url, lambda frame: missed.append(frame.index))  # type: ignore[union-attr]
         await link.start()
-        await until(lambda: len(missed) >= len(driver.frames) >= 3, "it has what it missed and what followed")
+        await until(
+            lambda: len(missed) >= len(driver.frames) >= 3, "the subscriber has the missed and the later flashblocks"
+        )
         await link.close()
         assert missed == list(range(len(missed)))
 
@@ -351,14 +356,15 @@ async def test_max_gas_per_transaction_and_block_size(tmp_path: Path) -> None:
     async with running_builder(tmp_path, max_gas_per_txn=20_000) as driver:
         await driver.send(0)
         await driver.build(await driver.on_time_attributes())
-        await until(lambda: driver.builder.source.core.phase.value == "complete", "the block is over")
+        await until(lambda: driver.builder.source.core.phase.value == "complete", "the block is complete")
         assert sum(len(one.diff.transactions) for one in driver.frames) == 0
         assert len(driver.builder.client.live.pool) == 0
 
 
 async def test_bundles_are_included_in_their_range_or_reported_as_dropped(tmp_path: Path) -> None:
     async with running_builder(tmp_path) as driver:
-        lands, never = driver.transfer(0), driver.transfer(1)
+        lands = driver.transfer(0)
+        never = driver.transfer(1)
         answer = await driver.rpc.call("eth_sendBundle", {"txs": ["0x" + lands.hex()], "minFlashblockNumber": "0x2"})
         hash_of_never = (
             await driver.rpc.call(
@@ -370,7 +376,7 @@ async def test_bundles_are_included_in_their_range_or_reported_as_dropped(tmp_pa
             await driver.rpc.call("eth_sendBundle", {"txs": []})
         assert rejected.value.code == -32602
         identifier = await driver.build(await driver.on_time_attributes())
-        await until(lambda: any(lands in one.diff.transactions for one in driver.frames), "it landed")
+        await until(lambda: any(lands in one.diff.transactions for one in driver.frames), "the bundle is included")
         assert min(one.index for one in driver.frames if lands in one.diff.transactions) >= 2
         await driver.engine.new_payload(envelope := await driver.engine.get_payload(identifier))
         await driver.engine.set_head(ForkchoiceState(envelope.payload.block_hash, ZERO_HASH, ZERO_HASH))
@@ -384,7 +390,7 @@ async def test_bundles_are_included_in_their_range_or_reported_as_dropped(tmp_pa
 async def test_metrics_use_op_rbuilder_names(tmp_path: Path) -> None:
     async with running_builder(tmp_path) as driver:
         await driver.build(await driver.on_time_attributes())
-        await until(lambda: len(driver.frames) >= 2, "two are streamed")
+        await until(lambda: len(driver.frames) >= 2, "two flashblocks are streamed")
         text = (await driver.rpc.get("/metrics"))[1] + (await driver.authenticated.get("/metrics"))[1]
         for name in (
             b"op_rbuilder_messages_sent_count ",

@@ -67,7 +67,8 @@ class Driver:
     async def next_attributes(self, *, no_tx_pool: bool = False) -> tuple[bytes, PayloadAttributes]:
         """Return the head's hash and the attributes that op-node would send for the next block."""
         head = await self.head()
-        number, timestamp = int(head["number"], 16), int(head["timestamp"], 16)
+        number = int(head["number"], 16)
+        timestamp = int(head["timestamp"], 16)
         attributes = self.forge.attributes_at(number + 1, timestamp + 2, no_tx_pool=no_tx_pool)
         return to_bytes(head["hash"], 32), attributes
 
@@ -98,7 +99,8 @@ class Driver:
 
 def write_files(directory: Path, forge: BlockFactory) -> dict[str, str]:
     """Write the genesis and JWT secret files, and return their paths as settings."""
-    genesis, secret = directory / "genesis.json", directory / "jwt.hex"
+    genesis = directory / "genesis.json"
+    secret = directory / "jwt.hex"
     genesis.write_text(json.dumps(forge.genesis))
     secret.write_text(SECRET.hex())
     return {"genesis_path": str(genesis), "jwt_secret_path": str(secret)}

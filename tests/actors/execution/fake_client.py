@@ -59,7 +59,7 @@ class FakeExecutionClient:
                 "eth_getBalance": self.balance,
                 "eth_sendRawTransaction": self.send,
             },
-            name="small client",
+            name="fake execution client",
             log=LOG,
             links={handover.PATH: self.forwarding} if linked else {},
         )

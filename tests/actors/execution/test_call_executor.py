@@ -42,7 +42,8 @@ class LongCalls:
     """Calls that keep running and reading the clock until they are released."""
 
     def __init__(self, executor: CallExecutor) -> None:
-        self._executor, self._released = executor, threading.Event()
+        self._executor = executor
+        self._released = threading.Event()
         self.calls: list[asyncio.Task[None]] = []
 
     def work(self) -> None:
@@ -53,8 +54,10 @@ class LongCalls:
         """Submit `count` calls, and return once all are accepted and the allowed number are running."""
         self.calls += [asyncio.create_task(call_as(self._executor, caller, self.work)) for _ in range(count)]
         at_once = min(count, CONCURRENT_CALLS_PER_CALLER)
-        await until(lambda: self._executor._callers[caller].pending >= count, "all are taken in")
-        await until(lambda: self._executor._callers[caller].running == at_once, "as many work as may")
+        await until(lambda: self._executor._callers[caller].pending >= count, "all calls are accepted")
+        await until(
+            lambda: self._executor._callers[caller].running == at_once, "the allowed number of calls is running"
+        )
 
     async def finish(self) -> None:
         assert not any(call.done() for call in self.calls)
@@ -79,7 +82,8 @@ async def test_long_calls_of_the_same_caller_do_not_block_a_short_call(executor:
 
 async def test_throttled_executor_uses_at_most_half_the_time() -> None:
     executor = CallExecutor(active_threads_max=1, throttled=True)
-    began, worked_s = time.thread_time(), [0.0]
+    began = time.thread_time()
+    worked_s = [0.0]
 
     def work() -> None:
         began = time.thread_time()
@@ -87,7 +91,7 @@ async def test_throttled_executor_uses_at_most_half_the_time() -> None:
         worked_s[0] += time.thread_time() - began
 
     await asyncio.gather(*(executor.run(work) for _ in range(4)))
-    assert worked_s[0] < 0.4, "of half a second, all four together"
+    assert worked_s[0] < 0.4, "total CPU time of four calls in half a second"
     assert time.thread_time() - began < 0.4
     executor.close()
 
@@ -97,30 +101,34 @@ async def test_cancelled_call_counts_against_its_caller_until_the_thread_finishe
     released = threading.Event()
     cancelled = [asyncio.create_task(executor.run(released.wait)) for _ in range(CONCURRENT_CALLS_PER_CALLER)]
     await until(
-        lambda: executor._callers["10.0.0.1"].running == CONCURRENT_CALLS_PER_CALLER, "all are with the threads"
+        lambda: executor._callers["10.0.0.1"].running == CONCURRENT_CALLS_PER_CALLER,
+        "all calls are submitted to the threads",
     )
     for call in cancelled:
         call.cancel()
     await asyncio.gather(*cancelled, return_exceptions=True)
     following = asyncio.create_task(call_as(executor, "10.0.0.1"))
-    await until(lambda: executor._callers["10.0.0.1"].pending == 1, "those who went away are forgotten, it is taken in")
-    assert executor._callers["10.0.0.1"].running == CONCURRENT_CALLS_PER_CALLER, "and waits"
+    await until(lambda: executor._callers["10.0.0.1"].pending == 1, "only the new call is pending")
+    assert executor._callers["10.0.0.1"].running == CONCURRENT_CALLS_PER_CALLER, (
+        "the new call waits for the cancelled calls' threads"
+    )
     released.set()
     await following
-    await until(lambda: not executor._callers, "nobody is remembered who asks for nothing")
+    await until(lambda: not executor._callers, "idle callers are removed")
 
 
 async def test_per_caller_queue_limit_leaves_capacity_for_others(executor: CallExecutor) -> None:
     long = LongCalls(executor)
     await long.start("10.0.0.1", CALLS_WAITING_PER_CALLER_MAX)
-    with pytest.raises(RpcError, match="the node is busy: 256 calls wait"):
+    with pytest.raises(RpcError, match="the node is busy: 256 calls are queued"):
         await call_as(executor, "10.0.0.1")
     await call_as(executor, "10.0.0.2")
     await long.finish()
 
 
 async def test_number_of_active_threads_is_bounded(executor: CallExecutor) -> None:
-    active, peak = [0], [0]
+    active = [0]
+    peak = [0]
 
     def work() -> None:
         active[0] += 1

@@ -16,7 +16,8 @@ from flashblocks.wire.jsonrpc import RpcError
 from tests.execution.block_factory import BlockFactory
 
 FORGE = BlockFactory()
-CONTRACT, OTHER = "0x" + "77" * 20, "0x" + "78" * 20
+CONTRACT = "0x" + "77" * 20
+OTHER = "0x" + "78" * 20
 LOOP = "0x5b5f56"
 CALLS_IN_A_LOOP = "0x5b5f5f5f5f5f73" + "78" * 20 + "5af1505f56"
 LOOP_IN_A_CALL = "0x5f5f5f5f5f73" + "78" * 20 + "5af100"
@@ -27,14 +28,16 @@ class CallHarness:
     """The call and simulation handlers of an RPC port, without a server."""
 
     def __init__(self, **limits: Any) -> None:
-        self.executor, view = CallExecutor(), ChainView(FORGE.chain())
+        self.executor = CallExecutor()
+        view = ChainView(FORGE.chain())
         self.limits = CallLimits(**limits)
         calls = RpcCalls(view, self.executor, self.limits).methods()
         self.methods = calls | RpcSimulation(view, self.executor, self.limits).methods()
 
     async def run(self, method: str, code: str, callee: str = "0x00") -> Any:
         """Execute `code` with the largest possible gas limit."""
-        message, accounts = {"to": CONTRACT, "gas": ALL_GAS}, {CONTRACT: {"code": code}, OTHER: {"code": callee}}
+        message = {"to": CONTRACT, "gas": ALL_GAS}
+        accounts = {CONTRACT: {"code": code}, OTHER: {"code": callee}}
         if method == "eth_simulateV1":
             block = {"stateOverrides": accounts, "calls": [{"to": CONTRACT}], "blockOverrides": {"gasLimit": ALL_GAS}}
             return await self.methods[method]({"blockStateCalls": [block]})

@@ -92,4 +92,4 @@ def test_engine_fault_is_logged_and_counted(checker: CrossChecker, registry: Col
     backend.revm_faults.append("index out of bounds")
     checker.step()
     assert count(registry, "fault") == 1
-    assert log.errors == [("the EVM's engine failed, the interpreter took over", {"error": "index out of bounds"})]
+    assert log.errors == [("wasm EVM failed; fell back to the interpreter", {"error": "index out of bounds"})]

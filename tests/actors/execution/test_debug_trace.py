@@ -23,8 +23,10 @@ from flashblocks.wire.jsonrpc import RpcError
 from tests.execution.block_factory import BlockFactory
 
 FORGE = BlockFactory()
-ALICE, BOB = TEST_ACCOUNTS[0], TEST_ACCOUNTS[1]
-CALLS, CHANGES = {"tracer": "callTracer"}, {"tracer": "prestateTracer", "tracerConfig": {"diffMode": True}}
+ALICE = TEST_ACCOUNTS[0]
+BOB = TEST_ACCOUNTS[1]
+CALLS = {"tracer": "callTracer"}
+CHANGES = {"tracer": "prestateTracer", "tracerConfig": {"diffMode": True}}
 
 
 def signed(nonce: int, **fields: Any) -> bytes:
@@ -75,7 +77,8 @@ async def test_block_trace_matches_receipts(harness: TraceHarness) -> None:
     assert by_number == await harness.call("debug_traceBlockByHash", data(head.hash), CALLS)
     assert [entry["txHash"] for entry in by_number] == [data(tx.hash) for tx in head.transactions]
     for position, entry in enumerate(by_number):
-        receipt, trace = receipt_json(head, position), entry["result"]
+        receipt = receipt_json(head, position)
+        trace = entry["result"]
         assert (trace["gasUsed"], trace["from"], trace["to"]) == (receipt["gasUsed"], receipt["from"], receipt["to"])
         single = await harness.call("debug_traceTransaction", entry["txHash"], CALLS)
         assert single == trace
@@ -87,7 +90,7 @@ async def test_block_trace_matches_receipts(harness: TraceHarness) -> None:
 async def test_prestate_diff_includes_preceding_transactions(harness: TraceHarness) -> None:
     changes = await harness.call("debug_traceTransaction", data(keccak256(harness.sent[1])), CHANGES)
     before, after = (changes[side][data(harness.token)]["storage"].values() for side in ("pre", "post"))
-    assert f"0x{5:064x}" in before, "what the transaction before it had moved"
+    assert f"0x{5:064x}" in before, "the prestate includes the previous transfer"
     assert f"0x{12:064x}" in after
     assert changes["post"][data(ALICE.address)]["nonce"] == 3
 

@@ -19,7 +19,9 @@ from tests.actors.execution.execution_driver import Driver, running_fallback_el
 from tests.execution.block_factory import BlockFactory
 
 START_S = 1_735_689_600
-ISTHMUS_S, JOVIAN_S, KARST_S = START_S + 4, START_S + 8, START_S + 14
+ISTHMUS_S = START_S + 4
+JOVIAN_S = START_S + 8
+KARST_S = START_S + 14
 MIN_BASE_FEE_WEI = 3_000_000
 
 

@@ -82,7 +82,8 @@ def test_methods_are_not_wrapped_when_tracing_is_off():
 
 async def test_calls_without_traceparent_join_the_trace_of_their_payload(tmp_path):
     """Like upstream op-node's calls: the first precedes any flashblock, and the last has only a block hash."""
-    payload, block_hash = bytes([3] * 8), bytes([5] * 32)
+    payload = bytes([3] * 8)
+    block_hash = bytes([5] * 32)
     stages = StageRecorder(create_tracer("fallback-el", "sequencer-0", tmp_path, {}))
 
     async def begin(state, attributes):

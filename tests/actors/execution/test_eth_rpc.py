@@ -24,7 +24,8 @@ from tests.actors.execution.execution_driver import Driver, running_fallback_el
 from tests.execution.block_factory import BlockFactory
 
 FORGE = BlockFactory()
-ALICE, BOB = TEST_ACCOUNTS[0], TEST_ACCOUNTS[1]
+ALICE = TEST_ACCOUNTS[0]
+BOB = TEST_ACCOUNTS[1]
 TRANSFER_TOPIC = "0xddf252ad1be2c89b69c2b068fc378daa952ba7f163c4a11628f55a4df523b3ef"
 
 
@@ -306,7 +307,7 @@ async def test_miner_methods_limit_da_size_and_gas(tmp_path: Path) -> None:
         assert len((await driver.build_block()).payload.transactions) == 1, "too large for the DA limit"
         assert await driver.rpc.call("miner_setMaxDASize", "0x0", "0x0") is True
         assert await driver.rpc.call("miner_setGasLimit", hex(40_000)) is True
-        assert len((await driver.build_block()).payload.transactions) == 1, "the deposit has used more"
+        assert len((await driver.build_block()).payload.transactions) == 1, "the deposit already exceeds the gas limit"
         assert await driver.rpc.call("miner_setGasLimit", "0x0") is True
         block = await driver.build_block()
         assert len(block.payload.transactions) == 2 and block.payload.gas_limit == 140_000_000

@@ -29,7 +29,8 @@ from tests.execution.stock_py_evm import StockBlock
 from tests.execution.test_stock_py_evm import trie_nodes
 
 FORGE = BlockFactory()
-ALICE, BOB = 0, 1
+ALICE = 0
+BOB = 1
 SUPPLY = 10**24
 NEVER = 2**64
 BLOCKS_MAX = 10
@@ -40,7 +41,8 @@ class Exchange:
 
     def __init__(self, url: str, driver: Driver, loop: asyncio.AbstractEventLoop) -> None:
         self.w3 = Web3(Web3.HTTPProvider(url))
-        self.driver, self.loop = driver, loop
+        self.driver = driver
+        self.loop = loop
         self.nonces = [0] * 10
         self.gas = 3_000_000
 
@@ -103,7 +105,8 @@ def trade(exchange: Exchange) -> None:
     a, b, c = (exchange.contract_at("token", token) for token in tokens)
     (factory_address,) = exchange.deploy(contracts.deployment("factory", Web3.to_checksum_address(blueprint)))
     (router_address,) = exchange.deploy(contracts.deployment("router", Web3.to_checksum_address(factory_address)))
-    factory, router = exchange.contract_at("factory", factory_address), exchange.contract_at("router", router_address)
+    factory = exchange.contract_at("factory", factory_address)
+    router = exchange.contract_at("router", router_address)
     assert (a.functions.name().call(), b.functions.symbol().call(), c.functions.decimals().call()) == (
         "Token A",
         "B",
@@ -223,7 +226,8 @@ def assert_matches_oracles(chain: Chain) -> None:
     """Re-execute every block on stock py-evm (comparing hashes) and on EELS (gas, logs and state root)."""
     eels = EelsChain(FORGE.genesis, FORGE.block.header)
     for number in range(1, chain.head.number + 1):
-        parent, block = chain.by_number(number - 1), chain.by_number(number)
+        parent = chain.by_number(number - 1)
+        block = chain.by_number(number)
         assert parent is not None and parent.state is not None and block is not None
         header = block.header
         denominator, elasticity, _ = decode_extra_data(chain.spec, header)

@@ -50,7 +50,7 @@ def test_old_generation_is_collected_periodically() -> None:
             collector.collect()
         del cycle
         collector.collect()
-        assert seen() is not None, "it is in the old generation by now"
+        assert seen() is not None, "the cycle has moved to the old generation"
         now = FULL_COLLECTION_EVERY_S
         collector.collect()
         assert seen() is None

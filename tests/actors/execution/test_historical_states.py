@@ -38,7 +38,8 @@ class Node:
         for block in FORGE.blocks(20):
             assert self.chain.import_block(block).status == "VALID"
             self.chain.set_head(block.hash)
-        self.executor, limits = CallExecutor(), CallLimits()
+        self.executor = CallExecutor()
+        limits = CallLimits()
         historical_states = (
             None
             if self.persistence.historical_states is None
@@ -77,7 +78,8 @@ async def test_serves_state_of_old_blocks(node: Node) -> None:
 
 
 async def test_concurrent_requests_share_one_state_rebuild(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    created, steps = [], HistoricalStates.rebuild_steps
+    created = []
+    steps = HistoricalStates.rebuild_steps
 
     def counted(self: HistoricalStates, chain: Any, block: Any) -> Any:
         created.append(block.number)

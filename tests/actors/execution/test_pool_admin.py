@@ -55,7 +55,8 @@ async def test_execution_client_drops_only_with_operator_token(tmp_path: Path) -
 
 
 async def test_preconfirmed_transaction_is_not_dropped(tmp_path: Path) -> None:
-    preconfirmed, waiting = FORGE.transfer(0, 0), FORGE.transfer(0, 1)
+    preconfirmed = FORGE.transfer(0, 0)
+    waiting = FORGE.transfer(0, 1)
     created = FORGE.flashblocks(FORGE.block.header, FORGE.state, [[preconfirmed]])
     async with running_fallback_el(tmp_path, FORGE) as (_, driver):
         hashes = await driver.send(preconfirmed, waiting)
@@ -92,7 +93,8 @@ async def running_ingress(
 
 async def test_drop_at_the_ingress_reaches_every_pool_and_survives_restart(tmp_path: Path) -> None:
     async with running_fallback_el(tmp_path, FORGE) as (component, driver):
-        pool, url = component.client.live.pool, component.client.rpc_server.url
+        pool = component.client.live.pool
+        url = component.client.rpc_server.url
         async with running_ingress(tmp_path, url) as ingress, operator_client(ingress.server.url) as operator:
             raws = [data(FORGE.transfer(account, nonce)) for account, nonce in ((0, 0), (0, 1), (1, 0), (2, 0))]
             hashes = [await operator.call("eth_sendRawTransaction", raw) for raw in raws]
@@ -106,10 +108,12 @@ async def test_drop_at_the_ingress_reaches_every_pool_and_survives_restart(tmp_p
                 await untrusted.call("admin_clearTxpool")
             await untrusted.close()
             await driver.engine.call("admin_dropTransaction", hashes[2])
-            await until(lambda: to_bytes(hashes[2]) in pool, "what is dropped in one pool alone is sent again")
+            await until(
+                lambda: to_bytes(hashes[2]) in pool, "the ingress resends a transaction dropped only in the pool"
+            )
         assert {data(tx.hash) for tx in pool.transactions()} == set(hashes[2:])
         async with running_ingress(tmp_path, url) as again, operator_client(again.server.url) as operator:
-            assert again.status()["held"] == 2, "a restart does not bring back what was dropped"
+            assert again.status()["held"] == 2, "dropped transactions stay dropped after a restart"
             assert await operator.call("admin_clearTxpool") == 2
             assert again.status()["held"] == len(pool) == 0
         async with running_ingress(tmp_path, url) as again:
@@ -194,7 +198,8 @@ async def test_queued_transaction_is_visible_at_every_rpc_node(tmp_path: Path) -
             running_rpc_node(tmp_path, url, ingress.server.url) as other,
         ):
             raw = data(FORGE.transfer(0, 0))
-            here, there = RpcClient(one.server.url), RpcClient(other.server.url)
+            here = RpcClient(one.server.url)
+            there = RpcClient(other.server.url)
             tx_hash = await here.call("eth_sendRawTransaction", raw)
             known = await there.call("eth_getTransactionByHash", tx_hash)
             assert (known["hash"], known["blockNumber"]) == (tx_hash, None)

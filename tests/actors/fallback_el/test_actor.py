@@ -71,7 +71,9 @@ async def test_payload_is_available_as_flashblocks(tmp_path: Path, transfers: in
         frames = [decode_frame(frame) for frame in msgpack.unpackb(raw)]
         built = [decode_body(frame.body) for frame in frames]
         assert [one.index for one in built] == indices
-        assert payload_id(head, attributes_from_flashblock(built[0])) == identifier, "a new leader can go on from here"
+        assert payload_id(head, attributes_from_flashblock(built[0])) == identifier, (
+            "a new leader can continue this payload"
+        )
         assert assemble(built) == await driver.get_payload(started["payloadId"])
         assert len(built[-1].metadata.receipts) == (transfers or 1)
         with pytest.raises(RpcRejected) as caught:
@@ -81,7 +83,8 @@ async def test_payload_is_available_as_flashblocks(tmp_path: Path, transfers: in
 
 async def test_fallback_flashblocks_are_traced_like_builder_flashblocks(tmp_path: Path) -> None:
     async with running_fallback_el(tmp_path, FORGE, data_dir=str(tmp_path / "data")) as (_, driver):
-        traced, untraced = FORGE.transfer(0, 0), FORGE.transfer(1, 0)
+        traced = FORGE.transfer(0, 0)
+        untraced = FORGE.transfer(1, 0)
         tx_hash = decode_transaction(traced).hash
         headers = {"traceparent": transaction_root(tx_hash).traceparent}
         await driver.rpc.call("eth_sendRawTransaction", data(traced), headers=headers)
@@ -156,10 +159,10 @@ async def test_skips_background_fill_while_builder_flashblocks_arrive(
         monkeypatch.setattr(
             component.client.live.follower, "followed_block", lambda name: polls.append(name) or find(name)
         )
-        await until(lambda: len(polls) > 3, "the build looks whether it should fill")
+        await until(lambda: len(polls) > 3, "the build polls whether it should fill")
         assert build.block.transaction_count == 1
         envelope = await driver.get_payload(started["payloadId"])
-        assert len(envelope.payload.transactions) == 2, "asked for all the same, it is filled at once"
+        assert len(envelope.payload.transactions) == 2, "getPayload still fills the block"
 
 
 async def test_engine_errors_have_the_codes_of_the_specification(tmp_path: Path) -> None:
@@ -246,7 +249,8 @@ async def test_old_safe_block_is_read_from_disk_once(tmp_path: Path, monkeypatch
     monkeypatch.setattr(chain_module, "BLOCKS_IN_MEMORY_MAX", 3)
     async with running_fallback_el(tmp_path, FORGE, data_dir=str(tmp_path / "data")) as (component, driver):
         hashes = [(await driver.build_block()).payload.block_hash for _ in range(8)]
-        persistence, read = component.client.live.persistence, []
+        persistence = component.client.live.persistence
+        read = []
         find = persistence.load_block
         monkeypatch.setattr(persistence, "load_block", lambda block_hash: read.append(block_hash) or find(block_hash))
         for _ in range(3):
@@ -300,7 +304,7 @@ async def test_validates_flashblocks_and_imports_their_block(tmp_path: Path) -> 
 async def test_execution_results_are_shared_used_and_corrected(tmp_path: Path) -> None:
     built = FORGE.flashblocks(FORGE.block.header, FORGE.state, [[FORGE.transfer(0, 0)], [FORGE.transfer(1, 0)]])
     async with running_fallback_el(tmp_path, FORGE) as (component, driver):
-        assert "found" not in await driver.apply(built[0], GENESIS_HASH), "nobody else needs it yet"
+        assert "found" not in await driver.apply(built[0], GENESIS_HASH), "uncommitted results are not shared"
         found = [(await driver.apply(each, GENESIS_HASH, epoch=3))["found"] for each in built]
         assert ExecutionResult.from_bytes(found[1]).senders == (TEST_ACCOUNTS[0].address,)
     with capture_logs() as logs:
@@ -311,7 +315,9 @@ async def test_execution_results_are_shared_used_and_corrected(tmp_path: Path) -
                 assert (result["status"], result["block_hash"]) == ("VALID", flashblock.diff.block_hash)
             followed = component.client.live.follower.followed_block(built[0].payload_id)
             assert [tx.sender for tx in followed.transactions()[1:]] == [each.address for each in TEST_ACCOUNTS[:2]]
-    assert [log["event"] for log in logs if log["log_level"] == "warning"] == ["what was found elsewhere is not so"]
+    assert [log["event"] for log in logs if log["log_level"] == "warning"] == [
+        "shared execution result failed verification"
+    ]
 
 
 async def test_preconfirmed_funds_are_spendable_immediately(tmp_path: Path) -> None:
@@ -340,7 +346,7 @@ async def test_full_disk_rejects_blocks_until_space_is_freed(tmp_path: Path, mon
             assert rejected.value.code == -32000
             status, text = await driver.rpc.get("/readyz")
             assert status == 503 and b"no space left" in text
-            assert (await driver.head())["number"] == "0x1", "what was sealed is served"
+            assert (await driver.head())["number"] == "0x1", "sealed blocks are still served"
             assert (await driver.forkchoice_updated(envelope.payload.block_hash))["payloadStatus"][
                 "status"
             ] == "SYNCING"

@@ -52,7 +52,7 @@ async def test_builds_a_block_flashblock_by_flashblock(tmp_path: Path) -> None:
         started = await driver.forkchoice_updated(head, attributes)
         identifier = to_bytes(started["payloadId"])
         built = [await request_flashblock(driver, identifier, 0)]
-        assert built[0].diff.transactions == attributes.transactions, "the forced ones and nothing else"
+        assert built[0].diff.transactions == attributes.transactions, "only the forced transactions"
         assert payload_id(head, attributes_from_flashblock(built[0])) == identifier
         await driver.send(FORGE.transfer(0, 0), FORGE.transfer(1, 0, tip=5 * 10**6))
         built.append(await request_flashblock(driver, identifier, 1))
@@ -118,7 +118,9 @@ async def test_drops_oversized_transaction_and_splits_the_rest_across_flashblock
         built: list[int] = []
         while sum(built) < 1 + len(fitting):
             built.append(len((await request_flashblock(driver, identifier, len(built))).diff.transactions))
-        assert built[0] == 1 and max(built[1:]) <= 2, "two fit into one; on a busy machine one may stay empty"
+        assert built[0] == 1 and max(built[1:]) <= 2, (
+            "two transactions fit per flashblock; on a busy machine one may be empty"
+        )
         assert decode_transaction(large).hash not in component.client.live.pool
         with pytest.raises(RpcRejected, match="transaction dropped: its result has 98"):
             await driver.send(large)
@@ -128,11 +130,12 @@ async def test_long_running_transaction_times_out_once_and_is_included_in_the_ne
     async with running_fallback_el(tmp_path, FORGE) as (component, driver):
         long = create(0, SPIN, gas_limit=16_777_216, max_priority_fee_per_gas=10**9)
         await driver.send(long, FORGE.transfer(1, 0))
-        pool, tx_hash = component.client.live.pool, decode_transaction(long).hash
+        pool = component.client.live.pool
+        tx_hash = decode_transaction(long).hash
         head, attributes = await driver.next_attributes()
         identifier = to_bytes((await driver.forkchoice_updated(head, attributes))["payloadId"])
         built = [await request_flashblock(driver, identifier, index) for index in range(5)]
-        assert pool.is_long_running(tx_hash), "it was stopped, and not begun again in this block"
+        assert pool.is_long_running(tx_hash), "the transaction timed out and was not retried in this block"
         assert [raw for one in built[1:] for raw in one.diff.transactions] == [FORGE.transfer(1, 0)]
         envelope = assemble(built)
         assert (await driver.new_payload(envelope))["status"] == "VALID"
@@ -159,7 +162,7 @@ async def test_regular_payload_respects_the_flashblock_size_limit(tmp_path: Path
         head, attributes = await driver.next_attributes()
         identifier = to_bytes((await driver.forkchoice_updated(head, attributes))["payloadId"])
         build = component.client.source._builds[identifier]
-        await until(lambda: build.block.transaction_count == 4, "one look after another")
+        await until(lambda: build.block.transaction_count == 4, "successive pool scans include all transactions")
         raw = await driver.engine.post_binary(PAYLOAD_PATH, identifier)
         frames = [decode_frame(frame) for frame in msgpack.unpackb(raw)]
         built = [decode_body(frame.body) for frame in frames if isinstance(frame, FlashblockFrame)]

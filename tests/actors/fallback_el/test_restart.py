@@ -56,7 +56,7 @@ async def wait_until_serving(driver: Driver) -> dict[str, Any]:
             return await driver.head()
         except Exception:
             await asyncio.sleep(0.1)
-    raise AssertionError("the process does not serve")
+    raise AssertionError("the fallback EL did not start serving")
 
 
 async def test_restart_after_kill_resumes_at_the_same_head(tmp_path: Path) -> None:

@@ -78,7 +78,8 @@ async def test_endpoint_without_batches_or_block_hashes_gives_the_same_genesis(r
     """Without batches and block hashes it takes more requests, but gives the same genesis."""
     async with FakeEndpoint.from_fixture(recorded) as live:
         usual = await prepare_fork(options(live, tmp_path / "a"), NOW)
-        live.batch_max, live.supports_block_hash = 0, False
+        live.batch_max = 0
+        live.supports_block_hash = False
         plain = await prepare_fork(options(live, tmp_path / "b"), NOW)
         assert plain.genesis == usual.genesis
 
@@ -104,7 +105,8 @@ async def test_concurrent_and_repeated_reads_send_one_request(recorded, tmp_path
     """A second process finds on disk what the first fetched, and concurrent identical reads share one request."""
     async with FakeEndpoint.from_fixture(recorded) as live:
         file = (await prepare_fork(options(live, tmp_path), NOW)).file
-        one, other = ForkReader(file), ForkReader(file)
+        one = ForkReader(file)
+        other = ForkReader(file)
         account = bytes(range(20))
         with pytest.raises(StateNotFetched):
             one.cache.account(account)
@@ -119,7 +121,8 @@ async def test_concurrent_and_repeated_reads_send_one_request(recorded, tmp_path
 
 async def test_overrides_chain_id_and_replaces_test_accounts_that_have_code(recorded, tmp_path: Path):
     """On many live chains anvil's accounts are delegated to sweepers, so new accounts are funded instead."""
-    taken, fresh = TEST_ACCOUNTS[0].address, b"\x99" * 20
+    taken = TEST_ACCOUNTS[0].address
+    fresh = b"\x99" * 20
     async with FakeEndpoint.from_fixture(recorded) as live:
         live.codes[taken] = b"\xef\x01\x00" + b"\x66" * 20
         forked = await prepare_fork(options(live, tmp_path, chain_id=7357), NOW, [fresh])

@@ -18,7 +18,8 @@ from flashblocks.wire.hexadecimal import data, quantity
 from tests.execution.conftest import Chain
 from tests.fork.fake_endpoint import FakeEndpoint
 
-STORE, SLOTS = b"\x7a" * 20, range(1, 13)
+STORE = b"\x7a" * 20
+SLOTS = range(1, 13)
 KEYS = [StateKey(STORE), *(StateKey(STORE, slot) for slot in SLOTS)]
 MESSAGE = {"from": data(TEST_ACCOUNTS[0].address), "to": data(STORE)}
 
@@ -71,7 +72,7 @@ async def test_access_hint_uses_the_first_supported_method(lacking: tuple[str, .
         assert set(await reader.access_hint(MESSAGE)) == set(KEYS)
         requests_before = live.requests
         assert set(await reader.access_hint(MESSAGE)) == set(KEYS)
-        assert live.requests == requests_before + 1, "what it lacks is not asked for again"
+        assert live.requests == requests_before + 1, "an unsupported method is not requested again"
 
 
 async def test_insufficient_funds_does_not_disable_the_hint_method(tmp_path: Path) -> None:

@@ -22,7 +22,8 @@ def stored_chain(block_factory, tmp_path, request, monkeypatch):
     """Six blocks of two transactions with four kept decoded, and each block's RPC results while it was the head."""
     monkeypatch.setattr(chain_module, "TRANSACTIONS_IN_MEMORY_MAX", request.param)
     persistence = ChainPersistence(ChainStore(tmp_path))
-    chain, expected = persistence.open(block_factory.spec, block_factory.block, block_factory.state), []
+    chain = persistence.open(block_factory.spec, block_factory.block, block_factory.state)
+    expected = []
     chain.decoded_transactions_max = 4
     for block in block_factory.blocks(6):
         chain.import_block(block)

@@ -133,7 +133,7 @@ def test_block_hashes_of_pruned_blocks_stay_available(block_factory: Any, monkey
     assert chain.block(blocks[0].hash) is None
     assert chain.ancestor_hashes(blocks[6].hash)(1) == blocks[0].hash
     lookup = chain.ancestor_hashes(side[6].hash)
-    assert lookup(6) == side[5].hash and lookup(1) is None, "of its own branch, or nothing"
+    assert lookup(6) == side[5].hash and lookup(1) is None, "a side branch never gets canonical hashes"
 
 
 def test_prunes_old_states_then_old_blocks(block_factory: Any, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -53,11 +53,12 @@ def test_shared_result_skips_sender_recovery_and_long_runs(block_factory, stream
     reference = PayloadFollower(block_factory.chain())
     assert [reference.apply(each).status for each in stream] == ["VALID"] * 3
     monkeypatch.setattr(transaction_module, "recover_address", None)
-    ran, take = [], backend._acquire_instance
+    ran = []
+    take = backend._acquire_instance
     monkeypatch.setattr(backend, "_acquire_instance", lambda: ran.append(1) or take())
     follower, errors = follow_with_partial_results(block_factory, stream, partial_results)
     assert errors == [None] * 3
-    assert len(ran) <= 1, "the deposit of index 0 is short"
+    assert len(ran) <= 1, "only the short deposit of index 0 is executed"
     here, there = (each.followed_block(stream[0].payload_id) for each in (follower, reference))
     for index in range(3):
         assert here.sealed(index).receipts == there.sealed(index).receipts
@@ -74,7 +75,8 @@ def test_shared_result_skips_sender_recovery_and_long_runs(block_factory, stream
 def test_shared_run_can_be_rolled_back(block_factory, stream, partial_results):
     follower, _ = follow_with_partial_results(block_factory, stream[:1], partial_results[:1])
     working = follower.followed_block(stream[0].payload_id).fork_open_block()
-    before, mark = working.seal().header.hash, working.checkpoint()
+    before = working.seal().header.hash
+    mark = working.checkpoint()
     raws = stream[1].diff.transactions
     working.append(raws[0])
     working.append(raws[1], precomputed=partial_results[1].runs[1])
@@ -85,7 +87,8 @@ def test_shared_run_can_be_rolled_back(block_factory, stream, partial_results):
 
 @pytest.mark.parametrize("lie", ["another sender", "another run", "a run cut short"])
 def test_block_hash_exposes_wrong_shared_result(block_factory, stream, partial_results, lie):
-    senders, runs = list(partial_results[1].senders), dict(partial_results[1].runs)
+    senders = list(partial_results[1].senders)
+    runs = dict(partial_results[1].runs)
     if lie == "another sender":
         senders[0] = TEST_ACCOUNTS[2].address
     elif lie == "another run":
@@ -96,9 +99,9 @@ def test_block_hash_exposes_wrong_shared_result(block_factory, stream, partial_r
     follower, errors = follow_with_partial_results(
         block_factory, stream[:2], [partial_results[0], ExecutionResult(tuple(senders), runs)]
     )
-    assert errors[0] is None and errors[1].startswith("found elsewhere: ")
+    assert errors[0] is None and errors[1].startswith("shared execution result: ")
     (transfer, _) = follower.followed_block(stream[0].payload_id).steps[1].transactions
-    assert transfer.sender == TEST_ACCOUNTS[0].address, "all of it was executed here"
+    assert transfer.sender == TEST_ACCOUNTS[0].address, "the flashblock was re-executed in full"
 
 
 def test_max_transaction_gas_is_that_of_the_heaviest_transaction(block_factory, stream):
@@ -147,7 +150,8 @@ def full_results(stream, validator):
 
 def follow_with_full_results(forge, stream, full_results, materialize_at=()):
     """Apply the flashblocks with shared outcomes, materializing the block at the given indexes."""
-    follower, bad_results = PayloadFollower(forge.chain()), []
+    follower = PayloadFollower(forge.chain())
+    bad_results = []
     follower.on_bad_shared_result = lambda number, error: bad_results.append(error)
     for flashblock, each in zip(stream, full_results, strict=True):
         result = run_to_completion(follower.apply_steps(flashblock, committed=True, shared_result=each))
@@ -226,7 +230,8 @@ def test_import_of_partly_followed_block_executes_only_the_rest(
     block = validator.followed_block(stream[0].payload_id).sealed().block
     known = follower.decoded_prefix(block)
     assert [tx.raw for tx in known] == list(block.transactions[:-2]) and not any(tx.sender_unknown for tx in known)
-    executed, append = [], OpenBlock.append
+    executed = []
+    append = OpenBlock.append
     monkeypatch.setattr(
         OpenBlock, "append", lambda self, tx, **more: executed.append(tx.raw) or append(self, tx, **more)
     )

@@ -113,11 +113,12 @@ def test_error_names_invalid_transaction_and_late_deposit(block_factory: Any) ->
     unplayable = follower.apply(change_diff(transactions=(block_factory.transfer(0, 5),))(stream[1]))
     assert unplayable.error is not None and "could not apply tx 0 [0x" in unplayable.error
     late = follower.apply(change_diff(transactions=(block_factory.deposit(99),))(stream[1]))
-    assert late.error is not None and "deposits belong into index 0" in late.error
+    assert late.error is not None and "deposits are only allowed at index 0" in late.error
 
 
 def test_detects_rollback_between_steps(block_factory: Any) -> None:
-    ours, competing = build_stream(block_factory), build_stream(block_factory, tip=2 * 10**6)
+    ours = build_stream(block_factory)
+    competing = build_stream(block_factory, tip=2 * 10**6)
     follower = follower_with(block_factory, ours[:3])
     paused = follower.apply_steps(ours[3])
     next(paused)
@@ -137,7 +138,8 @@ def test_gap_duplicate_and_unknown_parent(block_factory: Any) -> None:
 
 
 def test_committed_flashblock_replaces_uncommitted_one_and_its_successors(block_factory: Any) -> None:
-    ours, competing = build_stream(block_factory), build_stream(block_factory, tip=2 * 10**6)
+    ours = build_stream(block_factory)
+    competing = build_stream(block_factory, tip=2 * 10**6)
     follower = follower_with(block_factory, ours)
     assert follower.apply(competing[1], committed=True) == ValidationResult("VALID", 2, competing[1].diff.block_hash)
     followed = follower.followed_block(ours[0].payload_id)
@@ -151,7 +153,8 @@ def test_committed_flashblock_replaces_uncommitted_one_and_its_successors(block_
 
 
 def test_only_a_valid_flashblock_replaces_an_uncommitted_one(block_factory: Any) -> None:
-    ours, again = build_stream(block_factory), build_stream(block_factory, tip=3 * 10**6)
+    ours = build_stream(block_factory)
+    again = build_stream(block_factory, tip=3 * 10**6)
     follower = follower_with(block_factory, ours)
     assert follower.apply(change_diff(gas_used=7)(again[1])).status == "INVALID"
     followed = follower.followed_block(ours[0].payload_id)
@@ -259,7 +262,7 @@ def test_next_block_can_start_before_its_parent_is_imported(block_factory: Any) 
     next_flashblocks = block_factory.flashblocks(tip.header, tip.state, [[block_factory.transfer(0, 2)]])
     assert [follower.apply(each).status for each in next_flashblocks] == ["VALID", "VALID"]
     second = block_from(block_factory, next_flashblocks)
-    assert follower.import_block(second) == ImportResult("VALID", second.hash), "its parent is settled first"
+    assert follower.import_block(second) == ImportResult("VALID", second.hash), "the followed parent is inserted first"
     assert follower.chain.block(tip.header.hash) is not None
     lookup = follower.ancestor_hashes(second.hash)
     assert [lookup(number) for number in (2, 1, 0)] == [second.hash, tip.header.hash, block_factory.block.hash]

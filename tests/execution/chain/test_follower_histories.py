@@ -54,7 +54,7 @@ def test_followed_block_is_always_a_valid_prefix_and_keeps_committed_flashblocks
                 flashblock = corrupt(flashblock, rng)
             result = follower.apply(flashblock)
         if result.status not in ("VALID", "DUPLICATE"):
-            assert snapshot(follower, payload_id) == before, "a refusal changes nothing"
+            assert snapshot(follower, payload_id) == before, "a rejection changes nothing"
         followed = follower.followed_block(payload_id)
         if followed is None:
             continue

@@ -61,10 +61,11 @@ def assert_history_available(storage: ChainPersistence, chain: Chain, blocks: li
 
 
 def test_every_state_and_transaction_is_available_before_and_after_restart(block_factory: Any, tmp_path: Path) -> None:
-    blocks, before = block_factory.blocks(BLOCKS), block_factory.state.balance(BOB)
+    blocks = block_factory.blocks(BLOCKS)
+    before = block_factory.state.balance(BOB)
     storage, chain = open_store(block_factory, tmp_path)
     extend(storage, chain, blocks)
-    assert chain.state(blocks[10].hash) is None, "memory has let go of it"
+    assert chain.state(blocks[10].hash) is None, "the state was pruned from memory"
     assert_history_available(storage, chain, blocks, before)
     storage.close()
     storage, chain = open_store(block_factory, tmp_path)
@@ -78,7 +79,8 @@ def test_retained_snapshots_are_bounded_by_log_size(
     monkeypatch.setattr(
         persistence, "LOG_TO_SNAPSHOT_SIZE_RATIO", 0.5
     )  # the default genesis is larger than so few blocks
-    blocks, before = block_factory.blocks(BLOCKS), block_factory.state.balance(BOB)
+    blocks = block_factory.blocks(BLOCKS)
+    before = block_factory.state.balance(BOB)
     storage, chain = open_store(block_factory, tmp_path)
     extend(storage, chain, blocks)
     *stay, _, _ = snapshots_on_disk(tmp_path)
@@ -99,7 +101,8 @@ def test_retained_snapshots_are_bounded_by_log_size(
 
 def test_transaction_lookup_follows_a_reorg(block_factory: Any, tmp_path: Path) -> None:
     """After a reorg the shared transfers are found in the new blocks, and those only on the old branch are gone."""
-    ours, side_branch = block_factory.blocks(20), block_factory.blocks(12, randao=8)
+    ours = block_factory.blocks(20)
+    side_branch = block_factory.blocks(12, randao=8)
     storage, chain = open_store(block_factory, tmp_path)
     extend(storage, chain, ours)
     extend(storage, chain, side_branch)
@@ -115,7 +118,8 @@ def test_transaction_lookup_follows_a_reorg(block_factory: Any, tmp_path: Path) 
 
 def test_starts_when_the_index_file_cannot_be_opened(block_factory: Any, tmp_path: Path) -> None:
     (tmp_path / "transactions.db").mkdir()  # can be neither opened nor removed
-    blocks, before = block_factory.blocks(BLOCKS), block_factory.state.balance(BOB)
+    blocks = block_factory.blocks(BLOCKS)
+    before = block_factory.state.balance(BOB)
     storage, chain = open_store(block_factory, tmp_path)
     extend(storage, chain, blocks)
     assert_history_available(storage, chain, blocks, before)
@@ -123,7 +127,8 @@ def test_starts_when_the_index_file_cannot_be_opened(block_factory: Any, tmp_pat
 
 
 def test_rebuilds_corrupt_index(block_factory: Any, tmp_path: Path) -> None:
-    blocks, before = block_factory.blocks(BLOCKS), block_factory.state.balance(BOB)
+    blocks = block_factory.blocks(BLOCKS)
+    before = block_factory.state.balance(BOB)
     storage, chain = open_store(block_factory, tmp_path)
     extend(storage, chain, blocks)
     storage.close()

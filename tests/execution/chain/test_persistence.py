@@ -47,7 +47,8 @@ def assert_same_chain(actual: Chain, expected: Chain) -> None:
     assert (actual.safe_hash, actual.finalized_hash) == (expected.safe_hash, expected.finalized_hash)
     assert actual.head.state is not None and actual.head.state.root == actual.head.header.state_root
     for number in range(actual.head.number + 1):
-        actual_block, expected_block = actual.by_number(number), expected.by_number(number)
+        actual_block = actual.by_number(number)
+        expected_block = expected.by_number(number)
         assert actual_block is not None and expected_block is not None
         assert (actual_block.block(), actual_block.receipts) == (expected_block.block(), expected_block.receipts)
 
@@ -158,7 +159,8 @@ def test_blocks_with_logs_are_found_without_reading_the_others(block_factory: An
 
 def test_batch_indexing_misses_no_transaction_across_a_reorg(block_factory: Any, tmp_path: Path) -> None:
     count = persistence.INDEX_BATCH_BLOCKS_MIN
-    ours, theirs = block_factory.blocks(2 * count), block_factory.blocks(2 * count + 2, randao=8)
+    ours = block_factory.blocks(2 * count)
+    theirs = block_factory.blocks(2 * count + 2, randao=8)
     opened = PersistedChain(block_factory, tmp_path)
     index = opened.persistence.transaction_index
     opened.extend(ours[: count - 1])
@@ -218,7 +220,8 @@ def test_torn_tail_loses_only_the_torn_records(block_factory: Any, tmp_path: Pat
 
 
 def test_side_chains_and_reorgs_survive(block_factory: Any, tmp_path: Path) -> None:
-    ours, theirs = block_factory.blocks(3), block_factory.blocks(2, randao=8)
+    ours = block_factory.blocks(3)
+    theirs = block_factory.blocks(2, randao=8)
     opened = PersistedChain(block_factory, tmp_path)
     opened.extend(ours)
     opened.extend(theirs)
@@ -270,14 +273,15 @@ def test_reading_a_corrupt_old_block_raises_store_corrupt(block_factory: Any, tm
         file.seek(place + 200)
         file.write(b"\xff" * 8)
     again.run_maintenance()
-    with pytest.raises(StoreCorrupt, match="damaged at byte"):
+    with pytest.raises(StoreCorrupt, match="corrupt record at byte"):
         again.chain.by_number(2)
     assert again.chain.by_number(1) is not None
     again.close()
 
 
 def test_a_snapshot_of_an_abandoned_branch_is_not_used(block_factory: Any, tmp_path: Path) -> None:
-    ours, theirs = block_factory.blocks(SNAPSHOT_DEPTH_BLOCKS + 2), block_factory.blocks(2, randao=8)
+    ours = block_factory.blocks(SNAPSHOT_DEPTH_BLOCKS + 2)
+    theirs = block_factory.blocks(2, randao=8)
     opened = PersistedChain(block_factory, tmp_path, every=1)
     opened.extend(ours)
     opened.run_maintenance()
@@ -322,7 +326,7 @@ def test_pruned_blocks_are_loaded_from_the_store(
     old = opened.chain.by_number(2)
     assert old is not None and old.block() == blocks[1] and old.state is None
     assert opened.chain.ancestor_hashes(blocks[7].hash)(1) == blocks[0].hash
-    assert opened.chain.import_block(blocks[1]).status == "VALID", "known, though long forgotten"
+    assert opened.chain.import_block(blocks[1]).status == "VALID", "a pruned block is still known"
     opened.close()
 
 

@@ -107,7 +107,7 @@ def test_corruption_while_open_raises_store_corrupt(tmp_path: Path) -> None:
     with (tmp_path / "blocks-00000000.log").open("r+b") as file:
         file.seek(-3, os.SEEK_END)
         file.write(b"\xff\xff\xff")
-    with pytest.raises(StoreCorrupt, match="damaged at byte"):
+    with pytest.raises(StoreCorrupt, match="corrupt record at byte"):
         store.read_block(block_hash(1))
     store.close()
 
@@ -133,7 +133,8 @@ def test_rejects_missing_or_foreign_segment(tmp_path: Path) -> None:
     for number in range(6):
         store.append_block(block(number))
     store.close()
-    first, second = tmp_path / "blocks-00000000.log", tmp_path / "blocks-00000001.log"
+    first = tmp_path / "blocks-00000000.log"
+    second = tmp_path / "blocks-00000001.log"
     kept = second.read_bytes()
     second.unlink()
     with pytest.raises(StoreCorrupt, match=r"blocks-00000001\.log is missing"):
@@ -251,7 +252,10 @@ def test_similar_blocks_compress_well_and_allow_random_access(tmp_path: Path) ->
 def test_forkchoices_round_trip_across_restarts(tmp_path: Path) -> None:
     """The head advances and moves back, the safe block moves occasionally, and the process restarts."""
     rng = random.Random(3)
-    store, written, safe, positions = ChainStore(tmp_path, segment_size_bytes_max=9_000), [], block_hash(0), {}
+    store = ChainStore(tmp_path, segment_size_bytes_max=9_000)
+    written = []
+    safe = block_hash(0)
+    positions = {}
     for number in range(400):
         written.append(block(number))
         store.append_block(block(number))
