@@ -51,7 +51,7 @@ class StageDurations:
         """Yield the histogram. Called by the Prometheus registry."""
         from prometheus_client.core import Exemplar, Metric
 
-        metric = Metric(METRIC, "Duration of a stage on the way to a preconfirmation", "histogram")
+        metric = Metric(METRIC, "Duration of each stage from transaction submission to preconfirmation", "histogram")
         for name, stage in list(self._stages.items()):
             for bucket, (bound, count) in enumerate(zip((*BUCKETS_S, "+Inf"), accumulate(stage.counts), strict=True)):
                 last = stage.exemplars.get(bucket)

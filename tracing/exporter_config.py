@@ -74,9 +74,9 @@ def read_sample_ratio(variables: Mapping[str, str]) -> float:
             ratio = -1.0
         if 0.0 <= ratio <= 1.0:
             return ratio
-        _log.warning("OTEL_TRACES_SAMPLER_ARG=%r is no share between 0 and 1: every trace is kept", text)
+        _log.warning("OTEL_TRACES_SAMPLER_ARG=%r is not a ratio between 0 and 1; sampling every trace", text)
         return 1.0
-    _log.warning("OTEL_TRACES_SAMPLER=%r is not known: every trace is kept", sampler)
+    _log.warning("OTEL_TRACES_SAMPLER=%r is not supported; sampling every trace", sampler)
     return 1.0
 
 
@@ -91,7 +91,7 @@ def create_exporter(path: Path | None, variables: Mapping[str, str]) -> Exporter
         return None
     requested = variables.get("OTEL_TRACES_EXPORTER", "")
     if requested not in ("", "otlp"):
-        _log.warning("OTEL_TRACES_EXPORTER=%r is not supported: otlp or none", requested)
+        _log.warning("OTEL_TRACES_EXPORTER=%r is not supported; use otlp or none", requested)
     traces_endpoint, base_endpoint = _endpoints(variables)
     if not traces_endpoint and not base_endpoint and requested != "otlp":
         return None if path is None else FileExporter(path)
@@ -112,7 +112,7 @@ def read_protocol(variables: Mapping[str, str]) -> str:
         variables.get("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL") or variables.get("OTEL_EXPORTER_OTLP_PROTOCOL") or HTTP
     )
     if requested not in (GRPC, HTTP):
-        _log.warning("OTEL_EXPORTER_OTLP_PROTOCOL=%r is not supported: %s or %s", requested, HTTP, GRPC)
+        _log.warning("OTEL_EXPORTER_OTLP_PROTOCOL=%r is not supported; use %s or %s", requested, HTTP, GRPC)
     return GRPC if requested == GRPC else HTTP
 
 
@@ -146,5 +146,5 @@ def _read_positive_int(variables: Mapping[str, str], name: str, default: int) ->
     if text.isascii() and text.isdigit() and int(text) > 0:
         return int(text)
     if text:
-        _log.warning("%s=%r is no positive number: %d", name, text, default)
+        _log.warning("%s=%r is not a positive integer; using %d", name, text, default)
     return default

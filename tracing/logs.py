@@ -107,7 +107,7 @@ def get_logger(
 def set_level(logger: Logger, level: str) -> None:
     """Change the level of a logger from `get_logger` and of all loggers bound from it. `level` is a key of `LEVELS`."""
     own = type(logger.bind())
-    assert own.__name__ == LOGGER_CLASS_NAME, "a logger that others made"
+    assert own.__name__ == LOGGER_CLASS_NAME, "the logger was not created by get_logger"
     # Each logger has its own class. Swapping its base class keeps filtered events as cheap as before.
     own.__bases__ = (structlog.make_filtering_bound_logger(LEVELS[level]),)
 

@@ -215,14 +215,14 @@ class Tracer:
     def flush_in_background(self) -> None:
         """Export all spans recorded so far without waiting. Use it for spans that must not be lost in a crash."""
         if self._processor is not None and not self._closed:
-            threading.Thread(target=self.flush, name="hurried tracing", daemon=True).start()
+            threading.Thread(target=self.flush, name="tracing flush", daemon=True).start()
 
     def close(self) -> None:
         """Flush and stop, waiting at most CLOSE_S_MAX even if the collector hangs. Idempotent."""
         if self._closed or self._processor is None:
             return
         self._closed = True
-        closing = threading.Thread(target=self._processor.shutdown, name="end of tracing", daemon=True)
+        closing = threading.Thread(target=self._processor.shutdown, name="tracing shutdown", daemon=True)
         closing.start()
         closing.join(CLOSE_S_MAX)
         if closing.is_alive():

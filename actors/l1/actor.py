@@ -56,7 +56,7 @@ class L1:
         """Produce the blocks up to the current time and bind the RPC port."""
         self._advance()
         await self.server.start()
-        self._log.info("l1 serves", url=self.server.url, block=self.chain.head.number)
+        self._log.info("l1 listening", url=self.server.url, block=self.chain.head.number)
 
     async def run(self) -> None:
         """Produce each block when it is due, until cancelled."""

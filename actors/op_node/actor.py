@@ -82,7 +82,7 @@ class OpNode:
         """Load stored deposits and bind the RPC port."""
         self._deposits.load()
         await self.server.start()
-        self.log.info("op-node serves", url=self.server.url, engine=self.settings.engine_url)
+        self.log.info("op-node listening", url=self.server.url, engine=self.settings.engine_url)
 
     async def run(self) -> None:
         """Follow and sequence until cancelled."""

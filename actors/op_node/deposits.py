@@ -53,7 +53,7 @@ class DepositRegistry:
                 number, deposit_id, deposit = _from_json(orjson.loads(line))
                 self._l1.add_deposit(number, deposit_id, deposit)
             except (orjson.JSONDecodeError, WireError, DepositRejected) as error:
-                self._log.warning("deposit left out", error=str(error))
+                self._log.warning("skipping invalid stored deposit", error=str(error))
 
     async def catch_up(self) -> None:
         """Fetch the deposits that were injected while this op-node was down, retrying until a peer responds."""
@@ -68,7 +68,7 @@ class DepositRegistry:
             for obj in await peer.call("flashblocks_deposits", quantity(since), timeout_s=PEER_CALL_S_MAX):
                 self._store(*_from_json(obj))
         except (RpcRejected, RpcNoResponse, WireError, DepositRejected) as error:
-            self._log.debug("peer has no deposits for us", peer=peer.url, error=str(error))
+            self._log.debug("failed to fetch deposits from peer", peer=peer.url, error=str(error))
             return False
         return True
 
@@ -98,7 +98,7 @@ class DepositRegistry:
         try:
             await peer.call("flashblocks_placeDeposit", obj, timeout_s=PEER_CALL_S_MAX)
         except (RpcRejected, RpcNoResponse) as error:
-            self._log.warning("peer not told of a deposit", peer=peer.url, error=str(error))
+            self._log.warning("failed to send deposit to peer", peer=peer.url, error=str(error))
             return False
         return True
 

@@ -84,12 +84,12 @@ class OpNodeDriver:
         self._step: asyncio.Task[Any] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._steps = Counter(
-            "op_node_sequencer_steps", "Steps of the sequencer", ["step", "outcome"], registry=registry
+            "op_node_sequencer_steps", "Sequencer steps, by step and outcome", ["step", "outcome"], registry=registry
         )
         self._imports = Counter(
-            "op_node_payloads", "Payloads handed in, by what became of them", ["as"], registry=registry
+            "op_node_payloads", "Payloads received for import, by result", ["as"], registry=registry
         )
-        head = Gauge("op_node_unsafe_head", "Number of the unsafe head", registry=registry)
+        head = Gauge("op_node_unsafe_head", "Block number of the unsafe head", registry=registry)
         head.set_function(lambda: -1 if core.head is None else core.head.number)
 
     async def close(self) -> None:
@@ -126,7 +126,7 @@ class OpNodeDriver:
     async def rewind(self, number: int, block_hash: bytes) -> RespondAction:
         """Rewind the engine's head to this block."""
         response = await self._dispatch_and_wait(RewindEvent(next(self._tokens), number, block_hash))
-        self.log.warning("chain went back", block=number, hash=block_hash, refusal=response.error or None)
+        self.log.warning("chain rewound", block=number, hash=block_hash, refusal=response.error or None)
         return response
 
     async def force_deposits(self, transactions: tuple[bytes, ...]) -> RespondAction:
@@ -275,7 +275,7 @@ class OpNodeDriver:
     async def _rewind_engine(self, number: int, block_hash: bytes) -> L2BlockRef:
         head = await self._read_block_ref(quantity(number))
         if head is None or head.hash != block_hash:
-            raise EngineRejected(f"the engine has another block {number}")
+            raise EngineRejected(f"the engine has a different block at height {number}")
         await self.engine.set_head(self.core.forkchoice(head))
         return head
 
@@ -284,7 +284,7 @@ class OpNodeDriver:
         if head is None:
             raise EngineRejected("the engine has no latest block")
         if self.core.head is None or head.hash != self.core.head.hash:
-            self.log.info("head of the engine", block=head.number, hash=head.hash)
+            self.log.info("read head from engine", block=head.number, hash=head.hash)
         return head, await self._read_label("safe"), await self._read_label("finalized")
 
     async def _read_label(self, tag: str) -> L2BlockRef | None:

@@ -25,4 +25,4 @@ class Gossip:
         try:
             await peer.call("admin_postUnsafePayload", payload, timeout_s=PEER_CALL_S_MAX)
         except (RpcRejected, RpcNoResponse) as error:
-            self._log.debug("a peer did not take our block", peer=peer.url, error=str(error))
+            self._log.debug("failed to send block to peer", peer=peer.url, error=str(error))

@@ -116,7 +116,7 @@ class OpNodeRpc:
 
     async def override_leader(self) -> None:
         """Sequence without the conductor's approval until the next restart, for disaster recovery."""
-        self._driver.log.error("leader overridden: payloads are inserted without being committed by a majority")
+        self._driver.log.error("leader overridden: payloads are inserted without being committed by a quorum")
         self._driver.dispatch(LeaderOverriddenEvent())
 
     async def conductor_enabled(self) -> bool:

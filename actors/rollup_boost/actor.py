@@ -392,8 +392,10 @@ class RollupBoost:
         try:
             mode = ExecutionMode.parse(str(text))
         except ValueError:
-            raise RpcError(INVALID_PARAMS, f"unknown execution mode {text!r}: enabled, dry_run or disabled") from None
-        self._log.info("execution mode", mode=mode.value)
+            raise RpcError(
+                INVALID_PARAMS, f"unknown execution mode {text!r}: expected enabled, dry_run or disabled"
+            ) from None
+        self._log.info("execution mode changed", mode=mode.value)
         self.metrics.gauge("execution_mode", mode.gauge_value)
         self.dispatch(ExecutionModeSetEvent(mode))
         return {"execution_mode": mode.value}

@@ -113,7 +113,7 @@ class BuilderStream:
             self._dispatch(BuilderBusyEvent())
             return
         if not isinstance(frame, FlashblockFrame):
-            self._dispatch(MalformedMessageEvent(f"a {type(frame).__name__} from the builder"))
+            self._dispatch(MalformedMessageEvent(f"unexpected {type(frame).__name__} from the builder"))
             return
         try:
             flashblock = decode_body(frame.body)

@@ -94,7 +94,9 @@ class UpstreamClient:
             )  # a third-party builder follows only complete blocks, so nothing is sent
         envelope = prefix()
         if envelope is None:
-            return ApplyResult(ApplyStatus.UNREACHABLE, error="the flashblock was replaced meanwhile")
+            return ApplyResult(
+                ApplyStatus.UNREACHABLE, error="the flashblock was replaced before it could be validated"
+            )
         return await self.validate_block(envelope)
 
     async def fetch_flashblocks(self, payload_id: bytes) -> tuple[tuple[FlashblockFrame, Flashblock], ...]:
@@ -123,10 +125,12 @@ class UpstreamClient:
             WireError: If the response is not the requested flashblock.
         """
         if self.is_external:
-            raise RpcRejected(UNSUPPORTED_PATH_STATUSES[0], "it makes no flashblocks")
+            raise RpcRejected(
+                UNSUPPORTED_PATH_STATUSES[0], "the execution client does not support building flashblocks"
+            )
         frame = decode_frame(await self.rpc.post_binary(FALLBACK_BUILD_PATH, msgpack.packb((payload_id, index))))
         if not isinstance(frame, FlashblockFrame) or (frame.payload_id, frame.index) != (payload_id, index):
-            raise WireError("another flashblock than was asked for")
+            raise WireError("the execution client returned a different flashblock than requested")
         return frame, decode_body(frame.body)
 
     async def validate_block(self, envelope: Envelope) -> ApplyResult:
@@ -159,7 +163,7 @@ def _decode_apply_result(raw: bytes) -> ApplyResult:
             ApplyStatus(response["status"]), int(expected_index), str(error), bytes(response.get("found") or b"")
         )
     except Exception as error:  # any decoding error means that the peer sent invalid bytes
-        return ApplyResult(ApplyStatus.UNREACHABLE, error=f"unreadable answer: {error!r}")
+        return ApplyResult(ApplyStatus.UNREACHABLE, error=f"malformed response: {error!r}")
 
 
 class ClientCalls:
@@ -219,7 +223,7 @@ class ClientCalls:
         try:
             await self._clients[EngineTarget.BUILDER].rpc.call(f"engine_getPayloadV{version}", data(builder_id))
         except (RpcRejected, RpcNoResponse) as error:
-            self._log.debug("the builder's job was not ended", error=str(error))
+            self._log.debug("failed to stop the builder's job", error=str(error))
 
     async def poll_head(self, target: EngineTarget) -> None:
         """Poll a client's latest block and dispatch the result."""

@@ -156,7 +156,7 @@ class EngineProxy:
         update = self._updates.get(payload_id)
         if update is not None:
             params, traceparent = update
-            self._log.info("the builder came back", payload_id=data(payload_id), traceparent=traceparent)
+            self._log.info("builder reconnected; resuming block", payload_id=data(payload_id), traceparent=traceparent)
             self._spawn(self._repeat_forkchoice(params, payload_id, traceparent))
 
     def notify_applied(self) -> None:
@@ -225,7 +225,7 @@ class EngineProxy:
         forward = self._forwards.pop(token)
         to_builder = forward.to_builder
         if forward.payload_id != identifier and forward.attributes is not None:
-            self._log.info("the open block goes on", payload_id=data(forward.payload_id), **_trace_headers())
+            self._log.info("resuming open block", payload_id=data(forward.payload_id), **_trace_headers())
             identifier, attributes = forward.payload_id, forward.attributes.to_json()
         if to_builder and identifier:
             self._updates[identifier] = [state, attributes], CALLER.get().traceparent
@@ -304,7 +304,7 @@ class EngineProxy:
             async with asyncio.timeout(GET_PAYLOAD_S_MAX):
                 payload = await future
         except TimeoutError:
-            raise RpcError(NO_RESPONSE_ERROR_CODE, "no client answered getPayload in time") from None
+            raise RpcError(NO_RESPONSE_ERROR_CODE, "getPayload timed out waiting for the execution clients") from None
         finally:
             self._pending_payloads.pop(token, None)
             self._versions.pop(token, None)
@@ -367,7 +367,7 @@ class EngineProxy:
         except (RpcRejected, RpcNoResponse) as error:
             if isinstance(error, RpcRejected) and error.code in (UNKNOWN_PAYLOAD, UNSUPPORTED_FORK):
                 raise RpcError(error.code, error.message, error.data) from None
-            self._log.warning("the execution client has no block", method=method, error=str(error), **_trace_headers())
+            self._log.warning("fallback EL returned no payload", method=method, error=str(error), **_trace_headers())
             return None
 
     async def _call_l2(self, method: str, params: list[Any], report_as: EngineTarget | None = None) -> Any:
@@ -394,7 +394,7 @@ class EngineProxy:
         if self._builder_waiting >= BUILDER_CALLS_WAITING_MAX:
             self._dispatch(
                 EngineCallFinishedEvent(
-                    EngineTarget.BUILDER, f"{method}: {self._builder_waiting} calls are waiting already"
+                    EngineTarget.BUILDER, f"{method}: {self._builder_waiting} calls are already queued"
                 )
             )
             return None
@@ -415,7 +415,7 @@ class EngineProxy:
         try:
             return "", await self._builder.rpc.call(method, *params, headers=_trace_headers())
         except (RpcRejected, RpcNoResponse) as error:
-            self._log.warning("the builder did not do it", method=method, error=str(error), **_trace_headers())
+            self._log.warning("builder RPC call failed", method=method, error=str(error), **_trace_headers())
             is_caller_error = isinstance(error, RpcRejected) and error.code in CALLER_ERROR_CODES
             return "" if is_caller_error else f"{method}: {error}", None
 

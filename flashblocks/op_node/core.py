@@ -308,7 +308,7 @@ class OpNodeCore:
                 reversed([*each, PayloadReceivedEvent(received.envelope, received.token)])
             )
         elif self.head is None:
-            self._reject_payload(received, "the head of the engine is not known yet")
+            self._reject_payload(received, "the engine's head is not known yet")
         elif number < self.head.number and not self.queue.has_hash(number):
             # The block predates this process, so its hash is not recorded.
             self._issue_engine_request(LookUpBlockHashAction(received))

@@ -169,14 +169,16 @@ def read_user_deposit(raw: bytes) -> Transaction:
     try:
         transaction = decode_transaction(raw)
     except InvalidTransaction as error:
-        raise DepositRejected(f"no deposit: {error}") from None
+        raise DepositRejected(f"invalid deposit: {error}") from None
     if not transaction.is_deposit or transaction.is_system:
-        raise DepositRejected("no deposit of a user")
+        raise DepositRejected("invalid deposit: not a user deposit transaction")
     gas, least = transaction.gas_limit, max(transaction.intrinsic_gas, transaction.floor_gas)
     if not least <= gas <= GAS_PER_DEPOSIT_MAX:
-        raise DepositRejected(f"a deposit of {gas} gas: it needs {least}, and may have {GAS_PER_DEPOSIT_MAX}")
+        raise DepositRejected(
+            f"deposit gas limit {gas} is out of range: must be between {least} and {GAS_PER_DEPOSIT_MAX}"
+        )
     if len(raw) > BYTES_PER_BLOCK_MAX or transaction.mint > MINT_MAX_WEI:
-        raise DepositRejected(f"a deposit has at most {BYTES_PER_BLOCK_MAX} bytes, and brings less than 2^128 wei")
+        raise DepositRejected(f"deposit too large: at most {BYTES_PER_BLOCK_MAX} bytes and a mint below 2^128 wei")
     return transaction
 
 

@@ -34,7 +34,9 @@ class ForcedDeposits:
         """Queue a deposit for the next block, unless it was already included. Raises DepositRejected."""
         gas = read_user_deposit(transaction).gas_limit
         if sum(map(len, self._waiting)) + len(transaction) > WAITING_BYTES_MAX:
-            raise DepositRejected(f"forced deposits of {WAITING_BYTES_MAX} bytes wait already")
+            raise DepositRejected(
+                f"the forced deposit queue is full ({WAITING_BYTES_MAX} bytes); retry after the next block"
+            )
         if keccak256(transaction) not in self._seen:
             self._waiting[transaction] = gas
 

@@ -157,7 +157,7 @@ class SimulatedL1:
         existing = self._deposits.get(number, {})
         if deposit_id in existing:
             if existing[deposit_id] != deposit:
-                raise DepositRejected(f"deposit {deposit_id.hex()} of L1 block {number} is another one")
+                raise DepositRejected(f"L1 block {number} already has a different deposit with id {deposit_id.hex()}")
             return False
         read_user_deposit(encode_user_deposit(deposit, bytes(32), 0))
         together = [*existing.values(), deposit]
@@ -165,7 +165,7 @@ class SimulatedL1:
         total_bytes = self._deposits_bytes + DEPOSIT_OVERHEAD_BYTES + len(deposit.data)
         is_full = len(existing) >= DEPOSITS_PER_BLOCK_MAX or gas > GAS_PER_BLOCK_MAX or size_bytes > BYTES_PER_BLOCK_MAX
         if is_full or total_bytes > DEPOSITS_TOTAL_BYTES_MAX:
-            raise DepositRejected(f"L1 block {number} takes no further deposit")
+            raise DepositRejected(f"deposit limit reached for L1 block {number}")
         self._deposits.setdefault(number, existing)[deposit_id] = deposit
         self._deposits_bytes = total_bytes
         return True

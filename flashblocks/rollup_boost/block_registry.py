@@ -91,7 +91,7 @@ class BlockRegistry:
         for block in self:
             block.check()
         numbers = [block.number for block in self if block.committed_count and not block.done]
-        assert len(numbers) == len(set(numbers)), "two open blocks of one height are promised"
+        assert len(numbers) == len(set(numbers)), "two open blocks at one height have committed flashblocks"
 
     def _evict(self, payload_id: bytes) -> None:
         del self._blocks[payload_id]

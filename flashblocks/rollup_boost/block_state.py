@@ -231,7 +231,7 @@ class BlockState:
         """Assert the invariants that hold between steps."""
         assert [entry.frame.index for entry in self.entries] == list(range(len(self.entries)))
         order = [entry.stage for entry in self.entries]
-        assert order == sorted(order, reverse=True), "progress never grows along the block"
+        assert order == sorted(order, reverse=True), "a flashblock must not be at a later stage than its predecessor"
         assert self.fallback_cursor.next_index <= len(self.entries)
         assert self.builder_cursor.next_index <= len(self.entries)
         assert all(index >= len(self.entries) for index in self.out_of_order)

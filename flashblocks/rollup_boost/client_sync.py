@@ -121,7 +121,7 @@ def on_apply_result(context: CoreContext, event: ApplyResultEvent) -> None:
             cursor.schedule_retry(now)
             unreachable = event.status is ApplyStatus.UNREACHABLE and cursor.failures >= UNHEALTHY_AFTER_FAILURES
             if unreachable or cursor.retries_exhausted:
-                peer.on_call_result(event.error or "does not know the block's parent")
+                peer.on_call_result(event.error or "parent block is unknown")
 
 
 def on_peer_event(
@@ -166,7 +166,7 @@ def _on_invalid(context: CoreContext, event: ApplyResultEvent, block: BlockState
         return
     # The client rejects a flashblock that a quorum committed. It is broken and must not be reported as healthy.
     cursor.retries_exhausted = True
-    context.peer(event.target).on_call_result(f"refuses a committed flashblock: {event.error}")
+    context.peer(event.target).on_call_result(f"rejected a committed flashblock: {event.error}")
     context.actions.append(IncrementCounterAction("committed_flashblock_invalid", event.target.value, event.error))
 
 

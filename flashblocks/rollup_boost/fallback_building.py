@@ -30,7 +30,7 @@ def request_if_due(context: CoreContext, block: BlockState) -> float | None:
     if at_s is None or context.now < at_s:
         return at_s
     if block.out_of_order:
-        context.record_violation(block, "missing_flashblock", f"index {len(block.entries)} never came")
+        context.record_violation(block, "missing_flashblock", f"index {len(block.entries)} was never received")
     block.fallback_requested_index = len(block.entries)
     context.actions.append(BuildFallbackFlashblockAction(block.payload_id, len(block.entries)))
     return None

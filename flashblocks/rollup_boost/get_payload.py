@@ -93,7 +93,7 @@ class GetPayloadHandler:
         if event.l2 is None:
             context.fallback_el.on_call_result("getPayload failed")
         if event.builder is not None and not event.builder.valid and block is not None:
-            context.record_violation(block, "invalid", "the execution client refused its block")
+            context.record_violation(block, "invalid", "the fallback EL rejected the builder's payload")
         context.actions.append(ReturnClientPayloadAction(event.token, source))
 
     def respond_to_ready(self) -> float | None:
@@ -174,7 +174,9 @@ class GetPayloadHandler:
         opened_here = block.attributes is not None
         replaced = all(entry.producer is Producer.FALLBACK_EL for entry in block.entries)
         if block.out_of_order:
-            self._context.record_violation(block, "missing_flashblock", f"index {len(block.entries)} never came")
+            self._context.record_violation(
+                block, "missing_flashblock", f"index {len(block.entries)} was never received"
+            )
         elif (
             block.sent_to_builder
             and opened_here

@@ -50,11 +50,11 @@ def validate_flashblock(block: BlockState, frame: FlashblockFrame, flashblock: F
         if not block.entries[frame.index].from_local_builder:
             # The builder has not yet received another leader's flashblock. It will receive it and continue after it.
             return ValidationResult(
-                ValidationOutcome.LATE, "superseded", f"index {frame.index} is committed from elsewhere"
+                ValidationOutcome.LATE, "superseded", f"index {frame.index} was already produced by another client"
             )
-        return _reject("equivocation", f"index {frame.index} came twice with different content")
+        return _reject("equivocation", f"index {frame.index} was received twice with different content")
     if block.payload_requested:
-        return ValidationResult(ValidationOutcome.LATE, "tail", "the payload was already asked for")
+        return ValidationResult(ValidationOutcome.LATE, "tail", "received after getPayload")
     if frame.index > len(block.entries):
         if len(block.out_of_order) >= OUT_OF_ORDER_FRAMES_MAX:
             return _reject("invalid_index", f"index {frame.index}, expected {len(block.entries)}")
@@ -91,27 +91,27 @@ def _extra_data_mismatch(extra_data: bytes, attributes: PayloadAttributes) -> st
     jovian = attributes.min_base_fee is not None
     expected_length = EXTRA_DATA_BYTES_JOVIAN if jovian else EXTRA_DATA_BYTES_HOLOCENE
     if len(extra_data) != expected_length or extra_data[0] != int(jovian):
-        return "base.extra_data has not the form of the fork"
+        return "base.extra_data has the wrong format for the active fork"
     # Zero parameters select the chain's defaults, which only the execution client knows.
     if any(attributes.eip1559_params) and extra_data[1:9] != attributes.eip1559_params:
         return "base.extra_data differs from the forkchoice update"
     if jovian and int.from_bytes(extra_data[9:], "big") != attributes.min_base_fee:
-        return "base.extra_data has another minimum base fee"
+        return "base.extra_data has a different minimum base fee than the forkchoice update"
     return ""
 
 
 def _frame_mismatch(block: BlockState, frame: FlashblockFrame, flashblock: Flashblock) -> str:
     """Describe a mismatch between frame and body, or return "". Conductors and proxies read only the frame's fields."""
     if (frame.number, frame.index, frame.payload_id) != (flashblock.number, flashblock.index, flashblock.payload_id):
-        return "number, index or payload id beside the body differ from those in it"
+        return "block number, index or payload id differs between frame and body"
     if frame.single_flashblock != flashblock.whole:
-        return "whether it is a whole block is told otherwise beside the body"
+        return "the single-flashblock flag differs between frame and body"
     if frame.block_hash != flashblock.diff.block_hash:
-        return "the block hash beside the body differs from the one in it"
+        return "the block hash differs between frame and body"
     if frame.parent_hash != block.parent_hash:
         return "the parent is not the head of the forkchoice update"
     if block.entries and frame.number != block.number:
-        return f"block number {frame.number}, the block's is {block.number}"
+        return f"block number {frame.number}, expected {block.number}"
     return ""
 
 

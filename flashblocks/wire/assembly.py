@@ -24,7 +24,7 @@ def assemble(flashblocks: Sequence[Flashblock]) -> Envelope:
         WireError: If the sequence is empty, has a gap or mixes payloads.
     """
     if not flashblocks or flashblocks[0].base is None:
-        raise WireError("assembly: needs the flashblocks from index 0 on")
+        raise WireError("assembly: the flashblocks must start at index 0")
     first, last = flashblocks[0], flashblocks[-1]
     base, diff = flashblocks[0].base, last.diff
     for position, flashblock in enumerate(flashblocks):

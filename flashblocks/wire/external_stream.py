@@ -113,7 +113,7 @@ def decompress_message(message: str | bytes) -> bytes:
     except brotli.error as error:
         raise WireError(f"neither JSON nor brotli: {error}") from None
     if not finished:
-        raise WireError(f"brotli: cut short, or more than {JSON_BYTES_MAX} bytes")
+        raise WireError(f"brotli: truncated, or expands to more than {JSON_BYTES_MAX} bytes")
     return text
 
 
@@ -131,7 +131,7 @@ class ExternalStreamDecoder:
         except DECODE_ERRORS as error:
             raise WireError(f"flashblock: {error}") from None
         if partial.index < 0 or partial.metadata.block_number < 0:
-            raise WireError("flashblock: a negative index or number")
+            raise WireError("flashblock: negative index or block number")
         if (partial.index == 0) != (partial.base is not None):
             raise WireError("flashblock base: must be present exactly at index 0")
         payload_id = to_bytes(partial.payload_id, 8, "payload_id")

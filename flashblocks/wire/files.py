@@ -56,7 +56,11 @@ def decode_text(content: bytes, name: str) -> str:
         text = raw.decode(encoding)
     except UnicodeDecodeError as error:
         kind = next((kind for magic, kind in _UNSUPPORTED_MAGIC.items() if raw.startswith(magic)), None)
-        reason = f"it is {kind}: unpack it first" if kind else f"no text at byte {error.start + 1}: save it as UTF-8"
+        reason = (
+            f"the file is {kind}: unpack it first"
+            if kind
+            else f"invalid text encoding at byte {error.start + 1}: save the file as UTF-8"
+        )
         raise FileError(f"{name}: {reason}") from None
     return text.replace("\r\n", "\n").replace("\r", "\n")
 
@@ -72,10 +76,10 @@ def parse_json(content: bytes, name: str) -> Any:
         return _loads(_JSON_EXTENSIONS.sub(_blank_out, text))
     except json.JSONDecodeError as error:
         if not text.strip():
-            raise FileError(f"{name}: it is empty") from None
-        raise FileError(f"{name}, line {error.lineno}, column {error.colno}: no JSON: {error.msg}") from None
+            raise FileError(f"{name}: the file is empty") from None
+        raise FileError(f"{name}, line {error.lineno}, column {error.colno}: invalid JSON: {error.msg}") from None
     except ValueError as error:
-        raise FileError(f"{name}: no JSON: {error}") from None
+        raise FileError(f"{name}: invalid JSON: {error}") from None
     except RecursionError:
         raise FileError(f"{name}: nested too deeply") from None
 
@@ -103,7 +107,7 @@ def parse_uint(value: Any, name: str, bits: int = 256) -> int:
     elif isinstance(value, float) and value.is_integer() and abs(value) < 1 << 53:  # spreadsheets write 901.0
         found = int(value)
     if found < 0:
-        raise ValueError(f"{name}: a whole number is needed, 26 or 0x1a say, not {_short_repr(value)}")
+        raise ValueError(f"{name}: expected a non-negative integer such as 26 or 0x1a, got {_short_repr(value)}")
     if found >> bits:
         raise ValueError(f"{name}: more than {bits} bits: {_short_repr(value)}")
     return found
@@ -113,7 +117,7 @@ def parse_unix_seconds(value: Any, name: str) -> int:
     """Parse a Unix time in seconds like `parse_uint`. Raises ValueError if it looks like milliseconds."""
     found = parse_uint(value, name)
     if found >= MILLISECONDS_THRESHOLD:
-        raise ValueError(f"{name}: seconds are needed, {found} looks like milliseconds")
+        raise ValueError(f"{name}: expected seconds, but {found} looks like milliseconds")
     return found
 
 
@@ -131,7 +135,7 @@ def _decompress(content: bytes, name: str) -> bytes:
         with opened as file:
             raw: bytes = file.read(CONTENT_BYTES_MAX + 1)
     except errors as error:
-        raise FileError(f"{name}: {kind} that cannot be unpacked: {error}") from None
+        raise FileError(f"{name}: corrupt {kind} data: {error}") from None
     if len(raw) > CONTENT_BYTES_MAX:
         raise FileError(f"{name}: more than {CONTENT_BYTES_MAX >> 20} MiB when unpacked")
     return raw
@@ -161,7 +165,7 @@ def _parse_exact_number(text: str) -> int | float:
 
 
 def _reject_constant(text: str) -> NoReturn:
-    raise ValueError(f"{text} is no number")
+    raise ValueError(f"{text} is not a number")
 
 
 def _blank_out(found: re.Match[str]) -> str:

@@ -208,5 +208,5 @@ def decode_frame(raw: bytes) -> Frame:
         raise WireError(f"frame: {error!r}") from error
     flashblock = frame.frame if isinstance(frame, CommittedFrame) else frame
     if isinstance(flashblock, FlashblockFrame) and flashblock.digest != body_digest(flashblock.body):
-        raise WireError("frame: the digest is not that of the body")
+        raise WireError("frame: the digest does not match the body")
     return frame

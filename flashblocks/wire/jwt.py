@@ -25,7 +25,7 @@ def read_secret(text: str) -> bytes:
     try:
         secret = bytes.fromhex(digits)
     except ValueError:
-        raise TokenError("JWT secret: not hexadecimal; openssl rand -hex 32 makes one") from None
+        raise TokenError("JWT secret: not hexadecimal; generate one with: openssl rand -hex 32") from None
     if len(secret) != SECRET_BYTES:
         raise TokenError(f"JWT secret: expected {SECRET_BYTES} bytes, got {len(secret)}")
     return secret

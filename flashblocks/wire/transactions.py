@@ -76,7 +76,7 @@ def decode_forwarded(message: bytes) -> tuple[ForwardedTransaction, ...]:
     except DECODE_ERRORS as error:
         raise WireError(f"transactions: {error}") from None
     if any(len(each.sender) not in (0, ADDRESS_BYTES) for each in forwarded):
-        raise WireError("transactions: a sender has 20 bytes")
+        raise WireError("transactions: a sender address must be 20 bytes")
     return forwarded
 
 

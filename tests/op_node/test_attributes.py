@@ -90,4 +90,4 @@ def test_denim_activation_divides_gas_limit() -> None:
     assert [round(each.time_s * 1000) - GENESIS_TIME * 1000 for each in attributes] == [2000, 4000, 4200, 4400]
     assert [each.gas_limit for each in attributes] == [400_000_000, 40_000_000, 40_000_000, 40_000_000]
     assert [each.eip1559_params.hex() for each in attributes[:2]] == ["0000006400000005", "000003e800000005"]
-    assert not attributes[1].no_tx_pool, "unlike the forks of OP's"
+    assert not attributes[1].no_tx_pool, "unlike OP forks, Denim's first block uses the pool"

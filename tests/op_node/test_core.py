@@ -110,9 +110,11 @@ def committing_harness():
 def test_head_refresh_is_retried_until_head_is_known():
     harness = CoreHarness()
     (refresh,) = harness.dispatch(HeadInvalidatedEvent())
-    assert harness.dispatch(PayloadReceivedEvent(blocks(1)[0], 7)) == [], "it waits for the look under way"
+    assert harness.dispatch(PayloadReceivedEvent(blocks(1)[0], 7)) == [], (
+        "the payload waits for the head refresh in flight"
+    )
     rejected, refresh = harness.dispatch(RequestFailedEvent(refresh, "connection refused"))
-    assert rejected == RespondAction(7, "the head of the engine is not known yet") and refresh == RefreshHeadAction()
+    assert rejected == RespondAction(7, "the engine's head is not known yet") and refresh == RefreshHeadAction()
     assert harness.dispatch(RequestFailedEvent(refresh, "connection refused")) == []
     assert harness.wake_at == harness.now + HEAD_REFRESH_RETRY_S
     (refresh,) = harness.wait()
@@ -138,7 +140,7 @@ def test_payloads_are_imported_in_order_and_gaps_are_fetched():
 def test_failed_fetch_is_retried_only_on_new_payload():
     harness, (_, two, three) = following_harness(), blocks(3)
     _, fetch = harness.dispatch(PayloadReceivedEvent(three, 1))
-    assert harness.dispatch(RequestFailedEvent(fetch, "nobody has it")) == [] and harness.wake_at is None
+    assert harness.dispatch(RequestFailedEvent(fetch, "no peer has the block")) == [] and harness.wake_at is None
     assert harness.dispatch(PayloadReceivedEvent(two, 2))[1:] == [FetchPayloadAction(1)]
 
 
@@ -172,7 +174,7 @@ def test_build_waits_for_import_in_flight_and_builds_on_it():
     (first,) = harness.dispatch(PayloadReceivedEvent(one, 2))
     assert harness.dispatch(RequestSucceededEvent(query)) == []
     _, query = harness.complete_insert(first)
-    assert isinstance(query, QueryOpenBlockAction), "the head moved: the block is begun anew"
+    assert isinstance(query, QueryOpenBlockAction), "the block restarts because the head changed"
     harness.now += 5
     (build,) = harness.dispatch(RequestSucceededEvent(query))
     assert build.head.hash == one.payload.block_hash
@@ -208,7 +210,7 @@ def test_stop_abandons_hung_commit():
     harness.dispatch(StopRequestedEvent(2))
     assert harness.wake_at == harness.now + STOP_S_MAX
     assert harness.wait() == [CancelStepAction(), RespondAction(2)]
-    assert harness.dispatch(RequestSucceededEvent(commit)) == [], "a late answer changes nothing"
+    assert harness.dispatch(RequestSucceededEvent(commit)) == [], "a late result is ignored"
 
 
 def test_leader_override_ignores_conductor_except_for_prefix_mismatch():
@@ -253,7 +255,7 @@ class OpNodeMachine(RuleBasedStateMachine):
         self.wake_at = None
         for action in self.core.step(event, self.now):
             if isinstance(action, ScheduleTickAction):
-                assert action.at_s > self.now, "a wake-up that is due at once never ends"
+                assert action.at_s > self.now, "a tick that is due immediately would loop forever"
                 self.wake_at = action.at_s
             elif isinstance(action, RespondAction):
                 self.waiting.remove(action.token)
@@ -346,7 +348,7 @@ class OpNodeMachine(RuleBasedStateMachine):
                 self.finish_request(0, True, False)
             else:
                 self.wake()
-        raise AssertionError(f"never answered: {self.waiting}")
+        raise AssertionError(f"callers without a response: {self.waiting}")
 
 
 OpNodeMachine.TestCase.settings = settings(max_examples=50, stateful_step_count=50, deadline=None)
@@ -358,7 +360,7 @@ def test_build_restarts_in_conductors_era_after_rewind():
     first = block_ref_from_payload(commit.envelope.payload)
     (insert,) = harness.dispatch(RequestSucceededEvent(commit))
     rewind = RewindEvent(9, 0, GENESIS.hash)
-    assert harness.dispatch(rewind) == [], "the engine has one master at a time"
+    assert harness.dispatch(rewind) == [], "only one engine request is in flight at a time"
     assert harness.complete_insert(insert) == [rewind]
     assert harness.core.head == first
     result, query = harness.dispatch(RequestSucceededEvent(rewind, GENESIS))
@@ -372,7 +374,7 @@ def test_rewind_cancels_step_in_flight_even_if_head_is_unchanged():
     (rewind,) = harness.dispatch(RewindEvent(9, 0, GENESIS.hash))
     dropped, result, query = harness.dispatch(RequestSucceededEvent(rewind, GENESIS))
     assert (dropped, result) == (CancelStepAction(), RespondAction(9)) and isinstance(query, QueryOpenBlockAction)
-    assert harness.dispatch(RequestSucceededEvent(commit)) == [], "nobody waits for it"
+    assert harness.dispatch(RequestSucceededEvent(commit)) == [], "the result of the cancelled step is ignored"
 
 
 def test_rewind_fails_if_engine_has_different_block():

@@ -373,7 +373,7 @@ class SequencerMachine(RuleBasedStateMachine):
             driver.on_sealed(now, job, envelope(self.building.head, self.building.attributes))
         else:
             head = block_ref_from_payload(step.envelope.payload)
-            assert self.committed.get(head.number) == head.hash, "inserted what was never committed"
+            assert self.committed.get(head.number) == head.hash, "inserted a block that was never committed"
             driver.on_inserted(now, job, head)
 
     def _commit(self, step: CommitPayloadAction, outcome: str) -> None:
@@ -418,7 +418,7 @@ def test_rewindable_chain_skips_missed_slots() -> None:
     driver = started_driver(NOW + 100_000.0)
     driver.skips_missed_slots = True
     assert not advance_to_build(driver, NOW + 100_000.0).attributes.no_tx_pool, (
-        "transactions are taken at once, after hours too"
+        "pool transactions are included immediately, even after hours"
     )
 
 
@@ -430,5 +430,5 @@ def test_chain_with_old_genesis_starts_at_start_time_with_active_forks() -> None
     driver.start(today, GENESIS.hash)
     build = advance_to_build(driver, today + 1.0)
     assert (build.head, build.attributes.timestamp) == (GENESIS, today + 2)
-    assert build.attributes.no_tx_pool, "Jovian's first block, as it is the first after the fork"
+    assert build.attributes.no_tx_pool, "the first block after the fork time activates Jovian"
     assert not config.activates_fork(today + 2, today + 4)

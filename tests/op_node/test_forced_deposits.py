@@ -21,7 +21,9 @@ def test_repeated_deposit_is_included_once() -> None:
     for transaction in (first, second, first):
         forced.add(transaction)
     assert forced.for_next_block() == (first, second)
-    assert forced.for_next_block() == (first, second), "until a block has them: this one may come to nothing"
+    assert forced.for_next_block() == (first, second), (
+        "deposits stay queued until included, since a build may be abandoned"
+    )
     forced.mark_included((deposit(0), first))
     forced.add(first)
     assert forced.for_next_block() == (second,)

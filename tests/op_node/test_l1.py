@@ -47,18 +47,18 @@ def test_deposits_are_ordered_by_id_and_may_arrive_twice() -> None:
 def test_rejects_different_deposit_with_same_id() -> None:
     l1 = SimulatedL1(b"", GENESIS_TIME)
     l1.add_deposit(5, b"a", DEPOSIT)
-    with pytest.raises(DepositRejected, match="another one"):
+    with pytest.raises(DepositRejected, match="a different deposit"):
         l1.add_deposit(5, b"a", UserDeposit(sender=b"\3" * 20, to=None))
 
 
 def test_deposits_are_limited_to_l2_block_capacity() -> None:
     l1 = SimulatedL1(b"", GENESIS_TIME)
-    with pytest.raises(DepositRejected, match="no deposit"):
+    with pytest.raises(DepositRejected, match="invalid deposit"):
         l1.add_deposit(5, b"x", UserDeposit(sender=b"\1" * 20, to=None, mint=1 << 256))
     large = UserDeposit(sender=b"\1" * 20, to=None, gas=1 << 24)
     assert l1.add_deposit(5, b"a", large)
     assert l1.add_deposit(5, b"b", large)
-    with pytest.raises(DepositRejected, match="no further"):
+    with pytest.raises(DepositRejected, match="deposit limit reached"):
         l1.add_deposit(5, b"c", DEPOSIT)
 
 
@@ -66,7 +66,7 @@ def test_deposit_count_per_block_is_bounded(monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.setattr(l1_module, "DEPOSITS_PER_BLOCK_MAX", 1)
     l1 = SimulatedL1(b"", GENESIS_TIME)
     l1.add_deposit(5, b"a", DEPOSIT)
-    with pytest.raises(DepositRejected, match="no further"):
+    with pytest.raises(DepositRejected, match="deposit limit reached"):
         l1.add_deposit(5, b"b", DEPOSIT)
     assert l1.add_deposit(6, b"b", DEPOSIT)
     assert L1_BLOCK_TIME_S == 12

@@ -51,7 +51,7 @@ def test_engine_hashes_are_recorded_after_restart() -> None:
     queue.record_hash(2, b"\x66" * 32)
     assert queue.add(BLOCKS[1], HEADS[3]) is PayloadDisposition.REPLACES
     queue.record_hash(3, b"\x66" * 32)
-    assert queue.add(BLOCKS[2], HEADS[3]) is PayloadDisposition.KNOWN, "what was seen counts"
+    assert queue.add(BLOCKS[2], HEADS[3]) is PayloadDisposition.KNOWN, "an already recorded hash is not overwritten"
 
 
 def test_a_committed_block_replaces_another_one_at_its_height() -> None:

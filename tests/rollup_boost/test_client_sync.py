@@ -48,7 +48,7 @@ def test_reconnected_builder_resumes_after_executing_committed_prefix(harness: C
     harness.validate(1)
     harness.dispatch(ClientConnectionEvent(BUILDER, True), ClientConnectionEvent(BUILDER, False))
     assert of_type(harness.dispatch(ClientConnectionEvent(BUILDER, True)), ResumeBuilderAction) == [], (
-        "index 1 is still on its way"
+        "index 1 is not committed yet"
     )
     frames = [harness.frame(0), harness.frame(1)]
     assert of_type(harness.commit(1), ResumeBuilderAction) == []
@@ -61,7 +61,7 @@ def test_reconnected_builder_resumes_after_executing_committed_prefix(harness: C
     )
     actions = harness.dispatch(ApplyResultEvent(BUILDER, identifier, 1, frames[1].digest, ApplyStatus.VALID))
     assert of_type(actions, ResumeBuilderAction) == [ResumeBuilderAction(identifier)]
-    assert of_type(harness.dispatch(TickEvent()), ResumeBuilderAction) == [], "once is enough"
+    assert of_type(harness.dispatch(TickEvent()), ResumeBuilderAction) == [], "the builder is resumed only once"
 
 
 @pytest.mark.parametrize("why", ["asked", "distrusted", "sealed"])
@@ -161,7 +161,7 @@ def test_stale_head_degrades_health_after_limit(harness: CoreHarness) -> None:
     harness.dispatch(HeadPolledEvent(EL, int(harness.now)))
     assert harness.core.health.status == 200
     harness.dispatch(HeadPolledEvent(BUILDER, failure="timed out"))
-    assert harness.core.health.status == 200, "once is nothing"
+    assert harness.core.health.status == 200, "a single failed poll is tolerated"
     harness.dispatch(HeadPolledEvent(BUILDER, failure="timed out"))
     assert harness.core.health.status == 206
     harness.dispatch(HeadPolledEvent(BUILDER, int(harness.now)))

@@ -41,11 +41,11 @@ def test_conditions_for_submitting(
 def test_violation_is_counted_and_excludes_builder_from_block(samples: SimpleNamespace) -> None:
     context, block = CoreContext(CoreConfig(), ENABLED, now=5.0), BlockState(samples.payload_id, samples.head)
     context.record_violation(block, "garbage", "not JSON")
-    assert block.distrust_reason == "", "noise on the wire says nothing about its flashblocks"
+    assert block.distrust_reason == "", "a malformed message does not exclude the builder from the block"
     context.record_violation(block, "invalid", "root")
     assert block.distrust_reason == "invalid"
     assert context.peer(EngineTarget.BUILDER).unhealthy_reason == "garbage: not JSON", (
-        "the first offence of a block is kept"
+        "the first violation of a block is kept"
     )
     assert context.actions == [
         IncrementCounterAction("extend_payload_errors", "garbage", "not JSON"),

@@ -237,6 +237,6 @@ def test_flashblocks_from_before_a_rewind_are_not_submitted(samples):
         harness.core.block(later) is not harness.core.block(samples.payload_id) and not harness.core.block(later).done
     )
     harness.dispatch(rewind)
-    assert not harness.core.block(later).done, "it counts once"
+    assert not harness.core.block(later).done, "a repeated rewind is ignored"
     harness.open_block(leading=False)
-    assert harness.core.blocks.current_id == later, "so it is begun for an op-node that knows no eras"
+    assert harness.core.blocks.current_id == later, "the current era is added for an op-node that does not send one"

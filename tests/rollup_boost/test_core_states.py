@@ -69,11 +69,11 @@ def build_state_machine(samples: SimpleNamespace, commit_required: bool) -> type
             match action:
                 case ApplyFlashblockAction():
                     same = [apply for apply in self.applying if apply.target is action.target]
-                    assert not same, "one at a time"
+                    assert not same, "at most one flashblock is in flight per client"
                     self.applying.append(action)
                 case SubmitFlashblockAction(frame):
-                    assert frame.digest in self.validated, "offered without a verdict"
-                    assert not self.payload_requested or frame.digest in self.built_by_l2, "offered after getPayload"
+                    assert frame.digest in self.validated, "submitted without validation"
+                    assert not self.payload_requested or frame.digest in self.built_by_l2, "submitted after getPayload"
                     self.submissions.append(frame)
                 case PublishFlashblockAction(frame):
                     expected = len(self.streamed)
@@ -84,14 +84,16 @@ def build_state_machine(samples: SimpleNamespace, commit_required: bool) -> type
                     self.payload_fetches.append(action)
                 case BuildFallbackFlashblockAction():
                     assert commit_required
-                    assert not self.payload_requested, "nothing is made after getPayload"
+                    assert not self.payload_requested, "nothing is built after getPayload"
                     self.fallback_builds.append(action)
                 case ReturnEnvelopeAction():
-                    assert action.flashblocks >= self.returned_count, "an answer never loses what an earlier one had"
+                    assert action.flashblocks >= self.returned_count, (
+                        "a response contains all flashblocks of earlier responses"
+                    )
                     self.returned_count = action.flashblocks
                     if commit_required:
                         hashes = action.envelope.payload.block_hash, self.committed[action.flashblocks - 1].block_hash
-                        assert hashes[0] == hashes[1], "the answer is the committed prefix"
+                        assert hashes[0] == hashes[1], "the response is the committed prefix"
                     else:
                         assert action.envelope.payload.block_hash == self.streamed[-1].block_hash
 
@@ -143,7 +145,7 @@ def build_state_machine(samples: SimpleNamespace, commit_required: bool) -> type
         def fallback_build_result(self, works: bool) -> None:
             if self.fallback_builds:
                 request = self.fallback_builds.pop(0)
-                built = samples.flashblock(request.index, "stood in")
+                built = samples.flashblock(request.index, "fallback")
                 frame = samples.frame(built)
                 self.validated.add(frame.digest)
                 answer = (frame, built) if works else (None, None)

@@ -89,7 +89,7 @@ def test_repeatedly_invalid_builder_stays_unhealthy_between_blocks(harness: Core
     )
     assert harness.core.health.status == 206
     harness.dispatch(TickEvent(), after=VIOLATION_TTL_S)
-    assert harness.core.health.status == 200, "after a while without an accusation"
+    assert harness.core.health.status == 200, "the violation expires"
 
 
 def test_silent_builder_is_detected_at_end_of_block(harness: CoreHarness) -> None:

@@ -73,11 +73,11 @@ def run_until_block_end(harness: CoreHarness, actions: list[Action]) -> list[flo
 
 def test_fallback_builds_entire_block_at_normal_cadence_without_builder(harness: CoreHarness) -> None:
     start_block(harness, builder=False)
-    assert requested_indices(harness.actions) == [0], "the forced transactions, at once"
+    assert requested_indices(harness.actions) == [0], "index 0 is requested immediately"
     times = run_until_block_end(harness, deliver_fallback_flashblock(harness, 0) + harness.commit(0, "el"))
     assert times == pytest.approx([0.09 + 0.2 * each for each in range(10)], abs=0.002)
     responses = of_type(harness.get_payload(), ReturnEnvelopeAction)
-    assert [one.flashblocks for one in responses] == [11], "from memory, at once"
+    assert [one.flashblocks for one in responses] == [11], "the payload is returned immediately from memory"
     assert [stream.frame.index for stream in of_type(harness.actions, PublishFlashblockAction)] == list(range(11))
 
 
@@ -97,7 +97,7 @@ def test_fallback_continues_from_valid_prefix_after_invalid_flashblock(harness: 
     assert requested_indices(harness.dispatch(TickEvent(), after=INTERVAL_S)) == [2]
     actions = deliver_fallback_flashblock(harness, 2)
     assert of_type(actions, SubmitFlashblockAction) == [SubmitFlashblockAction(harness.frame(2, "el"))], (
-        "judged by him who made it"
+        "the fallback EL's own flashblock needs no validation"
     )
     assert of_type(actions, ApplyFlashblockAction) == []
     assert of_type(harness.commit(2, "el"), PublishFlashblockAction) == [
@@ -124,7 +124,7 @@ def test_fallback_replaces_hung_builder_after_timeout(harness: CoreHarness) -> N
     assert requested_indices(harness.dispatch(TickEvent(), after=0.011)) == [2]
     deliver_fallback_flashblock(harness, 2)
     assert requested_indices(harness.dispatch(TickEvent(), after=INTERVAL_S)) == [3]
-    assert harness.core.health.status == 200, "being late is no offence"
+    assert harness.core.health.status == 200, "being late is not a violation"
 
 
 def test_recovered_builder_takes_over_from_fallback(harness: CoreHarness) -> None:
@@ -134,7 +134,7 @@ def test_recovered_builder_takes_over_from_fallback(harness: CoreHarness) -> Non
     deliver_fallback_flashblock(harness, 1)
     harness.commit(1, "el")
     assert ("flashblocks_late", "superseded") in counted_reasons(harness.receive(1)), (
-        "it has not heard of the other one"
+        "the builder has not yet received the fallback flashblock"
     )
     harness.receive_validate_commit(2)
     assert requested_indices(harness.dispatch(TickEvent(), after=INTERVAL_S)) == []
@@ -169,7 +169,9 @@ def test_fallback_fills_gap_and_records_builder_violation(harness: CoreHarness) 
     deliver_fallback_flashblock(harness, 1)
     block = harness.core.block(harness.samples.payload_id)
     assert block is not None
-    assert (len(block.entries), block.out_of_order) == (2, {}), "what stood on the missing one is void"
+    assert (len(block.entries), block.out_of_order) == (2, {}), (
+        "flashblocks buffered after the missing one are discarded"
+    )
 
 
 def test_builder_without_any_flashblock_is_reported_silent(harness: CoreHarness) -> None:
@@ -181,9 +183,11 @@ def test_builder_without_any_flashblock_is_reported_silent(harness: CoreHarness)
     assert harness.core.health.status == 206
 
 
-@pytest.mark.parametrize("why", ["follower", "dry run", "no pool", "asked", "ledger refused", "no client", "no ledger"])
+@pytest.mark.parametrize(
+    "why", ["follower", "dry run", "no pool", "asked", "submission rejected", "no client", "no commits"]
+)
 def test_no_fallback_build_when_streaming_is_disallowed(harness: CoreHarness, why: str) -> None:
-    if why == "no ledger":
+    if why == "no commits":
         harness.core.context.config = CoreConfig(commit_required=False)
     start_block(harness, no_tx_pool=why == "no pool") if why == "no pool" else start_block(harness)
     if why == "follower":
@@ -194,7 +198,7 @@ def test_no_fallback_build_when_streaming_is_disallowed(harness: CoreHarness, wh
         harness.get_payload()
     if why == "no client":
         harness.dispatch(ClientConnectionEvent(EL, False))
-    if why == "ledger refused":
+    if why == "submission rejected":
         block = harness.core.block(harness.samples.payload_id)
         assert block is not None
         block.submissions_paused = True

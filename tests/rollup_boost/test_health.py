@@ -28,7 +28,7 @@ def test_health_status_for_each_mode_and_failure(
 
 def test_disconnect_is_unhealthy_and_reconnect_clears_failures() -> None:
     peer = PeerHealth()
-    assert not peer.unhealthy_reason, "a client without a lifeline is judged by its calls"
+    assert not peer.unhealthy_reason, "without a lifeline, health depends on call results"
     peer.on_connection(True)
     peer.on_call_result("timed out")
     assert peer.unhealthy_reason == "timed out"

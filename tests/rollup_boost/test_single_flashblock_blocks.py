@@ -101,7 +101,7 @@ def test_follower_applies_burst_of_blocks_in_order(samples: SimpleNamespace) -> 
     applies = of_type(harness.dispatch(*map(FlashblockCommittedEvent, frames)), ApplyFlashblockAction)
     executed = []
     while applies:
-        assert len({each.target for each in applies}) == len(applies), "one at a time"
+        assert len({each.target for each in applies}) == len(applies), "at most one flashblock is in flight per client"
         executed += [(each.target, each.frame.number) for each in applies]
         results = [
             ApplyResultEvent(one.target, one.payload_id, 0, one.frame.digest, ApplyStatus.VALID) for one in applies

@@ -39,17 +39,19 @@ def harness(samples: SimpleNamespace) -> CoreHarness:
 def test_get_payload_waits_for_slow_builder_and_validator_without_fallback(harness: CoreHarness) -> None:
     actions = harness.dispatch(BuilderBusyEvent())
     assert [health.health.stream_idle for health in of_type(actions, SetHealthAction)] == [True], (
-        "the conductor knows why"
+        "the conductor is notified that the stream is idle"
     )
     for _ in range(10):
         actions = harness.dispatch(TickEvent(), BuilderBusyEvent(), after=0.5)
         assert not of_type(actions, BuildFallbackFlashblockAction)
-        assert of_type(actions, SetHealthAction), "it is told again and again"
+        assert of_type(actions, SetHealthAction), "every heartbeat is passed on to the conductor"
     assert not of_type(harness.get_payload(), ReturnEnvelopeAction)
     assert len(of_type(harness.receive(1), ApplyFlashblockAction)) == 1
     for _ in range(10):
         harness.now += 0.4
-        assert len(of_type(harness.validate(1, ApplyStatus.WORKING), ApplyFlashblockAction)) == 1, "it is asked again"
+        assert len(of_type(harness.validate(1, ApplyStatus.WORKING), ApplyFlashblockAction)) == 1, (
+            "the validation request is repeated"
+        )
     assert len(of_type(harness.validate(1), SubmitFlashblockAction)) == 1
     responses = of_type(harness.commit(1), ReturnEnvelopeAction)
     assert [response.flashblocks for response in responses] == [2]

@@ -40,8 +40,8 @@ class Jaeger:
         self._process = subprocess.Popen([path, *options], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
         deadline = time.monotonic() + START_S_MAX
         while not self._is_ready():
-            assert self._process.poll() is None, f"{path} ended with {self._process.returncode}"
-            assert time.monotonic() < deadline, f"{path} does not answer at {self.url}"
+            assert self._process.poll() is None, f"{path} exited with {self._process.returncode}"
+            assert time.monotonic() < deadline, f"{path} does not respond at {self.url}"
             time.sleep(0.1)
 
     def close(self) -> None:

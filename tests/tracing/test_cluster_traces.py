@@ -152,7 +152,7 @@ def wait_for_traces(
     deadline = time.monotonic() + ARRIVAL_S_MAX
     while not (found := wanted(receiver.traces())):
         late = time.monotonic() > deadline
-        assert not late, f"{what}: not in what {len(receiver.spans)} spans tell: {why(receiver.traces())}"
+        assert not late, f"{what}: not found in {len(receiver.spans)} received spans: {why(receiver.traces())}"
         time.sleep(0.2)
     return found
 
@@ -230,7 +230,7 @@ def test_block_trace_spans_seven_services_on_every_group(cluster: Cluster, recei
             and groups(spans, names.NEW_PAYLOAD, "fallback-el") == 3
         ]
 
-    for spans in wait_for_traces(receiver, complete, "a whole block"):
+    for spans in wait_for_traces(receiver, complete, "a complete block trace"):
         assert not orphan_spans(spans)
         assert {names.FORKCHOICE_UPDATED, names.GET_PAYLOAD, names.SEAL} <= stage_names(spans)
         built = {span.attributes[names.FLASHBLOCK_INDEX] for span in spans if span.stage == names.BUILD}
@@ -307,7 +307,7 @@ def test_dashboard_and_alerts_query_only_exported_metrics(cluster: Cluster) -> N
     for expression in expressions:
         wanted = metrics_in_query(expression)
         assert wanted, expression
-        assert wanted <= exported, f"{expression}: nobody exports {wanted - exported}"
+        assert wanted <= exported, f"{expression}: no component exports {wanted - exported}"
 
 
 def test_every_component_is_a_reachable_scrape_target(cluster: Cluster) -> None:

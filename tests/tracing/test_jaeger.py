@@ -92,7 +92,7 @@ def test_jaeger_finds_traces_by_attributes(server, monkeypatch, capsys, protocol
     assert {span.instance for span in spans} == {"sequencer-1"}
     assert {each.get("warnings") is None for each in block["spans"]} == {True}
     failed = wait_for_result(
-        lambda: search(f"{names.COMMIT} sequencer-1", {names.ERROR_TYPE: "_OTHER", **by_payload}), "the refused commit"
+        lambda: search(f"{names.COMMIT} sequencer-1", {names.ERROR_TYPE: "_OTHER", **by_payload}), "the rejected commit"
     )
     assert failed[0]["traceID"] == block["traceID"]
     found = wait_for_result(

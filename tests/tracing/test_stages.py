@@ -54,7 +54,7 @@ def test_stage_records_block_span_transaction_spans_and_duration():
     assert of_block.trace_id == hex_id(build)
     assert of_block.parent_id == f"{flashblock_span(build).span_id:016x}"
     assert (of_block.name, of_transaction.name) == (f"{names.VALIDATE} 0", names.VALIDATE), (
-        "many groups judge a block's"
+        "the block's span name includes the instance"
     )
     assert of_block.links == ((hex_id(build), f"{99:016x}"),)
     assert of_transaction.trace_id == hex_id(transaction_root(HASHES[0]))

@@ -30,7 +30,7 @@ def diff_with(**hashes: bytes) -> FlashblockDiff:
         ),  # Base, or op-rbuilder without state roots: a header hash that belongs to no real block
         COMPUTED,
     ],
-    ids=["subblocks", "no state root", "all told"],
+    ids=["subblocks", "no state root", "all hashes present"],
 )
 def test_omitted_hashes_are_filled_from_local_execution(claimed: FlashblockDiff) -> None:
     assert fill_omitted_hashes(claimed, COMPUTED) == COMPUTED

@@ -46,15 +46,15 @@ def test_file_encoding_does_not_change_the_value(saved: str, tmp_path: Path) -> 
 @pytest.mark.parametrize(
     ("content", "text"),
     [
-        (b"", "f: it is empty"),
-        (b'{"a": 1,\n "b" 2}', "f, line 2, column 6: no JSON: Expecting ':' delimiter"),
-        (b'{"a": 1, // one\n "b" 2,}', "f, line 2, column 6: no JSON: Expecting ':' delimiter"),
-        (b'"a\xe9"', "f: no text at byte 3: save it as UTF-8"),
-        (b"PK\x03\x04\xff\xfe", "f: it is a zip archive: unpack it first"),
-        (gzip.compress(b"1" * 99, mtime=0)[:-9], "f: gzip that cannot be unpacked"),
-        (zstd.compress(b"1" * 99)[:-4], "f: zstd that cannot be unpacked"),
-        (b"NaN", "f: no JSON: NaN is no number"),
-        (b"9" * 5000, "f: no JSON: Exceeds the limit"),
+        (b"", "f: the file is empty"),
+        (b'{"a": 1,\n "b" 2}', "f, line 2, column 6: invalid JSON: Expecting ':' delimiter"),
+        (b'{"a": 1, // one\n "b" 2,}', "f, line 2, column 6: invalid JSON: Expecting ':' delimiter"),
+        (b'"a\xe9"', "f: invalid text encoding at byte 3: save the file as UTF-8"),
+        (b"PK\x03\x04\xff\xfe", "f: the file is a zip archive: unpack it first"),
+        (gzip.compress(b"1" * 99, mtime=0)[:-9], "f: corrupt gzip data"),
+        (zstd.compress(b"1" * 99)[:-4], "f: corrupt zstd data"),
+        (b"NaN", "f: invalid JSON: NaN is not a number"),
+        (b"9" * 5000, "f: invalid JSON: Exceeds the limit"),
     ],
 )
 def test_invalid_json_error_names_the_location(content: bytes, text: str) -> None:
@@ -79,7 +79,7 @@ def test_parses_hex_decimal_and_plain_numbers(value: object, number: int) -> Non
 
 def test_rejects_milliseconds_as_seconds() -> None:
     assert parse_unix_seconds("1768323747", "l2_time") == 1_768_323_747
-    with pytest.raises(ValueError, match="l2_time: seconds are needed, 1768323747000 looks like milliseconds"):
+    with pytest.raises(ValueError, match="l2_time: expected seconds, but 1768323747000 looks like milliseconds"):
         parse_unix_seconds(1_768_323_747_000, "l2_time")
 
 

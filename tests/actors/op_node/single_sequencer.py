@@ -172,7 +172,7 @@ async def following_rpc_node(
     await node.start()
     running = asyncio.create_task(node.run())
     try:
-        await until(lambda: node.follower.streams_up() or running.done(), "the node is on the stream")
+        await until(lambda: node.follower.streams_up() or running.done(), "the rpc-node is subscribed to the stream")
         yield node
         assert not running.done(), running.exception()
     finally:

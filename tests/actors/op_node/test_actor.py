@@ -166,7 +166,8 @@ async def test_blocks_go_on_when_the_wall_clock_jumps_back(tmp_path: Path, monke
         monkeypatch.setattr(time, "time", lambda: wall() - 600)
         number = harness.node.core.head.number
         await until(
-            lambda: harness.node.core.head.number >= number + 2, "two more, long before the clock is there again"
+            lambda: harness.node.core.head.number >= number + 2,
+            "two more blocks, although the wall clock is still behind",
         )
 
 
@@ -243,7 +244,7 @@ async def test_the_open_block_is_resumed(tmp_path: Path) -> None:
         builds = await until(
             lambda: list(harness.engine.builds.values()), "a build"
         )  # the next block's build may have started too
-        assert builds[0].attributes.gas_limit == 123, "the ledger's attributes are used, not our own"
+        assert builds[0].attributes.gas_limit == 123, "the open block's attributes are used, not locally computed ones"
 
 
 async def test_stop_returns_the_committed_head_and_is_idempotent(tmp_path: Path) -> None:
@@ -252,7 +253,7 @@ async def test_stop_returns_the_committed_head_and_is_idempotent(tmp_path: Path)
             await harness.rpc.call("admin_stopSequencer")
         harness.conductor.responses = [0.2]
         await harness.start_sequencer()
-        await until(lambda: harness.conductor.submitted, "a commit under way")
+        await until(lambda: harness.conductor.submitted, "a commit is in flight")
         stopped_at = await harness.rpc.call("admin_stopSequencer")
         assert stopped_at == data(harness.conductor.submitted[0].payload.block_hash)
         assert await harness.rpc.call("admin_sequencerActive") is False
@@ -284,7 +285,7 @@ async def test_stop_is_bounded_when_the_commit_hangs(tmp_path: Path) -> None:
         hangs = asyncio.Event()
         harness.conductor.responses = [hangs]
         await harness.start_sequencer()
-        await until(lambda: harness.conductor.submitted, "a commit under way")
+        await until(lambda: harness.conductor.submitted, "a commit is in flight")
         assert await harness.rpc.call("admin_stopSequencer", timeout_s=5.0) == data(GENESIS_HASH)
         assert await harness.rpc.call("admin_sequencerActive") is False
         hangs.set()
@@ -330,7 +331,8 @@ async def test_sequencer_abandons_build_for_committed_block(tmp_path: Path) -> N
         await harness.rpc.call("admin_postUnsafePayload", block)
         assert harness.node.core.head.number == 1
         await until(
-            lambda: any(one.payload.block_number == 2 for one in harness.conductor.submitted), "it builds on it"
+            lambda: any(one.payload.block_number == 2 for one in harness.conductor.submitted),
+            "the sequencer builds on the imported block",
         )
 
 
@@ -341,7 +343,7 @@ async def test_head_follows_engine_that_lost_blocks(tmp_path: Path) -> None:
         await harness.rpc.call("admin_stopSequencer")
         harness.engine.head = GENESIS_HASH
         await harness.rpc.call("admin_resetDerivationPipeline")
-        await until(lambda: harness.node.core.head.number == 0, "the engine's head is believed")
+        await until(lambda: harness.node.core.head.number == 0, "op-node adopts the engine's head")
         for envelope in harness.conductor.committed[:5]:
             await harness.rpc.call("admin_postUnsafePayload", envelope.to_json())
         assert harness.node.core.head.number == 5
@@ -395,7 +397,7 @@ async def test_an_injected_deposit_reaches_the_other_op_node_and_the_first_block
             tmp_path / "other", behind_s=behind_s, rpc_port=ports[1], peer_op_node_urls=peers[:1]
         ) as other:
             await until(
-                lambda: harness.node.status()["peers"] and other.node.status()["peers"], "the peers know each other"
+                lambda: harness.node.status()["peers"] and other.node.status()["peers"], "the peers are connected"
             )
             sent = {"from": "0x" + "11" * 20, "to": "0x" + "22" * 20, "mint": "0x64", "value": "0x64"}
             output = await harness.rpc.call("flashblocks_injectDeposit", sent)

@@ -278,7 +278,7 @@ class BoostHarness:
         """Stop the real builder and start a new one, without its state, on the same ports."""
         ports = self.builder.client.engine_server.port, self.builder.stream.port
         await self.stop_component(self.builder)
-        await until(lambda: self.boost.core.health.status == 206, "its end is noticed")
+        await until(lambda: self.boost.core.health.status == 206, "the builder's exit is detected")
         self.builder = self._new_builder(*ports)
         await self._start_component(self.builder)
 

@@ -56,7 +56,8 @@ async def test_karst_block_requires_get_payload_v5(tmp_path: Path) -> None:
         raw = await harness.send(0, 0)
         payload_id = await harness.open_block(min_base_fee=0)
         await until(
-            lambda: any(raw in one.diff.transactions for one in harness.streamed), "a committed flashblock has it"
+            lambda: any(raw in one.diff.transactions for one in harness.streamed),
+            "a committed flashblock contains the transaction",
         )
         with pytest.raises(EngineRejected, match=r"Unsupported fork \(-38005\)"):
             await harness.engine.get_payload(payload_id, version=4)
@@ -72,10 +73,10 @@ async def test_the_stream_holds_committed_flashblocks_only(tmp_path: Path) -> No
     async with running_harness(tmp_path) as harness:
         harness.conductor.auto_commit = False
         payload_id = await harness.open_block()
-        await until(lambda: harness.conductor.submissions, "a flashblock is offered")
+        await until(lambda: harness.conductor.submissions, "a flashblock is submitted")
         assert harness.streamed == []
         harness.conductor.commit(harness.conductor.submissions[0])
-        await until(lambda: harness.streamed, "the committed one is streamed")
+        await until(lambda: harness.streamed, "the committed flashblock is streamed")
         envelope = await harness.engine.get_payload(payload_id)
         assert envelope == prefix(harness.conductor.submissions, 1)
 
@@ -84,7 +85,7 @@ async def test_validated_flashblocks_are_streamed_when_commit_is_not_required(tm
     async with running_harness(tmp_path, commit_required=False) as harness:
         harness.conductor.set_leading(False)
         payload_id = await harness.open_block()
-        await until(lambda: len(harness.streamed) >= 2, "two are streamed")
+        await until(lambda: len(harness.streamed) >= 2, "two flashblocks are streamed")
         envelope = await harness.engine.get_payload(payload_id)
         await until(
             lambda: envelope == assemble(harness.streamed), "the block is what was streamed, to the last flashblock"
@@ -95,12 +96,13 @@ async def test_validated_flashblocks_are_streamed_when_commit_is_not_required(tm
 async def test_block_continues_from_committed_prefix_after_builder_exits(tmp_path: Path) -> None:
     async with running_harness(tmp_path, block_time_s=6) as harness:
         payload_id = await harness.open_block()
-        await until(lambda: len(harness.conductor.committed) >= 2, "two are committed")
+        await until(lambda: len(harness.conductor.committed) >= 2, "two flashblocks are committed")
         await harness.stop_component(harness.builder)
-        await until(lambda: harness.boost.core.health.status == 206, "the builder's end is noticed")
+        await until(lambda: harness.boost.core.health.status == 206, "the builder's exit is detected")
         late = await harness.send(0, 0)
         await until(
-            lambda: any(late in one.diff.transactions for one in harness.streamed), "the execution client goes on"
+            lambda: any(late in one.diff.transactions for one in harness.streamed),
+            "the fallback EL continues the block",
         )
         envelope = await harness.engine.get_payload(payload_id)
         assert envelope in prefixes(harness.conductor.committed, 2)
@@ -116,7 +118,7 @@ async def test_restarted_builder_continues_the_block(tmp_path: Path) -> None:
     # Disables fallback building.
     async with running_harness(tmp_path, block_time_s=6, flashblock_time_ms=60_000) as harness:
         payload_id = await harness.open_block()
-        await until(lambda: len(harness.conductor.committed) >= 2, "two are committed")
+        await until(lambda: len(harness.conductor.committed) >= 2, "two flashblocks are committed")
         await harness.restart_builder()
         before = len(harness.conductor.committed)
         await until(lambda: len(harness.conductor.committed) > before, "the new builder continues the block")
@@ -128,9 +130,9 @@ async def test_restarted_builder_continues_the_block(tmp_path: Path) -> None:
 async def test_fallback_el_exit_is_reported_and_prefix_is_still_returned(tmp_path: Path) -> None:
     async with running_harness(tmp_path) as harness:
         payload_id = await harness.open_block()
-        await until(lambda: len(harness.conductor.committed) >= 2, "two are committed")
+        await until(lambda: len(harness.conductor.committed) >= 2, "two flashblocks are committed")
         await harness.stop_component(harness.el)
-        await until(lambda: harness.conductor.health[-1:] == [503], "the conductor hears of it")
+        await until(lambda: harness.conductor.health[-1:] == [503], "the conductor receives status 503")
         envelope = await harness.engine.get_payload(payload_id)
         assert envelope in prefixes(harness.conductor.committed, 2)
 
@@ -144,7 +146,7 @@ async def test_new_leader_resumes_open_block_after_committed_prefix(tmp_path: Pa
         second.conductor.set_leading(False)
         raws = [await first.send(0, nonce) for nonce in range(2)]
         payload_id = await first.open_block()
-        await until(lambda: len(first.conductor.committed) >= 3, "three are committed")
+        await until(lambda: len(first.conductor.committed) >= 3, "three flashblocks are committed")
         first.conductor.auto_commit = False
         inherited = list(first.conductor.committed)
         for frame in inherited:
@@ -163,12 +165,12 @@ async def test_new_leader_resumes_open_block_after_committed_prefix(tmp_path: Pa
         assert resumed == payload_id
         await until(
             lambda: any(late in decode_body(frame.body).diff.transactions for frame in second.conductor.committed),
-            "the block goes on",
+            "the block continues",
         )
         envelope = await second.engine.get_payload(payload_id)
         await second.insert(envelope)
         indices = [one.index for one in second.streamed]
-        assert indices == list(range(len(indices))), "once each, in order, over both leaders"
+        assert indices == list(range(len(indices))), "each index is streamed once and in order across both leaders"
         assert envelope == assemble(second.streamed)
         assert [one.diff for one in second.streamed[: len(inherited)]] == [
             decode_body(one.body).diff for one in inherited
@@ -199,7 +201,7 @@ async def test_committed_frames_reach_both_clients_of_a_follower(tmp_path: Path,
 
 async def test_conductor_frames_trigger_heartbeat_while_healthy(tmp_path: Path) -> None:
     async with running_harness(tmp_path, scripted=True) as harness:
-        await until(lambda: harness.conductor.health[-1:] == [200], "it is well")
+        await until(lambda: harness.conductor.health[-1:] == [200], "rollup-boost is healthy")
         for _ in range(3):
             before = len(harness.conductor.health)
 
@@ -207,17 +209,17 @@ async def test_conductor_frames_trigger_heartbeat_while_healthy(tmp_path: Path) 
                 harness.conductor.set_leading(False)
                 return len(harness.conductor.health) > before
 
-            await until(heartbeat_received, "a sign of life")
+            await until(heartbeat_received, "a heartbeat is received")
         assert harness.conductor.health[-3:] == [200] * 3
 
 
 async def test_restart_mid_block_continues_the_block(tmp_path: Path) -> None:
     async with running_harness(tmp_path, block_time_s=4) as harness:
         payload_id = await harness.open_block()
-        await until(lambda: len(harness.conductor.committed) >= 2, "two are committed")
+        await until(lambda: len(harness.conductor.committed) >= 2, "two flashblocks are committed")
         await harness.restart_boost()
         before = len(harness.conductor.committed)
-        await until(lambda: len(harness.conductor.committed) > before, "the block goes on")
+        await until(lambda: len(harness.conductor.committed) > before, "the block continues")
         envelope = await harness.engine.get_payload(payload_id)
         assert envelope in prefixes(harness.conductor.committed, 2)
         await harness.insert(envelope)
@@ -254,10 +256,10 @@ async def test_healthz_reports_200_206_and_503(tmp_path: Path) -> None:
 
         assert await healthz() == (200, "OK")
         await harness.stop_component(harness.builder)
-        await until(lambda: harness.boost.core.health.status == 206, "the builder is missed")
+        await until(lambda: harness.boost.core.health.status == 206, "the builder's exit is detected")
         assert await healthz() == (206, "Partial Content")
         await harness.stop_component(harness.el)
-        await until(lambda: harness.boost.core.health.status == 503, "the execution client is missed")
+        await until(lambda: harness.boost.core.health.status == 503, "the fallback EL's exit is detected")
         assert await healthz() == (503, "Service Unavailable")
         async with session.get(harness.boost.engine_server.url + "/livez") as response:
             assert response.status == 200
@@ -273,10 +275,11 @@ async def test_methods_are_routed_to_the_right_clients(tmp_path: Path) -> None:
             assert rejected.value.code == -32601
         await harness.rpc.call("miner_setMaxDASize", "0x100", "0x1000")
         assert harness.el.client.live.max_da_size == (256, 4096)
-        await until(lambda: harness.builder.client.live.max_da_size == (256, 4096), "the builder has it too")
+        await until(lambda: harness.builder.client.live.max_da_size == (256, 4096), "the builder has the new limit too")
         raw = await harness.send(0, 0)
         await until(
-            lambda: all(len(each.client.live.pool) == 1 for each in (harness.builder, harness.el)), "both pools have it"
+            lambda: all(len(each.client.live.pool) == 1 for each in (harness.builder, harness.el)),
+            "both pools have the transaction",
         )
         assert raw in {tx.raw for tx in harness.builder.client.live.pool.transactions()}
 
@@ -295,8 +298,8 @@ async def test_engine_errors_are_passed_through_from_fallback_el(tmp_path: Path)
             await harness.rpc.call("engine_forkchoiceUpdatedV3", state, attributes)
         assert invalid.value.code == -38003
         samples = harness.boost.metrics._samples["flashblocks_fork_choice_updated_v3_duration"]
-        await until(lambda: any(samples.values()), "the builder, which is not awaited, has answered too")
-        assert harness.boost.core.health.status == 200, "a caller's mistake is nobody's ill health"
+        await until(lambda: any(samples.values()), "the background call to the builder has finished")
+        assert harness.boost.core.health.status == 200, "a caller's error does not affect health"
         with pytest.raises(EngineRejected):
             await harness.engine.start_build(ForkchoiceState(b"\x09" * 32, bytes(32), bytes(32)), harness.attributes())
 
@@ -349,12 +352,12 @@ async def test_debug_port_sets_execution_mode(tmp_path: Path) -> None:
                 await debug.call("debug_setExecutionMode", "sometimes")
             assert rejected.value.code == -32602
             await harness.send(0, 0)
-            assert len((await harness.produce_block()).payload.transactions) == 2, "the execution client's own block"
+            assert len((await harness.produce_block()).payload.transactions) == 2, "the fallback EL's payload is used"
             assert harness.conductor.submissions == harness.streamed == []
             await debug.call("debug_setExecutionMode", {"execution_mode": "disabled"})
             jobs = harness.builder.client.live.follower.blocks()
             await harness.produce_block()
-            assert harness.builder.client.live.follower.blocks() == jobs, "the builder is left alone"
+            assert harness.builder.client.live.follower.blocks() == jobs, "the disabled builder gets no new job"
             assert b"rollup_boost_execution_mode 1.0" in (await harness.rpc.get("/metrics"))[1]
         finally:
             await debug.close()
@@ -374,7 +377,7 @@ async def test_repeated_forkchoice_update_does_not_reset_block(tmp_path: Path) -
         for _ in range(5):  # the first block starts late in its slot, so the repeat may follow its last flashblock
             before = len(harness.streamed)
             payload_id = await harness.open_block()
-            await until(lambda: len(harness.conductor.committed) >= 2, "two are committed")
+            await until(lambda: len(harness.conductor.committed) >= 2, "two flashblocks are committed")
             again = await harness.engine.start_build(
                 ForkchoiceState(harness.head.hash, bytes(32), bytes(32)), harness.attributes()
             )
@@ -386,7 +389,7 @@ async def test_repeated_forkchoice_update_does_not_reset_block(tmp_path: Path) -
             assert [one.index for one in block] == list(range(len(block)))
             if len(block) > committed:
                 break
-        assert len(block) > committed, "the block goes on"
+        assert len(block) > committed, "the block continues"
 
 
 async def test_internal_error_crashes_the_actor(monkeypatch: pytest.MonkeyPatch) -> None:

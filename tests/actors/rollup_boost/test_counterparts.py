@@ -74,7 +74,7 @@ NO_FALLBACK_MS = 60_000  # prevents fallback building when the builder is slow o
         ),
         pytest.param(insert_after(1, garbage_body), 6, "garbage", 206, id="garbage body"),
         pytest.param(
-            insert_after(1, lambda frames: HealthFrame(200, "fine")), 6, "garbage", 206, id="a frame out of place"
+            insert_after(1, lambda frames: HealthFrame(200, "fine")), 6, "garbage", 206, id="unexpected frame type"
         ),
         pytest.param(lambda frames: [], 0, "silent", 206, id="silent"),
     ],
@@ -95,7 +95,9 @@ async def test_misbehaving_builder_is_rejected_and_counted(
         envelope = await harness.engine.get_payload(payload_id)
         streamed = list(harness.streamed)
         assert [one.diff for one in streamed[:good]] == [decode_body(one.body).diff for one in source.built[:good]]
-        assert [one.index for one in streamed] == list(range(len(streamed))), "the execution client's come after it"
+        assert [one.index for one in streamed] == list(range(len(streamed))), (
+            "the fallback EL's flashblocks follow without a gap"
+        )
         assert assemble(streamed) == envelope, "what was streamed is the block"
         await harness.insert(envelope)
         assert harness.boost.metrics.value("flashblocks_not_streamed", reason=reason) >= 1
@@ -103,7 +105,10 @@ async def test_misbehaving_builder_is_rejected_and_counted(
         # The violation is cleared by the builder's next good block.
         source.script = list
         payload_id = await harness.open_block()
-        await until(lambda: len(harness.conductor.committed) == FLASHBLOCKS_PER_BLOCK + 1, "the next block is whole")
+        await until(
+            lambda: len(harness.conductor.committed) == FLASHBLOCKS_PER_BLOCK + 1,
+            "all flashblocks of the next block are committed",
+        )
         await harness.insert(await harness.engine.get_payload(payload_id))
         assert harness.boost.core.health.status == 200
 
@@ -118,21 +123,23 @@ async def test_fallback_el_continues_block_after_invalid_or_silent_builder(
         first = await harness.send(0, 0)
         payload_id = await harness.open_block()
         before = len(harness.streamed)
-        await until(lambda: len(harness.streamed) > before, "something is streamed")
+        await until(lambda: len(harness.streamed) > before, "a flashblock is streamed")
         late = await harness.send(1, 0)
         await until(
             lambda: any(late in one.diff.transactions for one in harness.streamed),
-            "what came after the failure is streamed",
+            "a transaction sent after the failure is streamed",
         )
         later = await harness.send(2, 0)
-        await until(lambda: any(later in one.diff.transactions for one in harness.streamed), "and it goes on")
+        await until(
+            lambda: any(later in one.diff.transactions for one in harness.streamed), "a further transaction is streamed"
+        )
         envelope = await harness.engine.get_payload(payload_id)
         assert {first, late, later} <= set(envelope.payload.transactions)
         await until(lambda: assemble(harness.streamed) == envelope, "what was streamed is the block")
         validator = PayloadFollower(harness.el.client.live.chain)
         for one in harness.streamed:
             result = validator.apply(one)
-            assert (result.status, result.block_hash) == ("VALID", one.diff.block_hash), "each is a valid block"
+            assert (result.status, result.block_hash) == ("VALID", one.diff.block_hash), "each prefix is a valid block"
         await harness.insert(envelope)
 
 
@@ -141,14 +148,17 @@ async def test_flashblocks_after_get_payload_are_not_streamed(tmp_path: Path) ->
         source = harness.builder.source
         source.script = lambda frames: frames[:3]
         payload_id = await harness.open_block()
-        await until(lambda: len(harness.conductor.committed) == 3, "three are committed")
+        await until(lambda: len(harness.conductor.committed) == 3, "three flashblocks are committed")
         envelope = await harness.engine.get_payload(payload_id)
         for frame in source.built[3:]:
             harness.builder.stream.publish(frame)
-        await until(lambda: harness.boost.metrics.value("flashblocks_not_streamed", reason="tail"), "the tail arrived")
+        await until(
+            lambda: harness.boost.metrics.value("flashblocks_not_streamed", reason="tail"),
+            "the late flashblocks are received",
+        )
         assert await harness.engine.get_payload(payload_id) == envelope == prefix(source.built, 3)
         assert len(harness.conductor.submissions) == len(harness.streamed) == 3
-        await until(lambda: source.requested_ids, "the builder is told that its block is closed")
+        await until(lambda: source.requested_ids, "the builder's job is stopped")
 
 
 async def test_a_flashblock_of_the_block_before_is_late(tmp_path: Path) -> None:
@@ -159,7 +169,10 @@ async def test_a_flashblock_of_the_block_before_is_late(tmp_path: Path) -> None:
         old = source.built[2]
         source.script = lambda frames: [old, *frames]
         payload_id = await harness.open_block()
-        await until(lambda: len(harness.conductor.committed) == FLASHBLOCKS_PER_BLOCK + 1, "the new block is whole")
+        await until(
+            lambda: len(harness.conductor.committed) == FLASHBLOCKS_PER_BLOCK + 1,
+            "all flashblocks of the new block are committed",
+        )
         assert harness.boost.metrics.value("flashblocks_not_streamed", reason="late") == 1
         assert await harness.engine.get_payload(payload_id) == prefix(source.built, FLASHBLOCKS_PER_BLOCK + 1)
 
@@ -172,7 +185,7 @@ async def test_missed_flashblock_is_recovered_by_reconnecting(tmp_path: Path) ->
         payload_id = await harness.open_block()
         await until(
             lambda: len(harness.conductor.committed) == FLASHBLOCKS_PER_BLOCK + 1,
-            "all are committed, the missed one too",
+            "all flashblocks are committed, including the missed one",
         )
         assert await harness.engine.get_payload(payload_id) == prefix(source.built, FLASHBLOCKS_PER_BLOCK + 1)
         assert harness.boost.core.health.status == 200
@@ -191,7 +204,10 @@ async def test_malformed_message_is_counted_and_tolerated(tmp_path: Path, messag
         serve(send_garbage, "127.0.0.1", 0, subprotocols=offered) as server,
         running_harness(tmp_path, builder_ws_url=f"ws://127.0.0.1:{server.sockets[0].getsockname()[1]}") as harness,
     ):
-        await until(lambda: harness.boost.metrics.value("flashblocks_not_streamed", reason="garbage"), "it is counted")
+        await until(
+            lambda: harness.boost.metrics.value("flashblocks_not_streamed", reason="garbage"),
+            "the malformed message is counted",
+        )
         assert harness.boost.core.health.status == 206
         assert (await harness.produce_block()).payload.block_number == 1
 
@@ -292,7 +308,7 @@ async def test_external_client_validates_prefix_with_new_payload(tmp_path: Path,
         harness.builder.source.script = tamper_script(index, change_diff(state_root=ZERO_ROOT))
         payload_id = await harness.open_block()
         await until(lambda: len(harness.conductor.committed) == good, "the good flashblocks are committed")
-        await until(lambda: harness.boost.core.health.status == (200 if index == 9 else 206), "the verdict is in")
+        await until(lambda: harness.boost.core.health.status == (200 if index == 9 else 206), "validation has finished")
         envelope = await harness.engine.get_payload(payload_id)
         assert envelope == prefix(harness.builder.source.built, good)
         await harness.insert(envelope)
